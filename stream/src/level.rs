@@ -44,8 +44,10 @@ impl Level {
     pub const PRODUCERS: Level = Level(5);
     /// See the table above.
     pub const ONLY_PRODUCERS: Level = Level(6);
+    /// See the table above.
+    pub const FENCING: Level = Level(7);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::ONLY_PRODUCERS;
+    pub const NEWEST: Level = Level::FENCING;
 }
 
 impl Default for Level {
