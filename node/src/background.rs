@@ -178,6 +178,7 @@ impl Background {
             Job::new("tell where readers are", GroupLeader, seconds(10), |group| service.tell_readers(catalog, links, GroupId(group))),
             Job::new("tend consumer groups", GroupLeader, seconds(1), |group| service.tend_consumer_groups(catalog, GroupId(group))),
             Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.tell_consumer_groups(catalog, links, GroupId(group))),
+            Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.expire_items(GroupId(group))),
             Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
             Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.clear_counts(catalog)),
         ];

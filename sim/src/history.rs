@@ -457,6 +457,10 @@ pub enum Note {
     LeaseSeen { client: ClientId, began_ns: Ns, counter: u64 },
     /// A client has taken the lease, whose counter was this.
     LeaseTaken { client: ClientId, began_ns: Ns, counter: u64 },
+    /// A transaction with an idempotency token took the lease from this counter, and its prompt retry was refused.
+    LeaseRetryRefused { client: ClientId, counter: u64 },
+    /// A client has looked for the tag that it had set on the lease table.
+    TableTagSeen { client: ClientId, found: bool },
     /// The cluster said that it has this value of an exactly-once producer.
     ToldStored { stream: Arc<str>, value: u64 },
     /// An exactly-once producer was told that the number of this value was used for something else.

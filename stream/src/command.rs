@@ -145,7 +145,7 @@ impl GroupCommand {
     pub fn level(&self) -> Level {
         match self {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
-            GroupCommand::Tables(_) => Level::TABLES,
+            GroupCommand::Tables(command) => command.level(),
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,
             GroupCommand::OpenProducer(_) => Level::PRODUCERS,
             GroupCommand::ConsumerGroup(it) => it.change.level(),

@@ -22,6 +22,7 @@
 //! | 5 | producers that number their records; appends on condition; consumer groups |
 //! | 6 | streams that take records from one producer only; calls whose records are appended together |
 //! | 6 | consumer groups that expire, or go on after a given record |
+//! | 7 | lease tables' tags, capacity and time to live; idempotency tokens of their transactions |
 
 use std::fmt;
 

@@ -126,6 +126,12 @@ pub const TABLES_BYTES_MAX: usize = 64 << 20;
 /// other accounts.
 pub const TABLES_SHARE: usize = 2;
 
+/// How long a transaction's idempotency token is valid, as in DynamoDB.
+pub const TABLE_TOKEN_VALID_MS: u64 = 600_000;
+
+/// Idempotency tokens that a cluster remembers. Each takes 54 bytes in every checkpoint of the tables' group.
+pub const TABLE_TOKENS_MAX: usize = 100_000;
+
 /// How long a group remembers a producer that numbers its records, at least. A record's number is also remembered for as
 /// long as the record is kept. No client repeats a call for nearly as long.
 pub const PRODUCER_MS: u64 = 24 * HOUR_MS;

@@ -94,6 +94,7 @@ pub const TABLE_ACTIONS: &[&str] = &[
     "DeleteTable",
     "DescribeContinuousBackups",
     "DescribeTable",
+    "DescribeTimeToLive",
     "GetItem",
     "ListTables",
     "ListTagsOfResource",
@@ -105,6 +106,7 @@ pub const TABLE_ACTIONS: &[&str] = &[
     "UpdateContinuousBackups",
     "UpdateItem",
     "UpdateTable",
+    "UpdateTimeToLive",
 ];
 
 /// The actions of the gRPC API that Kinesis does not have: those of the service `braid`, without that prefix.

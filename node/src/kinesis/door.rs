@@ -211,12 +211,10 @@ fn whole(body: Bytes) -> Body {
 fn identify(headers: &mut HeaderMap) {
     let mut id = [0; 16];
     random::fill(&mut id);
-    let hex: String = id.iter().map(|byte| format!("{byte:02x}")).collect();
-    let uuid = format!("{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..]);
     let mut longer = [0; 72];
     random::fill(&mut longer);
     let value = |text: String| HeaderValue::from_str(&text).expect("digits and letters");
-    headers.insert("x-amzn-requestid", value(uuid));
+    headers.insert("x-amzn-requestid", value(wire::uuid(id)));
     headers.insert("x-amz-id-2", value(STANDARD.encode(longer)));
 }
 

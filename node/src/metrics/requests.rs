@@ -43,6 +43,7 @@ pub const METHODS: &[&str] = &[
     "DescribeStreamConsumer",
     "DescribeStreamSummary",
     "DescribeTable",
+    "DescribeTimeToLive",
     "DisableEnhancedMonitoring",
     "DrainNode",
     "EnableEnhancedMonitoring",
@@ -97,6 +98,7 @@ pub const METHODS: &[&str] = &[
     "UpdateStreamMode",
     "UpdateStreamWarmThroughput",
     "UpdateTable",
+    "UpdateTimeToLive",
     "UpgradeCluster",
     "other",
 ];

@@ -7,6 +7,7 @@ use braid_stream::Level;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Applied;
 use braid_stream::ids::GroupId;
+use braid_stream::tables::TableCommand;
 use bytes::Bytes;
 
 use super::Service;
@@ -20,6 +21,8 @@ const GROUP: GroupId = GroupId::PLACES;
 impl Service {
     /// Asks the tables, or changes them.
     pub async fn tables(&self, call: &Call, asked: &TableCall) -> Result<TableReply, Error> {
+        let downgraded = self.downgrade(asked).await?;
+        let asked = downgraded.as_ref().unwrap_or(asked);
         let catalog = self.router.catalog()?;
         let effect = if matches!(asked, TableCall::Read(_)) { Effect::Reads } else { Effect::Changes };
         let there = |leader: Leader| {
@@ -27,6 +30,34 @@ impl Service {
             async move { ask_tables(&catalog, leader.node, asked, call.deadline).await }
         };
         self.at_leader(GROUP, effect, call, || self.tables_here(asked), there).await
+    }
+
+    /// The call to make instead of `request` until an upgrade is finalized; `None` if it needs no change. SDKs put a token on
+    /// every transaction, and libraries a capacity on every table: refusing those would stop programs that worked before.
+    async fn downgrade(&self, request: &TableCall) -> Result<Option<TableCall>, Error> {
+        if request.level() == Level::TABLES {
+            return Ok(None);
+        }
+        // A new cluster is briefly at the first level. It must not drop settings that it can store a moment later.
+        self.in_force(Level::TABLES).await?;
+        match self.in_force(request.level()).await {
+            Ok(()) => Ok(None),
+            Err(error) if matches!(error.reason, Reason::NotPossible) => {
+                request.clone().downgraded().map(Some).ok_or(error)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Deletes the items whose time to live has ended. Runs on the group's leader.
+    pub async fn expire_items(&self, group: GroupId) {
+        let Ok(group) = self.router.group(group) else { return };
+        let at_ms = self.clock.deletion_ms();
+        if group.state(|state| state.tables().expired(at_ms).next().is_some())
+            && let Err(error) = group.propose(GroupCommand::Tables(TableCommand::Expire { at_ms })).await
+        {
+            tracing::debug!("expired items stay until the next attempt: {error}");
+        }
     }
 
     /// Runs on the leader of the tables' group, for a call that came to another node. Returns the encoded [`TableReply`].
@@ -40,7 +71,7 @@ impl Service {
     async fn tables_here(&self, asked: &TableCall) -> Result<TableReply, Error> {
         let group = self.router.group(GROUP)?;
         let failed = |error: ProposeError| Error::of_proposal(GROUP, error, self.router.leader_address(GROUP));
-        self.needs_level(&group, Level::TABLES).await?;
+        self.needs_level(&group, asked.level()).await?;
         match asked {
             TableCall::Read(read) => {
                 if !planted(Bug::TableOnBelief) {

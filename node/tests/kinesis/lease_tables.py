@@ -10,6 +10,7 @@ from botocore.exceptions import ClientError
 from moto.server import ThreadedMotoServer
 
 from cluster import REGION, equal
+from table_settings import table_settings
 
 KEY = {"leaseKey": {"S": "shardId-000000000000"}}
 OTHER = {"leaseKey": {"S": "shardId-000000000001"}}
@@ -164,7 +165,7 @@ CALLS = [
     ("describe_table", {"TableName": "locks"}),
 ]
 
-# What a description is compared by. The rest is about capacity, which these tables do not have.
+# What a description is compared by. table_settings.py tests the rest.
 NOT_COMPARED = ("ResponseMetadata", "ConsumedCapacity", "ItemCollectionMetrics")
 DESCRIBED = ["TableName", "KeySchema", "ItemCount", "BillingModeSummary"]
 
@@ -206,7 +207,7 @@ def sorted_sets(value):
 
 def lease_tables(endpoints):
     logging.getLogger("werkzeug").setLevel(logging.CRITICAL)
-    moto = ThreadedMotoServer(port=0, verbose=False)
+    moto = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
     moto.start()
     try:
         host, port = moto.get_host_and_port()
@@ -228,3 +229,4 @@ def lease_tables(endpoints):
     except ClientError as error:
         equal(error.response["Error"]["Code"], "UnknownOperationException")
         assert "DescribeLimits is not served here" in error.response["Error"]["Message"], error
+    table_settings(*clients(endpoints))

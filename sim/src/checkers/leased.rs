@@ -1,6 +1,10 @@
 //! A lease in a table is taken by one client at a time, and nobody sees an older state than somebody saw before.
+//!
+//! The table also keeps its tags and its transactions' tokens. A lease that expires too early shows as a counter that goes back.
 
 use std::collections::BTreeMap;
+
+use braid_stream::limits::TABLE_TOKEN_VALID_MS;
 
 use super::{Bounds, Checker, Violation};
 use crate::history::{At, ClientId, History, Note, Ns};
@@ -8,7 +12,7 @@ use crate::history::{At, ClientId, History, Note, Ns};
 pub const CHECKER: Checker =
     Checker { name: "leased", promise: "a conditional write is made once, and reads never go back", check };
 
-pub fn check(history: &History, _: &Bounds) -> Vec<Violation> {
+pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
     let mut wrong = Vec::new();
     let mut taken: BTreeMap<u64, (At, ClientId)> = BTreeMap::new();
     // The newest counter that was known at each moment. Notes are in the order of time.
@@ -23,6 +27,12 @@ pub fn check(history: &History, _: &Bounds) -> Vec<Violation> {
                         .push(Violation::new(CHECKER.name, what).at(at).because(format!("the first time at {before}")));
                 }
                 (began_ns, counter, counter + 1)
+            }
+            // A jump of the cluster's clock may end a token's validity between two calls.
+            Note::LeaseRetryRefused { .. } if bounds.ahead_ms + bounds.behind_ms > TABLE_TOKEN_VALID_MS / 2 => continue,
+            Note::LeaseRetryRefused { .. } | Note::TableTagSeen { found: false, .. } => {
+                wrong.push(Violation::new(CHECKER.name, note.to_string()).at(at));
+                continue;
             }
             _ => continue,
         };
@@ -60,6 +70,19 @@ mod tests {
             });
         }
         script
+    }
+
+    #[test]
+    fn tags_and_tokens_are_kept() {
+        let check = |note| {
+            let script = Script::new(1);
+            script.recorder.note(note);
+            script.check()
+        };
+        let client = ClientId(1);
+        only(&[], check(Note::TableTagSeen { client, found: true }));
+        only(&["leased"], check(Note::TableTagSeen { client, found: false }));
+        only(&["leased"], check(Note::LeaseRetryRefused { client, counter: 1 }));
     }
 
     #[test]

@@ -215,6 +215,12 @@ impl fmt::Display for Note {
             Note::LockedOut { stream, value } => write!(f, "value {value} comes too late for {stream}"),
             Note::NumberTaken { stream, value } => write!(f, "the number of value {value} is taken in {stream}"),
             Note::ToldStored { stream, value } => write!(f, "value {value} is stored in {stream}, the cluster says"),
+            Note::LeaseRetryRefused { client, counter } => {
+                write!(f, "{client} repeats its transaction from counter {counter}, and is refused")
+            }
+            Note::TableTagSeen { client, found } => {
+                write!(f, "{client} {} its tag on the lease table", if *found { "finds" } else { "misses" })
+            }
             Note::LeaseSeen { client, counter, .. } => write!(f, "{client} sees the lease at counter {counter}"),
             Note::LeaseTaken { client, counter, .. } => {
                 write!(f, "{client} has taken the lease from counter {counter}")

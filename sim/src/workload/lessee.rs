@@ -22,6 +22,11 @@ use crate::history::Note;
 const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=test/20300101/us-east-1/dynamodb/aws4_request, \
                       SignedHeaders=host;x-amz-date, Signature=00";
 
+const ARN: &str = "arn:aws:dynamodb:us-east-1:000000000000:table/leases";
+
+/// When the lease expires: later than any simulated clock shows.
+const FAR_FUTURE_S: &str = "99999999999";
+
 /// The nodes' tables.
 struct Tables {
     channels: BTreeMap<Arc<str>, Channel>,
@@ -69,45 +74,118 @@ impl Tables {
     }
 }
 
-pub async fn work(mut actor: Actor, spec: LesseeSpec) {
-    let deadline = Duration::from_millis(actor.spec.deadline_ms);
-    let mut tables = Tables { channels: BTreeMap::new(), deadline };
-    let key = json!({ "lease": { "S": "the lease" } });
-    while !actor.is_over() {
-        actor.rest_us(spec.interval_ms * 1_000).await;
-        actor.maybe_pause().await;
-        let node = actor.node();
-        let address = actor.calls.address(node).clone();
-        let began_ns = actor.scene.recorder.now_ns();
-        let counter = match tables.call(&address, "GetItem", json!({ "TableName": "leases", "Key": key })).await {
+pub async fn work(actor: Actor, spec: LesseeSpec) {
+    let tables = Tables { channels: BTreeMap::new(), deadline: Duration::from_millis(actor.spec.deadline_ms) };
+    let mut lessee = Lessee { actor, tables, is_tagged: false };
+    let mut round = 0_u64;
+    while !lessee.actor.is_over() {
+        lessee.actor.rest_us(spec.interval_ms * 1_000).await;
+        lessee.actor.maybe_pause().await;
+        let Some(counter) = lessee.read().await else { continue };
+        if round.is_multiple_of(4) {
+            lessee.tend_settings().await;
+        }
+        if lessee.is_tagged && round.is_multiple_of(2) {
+            lessee.take_by_transaction(counter, round).await;
+        } else {
+            lessee.take(counter, "UpdateItem", update(counter)).await;
+        }
+        round += 1;
+    }
+}
+
+struct Lessee {
+    actor: Actor,
+    tables: Tables,
+    /// Whether its tag was acknowledged. From then on, the cluster's feature level also has idempotency tokens.
+    is_tagged: bool,
+}
+
+impl Lessee {
+    async fn call(&mut self, operation: &str, input: Value) -> Answer {
+        let node = self.actor.node();
+        let address = self.actor.calls.address(node).clone();
+        self.tables.call(&address, operation, input).await
+    }
+
+    /// The lease's counter. Creates the table if it is missing.
+    async fn read(&mut self) -> Option<u64> {
+        let began_ns = self.actor.scene.recorder.now_ns();
+        match self.call("GetItem", json!({ "TableName": "leases", "Key": key() })).await {
             Answer::Done(found) => {
-                let counter = found["Item"]["counter"]["N"].as_str().and_then(|it| it.parse().ok()).unwrap_or(0);
-                actor.scene.recorder.note(Note::LeaseSeen { client: actor.calls.client, began_ns, counter });
-                counter
+                let counter = found["Item"]["counter"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
+                self.actor.scene.recorder.note(Note::LeaseSeen { client: self.actor.calls.client, began_ns, counter });
+                Some(counter)
             }
             Answer::Refused(why) if why == "ResourceNotFoundException" => {
-                let schema = json!([{ "AttributeName": "lease", "KeyType": "HASH" }]);
-                let types = json!([{ "AttributeName": "lease", "AttributeType": "S" }]);
-                let table = json!({ "TableName": "leases", "KeySchema": schema, "AttributeDefinitions": types });
-                tables.call(&address, "CreateTable", table).await;
-                continue;
+                let table = json!({
+                    "TableName": "leases",
+                    "KeySchema": [{ "AttributeName": "lease", "KeyType": "HASH" }],
+                    "AttributeDefinitions": [{ "AttributeName": "lease", "AttributeType": "S" }],
+                    "ProvisionedThroughput": { "ReadCapacityUnits": 10, "WriteCapacityUnits": 10 },
+                });
+                self.call("CreateTable", table).await;
+                None
             }
-            Answer::Refused(_) | Answer::Unknown => continue,
-        };
-        let condition = if counter == 0 { "attribute_not_exists(lease)" } else { "#c = :old" };
-        let values = match counter {
-            0 => json!({ ":new": { "N": "1" } }),
-            old => json!({ ":old": { "N": old.to_string() }, ":new": { "N": (old + 1).to_string() } }),
-        };
-        let write = json!({
-            "TableName": "leases", "Key": key, "UpdateExpression": "SET #c = :new", "ConditionExpression": condition,
-            "ExpressionAttributeNames": { "#c": "counter" }, "ExpressionAttributeValues": values,
-        });
-        let began_ns = actor.scene.recorder.now_ns();
-        let node = actor.node();
-        let address = actor.calls.address(node).clone();
-        if let Answer::Done(_) = tables.call(&address, "UpdateItem", write).await {
-            actor.scene.recorder.note(Note::LeaseTaken { client: actor.calls.client, began_ns, counter });
+            Answer::Refused(_) | Answer::Unknown => None,
         }
     }
+
+    /// Turns the TTL on and sets this client's tag. Once that is done, looks for the tag.
+    async fn tend_settings(&mut self) {
+        let client = self.actor.calls.client;
+        let tag = json!({ "Key": client.to_string(), "Value": "lessee" });
+        if !self.is_tagged {
+            let ttl = json!({ "Enabled": true, "AttributeName": "expires" });
+            self.call("UpdateTimeToLive", json!({ "TableName": "leases", "TimeToLiveSpecification": ttl })).await;
+            let tagged = self.call("TagResource", json!({ "ResourceArn": ARN, "Tags": [tag] })).await;
+            self.is_tagged = matches!(tagged, Answer::Done(_));
+        } else if let Answer::Done(listed) = self.call("ListTagsOfResource", json!({ "ResourceArn": ARN })).await {
+            let found = listed["Tags"].as_array().is_some_and(|tags| tags.contains(&tag));
+            self.actor.scene.recorder.note(Note::TableTagSeen { client, found });
+        }
+    }
+
+    /// Returns whether the write was acknowledged.
+    async fn take(&mut self, counter: u64, operation: &str, write: Value) -> bool {
+        let began_ns = self.actor.scene.recorder.now_ns();
+        let is_taken = matches!(self.call(operation, write).await, Answer::Done(_));
+        if is_taken {
+            self.actor.scene.recorder.note(Note::LeaseTaken { client: self.actor.calls.client, began_ns, counter });
+        }
+        is_taken
+    }
+
+    /// Takes the lease and leaves an item that expires at once. Then repeats the request, as an SDK does after a lost response.
+    async fn take_by_transaction(&mut self, counter: u64, round: u64) {
+        let client = self.actor.calls.client;
+        let token = format!("{}-{round}", client.0);
+        let expiring = json!({ "lease": { "S": token }, "expires": { "N": (time::wall_ms() / 1_000).to_string() } });
+        let writes = json!([{ "Update": update(counter) }, { "Put": { "TableName": "leases", "Item": expiring } }]);
+        let transaction = json!({ "ClientRequestToken": token, "TransactItems": writes });
+        if self.take(counter, "TransactWriteItems", transaction.clone()).await
+            && let Answer::Refused(why) = self.call("TransactWriteItems", transaction).await
+            && ["TransactionCanceledException", "IdempotentParameterMismatchException"].contains(&why.as_str())
+        {
+            self.actor.scene.recorder.note(Note::LeaseRetryRefused { client, counter });
+        }
+    }
+}
+
+fn key() -> Value {
+    json!({ "lease": { "S": "the lease" } })
+}
+
+/// The conditional write that takes the lease from `counter`.
+fn update(counter: u64) -> Value {
+    let mut values = json!({ ":new": { "N": (counter + 1).to_string() }, ":far": { "N": FAR_FUTURE_S } });
+    if counter > 0 {
+        values[":old"] = json!({ "N": counter.to_string() });
+    }
+    let condition = if counter == 0 { "attribute_not_exists(lease)" } else { "#c = :old" };
+    json!({
+        "TableName": "leases", "Key": key(), "UpdateExpression": "SET #c = :new, expires = :far",
+        "ConditionExpression": condition,
+        "ExpressionAttributeNames": { "#c": "counter" }, "ExpressionAttributeValues": values,
+    })
 }

@@ -43,7 +43,9 @@ const PRODUCERS: u8 = 6;
 const CONSUMERS: u8 = 7;
 const ONLY_PRODUCERS: u8 = 8;
 const CONSUMERS_IDLE: u8 = 9;
-const TAGS: RangeInclusive<u8> = HEAD..=CONSUMERS_IDLE;
+const TABLE_SETTINGS: u8 = 10;
+const TABLE_TOKENS: u8 = 11;
+const TAGS: RangeInclusive<u8> = HEAD..=TABLE_TOKENS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -85,6 +87,8 @@ impl Group {
         sections::write(&mut out, CONSUMERS, consumers);
         sections::write(&mut out, ONLY_PRODUCERS, only_producers);
         sections::write(&mut out, CONSUMERS_IDLE, &consumers.idle);
+        sections::write(&mut out, TABLE_SETTINGS, &tables.settings);
+        sections::write(&mut out, TABLE_TOKENS, &tables.tokens);
         Bytes::from(out)
     }
 
@@ -108,7 +112,9 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         return Err(DecodeError::Malformed { bytes: body.len() });
     }
     let (shards, gone, settings) = (found.read(SHARDS)?, found.read(GONE)?, found.read(SETTINGS)?);
-    let (tables, mut producers) = (found.read(TABLES)?, found.read(PRODUCERS)?);
+    let mut tables: Tables = found.read(TABLES)?;
+    (tables.settings, tables.tokens) = (found.read(TABLE_SETTINGS)?, found.read(TABLE_TOKENS)?);
+    let mut producers = found.read(PRODUCERS)?;
     let mut consumers: ConsumerGroups = found.read(CONSUMERS)?;
     consumers.idle = found.read(CONSUMERS_IDLE)?;
     if planted(Bug::ProducersNotCopied) {

@@ -462,8 +462,8 @@ fn golden_sections() {
     assert_eq!(hex, GOLDEN_SECTIONS, "a format is for ever: take a new version of the section");
     assert_eq!(Group::decode(&group.encode()).unwrap(), group);
     // The output of a newer version.
-    let bytes = [&group.encode()[..], &[10, 1, 0, 0, 0, 0]].concat();
-    assert_eq!(Group::decode(&bytes), Err(DecodeError::UnknownSection { found: 10 }));
+    let bytes = [&group.encode()[..], &[200, 1, 0, 0, 0, 0]].concat();
+    assert_eq!(Group::decode(&bytes), Err(DecodeError::UnknownSection { found: 200 }));
     assert_eq!(Group::decode(&[4]), Err(DecodeError::Malformed { bytes: 0 }), "every group has an id");
 }
 

@@ -10,20 +10,28 @@
 //! |---|---|
 //! | `value` | the values of attributes |
 //! | `expression` | conditions and updates |
+//! | `command` | commands, reads, and their results |
+//! | `settings` | tags, capacity and time to live |
+//! | `tokens` | idempotency tokens of transactions |
 //!
 //! Not here: the API's texts (the node's `kinesis/tables/`).
 
+mod command;
 mod expression;
+mod settings;
+mod tokens;
 mod value;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Bound;
 
 use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
+pub use command::{Described, Scan, TableAnswer, TableCommand, TableError, TableRead, What, Write, Written};
 pub use expression::{Action, Comparison, Condition, Operand, Path, Step, Term, Unfit, update as update_item};
+pub use settings::{Capacity, SettingChange, TableSettings};
+use tokens::{Receipt, Tokens};
 pub use value::{Item, NotANumber, Number, Value, item_bytes};
 
 use crate::limits::{ITEM_BYTES_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
@@ -82,172 +90,11 @@ pub struct Table {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Tables {
     by_name: BTreeMap<TableName, Table>,
-}
-
-/// A change of the tables.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TableCommand {
-    /// Creates an empty table.
-    Create {
-        /// The leader's group time, in milliseconds since the Unix epoch.
-        at_ms: u64,
-        /// The table.
-        table: TableName,
-        /// Its key and its indexes.
-        spec: TableSpec,
-    },
-    /// Deletes a table and its items.
-    Delete {
-        /// The table.
-        table: TableName,
-    },
-    /// Changes what is not `None`.
-    Change {
-        /// The table.
-        table: TableName,
-        /// New indexes.
-        add: BTreeMap<String, Index>,
-        /// The names of indexes to delete.
-        remove: Vec<String>,
-        /// See [`TableSpec::is_protected`].
-        protect: Option<bool>,
-    },
-    /// Changes items: all or none.
-    Write(Vec<Write>),
-}
-
-/// A change of one item.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Write {
-    /// The table.
-    pub table: TableName,
-    /// What to do.
-    pub what: What,
-    /// What must be true of the item before.
-    pub condition: Condition,
-}
-
-/// What a write does.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum What {
-    /// Replaces the item.
-    Put(Item),
-    /// Changes the item with this key, and creates it if it is missing.
-    Update(Item, Vec<Action>),
-    /// Removes the item with this key.
-    Delete(Item),
-    /// Nothing, for a write whose condition counts for others.
-    Check(Item),
-}
-
-/// An item before and after a write.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Written {
-    /// `None`: there was none.
-    pub before: Option<Item>,
-    /// `None`: there is none.
-    pub after: Option<Item>,
-}
-
-/// Why tables were not changed or read.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TableError {
-    /// There is no table with this name.
-    NoTable(TableName),
-    /// There is one already.
-    Exists(TableName),
-    /// The table can't be deleted.
-    Protected(TableName),
-    /// The request does not fit the table or the item.
-    Invalid(String),
-    /// A limit of Braid's.
-    Full(String),
-    /// For each write: whether its condition holds. If not, the item that is there.
-    Conditions(Vec<Result<(), Option<Item>>>),
-}
-
-/// A question about items.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TableRead {
-    /// The names of all tables that begin with this, after `after`.
-    List {
-        /// What they begin with.
-        prefix: String,
-        /// `None`: from the first one on.
-        after: Option<TableName>,
-        /// The most names.
-        limit: usize,
-    },
-    /// A table without its items.
-    Describe(TableName),
-    /// The items with these keys, in the same order.
-    Get(Vec<(TableName, Item)>),
-    /// Items in the order of their keys.
-    Scan(Box<Scan>),
-}
-
-/// See [`TableRead::Scan`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Scan {
-    /// The table.
-    pub table: TableName,
-    /// The index whose order and attributes to use.
-    pub index: Option<String>,
-    /// For a query: what is true of the keys. It must fix the partition key.
-    pub keys: Option<Condition>,
-    /// Which items to return. The others count as seen.
-    pub filter: Condition,
-    /// The keys of the last item of the previous page.
-    pub after: Option<Item>,
-    /// The most items to look at.
-    pub limit: usize,
-    /// The most bytes to look at. One item is always looked at.
-    pub bytes: usize,
-    /// From the last key to the first.
-    pub backwards: bool,
-}
-
-/// The answer to a [`TableRead`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum TableAnswer {
-    /// Names, and whether there are more.
-    Names(Vec<TableName>, bool),
-    /// A description.
-    Table(Described),
-    /// One result per key.
-    Items(Vec<Option<Item>>),
-    /// A page of a scan.
-    Page {
-        /// What the filter lets through.
-        items: Vec<Item>,
-        /// How many items were looked at.
-        seen: usize,
-        /// Where the next page begins; `None`: this was the last one.
-        last: Option<Item>,
-    },
-}
-
-/// A table without its items.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Described {
-    /// Milliseconds since the Unix epoch.
-    pub created_ms: u64,
-    /// Its key and its indexes.
-    pub spec: TableSpec,
-    /// The number of its items.
-    pub items: usize,
-    /// Their size.
-    pub bytes: usize,
-}
-
-impl TableCommand {
-    /// The same command, stamped with the leader's time.
-    pub fn at(mut self, now_ms: u64) -> TableCommand {
-        if let TableCommand::Create { at_ms, .. } = &mut self {
-            *at_ms = now_ms;
-        }
-        self
-    }
+    /// Only those that differ from the default. This field and the next have their own checkpoint sections.
+    #[serde(skip)]
+    pub(crate) settings: BTreeMap<TableName, TableSettings>,
+    #[serde(skip)]
+    pub(crate) tokens: Tokens,
 }
 
 /// The account in a table's name.
@@ -315,44 +162,110 @@ impl Tables {
         self.by_name.iter().filter(move |(name, _)| self::owner(name) == owner).map(|(_, table)| table)
     }
 
-    /// Applies a command. Returns what each of its writes has changed.
+    /// Applies a command. For `Write`, returns what each write has changed.
     pub fn apply(&mut self, command: &TableCommand) -> Result<Vec<Written>, TableError> {
         match command {
-            TableCommand::Create { at_ms, table, spec } => {
-                if self.by_name.contains_key(table) {
-                    return Err(TableError::Exists(table.clone()));
-                }
-                if self.by_name.len() >= TABLES_MAX {
-                    return Err(TableError::Full(format!("the cluster has {TABLES_MAX} tables, which is the most")));
-                }
-                if self.of_owner(table).count() >= TABLES_MAX / TABLES_SHARE {
-                    let most = TABLES_MAX / TABLES_SHARE;
-                    return Err(TableError::Full(format!("the account has {most} tables, which is the most")));
-                }
-                let new = Table { created_ms: *at_ms, spec: spec.clone(), items: BTreeMap::new(), bytes: 0 };
-                self.by_name.insert(table.clone(), new);
+            TableCommand::Create { at_ms, table, spec } => self.create(*at_ms, table, spec, &[])?,
+            TableCommand::CreateWithSettings { at_ms, table, spec, settings } => {
+                self.create(*at_ms, table, spec, settings)?
             }
             TableCommand::Delete { table } => {
                 if self.table(table)?.spec.is_protected {
                     return Err(TableError::Protected(table.clone()));
                 }
                 self.by_name.remove(table);
+                self.settings.remove(table);
             }
-            TableCommand::Change { table, add, remove, protect } => {
-                let spec = &self.table(table)?.spec;
-                if let Some(known) = add.keys().find(|name| spec.indexes.contains_key(*name)) {
-                    return Err(TableError::Invalid(format!(
-                        "Attempting to create an index which already exists: {known}"
-                    )));
-                }
-                let spec = &mut self.by_name.get_mut(table).expect("it was just there").spec;
-                spec.indexes.retain(|name, _| !remove.contains(name));
-                spec.indexes.extend(add.clone());
-                spec.is_protected = protect.unwrap_or(spec.is_protected);
+            TableCommand::Change { table, add, remove, protect } => self.change(table, add, remove, *protect, &[])?,
+            TableCommand::ChangeWithSettings { table, add, remove, protect, settings } => {
+                self.change(table, add, remove, *protect, settings)?;
             }
             TableCommand::Write(writes) => return self.write(writes),
+            TableCommand::WriteOnce { at_ms, token, writes } => {
+                self.tokens.expire(*at_ms);
+                let receipt = Receipt::new(token, writes);
+                if !self.tokens.contains(&receipt)? {
+                    self.write(writes)?;
+                    self.tokens.insert(receipt, *at_ms);
+                }
+            }
+            TableCommand::Expire { at_ms } => {
+                let expired: Vec<_> = self.expired(*at_ms).map(|(table, key)| (table.clone(), key.clone())).collect();
+                for (table, key) in expired {
+                    self.by_name.get_mut(&table).expect("it was just there").put(key, None);
+                }
+            }
         }
         Ok(Vec::new())
+    }
+
+    /// The items whose time to live has ended.
+    pub fn expired(&self, now_ms: u64) -> impl Iterator<Item = (&TableName, &Key)> {
+        let with_ttl = self
+            .settings
+            .iter()
+            .filter_map(move |(name, settings)| Some((name, self.by_name.get(name)?, settings.expiry(now_ms)?)));
+        with_ttl.flat_map(|(name, table, has_expired)| {
+            table.items.iter().filter(move |(_, item)| has_expired(item)).map(move |(key, _)| (name, key))
+        })
+    }
+
+    fn create(
+        &mut self,
+        at_ms: u64,
+        table: &str,
+        spec: &TableSpec,
+        settings: &[SettingChange],
+    ) -> Result<(), TableError> {
+        if self.by_name.contains_key(table) {
+            return Err(TableError::Exists(table.into()));
+        }
+        if self.by_name.len() >= TABLES_MAX {
+            return Err(TableError::Full(format!("the cluster has {TABLES_MAX} tables, which is the most")));
+        }
+        if self.of_owner(table).count() >= TABLES_MAX / TABLES_SHARE {
+            let most = TABLES_MAX / TABLES_SHARE;
+            return Err(TableError::Full(format!("the account has {most} tables, which is the most")));
+        }
+        self.change_settings(table, spec, settings)?;
+        let new = Table { created_ms: at_ms, spec: spec.clone(), items: BTreeMap::new(), bytes: 0 };
+        self.by_name.insert(table.into(), new);
+        Ok(())
+    }
+
+    fn change(
+        &mut self,
+        table: &str,
+        add: &BTreeMap<String, Index>,
+        remove: &[String],
+        protect: Option<bool>,
+        settings: &[SettingChange],
+    ) -> Result<(), TableError> {
+        let mut spec = self.table(table)?.spec.clone();
+        if let Some(known) = add.keys().find(|name| spec.indexes.contains_key(*name)) {
+            return Err(TableError::Invalid(format!("Attempting to create an index which already exists: {known}")));
+        }
+        spec.indexes.retain(|name, _| !remove.contains(name));
+        spec.indexes.extend(add.clone());
+        spec.is_protected = protect.unwrap_or(spec.is_protected);
+        self.change_settings(table, &spec, settings)?;
+        self.by_name.get_mut(table).expect("it was just there").spec = spec;
+        Ok(())
+    }
+
+    fn settings(&self, table: &str) -> TableSettings {
+        self.settings.get(table).cloned().unwrap_or_default()
+    }
+
+    fn change_settings(&mut self, table: &str, spec: &TableSpec, changes: &[SettingChange]) -> Result<(), TableError> {
+        let settings = self.settings(table).changed(changes, spec)?;
+        // Defaults are not stored: older commands must not add a section that older versions can't read.
+        if settings == TableSettings::default() {
+            self.settings.remove(table);
+        } else {
+            self.settings.insert(table.into(), settings);
+        }
+        Ok(())
     }
 
     fn write(&mut self, writes: &[Write]) -> Result<Vec<Written>, TableError> {
@@ -425,6 +338,9 @@ impl Tables {
                 Ok(TableAnswer::Names(names, more))
             }
             TableRead::Describe(table) => self.table(table).map(|it| TableAnswer::Table(it.described())),
+            TableRead::DescribeWithSettings(table) => {
+                Ok(TableAnswer::TableWithSettings(self.table(table)?.described(), Box::new(self.settings(table))))
+            }
             TableRead::Get(keys) => {
                 let get = |(table, key): &(TableName, Item)| {
                     let table = self.table(table)?;
@@ -497,7 +413,7 @@ impl Tables {
         let schema = KeySchema { hash: ("key".into(), "S".into()), range: None };
         let spec = TableSpec { schema, indexes: BTreeMap::new(), is_protected: false };
         let table = Table { created_ms: 0, spec, items: BTreeMap::new(), bytes: 1 };
-        Tables { by_name: [("t".into(), table)].into() }
+        Tables { by_name: [("t".into(), table)].into(), ..Tables::default() }
     }
 
     /// Broken rules, in words.
@@ -511,6 +427,11 @@ impl Tables {
             if table.items.iter().any(|(key, item)| table.spec.schema.key(item).as_ref() != Some(key)) {
                 found.push(format!("an item of table {name} is filed under another key"));
             }
+        }
+        let orphans = self.settings.keys().filter(|name| !self.by_name.contains_key(*name));
+        found.extend(orphans.map(|name| format!("table {name} has settings and does not exist")));
+        if !self.tokens.is_consistent() {
+            found.push("the two indexes of transaction tokens differ".into());
         }
         found
     }
@@ -526,20 +447,6 @@ fn updated(schema: &KeySchema, old: &Item, actions: &[Action]) -> Result<Item, T
         None => Ok(new),
     }
 }
-
-impl fmt::Display for TableError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TableError::NoTable(table) => write!(f, "there is no table {table}"),
-            TableError::Exists(table) => write!(f, "table {table} exists already"),
-            TableError::Protected(table) => write!(f, "table {table} is protected from deletion"),
-            TableError::Invalid(why) | TableError::Full(why) => f.write_str(why),
-            TableError::Conditions(_) => f.write_str("the conditional request failed"),
-        }
-    }
-}
-
-impl std::error::Error for TableError {}
 
 #[cfg(test)]
 mod tests;

@@ -182,3 +182,62 @@ proptest! {
         prop_assert_eq!(postcard::from_bytes::<Tables>(&bytes).unwrap(), tables);
     }
 }
+
+fn configure(remove: &[&str], settings: Vec<SettingChange>) -> TableCommand {
+    let remove = remove.iter().map(|name| name.to_string()).collect();
+    TableCommand::ChangeWithSettings { table: "t".into(), add: BTreeMap::new(), remove, protect: None, settings }
+}
+
+fn index_capacity() -> SettingChange {
+    SettingChange::Capacity { index: Some("by-owner".into()), kind: Capacity::ProvisionedRead, units: Some(7) }
+}
+
+#[test]
+fn settings_change_atomically_and_end_with_their_index_or_table() {
+    let tags =
+        |count| (0..count).map(|key: usize| SettingChange::Tag { key: key.to_string(), value: Some("v".into()) });
+    let mut tables = tables();
+    assert!(tables.settings.is_empty(), "an older version could not read the checkpoint");
+    tables.apply(&configure(&[], tags(50).chain([index_capacity()]).collect())).unwrap();
+    let before = tables.clone();
+    for refused in [tags(51).collect(), vec![index_capacity()]] {
+        assert!(matches!(tables.apply(&configure(&["by-owner"], refused)), Err(TableError::Invalid(_))));
+        assert_eq!(tables, before);
+    }
+    tables.apply(&configure(&["by-owner"], Vec::new())).unwrap();
+    assert_eq!((tables.settings("t").tags.len(), tables.settings("t").capacity.len()), (50, 0));
+    tables.apply(&TableCommand::Delete { table: "t".into() }).unwrap();
+    assert_eq!(tables, Tables::default());
+}
+
+#[test]
+fn a_token_commits_once_in_ten_minutes() {
+    let mut tables = tables();
+    let mut add = |at_ms, token: &str, condition| {
+        let writes = vec![write(What::Update(key("a"), count_up()), condition)];
+        tables.apply(&TableCommand::WriteOnce { at_ms, token: token.into(), writes })?;
+        Ok(tables.by_name["t"].items[&(text("a"), None)]["counter"].clone())
+    };
+    assert!(matches!(add(0, "y", counter_is(1)), Err(TableError::Conditions(_))));
+    assert_eq!(add(10, "x", always()), Ok(number(1)));
+    assert_eq!(add(5, "x", always()), Ok(number(1)), "a new leader's clock is behind");
+    assert_eq!(add(20, "x", counter_is(1)), Err(TableError::TokenReused));
+    assert_eq!(add(30, "y", counter_is(1)), Ok(number(2)), "a refusal does not use the token up");
+    assert_eq!(add(40, "y", counter_is(1)), Ok(number(2)), "a retry succeeds although its condition is false now");
+    assert_eq!(add(600_010, "x", always()), Ok(number(2)));
+    assert_eq!(add(600_011, "x", always()), Ok(number(3)));
+}
+
+#[test]
+fn only_items_with_a_recent_past_time_expire() {
+    const NOW_S: u64 = 1_800_000_000;
+    let mut tables = tables();
+    let times = [("past", NOW_S - 1), ("present", NOW_S), ("millis", (NOW_S - 1) * 1_000), ("zero", 0)];
+    let items = times.map(|(name, time)| lease(name, None, time)).into_iter().chain([key("none")]);
+    tables.apply(&TableCommand::Write(items.map(|item| write(What::Put(item), always())).collect())).unwrap();
+    assert_eq!(tables.expired(NOW_S * 1_000).count(), 0);
+    tables.apply(&configure(&[], vec![SettingChange::TimeToLive(Some("counter".into()))])).unwrap();
+    tables.apply(&TableCommand::Expire { at_ms: NOW_S * 1_000 }).unwrap();
+    assert_eq!(all(&tables, |_| {}).0, ["millis", "none", "present", "zero"]);
+    assert_eq!(tables.check(), Vec::<String>::new());
+}

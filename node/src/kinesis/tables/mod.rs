@@ -8,20 +8,23 @@
 //!
 //! Not here: what tables do (`braid_stream::tables`), and everything else that DynamoDB can. It is refused by name.
 
+mod definition;
 mod expressions;
 pub(super) mod input;
 pub(super) mod json;
+mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_env::time::Instant;
 use braid_stream::tables::{
-    Action, Condition, Described, Index, Item, KeySchema, Scan, TableAnswer, TableCommand, TableError, TableRead,
-    TableSpec, What, Write, Written,
+    Action, Condition, Described, Item, Scan, SettingChange, TableAnswer, TableCommand, TableError, TableRead,
+    TableSettings, TableSpec, What, Write, Written,
 };
 use futures_util::FutureExt;
 use serde_json::{Value as Json, json};
 
+use self::definition::{check, description, index, known_types, schema, types};
 use self::input::Input;
 use super::identity::Identified;
 use super::names::Caller;
@@ -54,6 +57,9 @@ const ITEMS_MAX: usize = 100;
 
 /// Table names in a page: DynamoDB's.
 const NAMES_MAX: usize = 100;
+
+/// The longest `ClientRequestToken`: DynamoDB's.
+const TOKEN_CHARS_MAX: usize = 36;
 
 /// A refusal, with DynamoDB's name for it.
 #[derive(Debug)]
@@ -133,6 +139,7 @@ impl From<TableError> for TableFault {
             TableError::Invalid(why) => TableFault::invalid(why),
             TableError::Full(why) => TableFault::new("LimitExceededException", why),
             TableError::Conditions(_) => TableFault::new("ConditionalCheckFailedException", FAILED),
+            TableError::TokenReused => TableFault::new("IdempotentParameterMismatchException", error.to_string()),
         }
     }
 }
@@ -189,16 +196,18 @@ impl Asked<'_> {
             "DeleteTable" => self.delete(input).await,
             "DescribeContinuousBackups" | "UpdateContinuousBackups" => self.backups(operation, input).await,
             "DescribeTable" => self.describe(input).await,
+            "DescribeTimeToLive" => self.describe_ttl(input).await,
             "GetItem" => self.get(input).await,
             "ListTables" => self.list(input).await,
-            "ListTagsOfResource" => self.tags(operation, input).map(|()| json!({ "Tags": [] })),
+            "ListTagsOfResource" => self.tags(operation, input).await,
             "PutItem" => self.write_one(operation, input, |item, _| Ok(What::Put(item))).await,
             "Query" => self.scan(operation, input).await,
             "Scan" => self.scan(operation, input).await,
-            "TagResource" | "UntagResource" => self.tags(operation, input).map(|()| json!({})),
+            "TagResource" | "UntagResource" => self.tags(operation, input).await,
             "TransactWriteItems" => self.transact(input).await,
             "UpdateItem" => self.write_one(operation, input, |key, input| Ok(What::Update(key, input.actions()?))).await,
             "UpdateTable" => self.update(input).await,
+            "UpdateTimeToLive" => self.update_ttl(input).await,
             _ => Err(TableFault {
                 kind: "com.amazon.coral.service#UnknownOperationException".into(),
                 ..TableFault::invalid(format!(
@@ -256,15 +265,18 @@ impl Asked<'_> {
         }
     }
 
-    async fn described(&self, table: &str) -> Result<Described, TableFault> {
-        match self.read(TableRead::Describe(table.into())).await? {
-            TableAnswer::Table(it) => Ok(it),
+    async fn described(&self, table: &str) -> Result<(Described, TableSettings), TableFault> {
+        match self.read(TableRead::DescribeWithSettings(table.into())).await? {
+            TableAnswer::TableWithSettings(described, settings) => Ok((described, *settings)),
+            // The cluster's feature level has no settings yet.
+            TableAnswer::Table(described) => Ok((described, TableSettings::default())),
             _ => Err(TableFault::internal("a table was described as something else")),
         }
     }
 
     async fn description(&self, table: &str) -> Answer {
-        Ok(description(table, &self.described(table).await?))
+        let (described, settings) = self.described(table).await?;
+        Ok(description(table, &described, &settings))
     }
 
     async fn create(&self, input: Input<'_>) -> Answer {
@@ -278,14 +290,11 @@ impl Asked<'_> {
                 indexes.insert(name, index);
             }
         }
-        let streams = input.object("StreamSpecification")?.and_then(|it| it.flag("StreamEnabled").ok().flatten());
-        if streams == Some(true) {
-            return Err(TableFault::invalid("StreamSpecification: these tables have no streams of changes"));
-        }
+        let settings = settings::from_create(input)?;
         let is_protected = input.flag("DeletionProtectionEnabled")?.unwrap_or(false);
         let spec = TableSpec { schema, indexes, is_protected };
         check(&spec)?;
-        self.change(TableCommand::Create { at_ms: 0, table: table.clone(), spec }).await??;
+        self.change(TableCommand::CreateWithSettings { at_ms: 0, table: table.clone(), spec, settings }).await??;
         Ok(json!({ "TableDescription": self.description(&table).await? }))
     }
 
@@ -304,7 +313,8 @@ impl Asked<'_> {
 
     async fn update(&self, input: Input<'_>) -> Answer {
         let table = self.table("UpdateTable", input.text("TableName")?)?;
-        let mut spec = self.described(&table).await?.spec;
+        let mut spec = self.described(&table).await?.0.spec;
+        let settings = settings::from_update(input)?;
         let types = types(input, &known_types(&spec))?;
         let (mut add, mut remove) = (BTreeMap::new(), Vec::new());
         for change in input.list("GlobalSecondaryIndexUpdates")? {
@@ -323,7 +333,8 @@ impl Asked<'_> {
         if !add.is_empty() {
             check(&spec)?;
         }
-        self.change(TableCommand::Change { table: table.clone(), add, remove, protect }).await??;
+        self.change(TableCommand::ChangeWithSettings { table: table.clone(), add, remove, protect, settings })
+            .await??;
         Ok(json!({ "TableDescription": self.description(&table).await? }))
     }
 
@@ -349,16 +360,55 @@ impl Asked<'_> {
     async fn backups(&self, operation: &str, input: Input<'_>) -> Answer {
         let table = self.table(operation, input.text("TableName")?)?;
         self.described(&table).await?;
+        if let Some(recovery) = input.object("PointInTimeRecoverySpecification")?
+            && recovery.flag("PointInTimeRecoveryEnabled")? == Some(true)
+        {
+            let text = "Point-in-time recovery is not supported by Braid's lease tables; `braid backup` includes them";
+            return Err(TableFault::invalid(text));
+        }
         let recovery = json!({ "PointInTimeRecoveryStatus": "DISABLED" });
         Ok(json!({ "ContinuousBackupsDescription": {
             "ContinuousBackupsStatus": "DISABLED", "PointInTimeRecoveryDescription": recovery,
         }}))
     }
 
-    /// Tags are accepted and not kept: nothing here is billed by them.
-    fn tags(&self, operation: &str, input: Input<'_>) -> Result<(), TableFault> {
+    async fn configure(&self, table: String, settings: Vec<SettingChange>) -> Result<(), TableFault> {
+        let (add, remove) = (BTreeMap::new(), Vec::new());
+        self.change(TableCommand::ChangeWithSettings { table, add, remove, protect: None, settings }).await??;
+        Ok(())
+    }
+
+    /// TagResource, UntagResource or ListTagsOfResource.
+    async fn tags(&self, operation: &str, input: Input<'_>) -> Answer {
         let arn = Input::required("ResourceArn", input.text("ResourceArn")?)?;
-        self.table(operation, Some(arn)).map(drop)
+        let table = self.table(operation, Some(arn))?;
+        let changes = match operation {
+            "TagResource" => settings::added_tags(input)?,
+            "UntagResource" => settings::removed_tags(input)?,
+            _ => {
+                let (_, TableSettings { tags, .. }) = self.described(&table).await?;
+                let tags: Json = tags.iter().map(|(key, value)| json!({ "Key": key, "Value": value })).collect();
+                return Ok(json!({ "Tags": tags }));
+            }
+        };
+        self.configure(table, changes).await?;
+        Ok(json!({}))
+    }
+
+    async fn describe_ttl(&self, input: Input<'_>) -> Answer {
+        let table = self.table("DescribeTimeToLive", input.text("TableName")?)?;
+        let ttl = match self.described(&table).await?.1.ttl_attribute {
+            Some(attribute) => json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": attribute }),
+            None => json!({ "TimeToLiveStatus": "DISABLED" }),
+        };
+        Ok(json!({ "TimeToLiveDescription": ttl }))
+    }
+
+    async fn update_ttl(&self, input: Input<'_>) -> Answer {
+        let table = self.table("UpdateTimeToLive", input.text("TableName")?)?;
+        let (enabled, attribute) = settings::time_to_live(input)?;
+        self.configure(table, vec![SettingChange::TimeToLive(enabled.then(|| attribute.into()))]).await?;
+        Ok(json!({ "TimeToLiveSpecification": { "Enabled": enabled, "AttributeName": attribute } }))
     }
 
     async fn items(&self, keys: Vec<(String, Item)>) -> Result<Vec<Option<Item>>, TableFault> {
@@ -463,7 +513,7 @@ impl Asked<'_> {
     }
 
     async fn transact(&self, input: Input<'_>) -> Answer {
-        let mut writes = Vec::new();
+        let (mut writes, mut returns_item) = (Vec::new(), Vec::new());
         for it in input.list("TransactItems")? {
             let it = Input::of(it)?;
             let [(kind, of)] = it.fields() else {
@@ -480,15 +530,27 @@ impl Asked<'_> {
             };
             let table = self.table(operation, of.text("TableName")?)?;
             writes.push(Write { table, what, condition: of.condition()? });
+            returns_item.push(of.text("ReturnValuesOnConditionCheckFailure")? == Some("ALL_OLD"));
         }
         at_most(writes.len())?;
-        let found = match self.change(TableCommand::Write(writes)).await? {
+        let command = match input.text("ClientRequestToken")? {
+            None => TableCommand::Write(writes),
+            Some(token) if (1..=TOKEN_CHARS_MAX).contains(&token.chars().count()) => {
+                let Caller { account, region } = &self.caller;
+                TableCommand::WriteOnce { at_ms: 0, token: format!("{account}.{region}/{token}"), writes }
+            }
+            Some(_) => return Err(format!("ClientRequestToken has 1 to {TOKEN_CHARS_MAX} characters").into()),
+        };
+        let found = match self.change(command).await? {
             Ok(_) => return Ok(json!({})),
             Err(TableError::Conditions(found)) => found,
             Err(refused) => return Err(refused.into()),
         };
-        let reason = |it: &Result<(), Option<Item>>| match it {
+        let reason = |(outcome, returns_item): (&Result<(), Option<Item>>, bool)| match outcome {
             Ok(()) => json!({ "Code": "None" }),
+            Err(Some(item)) if returns_item => {
+                json!({ "Code": "ConditionalCheckFailed", "Message": FAILED, "Item": json::of_item(item) })
+            }
             Err(_) => json!({ "Code": "ConditionalCheckFailed", "Message": FAILED }),
         };
         let codes: Vec<&str> =
@@ -497,7 +559,7 @@ impl Asked<'_> {
             "Transaction cancelled, please refer cancellation reasons for specific reasons [{}]",
             codes.join(", ")
         );
-        let more = Some(("CancellationReasons", found.iter().map(reason).collect()));
+        let more = Some(("CancellationReasons", found.iter().zip(returns_item).map(reason).collect()));
         Err(TableFault { more, ..TableFault::new("TransactionCanceledException", text) })
     }
 
@@ -571,156 +633,10 @@ fn projected(item: Item, names: Option<&[String]>) -> Item {
     }
 }
 
-/// The types of key attributes: those in the request, and the known ones.
-fn types(input: Input<'_>, known: &BTreeMap<String, String>) -> Result<BTreeMap<String, String>, String> {
-    let mut types = known.clone();
-    for it in input.list("AttributeDefinitions")? {
-        let it = Input::of(it)?;
-        let name = Input::required("AttributeName", it.text("AttributeName")?)?;
-        let kind = Input::required("AttributeType", it.text("AttributeType")?)?;
-        if !["S", "N", "B"].contains(&kind) {
-            return Err(format!("AttributeType {kind} of {name}: allowed are S, N and B"));
-        }
-        types.insert(name.into(), kind.into());
-    }
-    Ok(types)
-}
-
-fn known_types(spec: &TableSpec) -> BTreeMap<String, String> {
-    let schemas = spec.indexes.values().map(|it| &it.schema).chain([&spec.schema]);
-    schemas.flat_map(KeySchema::parts).cloned().collect()
-}
-
-fn schema(input: Input<'_>, types: &BTreeMap<String, String>) -> Result<KeySchema, String> {
-    let (mut hash, mut range) = (None, None);
-    for it in input.list("KeySchema")? {
-        let it = Input::of(it)?;
-        let name = Input::required("AttributeName", it.text("AttributeName")?)?;
-        let undefined = || {
-            format!(
-                "One or more parameter values were invalid: Some index key attributes are not defined in AttributeDefinitions: {name}"
-            )
-        };
-        let part = (name.to_string(), types.get(name).ok_or_else(undefined)?.clone());
-        match it.text("KeyType")? {
-            Some("HASH") => hash = Some(part),
-            Some("RANGE") => range = Some(part),
-            _ => return Err(format!("KeyType of {name}: allowed are HASH and RANGE")),
-        }
-    }
-    Ok(KeySchema { hash: Input::required("KeySchema", hash)?, range })
-}
-
-fn index(input: Input<'_>, types: &BTreeMap<String, String>) -> Result<(String, Index), String> {
-    let name = Input::required("IndexName", input.text("IndexName")?)?.to_string();
-    let projection = input.object("Projection")?;
-    let kind = projection.map(|it| it.text("ProjectionType")).transpose()?.flatten();
-    let attributes = match (kind.unwrap_or("ALL"), projection) {
-        ("ALL", _) | (_, None) => None,
-        (_, Some(it)) => Some(
-            it.list("NonKeyAttributes")?
-                .iter()
-                .filter_map(|it| match it {
-                    raw::Raw::Text(name) => Some(name.clone()),
-                    _ => None,
-                })
-                .collect(),
-        ),
-    };
-    Ok((name, Index { schema: schema(input, types)?, attributes }))
-}
-
-/// Checks that a table's definition is within DynamoDB's limits. Every node keeps it in memory.
-fn check(spec: &TableSpec) -> Result<(), String> {
-    const INDEXES_MAX: usize = 20;
-    const PROJECTED_MAX: usize = 100;
-    const NAME_BYTES_MAX: usize = 255;
-    let projected = || spec.indexes.values().flat_map(|it| it.attributes.iter().flatten());
-    let keys = spec.indexes.values().map(|it| &it.schema).chain([&spec.schema]).flat_map(KeySchema::parts);
-    let mut names = keys.map(|(name, _)| name).chain(spec.indexes.keys()).chain(projected());
-    match (spec.indexes.len(), projected().count(), names.find(|name| name.len() > NAME_BYTES_MAX)) {
-        (indexes, ..) if indexes > INDEXES_MAX => {
-            Err(format!("the table would have {indexes} indexes; the most is {INDEXES_MAX}"))
-        }
-        (_, attributes, _) if attributes > PROJECTED_MAX => {
-            Err(format!("NonKeyAttributes: {attributes} in all indexes; the most is {PROJECTED_MAX}"))
-        }
-        (.., Some(name)) => Err(format!("a name has {} bytes; the most is {NAME_BYTES_MAX}", name.len())),
-        _ => Ok(()),
-    }
-}
-
-fn key_schema(schema: &KeySchema) -> Json {
-    let kinds = ["HASH", "RANGE"].into_iter();
-    schema.parts().zip(kinds).map(|((name, _), kind)| json!({ "AttributeName": name, "KeyType": kind })).collect()
-}
-
-fn description(table: &str, it: &Described) -> Json {
-    let (owner, name) = table.split_once('/').unwrap_or_default();
-    let (account, region) = owner.split_once('.').unwrap_or_default();
-    let arn = table_arn(account, region, name);
-    let throughput = json!({ "NumberOfDecreasesToday": 0, "ReadCapacityUnits": 0, "WriteCapacityUnits": 0 });
-    let types = known_types(&it.spec);
-    let types: Vec<Json> =
-        types.iter().map(|(name, kind)| json!({ "AttributeName": name, "AttributeType": kind })).collect();
-    let indexes = it.spec.indexes.iter().map(|(name, index)| {
-        let projection = match &index.attributes {
-            None => json!({ "ProjectionType": "ALL" }),
-            Some(names) if names.is_empty() => json!({ "ProjectionType": "KEYS_ONLY" }),
-            Some(names) => json!({ "ProjectionType": "INCLUDE", "NonKeyAttributes": names }),
-        };
-        json!({
-            "IndexName": name, "IndexStatus": "ACTIVE", "IndexArn": format!("{arn}/index/{name}"),
-            "KeySchema": key_schema(&index.schema), "Projection": projection, "ProvisionedThroughput": throughput,
-        })
-    });
-    let indexes: Vec<Json> = indexes.collect();
-    let mut described = json!({
-        "TableName": name, "TableStatus": "ACTIVE", "TableArn": arn,
-        "CreationDateTime": it.created_ms as f64 / 1_000.0,
-        "KeySchema": key_schema(&it.spec.schema), "AttributeDefinitions": types,
-        "ItemCount": it.items, "TableSizeBytes": it.bytes,
-        "BillingModeSummary": { "BillingMode": "PAY_PER_REQUEST" }, "ProvisionedThroughput": throughput,
-        "DeletionProtectionEnabled": it.spec.is_protected,
-    });
-    if !indexes.is_empty() {
-        described["GlobalSecondaryIndexes"] = indexes.into();
-    }
-    described
-}
-
 /// The names of all operations.
 #[cfg(test)]
 pub fn operations() -> impl Iterator<Item = &'static str> {
     // A transaction needs the actions of its parts.
     let actions = access::TABLE_ACTIONS.iter().copied().filter(|it| *it != "ConditionCheckItem");
     actions.chain(["TransactWriteItems"])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each definition is in the memory of every node that has the tables, and definitions once had no limits.
-    #[test]
-    fn definitions_have_limits() {
-        let schema = |name: &str| KeySchema { hash: (name.into(), "S".into()), range: None };
-        let spec = |indexes: usize, attributes: usize, name: &str| {
-            let index = |nth: usize| {
-                let attributes = (0..attributes).map(|it| format!("a{it}")).collect();
-                (format!("i{nth}"), Index { schema: schema(name), attributes: Some(attributes) })
-            };
-            TableSpec { schema: schema("key"), indexes: (0..indexes).map(index).collect(), is_protected: false }
-        };
-        for (spec, refused) in [
-            (spec(20, 5, &"k".repeat(255)), None),
-            (spec(21, 0, "k"), Some("21 indexes")),
-            (spec(2, 51, "k"), Some("NonKeyAttributes: 102")),
-            (spec(1, 0, &"k".repeat(256)), Some("256 bytes")),
-        ] {
-            let found = check(&spec).err();
-            let is_right = |why: &str| refused.is_some_and(|part| why.contains(part));
-            assert!(found.as_deref().map_or(refused.is_none(), is_right), "{found:?} instead of {refused:?}");
-        }
-    }
 }

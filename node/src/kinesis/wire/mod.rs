@@ -91,3 +91,9 @@ pub fn read(form: Form, operation: &Operation, body: &[u8]) -> Result<Structure,
 pub fn write(form: Form, output: &Structure) -> Bytes {
     encode::structure(form, output)
 }
+
+/// Formats random bytes as a version 4 UUID.
+pub(super) fn uuid(bytes: [u8; 16]) -> String {
+    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
+    format!("{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..])
+}
