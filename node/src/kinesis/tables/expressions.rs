@@ -87,14 +87,19 @@ struct Parser<'a> {
 }
 
 /// Splits a text into names, numbers and signs.
-fn words(text: &str) -> Result<Vec<&str>, String> {
+fn words<'a>(text: &'a str, given: &Given) -> Result<Vec<&'a str>, String> {
     let is_name = |it: char| it.is_ascii_alphanumeric() || it == '_' || it == '-';
     let mut words = Vec::new();
     let mut rest = text.trim_start();
     while let Some(first) = rest.chars().next() {
         let length = match first {
-            '#' | ':' => 1 + rest[1..].find(|it| !is_name(it)).unwrap_or(rest.len() - 1),
-            // A hyphen is a minus, unless it is in a name after # or :.
+            '#' | ':' => {
+                // A hyphen is a minus, unless the request defines a placeholder that contains it.
+                let end = 1 + rest[1..].find(|it| !is_name(it)).unwrap_or(rest.len() - 1);
+                let ends = || rest[..end].match_indices('-').map(|(at, _)| at).chain([end]);
+                let is_defined = |name: &str| given.names.contains_key(name) || given.values.contains_key(name);
+                ends().rfind(|end| is_defined(&rest[..*end])).or(ends().next()).unwrap_or(end)
+            }
             _ if first.is_ascii_alphanumeric() || first == '_' => {
                 rest.find(|it: char| !is_name(it) || it == '-').unwrap_or(rest.len())
             }
@@ -117,7 +122,7 @@ impl<'a> Parser<'a> {
                 text.len()
             ));
         }
-        let words = words(text)?;
+        let words = words(text, given)?;
         if words.is_empty() {
             return Err("The expression can not be empty;".into());
         }
@@ -414,6 +419,14 @@ mod tests {
         assert_eq!((shown("n"), shown("z"), shown("total")), (Some("3".into()), Some("1".into()), Some("2".into())));
         assert_eq!(new.len(), 4);
         assert_eq!(given().projection("#pk, n"), Ok(vec!["key".into(), "n".into()]));
+    }
+
+    #[test]
+    fn a_minus_needs_no_spaces() {
+        for spaced in ["#pk - :one", ":one - #pk", ":one - n", "#a-b - :two-2", "n - :one"] {
+            let parse = |term: &str| given().update(&format!("SET #pk={term}")).unwrap();
+            assert_eq!(parse(&spaced.replace(' ', "")), parse(spaced));
+        }
     }
 
     #[test]
