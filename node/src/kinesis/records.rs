@@ -25,6 +25,10 @@ use super::wire::value::{Structure, Value, time};
 use crate::call::{Child, Error, Numbers, PutOptions, Reason, Verdict};
 use crate::read::StoredRecord;
 
+/// How far an iterator's time may be ahead of the cluster's clock. Flink asks for LATEST as AT_TIMESTAMP of its own present,
+/// and even synchronized clocks differ by milliseconds. Such an iterator begins with the next record.
+const CLIENT_AHEAD_MS_MAX: u64 = 1_000;
+
 impl Asked<'_> {
     pub(super) async fn put_record(&self, mut input: Structure) -> Result<Structure, Fault> {
         let stream = self.stream(&input)?;
@@ -257,7 +261,7 @@ impl Start {
     /// Kinesis refuses an iterator whose time is in the future.
     fn not_in_the_future(&self, now_ms: u64) -> Result<(), Fault> {
         match self {
-            Start::Time(ms) if *ms > now_ms => Err(Fault::argument(format!(
+            Start::Time(ms) if *ms > now_ms + CLIENT_AHEAD_MS_MAX => Err(Fault::argument(format!(
                 "The timestampInMillis parameter cannot be greater than the currentTimestampInMillis. \
                  timestampInMillis: {ms}, currentTimestampInMillis: {now_ms}"
             ))),

@@ -261,6 +261,8 @@ def iterators(endpoints):
     found = texts(kinesis.read("s", shard, "AT_TIMESTAMP", Timestamp=third)[0])
     assert found[-3:] == ["2", "3", "4"], found
     equal(texts(kinesis.read("s", shard, "AT_TIMESTAMP", Timestamp=1_000_000_000)[0]), ["0", "1", "2", "3", "4"])
+    # The present of a client whose clock is slightly ahead.
+    equal(kinesis.read("s", shard, "AT_TIMESTAMP", Timestamp=time.time() + 0.5)[0], [])
 
     no = "InvalidArgumentException"
     ask = {"StreamName": "s", "ShardId": shard}
