@@ -48,6 +48,7 @@ def table(endpoints):
     model = botocore.session.get_session().get_service_model("kinesis")
     newest = ("Channel", "Queue", "DistributionStrategy")
     left_out = {"RecordDistributionStrategy", "ChannelCount", "QueueCount", "ChannelCountLimit"}
+    unsupported = ("RecordDistributionStrategy", "AUTO")
     also_required = {("PutRecordInput", "PartitionKey"), ("PutRecordsRequestEntry", "PartitionKey")}
     operations = [it for it in model.operation_names if not any(word in it for word in newest)]
     equal(sorted(name for is_operation, name in ours if is_operation), sorted(operations))
@@ -68,7 +69,7 @@ def table(endpoints):
             members = [
                 f"{name}{'!' if name in needed else ''}:{member.name}"
                 for name, member in shape.members.items()
-                if name not in left_out
+                if name not in left_out or shape.name.endswith("Input")
             ]
             return ("struct", " ".join(members))
         words = []
@@ -77,7 +78,7 @@ def table(endpoints):
         elif shape.type_name == "map":
             words = [shape.key.name, shape.value.name, bounds(shape)]
         elif raw.get("enum"):
-            return ("enum", " ".join(raw["enum"]))
+            return ("enum", " ".join(value for value in raw["enum"] if (shape.name, value) != unsupported))
         else:
             pattern = raw.get("pattern", "")
             # The whole text must match. Kinesis's messages leave out the anchors.
@@ -98,7 +99,9 @@ def table(endpoints):
 def life_of_a_stream(endpoints):
     kinesis = Kinesis(endpoints)
     before = time.time()
-    made = kinesis.create("orders", 3)
+    made = kinesis.create("orders", 3, RecordDistributionStrategy="USER_PARTITION_KEY")
+    text = refused("ValidationException", kinesis.create, name="spread", RecordDistributionStrategy="AUTO")
+    assert "recordDistributionStrategy" in text and "[USER_PARTITION_KEY]" in text, text
     equal(made["StreamARN"], f"arn:aws:kinesis:{REGION}:{ACCOUNT}:stream/orders")
     equal((made["OpenShardCount"], made["RetentionPeriodHours"], made["EncryptionType"]), (3, 24, "NONE"))
     assert abs(made["StreamCreationTimestamp"].timestamp() - before) < 30
