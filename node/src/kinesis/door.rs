@@ -38,11 +38,12 @@ use tracing::Instrument;
 
 use super::identity::Identified;
 use super::pages::{Page, refuse_grpc};
+use super::stray::called;
 use super::sts;
 use super::subscribe::Frames;
 use super::tables::{self, TableFault};
 use super::wire::fault::{Fault, FaultKind};
-use super::wire::table::{Operation, table};
+use super::wire::table::Operation;
 use super::wire::{self, Form};
 use super::{Answer, Face, Shared};
 use crate::intake::{Received, Refusal};
@@ -61,9 +62,6 @@ const BEGINNING_BYTES: usize = 64;
 /// How long a call waits on a node that has just started and whose catalog is not open yet. Opening takes one to three
 /// seconds, and an SDK makes its three attempts in less.
 const OPENING_WAIT: Duration = Duration::from_secs(5);
-
-/// The prefix of `X-Amz-Target`.
-const SERVICE: &str = "Kinesis_20131202";
 
 /// The header for Braid's details of a refusal. They can't be added to Kinesis' message, because clients compare that.
 const DETAIL: &str = "x-braid-detail";
@@ -130,7 +128,7 @@ async fn wrong_port(request: Request<Body>) -> Response<Body> {
 }
 
 /// How a request ends: with a body in a known form, or without one.
-enum Ending {
+pub(super) enum Ending {
     /// The call's output.
     Done(Form, Bytes),
     /// A stream of events.
@@ -139,6 +137,8 @@ enum Ending {
     Refused(Form, Fault),
     /// Not a call of this API. The content type is the one that Kinesis uses here, if any.
     Foreign(StatusCode, Option<&'static str>, String),
+    /// A response of the lease tables, whose checksum DynamoDB's clients verify.
+    Table(StatusCode, String),
     /// A browser's preflight request (CORS).
     Preflight,
 }
@@ -156,10 +156,12 @@ pub(super) async fn answer(face: Arc<Shared>, request: Request<Body>) -> Respons
         false => ending(face, request, unread.clone()).await,
     };
     let preflight = matches!(ending, Ending::Preflight);
-    let mut detail = None;
+    let mut headers = HeaderMap::new();
     let (status, content_type, body) = match ending {
         Ending::Done(form, body) => (StatusCode::OK, Some(form.content_type()), whole(unread.tie(body))),
         Ending::Events(frames) => {
+            // Otherwise nginx holds events back until its buffer is full.
+            headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
             let frames = frames.map(|frame| Ok::<_, Infallible>(Frame::data(frame)));
             let body = unread.tie_body(Body::new(StreamBody::new(frames)));
             (StatusCode::OK, Some("application/vnd.amazon.eventstream"), body)
@@ -167,20 +169,24 @@ pub(super) async fn answer(face: Arc<Shared>, request: Request<Body>) -> Respons
         Ending::Refused(form, fault) => {
             let status = StatusCode::from_u16(fault.kind.status()).expect("every kind has a status");
             let body = whole(wire::write(form, &fault.body()));
-            detail = fault.detail.and_then(|it| HeaderValue::from_str(&it).ok());
+            if let Some(detail) = fault.detail.and_then(|text| HeaderValue::from_str(&text).ok()) {
+                headers.insert(DETAIL, detail);
+            }
             (status, Some(form.content_type()), body)
         }
         Ending::Foreign(status, content_type, text) => (status, content_type, whole(Bytes::from(text))),
+        Ending::Table(status, json) => {
+            headers.insert("x-amz-crc32", crc32fast::hash(json.as_bytes()).into());
+            (status, Some(tables::JSON), whole(Bytes::from(json)))
+        }
         Ending::Preflight => (StatusCode::OK, None, whole(Bytes::new())),
     };
     let mut response = Response::new(body);
     *response.status_mut() = status;
+    *response.headers_mut() = headers;
     let headers = response.headers_mut();
     if let Some(content_type) = content_type {
         headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    }
-    if let Some(detail) = detail {
-        headers.insert(DETAIL, detail);
     }
     identify(headers);
     // An SDK retries over the same connection. Closing it lets the SDK connect to another node, which may be able to
@@ -285,75 +291,6 @@ async fn unneeded(body: Body, most: usize, until: Instant) -> Vec<u8> {
     }
 }
 
-/// Requests that are not calls of this API, by how Kinesis answers them; kinesalite's tests recorded the answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stray {
-    /// The request names no operation.
-    Denied,
-    /// The request names an operation, but its content type is unknown.
-    Unknown,
-    /// The content type is known, but the operation does not exist.
-    NoOperation(Form),
-    /// The request has no body; the operation may exist or not.
-    NoBody(Form, FaultKind),
-    /// The content type of older AWS services. Kinesis reads it and serves no operation in it.
-    Older,
-}
-
-impl Stray {
-    /// `body`: as much of the request's body as was read.
-    fn ending(self, body: &[u8]) -> Ending {
-        let older = |status, kind: &str| {
-            let text = format!(r#"{{"Output":{{"__type":"com.amazon.coral.service#{kind}"}},"Version":"1.0"}}"#);
-            Ending::Foreign(status, Some("application/json"), text)
-        };
-        match self {
-            Stray::Denied => {
-                let text = "<AccessDeniedException>\n  <Message>Unable to determine service/operation name to be \
-                            authorized</Message>\n</AccessDeniedException>\n";
-                Ending::Foreign(StatusCode::FORBIDDEN, None, text.to_string())
-            }
-            Stray::Unknown => {
-                Ending::Foreign(StatusCode::NOT_FOUND, None, "<UnknownOperationException/>\n".to_string())
-            }
-            Stray::NoOperation(form) if !form.may_begin(body) => Ending::Refused(form, Fault::unreadable()),
-            Stray::NoOperation(form) => Ending::Refused(form, Fault::bare(FaultKind::UnknownOperation)),
-            Stray::NoBody(form, kind) => Ending::Refused(form, Fault::bare(kind)),
-            Stray::Older if Form::Json.may_begin(body) => older(StatusCode::NOT_FOUND, "UnknownOperationException"),
-            Stray::Older => older(StatusCode::BAD_REQUEST, "SerializationException"),
-        }
-    }
-}
-
-/// The operation that a request calls and the form of its body, or the kind of stray request that it is.
-fn called(
-    method: &Method,
-    content_type: &str,
-    target: &str,
-    without_body: bool,
-) -> Result<(Form, &'static Operation), Stray> {
-    if *method != Method::POST {
-        return Err(Stray::Denied);
-    }
-    let mut parts = target.split('.');
-    let (service, name) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
-    let operation = table().operation(name).filter(|_| service == SERVICE);
-    let form = Form::of(content_type);
-    if without_body {
-        // Kinesis answers an unknown content type as if it were CBOR.
-        let form = form.unwrap_or(Form::Cbor);
-        let kind = if operation.is_some() { FaultKind::Serialization } else { FaultKind::UnknownOperation };
-        return Err(Stray::NoBody(form, kind));
-    }
-    match (form, operation) {
-        (Some(form), Some(operation)) => Ok((form, operation)),
-        (Some(form), None) => Err(Stray::NoOperation(form)),
-        (None, _) if wire::media_type(content_type) == "application/json" => Err(Stray::Older),
-        (None, _) if service.is_empty() || name.is_empty() => Err(Stray::Denied),
-        (None, _) => Err(Stray::Unknown),
-    }
-}
-
 /// Answers a call about tables.
 async fn serve_tables(face: &Shared, operation: &str, request: Request<Body>, until: Instant) -> Ending {
     let method = method(operation);
@@ -376,7 +313,7 @@ async fn serve_tables(face: &Shared, operation: &str, request: Request<Body>, un
     };
     face.metrics.requests.done(method, code(outcome as i32), started.elapsed());
     let status = StatusCode::from_u16(status).expect("every fault has a status");
-    Ending::Foreign(status, Some(tables::JSON), body)
+    Ending::Table(status, body)
 }
 
 /// Room for a call that has arrived.
@@ -465,7 +402,7 @@ fn outcome(ending: &Ending) -> &'static str {
     use tonic::Code;
     let it = match ending {
         Ending::Done(..) | Ending::Events(_) | Ending::Preflight => Code::Ok,
-        Ending::Foreign(..) => Code::Unimplemented,
+        Ending::Foreign(..) | Ending::Table(..) => Code::Unimplemented,
         Ending::Refused(_, fault) => match fault.kind {
             FaultKind::AccessDenied => Code::PermissionDenied,
             FaultKind::ExpiredToken
@@ -491,60 +428,4 @@ fn outcome(ending: &Ending) -> &'static str {
         },
     };
     code(it as i32)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Request: method, content type, target, body. Expected answer: status, content type, body.
-    type Row = (&'static str, &'static str, &'static str, &'static str, (u16, Option<&'static str>, &'static str));
-
-    /// kinesalite's test/connection.js, recorded from Kinesis.
-    #[test]
-    fn what_is_not_a_call_is_answered_as_by_the_service() {
-        const GOOD: &str = "Kinesis_20131202.ListStreams";
-        const DENIED: &str = "<AccessDeniedException>\n  <Message>Unable to determine service/operation name to be authorized</Message>\n</AccessDeniedException>\n";
-        const UNKNOWN: &str = r#"{"__type":"UnknownOperationException"}"#;
-        const UNREADABLE: &str = r#"{"__type":"SerializationException"}"#;
-        const OLDER_UNKNOWN: &str =
-            r#"{"Output":{"__type":"com.amazon.coral.service#UnknownOperationException"},"Version":"1.0"}"#;
-        const OLDER_UNREADABLE: &str =
-            r#"{"Output":{"__type":"com.amazon.coral.service#SerializationException"},"Version":"1.0"}"#;
-        const NO_OPERATION: &str = "<UnknownOperationException/>\n";
-        let rows: &[Row] = &[
-            ("GET", "", "", "", (403, None, DENIED)),
-            ("PUT", wire::JSON, GOOD, "{}", (403, None, DENIED)),
-            ("DELETE", "", "", "", (403, None, DENIED)),
-            ("POST", "", "", "", (400, Some(wire::CBOR), UNKNOWN)),
-            ("POST", "", GOOD, "", (400, Some(wire::CBOR), UNREADABLE)),
-            ("POST", "", "Kinesis_20131202.", "", (400, Some(wire::CBOR), UNKNOWN)),
-            ("POST", "", "Whatever.ListStreams", "", (400, Some(wire::CBOR), UNKNOWN)),
-            ("POST", "application/x-amz-json-1.0", "", "", (400, Some(wire::CBOR), UNKNOWN)),
-            ("POST", "application/json", GOOD, "", (400, Some(wire::CBOR), UNREADABLE)),
-            ("POST", wire::JSON, "", "", (400, Some(wire::JSON), UNKNOWN)),
-            ("POST", wire::JSON, GOOD, "", (400, Some(wire::JSON), UNREADABLE)),
-            ("POST", "", "", "{}", (403, None, DENIED)),
-            ("POST", "text/plain", "Kinesis_20131202.", "{}", (403, None, DENIED)),
-            ("POST", "text/plain", GOOD, "{}", (404, None, NO_OPERATION)),
-            ("POST", "application/json", GOOD, "{}", (404, Some("application/json"), OLDER_UNKNOWN)),
-            ("POST", "application/json", GOOD, "hello", (400, Some("application/json"), OLDER_UNREADABLE)),
-            ("POST", "     application/json     ;", GOOD, "hello", (400, Some("application/json"), OLDER_UNREADABLE)),
-            ("POST", wire::JSON, "Kinesis_20131202.Whatever", "{}", (400, Some(wire::JSON), UNKNOWN)),
-            ("POST", wire::JSON, "Kinesis_20131202.Whatever", "hello", (400, Some(wire::JSON), UNREADABLE)),
-        ];
-        for (method, content_type, target, body, (status, form, text)) in rows {
-            let method = Method::from_bytes(method.as_bytes()).unwrap();
-            let stray = called(&method, content_type, target, body.is_empty()).unwrap_err();
-            let told = match stray.ending(body.as_bytes()) {
-                Ending::Foreign(status, form, text) => (status.as_u16(), form, text),
-                Ending::Refused(form, fault) => {
-                    let json = wire::write(Form::Json, &fault.body()).to_vec();
-                    (fault.kind.status(), Some(form.content_type()), String::from_utf8(json).unwrap())
-                }
-                _ => panic!("{method} {content_type} {target} {body} is a call"),
-            };
-            assert_eq!(told, (*status, *form, text.to_string()), "{method} {content_type:?} {target:?} {body:?}");
-        }
-    }
 }

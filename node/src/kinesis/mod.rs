@@ -32,6 +32,7 @@ mod records;
 mod requests_tests;
 mod shards;
 mod signature;
+mod stray;
 mod streams;
 mod sts;
 mod subscribe;

@@ -719,6 +719,7 @@ def consumers(endpoints):
 
     def subscribe(**start):
         answer = kinesis.subscribe_to_shard(ConsumerARN=consumer, ShardId=shard, StartingPosition=start)
+        equal(answer["ResponseMetadata"]["HTTPHeaders"]["x-accel-buffering"], "no")
         return iter(answer["EventStream"])
 
     def later(**start):

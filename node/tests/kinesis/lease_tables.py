@@ -3,6 +3,7 @@ answers."""
 
 import itertools
 import logging
+import zlib
 
 import boto3
 from botocore.config import Config
@@ -205,6 +206,10 @@ def sorted_sets(value):
     return [sorted_sets(it) for it in value] if isinstance(value, list) else value
 
 
+def verify_checksum(http_response, **_):
+    equal(http_response.headers.get("x-amz-crc32"), str(zlib.crc32(http_response.content)))
+
+
 def lease_tables(endpoints):
     logging.getLogger("werkzeug").setLevel(logging.CRITICAL)
     moto = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
@@ -212,7 +217,10 @@ def lease_tables(endpoints):
     try:
         host, port = moto.get_host_and_port()
         (theirs,) = clients([f"http://{host}:{port}"])
-        ours = itertools.cycle(clients(endpoints))
+        nodes = list(clients(endpoints))
+        for node in nodes:
+            node.meta.events.register("after-call", verify_checksum)
+        ours = itertools.cycle(nodes)
         differ = []
         for operation, arguments in CALLS:
             expected, found = answer(theirs, operation, arguments), answer(next(ours), operation, arguments)
