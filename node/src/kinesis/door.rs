@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  request ─▶ gRPC? ─▶ yes: the gRPC API, unless it comes from a web page
-//!             ├ a token for a key? ─▶ `Sts`
+//!             ├ a form? ─▶ `sts`
 //!             └ no ─▶ from a web page that is not allowed? ─▶ a call? ─▶ a known key? ─▶ body, bounded ─▶ a place? ─▶ signed? ─▶ read ─▶ serve ─▶ answer
 //!                     └ no ─▶ XML, JSON or CBOR, as Kinesis answers it (`Stray`)
 //! ```
@@ -238,18 +238,9 @@ async fn ending(face: Arc<Shared>, request: Request<Body>, unread: Unread) -> En
         let operation = operation.to_string();
         return Box::pin(serve_tables(&face, &operation, request, until)).await;
     }
-    if let Some(sts) = &face.sts
-        && *request.method() == Method::POST
-        && wire::media_type(content_type) == sts::FORM
-    {
-        let from = request.extensions().get().and_then(OtherEnd::address);
-        return match receive(&face, request.into_body(), sts::BODY_BYTES_MAX, until).await {
-            Ok(received) => {
-                let (status, xml) = sts.answer(&face.service, &received.bytes(), from);
-                Ending::Foreign(status, Some(sts::XML), xml)
-            }
-            Err(fault) => Ending::Refused(Form::Json, fault),
-        };
+    if *request.method() == Method::POST && target.is_empty() && wire::media_type(content_type) == sts::FORM {
+        let (status, xml) = sts::response(Box::pin(serve_sts(&face, request, until)).await);
+        return Ending::Foreign(status, Some(sts::XML), xml);
     }
     let called = called(request.method(), content_type, target, request.body().is_end_stream());
     let (form, operation) = match called {
@@ -314,6 +305,20 @@ async fn serve_tables(face: &Shared, operation: &str, request: Request<Body>, un
     face.metrics.requests.done(method, code(outcome as i32), started.elapsed());
     let status = StatusCode::from_u16(status).expect("every fault has a status");
     Ending::Table(status, body)
+}
+
+/// Serves a call of STS. Only a token exchange is unsigned, so a node that offers none takes no body from an unknown sender.
+async fn serve_sts(face: &Shared, request: Request<Body>, until: Instant) -> Result<String, sts::Refused> {
+    let (head, body) = request.into_parts();
+    let claim = match face.identity.claim(&head, face.service.now_ms()) {
+        Err(fault) if face.sts.is_none() => {
+            unneeded(body, sts::BODY_BYTES_MAX, until).await;
+            return Err(fault.into());
+        }
+        claim => claim,
+    };
+    let received = receive(face, body, sts::BODY_BYTES_MAX, until).await?;
+    sts::serve(face, claim, &received.bytes(), head.extensions.get().and_then(OtherEnd::address))
 }
 
 /// Room for a call that has arrived.

@@ -1,17 +1,24 @@
-//! `AssumeRoleWithWebIdentity` of AWS' security token service (STS): gives a program that has a token of an OpenID provider
-//! a temporary access key.
+//! Two operations of AWS' security token service (STS).
 //!
-//! AWS' SDKs call it by themselves if `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` and `AWS_ENDPOINT_URL_STS` are set.
+//! `GetCallerIdentity` tells a caller its account, from which tools such as Terraform build ARNs. As on AWS, it needs a valid
+//! signature and no permission.
+//!
+//! `AssumeRoleWithWebIdentity` exchanges a token of an OpenID provider for a temporary access key. AWS' SDKs call it by
+//! themselves if `AWS_WEB_IDENTITY_TOKEN_FILE`, `AWS_ROLE_ARN` and `AWS_ENDPOINT_URL_STS` are set.
 //!
 //! Not here: the other operations of STS.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use braid_stream::catalog::UserId;
 use http::StatusCode;
 
+use super::Shared;
+use super::identity::{Claim, Identified};
 use super::signature::parameters;
+use super::wire::fault::{Fault, FaultKind};
 use crate::access::{KeyRefused, Keys, Principal, Provider, TokenError, Who};
 use crate::audit::Event;
 use crate::service::Service;
@@ -23,7 +30,10 @@ pub const XML: &str = "text/xml";
 /// The longest request: a token has some kilobytes.
 pub const BODY_BYTES_MAX: usize = 64 << 10;
 
-/// The only operation.
+const SERVED: &str =
+    "of STS and IAM, a node serves only GetCallerIdentity and, if oidc_issuer is set, AssumeRoleWithWebIdentity";
+
+/// The operation that exchanges a token.
 const ACTION: &str = "AssumeRoleWithWebIdentity";
 
 /// How long a key is valid, if the request doesn't say it; and the limits. All as in STS.
@@ -36,30 +46,83 @@ pub struct Sts {
     pub keys: Keys,
 }
 
-struct Refused(StatusCode, &'static str, String);
+/// A refusal: its status, STS's error code, and a message.
+pub struct Refused(StatusCode, &'static str, String);
 
-impl Sts {
-    /// Answers a request with this body, from this address.
-    pub fn answer(&self, service: &Service, body: &[u8], from: Option<IpAddr>) -> (StatusCode, String) {
-        match self.exchange(service, &String::from_utf8_lossy(body), from) {
-            Ok(xml) => (StatusCode::OK, xml),
-            Err(Refused(status, code, why)) => {
-                let why = escaped(&why);
-                let xml = format!(
-                    "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><Error><Type>Sender</Type>\
-                     <Code>{code}</Code><Message>{why}</Message></Error></ErrorResponse>"
-                );
-                (status, xml)
-            }
+/// Serves the request in `body`, which came from the address `from`. Returns the XML of the result.
+pub(super) fn serve(
+    face: &Shared,
+    claim: Result<Claim<'_>, Fault>,
+    body: &[u8],
+    from: Option<IpAddr>,
+) -> Result<String, Refused> {
+    let given = parameters(&String::from_utf8_lossy(body).replace('+', " "));
+    match (given.get("Action").map(String::as_str), &face.sts) {
+        (Some("GetCallerIdentity"), _) => Ok(caller_identity(&claim?.prove(body, "sts")?)),
+        (Some(ACTION), Some(sts)) => sts.exchange(&face.service, &given, from),
+        _ => Err(Refused(StatusCode::BAD_REQUEST, "InvalidAction", SERVED.into())),
+    }
+}
+
+/// The status and body for a result or a refusal.
+pub fn response(served: Result<String, Refused>) -> (StatusCode, String) {
+    match served {
+        Ok(xml) => (StatusCode::OK, xml),
+        Err(Refused(status, code, why)) => {
+            let (culprit, why) = (if status.is_server_error() { "Receiver" } else { "Sender" }, escaped(&why));
+            let xml = format!(
+                "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><Error><Type>{culprit}</Type>\
+                 <Code>{code}</Code><Message>{why}</Message></Error></ErrorResponse>"
+            );
+            (status, xml)
         }
     }
+}
 
-    fn exchange(&self, service: &Service, form: &str, from: Option<IpAddr>) -> Result<String, Refused> {
+impl From<Fault> for Refused {
+    fn from(fault: Fault) -> Refused {
+        let why = fault.message.unwrap_or_default();
+        let forbidden = |code, why| Refused(StatusCode::FORBIDDEN, code, why);
+        match fault.kind {
+            FaultKind::MissingAuthenticationToken => {
+                forbidden("MissingAuthenticationToken", format!("the request is not signed; {SERVED}"))
+            }
+            FaultKind::UnrecognizedClient => forbidden("InvalidClientTokenId", why),
+            FaultKind::InvalidSignature => forbidden("SignatureDoesNotMatch", why),
+            FaultKind::ExpiredToken => forbidden("ExpiredToken", why),
+            kind => Refused(StatusCode::from_u16(kind.status()).expect("every kind has a status"), kind.name(), why),
+        }
+    }
+}
+
+/// Without access keys, a caller is the root user of its account.
+fn caller_identity(identified: &Identified) -> String {
+    let account = &identified.caller.account;
+    let (arn, id) = match &identified.principal.who {
+        Who::User(user) => (escaped(&user.arn()), escaped(&user.name)),
+        Who::Anybody | Who::Node => (format!("arn:aws:iam::{account}:root"), account.clone()),
+    };
+    format!(
+        "<GetCallerIdentityResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><GetCallerIdentityResult>\
+         <Arn>{arn}</Arn><UserId>{id}</UserId><Account>{account}</Account></GetCallerIdentityResult>\
+         </GetCallerIdentityResponse>"
+    )
+}
+
+impl Sts {
+    fn exchange(
+        &self,
+        service: &Service,
+        given: &BTreeMap<String, String>,
+        from: Option<IpAddr>,
+    ) -> Result<String, Refused> {
         let refused = |code, why: &str| Refused(StatusCode::BAD_REQUEST, code, why.to_string());
-        let given = parameters(&form.replace('+', " "));
         let field = |name: &str| given.get(name).map(String::as_str);
-        if field("Action") != Some(ACTION) {
-            return Err(refused("InvalidAction", "this node serves only AssumeRoleWithWebIdentity"));
+        // An empty list is sent as `PolicyArns=`, and restricts nothing.
+        if given.iter().any(|(name, value)| name.starts_with("Policy") && !value.is_empty()) {
+            let why = "session policies (Policy, PolicyArns) are not supported: a temporary key has all permissions of its \
+                       user, so restrict the user's policy instead";
+            return Err(refused("ValidationError", why));
         }
         let token = field("WebIdentityToken").unwrap_or_default();
         let name = self.provider.user(token).map_err(|why| match why {

@@ -29,7 +29,7 @@ from botocore.credentials import Credentials
 from botocore.eventstream import EventStreamBuffer
 from botocore.exceptions import ClientError
 
-from cluster import ACCOUNT, BOUND_S, REGION, Kinesis, equal, refused, wait
+from cluster import ACCOUNT, BOUND_S, REGION, Kinesis, caller_identity, equal, refused, wait
 from kcl import KCL_2, KCL_3, Worker, java
 from key_service import key_service
 from lease_tables import clients as dynamodb
@@ -449,6 +449,8 @@ def namespaces(endpoints):
     equal(home.status("same"), "ACTIVE")
     text = refused("ResourceNotFoundException", other.describe_stream, StreamName="same")
     equal(text, "Stream same under account 123456789012 not found.")
+    for key, account in (("test", ACCOUNT), ("123456789012", "123456789012")):
+        equal(caller_identity(endpoints[0], key), (account, f"arn:aws:iam::{account}:root", account))
 
 
 def refusals(endpoints):
@@ -809,6 +811,12 @@ def signatures(endpoints):
     assert text.startswith("The request signature we calculated does not match"), text
     text = refused("UnrecognizedClientException", Kinesis(endpoints, key="AKIDNOBODY").list_streams)
     equal(text, "The security token included in the request is invalid.")
+
+    # GetCallerIdentity needs a valid signature, and no permission.
+    equal(caller_identity(endpoints[0], "AKIDREADER", "reader"), (ACCOUNT, f"arn:aws:iam::{ACCOUNT}:user/reader", "reader"))
+    equal(caller_identity(endpoints[0], "AKIDSTRANGER", "stranger")[0], "123456789012")
+    refused("SignatureDoesNotMatch", caller_identity, endpoint=endpoints[0], key="AKIDREADER")
+    refused("InvalidClientTokenId", caller_identity, endpoint=endpoints[0], key="AKIDNOBODY")
 
     # A signed request whose body was changed; one that is too old; one with its signature in the URL.
     credentials = Credentials("AKIDOWNER", "owner's secret/+")

@@ -83,3 +83,9 @@ def refused(code, call, **arguments):
 
 def equal(found, expected):
     assert found == expected, f"{found!r} instead of {expected!r}"
+
+
+def caller_identity(endpoint, key, secret="secret"):
+    sts = boto3.client("sts", REGION, endpoint_url=endpoint, aws_access_key_id=key, aws_secret_access_key=secret)
+    identity = sts.get_caller_identity()
+    return identity["Account"], identity["Arn"], identity["UserId"]

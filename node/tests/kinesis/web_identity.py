@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
 
-from cluster import ACCOUNT, REGION, Kinesis, equal, refused, wait
+from cluster import ACCOUNT, REGION, Kinesis, caller_identity, equal, refused, wait
 
 
 def encoded(data):
@@ -88,3 +88,9 @@ def web_identity(endpoints):
     refused("InvalidIdentityToken", assume, token=provider.token("system:reader", aud="somebody else"))
     refused("InvalidIdentityToken", assume, token=Provider().token("system:reader"))
     refused("ExpiredTokenException", assume, token=provider.token("system:reader", exp=int(time.time()) - 600))
+
+    token = provider.token("system:reader")
+    made = assume(token, PolicyArns=[])["Credentials"]
+    equal(caller_identity(endpoints[0], made["AccessKeyId"], made["SecretAccessKey"])[2], "oidc=system=reader")
+    for restriction in ({"Policy": "{}"}, {"PolicyArns": [{"arn": "arn:aws:iam::aws:policy/ReadOnlyAccess"}]}):
+        assert "session policies" in refused("ValidationError", assume, token=token, **restriction)
