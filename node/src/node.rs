@@ -182,7 +182,7 @@ impl Node {
         let callers = secrets.keys.clone().map_or(Callers::Anybody, Callers::Users);
         let kinesis = open_kinesis(&config, &service, intake, secrets);
         let tls = tasks.open_client_tls(&config).await?;
-        let kinesis_address = tasks.serve_kinesis(&config, &kinesis, tls.clone()).await?;
+        let kinesis_address = tasks.serve_kinesis(&config, service.clone(), &kinesis, tls.clone()).await?;
         let together = kinesis_address.is_none().then(|| kinesis.clone());
         tasks.serve_clients(listeners.client, service.clone(), edge.for_callers(callers), together, tls);
         let metrics_server = match config.metrics_listen {
@@ -456,6 +456,7 @@ impl Tasks {
     async fn serve_kinesis(
         &mut self,
         config: &NodeConfig,
+        service: Service,
         kinesis: &Face,
         tls: Option<ServerTls>,
     ) -> Result<Option<SocketAddr>, StartError> {
@@ -464,7 +465,7 @@ impl Tasks {
         let (address, kinesis) = (local(&listener), kinesis.clone());
         let stopped = wait_stop(self.stopping.clone());
         self.running.push(task::spawn_vital(async move {
-            if let Err(e) = listen::serve_kinesis(kinesis, tls, listener, stopped).await {
+            if let Err(e) = listen::serve_kinesis(service, kinesis, tls, listener, stopped).await {
                 tracing::error!("{e}");
             }
         }));

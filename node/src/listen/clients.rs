@@ -22,6 +22,7 @@ use tonic_health::server::HealthReporter;
 use tower::{Layer, service_fn};
 
 use super::REQUEST_BYTES_MAX;
+use super::health::HealthPaths;
 use crate::grpc::{Api, EdgeLayer};
 use crate::kinesis::{DoorLayer, Face};
 use crate::remote::MESSAGE_BYTES_MAX;
@@ -39,6 +40,7 @@ const OPTIONS: ServeOptions = ServeOptions {
 
 /// Serves the Kinesis API alone on `listener` until `stop`, then lets the calls in progress finish.
 pub async fn serve_kinesis(
+    service: Service,
     face: Face,
     tls: Option<ServerTls>,
     listener: net::Listener,
@@ -48,7 +50,8 @@ pub async fn serve_kinesis(
         let status = Status::unimplemented("this port serves only the Kinesis API: see client_listen");
         Ok::<_, Infallible>(status.into_http())
     });
-    braid_transport::serve(listener, OPTIONS, tls, DoorLayer(Some(face)).layer(no_grpc), stop).await
+    let handler = HealthPaths::new(service, DoorLayer(Some(face)).layer(no_grpc));
+    braid_transport::serve(listener, OPTIONS, tls, handler, stop).await
 }
 
 /// Serves clients on `listener` until `stop`, then lets the calls in progress finish. `face`: the Kinesis API, if it has
@@ -83,6 +86,7 @@ pub async fn serve(
             says(serving.clone(), ServingStatus::NotServing).await;
         }
     };
+    let checked = service.clone();
     let stopping = async move {
         stop.await;
         // From now on load balancers choose other nodes, and subscribers continue at another node.
@@ -94,7 +98,8 @@ pub async fn serve(
         .add_service(reflection().build_v1().expect(described))
         .add_service(reflection().build_v1alpha().expect(described))
         .prepare();
-    let server = braid_transport::serve(listener, OPTIONS, tls, DoorLayer(face).layer(edge.layer(routes)), stopping);
+    let handler = HealthPaths::new(checked, DoorLayer(face).layer(edge.layer(routes)));
+    let server = braid_transport::serve(listener, OPTIONS, tls, handler, stopping);
     match select(std::pin::pin!(server), std::pin::pin!(health_follows)).await {
         Either::Left((served, _)) => served,
         Either::Right((never, _)) => never,

@@ -1,6 +1,7 @@
 //! The node's listeners: for clients of either API, and for its peers.
 
 mod clients;
+mod health;
 mod peers;
 
 use braid_stream::limits::PUT_BYTES_MAX_LARGE;

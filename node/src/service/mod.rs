@@ -211,6 +211,17 @@ impl Service {
         self.router.closed().await;
     }
 
+    /// Whether the catalog's leader confirms, with a quorum, that this node's copy is up to date.
+    pub async fn reaches_quorum(&self) -> bool {
+        let Ok(catalog) = self.router.catalog() else { return false };
+        catalog.is_current().await
+    }
+
+    /// Whether the node has begun to stop.
+    pub fn is_shutting_down(&self) -> bool {
+        *self.told_to_stop.borrow() || *self.stopping.borrow()
+    }
+
     /// What the node holds for others.
     pub fn memory(&self) -> &Memory {
         &self.memory

@@ -28,7 +28,7 @@ async fn browse(cluster: &TestCluster, line: &str, headers: &[Header<'_>], body:
     browse_at(&cluster.configs[0].client_advertise, line, headers, body).await
 }
 
-async fn browse_at(address: &str, line: &str, headers: &[Header<'_>], body: &[u8]) -> String {
+pub async fn browse_at(address: &str, line: &str, headers: &[Header<'_>], body: &[u8]) -> String {
     let mut head = format!("{line} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n", body.len());
     if !headers.iter().any(|(name, _)| *name == "host") {
         head += &format!("host: {address}\r\n");

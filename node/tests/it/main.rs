@@ -14,6 +14,7 @@ mod doors;
 mod encryption;
 mod groups;
 mod healing;
+mod health;
 mod lease_tables;
 mod memory;
 mod moves;
