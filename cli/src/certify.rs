@@ -12,17 +12,21 @@
 //! Not here: copying the files to the machines.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use braid_node::authority::{Authority, Certified, NodeName};
+use braid_node::config::check_load_balancer_names;
 use braid_node::{ClusterKeys, random_word};
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
 use crate::moment::parse_limit;
-use crate::node_files::{Founder, NodeFile, Place, at, parse_place, read, write, write_secret};
-use crate::output::{Format, print_json};
+use crate::node_files::{
+    Founder, MetricsIp, NodeFile, Place, at, parse_metrics, parse_place, read, write, write_secret,
+};
+use crate::output::{Format, note, print_json};
 
 #[derive(clap::Args)]
 pub struct Init {
@@ -54,6 +58,14 @@ pub struct Init {
     /// Don't give the nodes the CA's key. Then they can't renew their certificates, and `braid cluster certify` has to
     #[arg(long)]
     keep_ca_key: bool,
+
+    /// The host name or address of a load balancer in front of the nodes, for their certificates. Can be repeated
+    #[arg(long = "load-balancer", value_name = "HOST")]
+    load_balancers: Vec<String>,
+
+    /// The IP address on which to serve Prometheus metrics, or off. The port is the one after the node's own two: 7072 by default
+    #[arg(long, value_name = "IP", value_parser = parse_metrics, default_value = "127.0.0.1")]
+    metrics: MetricsIp,
 }
 
 #[derive(clap::Args)]
@@ -64,6 +76,10 @@ pub struct Certify {
     /// Add a node: its zone, and where clients and other nodes reach it
     #[arg(long, value_name = "ZONE=HOST[:PORT]", value_parser = parse_place)]
     add: Vec<Place>,
+
+    /// Add the host name or address of a load balancer to all nodes' certificates. Can be repeated
+    #[arg(long = "load-balancer", value_name = "HOST", conflicts_with = "add")]
+    load_balancers: Vec<String>,
 
     /// How long the new certificates are valid
     #[arg(long, value_name = "DURATION", value_parser = parse_limit, default_value = "365d")]
@@ -87,6 +103,10 @@ struct Plan {
     nodes: Vec<Place>,
     /// Whether the nodes have the CA's key.
     nodes_certify: bool,
+    /// Names that every node's certificate has.
+    load_balancers: Vec<String>,
+    /// Each node's `metrics_listen`, in the order of `nodes`.
+    metrics: Vec<Option<SocketAddr>>,
 }
 
 pub fn init(args: Init, format: Format) -> Result<(), Failure> {
@@ -98,12 +118,22 @@ pub fn init(args: Init, format: Format) -> Result<(), Failure> {
         return Err(Failure::usage(format!("{name:?} can't be a cluster's name; allowed: letters, digits, - . and _"))
             .hint("Choose one with --name."));
     }
-    let Init { dir, nodes, mut installed_in, mut data_dir, valid, keep_ca_key, .. } = args;
+    let Init { dir, nodes, mut installed_in, mut data_dir, valid, keep_ca_key, load_balancers, metrics, .. } = args;
     if !nodes.iter().all(Place::is_local) {
         installed_in.get_or_insert_with(|| INSTALLED_IN.into());
         data_dir.get_or_insert_with(|| DATA_DIR.into());
     }
-    let plan = Plan { name, installed_in, data_dir, founders: nodes.len(), nodes, nodes_certify: !keep_ca_key };
+    let mut plan = Plan {
+        name,
+        installed_in,
+        data_dir,
+        founders: nodes.len(),
+        nodes,
+        nodes_certify: !keep_ca_key,
+        load_balancers,
+        metrics: Vec::new(),
+    };
+    plan.assign_metrics(metrics);
     plan.check()?;
     if fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(Failure::new(Exit::Refused, format!("{} is not empty", dir.display()))
@@ -118,7 +148,7 @@ pub fn init(args: Init, format: Format) -> Result<(), Failure> {
     write_secret(&dir.join("keys.toml"), &keys(&id, &secret))?;
     write_secret(&dir.join("cluster.key"), &format!("{}\n", ClusterKeys::create()))?;
     let all: Vec<usize> = (0..plan.nodes.len()).collect();
-    plan.write(&dir, &authority, &made.certificate, &all, valid)?;
+    plan.write(&dir, authority, &made.certificate, &all, valid)?;
     tell(&plan, &dir, &all, format)
 }
 
@@ -129,14 +159,25 @@ pub fn certify(args: Certify, format: Format) -> Result<(), Failure> {
     let authority = Authority::open(&ca, &key).map_err(|e| at(&args.dir.join("ca.key"), &e))?;
     let known = plan.nodes.len();
     plan.nodes.extend(args.add);
+    plan.assign_metrics(MetricsIp(plan.metrics.iter().flatten().next().map(SocketAddr::ip)));
+    plan.load_balancers.retain(|host| !args.load_balancers.contains(host));
+    plan.load_balancers.extend_from_slice(&args.load_balancers);
     plan.check()?;
     if plan.nodes.len() > known {
         let new: Vec<usize> = (known..plan.nodes.len()).collect();
-        plan.write(&args.dir, &authority, &ca, &new, args.valid)?;
+        plan.write(&args.dir, authority, &ca, &new, args.valid)?;
         return tell(&plan, &args.dir, &new, format);
     }
     let all: Vec<usize> = (0..known).collect();
-    plan.write(&args.dir, &authority, &ca, &all, args.valid)?;
+    plan.write(&args.dir, authority, &ca, &all, args.valid)?;
+    if let Some((name, value)) = plan.load_balancer_setting().filter(|_| !args.load_balancers.is_empty()) {
+        note(
+            format,
+            &format!(
+                "For nodes that join by invitation, add this line at the top of each node.toml:\n  {name} = {value:?}"
+            ),
+        );
+    }
     if format == Format::Table && plan.installed_in.is_some() {
         // Its other files may be older than those of the node.
         println!(
@@ -166,14 +207,21 @@ impl Plan {
                 founders: usize::try_from(found["founders"].as_u64()?).ok()?,
                 nodes: found["nodes"].as_array()?.iter().map(node).collect::<Option<_>>()?,
                 nodes_certify: found["nodes_certify"].as_bool().unwrap_or(false),
+                load_balancers: serde_json::from_value::<Option<_>>(found["load_balancers"].clone())
+                    .ok()?
+                    .unwrap_or_default(),
+                metrics: found["nodes"]
+                    .as_array()?
+                    .iter()
+                    .map(|node| serde_json::from_value(node["metrics"].clone()).ok())
+                    .collect::<Option<_>>()?,
             })
         };
         plan().ok_or_else(|| at(&path, &"it is not a file that `braid cluster init` has made"))
     }
 
     fn to_json(&self) -> Value {
-        let node =
-            |(nth, it): (usize, &Place)| json!({ "id": nth + 1, "zone": it.zone, "host": it.host, "port": it.port });
+        let node = |(nth, it): (usize, &Place)| json!({ "id": nth + 1, "zone": it.zone, "host": it.host, "port": it.port, "metrics": self.metrics[nth] });
         json!({
             "name": self.name,
             "installed_in": self.installed_in,
@@ -181,11 +229,36 @@ impl Plan {
             "founders": self.founders,
             "nodes": self.nodes.iter().enumerate().map(node).collect::<Vec<_>>(),
             "nodes_certify": self.nodes_certify,
+            "load_balancers": self.load_balancers,
         })
+    }
+
+    /// Chooses the metrics addresses of the new nodes.
+    fn assign_metrics(&mut self, ip: MetricsIp) {
+        for node in &self.nodes[self.metrics.len()..] {
+            let neighbors = self.nodes.iter().filter(|other| other.shares_machine_with(node));
+            let mut taken = self.metrics_ports_at(node);
+            taken.extend(neighbors.flat_map(|other| [other.port, other.port + 1]));
+            self.metrics.push(ip.address(node, &taken));
+        }
+    }
+
+    /// The ports that serve metrics on this node's machine.
+    fn metrics_ports_at(&self, node: &Place) -> Vec<u16> {
+        let neighbors = self.nodes.iter().zip(&self.metrics).filter(|(other, _)| other.shares_machine_with(node));
+        neighbors.filter_map(|(_, address)| address.map(|address| address.port())).collect()
+    }
+
+    /// For nodes that sign certificates themselves.
+    fn load_balancer_setting(&self) -> Option<(String, String)> {
+        (self.nodes_certify && !self.load_balancers.is_empty())
+            .then(|| ("load_balancer_names".into(), self.load_balancers.join(",")))
     }
 
     /// The other rules of a cluster are those of `braid node`.
     fn check(&self) -> Result<(), Failure> {
+        check_load_balancer_names(&self.load_balancers)
+            .map_err(|why| Failure::usage(format!("--load-balancer: {why}")))?;
         let founders = &self.nodes[..self.founders];
         let mut zones: Vec<_> = founders.iter().map(|it| &it.zone).collect();
         zones.sort();
@@ -203,6 +276,9 @@ impl Plan {
                 let why = format!("two nodes at {}:{}: each needs two ports of its own", it.host, it.port);
                 return Err(Failure::usage(why));
             }
+            if let Some(port) = self.metrics_ports_at(it).iter().find(|port| ports(it).contains(port)) {
+                return Err(Failure::usage(format!("another node serves its metrics at {}:{port}", it.host)));
+            }
         }
         Ok(())
     }
@@ -211,11 +287,13 @@ impl Plan {
     fn write(
         &self,
         dir: &Path,
-        authority: &Authority,
+        authority: Authority,
         ca: &str,
         nodes: &[usize],
         valid: Duration,
     ) -> Result<(), Failure> {
+        let authority =
+            authority.with_shared_names(&self.load_balancers).map_err(|e| Failure::failed(e.to_string()))?;
         for &nth in nodes {
             let (id, node) = (nth as u64 + 1, &self.nodes[nth]);
             let folder = dir.join(format!("node-{id}"));
@@ -260,15 +338,17 @@ impl Plan {
             peer: it.peer(),
             client: it.client(),
         };
+        let setting = self.load_balancer_setting();
         let file = NodeFile {
             id: nth as u64 + 1,
             cluster: &self.name,
             place: &self.nodes[nth],
+            metrics: self.metrics[nth],
             installed_in,
             data_dir,
             founders: &self.nodes[..self.founders].iter().enumerate().map(founder).collect::<Vec<_>>(),
             files: self.shared_files(),
-            settings: &[],
+            settings: setting.as_slice(),
         };
         file.text()
     }

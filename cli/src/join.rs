@@ -20,7 +20,9 @@ use serde_json::json;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::moment::{duration_text, parse_limit};
-use crate::node_files::{Founder, NodeFile, Place, at, parse_place, read, write, write_secret};
+use crate::node_files::{
+    Founder, MetricsIp, NodeFile, Place, at, parse_metrics, parse_place, read, write, write_secret,
+};
 use crate::output::{Format, note, print_json, print_line};
 
 const SCHEME: &str = "braid://";
@@ -55,6 +57,10 @@ pub struct Join {
     /// Where the node will keep its data. If the directory exists, its owner gets the files
     #[arg(long, value_name = "DIR", default_value = "/var/lib/braid")]
     data_dir: PathBuf,
+
+    /// The IP address on which to serve Prometheus metrics, or off. The port is the one after the node's own two: 7072 by default
+    #[arg(long, value_name = "IP", value_parser = parse_metrics, default_value = "127.0.0.1")]
+    metrics: MetricsIp,
 }
 
 /// See the module's documentation.
@@ -109,7 +115,7 @@ pub fn invite(args: &Invite, endpoints: &Endpoints, format: Format) -> Result<()
 }
 
 pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), Failure> {
-    let Join { invitation, place, new_zone, installed_in, data_dir } = args;
+    let Join { invitation, place, new_zone, installed_in, data_dir, metrics } = args;
     if let Some(path) = ["node.key", "cluster.key"].map(|name| installed_in.join(name)).iter().find(|it| it.exists()) {
         return Err(Failure::new(Exit::Refused, format!("{} exists: this machine has a node already", path.display()))
             .hint("If that node never ran, or is removed from its cluster, delete its files first."));
@@ -139,6 +145,7 @@ pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), 
         id: node.id.0,
         cluster: &node.cluster,
         place: &place,
+        metrics: metrics.address(&place, &[]),
         installed_in: &installed_in,
         data_dir: &data_dir,
         founders: &node.founders.iter().map(founder).collect::<Vec<_>>(),

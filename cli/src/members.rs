@@ -80,7 +80,7 @@ pub enum Command {
     /// Example:
     ///   sudo braid node join braid://… eu-1a=10.0.0.4
     #[command(verbatim_doc_comment)]
-    Join(join::Join),
+    Join(Box<join::Join>),
     /// Check whether the nodes at the endpoints take requests: for health checks
     ///
     /// Exit code: 0 if all of them do, 4 if one is up but does not, 6 if one can't be reached.
@@ -133,7 +133,7 @@ pub struct SafeToStop {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let command = match command {
-        Command::Join(args) => return join::join(args, endpoints.patience, format).await,
+        Command::Join(args) => return join::join(*args, endpoints.patience, format).await,
         command => command,
     };
     let client = endpoints.connect().await?;

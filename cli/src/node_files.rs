@@ -5,6 +5,7 @@
 use std::fmt::Display;
 use std::fs::{self, OpenOptions};
 use std::io::Write;
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
@@ -50,9 +51,34 @@ impl Place {
         ["localhost", "127.0.0.1"].contains(&self.host.as_str())
     }
 
+    pub fn shares_machine_with(&self, other: &Place) -> bool {
+        self.host == other.host || self.is_local() && other.is_local()
+    }
+
     /// Where it serves other nodes.
     pub fn peer(&self) -> String {
         format!("{}:{}", self.host, self.port + 1)
+    }
+}
+
+/// The value of `--metrics`: the address on which a new node serves metrics, if any.
+#[derive(Clone, Copy)]
+pub struct MetricsIp(pub Option<IpAddr>);
+
+/// Parses an IP address, or `off`.
+pub fn parse_metrics(text: &str) -> Result<MetricsIp, String> {
+    if text == "off" {
+        return Ok(MetricsIp(None));
+    }
+    let ip = text.parse().map_err(|_| "expected an IP address without a port, such as 0.0.0.0, or off")?;
+    Ok(MetricsIp(Some(ip)))
+}
+
+impl MetricsIp {
+    /// The address for the node at `place`: with the first port after its own two that is not `taken`.
+    pub fn address(self, place: &Place, taken: &[u16]) -> Option<SocketAddr> {
+        let mut ports = (place.port..=u16::MAX).skip(2).chain((1..place.port).rev());
+        Some(SocketAddr::new(self.0?, ports.find(|port| !taken.contains(port))?))
     }
 }
 
@@ -69,6 +95,7 @@ pub struct NodeFile<'a> {
     pub id: u64,
     pub cluster: &'a str,
     pub place: &'a Place,
+    pub metrics: Option<SocketAddr>,
     /// Where its files will be.
     pub installed_in: &'a Path,
     pub data_dir: &'a Path,
@@ -89,11 +116,13 @@ impl NodeFile<'_> {
             "# Node {id} of the cluster {cluster}. For all settings, see docs/configuration.md or `braid node --help`.\n\n\
              node_id = {id}\nzone = {zone:?}\ndata_dir = {data:?}\n\
              client_listen = \"{listen}:{client}\"\npeer_listen = \"{listen}:{peer}\"\n\n\
+             # For Prometheus. This port has no TLS and asks for no key.\nmetrics_listen = \"{metrics}\"\n\n\
              # Clients see this certificate, and need ca.pem to trust it.\n\
              tls_certificate = {certificate:?}\ntls_key = {key:?}\n\n\
              # With it, the nodes prove to each other who they are.\n\
              peer_tls_certificate = {certificate:?}\npeer_tls_key = {key:?}\npeer_tls_ca = {ca:?}\n",
             zone = place.zone,
+            metrics = self.metrics.map_or("off".into(), |address| address.to_string()),
             data = self.data_dir.display().to_string(),
             client = place.port,
             peer = place.port + 1,

@@ -109,6 +109,8 @@ const CASES: &[(&[&str], i32, &str)] = &[
     (&["node", "--check", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
     (&["--help"], 0, ""),
     (&["cluster", "init", "/dev/null/x", "--node", "a=localhost"], 1, "/dev/null/x"),
+    (&["cluster", "init", "new", "--node", "a=one", "--load-balancer", "lb:443"], 2, "without a scheme or port"),
+    (&["cluster", "init", "new", "--node", "a=one", "--metrics", "0.0.0.0:1"], 2, "without a port"),
     (&["cluster", "init", "new", "--node", "localhost"], 2, "ZONE=HOST"),
     (&["cluster", "init", "new", "--node", "a=one", "--node", "b=two"], 2, "three and more"),
     (&["cluster", "init", "new", "--node", "a=one", "--name", "a/b"], 2, "--name"),

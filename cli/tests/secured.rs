@@ -3,11 +3,13 @@
 // This test runs the program itself.
 #![allow(clippy::disallowed_methods)]
 
-use std::net::TcpListener;
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use braid_jepsen::cluster::command;
 
 /// The time limit of every wait.
@@ -15,12 +17,12 @@ const BOUND: Duration = Duration::from_secs(60);
 
 const BRAID: &str = env!("CARGO_BIN_EXE_braid");
 
-/// A port that is free, and the next one, too.
-fn two_ports() -> u16 {
+/// A port that is free, and the next two, too.
+fn node_ports() -> u16 {
     loop {
         let first = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = first.local_addr().unwrap().port();
-        if port < u16::MAX && TcpListener::bind(("127.0.0.1", port + 1)).is_ok() {
+        if port < u16::MAX - 1 && (1..=2).all(|next| TcpListener::bind(("127.0.0.1", port + next)).is_ok()) {
             return port;
         }
     }
@@ -227,10 +229,10 @@ fn all_is_in_the_audit_log(cluster: &Cluster, key: &str) {
 fn a_cluster_is_safe_from_its_first_minute() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("orders");
-    let ports = [two_ports(), two_ports(), two_ports()];
+    let ports = [node_ports(), node_ports(), node_ports()];
     let place = |nth: usize, port: u16| format!("{}=localhost:{port}", ["a", "b", "c"][nth % 3]);
     let mut init = command(BRAID);
-    init.args(["cluster", "init"]).arg(&dir);
+    init.args(["cluster", "init", "--load-balancer", "lb.example"]).arg(&dir);
     for (nth, port) in ports.into_iter().enumerate() {
         init.args(["--node", &place(nth, port)]);
     }
@@ -275,7 +277,7 @@ fn a_cluster_is_safe_from_its_first_minute() {
         assert!(output.status.success(), "{}", said(&output));
     };
     // Another program could take a port that is chosen long before it is used.
-    certify(&["--add", &place(3, two_ports())]);
+    certify(&["--add", &place(3, node_ports())]);
     cluster.start(4);
     while !cluster.admin(&["cluster", "status", "-o", "json"]).contains("\"node\":4") {
         assert!(start.elapsed() < 2 * BOUND, "{}", std::fs::read_to_string(dir.join("node-4/log")).unwrap());
@@ -289,7 +291,36 @@ fn a_cluster_is_safe_from_its_first_minute() {
         }
     }
     cluster.admin(&["put", "s", "still here", "--key", "me"]);
-    a_machine_joins_by_invitation(&mut cluster, &place(4, two_ports()));
+    a_machine_joins_by_invitation(&mut cluster, &place(4, node_ports()));
+    // Initial, added and invited nodes alike.
+    for id in 1..=5 {
+        has_metrics_and_the_load_balancers_name(&dir.join(format!("node-{id}")));
+    }
+}
+
+fn has_metrics_and_the_load_balancers_name(folder: &Path) {
+    let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
+    let (settings, pem) = (read("node.toml"), read("node.pem"));
+    assert!(settings.contains("load_balancer_names = \"lb.example\""), "{settings}");
+    let base64: String = pem.lines().skip(1).take_while(|line| !line.starts_with('-')).collect();
+    assert!(String::from_utf8_lossy(&BASE64_STANDARD.decode(base64).unwrap()).contains("lb.example"), "{pem}");
+    let address = settings.lines().find_map(|line| line.strip_prefix("metrics_listen = ")).unwrap();
+    let mut scrape = TcpStream::connect(address.trim_matches('"')).unwrap();
+    scrape.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    assert!(std::io::read_to_string(scrape).unwrap().contains("braid_open_ports"));
+}
+
+#[test]
+fn metrics_avoid_the_ports_of_nodes_on_the_same_machine() {
+    let dir = tempfile::tempdir().unwrap();
+    let run = |line: &str| said(&command(BRAID).current_dir(&dir).args(line.split(' ')).output().unwrap());
+    run("cluster init c --node a=one --node b=one:7072 --node c=two --metrics 0.0.0.0");
+    assert!(run("cluster certify c --add a=two:7072").contains("metrics at two:7072"));
+    run("cluster certify c --add a=two:7080");
+    for (id, port) in [(1, 7074), (2, 7075), (3, 7072), (4, 7082)] {
+        let settings = std::fs::read_to_string(dir.path().join(format!("c/node-{id}/node.toml"))).unwrap();
+        assert!(settings.contains(&format!("metrics_listen = \"0.0.0.0:{port}\"")), "{settings}");
+    }
 }
 
 /// As docs/security.md shows it.

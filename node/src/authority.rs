@@ -67,6 +67,8 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     /// Its own certificate, as a PEM text.
     certificate: String,
+    /// Names that it adds to every node's certificate.
+    shared_names: Vec<SanType>,
 }
 
 impl Authority {
@@ -76,7 +78,14 @@ impl Authority {
         let mut params = params_of(cluster);
         valid_for(&mut params, CA_VALID);
         let made = Certified { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() };
-        Ok((Authority { issuer: Issuer::new(params, key), certificate: made.certificate.clone() }, made))
+        Ok((
+            Authority {
+                issuer: Issuer::new(params, key),
+                certificate: made.certificate.clone(),
+                shared_names: Vec::new(),
+            },
+            made,
+        ))
     }
 
     /// Opens a CA by its private key. `certificates`: those of one or more CAs, as PEM. One of them must belong to the key.
@@ -87,7 +96,13 @@ impl Authority {
         let found = pems(certificates)?.into_iter().find(belongs);
         let found = found.ok_or_else(|| AuthorityError::new("no CA's certificate belongs to the CA's key"))?;
         let issuer = Issuer::from_ca_cert_der(&found.contents().into(), key)?;
-        Ok(Authority { issuer, certificate: pem::encode(&found) })
+        Ok(Authority { issuer, certificate: pem::encode(&found), shared_names: Vec::new() })
+    }
+
+    /// Makes all further certificates valid for these host names or addresses too: those of load balancers.
+    pub fn with_shared_names(self, hosts: &[String]) -> Result<Authority, AuthorityError> {
+        let shared_names = hosts.iter().map(|host| san_of(host)).collect::<Result<_, _>>()?;
+        Ok(Authority { shared_names, ..self })
     }
 
     /// Makes a certificate for the node `name`. Clients can check it, too, if they reach the node at `host`, or are on its
@@ -111,7 +126,12 @@ impl Authority {
         self.sign(subject, names, valid)
     }
 
-    fn sign(&self, subject: &str, names: Vec<SanType>, valid: Duration) -> Result<Certified, AuthorityError> {
+    fn sign(&self, subject: &str, mut names: Vec<SanType>, valid: Duration) -> Result<Certified, AuthorityError> {
+        for name in &self.shared_names {
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
         let mut params = CertificateParams::default();
         params.distinguished_name = common_name(subject);
         params.subject_alt_names = names;
@@ -140,7 +160,18 @@ impl Shown {
     ///
     /// A certificate that none of the cluster's `authorities` has signed is not ours to renew.
     pub fn decide(certificate: &str, authorities: &str, key: &str, host: &str) -> Result<Shown, AuthorityError> {
-        let authority = Authority::open(authorities, key)?;
+        Shown::decide_with_shared_names(certificate, authorities, key, host, &[])
+    }
+
+    /// As [`Shown::decide`]. The node also needs a new certificate if the old one lacks one of the `shared` names.
+    pub fn decide_with_shared_names(
+        certificate: &str,
+        authorities: &str,
+        key: &str,
+        host: &str,
+        shared: &[String],
+    ) -> Result<Shown, AuthorityError> {
+        let authority = Authority::open(authorities, key)?.with_shared_names(shared)?;
         let all = pems(certificate)?;
         let old = parse(&all[0])?;
         let signers = pems(authorities)?;
@@ -153,7 +184,9 @@ impl Shown {
         let (from, to) = (ms(old.validity().not_before), ms(old.validity().not_after));
         let until_ms = from + to.saturating_sub(from) / 2;
         let is_signer = signer == authority.issuer.key().subject_public_key_info();
-        if wall_ms() < until_ms && is_signer && names_of(&old)?.contains(&san_of(host)?) {
+        let names = names_of(&old)?;
+        let has_names = authority.shared_names.iter().chain([&san_of(host)?]).all(|name| names.contains(name));
+        if wall_ms() < until_ms && is_signer && has_names {
             return Ok(Shown { renewed: None, until_ms });
         }
         let renewed = authority.renew(&old, host, RENEWED_VALID)?;
@@ -252,6 +285,23 @@ mod tests {
         assert_eq!(names(&renewed.certificate), names(&old.certificate));
         let again = Shown::decide(&renewed.certificate, &ca.certificate, &ca.key, "::1").unwrap();
         assert!(again.renewed.is_none() && again.until_ms > wall_ms() + 40 * 86_400_000);
+    }
+
+    #[test]
+    fn a_load_balancers_name_is_added_and_survives_renewal() {
+        let (authority, ca) = Authority::create("c").unwrap();
+        let shared = ["lb.example".to_string()];
+        let renew = |old: &Certified, shared: &[String]| {
+            Shown::decide_with_shared_names(&old.certificate, &ca.certificate, &ca.key, "::1", shared).unwrap().renewed
+        };
+        let without = certify(&authority, RENEWED_VALID);
+        let added = renew(&without, &shared).unwrap();
+        assert_eq!(names(&added.certificate), names(&without.certificate) + "DNSName(\"lb.example\") ");
+        assert!(renew(&added, &shared).is_none());
+        let aged = certify(&authority.with_shared_names(&shared).unwrap(), CLOCKS_DIFFER / 2);
+        for configured in [&shared[..], &[]] {
+            assert_eq!(names(&renew(&aged, configured).unwrap().certificate), names(&added.certificate));
+        }
     }
 
     #[test]

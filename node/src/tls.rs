@@ -49,10 +49,21 @@ pub struct Followed {
     used: Vec<Bytes>,
     /// When another certificate has to be shown, although the files are the same: a time of [`wall_ms`].
     until_ms: u64,
-    /// Where clients reach the node.
-    host: String,
+    hosts: Hosts,
     #[allow(clippy::type_complexity, reason = "a name would not say more")]
     replace: Box<dyn Fn(&[Bytes]) -> Result<(), TlsError> + Send>,
+}
+
+/// Where clients reach the node.
+struct Hosts {
+    own: String,
+    load_balancers: Vec<String>,
+}
+
+impl Hosts {
+    fn new(config: &NodeConfig) -> Hosts {
+        Hosts { own: host_of(&config.client_advertise).into(), load_balancers: config.load_balancer_names.clone() }
+    }
 }
 
 /// Opens the client port's certificate.
@@ -61,12 +72,12 @@ pub async fn open_clients(config: &NodeConfig, files: &TlsFiles) -> Result<(Serv
     if let (Some(peers), Some(key)) = (&config.peer_tls, &config.peer_tls_ca_key) {
         files.extend([("peer_tls_ca", peers.ca.clone()), ("peer_tls_ca_key", key.clone())]);
     }
-    let (used, host) = (read(&files).await?, host_of(&config.client_advertise).to_string());
-    let (shown, until_ms) = shown(&used, &host).map_err(|e| unusable(&files, &e))?;
+    let (used, hosts) = (read(&files).await?, Hosts::new(config));
+    let (shown, until_ms) = shown(&used, &hosts).map_err(|e| unusable(&files, &e))?;
     let tls = ServerTls::new(&shown[0], &shown[1]).map_err(|e| unusable(&files, &e))?;
     let replaced = tls.clone();
     let replace = Box::new(move |new: &[Bytes]| replaced.replace(&new[0], &new[1]));
-    Ok((tls, Followed { port: "client port", files, used, until_ms, host, replace }))
+    Ok((tls, Followed { port: "client port", files, used, until_ms, hosts, replace }))
 }
 
 /// Opens the certificate that this node shows to other nodes. It must name the configured node.
@@ -77,8 +88,8 @@ pub async fn open_peers(config: &NodeConfig, files: &PeerTlsFiles) -> Result<(No
         ("peer_tls_ca", files.ca.clone()),
     ];
     files.extend(config.peer_tls_ca_key.iter().map(|key| ("peer_tls_ca_key", key.clone())));
-    let (used, host) = (read(&files).await?, host_of(&config.client_advertise).to_string());
-    let (shown, until_ms) = shown(&used, &host).map_err(|e| unusable(&files, &e))?;
+    let (used, hosts) = (read(&files).await?, Hosts::new(config));
+    let (shown, until_ms) = shown(&used, &hosts).map_err(|e| unusable(&files, &e))?;
     let tls = NodeTls::new(&shown[0], &shown[1], &shown[2]).map_err(|e| unusable(&files, &e))?;
     let name = tls.certificate().name;
     if (NodeId(name.node), name.zone.as_str()) != (config.node_id, Zone::as_str(&config.zone)) {
@@ -87,16 +98,22 @@ pub async fn open_peers(config: &NodeConfig, files: &PeerTlsFiles) -> Result<(No
     }
     let replaced = tls.clone();
     let replace = Box::new(move |new: &[Bytes]| replaced.replace(&new[0], &new[1], &new[2]));
-    Ok((tls, Followed { port: "peer port", files, used, until_ms, host, replace }))
+    Ok((tls, Followed { port: "peer port", files, used, until_ms, hosts, replace }))
 }
 
 /// The files with the certificate and key to show now, and until when.
-fn shown(files: &[Bytes], host: &str) -> Result<(Vec<Bytes>, u64), AuthorityError> {
+fn shown(files: &[Bytes], hosts: &Hosts) -> Result<(Vec<Bytes>, u64), AuthorityError> {
     let mut files = files.to_vec();
     let [certificate, key, authorities, ca_key] = &mut files[..] else { return Ok((files, u64::MAX)) };
     // PEM is ASCII. What is not does not decode.
     let text = |file: &Bytes| String::from_utf8_lossy(file).into_owned();
-    let Shown { renewed, until_ms } = Shown::decide(&text(certificate), &text(authorities), &text(ca_key), host)?;
+    let Shown { renewed, until_ms } = Shown::decide_with_shared_names(
+        &text(certificate),
+        &text(authorities),
+        &text(ca_key),
+        &hosts.own,
+        &hosts.load_balancers,
+    )?;
     if let Some(renewed) = renewed {
         (*certificate, *key) = (renewed.certificate.into(), renewed.key.into());
     }
@@ -138,7 +155,7 @@ impl Followed {
 
     /// Uses these files. Returns where the certificate comes from.
     fn take(&mut self, files: Vec<Bytes>) -> Result<String, TlsFileError> {
-        let (shown, until_ms) = shown(&files, &self.host).map_err(|e| unusable(&self.files, &e))?;
+        let (shown, until_ms) = shown(&files, &self.hosts).map_err(|e| unusable(&self.files, &e))?;
         (self.replace)(&shown).map_err(|e| unusable(&self.files, &e))?;
         let renewed = shown[0] != files[0];
         (self.used, self.until_ms) = (files, until_ms);

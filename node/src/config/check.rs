@@ -64,6 +64,9 @@ impl Check {
         config.cluster.sort_by_key(|founder| founder.id);
         self.check_times(&config);
         self.check_ports(&config);
+        if !config.load_balancer_names.is_empty() && config.peer_tls_ca_key.is_none() {
+            self.conflict("load_balancer_names", "without peer_tls_ca_key, the node signs no certificates".into());
+        }
         if config.peer_tls_ca_key.is_some() && config.peer_tls.is_none() {
             self.conflict("peer_tls_ca_key", "there is no peer_tls_ca with its certificate".into());
         }

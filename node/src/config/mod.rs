@@ -8,6 +8,7 @@
 mod alike;
 mod check;
 mod error;
+mod load_balancers;
 mod machine;
 mod memory;
 mod parse;
@@ -27,6 +28,7 @@ use serde_json::Value;
 
 pub use alike::{AlikeValues, Difference};
 pub use error::{ConfigError, ConfigErrors, Mistake, Source};
+pub use load_balancers::check_load_balancer_names;
 use machine::Machine;
 pub use memory::{SHARES, Share, summary as memory_summary};
 pub(crate) use parse::{is_account, is_region};
@@ -110,6 +112,8 @@ pub struct NodeConfig {
     pub peer_tls: Option<PeerTlsFiles>,
     /// The private key of a CA in `peer_tls`.
     pub peer_tls_ca_key: Option<PathBuf>,
+    /// Further names for the certificates that this node signs.
+    pub load_balancer_names: Vec<String>,
     /// Whether other machines may reach ports that anybody can use: see [`NodeConfig::open_ports`].
     pub insecure: bool,
     /// The address on which it serves the Kinesis API, if not with gRPC on `client_listen`.

@@ -69,6 +69,10 @@ pub const SETTINGS: &[Setting] = &[
         "The private key of a CA in peer_tls_ca; with it, the node renews its certificates by itself, and can take new nodes in")
         .rule("together with peer_tls_ca")
         .note("See [Certificates](security.md#certificates)."),
+    setting("load_balancer_names", HOSTS, Text("none"),
+        "Names of load balancers that pass TLS through; the node adds them to the certificates that it signs, its own included")
+        .rule("together with peer_tls_ca_key")
+        .note("See [load balancers](load-balancers.md#certificates)."),
     setting("insecure", SWITCH, Text("off"),
         "Whether other machines may reach the node's ports without peer_tls_certificate, credentials and tls_certificate")
         .note("Whoever reaches them can then pose as a node, or use all streams. `braid cluster status` says so as long as it is \
@@ -247,6 +251,12 @@ const ISSUER: Kind = Kind::Text {
     parse: |text| parse::unless("none", text, parse::word),
 };
 const AUDIENCE: Kind = Kind::Text { placeholder: "TEXT", allowed: "a text without spaces", parse: parse::word };
+
+const HOSTS: Kind = Kind::Text {
+    placeholder: "HOSTS",
+    allowed: "none, or up to 16 host names or IP addresses without a port: in the file a list, elsewhere separated by commas",
+    parse: super::load_balancers::parse,
+};
 
 const ORIGINS: Kind = Kind::Text {
     placeholder: "ORIGINS",

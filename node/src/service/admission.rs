@@ -35,6 +35,7 @@ pub(super) struct Gifts {
     files: Vec<(&'static str, PathBuf)>,
     founders: Vec<Founder>,
     settings: Vec<(&'static str, String)>,
+    load_balancers: Vec<String>,
 }
 
 impl Gifts {
@@ -44,7 +45,12 @@ impl Gifts {
         let mut files = vec![("ca.pem", peers.ca.clone()), ("ca.key", key)];
         files.extend(config.credentials.iter().map(|path| ("keys.toml", path.clone())));
         files.extend(config.cluster_key.iter().map(|path| ("cluster.key", path.clone())));
-        Some(Gifts { files, founders: config.cluster.clone(), settings: config.to_share() })
+        Some(Gifts {
+            files,
+            founders: config.cluster.clone(),
+            settings: config.to_share(),
+            load_balancers: config.load_balancer_names.clone(),
+        })
     }
 }
 
@@ -80,10 +86,14 @@ impl Service {
         }
         let failed = |e: crate::authority::AuthorityError| Error::invalid("host", e);
         let authority = Authority::open(&files[0].1, &files[1].1).map_err(failed)?;
+        let authority = authority.with_shared_names(&gifts.load_balancers).map_err(failed)?;
         let name = NodeName { zone: zone.as_str().into(), node: node.0, ..name };
         let certified = authority.certify(&name, host, RENEWED_VALID).map_err(failed)?;
         files.extend([("node.pem", certified.certificate), ("node.key", certified.key)]);
         let mut settings = gifts.settings.clone();
+        if !gifts.load_balancers.is_empty() {
+            settings.push(("load_balancer_names", gifts.load_balancers.join(",")));
+        }
         if !founders.iter().any(|founder| founder.zone == *zone) {
             settings.push(("new_zone", "on".into()));
         }
