@@ -35,7 +35,8 @@ public class Kcl {
         // By default, KCL logs everything that it sends and receives.
         ((ch.qos.logback.classic.Logger) org.slf4j.LoggerFactory.getLogger("ROOT"))
             .setLevel(ch.qos.logback.classic.Level.WARN);
-        var credentials = StaticCredentialsProvider.create(AwsBasicCredentials.create("test", "test"));
+        var credentials = StaticCredentialsProvider.create(AwsBasicCredentials.create(
+            System.getProperty("aws.accessKeyId", "test"), System.getProperty("aws.secretAccessKey", "test")));
         var kinesis = KinesisClientUtil.createKinesisAsyncClient(KinesisAsyncClient.builder()
             .endpointOverride(URI.create(arguments[0])).region(Region.US_EAST_1).credentialsProvider(credentials));
         var dynamo = DynamoDbAsyncClient.builder()

@@ -20,17 +20,18 @@ KCL_2 = os.path.join(sys.prefix, "kcl2")
 Given = collections.namedtuple("Given", "number place key text")
 
 
-def java(program, *arguments, jars=KCL_3):
+def java(program, *arguments, jars=KCL_3, options=()):
     """Runs a program of this directory with the jars of the SDK and of KCL."""
-    command = ["java", "-cp", os.path.join(jars, "*"), os.path.join(os.path.dirname(__file__), program), *arguments]
+    command = ["java", *options, "-cp", os.path.join(jars, "*"), os.path.join(os.path.dirname(__file__), program), *arguments]
     return subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
 
 
 class Worker:
     """Reads a stream from its beginning, until the `with` block ends."""
 
-    def __init__(self, endpoint, stream, retrieval, jars=KCL_3, name="worker"):
-        self.process = java("Kcl.java", endpoint, stream, retrieval, name, jars=jars)
+    def __init__(self, endpoint, stream, retrieval, jars=KCL_3, name="worker", key=("test", "test"), options=()):
+        options = [f"-Daws.accessKeyId={key[0]}", f"-Daws.secretAccessKey={key[1]}", *options]
+        self.process = java("Kcl.java", endpoint, stream, retrieval, name, jars=jars, options=options)
         # `said`: the worker's events, in order. `rest`: all other output, for a failing test.
         self.said, self.rest = [], []
         self.listener = threading.Thread(target=self.listen, daemon=True)
