@@ -13,6 +13,8 @@ import java.net.URI;
 import java.nio.charset.StandardCharsets;
 import software.amazon.awssdk.auth.credentials.AwsBasicCredentials;
 import software.amazon.awssdk.auth.credentials.StaticCredentialsProvider;
+import software.amazon.awssdk.http.Protocol;
+import software.amazon.awssdk.http.nio.netty.NettyNioAsyncHttpClient;
 import software.amazon.awssdk.regions.Region;
 import software.amazon.awssdk.services.cloudwatch.CloudWatchAsyncClient;
 import software.amazon.awssdk.services.dynamodb.DynamoDbAsyncClient;
@@ -37,8 +39,11 @@ public class Kcl {
             .setLevel(ch.qos.logback.classic.Level.WARN);
         var credentials = StaticCredentialsProvider.create(AwsBasicCredentials.create(
             System.getProperty("aws.accessKeyId", "test"), System.getProperty("aws.secretAccessKey", "test")));
-        var kinesis = KinesisClientUtil.createKinesisAsyncClient(KinesisAsyncClient.builder()
-            .endpointOverride(URI.create(arguments[0])).region(Region.US_EAST_1).credentialsProvider(credentials));
+        var builder = KinesisAsyncClient.builder()
+            .endpointOverride(URI.create(arguments[0])).region(Region.US_EAST_1).credentialsProvider(credentials);
+        var kinesis = Boolean.getBoolean("alpn")
+            ? builder.httpClientBuilder(http2WithAlpn()).build()
+            : KinesisClientUtil.createKinesisAsyncClient(builder);
         var dynamo = DynamoDbAsyncClient.builder()
             .endpointOverride(URI.create(arguments[0])).region(Region.US_EAST_1).credentialsProvider(credentials).build();
         // It is never called: there are no metrics (NullMetricsFactory).
@@ -68,6 +73,15 @@ public class Kcl {
         while (System.in.read() >= 0) {}
         System.out.flush();
         Runtime.getRuntime().halt(0);
+    }
+
+    /** For a proxy that terminates TLS. Uses reflection, because the SDK of KCL 2 has no ALPN. */
+    static NettyNioAsyncHttpClient.Builder http2WithAlpn() throws ReflectiveOperationException {
+        var http = NettyNioAsyncHttpClient.builder().maxConcurrency(Integer.MAX_VALUE).protocol(Protocol.HTTP2);
+        var negotiation = Class.forName("software.amazon.awssdk.http.ProtocolNegotiation");
+        NettyNioAsyncHttpClient.Builder.class.getMethod("protocolNegotiation", negotiation)
+            .invoke(http, negotiation.getField("ALPN").get(null));
+        return http;
     }
 
     /** Calls these methods by name, because KCL 2 does not have them, and this must compile with it too. */

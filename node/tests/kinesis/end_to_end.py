@@ -83,8 +83,8 @@ def import_twice(admin):
     print(f"{len(ROWS)} rows were put twice and stored once", flush=True)
 
 
-def start_worker(endpoint, retrieval, ca):
-    """Follows docs/kcl.md."""
+def start_worker(endpoint, retrieval, ca, *options):
+    """Follows docs/kcl.md. `retrieval` also names the user and the application."""
     policy = (ROOT / "packaging/kcl-policy.json").read_text()
     Path("policy.json").write_text(policy.replace("STREAM", "orders").replace("APPLICATION", f"app-{retrieval}"))
     run(f"braid access user set {retrieval} --policy policy.json")
@@ -93,7 +93,7 @@ def start_worker(endpoint, retrieval, ca):
     refused("AccessDeniedException", user.put_record, StreamName="orders", PartitionKey="k", Data=b"x")
     run(f"keytool -importcert -noprompt -file {ca} -keystore {retrieval}.p12 -storepass changeit")
     trust = f"-Djavax.net.ssl.trustStore={retrieval}.p12 -Djavax.net.ssl.trustStorePassword=changeit"
-    return Worker(endpoint, "orders", retrieval, key=(key, secret), options=trust.split())
+    return Worker(endpoint, "orders", retrieval, key=(key, secret), options=[*trust.split(), *options])
 
 
 def expect_delivery(worker, rows):
@@ -109,22 +109,23 @@ def expect_delivery(worker, rows):
 def consume(deployment):
     with (
         start_worker(deployment.haproxy, "fan-out", "cluster/ca.pem") as fan_out,
-        start_worker(deployment.nginx, "polling", "proxy.pem") as polling,
+        start_worker(deployment.haproxy, "polling", "cluster/ca.pem") as polling,
+        start_worker(deployment.nginx, "fan-out-nginx", "proxy.pem", "-Dalpn=true") as behind_nginx,
     ):
-        rows = list(ROWS)
-        for worker in (fan_out, polling):
+        rows, workers = list(ROWS), (fan_out, polling, behind_nginx)
+        for worker in workers:
             expect_delivery(worker, rows)
-        print("KCL 3 read them by fan-out through HAProxy, and by polling through nginx", flush=True)
+        print("KCL 3 read them by fan-out and polling through HAProxy, and by fan-out through nginx", flush=True)
         for number in (1, 2, 3):
             deployment.nodes[number].kill()
             deployment.nodes[number].wait()
             more = [{**row, "note": f"without node {number}"} for row in ROWS[:20]]
             put(more, f"outage-{number}")
             rows += more
-            for worker in (fan_out, polling):
+            for worker in workers:
                 expect_delivery(worker, rows)
             deployment.start_nodes(number)
-        print("Both workers read on while each node was killed in turn", flush=True)
+        print("All workers read on while each node was killed in turn", flush=True)
 
 
 def subscribe_through_nginx(admin):

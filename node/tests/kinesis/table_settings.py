@@ -107,7 +107,9 @@ def tokens(*clients):
 
 def time_to_live(writer, reader):
     def switch(enabled):
-        writer.update_time_to_live(TableName="set", TimeToLiveSpecification={"Enabled": enabled, "AttributeName": "end"})
+        writer.update_time_to_live(
+            TableName="set", TimeToLiveSpecification={"Enabled": enabled, "AttributeName": "end"}
+        )
         return reader.describe_time_to_live(TableName="set")["TimeToLiveDescription"]
 
     def keys():
