@@ -188,6 +188,7 @@ impl Catalog {
             CatalogCommand::CreateStream(it) => self.create_stream(it)?,
             CatalogCommand::CreateTaggedStream(it) => self.create_tagged_stream(it)?,
             CatalogCommand::UpdateStream(it) => self.update_stream(it)?,
+            CatalogCommand::PatchStream(it) => self.patch_stream(it)?,
             CatalogCommand::StreamOpened(it) => self.stream_opened(it.stream)?,
             CatalogCommand::DeleteStream(it) => self.delete_stream(&it.name)?,
             CatalogCommand::StreamDropped(it) => self.stream_dropped(it.stream)?,
@@ -224,6 +225,9 @@ impl Catalog {
             return Err(LevelError::Lower { asked: level, in_force });
         }
         self.head.level = level;
+        if in_force < Level::FENCING && level >= Level::FENCING {
+            self.recount_quotas(|_| true);
+        }
         Ok(CatalogReply::LevelSet)
     }
 }

@@ -54,6 +54,7 @@ const TAG_UPDATE_STREAM: u8 = 37;
 const TAG_CHANGE_ACCESS: u8 = 38;
 const TAG_SEAL_STREAM: u8 = 39;
 const TAG_SET_QUOTA: u8 = 40;
+const TAG_PATCH_STREAM: u8 = 45;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -89,6 +90,7 @@ pub enum CatalogCommand {
     ChangeAccess(ChangeAccess),
     SealStream(SealStream),
     SetQuota(SetQuota),
+    PatchStream(PatchStream),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -351,6 +353,13 @@ pub struct UpdateStream {
     pub autoscale: SetAutoscale,
 }
 
+/// As [`UpdateStream`], but a limit that the settings lack stays as it is. So concurrent changes of two limits both hold.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct PatchStream {
+    pub settings: SetSettings,
+    pub autoscale: Option<SetAutoscale>,
+}
+
 /// Changes a user or an access key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ChangeAccess {
@@ -411,6 +420,7 @@ impl CatalogCommand {
             CatalogCommand::CreateTaggedStream(_) | CatalogCommand::UpdateStream(_) => Level::SECTIONS,
             CatalogCommand::ChangeAccess(_) | CatalogCommand::SealStream(_) => Level::KEYS,
             CatalogCommand::SetQuota(_) => Level::TABLES,
+            CatalogCommand::PatchStream(_) => Level::FENCING,
             CatalogCommand::ChangeAttributes(ChangeAttributes {
                 change: AttributeChange::OnlyProducer { .. }, ..
             }) => Level::ONLY_PRODUCERS,
@@ -433,6 +443,7 @@ impl CatalogCommand {
             | CatalogCommand::SetSettings(_)
             | CatalogCommand::SetAutoscale(_)
             | CatalogCommand::UpdateStream(_)
+            | CatalogCommand::PatchStream(_)
             | CatalogCommand::ReplaceNode(_)
             | CatalogCommand::SetStanding(_)
             | CatalogCommand::SetRebalancing(_)
@@ -488,6 +499,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeAccess(it) => versioned::encode(&[VERSION, TAG_CHANGE_ACCESS], it),
             CatalogCommand::SealStream(it) => versioned::encode(&[VERSION, TAG_SEAL_STREAM], it),
             CatalogCommand::SetQuota(it) => versioned::encode(&[VERSION, TAG_SET_QUOTA], it),
+            CatalogCommand::PatchStream(it) => versioned::encode(&[VERSION, TAG_PATCH_STREAM], it),
         })
     }
 
@@ -529,6 +541,7 @@ impl CatalogCommand {
             TAG_CHANGE_ACCESS => CatalogCommand::ChangeAccess(versioned::decode_body(body)?),
             TAG_SEAL_STREAM => CatalogCommand::SealStream(versioned::decode_body(body)?),
             TAG_SET_QUOTA => CatalogCommand::SetQuota(versioned::decode_body(body)?),
+            TAG_PATCH_STREAM => CatalogCommand::PatchStream(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

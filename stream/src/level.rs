@@ -23,6 +23,7 @@
 //! | 6 | streams that take records from one producer only; calls whose records are appended together |
 //! | 6 | consumer groups that expire, or go on after a given record |
 //! | 7 | lease tables' tags, capacity and time to live; idempotency tokens of their transactions |
+//! | 7 | a change of single limits; quotas over all regions, which count raised limits; policy variables, `Bool`, `IfExists` |
 
 use std::fmt;
 

@@ -214,6 +214,22 @@ impl LimitOverrides {
         }
     }
 
+    /// These limits, and those of `others` where these have none.
+    pub fn over(self, others: LimitOverrides) -> LimitOverrides {
+        LimitOverrides {
+            write_bytes_per_s: self.write_bytes_per_s.or(others.write_bytes_per_s),
+            write_records_per_s: self.write_records_per_s.or(others.write_records_per_s),
+            read_bytes_per_s: self.read_bytes_per_s.or(others.read_bytes_per_s),
+            read_calls_per_s: self.read_calls_per_s.or(others.read_calls_per_s),
+            record_bytes_max: self.record_bytes_max.or(others.record_bytes_max),
+        }
+    }
+
+    /// Whether any limit per second is set.
+    pub fn has_rates(self) -> bool {
+        LimitOverrides { record_bytes_max: None, ..self } != LimitOverrides::default()
+    }
+
     /// Checks what an owner asks for. Stricter than [`check`](LimitOverrides::check), which decides the same on all
     /// nodes and for all streams that there ever were.
     pub fn check_asked(&self) -> Result<(), LimitError> {

@@ -228,8 +228,9 @@ async fn churn_stream(actor: &mut Actor, nth: u32) {
 
 /// Sets the quota of an account, which may use more already, and asks for a stream and more shards.
 async fn fill_quota(actor: &mut Actor, nth: u32) {
-    let stream = actor.scene.recorder.intern(&format!("tenant/{}-{nth}", actor.spec.id));
-    let namespace = actor.scene.recorder.intern("tenant");
+    let region = ["here", "there"][nth as usize % 2];
+    let stream = actor.scene.recorder.intern(&format!("111122223333.{region}/{}-{nth}", actor.spec.id));
+    let namespace = actor.scene.recorder.intern("111122223333.here");
     let mut shards = |most| actor.dice.between(1, most) as u32;
     let (quota, first, then) = (shards(6), shards(4), shards(8));
     for call in [

@@ -110,6 +110,11 @@ impl Catalog {
         self.attributes.streams.get(&stream).map(|it| it.tags.clone()).unwrap_or_default()
     }
 
+    /// A stream's resource policy.
+    pub fn policy(&self, stream: StreamId) -> Option<String> {
+        self.attributes.streams.get(&stream)?.policy.clone()
+    }
+
     /// Whether the stream has a tag with this key and value.
     pub fn has_tag(&self, stream: StreamId, (key, value): (&str, &str)) -> bool {
         self.attributes.streams.get(&stream).is_some_and(|it| it.tags.get(key).is_some_and(|it| it == value))

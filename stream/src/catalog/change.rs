@@ -103,7 +103,7 @@ impl Catalog {
         let splits = command.shapes.iter().filter(|it| matches!(it, Reshape::Split { .. })).count();
         let more = splits.saturating_sub(command.shapes.len() - splits);
         let name = stream.name.clone();
-        self.check_quota(&name, 0, more as u32)?;
+        self.check_more_shards(&name, more as u32)?;
         self.begin(command.stream, &command.shapes, command.at_ms)?;
         Ok(CatalogReply::StreamUpdating { stream: command.stream })
     }
@@ -197,6 +197,7 @@ impl Catalog {
             self.check_retention(retention_ms)?;
         }
         limits.unwrap_or_default().check().map_err(StreamError::Limit)?;
+        limits.map_or(Ok(()), |limits| self.check_new_limits(id, limits))?;
         let free = matches!(self.changes.under_way.get(&id), None | Some(Change::Settings { .. }));
         let stream = self.stream_mut(id)?;
         match stream.status {

@@ -302,6 +302,7 @@ pub enum StreamError {
     Quota {
         what: &'static str,
         has: u32,
+        more: u32,
         most: u32,
     },
     Reshard(ReshardError),
@@ -356,8 +357,8 @@ impl fmt::Display for StreamError {
             StreamError::Limit(error) => error.fmt(f),
             StreamError::NoGroups => write!(f, "the cluster has no data groups yet"),
             StreamError::TooMany => write!(f, "the cluster has its most streams: {STREAMS_MAX}"),
-            StreamError::Quota { what, has, most } => {
-                write!(f, "the account has {has} {what}, and its quota is {most}")
+            StreamError::Quota { what, has, more, most } => {
+                write!(f, "the account has {has} {what}, and its quota is {most}: this would count as {more} more")
             }
             StreamError::Reshard(error) => error.fmt(f),
             StreamError::ShardCount(error) => error.fmt(f),

@@ -110,7 +110,7 @@ impl Catalog {
         }
         let steps = plan(stream, command)?;
         let (name, more) = (stream.name.clone(), command.shards.saturating_sub(open(stream).len() as u32));
-        self.check_quota(&name, 0, more)?;
+        self.check_more_shards(&name, more)?;
         let calls = match command.counted {
             true => Some(self.one_more_call(id, now_ms)?),
             false => None,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::attributes::Attributes;
 use super::stream::{Stream, StreamStatus};
 use super::{Catalog, CatalogError, CatalogReply, Change, StreamError};
-use crate::catalog_command::{CreateStream, CreateTaggedStream, UpdateStream};
+use crate::catalog_command::{CreateStream, CreateTaggedStream, PatchStream, SetSettings, UpdateStream};
 use crate::ids::StreamId;
 use crate::level::Level;
 use crate::limits::{SHARDS_PER_STREAM_MAX, STREAMS_MAX, TIME_MS_MAX};
@@ -76,7 +76,7 @@ impl Catalog {
         }
         self.check_retention(command.retention_ms)?;
         command.limits.check().map_err(StreamError::Limit)?;
-        self.check_quota(&command.name, 1, command.shards)?;
+        self.check_quota(&command.name, 1, command.shards.saturating_mul(self.shard_weight(command.limits)))?;
         let places = placement::place_shards(&self.load(), command.shards);
         let places = places.ok_or(StreamError::NoGroups)?;
 
@@ -111,6 +111,16 @@ impl Catalog {
             Some(bounds) => drop(self.changes.autoscale.insert(command.autoscale.stream, bounds)),
             None => drop(self.changes.autoscale.remove(&command.autoscale.stream)),
         })
+    }
+
+    pub(super) fn patch_stream(&mut self, command: &PatchStream) -> Result<CatalogReply, StreamError> {
+        let current = self.stream_mut(command.settings.stream)?.limits;
+        let settings =
+            SetSettings { limits: command.settings.limits.map(|limits| limits.over(current)), ..command.settings };
+        match command.autoscale.clone() {
+            Some(autoscale) => self.update_stream(&UpdateStream { settings, autoscale }),
+            None => self.set_settings(&settings),
+        }
     }
 
     pub(super) fn check_retention(&self, retention_ms: u64) -> Result<(), StreamError> {

@@ -78,6 +78,11 @@ fn set_retention(stream: u32, retention_ms: u64) -> CatalogCommand {
     CatalogCommand::SetSettings(SetSettings { stream, retention_ms: Some(retention_ms), limits: None })
 }
 
+fn patch_limits(stream: u32, limits: LimitOverrides) -> CatalogCommand {
+    let settings = SetSettings { stream: StreamId(stream), retention_ms: None, limits: Some(limits) };
+    CatalogCommand::PatchStream(PatchStream { settings, autoscale: None })
+}
+
 fn begin_reshard(stream: u32, at_ms: u64, shapes: &[Reshape]) -> CatalogCommand {
     CatalogCommand::BeginReshard(BeginReshard { at_ms, stream: StreamId(stream), shapes: shapes.to_vec() })
 }
@@ -232,6 +237,9 @@ fn shapes() -> impl Strategy<Value = Reshape> {
 fn accounts() -> impl Strategy<Value = CatalogCommand> {
     let quota = (option::of(0..3u32), option::of(0..12u32)).prop_map(|(streams, shards)| Quota { streams, shards });
     prop_oneof![
+        2 => (0..4u32, 0..3_000u64).prop_map(|(stream, rate)| {
+            patch_limits(stream, LimitOverrides { write_records_per_s: Some(rate), ..Default::default() })
+        }),
         2 => quota.prop_map(|quota| CatalogCommand::SetQuota(SetQuota { namespace: String::new(), quota })),
         1 => (".{0,70}", any::<bool>()).prop_map(|(namespace, committed)| {
             CatalogCommand::SetAccount(SetAccount { at_ms: 7, namespace, committed })
@@ -1114,4 +1122,30 @@ fn every_rule_can_be_seen_broken() {
         seen.insert(kind(&found[0]));
     }
     assert_eq!(seen, (0..=25).collect());
+}
+
+#[test]
+fn a_quota_spans_regions_and_weighs_shards_from_level_7() {
+    let mut catalog = Catalog::new();
+    let namespace = "111122223333.here";
+    let quota = SetQuota { namespace: namespace.into(), quota: Quota { streams: None, shards: Some(4) } };
+    let create = |name: &str, shards| create_stream(name, shards, crate::limits::RETENTION_MS_DEFAULT);
+    let mut accepts = |command: CatalogCommand| {
+        let is_accepted = catalog.apply(&command).is_ok();
+        assert_eq!(catalog.check(), [], "after {command:?}");
+        is_accepted
+    };
+    assert!(accepts(init(Settings { replicas: 1, ..Settings::default() })));
+    assert!(accepts(put_node(1, 1, "a")) && accepts(create_group(1, &[1])));
+    assert!(accepts(set_level(Level::ONLY_PRODUCERS)) && accepts(CatalogCommand::SetQuota(quota)));
+    assert!(accepts(create("111122223333.there/old", 9)), "replicas of the released version accept it");
+    assert!(accepts(set_level(Level::FENCING)));
+    assert!(!accepts(create("111122223333.here/a", 1)));
+    assert!(accepts(delete_stream("111122223333.there/old")));
+    assert!(!accepts(create("111122223333.there/a", 5)));
+    assert!(accepts(create("111122223333.there/a", 2)) && accepts(stream_opened(2)));
+    let records = |rate| patch_limits(2, LimitOverrides { write_records_per_s: Some(rate), ..Default::default() });
+    assert!(!accepts(records(2_001)) && accepts(records(2_000)));
+    assert!(accepts(create("999922223333.there/a", 5)));
+    assert_eq!(catalog.usage(namespace).shards, 4);
 }
