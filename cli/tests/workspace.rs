@@ -141,7 +141,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("sealing", &["access"]),
     ("audit", &["access"]),
     ("replication", &["clock", "index", "memory", "peer"]),
-    ("metrics", &["config", "memory", "replication"]),
+    ("metrics", &["access", "config", "memory", "replication"]),
     ("intake", &["memory", "metrics"]),
     ("throttle", &["metrics", "replication"]),
     ("read", &["clock", "index", "memory", "replication", "sealing"]),

@@ -109,6 +109,13 @@ impl KeyLimits {
         self
     }
 
+    /// Allows the lease tables with this name, also with `*` and `?`, and their indexes. A key with tables or streams is
+    /// limited to those.
+    pub fn table(mut self, pattern: &str) -> KeyLimits {
+        self.0.resources.extend([format!("*:table/{pattern}"), format!("*:table/{pattern}/index/*")]);
+        self
+    }
+
     /// The key expires after this time.
     pub fn valid(mut self, valid: Duration) -> KeyLimits {
         self.0.until_s = Some(wall_ms() / 1000 + valid.as_secs().max(1));

@@ -19,10 +19,11 @@ use braid_env::random;
 use braid_stream::ids::NodeId;
 use braid_stream::name::StreamName;
 use chrono::{DateTime, SecondsFormat};
-use serde_json::json;
+use serde::Serialize;
+use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use crate::access::{ClusterKeys, Principal, Who};
+use crate::access::{ClusterKeys, Operation, Principal, Who};
 
 /// Events that wait until the stream takes them: ten seconds' worth of a shard.
 const QUEUE_MAX: usize = 10_000;
@@ -30,31 +31,9 @@ const QUEUE_MAX: usize = 10_000;
 /// Of these, calls that read or write records, at most. Nobody can fill the queue with them, to hide something else.
 const USES_MAX: usize = QUEUE_MAX / 2;
 
-/// The longest request text in an event.
-const REQUEST_CHARS_MAX: usize = 2_000;
-
-/// Names of calls that leave no trace if they succeed: they change nothing, and there are very many of them.
-const QUIET: &[&str] = &[
-    "ClusterStatus",
-    "ConsumerGroupHeartbeat",
-    "DebugNode",
-    "Describe",
-    "Explain",
-    "GetRecords",
-    "GetResourcePolicy",
-    "GetShardIterator",
-    "List",
-    "NodeStatus",
-    "Plan",
-    "PutRecord",
-    "SafeToStop",
-    "SubscribeToShard",
-];
-
-/// Whether a call is in the audit log only if it was refused.
-pub fn is_quiet(name: &str) -> bool {
-    QUIET.iter().any(|it| name.starts_with(it))
-}
+/// Bytes of a request's fields, and of an error's message, after which an event cuts them off. They bound the queue's memory.
+const PARAMETER_BYTES_MAX: usize = 4_096;
+const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// One call, as the audit log has it.
 #[derive(Clone, Debug)]
@@ -62,21 +41,84 @@ pub struct Event {
     pub principal: Principal,
     /// Such as `kinesis:CreateStream`.
     pub action: String,
-    /// The request, as text; empty if it has records, or if it is of no interest.
-    pub request: String,
+    pub request: Parameters,
+    pub response: Parameters,
     /// The error's name and message, if the call failed.
     pub failed: Option<(String, String)>,
 }
 
 impl Event {
+    /// A call that succeeded.
+    pub fn new(principal: &Principal, operation: &Operation, request: Parameters) -> Event {
+        let (principal, action) = (principal.clone(), operation.action.into());
+        Event { principal, action, request, response: Parameters::new(), failed: None }
+    }
+
+    /// The same call, but it failed.
+    pub fn failed(self, code: &str, message: &str) -> Event {
+        Event { failed: Some((code.into(), truncated(message, MESSAGE_BYTES_MAX))), ..self }
+    }
+
     /// A call that has written or read `records` of a stream, or has begun to read it.
     pub fn of_use(principal: &Principal, action: &str, stream: &StreamName, records: Option<usize>) -> Event {
-        let mut request = json!({ "streamName": stream.as_str() });
-        if let Some(records) = records {
-            request["records"] = records.into();
+        let request = Parameters::new().with("streamName", stream.as_str()).with("records", records);
+        Event::new(principal, Operation::get(&format!("kinesis:{action}")), request)
+    }
+}
+
+/// The chosen fields of a request or a response: a JSON object of bounded size.
+#[derive(Clone, Debug, Default, Serialize)]
+#[serde(transparent)]
+pub struct Parameters {
+    fields: Map<String, Value>,
+    #[serde(skip)]
+    bytes: usize,
+}
+
+impl Parameters {
+    /// No fields.
+    pub fn new() -> Parameters {
+        Parameters::default()
+    }
+
+    /// These members of a JSON object.
+    pub fn from_json(object: &[u8], members: &[&str]) -> Parameters {
+        let object: Value = serde_json::from_slice(object).unwrap_or_default();
+        members.iter().fold(Parameters::new(), |chosen, name| chosen.with(name, &object[name]))
+    }
+
+    /// Adds a field under CloudTrail's spelling of its name, unless it is empty. A value that does not fit becomes a text that
+    /// ends with `…`.
+    pub fn with(mut self, name: &str, value: impl Serialize) -> Parameters {
+        let mut value = json!(value);
+        let text = value.to_string();
+        if ["null", "\"\"", "[]", "{}"].contains(&text.as_str()) {
+            return self;
         }
-        let (principal, action) = (principal.clone(), format!("kinesis:{action}"));
-        Event { principal, action, request: request.to_string(), failed: None }
+        // A long value must not push out the names and numbers after it.
+        let room = PARAMETER_BYTES_MAX.saturating_sub(self.bytes).max(256);
+        if text.len() > room {
+            value = truncated(value.as_str().unwrap_or(&text), room).into();
+        }
+        self.bytes += text.len();
+        self.fields.insert(camel_case(name), value);
+        self
+    }
+}
+
+/// `stream_name` and `StreamName` become `streamName`.
+fn camel_case(name: &str) -> String {
+    let words = name.split('_').enumerate().map(|(nth, word)| {
+        let (first, rest) = word.split_at(1);
+        (if nth == 0 { first.to_lowercase() } else { first.to_uppercase() }) + rest
+    });
+    words.collect()
+}
+
+fn truncated(text: &str, bytes: usize) -> String {
+    match text.char_indices().find(|(at, _)| *at >= bytes) {
+        Some((at, _)) => format!("{}…", &text[..at]),
+        None => text.into(),
     }
 }
 
@@ -146,8 +188,10 @@ impl AuditLog {
         if let Some(from) = event.principal.from {
             it["sourceIPAddress"] = from.to_string().into();
         }
-        if !event.request.is_empty() {
-            it["requestParameters"] = event.request.chars().take(REQUEST_CHARS_MAX).collect::<String>().into();
+        for (name, parameters) in [("requestParameters", event.request), ("responseElements", event.response)] {
+            if !parameters.fields.is_empty() {
+                it[name] = parameters.fields.into();
+            }
         }
         if let Some((code, message)) = event.failed {
             (it["errorCode"], it["errorMessage"]) = (code.into(), message.into());
@@ -184,14 +228,12 @@ pub fn hash_of(line: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
-
     use super::*;
 
     fn event(action: &str) -> Event {
         let failed = Some(("Denied".into(), "no".into()));
         let principal = Principal { who: Who::Anybody, from: Some("10.0.0.1".parse().unwrap()) };
-        Event { principal, action: action.into(), request: "x".repeat(5_000), failed }
+        Event { principal, action: action.into(), request: Parameters::new(), response: Parameters::new(), failed }
     }
 
     #[test]
@@ -236,13 +278,16 @@ mod tests {
     }
 
     #[test]
-    fn only_what_changes_nothing_is_quiet() {
-        for name in ["PutRecord", "PutRecords", "DescribeStreamSummary", "ListShards", "SafeToStop", "PlanReplacement"]
-        {
-            assert!(is_quiet(name), "{name}");
-        }
-        for name in ["PutResourcePolicy", "DeleteStream", "ChangeAccess", "ReadLog", "DrainNode", "UpdateStream"] {
-            assert!(!is_quiet(name), "{name}");
-        }
+    fn parameters_are_json_of_bounded_size() {
+        let long = "ä".repeat(1 << 20);
+        let request =
+            Parameters::new().with("Policy", &long).with("shard_count", 2).with("zone", "").with("tags", [&long]);
+        let log = AuditLog::new(NodeId(1), None);
+        log.add(0, Event { request, ..event("a") }.failed("Invalid", &long));
+        let line = &log.waiting(1)[0];
+        assert!(line.len() < 6_000, "{}", line.len());
+        let fields = &serde_json::from_str::<Value>(line).unwrap()["requestParameters"];
+        assert_eq!((&fields["shardCount"], fields.get("zone")), (&json!(2), None));
+        assert!(fields["policy"].as_str().unwrap().ends_with("ä…"));
     }
 }

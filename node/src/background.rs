@@ -182,7 +182,7 @@ impl Background {
             Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
             Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.clear_counts(catalog)),
         ];
-        if service.audits() {
+        if service.has_audit_log() {
             jobs.push(Job::new("create the audit log", Scope::CatalogLeader, seconds(2), |_| service.create_audit(catalog)));
             jobs.push(Job::new("write the audit log", EveryNode, Every(AUDIT), |_| service.write_audit()));
         }

@@ -39,7 +39,7 @@ mod throttle;
 mod tls;
 mod wire;
 
-pub use access::{ClusterKeys, random_word};
+pub use access::{ClusterKeys, granted_actions, random_word};
 pub use audit::hash_of;
 pub use background::GaveUp;
 pub use node::{Listeners, Node, SimulatedMachine, StartError};

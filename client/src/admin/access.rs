@@ -58,7 +58,7 @@ pub struct AccountUsage {
     pub quota: Quota,
     /// Number of its streams, in any status.
     pub streams: u32,
-    /// Number of open shards in all its streams.
+    /// Number of open shards in all its streams. Under a quota, a shard with raised limits counts as several.
     pub open_shards: u32,
 }
 
@@ -73,7 +73,7 @@ pub struct AccessExplained {
 }
 
 impl Client {
-    /// Returns what an account (twelve digits) uses in the cluster's region.
+    /// Returns what an account (twelve digits) uses: in all regions if it has a quota, else in the cluster's.
     ///
     /// Cancel-safe.
     ///
@@ -174,11 +174,28 @@ impl Client {
     /// # Errors
     /// Unavailable.
     pub async fn users(&self) -> Result<Vec<User>, Error> {
+        Ok(self.describe_access().await?.users.into_iter().map(wire::user).collect())
+    }
+
+    /// Returns the user whom [`put_user`](Client::put_user) with this name would change, if there is one.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Unavailable.
+    pub async fn user(&self, name: &str) -> Result<Option<User>, Error> {
+        let v1::DescribeAccessResponse { users, home_account } = self.describe_access().await?;
+        let is_wanted =
+            |user: &v1::User| user.name == name && (home_account.is_empty() || user.account == home_account);
+        Ok(users.into_iter().find(is_wanted).map(wire::user))
+    }
+
+    async fn describe_access(&self) -> Result<v1::DescribeAccessResponse, Error> {
         let request = v1::DescribeAccessRequest {};
         let call = self
             .caller
             .call(Repeat::Read, request, |mut node, request| async move { node.describe_access(request).await });
-        call.await.map(|answer| answer.users.into_iter().map(wire::user).collect())
+        call.await
     }
 
     /// Says whether a user may perform `action`, such as `kinesis:PutRecord` or `braid:DrainNode`, on a stream or on the

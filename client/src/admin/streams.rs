@@ -343,6 +343,34 @@ impl Client {
             stream_name: stream.to_owned(),
             retention_ms: settings.retention.map_or(0, wire::ms),
             limits: settings.limits.map(wire::limit_settings),
+            ..v1::UpdateStreamRequest::default()
+        })
+        .await
+    }
+
+    /// As [`update_stream`](Client::update_stream), but a limit that is `None` stays as it is. Concurrent changes of different
+    /// limits all hold, from feature level 7.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// Same as `update_stream`.
+    pub async fn patch_stream(&self, stream: &str, settings: StreamSettings) -> Result<(), Error> {
+        let Some(changed) = settings.limits else { return self.update_stream(stream, settings).await };
+        // An older node can only replace all limits.
+        let now = self.describe_stream(stream).await?.limits;
+        let all = v1::StreamLimits {
+            write_bytes_per_s: changed.write_bytes_per_s.unwrap_or(now.write_bytes_per_s),
+            write_records_per_s: changed.write_records_per_s.unwrap_or(now.write_records_per_s),
+            read_bytes_per_s: changed.read_bytes_per_s.unwrap_or(now.read_bytes_per_s),
+            read_calls_per_s: changed.read_calls_per_s.unwrap_or(now.read_calls_per_s),
+            max_record_bytes: changed.record_bytes_max.unwrap_or(now.record_bytes_max),
+        };
+        self.update(v1::UpdateStreamRequest {
+            stream_name: stream.to_owned(),
+            retention_ms: settings.retention.map_or(0, wire::ms),
+            limits: Some(all),
+            changed_limits: Some(wire::limit_settings(changed)),
             autoscale: None,
         })
         .await
@@ -358,8 +386,7 @@ impl Client {
     pub async fn set_autoscale(&self, stream: &str, bounds: Option<AutoscaleBounds>) -> Result<(), Error> {
         let autoscale = wire::autoscale(bounds);
         let stream_name = stream.to_owned();
-        self.update(v1::UpdateStreamRequest { stream_name, retention_ms: 0, limits: None, autoscale: Some(autoscale) })
-            .await
+        self.update(v1::UpdateStreamRequest { stream_name, autoscale: Some(autoscale), ..Default::default() }).await
     }
 
     async fn update(&self, request: v1::UpdateStreamRequest) -> Result<(), Error> {

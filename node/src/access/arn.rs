@@ -23,12 +23,15 @@ impl Home {
 
     /// The account and region of a stream; `None` if its namespace is not that of an account.
     pub fn owner<'a>(&'a self, stream: &'a StreamName) -> Option<(&'a str, &'a str)> {
-        match stream.namespace() {
-            None => Some((&self.account, &self.region)),
-            Some(namespace) => {
-                namespace.split_once('.').filter(|(account, region)| is_account(account) && is_region(region))
-            }
+        self.namespace_owner(stream.namespace().unwrap_or_default())
+    }
+
+    /// The account and region of a namespace; the default one is empty.
+    pub fn namespace_owner<'a>(&'a self, namespace: &'a str) -> Option<(&'a str, &'a str)> {
+        if namespace.is_empty() {
+            return Some((&self.account, &self.region));
         }
+        namespace.split_once('.').filter(|(account, region)| is_account(account) && is_region(region))
     }
 
     /// The namespace of an account in a region; `None` for the default namespace.

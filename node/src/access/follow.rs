@@ -6,7 +6,7 @@ use std::time::Duration;
 use braid_env::time;
 
 /// How often: often enough to revoke a key quickly.
-const LOOK: Duration = Duration::from_secs(2);
+const LOOK: Duration = Duration::from_secs(1);
 
 /// Gives what `read` finds to `take`, until dropped. After an error, the last good version stays in force. Logs an error once,
 /// however long it lasts.

@@ -25,7 +25,7 @@ use super::file::{self, CredentialsError, FileKey};
 use super::follow::follow;
 use super::guesses::Guesses;
 use super::temporary::Temporary;
-use super::{ClusterKeys, Policy, User};
+use super::{ClusterKeys, Operation, Policy, User};
 use crate::clock::NodeClock;
 
 /// How often the catalog's leader is asked whether this node knows all changes.
@@ -140,6 +140,12 @@ impl Keys {
         if !wait.is_zero() {
             return Err(KeyRefused::Guessed(wait));
         }
+        self.current(text)
+    }
+
+    /// The key with this id as it is now, for a caller who has already proved that it knows the secret.
+    pub fn current(&self, text: &str) -> Result<Key, KeyRefused> {
+        let id = KeyId::parse(text).ok_or(KeyRefused::Unknown)?;
         let limits = id.limits().map_err(|_| KeyRefused::Unknown)?;
         let known = self.0.file.read().expect("no panic while locked").get(id.first).cloned();
         let Key { secret, user } = match known {
@@ -234,8 +240,7 @@ impl Keys {
         let mut catalog = self.0.catalog.write().expect("no panic while locked");
         if table.revision != catalog.revision {
             let user = |(id, user): (&UserId, &braid_stream::catalog::User)| {
-                // A newer version may have stored a policy that this one does not understand.
-                let policy = user.policy.as_ref().map(|it| Policy::of_user(it).unwrap_or_else(|_| Policy::closed()));
+                let policy = user.policy.as_deref().map(Policy::stored_for_user);
                 let UserId { account, name } = id.clone();
                 (
                     id.clone(),
@@ -288,13 +293,11 @@ pub fn random_word(length: usize) -> String {
     bytes.into_iter().map(|byte| char::from(LETTERS[usize::from(byte % 32)])).collect()
 }
 
-/// Whether limits allow a call. `resource` is an ARN, or `None` for a call about no single resource: it may show streams
-/// that the key is not for.
-pub(super) fn within(limits: &KeyLimits, action: &str, resource: Option<&str>) -> bool {
-    use super::patterns::{matches, matches_action};
-    let action = limits.actions.is_empty() || limits.actions.iter().any(|it| matches_action(it, action));
-    let on = |arn| limits.resources.iter().any(|it| matches(it, arn));
-    action && (limits.resources.is_empty() || resource.is_some_and(on))
+/// Whether limits allow a call on the resource with this ARN.
+pub(super) fn within(limits: &KeyLimits, action: &Operation, arn: &str) -> bool {
+    use super::patterns::{grants, matches};
+    let action = limits.actions.is_empty() || limits.actions.iter().any(|it| grants(it, action));
+    action && (limits.resources.is_empty() || limits.resources.iter().any(|it| matches(it, arn)))
 }
 
 #[cfg(test)]

@@ -63,13 +63,13 @@ const ACTIONS: &[&str] = &[
 ];
 
 /// Account and ARN.
-const RESOURCES: &[Option<(&str, &str)>] = &[
-    None,
-    Some((HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/a")),
-    Some((HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/ab")),
-    Some((HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/a/consumer/c:7")),
-    Some((ABROAD, "arn:aws:kinesis:us-east-1:123456789012:stream/a")),
-    Some((HOME, "arn:aws:braid:us-east-1:000000000000:cluster")),
+const RESOURCES: &[(&str, &str)] = &[
+    (HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/*"),
+    (HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/a"),
+    (HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/ab"),
+    (HOME, "arn:aws:kinesis:us-east-1:000000000000:stream/a/consumer/c:7"),
+    (ABROAD, "arn:aws:kinesis:us-east-1:123456789012:stream/a"),
+    (HOME, "arn:aws:braid:us-east-1:000000000000:cluster"),
 ];
 
 const USERS: &[(&str, &str)] = &[(HOME, "ann"), (HOME, "bob"), (ABROAD, "ann")];
@@ -90,21 +90,11 @@ impl Slow {
     }
 
     /// The effects of all statements that apply to the user and the call.
-    fn effects(
-        &mut self,
-        rows: &[Row],
-        who: (&str, &str),
-        action: &str,
-        on: Option<&str>,
-    ) -> Vec<(&'static str, bool)> {
+    fn effects(&mut self, rows: &[Row], who: (&str, &str), action: &str, on: &str) -> Vec<(&'static str, bool)> {
         let mut found = Vec::new();
         for &(effect, principal, actions, resource) in rows {
             let named = principal == "*" || principal == format!("arn:aws:iam::{}:user/{}", who.0, who.1);
-            let concerned = match on {
-                Some(arn) => self.fits(resource, arn, false),
-                // The call names no resource: it is allowed if any resource is, and denied only if all are.
-                None => effect == "Allow" || resource == "*",
-            };
+            let concerned = self.fits(resource, on, false);
             if (named || principal == who.0) && self.fits(actions, action, true) && concerned {
                 found.push((effect, named));
             }
@@ -120,9 +110,8 @@ impl Slow {
         limits: &[(&[&str], &[&str])],
         theirs: Option<&[Row]>,
         action: &str,
-        resource: Option<(&str, &str)>,
+        (account, arn): (&str, &str),
     ) -> bool {
-        let arn = resource.map(|it| it.1);
         let own = own.map(|rows| self.effects(rows, who, action, arn));
         let theirs = self.effects(theirs.unwrap_or_default(), who, action, arn);
         // "An explicit deny in any of these policies overrides the allow."
@@ -132,14 +121,13 @@ impl Slow {
         // "The session policy limits the permissions": each of them has to allow the call.
         for (actions, resources) in limits {
             let action_fits = actions.is_empty() || actions.iter().any(|it| self.fits(it, action, true));
-            let arn_fits =
-                resources.is_empty() || arn.is_some_and(|arn| resources.iter().any(|it| self.fits(it, arn, false)));
+            let arn_fits = resources.is_empty() || resources.iter().any(|it| self.fits(it, arn, false));
             if !action_fits || !arn_fits {
                 return false;
             }
         }
         let user_allowed = own.is_none_or(|effects| !effects.is_empty());
-        let at_home = resource.is_none_or(|(account, _)| account == who.0);
+        let at_home = account == who.0;
         if at_home {
             // "If the resource-based policy names the user, that is enough." One that names the account is not.
             user_allowed || theirs.iter().any(|(_, named)| *named)
@@ -195,12 +183,9 @@ fn every_cell_is_decided_as_iam_documents_it() {
                 for (rows, policy) in &theirs {
                     for &action in ACTIONS {
                         for &on in RESOURCES {
-                            let resource = on.map(|(account, arn)| Resource {
-                                arn: arn.into(),
-                                account: account.into(),
-                                tags: BTreeMap::new(),
-                            });
-                            let found = authorize(&who, action, resource.as_ref(), policy.as_ref(), 0);
+                            let resource = Resource { arn: on.1.into(), account: on.0.into(), tags: BTreeMap::new() };
+                            let found =
+                                authorize(&who, Operation::get(action), &resource, policy.as_ref(), Context::default());
                             let expected = slow.allows((account, name), own, limits, *rows, action, on);
                             assert_eq!(
                                 found.is_ok(),

@@ -1,7 +1,7 @@
 //! Who makes a call, and whether they may: deny by default, with the rules of IAM.
 //!
 //! ```text
-//!  an API names the Principal ─▶ authorize(principal, action, resource, policy) ─▶ Ok, or Denied: the API words it
+//!  service/authorization.rs ─▶ authorize(principal, action, resource, policy) ─▶ Ok, or Denied: the API words it
 //! ```
 //! Invariant: one function decides. It knows no API's messages, and not how a caller has proved its identity.
 //!
@@ -10,19 +10,23 @@
 //! | `keys` | id → secret and user: from the credentials file (`file`) or from the catalog, with `cluster_key` |
 //! | `guesses` | slows down who guesses a secret |
 //! | `provider`, `temporary` | a token of an OpenID provider → a user's name, and the key that the user gets for it |
-//! | `policy`, `patterns` | what a user's policy or a stream's says about a call |
+//! | `operations` | the table of all operations and actions |
+//! | `policy`, `condition`, `patterns`, `variables` | what a user's policy or a stream's says about a call |
 //! | `arn` | the names of streams and tables in policies |
 
 mod arn;
 mod cluster_key;
+mod condition;
 mod file;
 mod follow;
 mod guesses;
 mod keys;
+mod operations;
 mod patterns;
 mod policy;
 mod provider;
 mod temporary;
+mod variables;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -37,121 +41,10 @@ pub use file::CredentialsError;
 pub use file::parse as parse_keys;
 use keys::within;
 pub use keys::{Key, KeyRefused, Keys, Secret, random_word};
-pub use patterns::check_single_action;
+pub use operations::{Admission, Audit, OPERATIONS, Operation, Scope};
+pub use patterns::{granted_actions, single_action};
 pub use policy::{Decision, Policy};
 pub use provider::{Provider, ProviderError, TokenError};
-
-/// The actions that a policy can name: those of IAM's service `kinesis`, without that prefix.
-pub const ACTIONS: &[&str] = &[
-    "AddTagsToStream",
-    "CreateStream",
-    "DecreaseStreamRetentionPeriod",
-    "DeleteResourcePolicy",
-    "DeleteStream",
-    "DeregisterStreamConsumer",
-    "DescribeAccountSettings",
-    "DescribeLimits",
-    "DescribeStream",
-    "DescribeStreamConsumer",
-    "DescribeStreamSummary",
-    "DisableEnhancedMonitoring",
-    "EnableEnhancedMonitoring",
-    "GetRecords",
-    "GetResourcePolicy",
-    "GetShardIterator",
-    "IncreaseStreamRetentionPeriod",
-    "ListShards",
-    "ListStreamConsumers",
-    "ListStreams",
-    "ListTagsForResource",
-    "ListTagsForStream",
-    "MergeShards",
-    "PutRecord",
-    "PutRecords",
-    "PutResourcePolicy",
-    "RegisterStreamConsumer",
-    "RemoveTagsFromStream",
-    "SplitShard",
-    "StartStreamEncryption",
-    "StopStreamEncryption",
-    "SubscribeToShard",
-    "TagResource",
-    "UntagResource",
-    "UpdateAccountSettings",
-    "UpdateMaxRecordSize",
-    "UpdateShardCount",
-    "UpdateStreamMode",
-    "UpdateStreamWarmThroughput",
-];
-
-/// The actions on tables: those of IAM's service `dynamodb` that Braid serves, without that prefix.
-pub const TABLE_ACTIONS: &[&str] = &[
-    "BatchGetItem",
-    "BatchWriteItem",
-    "ConditionCheckItem",
-    "CreateTable",
-    "DeleteItem",
-    "DeleteTable",
-    "DescribeContinuousBackups",
-    "DescribeTable",
-    "DescribeTimeToLive",
-    "GetItem",
-    "ListTables",
-    "ListTagsOfResource",
-    "PutItem",
-    "Query",
-    "Scan",
-    "TagResource",
-    "UntagResource",
-    "UpdateContinuousBackups",
-    "UpdateItem",
-    "UpdateTable",
-    "UpdateTimeToLive",
-];
-
-/// The actions of the gRPC API that Kinesis does not have: those of the service `braid`, without that prefix.
-pub const CLUSTER_ACTIONS: &[&str] = &[
-    "AcceptTime",
-    "ChangeAccess",
-    "ChangeAttributes",
-    "ChangeConsumerGroup",
-    "ClusterStatus",
-    "DebugNode",
-    "DescribeAccess",
-    "DescribeAttributes",
-    "DescribeConsumerGroups",
-    "DescribeShardContents",
-    "DescribeShardLoads",
-    "DrainNode",
-    "ExplainAccess",
-    "JoinCluster",
-    "NodeStatus",
-    "PlanReplacement",
-    "ReadCatalog",
-    "ReadLog",
-    "Rebalance",
-    "RemoveNode",
-    "ReplaceNode",
-    "SafeToStop",
-    "StopNode",
-    "TransferLeader",
-    "UpdateAccount",
-    "UpdateStream",
-    "UpgradeCluster",
-];
-
-/// Actions that can be allowed to other accounts, as Kinesis documents. Resource policies count only for these.
-pub const SHARED: &[&str] = &[
-    "DescribeStream",
-    "DescribeStreamConsumer",
-    "DescribeStreamSummary",
-    "GetRecords",
-    "GetShardIterator",
-    "ListShards",
-    "PutRecord",
-    "PutRecords",
-    "SubscribeToShard",
-];
 
 /// What a node knows from its secret files.
 #[derive(Clone, Default)]
@@ -191,6 +84,11 @@ impl Principal {
     pub fn is_user(&self) -> bool {
         matches!(self.who, Who::User(_))
     }
+
+    /// Whether it is a user of this account whom no policy restricts.
+    pub fn owns(&self, account: &str) -> bool {
+        matches!(&self.who, Who::User(user) if user.account == account && user.policy.is_none())
+    }
 }
 
 /// A user with an access key.
@@ -214,13 +112,18 @@ impl User {
         format!("arn:aws:iam::{}:user/{}", self.account, self.name)
     }
 
+    /// `None`: the user may do everything in the account.
+    pub fn policy(&self) -> Option<&Policy> {
+        self.policy.as_deref()
+    }
+
     /// The id of the access key that the user calls with.
     pub fn key(&self) -> &str {
         &self.key
     }
 }
 
-/// What a call acts on: a stream, or a consumer of it.
+/// What a call acts on, as policies see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
     pub arn: String,
@@ -236,7 +139,7 @@ pub struct Denied {
     pub user: String,
     /// Such as `kinesis:PutRecord`.
     pub action: String,
-    /// An ARN, or `*`.
+    /// An ARN.
     pub resource: String,
     /// Which policy denied the call, or did not allow it.
     pub because: Because,
@@ -253,6 +156,7 @@ impl fmt::Display for Denied {
             Because::UserSilent => "no policy of the user allows it",
             Because::ResourceSilent => "it belongs to another account, and no policy there allows it",
             Because::KeyLimited => "the access key is limited to less",
+            Because::SystemStream => "only the cluster itself changes its own streams",
         };
         write!(f, "{user} may not do {action} on {resource}: {why}")?;
         statement.map_or(Ok(()), |nth| write!(f, " (statement {nth})"))
@@ -260,6 +164,12 @@ impl fmt::Display for Denied {
 }
 
 impl Denied {
+    /// A refusal that no single statement is the reason for.
+    pub fn new(principal: &Principal, action: &Operation, resource: &Resource, because: Because) -> Denied {
+        let user = if let Who::User(user) = &principal.who { user.arn() } else { String::new() };
+        Denied { user, action: action.id.into(), resource: resource.arn.clone(), because, statement: None }
+    }
+
     /// Whether a policy denies the call, as opposed to not allowing it.
     pub fn is_explicit(&self) -> bool {
         matches!(self.because, Because::UserDenied | Because::ResourceDenied)
@@ -279,6 +189,16 @@ pub enum Because {
     ResourceSilent,
     /// The access key's own limits don't allow it.
     KeyLimited,
+    /// The stream is the cluster's own, such as the audit log.
+    SystemStream,
+}
+
+/// The circumstances of a call that conditions can test.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Context {
+    pub now_ms: u64,
+    /// Whether clients reach this node over TLS.
+    pub is_tls: bool,
 }
 
 /// A call, as policies see it.
@@ -288,40 +208,32 @@ pub struct Asking<'a> {
     pub account: &'a str,
     /// The user's name.
     pub user: &'a str,
-    /// Such as `kinesis:PutRecord`.
-    pub action: &'a str,
-    /// An ARN; `None` for a call about no single resource.
-    pub resource: Option<&'a str>,
+    pub action: &'a Operation,
+    /// An ARN.
+    pub resource: &'a str,
     /// The resource's tags.
-    pub tags: Option<&'a BTreeMap<String, String>>,
+    pub tags: &'a BTreeMap<String, String>,
     /// Where the call comes from, if that is known.
     pub from: Option<IpAddr>,
-    /// The time of the call, in seconds since 1970.
-    pub at_s: i64,
+    pub context: Context,
 }
 
 impl<'a> Asking<'a> {
     fn of(
         user: &'a User,
         from: Option<IpAddr>,
-        action: &'a str,
-        resource: Option<&'a Resource>,
-        now_ms: u64,
+        action: &'a Operation,
+        resource: &'a Resource,
+        context: Context,
     ) -> Asking<'a> {
-        Asking {
-            account: &user.account,
-            user: &user.name,
-            action,
-            resource: resource.map(|it| it.arn.as_str()),
-            tags: resource.map(|it| &it.tags),
-            from,
-            at_s: (now_ms / 1_000).cast_signed(),
-        }
+        let Resource { arn, tags, .. } = resource;
+        Asking { account: &user.account, user: &user.name, action, resource: arn, tags, from, context }
     }
 
-    /// `arn:aws:iam::ACCOUNT:user/NAME`
-    pub fn identity(&self) -> String {
-        format!("arn:aws:iam::{}:user/{}", self.account, self.user)
+    /// The caller's ARNs. STS presents the user of an OpenID token as a role, so that user has two.
+    fn identities(&self) -> impl Iterator<Item = String> {
+        let role = self.user.starts_with(provider::PREFIX).then_some("role");
+        ["user"].into_iter().chain(role).map(|kind| format!("arn:aws:iam::{}:{kind}/{}", self.account, self.user))
     }
 }
 
@@ -331,8 +243,7 @@ impl fmt::Debug for User {
     }
 }
 
-/// Whether `principal` may now perform `action`, such as `kinesis:PutRecord`, on `resource`, whose policy is `policy`. A call
-/// without a resource is allowed to a user who may perform the action on any.
+/// Whether `principal` may now perform `action`, such as `kinesis:PutRecord`, on `resource`, whose policy is `policy`.
 ///
 /// ```text
 ///  same account       not denied by either  ∧  allowed by the user's policy, or by name in the resource's
@@ -342,14 +253,14 @@ impl fmt::Debug for User {
 /// Source of the rule: "Policy evaluation logic" in IAM's documentation.
 pub fn authorize(
     principal: &Principal,
-    action: &str,
-    resource: Option<&Resource>,
+    action: &Operation,
+    resource: &Resource,
     policy: Option<&Policy>,
-    now_ms: u64,
+    context: Context,
 ) -> Result<(), Denied> {
     let Who::User(user) = &principal.who else { return Ok(()) };
-    let asking = Asking::of(user, principal.from, action, resource, now_ms);
-    let (arn, at_home) = (asking.resource, resource.is_none_or(|it| it.account == user.account));
+    let asking = Asking::of(user, principal.from, action, resource, context);
+    let (arn, at_home) = (asking.resource, resource.account == user.account);
     let theirs = policy.map_or(Decision::Silent, |it| it.decide(&asking));
     let own = user.policy.as_deref();
     let denying = |policy: Option<&Policy>| policy.and_then(|it| it.deciding(&asking, Decision::Denied));
@@ -363,20 +274,19 @@ pub fn authorize(
         (_, Decision::Silent) if !at_home => (Because::ResourceSilent, None),
         _ => return Ok(()),
     };
-    let resource = arn.unwrap_or("*").to_string();
-    Err(Denied { user: asking.identity(), resource, action: action.to_string(), because, statement })
+    Err(Denied { statement, ..Denied::new(principal, action, resource, because) })
 }
 
 /// Which statements allow what [`authorize`] allows.
 pub fn allowed_by(
     principal: &Principal,
-    action: &str,
-    resource: Option<&Resource>,
+    action: &Operation,
+    resource: &Resource,
     policy: Option<&Policy>,
-    now_ms: u64,
+    context: Context,
 ) -> String {
     let Who::User(user) = &principal.who else { return "only users with access keys have policies".into() };
-    let asking = Asking::of(user, principal.from, action, resource, now_ms);
+    let asking = Asking::of(user, principal.from, action, resource, context);
     let allowing = |whose: &str, policy: &Policy| {
         let by = [Decision::Allowed, Decision::AccountAllowed].into_iter().find_map(|it| policy.deciding(&asking, it));
         by.map(|nth| format!("{whose} policy allows it (statement {nth})"))

@@ -1,16 +1,13 @@
 //! The patterns in policies: `*` stands for any text, and `?` for any one character.
 //!
 //! Invariant: a pattern of actions or resources that can't match anything is refused. In a Deny, such a mistake would deny
-//! nothing, and nobody would notice.
+//! nothing, and nobody would notice. Only actions of other AWS services pass, so that AWS's published policies do.
 
-use super::{ACTIONS, CLUSTER_ACTIONS, TABLE_ACTIONS};
+use super::operations::{OPERATIONS, Operation};
+use super::variables;
 
-/// All actions, with their service.
-fn actions() -> impl Iterator<Item = String> {
-    let kinesis = ACTIONS.iter().map(|name| format!("kinesis:{name}"));
-    let tables = TABLE_ACTIONS.iter().map(|name| format!("dynamodb:{name}"));
-    kinesis.chain(tables).chain(CLUSTER_ACTIONS.iter().map(|name| format!("braid:{name}")))
-}
+/// The most edits by which a misspelt name differs from the right one.
+const TYPO_EDITS: usize = 2;
 
 /// Whether all of `text` matches `pattern`.
 pub fn matches(pattern: &str, text: &str) -> bool {
@@ -18,8 +15,30 @@ pub fn matches(pattern: &str, text: &str) -> bool {
 }
 
 /// The same for an action: in IAM, case does not count there.
-pub fn matches_action(pattern: &str, action: &str) -> bool {
+fn matches_action(pattern: &str, action: &str) -> bool {
     matches_by(pattern, action, |a, b| a.eq_ignore_ascii_case(&b))
+}
+
+/// Whether a pattern that gives rights covers an action, by its name or by its alias.
+pub fn grants(pattern: &str, action: &Operation) -> bool {
+    matches_action(pattern, action.id)
+        || action.alias.is_some_and(|alias| alias.grants && matches_action(pattern, alias.action))
+}
+
+/// Whether a pattern that takes rights away covers an action. An alias has to be spelled out: to deny `braid:*` keeps a user
+/// from operating the cluster, not from using the Kinesis API.
+pub fn withholds(pattern: &str, action: &Operation) -> bool {
+    matches_action(pattern, action.id) || action.alias.is_some_and(|alias| pattern.eq_ignore_ascii_case(alias.action))
+}
+
+/// The actions that a pattern in an Allow gives. None, if it is about another service of AWS.
+///
+/// # Errors
+///
+/// The pattern is misspelt. Name the action that was probably meant, if there is one.
+pub fn granted_actions(pattern: &str) -> Result<Vec<&'static str>, String> {
+    check_user_action(pattern)?;
+    Ok(Operation::actions().filter(|action| grants(pattern, action)).map(|action| action.id).collect())
 }
 
 /// On a mismatch it goes back to the last `*` only, so the time is at most proportional to the product of both lengths.
@@ -51,26 +70,43 @@ fn matches_by(pattern: &str, text: &str, same: fn(u8, u8) -> bool) -> bool {
 ///
 /// Name the action that was probably meant, if there is one.
 pub fn check_action(pattern: &str) -> Result<(), String> {
-    if actions().any(|action| matches_action(pattern, &action)) {
+    if Operation::actions().any(|action| matches_action(pattern, action.id)) {
         return Ok(());
     }
     let name = |action: &str| action.split_once(':').map_or(action, |(_, name)| name).to_lowercase();
-    let near = actions().map(|action| (strsim::levenshtein(&name(pattern), &name(&action)), action)).min();
-    let hint = match near.filter(|(edits, action)| *edits <= 2.max(name(action).len() / 4)) {
+    let near =
+        Operation::actions().map(|action| (strsim::levenshtein(&name(pattern), &name(action.id)), action.id)).min();
+    let hint = match near.filter(|(edits, action)| *edits <= TYPO_EDITS.max(name(action).len() / 4)) {
         Some((_, action)) => format!("did you mean {action}?"),
         None => "allowed are actions such as kinesis:PutRecord, also with * and ?".into(),
     };
     Err(format!("Action {pattern:?} is none of this API; {hint}"))
 }
 
-/// Checks that this is an action, not a pattern of several.
+/// As [`check_action`], but accepts the actions of services that Braid does not serve, and the rest of DynamoDB's.
+pub fn check_user_action(pattern: &str) -> Result<(), String> {
+    let is_near = |a: &str, b: &str| strsim::osa_distance(&a.to_lowercase(), &b.to_lowercase()) <= TYPO_EDITS;
+    let is_word = |text: &str, more: &[char]| {
+        !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || more.contains(&c))
+    };
+    let is_foreign = || match pattern.split_once(':') {
+        Some((service, name)) if !is_word(service, &['-']) || !is_word(name, &['*', '?']) => false,
+        Some(("dynamodb", _)) => !OPERATIONS.iter().any(|row| is_near(pattern, row.id)),
+        Some((service, _)) => !["braid", "dynamodb", "kinesis"].iter().any(|ours| is_near(service, ours)),
+        None => false,
+    };
+    check_action(pattern).or_else(|why| if is_foreign() { Ok(()) } else { Err(why) })
+}
+
+/// The action of this name, which is not a pattern of several.
 ///
 /// # Errors
 ///
 /// As for [`check_action`].
-pub fn check_single_action(action: &str) -> Result<(), String> {
-    check_action(action)?;
-    if action.contains(['*', '?']) { Err(format!("{action:?} stands for several actions: name one")) } else { Ok(()) }
+pub fn single_action(name: &str) -> Result<&'static Operation, String> {
+    check_action(name)?;
+    let found = Operation::actions().find(|action| action.id.eq_ignore_ascii_case(name));
+    found.ok_or_else(|| format!("{name:?} stands for several actions: name one"))
 }
 
 /// Checks that a pattern can match an ARN.
@@ -79,6 +115,7 @@ pub fn check_single_action(action: &str) -> Result<(), String> {
 ///
 /// Say what is allowed.
 pub fn check_resource(pattern: &str) -> Result<(), String> {
+    variables::check(pattern)?;
     match pattern.starts_with("arn:") || pattern.starts_with(['*', '?']) {
         true => Ok(()),
         false => Err(format!(

@@ -13,16 +13,15 @@
 //!
 //! Not here: how the two kinds combine (`access/mod.rs`).
 
-use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 
-use chrono::{DateTime, NaiveDate, NaiveTime};
+use braid_stream::Level;
 use ipnet::IpNet;
 use serde::Deserialize;
 
-use super::Asking;
-use super::patterns::{check_action, check_resource, matches, matches_action};
+use super::condition::Condition;
+use super::patterns::{check_action, check_resource, check_user_action, grants, matches, withholds};
+use super::{Asking, Operation, variables};
 use crate::config::is_account;
 
 /// Limited because every call checks every statement.
@@ -59,7 +58,7 @@ pub struct Statement {
 enum Principal {
     Anybody,
     Account(String),
-    /// The ARN of a user, or of a role. No caller here has a role.
+    /// The ARN of a user, or of a role.
     Identity(String),
 }
 
@@ -69,83 +68,6 @@ struct Listed {
     none: bool,
     patterns: Vec<String>,
 }
-
-/// One of the values must match; or, if `none`, none of them may.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Condition {
-    none: bool,
-    test: Test,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Test {
-    Text {
-        key: Key,
-        wild: bool,
-        values: Vec<String>,
-    },
-    /// The call comes from one of these networks.
-    Source(Vec<IpNet>),
-    /// The time of the call has one of the `orders` to one of these times, in seconds since 1970.
-    Time {
-        orders: &'static [Ordering],
-        times: Vec<i64>,
-    },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Key {
-    PrincipalArn,
-    PrincipalAccount,
-    Username,
-    /// The tag of this name. Case does not matter.
-    ResourceTag(String),
-}
-
-/// How an operator compares.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Compares {
-    Text,
-    /// With the wildcards `*` and `?`. ARN operators always allow them.
-    Patterns,
-    Networks,
-    /// The time of the call may be any of these.
-    Times(&'static [Ordering]),
-}
-
-/// Name; whether none of the values may match.
-const OPERATORS: &[(&str, bool, Compares)] = &[
-    ("StringEquals", false, Compares::Text),
-    ("StringNotEquals", true, Compares::Text),
-    ("StringLike", false, Compares::Patterns),
-    ("StringNotLike", true, Compares::Patterns),
-    ("ArnEquals", false, Compares::Patterns),
-    ("ArnNotEquals", true, Compares::Patterns),
-    ("ArnLike", false, Compares::Patterns),
-    ("ArnNotLike", true, Compares::Patterns),
-    ("IpAddress", false, Compares::Networks),
-    ("NotIpAddress", true, Compares::Networks),
-    ("DateEquals", false, Compares::Times(&[Equal])),
-    ("DateNotEquals", true, Compares::Times(&[Equal])),
-    ("DateLessThan", false, Compares::Times(&[Less])),
-    ("DateLessThanEquals", false, Compares::Times(&[Less, Equal])),
-    ("DateGreaterThan", false, Compares::Times(&[Greater])),
-    ("DateGreaterThanEquals", false, Compares::Times(&[Greater, Equal])),
-];
-
-/// Names are not case-sensitive.
-const KEYS: &[(&str, Key)] = &[
-    ("aws:PrincipalArn", Key::PrincipalArn),
-    ("aws:PrincipalAccount", Key::PrincipalAccount),
-    ("aws:username", Key::Username),
-];
-
-/// Before the name of a tag of the stream or the consumer.
-const TAG: &str = "aws:ResourceTag/";
-/// The key that operators on networks have.
-const SOURCE: &str = "aws:SourceIp";
-/// The key that operators on times have.
-const TIME: &str = "aws:CurrentTime";
 
 // ------------------------------------------------------------ the JSON document
 
@@ -171,18 +93,18 @@ struct Written {
     resource: Option<OneOrMore<String>>,
     not_resource: Option<OneOrMore<String>>,
     #[serde(default)]
-    condition: BTreeMap<String, BTreeMap<String, OneOrMore<String>>>,
+    condition: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "Principal must be \"*\", or an object with the key AWS")]
 enum WrittenPrincipal {
     All(String),
     Of(BTreeMap<String, OneOrMore<String>>),
 }
 
 #[derive(Deserialize)]
-#[serde(untagged)]
+#[serde(untagged, expecting = "actions and resources must be a string or a list of strings")]
 enum OneOrMore<T> {
     One(T),
     More(Vec<T>),
@@ -204,24 +126,55 @@ impl Policy {
     ///
     /// Say what is wrong with the document, and what is allowed.
     pub fn parse(text: &str) -> Result<Policy, String> {
-        Policy::document(text, statement)
+        Policy::document(text, |written| statement(written, check_action))
     }
 
-    /// Parses the policy of a user. It has no principals: it is about that user.
+    /// Parses a new policy for the stream or consumer with this ARN. Refuses restrictions that could have no effect.
+    pub fn for_resource(text: &str, arn: &str) -> Result<Policy, String> {
+        Policy::document(text, |written| {
+            let statement = statement(written, check_action)?.checked()?;
+            let Listed { none, patterns } = &statement.resources;
+            let may_match = |pattern: &String| variables::has_any(pattern) || matches(pattern, arn);
+            if statement.deny && !none && !patterns.iter().any(may_match) {
+                return Err(format!("it would deny nothing, because no Resource matches {arn}"));
+            }
+            Ok(statement)
+        })
+    }
+
+    /// Parses a new policy for a user. It has no principals: it is about that user.
     ///
     /// # Errors
     ///
     /// As for [`Policy::parse`].
     pub fn of_user(text: &str) -> Result<Policy, String> {
-        Policy::document(text, |mut it| {
-            if it.principal.is_some() {
-                return Err("it has a Principal, which only the policy of a stream may have".into());
-            }
-            it.principal = Some(WrittenPrincipal::All("*".into()));
-            let statement = statement(it)?;
-            statement.resources.patterns.iter().try_for_each(|it| check_resource(it))?;
-            Ok(statement)
-        })
+        Policy::document(text, |written| user_statement(written)?.checked())
+    }
+
+    /// A resource policy from the catalog. The checks for new policies don't apply: an older version may have accepted it.
+    pub fn stored(text: &str) -> Policy {
+        Policy::parse(text).unwrap_or_else(|_| Policy::closed())
+    }
+
+    /// The same for a user's policy.
+    pub fn stored_for_user(text: &str) -> Policy {
+        Policy::document(text, user_statement).unwrap_or_else(|_| Policy::closed())
+    }
+
+    /// The policy without its Allow statements. The others keep their numbers.
+    pub fn denials(mut self) -> Policy {
+        self.0.iter_mut().filter(|statement| !statement.deny).for_each(|statement| statement.principals.clear());
+        self
+    }
+
+    /// The lowest feature level whose nodes understand the whole policy.
+    pub fn level(&self) -> Level {
+        self.0.iter().map(Statement::level).max().unwrap_or(Level::FIRST)
+    }
+
+    /// The networks that its conditions name.
+    pub fn networks(&self) -> impl Iterator<Item = IpNet> {
+        self.0.iter().flat_map(|statement| &statement.conditions).flat_map(Condition::networks).copied()
     }
 
     /// The policy that consists of these statements.
@@ -229,7 +182,7 @@ impl Policy {
         Policy(statements)
     }
 
-    fn document(text: &str, statement: fn(Written) -> Result<Statement, String>) -> Result<Policy, String> {
+    fn document(text: &str, statement: impl Fn(Written) -> Result<Statement, String>) -> Result<Policy, String> {
         let document: Document = serde_json::from_str(text).map_err(|e| e.to_string())?;
         if let Some(version) = document.version.filter(|it| !["2012-10-17", "2008-10-17"].contains(&it.as_str())) {
             return Err(format!("Version {version:?} is not allowed: 2012-10-17 or 2008-10-17"));
@@ -243,14 +196,14 @@ impl Policy {
         }
         let numbered = written.into_iter().zip(1..);
         let read = numbered.map(|(it, nth)| {
-            let read = serde_json::from_value(it).map_err(|e| e.to_string()).and_then(statement);
+            let read = serde_json::from_value(it).map_err(|e| e.to_string()).and_then(&statement);
             read.map_err(|why| format!("statement {nth}: {why}"))
         });
         Ok(Policy(read.collect::<Result<_, _>>()?))
     }
 
     /// The policy that denies everything to everybody.
-    pub fn closed() -> Policy {
+    fn closed() -> Policy {
         let all = || Listed { none: false, patterns: vec!["*".into()] };
         let (principals, conditions) = (vec![Principal::Anybody], Vec::new());
         Policy(vec![Statement { deny: true, principals, actions: all(), resources: all(), conditions }])
@@ -270,49 +223,58 @@ impl Policy {
 impl Statement {
     /// A statement about a user, without conditions.
     pub fn of_user(effect: &str, actions: Vec<String>, resources: Vec<String>) -> Result<Statement, String> {
-        resources.iter().try_for_each(|it| check_resource(it))?;
-        statement(Written {
+        let written = Written {
             _sid: None,
             effect: effect.into(),
-            principal: Some(WrittenPrincipal::All("*".into())),
+            principal: None,
             action: Some(OneOrMore::More(actions)),
             not_action: None,
             resource: Some(OneOrMore::More(resources)),
             not_resource: None,
             condition: BTreeMap::new(),
-        })
+        };
+        user_statement(written)?.checked()
     }
 
     /// The statement for calls from these networks only; for all calls, if there are none.
     pub fn called_from(mut self, networks: &[String]) -> Result<Statement, String> {
         if !networks.is_empty() {
-            self.conditions.push(Condition { none: false, test: source(networks)? });
+            self.conditions.push(Condition::called_from(networks)?);
         }
         Ok(self)
     }
 
-    /// Whether the statement is about the call's resource. A call about no single resource is allowed with any resource,
-    /// and denied only with all of them.
-    fn concerns(&self, resource: Option<&str>) -> bool {
-        match resource {
-            Some(arn) => self.resources.holds(|pattern| matches(pattern, arn)),
-            None => !self.deny || self.resources.holds(|pattern| matches(pattern, "*")),
-        }
+    /// Refuses resources and variables that can't match anything.
+    fn checked(self) -> Result<Statement, String> {
+        self.resources.patterns.iter().try_for_each(|pattern| check_resource(pattern))?;
+        self.conditions.iter().flat_map(Condition::texts).try_for_each(|text| variables::check(text))?;
+        Ok(self)
+    }
+
+    fn level(&self) -> Level {
+        let actions = self.actions.patterns.iter().map(|pattern| {
+            let matching = Operation::actions().filter(|action| grants(pattern, action));
+            matching.map(|action| action.since).min().unwrap_or(Level::FENCING)
+        });
+        let mut texts = self.resources.patterns.iter().chain(self.conditions.iter().flat_map(Condition::texts));
+        let variables = if texts.any(|text| variables::has_any(text)) { Level::FENCING } else { Level::FIRST };
+        actions.chain(self.conditions.iter().map(Condition::level)).fold(variables, Level::max)
     }
 
     fn decide(&self, asking: &Asking) -> Decision {
-        let identity = asking.identity();
+        // The patterns of a NotAction have the opposite of the statement's effect.
+        let covers = if self.deny == self.actions.none { grants } else { withholds };
         let of = |principal: &Principal| match principal {
             Principal::Anybody => Decision::Allowed,
-            Principal::Identity(arn) if *arn == identity => Decision::Allowed,
+            Principal::Identity(arn) if asking.identities().any(|own| own == *arn) => Decision::Allowed,
             Principal::Account(account) if account == asking.account => Decision::AccountAllowed,
             Principal::Identity(_) | Principal::Account(_) => Decision::Silent,
         };
         let principal = self.principals.iter().map(of).max().unwrap_or(Decision::Silent);
         let applies = principal != Decision::Silent
-            && self.actions.holds(|pattern| matches_action(pattern, asking.action))
-            && self.concerns(asking.resource)
-            && self.conditions.iter().all(|it| it.holds(asking, &identity));
+            && self.actions.holds(|pattern| covers(pattern, asking.action))
+            && self.resources.holds(|pattern| matches(&variables::substitute(pattern, asking), asking.resource))
+            && self.conditions.iter().all(|it| it.holds(asking));
         match (applies, self.deny) {
             (false, _) => Decision::Silent,
             (true, true) => Decision::Denied,
@@ -327,29 +289,14 @@ impl Listed {
     }
 }
 
-impl Condition {
-    fn holds(&self, asking: &Asking, identity: &str) -> bool {
-        let any = match &self.test {
-            Test::Source(networks) => asking.from.is_some_and(|from| networks.iter().any(|it| it.contains(&from))),
-            Test::Time { orders, times } => times.iter().any(|it| orders.contains(&asking.at_s.cmp(it))),
-            Test::Text { key, wild, values } => {
-                let fits = |found: &str| values.iter().any(|it| if *wild { matches(it, found) } else { it == found });
-                match key {
-                    Key::PrincipalArn => fits(identity),
-                    Key::PrincipalAccount => fits(asking.account),
-                    Key::Username => fits(asking.user),
-                    Key::ResourceTag(name) => {
-                        let mut tags = asking.tags.into_iter().flatten();
-                        tags.any(|(key, value)| key.eq_ignore_ascii_case(name) && fits(value))
-                    }
-                }
-            }
-        };
-        any != self.none
+fn user_statement(mut written: Written) -> Result<Statement, String> {
+    if written.principal.replace(WrittenPrincipal::All("*".into())).is_some() {
+        return Err("it has a Principal, which only the policy of a stream may have".into());
     }
+    statement(written, check_user_action)
 }
 
-fn statement(it: Written) -> Result<Statement, String> {
+fn statement(it: Written, check_action: fn(&str) -> Result<(), String>) -> Result<Statement, String> {
     let deny = match it.effect.as_str() {
         "Allow" => false,
         "Deny" => true,
@@ -361,58 +308,9 @@ fn statement(it: Written) -> Result<Statement, String> {
     let resources = listed("Resource", it.resource, it.not_resource)?;
     let mut conditions = Vec::new();
     for (operator, keys) in it.condition {
-        let known: Vec<&str> = OPERATORS.iter().map(|it| it.0).collect();
-        let found = OPERATORS.iter().find(|it| it.0 == operator);
-        let (_, none, compares) =
-            *found.ok_or_else(|| format!("Condition {operator:?} is not known: {} are", known.join(", ")))?;
-        for (name, values) in keys {
-            let unknown = |known: &str| format!("{operator}'s key {name:?} is not known: {known}");
-            conditions.push(Condition { none, test: test(compares, &name, values.all(), unknown)? });
-        }
+        conditions.extend(Condition::parse(&operator, keys)?);
     }
     Ok(Statement { deny, principals, actions, resources, conditions })
-}
-
-/// `unknown` words the error for an unknown key `name`.
-fn test(compares: Compares, name: &str, values: Vec<String>, unknown: impl Fn(&str) -> String) -> Result<Test, String> {
-    let only = |key: &str| if name.eq_ignore_ascii_case(key) { Ok(()) } else { Err(unknown(&format!("{key} is"))) };
-    let wild = match compares {
-        Compares::Networks => return only(SOURCE).and_then(|()| source(&values)),
-        Compares::Times(orders) => {
-            only(TIME)?;
-            let times = values.iter().map(|it| time(it)).collect::<Result<_, _>>()?;
-            return Ok(Test::Time { orders, times });
-        }
-        Compares::Text => false,
-        Compares::Patterns => true,
-    };
-    let tag =
-        name.split_at_checked(TAG.len()).filter(|(prefix, tag)| prefix.eq_ignore_ascii_case(TAG) && !tag.is_empty());
-    let key = match (tag, KEYS.iter().find(|it| it.0.eq_ignore_ascii_case(name))) {
-        (Some((_, tag)), _) => Key::ResourceTag(tag.to_string()),
-        (None, Some((_, key))) => key.clone(),
-        (None, None) => {
-            let known: Vec<&str> = KEYS.iter().map(|it| it.0).collect();
-            return Err(unknown(&format!("{} and {TAG}NAME are", known.join(", "))));
-        }
-    };
-    Ok(Test::Text { key, wild, values })
-}
-
-/// A time or a day in UTC, in seconds since 1970.
-fn time(text: &str) -> Result<i64, String> {
-    let day = || Some(text.parse::<NaiveDate>().ok()?.and_time(NaiveTime::MIN).and_utc().timestamp());
-    let time = DateTime::parse_from_rfc3339(text).ok().map(|it| it.timestamp());
-    time.or_else(day).ok_or_else(|| format!("{text:?} is no time: allowed are 2026-01-31T08:30:00Z and 2026-01-31"))
-}
-
-fn source(networks: &[String]) -> Result<Test, String> {
-    let network = |text: &String| {
-        let alone = || text.parse::<IpAddr>().map(IpNet::from);
-        let wrong = |_| format!("{text:?} is no network: allowed are addresses and networks such as 10.1.0.0/16");
-        text.parse().or_else(|_| alone()).map_err(wrong)
-    };
-    networks.iter().map(network).collect::<Result<_, _>>().map(Test::Source)
 }
 
 fn listed(name: &str, these: Option<OneOrMore<String>>, others: Option<OneOrMore<String>>) -> Result<Listed, String> {
@@ -462,7 +360,7 @@ fn principal(text: &str) -> Result<Principal, String> {
     match of {
         _ if !partition.starts_with("aws") || !is_account(account) => Err(wrong()),
         "root" => Ok(Principal::Account(account.to_string())),
-        _ if named("user/") || named("role/") => Ok(Principal::Identity(text.to_string())),
+        _ if named("user/") || named("role/") => Ok(Principal::Identity(format!("arn:aws:iam::{account}:{of}"))),
         _ => Err(wrong()),
     }
 }
@@ -472,6 +370,7 @@ mod tests {
     use std::sync::LazyLock;
 
     use super::*;
+    use crate::access::Context;
 
     const ARN: &str = "arn:aws:kinesis:us-east-1:000000000000:stream/a";
 
@@ -481,8 +380,10 @@ mod tests {
 
     fn asking(action: &str) -> Asking<'_> {
         static TAGS: LazyLock<BTreeMap<String, String>> = LazyLock::new(|| [("team".into(), "web".into())].into());
-        let (from, at_s) = (Some("10.1.2.3".parse().unwrap()), time("2026-01-31T08:30:00Z").unwrap());
-        Asking { account: "123456789012", user: "ann", action, resource: Some(ARN), tags: Some(&*TAGS), from, at_s }
+        let now = chrono::DateTime::parse_from_rfc3339("2026-01-31T08:30:00Z").unwrap();
+        let context = Context { now_ms: now.timestamp_millis().cast_unsigned(), is_tls: true };
+        let (from, action) = (Some("10.1.2.3".parse().unwrap()), Operation::get(action));
+        Asking { account: "123456789012", user: "ann", action, resource: ARN, tags: &TAGS, from, context }
     }
 
     /// What a policy with this one statement says when user `ann` of account 123456789012 calls PutRecord.
@@ -550,6 +451,13 @@ mod tests {
             (r#"{"StringLike":{"aws:ResourceTag/team":"w*"}}"#, AccountAllowed),
             (r#"{"StringEquals":{"aws:ResourceTag/stage":"web"}}"#, Silent),
             (r#"{"StringNotEquals":{"aws:ResourceTag/stage":"prod"}}"#, AccountAllowed),
+            (r#"{"StringEqualsIfExists":{"aws:ResourceTag/stage":"prod"}}"#, AccountAllowed),
+            (r#"{"StringEqualsIfExists":{"aws:ResourceTag/team":"data"}}"#, Silent),
+            (r#"{"StringEquals":{"aws:PrincipalAccount":123456789012}}"#, AccountAllowed),
+            (r#"{"ArnLike":{"aws:PrincipalArn":"*:${aws:PrincipalAccount}:user/${AWS:UserName}"}}"#, AccountAllowed),
+            (r#"{"StringEquals":{"aws:ResourceTag/team":"${aws:username}"}}"#, Silent),
+            (r#"{"Bool":{"aws:SecureTransport":"true"}}"#, AccountAllowed),
+            (r#"{"BoolIfExists":{"aws:SecureTransport":false}}"#, Silent),
         ];
         let rows = all.into_iter();
         let rows = rows.chain(principals.map(|(it, expected)| ("Allow", it, put, here, "{}", expected)));
@@ -594,7 +502,9 @@ mod tests {
             (with(&sound.replace("kinesis:*", "kinesis:PutRecordz")), "\"kinesis:PutRecordz\" is none"),
             (with(&sound.replace(r#","Resource":"*""#, "")), "either Resource or NotResource"),
             (with(&format!(r#"{sound},"NotAction":"*""#)), "either Action or NotAction"),
-            (with(&format!(r#"{sound},"Condition":{{"Bool":{{"aws:SecureTransport":"true"}}}}"#)), "\"Bool\""),
+            (with(&format!(r#"{sound},"Condition":{{"Null":{{"aws:SecureTransport":"true"}}}}"#)), "\"Null\""),
+            (with(&format!(r#"{sound},"Condition":{{"Bool":{{"aws:SecureTransport":"yes"}}}}"#)), "true or false"),
+            (with(&sound.replace(r#""kinesis:*""#, "false")), "a string or a list of strings"),
             (with(&format!(r#"{sound},"Condition":{{"StringEquals":{{"aws:SourceVpc":"v"}}}}"#)), "\"aws:SourceVpc\""),
             (with(&format!(r#"{sound},"Condition":{{"StringEquals":{{"aws:SourceIp":"v"}}}}"#)), "\"aws:SourceIp\""),
             (with(&format!(r#"{sound},"Condition":{{"IpAddress":{{"aws:username":"::"}}}}"#)), "aws:SourceIp is"),

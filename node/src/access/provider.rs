@@ -130,7 +130,7 @@ async fn read(path: &Path) -> Result<JwkSet, ProviderError> {
 }
 
 /// Begins the names of users who were made for the provider.
-const PREFIX: &str = "oidc=";
+pub(super) const PREFIX: &str = "oidc=";
 
 /// A subject as a user's name. Names can't have `:`, `/` and `|`, which subjects often do. The characters that replace them
 /// are not allowed in subjects, so that two subjects never become the same user.

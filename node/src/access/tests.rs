@@ -6,8 +6,8 @@ use super::*;
 const HOME: &str = "000000000000";
 
 /// Decides about an operation of Kinesis.
-fn authorize(who: &Principal, name: &str, on: Option<&Resource>, policy: Option<&Policy>) -> Result<(), Denied> {
-    super::authorize(who, &format!("kinesis:{name}"), on, policy, 0)
+fn authorize(who: &Principal, name: &str, on: &Resource, policy: Option<&Policy>) -> Result<(), Denied> {
+    super::authorize(who, Operation::find("kinesis", name).unwrap(), on, policy, Context::default())
 }
 
 fn user(policy: &str) -> Principal {
@@ -27,8 +27,8 @@ fn what_no_statement_allows_is_denied_and_a_denial_wins() {
         { effect = 'Deny', action = ['kinesis:Delete*'], resource = ['*'] },\n]";
     let (ab, b) = (stream(HOME, "ab"), stream(HOME, "b"));
     let bound = user(policy);
-    assert_eq!(authorize(&bound, "PutRecord", Some(&ab), None), Ok(()));
-    assert_eq!(authorize(&bound, "ListStreams", None, None), Ok(()));
+    assert_eq!(authorize(&bound, "PutRecord", &ab, None), Ok(()));
+    assert!(authorize(&bound, "ListStreams", &stream(HOME, "*"), None).is_err());
     let denied = Denied {
         user: format!("arn:aws:iam::{HOME}:user/u"),
         action: "kinesis:PutRecord".into(),
@@ -36,10 +36,10 @@ fn what_no_statement_allows_is_denied_and_a_denial_wins() {
         because: Because::UserSilent,
         statement: None,
     };
-    assert_eq!(authorize(&bound, "PutRecord", Some(&b), None), Err(denied));
-    assert_eq!(authorize(&bound, "DeleteStream", Some(&ab), None).unwrap_err().because, Because::UserDenied);
-    assert_eq!(authorize(&user(""), "DeleteStream", Some(&b), None), Ok(()), "without a policy: all of its account");
-    let abroad = authorize(&user(""), "PutRecord", Some(&stream("123456789012", "a")), None).unwrap_err();
+    assert_eq!(authorize(&bound, "PutRecord", &b, None), Err(denied));
+    assert_eq!(authorize(&bound, "DeleteStream", &ab, None).unwrap_err().because, Because::UserDenied);
+    assert_eq!(authorize(&user(""), "DeleteStream", &b, None), Ok(()), "without a policy: all of its account");
+    let abroad = authorize(&user(""), "PutRecord", &stream("123456789012", "a"), None).unwrap_err();
     assert_eq!(abroad.because, Because::ResourceSilent);
 }
 
@@ -76,22 +76,71 @@ fn at_home_either_policy_is_enough_and_abroad_it_takes_both() {
     ];
     for (own, theirs, at_home, abroad) in rows {
         for (owner, expected) in [("000000000000", at_home), ("123456789012", abroad)] {
-            let found = authorize(&user(own), "PutRecord", Some(&stream(owner, "a")), theirs.as_ref());
+            let found = authorize(&user(own), "PutRecord", &stream(owner, "a"), theirs.as_ref());
             assert_eq!(found.is_ok(), expected, "{own} {theirs:?} {owner}: {found:?}");
         }
     }
 }
 
-/// An iterator does not name its stream, so GetRecords is asked for without a resource first.
 #[test]
 fn a_denial_for_one_stream_leaves_the_others() {
     let deny = |resource: &str| {
         let all = "{ effect = 'Allow', action = ['*'], resource = ['*'] }";
         user(&format!("policy = [{all}, {{ effect = 'Deny', action = ['kinesis:Get*'], resource = ['{resource}'] }}]"))
     };
-    assert_eq!(authorize(&deny("*:stream/b"), "GetRecords", None, None), Ok(()));
-    assert!(authorize(&deny("*:stream/b"), "GetRecords", Some(&stream(HOME, "b")), None).is_err());
-    assert!(authorize(&deny("*"), "GetRecords", None, None).is_err());
+    assert_eq!(authorize(&deny("*:stream/b"), "GetRecords", &stream(HOME, "a"), None), Ok(()));
+    assert!(authorize(&deny("*:stream/b"), "GetRecords", &stream(HOME, "b"), None).is_err());
+    assert!(authorize(&deny("*"), "GetRecords", &stream(HOME, "a"), None).is_err());
+}
+
+#[test]
+fn the_grpc_apis_actions_stand_for_those_of_kinesis() {
+    let may = |statements: &[(&str, &str)], name| {
+        let statement = |(effect, action): &(&str, &str)| {
+            format!("{{ effect = '{effect}', action = ['{action}'], resource = ['*'] }},")
+        };
+        let policy = format!("policy = [{}]", statements.iter().map(statement).collect::<String>());
+        authorize(&user(&policy), name, &stream(HOME, "a"), None).is_ok()
+    };
+    assert!(may(&[("Allow", "braid:UpdateStream")], "IncreaseStreamRetentionPeriod"));
+    assert!(may(&[("Allow", "braid:*")], "AddTagsToStream"));
+    assert!(!may(&[("Allow", "braid:*"), ("Deny", "kinesis:AddTagsToStream")], "AddTagsToStream"));
+    for name in ["PutResourcePolicy", "DeleteResourcePolicy", "StopStreamEncryption"] {
+        assert!(!may(&[("Allow", "braid:ChangeAttributes")], name), "{name}");
+        assert!(!may(&[("Allow", "*"), ("Deny", "braid:ChangeAttributes")], name), "{name}");
+        assert!(may(&[("Allow", "*"), ("Deny", "braid:*")], name), "{name}");
+    }
+}
+
+#[test]
+fn other_services_actions_pass_and_misspelt_ones_do_not() {
+    for action in ["cloudwatch:PutMetricData", "kms:Decrypt", "s3:*", "dynamodb:ExportTableToPointInTime"] {
+        assert_eq!(granted_actions(action), Ok(Vec::new()), "{action}");
+    }
+    for action in ["kinesys:DeleteStream", "kinesis:Decrypt", "dynamodb:DeleteTabel", "brade:*", " s3:*", "s3:"] {
+        assert!(granted_actions(action).is_err(), "{action}");
+    }
+}
+
+#[test]
+fn a_policy_needs_the_level_that_can_read_it() {
+    let level = |action: &str, resource: &str, condition: &str| {
+        let statement =
+            format!(r#""Effect":"Deny","Action":"{action}","Resource":"{resource}","Condition":{{{condition}}}"#);
+        Policy::of_user(&format!(r#"{{"Statement":{{{statement}}}}}"#)).unwrap().level().0
+    };
+    assert_eq!(level("dynamodb:*", "*", r#""IpAddress":{"aws:SourceIp":"::1"}"#), 1);
+    assert_eq!(level("kms:Decrypt", "*", ""), 7);
+    assert_eq!(level("*", "*/${aws:username}", ""), 7);
+    assert_eq!(level("*", "*", r#""Bool":{"aws:SecureTransport":"false"}"#), 7);
+}
+
+#[test]
+fn a_stored_policy_keeps_its_meaning_although_it_would_be_refused_today() {
+    let text = r#"{"Statement":{"Effect":"Deny","Principal":"*","Action":"*","Resource":"a"}}"#;
+    let resource = stream(HOME, "a");
+    assert!(Policy::for_resource(text, &resource.arn).unwrap_err().contains("is not an ARN"));
+    assert_eq!(authorize(&user(""), "PutRecord", &resource, Some(&Policy::stored(text))), Ok(()));
 }
 
 #[test]
@@ -100,8 +149,8 @@ fn an_action_is_the_same_in_any_case() {
         { effect = 'Allow', action = ['KINESIS:*'], resource = ['*'] },\n\
         { effect = 'Deny', action = ['kinesis:deletestream'], resource = ['*'] },\n]";
     let (user, a) = (user(policy), stream(HOME, "a"));
-    assert_eq!(authorize(&user, "PutRecord", Some(&a), None), Ok(()));
-    assert_eq!(authorize(&user, "DeleteStream", Some(&a), None).unwrap_err().because, Because::UserDenied);
+    assert_eq!(authorize(&user, "PutRecord", &a, None), Ok(()));
+    assert_eq!(authorize(&user, "DeleteStream", &a, None).unwrap_err().because, Because::UserDenied);
 }
 
 #[test]

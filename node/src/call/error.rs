@@ -21,6 +21,7 @@ use braid_stream::scale::ScaleError;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::throttle::{Limit, Throttled};
 
+use crate::access::KeyRefused;
 use crate::read::ReadError;
 use crate::replication::ProposeError;
 use crate::routing::RouteError;
@@ -274,6 +275,26 @@ impl Error {
 /// "not found" but "try again": by then the node knows for certain.
 fn catalog_behind(text: &str) -> Error {
     Error::new(Reason::NoLeader, format!("{text}, and this node's catalog is behind")).retry(ELECTION_RETRY)
+}
+
+/// The text doesn't say whether the key's id is known.
+impl From<KeyRefused> for Error {
+    fn from(refused: KeyRefused) -> Error {
+        match refused {
+            KeyRefused::Unknown => Error::new(Reason::Unauthenticated, "the access key is not valid"),
+            KeyRefused::Expired => Error::new(Reason::Unauthenticated, "the access key has expired"),
+            // Another node may know whether the key still exists.
+            KeyRefused::Unconfirmed => {
+                let why =
+                    "this node has not reached the catalog's leader for too long to trust its copy of the access keys";
+                Error::new(Reason::NoLeader, why).retry(ELECTION_RETRY)
+            }
+            KeyRefused::Guessed(wait) => {
+                let why = "too many wrong secrets for this access key came from this address";
+                Error::new(Reason::LimitExceeded, why).retry(wait)
+            }
+        }
+    }
 }
 
 impl From<RouteError> for Error {

@@ -113,10 +113,17 @@ pub struct Subscribe {
 }
 
 impl Subscribe {
-    /// Who reads. A consumer's text may end with the time of its registration, after a colon.
+    /// Who reads.
     pub fn who(&self) -> Reader {
-        match self.consumer.split(':').next() {
-            None | Some("") => Reader::Client(self.reader.clone()),
+        Reader::subscriber(&self.consumer, &self.reader)
+    }
+}
+
+impl Reader {
+    /// The reader of a subscription. A consumer's text may end with the time of its registration, after a colon.
+    pub fn subscriber(consumer: &str, reader: &str) -> Reader {
+        match consumer.split(':').next() {
+            None | Some("") => Reader::Client(reader.to_string()),
             Some(name) => Reader::Consumer(name.to_string()),
         }
     }

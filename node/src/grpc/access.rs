@@ -5,7 +5,6 @@ use std::time::Duration;
 use braid_proto::v1;
 use braid_proto::v1::change_access_request::Change;
 use braid_stream::catalog::UserId;
-use braid_stream::name::StreamName;
 
 use crate::call::{Call, Error};
 use crate::service::Service;
@@ -51,24 +50,20 @@ pub async fn describe(
             })
             .collect(),
     });
-    Ok(v1::DescribeAccessResponse { users: users.collect() })
+    Ok(v1::DescribeAccessResponse { users: users.collect(), home_account: service.home_account().into() })
 }
 
 pub async fn explain(
     service: &Service,
-    _: &Call,
+    call: &Call,
     message: v1::ExplainAccessRequest,
 ) -> Result<v1::ExplainAccessResponse, Error> {
     let user = user_id(service, message.account, message.user);
-    let stream = match message.stream_name.as_str() {
-        "" => None,
-        name => Some(StreamName::parse(name).map_err(|e| Error::invalid("stream_name", e))?),
-    };
     let from = match message.source_address.as_str() {
         "" => None,
         text => Some(text.parse().map_err(|e| Error::invalid("source_address", e))?),
     };
-    let decided = service.explain_access(&user, &message.action, stream.as_ref(), from)?;
+    let decided = service.explain_access(call, &user, &message.action, &message.stream_name, from).await?;
     Ok(v1::ExplainAccessResponse {
         allowed: decided.is_ok(),
         reason: decided.unwrap_or_else(|denied| denied.to_string()),
@@ -77,6 +72,6 @@ pub async fn explain(
 
 /// Without an account, the one to which the cluster belongs.
 fn user_id(service: &Service, account: String, name: String) -> UserId {
-    let account = if account.is_empty() { service.cluster_resource().account } else { account };
+    let account = if account.is_empty() { service.home_account().into() } else { account };
     UserId { account, name }
 }

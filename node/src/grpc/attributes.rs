@@ -19,8 +19,8 @@ pub async fn change(
     let name = stream_name(&message.stream_name)?;
     let changed = service.change_attributes(call, &name, from_change(message)?).await?;
     Ok(v1::ChangeAttributesResponse {
-        attributes: Some(to_attributes(changed.after)),
-        before: Some(to_attributes(changed.before)),
+        attributes: Some(to_attributes(service.visible_attributes(call, &name, changed.after))),
+        before: Some(to_attributes(service.visible_attributes(call, &name, changed.before))),
     })
 }
 
@@ -29,7 +29,8 @@ pub async fn describe(
     call: &Call,
     message: v1::DescribeAttributesRequest,
 ) -> Result<v1::DescribeAttributesResponse, Error> {
-    let attributes = service.attributes(call, &stream_name(&message.stream_name)?).await?;
+    let name = stream_name(&message.stream_name)?;
+    let attributes = service.visible_attributes(call, &name, service.attributes(call, &name).await?);
     Ok(v1::DescribeAttributesResponse { attributes: Some(to_attributes(attributes)) })
 }
 
@@ -38,26 +39,31 @@ pub async fn account(
     call: &Call,
     message: v1::UpdateAccountRequest,
 ) -> Result<v1::UpdateAccountResponse, Error> {
-    let namespace = match message.account.as_str() {
-        "" => message.namespace,
-        account => service.namespace_of(account, &message.region)?,
-    };
+    let namespace = namespace(service, &message)?;
     if let Some(v1::Quota { streams, shards }) = message.quota {
         service.set_quota(call, &namespace, Quota { streams, shards }).await?;
     }
     let it = service.account(call, &namespace, message.committed).await?;
     Ok(v1::UpdateAccountResponse {
         quota: Some(v1::Quota { streams: it.quota.streams, shards: it.quota.shards }),
-        streams: it.streams,
+        streams: it.usage.streams,
         committed_ms: it.account.committed_ms,
         ended_ms: it.account.ended_ms,
-        open_shards: it.open_shards,
+        open_shards: it.usage.shards,
         on_demand_streams: it.on_demand_streams,
     })
 }
 
+/// The namespace that a request names, directly or by account and region.
+pub fn namespace(service: &Service, message: &v1::UpdateAccountRequest) -> Result<String, Error> {
+    match message.account.as_str() {
+        "" => Ok(message.namespace.clone()),
+        account => service.namespace_of(account, &message.region),
+    }
+}
+
 /// The change that a request asks for.
-fn from_change(message: v1::ChangeAttributesRequest) -> Result<AttributeChange, Error> {
+pub fn from_change(message: v1::ChangeAttributesRequest) -> Result<AttributeChange, Error> {
     use v1::change_attributes_request::Change;
     let consumer = match message.consumer_name.as_str() {
         "" => None,

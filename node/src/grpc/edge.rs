@@ -29,6 +29,7 @@ use tower::{Layer, Service};
 use tracing::Instrument;
 
 use super::Callers;
+use crate::access::{Admission, Operation};
 use crate::call::{Error, Reason};
 use crate::intake::{Intake, Refusal};
 use crate::memory::Unread;
@@ -38,23 +39,6 @@ use crate::wire::error::to_status;
 
 /// Calls with this prefix are admitted, timed and counted.
 const OURS: &str = "/braid.v1.Braid/";
-
-/// The calls of operators, and of nodes that collect a cluster's status for them.
-const OPERATORS: &[&str] = &[
-    "AcceptTime",
-    "ClusterStatus",
-    "DebugNode",
-    "DrainNode",
-    "NodeStatus",
-    "PlanReplacement",
-    "Rebalance",
-    "RemoveNode",
-    "ReplaceNode",
-    "SafeToStop",
-    "StopNode",
-    "TransferLeader",
-    "UpgradeCluster",
-];
 
 /// Length in bytes of gRPC's frame around a message.
 const PREFIX: usize = 5;
@@ -178,7 +162,10 @@ where
             let requests = &layer.metrics.requests;
             requests.in_flight.increment(1.0);
             let _in_flight = Leaving(&layer.metrics);
-            let intake = if OPERATORS.contains(&name) { &layer.operators } else { &layer.clients };
+            let intake = match Operation::grpc(name).map(|operation| operation.admission) {
+                Some(Admission::Operators) => &layer.operators,
+                Some(Admission::Clients) | None => &layer.clients,
+            };
             let response = layer.serve(intake, inner, request, allowed).await;
             requests.done(name, outcome(&response), started.elapsed());
             Ok(response.map(|body| unread.tie_body(body)))
@@ -309,11 +296,6 @@ mod tests {
         for nonsense in ["", "S", "123456789S", "1x", "-1S", "ä"] {
             assert_eq!(grpc_timeout(nonsense), None, "{nonsense}");
         }
-    }
-
-    #[test]
-    fn operators_calls_are_known() {
-        assert_eq!(OPERATORS.iter().map(|name| method(name)).collect::<Vec<_>>(), OPERATORS);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,7 +1,7 @@
 //! The gRPC API: message → domain type, a function of `service/`, domain type → message.
 //!
 //! ```text
-//!  edge (who calls, a permit, a deadline, metrics) ─▶ Api (may they?) ─▶ service::Service
+//!  edge (who calls, a permit, a deadline, metrics) ─▶ Api ─▶ Service::authorize ─▶ the function ─▶ audit log
 //! ```
 //! Invariant: the functions here only convert. Everything else is in `service/`, so that both APIs behave the same.
 //! Only `wire/error.rs` turns an error into a status.
@@ -13,8 +13,9 @@ mod attributes;
 mod cluster;
 mod edge;
 mod groups;
+mod identity;
 mod records;
-mod rights;
+mod requests;
 mod streams;
 
 use braid_env::time::Instant;
@@ -25,16 +26,17 @@ use braid_transport::OtherEnd;
 use tonic::{Request, Response, Status};
 
 use crate::access::Principal;
+use crate::audit::{Event, Parameters};
 use crate::call::{Call, Error, Origin};
 use crate::memory::Unread;
-use crate::service::Service;
-use crate::wire::error::to_status;
+use crate::service::{AuthorizationError, Service};
+use crate::wire::error::{to_detail, to_status};
 
 use edge::Deadline;
 pub use edge::EdgeLayer;
+pub use identity::Callers;
 pub use records::Told;
-use rights::Asks;
-pub use rights::Callers;
+use requests::ApiRequest;
 
 /// The API of one node. Cheap to clone.
 #[derive(Clone)]
@@ -55,14 +57,15 @@ impl Api {
         Api { service, origin: Origin::Peer }
     }
 
-    /// Serves a request with `function`.
+    /// Serves a request with `function`. `audited` chooses the response's fields for the audit log.
     async fn serve<'a, M, R, Served>(
         &'a self,
         request: Request<M>,
         function: impl FnOnce(&'a Service, Call, M) -> Served,
+        audited: Option<fn(&R) -> Parameters>,
     ) -> Result<Response<R>, Status>
     where
-        M: Asks,
+        M: ApiRequest,
         Served: Future<Output = Result<R, Error>>,
     {
         let deadline = request.extensions().get::<Deadline>().map(|it| it.0);
@@ -75,17 +78,25 @@ impl Api {
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
             self.service.refuse_departed(NodeId(name.node)).map_err(to_status)?;
         }
-        let message = request.into_inner();
-        // Another node has written down a call that it forwards.
-        let noted = self.service.audits() && self.origin == Origin::Client;
-        let noted = noted.then(|| (call.principal.clone(), rights::noted_text(&message)));
-        let served = async {
-            rights::check(&self.service, &call, &message).await?;
-            function(&self.service, call, message).await
+        let (service, operation, message) = (&self.service, M::operation(), request.into_inner());
+        let verdict = match call.principal.is_user().then(|| message.intent(service)) {
+            None => Ok(()),
+            Some(Ok(intent)) => service.authorize(&call, operation, intent).await,
+            Some(Err(malformed)) => Err(malformed.into()),
         };
-        let served = served.await;
-        if let Some((principal, request)) = noted {
-            rights::note(&self.service, M::NAME, principal, request, served.as_ref().err());
+        let is_denied = matches!(verdict, Err(AuthorizationError::Denied { is_probe: false, .. }));
+        let event = service
+            .audits(&call, operation, is_denied)
+            .then(|| Event::new(&call.principal, operation, message.parameters()));
+        let served = match verdict {
+            Ok(()) => function(service, call, message).await,
+            Err(error) => Err(error.into()),
+        };
+        if let Some(event) = event {
+            service.note_event(match &served {
+                Ok(response) => Event { response: audited.map(|choose| choose(response)).unwrap_or_default(), ..event },
+                Err(error) => event.failed(to_detail(error).reason().as_str_name(), &error.message),
+            });
         }
         served.map(Response::new).map_err(to_status)
     }
@@ -93,13 +104,14 @@ impl Api {
 
 /// Each call, and the function that serves it.
 macro_rules! calls {
-    ($($name:ident($request:ident) -> $response:ty = $function:path;)*) => {
+    ($($name:ident($request:ident) -> $response:ty = $function:path $(, $audited:path)?;)*) => {
         #[tonic::async_trait]
         impl Braid for Api {
             type SubscribeToShardStream = Told;
 
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<$response>, Status> {
-                self.serve(request, |service, call, message| async move { $function(service, &call, message).await }).await
+                let audited = None $(.or(Some($audited as fn(&$response) -> Parameters)))?;
+                self.serve(request, |service, call, message| async move { $function(service, &call, message).await }, audited).await
             })*
         }
     };
@@ -129,7 +141,7 @@ calls! {
     change_attributes(ChangeAttributesRequest) -> v1::ChangeAttributesResponse = attributes::change;
     describe_attributes(DescribeAttributesRequest) -> v1::DescribeAttributesResponse = attributes::describe;
     update_account(UpdateAccountRequest) -> v1::UpdateAccountResponse = attributes::account;
-    change_access(ChangeAccessRequest) -> v1::ChangeAccessResponse = access::change;
+    change_access(ChangeAccessRequest) -> v1::ChangeAccessResponse = access::change, requests::created_key;
     describe_access(DescribeAccessRequest) -> v1::DescribeAccessResponse = access::describe;
     explain_access(ExplainAccessRequest) -> v1::ExplainAccessResponse = access::explain;
     cluster_status(ClusterStatusRequest) -> v1::ClusterStatusResponse = cluster::status;

@@ -57,15 +57,7 @@ pub async fn create(
     call: &Call,
     message: v1::CreateStreamRequest,
 ) -> Result<v1::CreateStreamResponse, Error> {
-    let it = NewStream {
-        name: stream_name(&message.stream_name)?,
-        shards: message.shard_count,
-        retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
-        mode: from_mode(message.mode()).unwrap_or(StreamMode::Provisioned),
-        limits: message.limits.as_ref().map(limit_overrides).unwrap_or_default(),
-        tags: from_tags(message.tags),
-    };
-    service.create_stream(call, it).await?;
+    service.create_stream(call, new_stream(message)?).await?;
     Ok(v1::CreateStreamResponse {})
 }
 
@@ -84,16 +76,7 @@ pub async fn update(
     message: v1::UpdateStreamRequest,
 ) -> Result<v1::UpdateStreamResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    let change = StreamChange {
-        retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
-        limits: message.limits.as_ref().map(limit_overrides),
-        autoscale: message.autoscale.as_ref().map(bounds),
-    };
-    if change.retention_ms.is_none() && change.limits.is_none() && change.autoscale.is_none() {
-        let why = "is 0, and limits and autoscale are absent: nothing to change";
-        return Err(Error::invalid("retention_ms", why));
-    }
-    service.update_stream(call, &name, change).await?;
+    service.update_stream(call, &name, stream_change(&message)?).await?;
     Ok(v1::UpdateStreamResponse {})
 }
 
@@ -103,7 +86,7 @@ pub async fn describe(
     message: v1::DescribeStreamRequest,
 ) -> Result<v1::DescribeStreamResponse, Error> {
     let routes = service.stream(call, &stream_name(&message.stream_name)?, Freshness::Known).await?;
-    Ok(v1::DescribeStreamResponse { stream: Some(to_stream(service, &routes)) })
+    Ok(v1::DescribeStreamResponse { stream: Some(to_stream(service, call, &routes)) })
 }
 
 pub async fn list(
@@ -119,7 +102,7 @@ pub async fn list(
     };
     let page = service.list_streams(call, message.namespace.as_deref(), from, limit, Freshness::Known).await?;
     Ok(v1::ListStreamsResponse {
-        streams: page.streams.iter().map(|it| to_stream(service, it)).collect(),
+        streams: page.streams.iter().map(|it| to_stream(service, call, it)).collect(),
         next_token: page.next.unwrap_or_default(),
     })
 }
@@ -217,6 +200,33 @@ pub async fn contents(
 
 // ---------------------------------------------------------------- from messages
 
+/// The stream that a request asks for.
+pub fn new_stream(message: v1::CreateStreamRequest) -> Result<NewStream, Error> {
+    Ok(NewStream {
+        name: stream_name(&message.stream_name)?,
+        shards: message.shard_count,
+        retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
+        mode: from_mode(message.mode()).unwrap_or(StreamMode::Provisioned),
+        limits: message.limits.as_ref().map(limit_overrides).unwrap_or_default(),
+        tags: from_tags(message.tags),
+    })
+}
+
+/// The change that a request asks for.
+pub fn stream_change(message: &v1::UpdateStreamRequest) -> Result<StreamChange, Error> {
+    let change = StreamChange {
+        retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
+        limits: message.changed_limits.or(message.limits).as_ref().map(limit_overrides),
+        keeps_other_limits: message.changed_limits.is_some(),
+        autoscale: message.autoscale.as_ref().map(bounds),
+    };
+    if change.retention_ms.is_none() && change.limits.is_none() && change.autoscale.is_none() {
+        let why = "is 0, and limits and autoscale are absent: nothing to change";
+        return Err(Error::invalid("retention_ms", why));
+    }
+    Ok(change)
+}
+
 /// The limits that differ from the defaults; 0 means the default.
 fn limit_overrides(it: &v1::StreamLimits) -> LimitOverrides {
     let set = |value: u64| (value > 0).then_some(value);
@@ -300,7 +310,7 @@ fn to_shard(index: u32, shard: &StreamShard, leader: Option<(NodeId, Option<Stri
 }
 
 /// A stream and its settings.
-fn to_stream(service: &Service, routes: &StreamRoutes) -> v1::StreamDescription {
+fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::StreamDescription {
     let (it, now_ms) = (&routes.stream, service.now_ms());
     let count = |n: usize| u32::try_from(n).expect("a stream has at most 2^32 shards, and steps");
     v1::StreamDescription {
@@ -317,7 +327,7 @@ fn to_stream(service: &Service, routes: &StreamRoutes) -> v1::StreamDescription 
         autoscale: routes.autoscale.map(|it| v1::Autoscale { min_shards: it.min, max_shards: it.max }),
         mode: to_mode(it.mode) as i32,
         arn: service.arn(&it.name).unwrap_or_default(),
-        tags: to_tags(service.tags(it.id)),
+        tags: to_tags(service.visible_tags(call, &it.name)),
         encrypted: service.has_key(it.id),
         only_producer: service.only_producer(it.id).map(String::from).unwrap_or_default(),
         limits: Some(v1::StreamLimits {

@@ -15,7 +15,6 @@ use super::error::{Subject, of_call};
 use super::names::{Consumer, Named, Resource};
 use super::wire::fault::{Fault, FaultKind};
 use super::wire::value::{self, Structure, Value};
-use crate::access::Policy;
 use crate::service::{AccountUse, Changed};
 
 /// Kinesis' names of the metrics.
@@ -49,7 +48,10 @@ impl Asked<'_> {
 
     pub(super) async fn change(&self, stream: &Named, change: AttributeChange) -> Result<Changed, Fault> {
         let changed = self.face.service.change_attributes(&self.call, &stream.name, change).await;
-        changed.map_err(|error| of_call(&error, &Subject::stream(stream)))
+        changed.map_err(|error| match error.message.strip_prefix("policy: ") {
+            Some(why) => Fault::argument(format!("Policy is not valid: {why}.")),
+            None => of_call(&error, &Subject::stream(stream)),
+        })
     }
 
     /// The stream or consumer that a ResourceARN names. Fails if the consumer does not exist.
@@ -131,7 +133,6 @@ impl Asked<'_> {
 
     pub(super) async fn put_policy(&self, input: &Structure) -> Result<(), Fault> {
         let policy = input.needed("Policy");
-        Policy::parse(policy).map_err(|why| Fault::argument(format!("Policy is not valid: {why}.")))?;
         let (resource, _) = self.resource(input).await?;
         let (consumer, policy) = (named(resource.consumer.as_ref())?, Some(policy.to_string()));
         self.change(&resource.stream, AttributeChange::Policy { consumer, policy }).await.map(drop)
@@ -306,7 +307,7 @@ fn named(consumer: Option<&Consumer>) -> Result<Option<ConsumerName>, Fault> {
     consumer.map(|it| consumer_name(&it.name)).transpose()
 }
 
-fn warm(mibps: i64) -> Result<u32, Fault> {
+pub(super) fn warm(mibps: i64) -> Result<u32, Fault> {
     match u32::try_from(mibps) {
         Ok(it) if mibps <= WARM_MIBPS_MAX => Ok(it),
         _ => Err(Fault::argument(format!("WarmThroughputMiBps {mibps} is more than {WARM_MIBPS_MAX}."))),

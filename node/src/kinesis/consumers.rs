@@ -7,7 +7,7 @@ use braid_stream::name::ConsumerName;
 use super::Asked;
 use super::attributes::tags;
 use super::error::{Subject, of_call};
-use super::names::{Consumer, Found, Named, Resource};
+use super::names::{Consumer, Found, Named};
 use super::wire::fault::{Fault, FaultKind};
 use super::wire::value::{Structure, time};
 
@@ -21,8 +21,7 @@ impl Asked<'_> {
     pub(super) async fn register_consumer(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
         let name = input.needed("ConsumerName").to_string();
-        let register = AttributeChange::Register { name: consumer_name(&name)?, tags: tags(input)? };
-        let changed = self.change(&stream, register).await;
+        let changed = self.change(&stream, registration(input)?).await;
         let changed = changed.map_err(|fault| match fault.kind {
             FaultKind::ResourceInUse if fault.message.as_deref().is_some_and(|it| it.contains("exists")) => {
                 let text = format!(
@@ -40,14 +39,14 @@ impl Asked<'_> {
 
     pub(super) async fn deregister_consumer(&self, input: &Structure) -> Result<(), Fault> {
         let (stream, consumer) = self.consumer(input)?;
-        self.find(&consumer, &self.attributes(&stream).await?, &stream)?;
+        consumer.find(&self.attributes(&stream).await?, &stream)?;
         self.change(&stream, AttributeChange::Deregister { name: consumer_name(&consumer.name)? }).await.map(drop)
     }
 
     pub(super) async fn describe_consumer(&self, input: &Structure) -> Result<Structure, Fault> {
         let (stream, asked) = self.consumer(input)?;
         let attributes = self.attributes(&stream).await?;
-        let description = consumer(&stream, self.find(&asked, &attributes, &stream)?).with("StreamARN", stream.arn());
+        let description = consumer(&stream, asked.find(&attributes, &stream)?).with("StreamARN", stream.arn());
         Ok(Structure::new().with("ConsumerDescription", description))
     }
 
@@ -70,17 +69,8 @@ impl Asked<'_> {
         Ok(Structure::new().with("Consumers", consumers).with_some("NextToken", next))
     }
 
-    /// Finds the consumer, and checks that no policy denies it to the caller: a consumer's name has no ARN to compare with
-    /// policies before the consumer is found.
-    fn find<'a>(&self, it: &Consumer, attributes: &'a Attributes, stream: &Named) -> Result<Found<'a>, Fault> {
-        let found = it.find(attributes, stream)?;
-        let consumer = Consumer { name: it.name.clone(), created_s: Some(found.1.created_ms / 1000) };
-        self.is_not_denied(&Resource { stream: stream.clone(), consumer: Some(consumer) })?;
-        Ok(found)
-    }
-
     /// The consumer that an input names: by its ARN, by its name and its stream's ARN, or by both if they agree.
-    fn consumer(&self, input: &Structure) -> Result<(Named, Consumer), Fault> {
+    pub(super) fn consumer(&self, input: &Structure) -> Result<(Named, Consumer), Fault> {
         let home = &self.face.home;
         let (stream, name) = (input.text("StreamARN"), input.text("ConsumerName"));
         let Some(arn) = input.text("ConsumerARN") else {
@@ -101,6 +91,11 @@ impl Asked<'_> {
             _ => Ok(named),
         }
     }
+}
+
+/// The change that RegisterStreamConsumer asks for.
+pub(super) fn registration(input: &Structure) -> Result<AttributeChange, Fault> {
+    Ok(AttributeChange::Register { name: consumer_name(input.needed("ConsumerName"))?, tags: tags(input)? })
 }
 
 /// Converts a validated name.

@@ -128,11 +128,11 @@ pub fn policy(bytes: &[u8]) {
     let asking = Asking {
         account: "123456789012",
         user: "u",
-        action: "kinesis:PutRecord",
-        resource: Some("arn:aws:kinesis:a"),
-        tags: None,
+        action: crate::access::Operation::get("kinesis:PutRecord"),
+        resource: "arn:aws:kinesis:a",
+        tags: &Default::default(),
         from: None,
-        at_s: 0,
+        context: Default::default(),
     };
     match Policy::parse(text) {
         Ok(policy) => drop(policy.decide(&asking)),

@@ -1,8 +1,8 @@
 //! The Kinesis API: translates Kinesis' HTTP requests to the functions that the gRPC API also calls.
 //!
 //! ```text
-//!  door ─▶ identity ─▶ wire::read ─▶ allowed? ─▶ an operation ─▶ service::Service ─▶ … as in gRPC
-//!   HTTP    caller       Value        access       Value ↔ domain                     wire::write ─▶ door
+//!  door ─▶ identity ─▶ wire::read ─▶ intent ───▶ an operation ─▶ service::Service ─▶ … as in gRPC
+//!   HTTP    caller       Value       authorize     Value ↔ domain                     wire::write ─▶ door
 //! ```
 //! Invariant: an operation only translates; everything else is done by functions of `service/`. So both APIs behave the
 //! same. Faults are built in `error.rs`, from the errors of those functions. Only an account's limits are checked here, in
@@ -22,6 +22,7 @@ pub mod decoders;
 mod door;
 mod error;
 mod identity;
+mod intent;
 mod iterator;
 mod names;
 mod numbers;
@@ -53,16 +54,15 @@ pub use identity::Identity;
 pub use names::Home;
 pub use sts::Sts;
 
-use crate::access::{self, Because, Denied, Policy, SHARED};
-use crate::audit::{Event, is_quiet};
+use crate::access;
+use crate::audit::Event;
 use crate::call::{Call, Origin};
 use crate::intake::Intake;
 use crate::memory::Unread;
 use crate::metrics::NodeMetrics;
 use crate::service::Service;
-use error::{Subject, of_call};
 use identity::Identified;
-use names::{Caller, Named, Resource};
+use names::{Caller, Named};
 use rates::Rates;
 use subscribe::Frames;
 use wire::Form;
@@ -91,15 +91,16 @@ struct Shared {
     metrics: Arc<NodeMetrics>,
 }
 
-/// One call: the operation, its caller and its deadline.
+/// One call: its caller and its deadline.
 struct Asked<'a> {
     face: &'a Shared,
-    operation: &'a Operation,
     caller: Caller,
     /// The name under which the caller reads.
     reader: String,
     /// How it numbers its records, if it does: see [`identity::PRODUCER`].
     producer: Option<String>,
+    /// Whether the call is only checked.
+    is_dry_run: bool,
     call: Call,
 }
 
@@ -155,47 +156,40 @@ impl Shared {
         operation: &Operation,
         input: Structure,
         form: Form,
-        identified: Identified,
+        Identified { caller, principal, reader, producer }: Identified,
         deadline: Instant,
         unread: Unread,
     ) -> Result<Answer, Fault> {
-        if !self.service.audits() {
-            return self.carry_out(operation, input, form, identified, deadline, unread).await;
-        }
-        let quiet = is_quiet(operation.name);
-        let request = if quiet { Vec::new() } else { wire::write(Form::Json, &input).to_vec() };
-        let principal = identified.principal.clone();
-        let served = self.carry_out(operation, input, form, identified, deadline, unread).await;
-        let fault = served.as_ref().err();
-        if !quiet || fault.is_some_and(|it| it.kind == FaultKind::AccessDenied) {
-            self.service.note_event(Event {
-                principal,
-                action: format!("kinesis:{}", operation.name),
-                request: String::from_utf8_lossy(&request).into_owned(),
-                failed: fault.map(|it| (it.kind.name().to_string(), it.message.clone().unwrap_or_default())),
+        let operation =
+            access::Operation::find("kinesis", operation.name).expect("a test finds an operation without a row");
+        let call = Call { principal, origin: Origin::Client, deadline, unread };
+        let asked = Asked { face: self, caller, reader, producer, is_dry_run: input.is_set("DryRun"), call };
+        let audits = |fault: Option<&Fault>| {
+            self.service.audits(
+                &asked.call,
+                operation,
+                fault.is_some_and(|fault| fault.kind == FaultKind::AccessDenied),
+            )
+        };
+        let admitted = asked.admit(operation, &input).await;
+        let request = audits(admitted.as_ref().err()).then(|| intent::parameters(&input));
+        let served = match admitted {
+            Ok(()) => Shared::carry_out(&asked, operation.name(), input, form).await,
+            Err(fault) => Err(fault),
+        };
+        if audits(served.as_ref().err()) {
+            let event = Event::new(&asked.call.principal, operation, request.unwrap_or_default());
+            self.service.note_event(match &served {
+                Ok(_) => event,
+                Err(fault) => event.failed(fault.kind.name(), fault.message.as_deref().unwrap_or_default()),
             });
         }
         served
     }
 
-    async fn carry_out(
-        &self,
-        operation: &Operation,
-        input: Structure,
-        form: Form,
-        Identified { caller, principal, reader, producer }: Identified,
-        deadline: Instant,
-        unread: Unread,
-    ) -> Result<Answer, Fault> {
-        let call = Call { principal, origin: Origin::Client, deadline, unread };
-        let asked = Asked { face: self, operation, caller, reader, producer, call };
-        asked.check(&input).await?;
-        if input.is_set("DryRun") {
-            let text = "Request would have succeeded, but DryRun flag is set.";
-            return Err(Fault::new(FaultKind::DryRunOperation, text));
-        }
-        let (asked, given) = (&asked, &input);
-        let answering = match operation.name {
+    async fn carry_out(asked: &Asked<'_>, operation: &str, input: Structure, form: Form) -> Result<Answer, Fault> {
+        let given = &input;
+        let answering = match operation {
             // These two operations take ownership of their input, to move its records out of it.
             "PutRecord" => return output(asked.put_record(input)).await,
             "PutRecords" => return output(asked.put_records(input)).await,
@@ -244,72 +238,15 @@ impl Shared {
 }
 
 impl Asked<'_> {
-    /// Checks whether the caller may do this to the resource that the input names, and whether its account is within
-    /// its call rate. An iterator or a token does not name its stream readably, so those calls are checked again once
-    /// the stream is known.
-    async fn check(&self, input: &Structure) -> Result<(), Fault> {
-        let home = &self.face.home;
-        let stream = |stream| Resource { stream, consumer: None };
-        let resource = match (input.text("ResourceARN").or(input.text("ConsumerARN")), input.text("StreamARN")) {
-            (Some(arn), _) => Some(home.resource(arn)?),
-            (None, Some(arn)) => Some(stream(home.arn(arn)?)),
-            (None, None) => match input.text("StreamName") {
-                Some(name) => Some(stream(home.name(&self.caller.account, &self.caller.region, name)?)),
-                None => None,
-            },
-        };
-        let is_new = self.operation.name == "CreateStream";
-        if let Some(Resource { stream, .. }) = resource.as_ref().filter(|_| self.call.principal.is_user() && !is_new) {
-            let heard = self.face.service.hear_of(&self.call, &stream.name).await;
-            heard.map_err(|error| of_call(&error, &Subject::stream(stream)))?;
+    /// Ends a dry run. An operation calls this after its checks, and before it has any effect.
+    fn end_dry_run(&self) -> Result<(), Fault> {
+        if self.is_dry_run {
+            return Err(Fault::new(
+                FaultKind::DryRunOperation,
+                "Request would have succeeded, but DryRun flag is set.",
+            ));
         }
-        self.allows(resource.as_ref())?;
-        match &self.face.rates {
-            Some(rates) => rates.count(&self.caller, self.operation.name, resource.as_ref()),
-            None => Ok(()),
-        }
-    }
-
-    /// Whether the caller may do this to the resource. A consumer is a way to its stream, so no policy may deny that
-    /// either.
-    fn allows(&self, resource: Option<&Resource>) -> Result<(), Fault> {
-        if let Some(Resource { stream, consumer: Some(_) }) = resource {
-            self.is_not_denied(&Resource { stream: stream.clone(), consumer: None })?;
-        }
-        self.decide(resource).map_err(denied)
-    }
-
-    /// Whether no policy denies the call, be it allowed or not.
-    fn is_not_denied(&self, resource: &Resource) -> Result<(), Fault> {
-        match self.decide(Some(resource)) {
-            Err(why) if why.is_explicit() => Err(denied(why)),
-            _ => Ok(()),
-        }
-    }
-
-    fn decide(&self, resource: Option<&Resource>) -> Result<(), Denied> {
-        let (who, action) = (&self.call.principal, self.operation.name);
-        if !who.is_user() {
-            return Ok(()); // no policy applies
-        }
-        let policy = resource.filter(|_| SHARED.contains(&action)).and_then(|it| self.policy(it));
-        let service = &self.face.service;
-        let resource = resource.map(|it| access::Resource {
-            arn: it.arn(),
-            account: it.stream.account.clone(),
-            tags: service.tags_of(&it.stream.name, it.known_consumer()),
-        });
-        access::authorize(who, &format!("kinesis:{action}"), resource.as_ref(), policy.as_ref(), service.now_ms())
-    }
-
-    fn allows_stream(&self, stream: &Named) -> Result<(), Fault> {
-        self.allows(Some(&Resource { stream: stream.clone(), consumer: None }))
-    }
-
-    /// The policy in this node's copy of the catalog, which is at most a heartbeat behind: every record needs this
-    /// check, so it must be cheap.
-    fn policy(&self, of: &Resource) -> Option<Policy> {
-        self.face.service.policy(&of.stream.name, of.known_consumer())
+        Ok(())
     }
 
     /// The stream that an input names, by name or by ARN.
@@ -318,53 +255,14 @@ impl Asked<'_> {
     }
 }
 
-/// The refusal in IAM's wording.
-fn denied(it: Denied) -> Fault {
-    let Denied { user, action, resource, because, statement: _ } = it;
-    let why = match because {
-        Because::UserDenied => "with an explicit deny in an identity-based policy".to_string(),
-        Because::ResourceDenied => "with an explicit deny in a resource-based policy".to_string(),
-        Because::UserSilent => format!("because no identity-based policy allows the {action} action"),
-        Because::ResourceSilent => format!("because no resource-based policy allows the {action} action"),
-        Because::KeyLimited => format!("because no session policy allows the {action} action"),
-    };
-    let text = format!("User: {user} is not authorized to perform: {action} on resource: {resource} {why}");
-    Fault::new(FaultKind::AccessDenied, text)
-}
-
 #[cfg(test)]
 mod tests {
     use super::wire::table::table;
-    use super::*;
-    use crate::access::ACTIONS;
 
     #[test]
     fn every_operation_of_the_table_is_served() {
         let source = include_str!("mod.rs");
         let missing = table().operations().filter(|it| !source.contains(&format!("\"{}\" =>", it.name)));
         assert_eq!(missing.map(|it| it.name).collect::<Vec<_>>(), Vec::<&str>::new());
-    }
-
-    #[test]
-    fn every_operation_is_an_action_that_policies_know() {
-        let mut operations: Vec<&str> = table().operations().map(|it| it.name).collect();
-        operations.sort_unstable();
-        assert_eq!(operations, ACTIONS);
-        assert!(SHARED.iter().all(|name| ACTIONS.contains(name)));
-    }
-
-    #[test]
-    fn a_refusal_is_said_as_iam_says_it() {
-        let it = Denied {
-            user: "arn:aws:iam::000000000000:user/u".into(),
-            action: "kinesis:PutRecord".into(),
-            resource: "arn:aws:kinesis:us-east-1:000000000000:stream/b".into(),
-            because: Because::UserSilent,
-            statement: None,
-        };
-        let text = "User: arn:aws:iam::000000000000:user/u is not authorized to perform: kinesis:PutRecord on resource: \
-                    arn:aws:kinesis:us-east-1:000000000000:stream/b because no identity-based policy allows the \
-                    kinesis:PutRecord action";
-        assert_eq!(denied(it).message.as_deref(), Some(text));
     }
 }

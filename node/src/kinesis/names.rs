@@ -82,21 +82,6 @@ pub struct Resource {
     pub consumer: Option<Consumer>,
 }
 
-impl Resource {
-    /// The consumer's name and, if known, the second in which it was registered.
-    pub fn known_consumer(&self) -> Option<(&str, Option<u64>)> {
-        self.consumer.as_ref().map(|it| (it.name.as_str(), it.created_s))
-    }
-
-    /// Its ARN. If a consumer was named without its registration time, the stream's ARN.
-    pub fn arn(&self) -> String {
-        match &self.consumer {
-            Some(Consumer { name, created_s: Some(second) }) => self.stream.consumer_arn(name, *second),
-            _ => self.stream.arn(),
-        }
-    }
-}
-
 /// A registered consumer and its name.
 pub type Found<'a> = (&'a ConsumerName, &'a catalog::Consumer);
 

@@ -4,7 +4,7 @@
 
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::ShardId;
-use braid_stream::iterator::IteratorKind;
+use braid_stream::iterator::{IteratorKind, IteratorToken};
 use braid_stream::limits::{GET_RECORDS_MAX, ITERATOR_MS_MAX, PUT_BYTES_MAX_LARGE};
 use braid_stream::name::{PartitionKey, ProducerName};
 use braid_stream::producer::{Epoch, NUMBER_MAX};
@@ -75,11 +75,15 @@ impl Asked<'_> {
     /// `path`: where the records are in the request, either a list or the single record's data.
     async fn put(&self, stream: &Named, records: Vec<Record>, path: &str) -> Result<Vec<Verdict>, Fault> {
         let options = PutOptions { numbers: self.numbers(records.len())?, ..PutOptions::default() };
-        let put = self.face.service.put(&self.call, &stream.name, records, &options).await;
-        put.map_err(|error| match &error.reason {
+        let fault = |error: Error| match &error.reason {
             Reason::Records(request) => of_request(request, path),
             _ => of_record(&error, &Subject::stream(stream)),
-        })
+        };
+        if self.is_dry_run {
+            self.face.service.check_put(&stream.name, &records, &options).await.map_err(fault)?;
+        }
+        self.end_dry_run()?;
+        self.face.service.put(&self.call, &stream.name, records, &options).await.map_err(fault)
     }
 
     /// The records' numbers, if the caller gives them any: they follow the first one's.
@@ -126,10 +130,12 @@ impl Asked<'_> {
         let from = start.read(beginning.as_ref(), created_s)?;
         let begun = self.face.service.iterator(&self.call, &stream.name, shard, from).await;
         let begun = begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
+        self.end_dry_run()?;
         Ok(Structure::new().with("ShardIterator", iterator::encode(&begun.iterator, stream.name.as_str())))
     }
 
-    pub(super) async fn get_records(&self, input: &Structure) -> Result<Structure, Fault> {
+    /// The stream of a request's iterator, and Braid's own token: its text, and what it says.
+    pub(super) async fn opened_iterator(&self, input: &Structure) -> Result<(Named, String, IteratorToken), Fault> {
         if let Some(arn) = input.text("StreamARN") {
             self.face.home.arn(arn)?;
         }
@@ -148,10 +154,19 @@ impl Asked<'_> {
                 return Err(of_record(&error, &subject.unwrap_or_else(|| Subject::iterator(&self.caller))));
             }
         };
-        self.allows_stream(&stream)?;
+        Ok((stream, given.token, token))
+    }
+
+    pub(super) async fn get_records(&self, input: &Structure) -> Result<Structure, Fault> {
+        let service = &self.face.service;
+        let (stream, text, token) = self.opened_iterator(input).await?;
+        if self.is_dry_run {
+            token.check_age(service.now_ms()).map_err(|_| expired(token.issued_ms, service.now_ms()))?;
+        }
+        self.end_dry_run()?;
         let subject = Subject::shard(&stream, token.shard.index);
         let limit = input.integer("Limit").map_or(GET_RECORDS_MAX, |it| it as usize);
-        let read = service.records(&self.call, &given.token, limit, &self.reader).await;
+        let read = service.records(&self.call, &text, limit, &self.reader).await;
         let read = read.map_err(|error| match of_record(&error, &subject) {
             Fault { kind: FaultKind::ExpiredIterator, .. } => expired(token.issued_ms, service.now_ms()),
             fault => fault,

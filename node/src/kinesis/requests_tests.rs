@@ -402,7 +402,8 @@ fn any_request_about_tables_gets_a_well_formed_answer() {
             &format!(r#"{{"TableName":"made","Item":{{"a":{deep}}},"Key":{{"a":{deep}}}}}"#),
         ];
         let (mut done, mut refused) = (0, 0);
-        for operation in super::tables::operations().chain(["Nothing", ""]) {
+        let rows = crate::access::OPERATIONS.iter().filter(|row| row.service() == "dynamodb");
+        for operation in rows.map(|row| row.name()).chain(["Nothing", ""]) {
             for body in bodies {
                 let request = Request::builder()
                     .method("POST")

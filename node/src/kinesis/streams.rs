@@ -4,8 +4,10 @@
 //! stream through one node sees the change through every other node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use braid_stream::catalog::{StreamMode, StreamStatus};
+use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::{KIB, LimitOverrides, SHARDS_ON_DEMAND};
 use braid_stream::listing::ShardFilter;
 
@@ -24,9 +26,12 @@ const HOUR_MS: u64 = 3_600_000;
 const RETENTION_HOURS: (i64, i64) = (24, 8_760);
 /// The largest page of names or shards. The model says that a call that asks for more gets this many.
 const PAGE: i64 = 100;
+/// How often a call looks whether its new stream is ACTIVE.
+const CREATING_POLL: Duration = Duration::from_millis(20);
 
 impl Asked<'_> {
-    pub(super) async fn create_stream(&self, input: &Structure) -> Result<(), Fault> {
+    /// The stream that CreateStream asks for.
+    pub(super) fn new_stream(&self, input: &Structure) -> Result<NewStream, Fault> {
         let stream = self.stream(input)?;
         let on_demand = mode(input) == Some("ON_DEMAND");
         let shards = match (on_demand, input.integer("ShardCount")) {
@@ -39,18 +44,31 @@ impl Asked<'_> {
                 return Err(Fault::validation("ShardCount must be provided when the stream mode is PROVISIONED."));
             }
         };
-        self.check_account(on_demand, shards).await?;
         let record_bytes_max = input.integer("MaxRecordSizeInKiB").map(|kib| kib as u64 * KIB);
-        let it = NewStream {
-            name: stream.name.clone(),
+        Ok(NewStream {
+            name: stream.name,
             shards: u32::try_from(shards).unwrap_or(u32::MAX),
             retention_ms: None,
             mode: if on_demand { StreamMode::OnDemand } else { StreamMode::Provisioned },
             limits: LimitOverrides { record_bytes_max, ..LimitOverrides::default() },
             tags: attributes::tags(input)?,
-        };
-        let created = self.face.service.create_stream(&self.call, it).await;
-        created.map_err(|error| of_call(&error, &Subject::stream(&stream)))
+        })
+    }
+
+    pub(super) async fn create_stream(&self, input: &Structure) -> Result<(), Fault> {
+        let (stream, new) = (self.stream(input)?, self.new_stream(input)?);
+        let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
+        self.check_account(new.mode == StreamMode::OnDemand, new.shards.into()).await?;
+        let created = self.face.service.create_stream(&self.call, new).await;
+        created.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
+        if let Some(mibps) = warm {
+            // The catalog takes this attribute only once the shards are open.
+            while self.described(&stream).await?.stream.status == StreamStatus::Creating && !self.call.is_late() {
+                braid_env::time::sleep(CREATING_POLL).await;
+            }
+            self.change(&stream, AttributeChange::WarmThroughput { mibps }).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn delete_stream(&self, input: &Structure) -> Result<(), Fault> {
@@ -170,10 +188,8 @@ impl Asked<'_> {
     pub(super) async fn update_max_record_size(&self, input: &Structure) -> Result<(), Fault> {
         let stream = self.stream(input)?;
         let kib = input.integer("MaxRecordSizeInKiB").expect("validated to be there") as u64;
-        // Keep the stream's other limits.
-        let limits = self.described(&stream).await?.stream.limits;
-        let limits = LimitOverrides { record_bytes_max: Some(kib * KIB), ..limits };
-        self.update(&stream, StreamChange { limits: Some(limits), ..StreamChange::default() }).await
+        let limits = Some(LimitOverrides { record_bytes_max: Some(kib * KIB), ..LimitOverrides::default() });
+        self.update(&stream, StreamChange { limits, keeps_other_limits: true, ..StreamChange::default() }).await
     }
 
     async fn update(&self, stream: &Named, change: StreamChange) -> Result<(), Fault> {

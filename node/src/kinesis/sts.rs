@@ -20,7 +20,7 @@ use super::identity::{Claim, Identified};
 use super::signature::parameters;
 use super::wire::fault::{Fault, FaultKind};
 use crate::access::{KeyRefused, Keys, Principal, Provider, TokenError, Who};
-use crate::audit::Event;
+use crate::audit::{Event, Parameters};
 use crate::service::Service;
 
 /// The content type of requests; answers are XML.
@@ -130,7 +130,7 @@ impl Sts {
             TokenError::Invalid(_) => refused("InvalidIdentityToken", &why.to_string()),
         })?;
         // The provider speaks for the cluster's own account only.
-        let (account, role) = (service.cluster_resource().account, field("RoleArn").unwrap_or_default());
+        let (account, role) = (service.home_account().to_string(), field("RoleArn").unwrap_or_default());
         let own = format!("arn:aws:iam::{account}:role/{name}");
         if role != own {
             let why = format!("this token is for the role {own}, not for {role:?}");
@@ -154,7 +154,8 @@ impl Sts {
         service.note_event(Event {
             principal: Principal { who: Who::User(made.user), from },
             action: format!("sts:{ACTION}"),
-            request: format!("AccessKeyId: {:?}", made.id),
+            request: Parameters::new().with("roleArn", role).with("durationSeconds", seconds),
+            response: Parameters::new().with("accessKeyId", &made.id),
             failed: None,
         });
         let (id, secret, until) = (escaped(&made.id), escaped(&made.secret), timestamp(made.until_s));

@@ -53,6 +53,11 @@ impl Asked<'_> {
             consumer: format!("{name}:{}", found.created_ms),
             reader: String::new(),
         };
+        if self.is_dry_run {
+            let begun = self.face.service.iterator(&self.call, &stream.name, shard, it.from).await;
+            begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
+        }
+        self.end_dry_run()?;
         let events = self.face.service.subscribe(&self.call, &it).await;
         let events = events.map_err(|error| match begin_fault(&error, &subject, beginning.as_ref()) {
             fault if fault.kind == FaultKind::ResourceInUse => {

@@ -114,19 +114,19 @@ mod tests {
     use prost_types::FileDescriptorSet;
 
     use super::*;
-    use crate::kinesis::tables::operations;
+    use crate::access::{OPERATIONS, Operation};
     use crate::kinesis::wire::table::table;
-    use crate::metrics::requests::METHODS;
 
-    /// A call whose name is missing there would be counted as `other`.
     #[test]
-    fn every_call_of_both_apis_is_counted_by_its_name() {
+    fn the_table_of_operations_has_exactly_the_calls_of_both_apis() {
         let described = FileDescriptorSet::decode(FILE_DESCRIPTOR_SET).unwrap();
         let services = described.file.iter().flat_map(|file| &file.service).filter(|it| it.name() == "Braid");
-        let grpc = services.flat_map(|it| &it.method).map(|method| method.name().to_owned());
-        let kinesis = table().operations().map(|operation| operation.name.to_owned());
-        let known = METHODS.iter().map(|name| name.to_string()).filter(|name| name != "other");
-        let tables = operations().map(str::to_owned);
-        assert_eq!(known.collect::<BTreeSet<_>>(), grpc.chain(kinesis).chain(tables).collect());
+        let grpc = services
+            .flat_map(|it| &it.method)
+            .map(|method| method.name())
+            .map(|name| Operation::grpc(name).expect(name));
+        let kinesis = table().operations().map(|served| Operation::find("kinesis", served.name).expect(served.name));
+        let rows = OPERATIONS.iter().filter(|row| ["braid", "kinesis"].contains(&row.service()));
+        assert_eq!(rows.map(|row| row.id).collect::<BTreeSet<_>>(), grpc.chain(kinesis).map(|row| row.id).collect());
     }
 }

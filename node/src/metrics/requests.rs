@@ -3,105 +3,18 @@
 //! Invariant: labels are the names of our own methods and of gRPC's codes, never text from a client. So the number of
 //! series is limited.
 
-use std::collections::BTreeMap;
-use std::sync::RwLock;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{LazyLock, RwLock};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
 
 use super::{Registry, names};
+use crate::access::{OPERATIONS, Operation};
 
 /// All methods of both APIs. Any other method is counted as `other`.
-pub const METHODS: &[&str] = &[
-    "AcceptTime",
-    "AddTagsToStream",
-    "BatchGetItem",
-    "BatchWriteItem",
-    "ChangeAccess",
-    "ChangeAttributes",
-    "ChangeConsumerGroup",
-    "ClusterStatus",
-    "ConsumerGroupHeartbeat",
-    "CreateStream",
-    "CreateTable",
-    "DebugNode",
-    "DecreaseStreamRetentionPeriod",
-    "DeleteItem",
-    "DeleteResourcePolicy",
-    "DeleteStream",
-    "DeleteTable",
-    "DeregisterStreamConsumer",
-    "DescribeAccess",
-    "DescribeAccountSettings",
-    "DescribeAttributes",
-    "DescribeConsumerGroups",
-    "DescribeContinuousBackups",
-    "DescribeLimits",
-    "DescribeShardContents",
-    "DescribeShardLoads",
-    "DescribeStream",
-    "DescribeStreamConsumer",
-    "DescribeStreamSummary",
-    "DescribeTable",
-    "DescribeTimeToLive",
-    "DisableEnhancedMonitoring",
-    "DrainNode",
-    "EnableEnhancedMonitoring",
-    "ExplainAccess",
-    "GetItem",
-    "GetRecords",
-    "GetResourcePolicy",
-    "GetShardIterator",
-    "IncreaseStreamRetentionPeriod",
-    "JoinCluster",
-    "ListShards",
-    "ListStreamConsumers",
-    "ListStreams",
-    "ListTables",
-    "ListTagsForResource",
-    "ListTagsForStream",
-    "ListTagsOfResource",
-    "MergeShards",
-    "NodeStatus",
-    "OpenProducer",
-    "PlanReplacement",
-    "PutItem",
-    "PutRecord",
-    "PutRecords",
-    "PutResourcePolicy",
-    "Query",
-    "ReadCatalog",
-    "ReadLog",
-    "Rebalance",
-    "RegisterStreamConsumer",
-    "RemoveNode",
-    "RemoveTagsFromStream",
-    "ReplaceNode",
-    "SafeToStop",
-    "Scan",
-    "SplitShard",
-    "StartStreamEncryption",
-    "StopNode",
-    "StopStreamEncryption",
-    "SubscribeToShard",
-    "TagResource",
-    "TransactWriteItems",
-    "TransferLeader",
-    "UntagResource",
-    "UpdateAccount",
-    "UpdateAccountSettings",
-    "UpdateContinuousBackups",
-    "UpdateItem",
-    "UpdateMaxRecordSize",
-    "UpdateShardCount",
-    "UpdateStream",
-    "UpdateStreamMode",
-    "UpdateStreamWarmThroughput",
-    "UpdateTable",
-    "UpdateTimeToLive",
-    "UpgradeCluster",
-    "other",
-];
+pub static METHODS: LazyLock<BTreeSet<&str>> =
+    LazyLock::new(|| OPERATIONS.iter().map(Operation::name).chain(["other"]).collect());
 
 /// The names of gRPC's codes, in the order of their numbers.
 pub const CODES: &[&str] = &[
@@ -170,7 +83,7 @@ impl RequestTable {
 
 /// The method's name in [`METHODS`], or `other`.
 pub fn method(name: &str) -> &'static str {
-    METHODS.iter().find(|known| **known == name).copied().unwrap_or("other")
+    METHODS.get(name).copied().unwrap_or("other")
 }
 
 /// The name of the gRPC code `number`.

@@ -2,6 +2,7 @@
 //!
 //! Invariant: a key's secret is given out once, to whoever creates the key, and stored nowhere.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -10,8 +11,9 @@ use braid_stream::catalog::{AccessTable, UserId};
 use braid_stream::catalog_command::{AccessChange, CatalogCommand, ChangeAccess};
 use braid_stream::name::StreamName;
 
-use super::Service;
-use crate::access::{self, Denied, Keys, Policy, Principal, SHARED, Who, check_single_action, random_word};
+use super::authorization::Resolved;
+use super::{Service, Target};
+use crate::access::{self, Denied, Keys, Policy, Principal, Scope, Who, random_word, single_action};
 use crate::call::{Call, Error, Reason};
 use crate::replication::CatalogHandle;
 
@@ -26,9 +28,15 @@ impl Service {
     /// Creates a user, or replaces the user's policy. `None`: the user may do everything in the account.
     pub async fn put_user(&self, call: &Call, user: UserId, policy: Option<String>) -> Result<(), Error> {
         if let Some(text) = &policy {
-            Policy::of_user(text).map_err(|why| Error::invalid("policy", why))?;
+            self.accept_policy(Policy::of_user(text)).await?;
         }
         self.change_access(call, AccessChange::PutUser { user, policy }).await
+    }
+
+    /// Checks a new policy. All nodes have to understand it: an older one would deny everything, or miss a restriction.
+    pub(super) async fn accept_policy(&self, parsed: Result<Policy, String>) -> Result<(), Error> {
+        let level = parsed.map_err(|why| Error::invalid("policy", why))?.level();
+        self.in_force(level).await
     }
 
     /// Deletes a user and the user's access keys.
@@ -50,6 +58,10 @@ impl Service {
 
     /// Deletes an access key. All nodes refuse it within a second, and a node that is cut off within five minutes.
     pub async fn delete_key(&self, call: &Call, id: String) -> Result<(), Error> {
+        if id.contains(':') {
+            // The catalog's refusal would repeat the secret, in its log and in the audit log.
+            return Err(Error::invalid("id", "give only the key's id: the part before the colon"));
+        }
         self.change_access(call, AccessChange::DeleteKey { id }).await
     }
 
@@ -58,29 +70,61 @@ impl Service {
         Ok(self.current_catalog(call).await?.state(|c| c.access().clone()))
     }
 
-    /// Why a user may, or may not, perform `action`, such as `kinesis:PutRecord`, on a stream, or on the cluster if there is
-    /// none. `from`: where the user would call from.
-    pub fn explain_access(
+    /// Why a user may, or may not, perform `action`, such as `kinesis:PutRecord`, on the resource `name`. `from`: where the user
+    /// would call from; if it is not given, the reason begins with the networks from which the user may.
+    pub async fn explain_access(
         &self,
+        call: &Call,
         user: &UserId,
         action: &str,
-        stream: Option<&StreamName>,
+        name: &str,
         from: Option<IpAddr>,
     ) -> Result<Result<String, Denied>, Error> {
-        check_single_action(action).map_err(|why| Error::invalid("action", why))?;
+        let action = single_action(action).map_err(|why| Error::invalid("action", why))?;
         let known = self.keys()?.user(user).ok_or_else(|| {
             Error::new(Reason::UserNotFound, format!("account {} has no user {}", user.account, user.name))
         })?;
-        let shared = action.strip_prefix("kinesis:").is_some_and(|name| SHARED.contains(&name));
-        let policy = stream.filter(|_| shared).and_then(|stream| self.policy(stream, None));
-        let resource = match stream {
-            Some(stream) => Some(self.stream_resource(stream)),
-            None => action.starts_with("braid:").then(|| self.cluster_resource()),
+        let target = self.named_target(&user.account, action.scope, name)?;
+        self.catch_up_on(call, &target).await?;
+        let principal = |from| Principal { who: Who::User(known.clone()), from };
+        let explain = |from| -> Result<String, Denied> {
+            let Resolved { resource, policy } = self.verdict(&principal(from), action, &target)?;
+            Ok(access::allowed_by(&principal(from), action, &resource, policy.as_ref(), self.context()))
         };
-        let principal = Principal { who: Who::User(known), from };
-        let now_ms = self.now_ms();
-        let allowed = access::authorize(&principal, action, resource.as_ref(), policy.as_ref(), now_ms);
-        Ok(allowed.map(|()| access::allowed_by(&principal, action, resource.as_ref(), policy.as_ref(), now_ms)))
+        let verdict = explain(from);
+        if from.is_some() {
+            return Ok(verdict);
+        }
+        let theirs = self.resolve(&principal(None), action, &target).policy;
+        let networks: BTreeSet<_> = known.policy().into_iter().chain(&theirs).flat_map(Policy::networks).collect();
+        let (exceptions, mut verdicts): (Vec<_>, Vec<_>) = networks
+            .iter()
+            .map(|network| (network.to_string(), explain(Some(network.addr()))))
+            .filter(|(_, there)| there.is_ok() != verdict.is_ok())
+            .unzip();
+        Ok(match (verdict, verdicts.pop()) {
+            (Ok(why), Some(_)) => Ok(format!("from anywhere but {}: {why}", exceptions.join(", "))),
+            (Err(_), Some(Ok(why))) => Ok(format!("from {}: {why}", exceptions.join(", "))),
+            (verdict, _) => verdict,
+        })
+    }
+
+    /// The target that `STREAM`, `STREAM/consumer/NAME`, `TABLE` or `TABLE/index/NAME` names. No name means all of them.
+    fn named_target(&self, account: &str, scope: Scope, name: &str) -> Result<Target, Error> {
+        let (account, region) = (account.to_string(), self.home.region.clone());
+        let stream = |name| StreamName::parse(name).map_err(|e| Error::invalid("stream_name", e));
+        Ok(match (scope, name.split_once("/consumer/")) {
+            (Scope::Cluster, _) => Target::Cluster,
+            (Scope::Table, _) => {
+                let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b.into())));
+                Target::Table { account, region, name: if table.is_empty() { "*" } else { table }.into(), index }
+            }
+            _ if scope == Scope::Account || name.is_empty() => Target::Account { account, region },
+            (Scope::Consumer | Scope::StreamOrConsumer, Some((name, consumer))) => {
+                Target::consumer(&stream(name)?, consumer)
+            }
+            _ => Target::Stream(stream(name)?),
+        })
     }
 
     /// Whether clients need an access key.

@@ -2,9 +2,7 @@
 //!
 //! Invariant: a consumer that was registered through one node is visible through every other node.
 
-use std::collections::BTreeMap;
-
-use braid_stream::catalog::{Account, Attributes, Consumer, Quota, StreamMode};
+use braid_stream::catalog::{Account, Attributes, Quota, StreamMode, Usage};
 use braid_stream::catalog_command::{
     AttributeChange, CatalogCommand, ChangeAttributes, SealStream, SetAccount, SetQuota,
 };
@@ -12,8 +10,8 @@ use braid_stream::ids::StreamId;
 use braid_stream::name::{ProducerName, StreamName};
 
 use super::page::Page;
-use super::{Freshness, Service};
-use crate::access::{Home, Policy, Resource};
+use super::{Freshness, Service, Target};
+use crate::access::Policy;
 use crate::call::{Call, Error};
 use crate::config::{is_account, is_region};
 
@@ -38,9 +36,9 @@ pub struct AccountUse {
     pub account: Account,
     /// What it may use at most.
     pub quota: Quota,
-    /// Streams, in any status.
-    pub streams: u32,
-    /// Of all its streams together.
+    /// What counts against the quota; without one, the namespace's streams and open shards.
+    pub usage: Usage,
+    /// Of all streams of the namespace together.
     pub open_shards: u32,
     /// Streams whose number of shards the cluster manages.
     pub on_demand_streams: u32,
@@ -55,6 +53,11 @@ impl Service {
         change: AttributeChange,
     ) -> Result<Changed, Error> {
         let before = self.attributes(call, name).await?;
+        if let AttributeChange::Policy { consumer, policy: Some(text) } = &change {
+            let consumer = consumer.as_ref().map(|consumer| Target::consumer(name, consumer.as_str()));
+            let (resource, _) = self.resource(&consumer.unwrap_or_else(|| Target::Stream(name.clone())));
+            self.accept_policy(Policy::for_resource(text, &resource.arn)).await?;
+        }
         let stream = self.router.stream(name)?.stream.id;
         let at_ms = self.clock.now_ms();
         let command = match change {
@@ -75,11 +78,6 @@ impl Service {
         Ok(Carried { mode: stream.mode, attributes })
     }
 
-    /// A stream's tags, in this node's copy of the catalog.
-    pub fn tags(&self, stream: StreamId) -> BTreeMap<String, String> {
-        self.router.catalog().map(|it| it.state(|c| c.tags(stream))).unwrap_or_default()
-    }
-
     /// Whether a stream's new records are sealed, in this node's copy of the catalog.
     pub fn has_key(&self, stream: StreamId) -> bool {
         self.router.catalog().is_ok_and(|it| it.state(|c| c.current_key(stream)).is_some())
@@ -90,23 +88,9 @@ impl Service {
         self.router.catalog().ok()?.state(|c| c.only_producer(stream).cloned())
     }
 
-    /// A stream, as policies see it. If its namespace is not that of an account, it belongs to no user.
-    pub fn stream_resource(&self, stream: &StreamName) -> Resource {
-        if stream.is_system() {
-            let Home { account, region } = &self.home;
-            let arn = format!("arn:aws:braid:{region}:{account}:{stream}");
-            return Resource { arn, account: account.clone(), tags: BTreeMap::new() };
-        }
-        let account = self.home.owner(stream).map(|(account, _)| account.to_string());
-        let arn = self.arn(stream).unwrap_or_else(|| format!("arn:aws:kinesis:::stream/{stream}"));
-        Resource { arn, account: account.unwrap_or_default(), tags: self.tags_of(stream, None) }
-    }
-
-    /// The cluster, as policies see it. It belongs to the account whose streams have plain names.
-    pub fn cluster_resource(&self) -> Resource {
-        let Home { account, region } = &self.home;
-        let arn = format!("arn:aws:braid:{region}:{account}:cluster");
-        Resource { arn, account: account.clone(), tags: BTreeMap::new() }
+    /// The account to which the cluster belongs: its streams have plain names.
+    pub fn home_account(&self) -> &str {
+        &self.home.account
     }
 
     /// A stream's ARN; `None` if its namespace is not that of an account.
@@ -125,11 +109,13 @@ impl Service {
             let streams: Vec<_> = c.streams().filter(|it| theirs(&it.name)).collect();
             let open = streams.iter().flat_map(|it| it.shards.values()).filter(|it| it.is_open()).count();
             let on_demand = streams.iter().filter(|it| it.mode == StreamMode::OnDemand).count();
+            let (quota, open_shards) = (c.quota(namespace), u32::try_from(open).unwrap_or(u32::MAX));
+            let plain = Usage { streams: streams.len() as u32, shards: open_shards };
             AccountUse {
                 account: c.account(namespace),
-                quota: c.quota(namespace),
-                streams: streams.len() as u32,
-                open_shards: u32::try_from(open).unwrap_or(u32::MAX),
+                quota,
+                usage: if quota == Quota::default() { plain } else { c.usage(namespace) },
+                open_shards,
                 on_demand_streams: u32::try_from(on_demand).unwrap_or(u32::MAX),
             }
         }))
@@ -152,33 +138,6 @@ impl Service {
         Ok(self.home.namespace(account, region).unwrap_or_default())
     }
 
-    /// The policy of a stream or of one of its consumers, from this node's copy of the catalog. A consumer is given by
-    /// its name and, if known, by the second in which it was registered.
-    pub fn policy(&self, stream: &StreamName, consumer: Option<(&str, Option<u64>)>) -> Option<Policy> {
-        let catalog = self.router.catalog().ok()?;
-        let text = catalog.state(|c| {
-            let attributes = c.attributes(c.stream(stream)?.id);
-            match consumer {
-                None => attributes.policy,
-                Some(consumer) => find(attributes, consumer)?.policy,
-            }
-        })?;
-        Some(Policy::parse(&text).unwrap_or_else(|_| Policy::closed()))
-    }
-
-    /// The tags of a stream or of one of its consumers, from this node's copy of the catalog.
-    pub fn tags_of(&self, stream: &StreamName, consumer: Option<(&str, Option<u64>)>) -> BTreeMap<String, String> {
-        let Ok(catalog) = self.router.catalog() else { return BTreeMap::new() };
-        let found = catalog.state(|c| {
-            let stream = c.stream(stream)?.id;
-            match consumer {
-                None => Some(c.tags(stream)),
-                Some(consumer) => Some(find(c.attributes(stream), consumer)?.tags),
-            }
-        });
-        found.unwrap_or_default()
-    }
-
     /// Whether a stream is marked as encrypted, in this node's copy of the catalog.
     pub fn is_encrypted(&self, stream: &StreamName) -> bool {
         let Ok(catalog) = self.router.catalog() else { return false };
@@ -197,10 +156,4 @@ impl Service {
             _ => Err(Page::invalid()),
         }
     }
-}
-
-/// The consumer of this name that was registered in this second, or whenever.
-fn find(attributes: Attributes, (name, second): (&str, Option<u64>)) -> Option<Consumer> {
-    let named = attributes.consumers.into_iter().find(|(known, _)| known.as_str() == name);
-    named.map(|it| it.1).filter(|it| second.is_none_or(|second| second == it.created_ms / 1000))
 }

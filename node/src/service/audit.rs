@@ -11,7 +11,7 @@ use braid_stream::record::Record;
 use bytes::Bytes;
 
 use super::{NewStream, Service};
-use crate::access::Who;
+use crate::access::{Audit, Operation, Who};
 use crate::audit::{AuditLog, Event};
 use crate::call::{Call, Error, PutOptions, Reason};
 use crate::replication::CatalogHandle;
@@ -19,15 +19,25 @@ use crate::replication::CatalogHandle;
 /// How long one attempt to write or to create the stream may take.
 const ATTEMPT: Duration = Duration::from_secs(10);
 
-/// Events in one request, as in any other.
-const BATCH: usize = 500;
+/// Events in one request. Even the largest, all of whose bytes JSON escapes, stay below a request's limit.
+const BATCH: usize = 100;
 
 /// The tag of a stream whose records nobody reads or writes unnoticed, and its value.
 const WATCHED: (&str, &str) = ("braid:audit", "on");
 
 impl Service {
+    /// Whether this node writes down a call. Another node has written down a call that it forwards.
+    pub fn audits(&self, call: &Call, operation: &Operation, is_denied: bool) -> bool {
+        let is_wanted = match operation.audit {
+            Audit::Always => true,
+            Audit::Denials | Audit::DenialsWithout(_) => is_denied,
+            Audit::Never => false,
+        };
+        is_wanted && self.has_audit_log() && !call.is_forwarded()
+    }
+
     /// Whether this node writes down who did what.
-    pub fn audits(&self) -> bool {
+    pub fn has_audit_log(&self) -> bool {
         self.audit.is_some()
     }
 

@@ -175,6 +175,7 @@ impl Service {
             Ok(Box::pin(events) as Events)
         };
         let events = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
+        let events = self.while_authorized(call, it, events)?;
         self.note_use(call, "SubscribeToShard", &it.stream, None);
         let mut stopping = self.stopping.subscribe();
         let stopped = async move {

@@ -7,6 +7,7 @@
 //!                       ├─ streams, reshard, attributes, moves, upgrade, access: a command to the catalog
 //!                       ├─ on_terms, producers: records that their producer numbers
 //!                       ├─ groups: who reads which shard, for consumer groups
+//!                       ├─ intent, authorization, revocation: whether the caller may
 //!                       ├─ admission: what a new machine needs to become a node
 //!                       ├─ tables: leases of consumer applications, at the group that holds them
 //!                       ├─ cluster, load, readers: reports from the other nodes
@@ -22,11 +23,13 @@ mod access;
 mod admission;
 mod attributes;
 mod audit;
+mod authorization;
 mod autoscale;
 mod cluster;
 mod copies;
 mod get;
 mod groups;
+mod intent;
 mod leader;
 mod leaders;
 mod load;
@@ -37,6 +40,7 @@ mod producers;
 mod put;
 mod readers;
 mod reshard;
+mod revocation;
 mod seats;
 mod streams;
 mod tables;
@@ -74,9 +78,11 @@ use crate::throttle::ThrottleTable;
 
 use admission::Gifts;
 pub use attributes::{AccountUse, Carried, Changed};
+pub use authorization::AuthorizationError;
 use autoscale::Scalers;
 pub use cluster::NodeSummary;
 use groups::Members;
+pub use intent::{Intent, Target};
 pub use load::SHARDS_MAX;
 pub use moves::{Moving, NodeStanding};
 use readers::Readers;
@@ -114,6 +120,8 @@ pub struct Shared {
     gifts: Option<Gifts>,
     /// `None`: everybody may call.
     keys: Option<Keys>,
+    /// Whether clients reach this node over TLS.
+    serves_tls: bool,
     sealing: Sealing,
     /// `None`: nobody writes down who did what.
     audit: Option<AuditLog>,
@@ -180,6 +188,7 @@ impl Service {
             gifts: Gifts::of(config),
             audit: config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone())),
             keys: secrets.keys,
+            serves_tls: config.tls.is_some(),
             sealing: Sealing::new(secrets.cluster_keys),
             stopping: watch::channel(false).0,
             told_to_stop: watch::channel(false).0,

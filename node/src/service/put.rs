@@ -31,7 +31,7 @@ use futures_util::future::join_all;
 use super::Service;
 use super::leader::silent;
 use super::on_terms::find_repeated;
-use crate::call::{Call, Error, PutOptions, Verdict};
+use crate::call::{Call, Error, PutOptions, Reason, Verdict};
 use crate::metrics::shards::ShardSeries;
 use crate::remote::CallError;
 use crate::replication::{AppendOutcome, GroupHandle};
@@ -70,6 +70,20 @@ pub(super) struct Put<'a> {
 pub(super) type Judged = Vec<(usize, Verdict)>;
 
 impl Service {
+    /// Fails if the stream would refuse these records, as far as this node can tell without storing them.
+    pub async fn check_put(&self, name: &StreamName, records: &[Record], options: &PutOptions) -> Result<(), Error> {
+        let routes = self.router.serving_stream(name).await?;
+        check_request(records, &routes.limits)?;
+        let producer = options.numbers.as_ref().map(|numbers| &numbers.producer);
+        match self.only_producer(routes.stream.id) {
+            Some(only) if producer != Some(&only) => Err(Error::new(
+                Reason::NotTheProducer,
+                format!("stream {name} takes records only from producer {only}"),
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Appends `records`. Returns one verdict per record, in order. An error means that nothing was appended.
     pub async fn put(
         &self,

@@ -11,15 +11,16 @@ use braid_env::time::Instant;
 use braid_probe::{Bug, planted};
 use braid_stream::Level;
 use braid_stream::autoscale::Bounds;
-use braid_stream::catalog::{CatalogError, StreamError, StreamMode};
+use braid_stream::catalog::{CatalogError, Quota, StreamError, StreamMode};
 use braid_stream::catalog_command::{
-    AttributeChange, CatalogCommand, ChangeAttributes, CreateStream, CreateTaggedStream, DeleteStream, SetAutoscale,
-    SetSettings, UpdateStream,
+    AttributeChange, CatalogCommand, ChangeAttributes, CreateStream, CreateTaggedStream, DeleteStream, PatchStream,
+    SetAutoscale, SetSettings, UpdateStream,
 };
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::limits::LimitOverrides;
 use braid_stream::listing::ShardFilter;
 use braid_stream::name::StreamName;
+use futures_util::FutureExt;
 
 use super::Service;
 use super::page::Page;
@@ -48,8 +49,9 @@ pub struct NewStream {
 pub struct StreamChange {
     /// How long records are kept.
     pub retention_ms: Option<u64>,
-    /// All limits: a limit that is absent returns to its default.
     pub limits: Option<LimitOverrides>,
+    /// Whether a limit that `limits` lacks stays as it is. If not, it returns to its default.
+    pub keeps_other_limits: bool,
     /// The bounds for scaling by load; `Some(None)` turns it off.
     pub autoscale: Option<Option<Bounds>>,
 }
@@ -106,6 +108,7 @@ impl Service {
         let at_ms = self.clock.now_ms();
         let NewStream { name, shards, retention_ms, mode, limits, tags } = it;
         check_limits(&limits)?;
+        self.check_region(call, &name).boxed().await?;
         let retention_ms = retention_ms.unwrap_or(self.default_retention_ms);
         let create = CreateStream { at_ms, name: name.clone(), shards, retention_ms, mode, limits };
         if tags.is_empty() {
@@ -121,6 +124,22 @@ impl Service {
         self.at_catalog(call, CatalogCommand::ChangeAttributes(ChangeAttributes { at_ms, stream, change })).await
     }
 
+    /// Refuses a stream in another region if its account has a quota that the catalog would not count it against. That is so
+    /// below level 7, and for the cluster's own account: the default namespace does not tell the catalog whose it is.
+    async fn check_region(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
+        let home_region = &self.home.region;
+        let Some((account, _)) = self.home.owner(name).filter(|(_, region)| region != home_region) else {
+            return Ok(());
+        };
+        let at_home = self.home.namespace(account, home_region).unwrap_or_default();
+        let catalog = self.current_catalog(call).await?;
+        if catalog.state(|c| c.quota(&at_home) != Quota::default() && !c.has_quota(name)) {
+            let why = format!("account {account} has a quota in {home_region}, so it can create streams only there");
+            return Err(Error::new(Reason::LimitExceeded, why));
+        }
+        Ok(())
+    }
+
     /// Deletes a stream. Its groups drop its records afterwards.
     pub async fn delete_stream(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
         self.at_catalog(call, CatalogCommand::DeleteStream(DeleteStream { name: name.clone() })).await
@@ -128,7 +147,7 @@ impl Service {
 
     /// Changes a stream's settings.
     pub async fn update_stream(&self, call: &Call, name: &StreamName, change: StreamChange) -> Result<(), Error> {
-        let StreamChange { retention_ms, limits, autoscale } = change;
+        let StreamChange { retention_ms, mut limits, keeps_other_limits, autoscale } = change;
         limits.iter().try_for_each(check_limits)?;
         let found = self.stream(call, name, Freshness::Fresh).await?;
         let is_shorter = retention_ms.is_some_and(|ms| ms < found.stream.retention_ms);
@@ -138,9 +157,16 @@ impl Service {
             return Err(Error::new(Reason::Denied, why));
         }
         let stream = found.stream.id;
+        let autoscale = autoscale.map(|bounds| SetAutoscale { stream, bounds });
+        if keeps_other_limits {
+            if self.level()? >= Level::FENCING {
+                let settings = SetSettings { stream, retention_ms, limits };
+                return self.at_catalog(call, CatalogCommand::PatchStream(PatchStream { settings, autoscale })).await;
+            }
+            limits = limits.map(|limits| limits.over(found.stream.limits));
+        }
         let changes = retention_ms.is_some() || limits.is_some();
         let settings = changes.then_some(SetSettings { stream, retention_ms, limits });
-        let autoscale = autoscale.map(|bounds| SetAutoscale { stream, bounds });
         match (settings, autoscale) {
             (Some(settings), Some(autoscale)) if self.level()? >= Level::SECTIONS => {
                 self.at_catalog(call, CatalogCommand::UpdateStream(UpdateStream { settings, autoscale })).await
@@ -188,19 +214,7 @@ impl Service {
         Ok(self.router.stream(name)?)
     }
 
-    /// Waits until this node knows the stream, or is sure that there is none: it may have tags and a policy. Fails only if it can't
-    /// tell.
-    pub async fn hear_of(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
-        if self.router.stream(name).is_ok() {
-            return Ok(());
-        }
-        match Box::pin(self.stream(call, name, Freshness::Known)).await {
-            Err(why) if why.retry_after.is_some() => Err(why),
-            _ => Ok(()),
-        }
-    }
-
-    /// Lists at most `limit` streams; if `namespace` is given, only its streams.
+    /// Lists at most `limit` streams; if `namespace` is given, only its streams; else all that the caller may list.
     pub async fn list_streams(
         &self,
         call: &Call,
@@ -222,6 +236,8 @@ impl Service {
                 Page::Shards { .. } | Page::Consumers { .. } => return Err(Page::invalid()),
             },
         };
+        let namespace = namespace.map(str::to_owned).or_else(|| self.visible_namespace(call));
+        let namespace = namespace.as_deref();
         // Take one more than the page holds, to see whether there is another page.
         let mut names: Vec<_> = self.router.catalog()?.state(|c| {
             let here = |name: &&StreamName| namespace.is_none_or(|it| name.namespace().unwrap_or_default() == it);

@@ -98,7 +98,7 @@ fn setting_rows() -> Vec<Row> {
         Ask::Create(v1::CreateStreamRequest { limits: Some(limits), ..request })
     };
     let update = |retention_ms, limits| {
-        Ask::Update(v1::UpdateStreamRequest { stream_name: "s".into(), retention_ms, limits, autoscale: None })
+        Ask::Update(v1::UpdateStreamRequest { stream_name: "s".into(), retention_ms, limits, ..Default::default() })
     };
     let none = v1::StreamLimits::default();
     let beyond = v1::StreamLimits { write_bytes_per_s: 900 << 20, ..none };

@@ -5,6 +5,7 @@
 #![allow(clippy::too_many_lines)] // tables, and tests that tell a long story
 
 mod api;
+mod authorization;
 mod bad_bytes;
 mod bad_input;
 mod bad_shards;

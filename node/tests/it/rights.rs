@@ -101,7 +101,8 @@ async fn a_caller_may_do_what_its_policy_says() {
         ("a reader", Some("AKIDREADER:reader"), [IN, NO, NO, NO, NO, NO]),
         ("an operator", Some("AKIDOPERATOR:operator"), [NO, NO, NO, NO, IN, NO]),
         ("an operator in another network", Some("AKIDOUTSIDE:outside"), [NO, NO, NO, NO, IN, NO]),
-        ("another account", Some("AKIDSTRANGER:stranger"), [NO; 6]),
+        // It lists only its own streams.
+        ("another account", Some("AKIDSTRANGER:stranger"), [NO, NO, NO, IN, NO, NO]),
     ];
     for (name, key, expected) in rows {
         // Through each node: calls that are forwarded were checked before.

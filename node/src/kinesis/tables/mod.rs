@@ -26,16 +26,18 @@ use serde_json::{Value as Json, json};
 
 use self::definition::{check, description, index, known_types, schema, types};
 use self::input::Input;
+use super::Shared;
 use super::identity::Identified;
+use super::intent::denied;
 use super::names::Caller;
 use super::wire::fault::Fault;
 use super::wire::raw;
-use super::{Shared, denied};
-use crate::access::{self, Resource, table_arn};
-use crate::audit::Event;
+use crate::access::Operation;
+use crate::audit::{Event, Parameters};
 use crate::call::{Call, Certainty, Error, Origin, Reason, TableCall, TableResult};
 use crate::config::{is_account, is_region};
 use crate::memory::Unread;
+use crate::service::Target;
 
 /// The prefix of `X-Amz-Target`.
 pub const SERVICE: &str = "DynamoDB_20120810";
@@ -60,6 +62,20 @@ const NAMES_MAX: usize = 100;
 
 /// The longest `ClientRequestToken`: DynamoDB's.
 const TOKEN_CHARS_MAX: usize = 36;
+
+/// The only members of a request that reach the audit log: no items.
+const AUDITED: &[&str] = &[
+    "TableName",
+    "ResourceArn",
+    "IndexName",
+    "DeletionProtectionEnabled",
+    "KeySchema",
+    "BillingMode",
+    "TimeToLiveSpecification",
+    "GlobalSecondaryIndexUpdates",
+    "TagKeys",
+    "Tags",
+];
 
 /// A refusal, with DynamoDB's name for it.
 #[derive(Debug)]
@@ -171,14 +187,15 @@ impl Shared {
         // Boxed as `dyn`: otherwise, the type of the caller's future is nested too deeply for the compiler, which only a build
         // with optimization shows.
         let answer = asked.carry_out(operation, Input::of(&raw)?).boxed().await;
-        let changes = operation.ends_with("Table") && operation != "DescribeTable";
-        let denied = answer.as_ref().err().filter(|it| it.kind.ends_with("AccessDeniedException"));
-        if self.service.audits() && (changes || denied.is_some()) {
-            self.service.note_event(Event {
-                principal: asked.call.principal.clone(),
-                action: format!("{SIGNED_FOR}:{operation}"),
-                request: if changes { String::from_utf8_lossy(body).into_owned() } else { String::new() },
-                failed: answer.as_ref().err().map(|it| (it.kind.clone(), it.message.clone())),
+        let is_denied = answer.as_ref().is_err_and(|fault| fault.kind.ends_with("AccessDeniedException"));
+        let row = Operation::find(SIGNED_FOR, operation);
+        if let Some(row) = row.filter(|row| self.service.audits(&asked.call, row, is_denied)) {
+            let event = Event::new(&asked.call.principal, row, Parameters::from_json(body, AUDITED));
+            // A transaction has no action of its own.
+            let event = Event { action: row.id.into(), ..event };
+            self.service.note_event(match &answer {
+                Ok(_) => event,
+                Err(fault) => event.failed(&fault.kind, &fault.message),
             });
         }
         answer
@@ -220,6 +237,11 @@ impl Asked<'_> {
 
     /// The cluster's name for a table that a request names, by name or by ARN, if the caller may do this to it.
     fn table(&self, operation: &str, name: Option<&str>) -> Result<String, TableFault> {
+        self.indexed_table(operation, name, None)
+    }
+
+    /// The same for a request that may read one of the table's indexes.
+    fn indexed_table(&self, operation: &str, name: Option<&str>, index: Option<&str>) -> Result<String, TableFault> {
         let name = Input::required("TableName", name)?;
         let Caller { account, region } = &self.caller;
         let (region, account, name) = match name.strip_prefix("arn:") {
@@ -237,17 +259,27 @@ impl Asked<'_> {
             let text = "TableName must be at least 3 characters long and at most 255 characters long, of a-z, A-Z, 0-9, _, - and .";
             return Err(TableFault::invalid(text));
         }
-        self.allows(operation, account, table_arn(account, region, name))?;
+        self.allows(operation, account, region, name, index)?;
         Ok(format!("{account}.{region}/{name}"))
     }
 
-    fn allows(&self, operation: &str, account: &str, arn: String) -> Result<(), TableFault> {
-        // Tables have no tags.
-        let resource = Resource { arn, account: account.to_string(), tags: BTreeMap::new() };
-        let action = format!("{SIGNED_FOR}:{operation}");
-        let now_ms = self.face.service.now_ms();
-        access::authorize(&self.call.principal, &action, Some(&resource), None, now_ms)
-            .map_err(|why| denied(why).into())
+    fn allows(
+        &self,
+        operation: &str,
+        account: &str,
+        region: &str,
+        name: &str,
+        index: Option<&str>,
+    ) -> Result<(), TableFault> {
+        let target = Target::Table {
+            account: account.into(),
+            region: region.into(),
+            name: name.into(),
+            index: index.map(Into::into),
+        };
+        let verdict =
+            self.face.service.authorize_action(&self.call.principal, &format!("{SIGNED_FOR}:{operation}"), target);
+        verdict.map_err(|why| denied(why).into())
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
@@ -340,7 +372,7 @@ impl Asked<'_> {
 
     async fn list(&self, input: Input<'_>) -> Answer {
         let Caller { account, region } = &self.caller;
-        self.allows("ListTables", account, table_arn(account, region, "*"))?;
+        self.allows("ListTables", account, region, "*", None)?;
         let prefix = format!("{account}.{region}/");
         let after = input.text("ExclusiveStartTableName")?.map(|name| format!("{prefix}{name}"));
         let limit = input.count("Limit")?.unwrap_or(NAMES_MAX).clamp(1, NAMES_MAX);
@@ -564,7 +596,7 @@ impl Asked<'_> {
     }
 
     async fn scan(&self, operation: &str, input: Input<'_>) -> Answer {
-        let table = self.table(operation, input.text("TableName")?)?;
+        let table = self.indexed_table(operation, input.text("TableName")?, input.text("IndexName")?)?;
         // All items are in the first segment of a parallel scan: the others are empty.
         if input.count("Segment")?.unwrap_or(0) > 0 {
             return Ok(json!({ "Items": [], "Count": 0, "ScannedCount": 0 }));
@@ -631,12 +663,4 @@ fn projected(item: Item, names: Option<&[String]>) -> Item {
         Some(names) => item.into_iter().filter(|(name, _)| names.contains(name)).collect(),
         None => item,
     }
-}
-
-/// The names of all operations.
-#[cfg(test)]
-pub fn operations() -> impl Iterator<Item = &'static str> {
-    // A transaction needs the actions of its parts.
-    let actions = access::TABLE_ACTIONS.iter().copied().filter(|it| *it != "ConditionCheckItem");
-    actions.chain(["TransactWriteItems"])
 }

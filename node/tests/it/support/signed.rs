@@ -15,10 +15,13 @@ pub const SIGNED: &[&str] = &["host", "x-amz-date", "x-amz-target"];
 pub type Key = (&'static str, &'static str);
 
 /// A call of `operation` with a JSON body. Its signature covers the headers `signed`, which are in order.
-pub fn request((id, secret): Key, operation: &str, body: &str, signed: &[&str]) -> Request<Body> {
+pub fn request((id, secret): (&str, &str), operation: &str, body: &str, signed: &[&str]) -> Request<Body> {
     let now = i64::try_from(braid_env::time::wall_ms()).unwrap();
     let date = chrono::DateTime::from_timestamp_millis(now).unwrap().format("%Y%m%dT%H%M%SZ").to_string();
-    let target = format!("Kinesis_20131202.{operation}");
+    let (service, target, version) = match operation.strip_prefix("dynamodb:") {
+        Some(operation) => ("dynamodb", format!("DynamoDB_20120810.{operation}"), "1.0"),
+        None => ("kinesis", format!("Kinesis_20131202.{operation}"), "1.1"),
+    };
     let headers = [("host", "127.0.0.1"), ("x-amz-date", &date), ("x-amz-target", &target)];
     let canonical: String = headers
         .iter()
@@ -27,12 +30,13 @@ pub fn request((id, secret): Key, operation: &str, body: &str, signed: &[&str]) 
         .collect();
     let names = signed.join(";");
     let canonical = format!("POST\n/\n\n{canonical}\n{names}\n{}", hex(&Sha256::digest(body)));
-    let scope = format!("{}/us-east-1/kinesis/aws4_request", &date[..8]);
+    let scope = format!("{}/us-east-1/{service}/aws4_request", &date[..8]);
     let to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{}", hex(&Sha256::digest(canonical)));
     let key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), |key, part| mac(&key, part));
     let value = hex(&mac(&key, &to_sign));
     let authorization = format!("AWS4-HMAC-SHA256 Credential={id}/{scope}, SignedHeaders={names}, Signature={value}");
-    let mut request = Request::builder().method("POST").uri("/").header("content-type", "application/x-amz-json-1.1");
+    let mut request =
+        Request::builder().method("POST").uri("/").header("content-type", format!("application/x-amz-json-{version}"));
     for (name, value) in headers {
         request = request.header(name, value);
     }

@@ -1,0 +1,313 @@
+//! The table of all operations of all APIs: the action that each needs, its audit class and its admission class.
+//!
+//! Invariant: an operation that two APIs serve has one row, so they can't treat it differently. Policies, the audit log,
+//! admission control, the labels of metrics and docs/actions.md all follow from this table.
+//!
+//! Not here: the actions that depend on a request's content (`service/intent.rs`).
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use braid_stream::Level;
+
+use self::Scope::{Account, Cluster, Consumer, Stream, StreamOrConsumer, Table};
+
+/// An operation, and the rules for it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// With its service, such as `kinesis:PutRecord`.
+    pub id: &'static str,
+    /// The action that policies have to allow: its id, unless it borrows another operation's.
+    pub action: &'static str,
+    pub scope: Scope,
+    pub audit: Audit,
+    pub admission: Admission,
+    /// Whether a resource policy can allow it, as Kinesis documents. A resource policy can deny every action.
+    pub is_shareable: bool,
+    /// Whether users may do it to the cluster's own streams.
+    pub on_system_streams: bool,
+    /// A released action of the gRPC API that also stands for this one.
+    pub alias: Option<Alias>,
+    /// Nodes below this level refuse a policy that names it.
+    pub since: Level,
+}
+
+/// The kind of resource that an operation acts on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    Cluster,
+    /// All streams of an account in a region.
+    Account,
+    Stream,
+    Consumer,
+    StreamOrConsumer,
+    Table,
+}
+
+/// Which calls of an operation the audit log records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Audit {
+    Always,
+    Denials,
+    /// Denials, unless the user may perform this other action: clients try the operation, and fall back to that one.
+    DenialsWithout(&'static str),
+    Never,
+}
+
+/// Whose permits and memory a call uses. Operators have their own, so that they can reach an overloaded node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Clients,
+    Operators,
+}
+
+/// An action that stands for several others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Alias {
+    pub action: &'static str,
+    /// If not, it only counts in a Deny: the right to tag a stream must not include the right to give it away.
+    pub grants: bool,
+}
+
+const UPDATE: &str = "braid:UpdateStream";
+const CHANGE: &str = "braid:ChangeAttributes";
+const DESCRIBE: &str = "braid:DescribeAttributes";
+
+/// All operations, by id.
+#[rustfmt::skip] // one line per operation
+pub const OPERATIONS: &[Operation] = &[
+    logged("braid:AcceptTime", Cluster).for_operators(),
+    logged("braid:ChangeAccess", Cluster),
+    logged("braid:ChangeAttributes", Stream),
+    logged("braid:ChangeConsumerGroup", Stream),
+    quiet("braid:ClusterStatus", Cluster).for_operators(),
+    quiet("braid:ConsumerGroupHeartbeat", Stream).needs("kinesis:GetRecords"),
+    quiet("braid:DebugNode", Cluster).for_operators(),
+    quiet("braid:DescribeAccess", Cluster),
+    optional("braid:DescribeAttributes", Stream, "kinesis:DescribeStream").system(),
+    quiet("braid:DescribeConsumerGroups", Stream),
+    optional("braid:DescribeShardContents", Stream, "kinesis:DescribeStream").system(),
+    optional("braid:DescribeShardLoads", Stream, "kinesis:DescribeStream").system(),
+    logged("braid:DrainNode", Cluster).for_operators(),
+    quiet("braid:ExplainAccess", Cluster),
+    logged("braid:JoinCluster", Cluster),
+    // Every Braid client calls it when it connects, whether it may or not.
+    row("braid:NodeStatus", Cluster, Audit::Never).for_operators(),
+    logged("braid:OpenProducer", Stream).needs("kinesis:PutRecords"),
+    quiet("braid:PlanReplacement", Cluster).for_operators(),
+    logged("braid:ReadCatalog", Cluster),
+    logged("braid:ReadLog", Cluster),
+    logged("braid:Rebalance", Cluster).for_operators(),
+    logged("braid:RemoveNode", Cluster).for_operators(),
+    logged("braid:ReplaceNode", Cluster).for_operators(),
+    quiet("braid:SafeToStop", Cluster).for_operators(),
+    logged("braid:StopNode", Cluster).for_operators(),
+    logged("braid:TransferLeader", Cluster).for_operators(),
+    logged("braid:UpdateAccount", Cluster),
+    logged("braid:UpdateStream", Stream),
+    logged("braid:UpgradeCluster", Cluster).for_operators(),
+    quiet("dynamodb:BatchGetItem", Table),
+    quiet("dynamodb:BatchWriteItem", Table),
+    // Only a part of a transaction.
+    quiet("dynamodb:ConditionCheckItem", Table),
+    logged("dynamodb:CreateTable", Table),
+    quiet("dynamodb:DeleteItem", Table),
+    logged("dynamodb:DeleteTable", Table),
+    quiet("dynamodb:DescribeContinuousBackups", Table),
+    quiet("dynamodb:DescribeTable", Table),
+    quiet("dynamodb:DescribeTimeToLive", Table).since(Level::FENCING),
+    quiet("dynamodb:GetItem", Table),
+    quiet("dynamodb:ListTables", Table),
+    quiet("dynamodb:ListTagsOfResource", Table),
+    quiet("dynamodb:PutItem", Table),
+    quiet("dynamodb:Query", Table),
+    quiet("dynamodb:Scan", Table),
+    logged("dynamodb:TagResource", Table),
+    // Each part needs its own action.
+    quiet("dynamodb:TransactWriteItems", Table).needs("dynamodb:*Item"),
+    logged("dynamodb:UntagResource", Table),
+    logged("dynamodb:UpdateContinuousBackups", Table),
+    quiet("dynamodb:UpdateItem", Table),
+    logged("dynamodb:UpdateTable", Table),
+    logged("dynamodb:UpdateTimeToLive", Table).since(Level::FENCING),
+    logged("kinesis:AddTagsToStream", Stream).alias(CHANGE),
+    logged("kinesis:CreateStream", Stream),
+    logged("kinesis:DecreaseStreamRetentionPeriod", Stream).alias(UPDATE),
+    logged("kinesis:DeleteResourcePolicy", StreamOrConsumer).denied_with(CHANGE),
+    logged("kinesis:DeleteStream", Stream),
+    logged("kinesis:DeregisterStreamConsumer", Consumer).alias(CHANGE),
+    quiet("kinesis:DescribeAccountSettings", Account),
+    quiet("kinesis:DescribeLimits", Account),
+    quiet("kinesis:DescribeStream", Stream).shareable().system(),
+    quiet("kinesis:DescribeStreamConsumer", Consumer).shareable(),
+    quiet("kinesis:DescribeStreamSummary", Stream).shareable(),
+    logged("kinesis:DisableEnhancedMonitoring", Stream).alias(CHANGE),
+    logged("kinesis:EnableEnhancedMonitoring", Stream).alias(CHANGE),
+    quiet("kinesis:GetRecords", Stream).shareable().system(),
+    quiet("kinesis:GetResourcePolicy", StreamOrConsumer).alias(DESCRIBE),
+    quiet("kinesis:GetShardIterator", Stream).shareable().system(),
+    logged("kinesis:IncreaseStreamRetentionPeriod", Stream).alias(UPDATE).system(),
+    quiet("kinesis:ListShards", Stream).shareable().system(),
+    quiet("kinesis:ListStreamConsumers", Stream).alias(DESCRIBE),
+    quiet("kinesis:ListStreams", Account),
+    quiet("kinesis:ListTagsForResource", StreamOrConsumer).alias(DESCRIBE),
+    quiet("kinesis:ListTagsForStream", Stream).alias(DESCRIBE),
+    logged("kinesis:MergeShards", Stream),
+    quiet("kinesis:PutRecord", Stream).shareable(),
+    quiet("kinesis:PutRecords", Stream).shareable(),
+    logged("kinesis:PutResourcePolicy", StreamOrConsumer).denied_with(CHANGE),
+    logged("kinesis:RegisterStreamConsumer", Stream).alias(CHANGE),
+    logged("kinesis:RemoveTagsFromStream", Stream).alias(CHANGE),
+    logged("kinesis:SplitShard", Stream),
+    logged("kinesis:StartStreamEncryption", Stream).alias(CHANGE),
+    logged("kinesis:StopStreamEncryption", Stream).denied_with(CHANGE),
+    optional("kinesis:SubscribeToShard", StreamOrConsumer, "kinesis:GetRecords").shareable().system(),
+    logged("kinesis:TagResource", StreamOrConsumer).alias(CHANGE),
+    logged("kinesis:UntagResource", StreamOrConsumer).alias(CHANGE),
+    logged("kinesis:UpdateAccountSettings", Account),
+    logged("kinesis:UpdateMaxRecordSize", Stream).alias(UPDATE),
+    logged("kinesis:UpdateShardCount", Stream),
+    logged("kinesis:UpdateStreamMode", Stream).alias(CHANGE),
+    logged("kinesis:UpdateStreamWarmThroughput", Stream).alias(CHANGE),
+];
+
+const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
+    Operation {
+        id,
+        action: id,
+        scope,
+        audit,
+        admission: Admission::Clients,
+        is_shareable: false,
+        on_system_streams: false,
+        alias: None,
+        since: Level::FIRST,
+    }
+}
+
+const fn logged(id: &'static str, scope: Scope) -> Operation {
+    row(id, scope, Audit::Always)
+}
+
+const fn quiet(id: &'static str, scope: Scope) -> Operation {
+    row(id, scope, Audit::Denials)
+}
+
+const fn optional(id: &'static str, scope: Scope, fallback: &'static str) -> Operation {
+    row(id, scope, Audit::DenialsWithout(fallback))
+}
+
+impl Operation {
+    /// The operation `name` of a service.
+    pub fn find(service: &str, name: &str) -> Option<&'static Operation> {
+        static INDEX: LazyLock<BTreeMap<(&str, &str), &Operation>> =
+            LazyLock::new(|| OPERATIONS.iter().map(|row| ((row.service(), row.name()), row)).collect());
+        INDEX.get(&(service, name)).copied()
+    }
+
+    /// The operation of a gRPC method.
+    pub fn grpc(method: &str) -> Option<&'static Operation> {
+        Operation::find("kinesis", method).or_else(|| Operation::find("braid", method))
+    }
+
+    /// The operation with an id that the code names. Panics if the table lacks it.
+    pub fn get(id: &str) -> &'static Operation {
+        let found = id.split_once(':').and_then(|(service, name)| Operation::find(service, name));
+        found.unwrap_or_else(|| panic!("{id} has no row in the table of operations"))
+    }
+
+    /// The operations that are actions, which policies can name.
+    pub fn actions() -> impl Iterator<Item = &'static Operation> {
+        OPERATIONS.iter().filter(|row| row.action == row.id)
+    }
+
+    /// Such as `kinesis`.
+    pub fn service(&self) -> &'static str {
+        self.id.split_once(':').map_or("", |(service, _)| service)
+    }
+
+    /// Such as `PutRecord`.
+    pub fn name(&self) -> &'static str {
+        self.id.split_once(':').map_or(self.id, |(_, name)| name)
+    }
+
+    const fn needs(self, action: &'static str) -> Operation {
+        Operation { action, ..self }
+    }
+
+    const fn since(self, since: Level) -> Operation {
+        Operation { since, ..self }
+    }
+
+    const fn for_operators(self) -> Operation {
+        Operation { admission: Admission::Operators, ..self }
+    }
+
+    const fn shareable(self) -> Operation {
+        Operation { is_shareable: true, ..self }
+    }
+
+    const fn system(self) -> Operation {
+        Operation { on_system_streams: true, ..self }
+    }
+
+    const fn alias(self, action: &'static str) -> Operation {
+        Operation { alias: Some(Alias { action, grants: true }), ..self }
+    }
+
+    const fn denied_with(self, action: &'static str) -> Operation {
+        Operation { alias: Some(Alias { action, grants: false }), ..self }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn page_rows() -> String {
+        let mut rows = String::from("| action | resource | audit log | notes |\n|---|---|---|---|\n");
+        for row in Operation::actions() {
+            let resource = match row.scope {
+                Cluster => "cluster",
+                Account => "account",
+                Stream => "stream",
+                Consumer => "consumer",
+                StreamOrConsumer => "stream, consumer",
+                Table => "table",
+            };
+            let audit = match row.audit {
+                Audit::Always => "always".into(),
+                Audit::Denials => "denials".into(),
+                Audit::DenialsWithout(action) => format!("denials without `{}`", Operation::get(action).id),
+                Audit::Never => "never".into(),
+            };
+            let borrowers = OPERATIONS.iter().filter(|other| other.action == row.id && other.id != row.id);
+            let mut notes: Vec<String> = borrowers.map(|other| format!("also {}", other.name())).collect();
+            notes.extend(row.is_shareable.then(|| "shareable".into()));
+            notes.extend(row.alias.map(|Alias { action, grants }| {
+                format!("{} `{}`", if grants { "alias" } else { "denied with" }, Operation::get(action).id)
+            }));
+            rows += &format!("| `{}` | {resource} | {audit} | {} |\n", row.id, notes.join("; "));
+        }
+        rows
+    }
+
+    #[test]
+    fn rows_are_sorted_and_unique() {
+        assert!(OPERATIONS.is_sorted_by(|a, b| a.id < b.id));
+    }
+
+    /// If `REFRESH_DOCS` is set in the environment, this writes the page first.
+    #[test]
+    #[allow(clippy::disallowed_methods)] // the page belongs to the documentation, not to a node
+    fn actions_page_is_up_to_date() {
+        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/actions.md");
+        const BEGIN: &str = "<!-- Generated from node/src/access/operations.rs -->\n";
+        let read = || std::fs::read_to_string(PAGE).unwrap();
+        let fresh = [read().split_once(BEGIN).unwrap().0, BEGIN, &page_rows()].concat();
+        if std::env::var_os("REFRESH_DOCS").is_some() {
+            std::fs::write(PAGE, &fresh).unwrap();
+        }
+        assert!(read() == fresh, "to refresh the page: REFRESH_DOCS=1 cargo test -p braid-node --lib actions_page");
+    }
+}

@@ -1,0 +1,264 @@
+//! What each gRPC request says about itself: its intent, for authorization, and its fields for the audit log.
+//!
+//! Invariant: a call whose message is not listed here does not compile. A field reaches the audit log only if it is named
+//! here, so a new field, which may hold a secret or a record, stays out.
+
+use braid_proto::v1;
+use prost::Name;
+use serde_json::{Value, json};
+
+use super::attributes::{from_change, namespace};
+use super::streams::{from_tags, new_stream, stream_change, stream_name};
+use crate::access::Operation;
+use crate::audit::Parameters;
+use crate::call::{Error, Reader};
+use crate::service::{Intent, Service, Target};
+
+/// A call's message.
+pub trait ApiRequest: Name {
+    /// Fails as the call would if the message is malformed.
+    fn intent(&self, service: &Service) -> Result<Intent, Error>;
+
+    fn parameters(&self) -> Parameters;
+
+    fn operation() -> &'static Operation {
+        Operation::grpc(Self::NAME.trim_end_matches("Request")).expect("a test finds a call without a row")
+    }
+}
+
+/// These fields of a message.
+macro_rules! fields {
+    ($message:expr; $($field:ident)*) => {
+        Parameters::new()$(.with(stringify!($field), &$message.$field))*
+    };
+}
+
+/// Messages that do what their name says to the stream `stream_name`, each with its other audited fields.
+macro_rules! on_a_stream {
+    ($($message:ident($($field:ident)*))*) => {
+        $(impl ApiRequest for v1::$message {
+            fn intent(&self, _: &Service) -> Result<Intent, Error> {
+                Ok(Intent::On(Target::Stream(stream_name(&self.stream_name)?)))
+            }
+
+            fn parameters(&self) -> Parameters {
+                fields!(self; stream_name $($field)*)
+            }
+        })*
+    };
+}
+
+/// Messages that do what their name says to the cluster, each with its audited fields.
+macro_rules! on_the_cluster {
+    ($($message:ident($($field:ident)*))*) => {
+        $(impl ApiRequest for v1::$message {
+            fn intent(&self, _: &Service) -> Result<Intent, Error> {
+                Ok(Intent::On(Target::Cluster))
+            }
+
+            fn parameters(&self) -> Parameters {
+                fields!(self; $($field)*)
+            }
+        })*
+    };
+}
+
+on_a_stream! {
+    ConsumerGroupHeartbeatRequest(group_name member)
+    DeleteStreamRequest()
+    DescribeAttributesRequest()
+    DescribeConsumerGroupsRequest(group_name)
+    DescribeShardContentsRequest()
+    DescribeShardLoadsRequest()
+    DescribeStreamRequest()
+    GetShardIteratorRequest(shard_id)
+    ListShardsRequest()
+    MergeShardsRequest(shard_to_merge adjacent_shard_to_merge)
+    OpenProducerRequest(producer)
+    PutRecordRequest()
+    PutRecordsRequest()
+    SplitShardRequest(shard_to_split new_starting_hash_key)
+    UpdateShardCountRequest(target_shard_count)
+}
+
+on_the_cluster! {
+    AcceptTimeRequest(node_id)
+    ClusterStatusRequest()
+    DebugNodeRequest()
+    DescribeAccessRequest()
+    DrainNodeRequest(node_id cancel dry_run)
+    ExplainAccessRequest(user action stream_name)
+    JoinClusterRequest(zone host new_zone)
+    NodeStatusRequest()
+    PlanReplacementRequest(from_node to_node)
+    ReadCatalogRequest()
+    ReadLogRequest(group from_index to_index)
+    RebalanceRequest(cancel dry_run)
+    RemoveNodeRequest(node_id)
+    ReplaceNodeRequest(from_node to_node force)
+    SafeToStopRequest(node_ids zone)
+    StopNodeRequest(node_id)
+    TransferLeaderRequest(group to_node)
+    UpgradeClusterRequest(finalize)
+}
+
+impl ApiRequest for v1::CreateStreamRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        new_stream(self.clone()).map(Intent::CreateStream)
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; stream_name shard_count)
+            .with("retentionMs", given(self.retention_ms))
+            .with("mode", (self.mode != 0).then(|| self.mode().as_str_name()))
+            .with("limits", self.limits.map(limits))
+            .with("tags", from_tags(self.tags.clone()))
+    }
+}
+
+impl ApiRequest for v1::UpdateStreamRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::UpdateStream(stream_name(&self.stream_name)?, stream_change(self)?))
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; stream_name)
+            .with("retentionMs", given(self.retention_ms))
+            .with("limits", self.changed_limits.or(self.limits).map(limits))
+            .with("resetsOtherLimits", (self.limits.is_some() && self.changed_limits.is_none()).then_some(true))
+            .with("autoscale", self.autoscale.map(|bounds| fields!(bounds; min_shards max_shards)))
+    }
+}
+
+impl ApiRequest for v1::ChangeAttributesRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::ChangeAttribute(stream_name(&self.stream_name)?, from_change(self.clone())?))
+    }
+
+    fn parameters(&self) -> Parameters {
+        use v1::change_attributes_request::Change;
+        let named = |change: &str| fields!(self; stream_name consumer_name).with("change", change);
+        match &self.change {
+            None => named(""),
+            Some(Change::Tags(tags)) => {
+                named("Tags").with("tags", from_tags(tags.set.clone())).with("remove", &tags.remove)
+            }
+            Some(Change::Policy(v1::PolicyChange { policy: None })) => named("DeletePolicy"),
+            Some(Change::Policy(change)) => named("PutPolicy").with("policy", &change.policy),
+            Some(Change::Encryption(v1::EncryptionChange { key: None })) => named("StopEncryption"),
+            Some(Change::Encryption(change)) => named("StartEncryption").with("keyId", &change.key),
+            Some(Change::ShardMetrics(change)) => named("ShardMetrics")
+                .with("enable", change.enable().map(|metric| metric.as_str_name()).collect::<Value>())
+                .with("disable", change.disable().map(|metric| metric.as_str_name()).collect::<Value>()),
+            Some(Change::Mode(mode)) => {
+                named("Mode").with("mode", v1::StreamMode::try_from(*mode).unwrap_or_default().as_str_name())
+            }
+            Some(Change::WarmMibps(mibps)) => named("WarmThroughput").with("warmThroughputMiBps", mibps),
+            Some(Change::Register(new)) => {
+                named("RegisterConsumer").with("consumerName", &new.name).with("tags", from_tags(new.tags.clone()))
+            }
+            Some(Change::Deregister(name)) => named("DeregisterConsumer").with("consumerName", name),
+            Some(Change::OnlyProducer(change)) => named("OnlyProducer").with("producer", &change.producer),
+        }
+    }
+}
+
+impl ApiRequest for v1::ListStreamsRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::ListStreams(self.namespace.clone()))
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; namespace)
+    }
+}
+
+impl ApiRequest for v1::GetRecordsRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::OnIterator(self.shard_iterator.clone()))
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; reader)
+    }
+}
+
+impl ApiRequest for v1::SubscribeToShardRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::Subscribe(stream_name(&self.stream_name)?, Reader::subscriber(&self.consumer, &self.reader)))
+    }
+
+    fn parameters(&self) -> Parameters {
+        fields!(self; stream_name shard_id consumer)
+    }
+}
+
+impl ApiRequest for v1::ChangeConsumerGroupRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::On(Target::Stream(stream_name(&self.stream_name)?)))
+    }
+
+    fn parameters(&self) -> Parameters {
+        let position = self.reset_to.as_ref().map(|to| {
+            fields!(to; sequence_number)
+                .with("type", to.r#type().as_str_name())
+                .with("timestampMs", given(to.timestamp_ms))
+        });
+        fields!(self; stream_name group_name delete force).with("resetTo", position)
+    }
+}
+
+impl ApiRequest for v1::UpdateAccountRequest {
+    fn intent(&self, service: &Service) -> Result<Intent, Error> {
+        match self.committed {
+            Some(_) => namespace(service, self).map(Intent::Commit),
+            None => Ok(Intent::On(Target::Cluster)),
+        }
+    }
+
+    fn parameters(&self) -> Parameters {
+        let quota = self.quota.map(|quota| json!({ "streams": quota.streams, "shards": quota.shards }));
+        fields!(self; namespace account region committed).with("quota", quota)
+    }
+}
+
+impl ApiRequest for v1::ChangeAccessRequest {
+    fn intent(&self, _: &Service) -> Result<Intent, Error> {
+        Ok(Intent::On(Target::Cluster))
+    }
+
+    fn parameters(&self) -> Parameters {
+        use v1::change_access_request::Change;
+        let named = |change: &str| Parameters::new().with("change", change);
+        let on_user = |change, account, user| named(change).with("account", account).with("userName", user);
+        match &self.change {
+            None => Parameters::new(),
+            Some(Change::PutUser(user)) => on_user("PutUser", &user.account, &user.name).with("policy", &user.policy),
+            Some(Change::DeleteUser(user)) => on_user("DeleteUser", &user.account, &user.name),
+            Some(Change::CreateKey(key)) => {
+                on_user("CreateKey", &key.account, &key.user).with("validMs", given(key.valid_ms))
+            }
+            // Somebody may have pasted the whole ID:SECRET.
+            Some(Change::DeleteKey(key)) => named("DeleteKey").with("accessKeyId", key.id.split(':').next()),
+        }
+    }
+}
+
+/// What the audit log keeps of a response with a new access key.
+pub fn created_key(response: &v1::ChangeAccessResponse) -> Parameters {
+    Parameters::new().with("accessKeyId", &response.key_id)
+}
+
+/// For fields in which 0 means "not given".
+fn given(number: u64) -> Option<u64> {
+    (number > 0).then_some(number)
+}
+
+fn limits(limits: v1::StreamLimits) -> Parameters {
+    Parameters::new()
+        .with("writeBytesPerS", given(limits.write_bytes_per_s))
+        .with("writeRecordsPerS", given(limits.write_records_per_s))
+        .with("readBytesPerS", given(limits.read_bytes_per_s))
+        .with("readCallsPerS", given(limits.read_calls_per_s))
+        .with("maxRecordBytes", given(limits.max_record_bytes))
+}

@@ -1,0 +1,138 @@
+//! What a Kinesis request says about itself: its intent, for authorization, and its members for the audit log. Also words
+//! a denial as IAM does.
+//!
+//! Not here: the decision (`service/authorization.rs`).
+
+use futures_util::FutureExt;
+
+use super::Asked;
+use super::consumers::registration;
+use super::error::{Subject, of_call};
+use super::names::{Caller, Consumer, Resource};
+use super::wire::fault::{Fault, FaultKind};
+use super::wire::value::Structure;
+use super::wire::{self, Form};
+use crate::access::{Because, Denied, Operation, Scope};
+use crate::audit::Parameters;
+use crate::service::{AuthorizationError, Intent, Target};
+
+/// The only members that reach the audit log: no records, iterators or tokens. Those that can be long come last.
+const AUDITED: &[&str] = &[
+    "StreamName",
+    "StreamARN",
+    "ResourceARN",
+    "ConsumerARN",
+    "ConsumerName",
+    "ShardId",
+    "ShardCount",
+    "TargetShardCount",
+    "ShardToSplit",
+    "NewStartingHashKey",
+    "ShardToMerge",
+    "AdjacentShardToMerge",
+    "RetentionPeriodHours",
+    "MaxRecordSizeInKiB",
+    "StreamModeDetails",
+    "WarmThroughputMiBps",
+    "MinimumThroughputBillingCommitment",
+    "EnforceConsumerDeletion",
+    "EncryptionType",
+    "ShardLevelMetrics",
+    "KeyId",
+    "TagKeys",
+    "Tags",
+    "Policy",
+];
+
+/// A request's members for the audit log.
+pub(super) fn parameters(input: &Structure) -> Parameters {
+    let chosen = AUDITED.iter().fold(Structure::new(), |chosen, name| chosen.with_some(name, input.get(name).cloned()));
+    Parameters::from_json(&wire::write(Form::Json, &chosen), AUDITED)
+}
+
+impl Asked<'_> {
+    /// Checks that the caller may make this call, and that its account is within its call rate.
+    pub(super) async fn admit(&self, operation: &Operation, input: &Structure) -> Result<(), Fault> {
+        let is_user = self.call.principal.is_user();
+        if !is_user && self.face.rates.is_none() {
+            return Ok(());
+        }
+        // Boxed: otherwise, the type of the caller's future is nested too deeply for the compiler.
+        let resource = self.addressed(operation, input).boxed().await?;
+        if is_user {
+            let intent = self.intent(operation, input, resource.clone())?;
+            self.face.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
+                AuthorizationError::Denied { denied: why, .. } => denied(*why),
+                AuthorizationError::Unresolved(error) => of_call(&error, &Subject::iterator(&self.caller)),
+            })?;
+        }
+        let rates = self.face.rates.as_ref();
+        rates.map_or(Ok(()), |rates| rates.count(&self.caller, operation.name(), resource.as_ref()))
+    }
+
+    /// The stream or consumer that a request is about, found by the function that its operation uses, too.
+    async fn addressed(&self, operation: &Operation, input: &Structure) -> Result<Option<Resource>, Fault> {
+        let stream = match (operation.name(), operation.scope, input.text("ResourceARN")) {
+            (_, Scope::Account, _) => return Ok(None),
+            (_, _, Some(arn)) => return self.face.home.resource(arn).map(Some),
+            (_, Scope::Consumer | Scope::StreamOrConsumer, None) => {
+                let (stream, consumer) = self.consumer(input)?;
+                return Ok(Some(Resource { stream, consumer: Some(consumer) }));
+            }
+            ("GetRecords", ..) => self.opened_iterator(input).await?.0,
+            ("ListShards", ..) => self.listed_stream(input)?.0,
+            _ => self.stream(input)?,
+        };
+        Ok(Some(Resource { stream, consumer: None }))
+    }
+
+    fn intent(&self, operation: &Operation, input: &Structure, resource: Option<Resource>) -> Result<Intent, Fault> {
+        let Some(Resource { stream, consumer }) = resource else {
+            let Caller { account, region } = self.caller.clone();
+            return Ok(Intent::On(Target::Account { account, region }));
+        };
+        Ok(match (operation.name(), consumer) {
+            ("CreateStream", _) => Intent::CreateStream(self.new_stream(input)?),
+            ("RegisterStreamConsumer", _) => Intent::ChangeAttribute(stream.name, registration(input)?),
+            (_, Some(Consumer { name, created_s })) => {
+                Intent::On(Target::Consumer { stream: stream.name, name, created_s })
+            }
+            (_, None) => Intent::On(Target::Stream(stream.name)),
+        })
+    }
+}
+
+/// The refusal in IAM's wording.
+pub(super) fn denied(it: Denied) -> Fault {
+    let Denied { user, action, resource, because, statement: _ } = it;
+    let why = match because {
+        Because::UserDenied => "with an explicit deny in an identity-based policy".to_string(),
+        Because::ResourceDenied => "with an explicit deny in a resource-based policy".to_string(),
+        Because::UserSilent => format!("because no identity-based policy allows the {action} action"),
+        Because::ResourceSilent => format!("because no resource-based policy allows the {action} action"),
+        Because::KeyLimited => format!("because no session policy allows the {action} action"),
+        Because::SystemStream => "because only the cluster itself changes its own streams".to_string(),
+    };
+    let text = format!("User: {user} is not authorized to perform: {action} on resource: {resource} {why}");
+    Fault::new(FaultKind::AccessDenied, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_said_as_iam_says_it() {
+        let it = Denied {
+            user: "arn:aws:iam::000000000000:user/u".into(),
+            action: "kinesis:PutRecord".into(),
+            resource: "arn:aws:kinesis:us-east-1:000000000000:stream/b".into(),
+            because: Because::UserSilent,
+            statement: None,
+        };
+        let text = "User: arn:aws:iam::000000000000:user/u is not authorized to perform: kinesis:PutRecord on resource: \
+                    arn:aws:kinesis:us-east-1:000000000000:stream/b because no identity-based policy allows the \
+                    kinesis:PutRecord action";
+        assert_eq!(denied(it).message.as_deref(), Some(text));
+    }
+}
