@@ -128,7 +128,12 @@ fn sentence(event: &Value) -> String {
     let who = event["userIdentity"]["arn"].as_str().and_then(|arn| arn.rsplit('/').next()).unwrap_or("-");
     let outcome = match event["errorMessage"].as_str() {
         Some(message) => format!("refused: {}", escaped(message)),
-        None => text("requestParameters"),
+        // Older nodes wrote a text.
+        None if event["requestParameters"].is_string() => text("requestParameters"),
+        None => {
+            let parts = ["requestParameters", "responseElements"].into_iter().filter_map(|name| event.get(name));
+            escaped(&parts.map(Value::to_string).collect::<Vec<_>>().join(" "))
+        }
     };
     format!("{}  {}  {}  {outcome}", text("eventTime"), escaped(who), text("eventName"))
 }

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use braid_client::{
-    Client, RegisteredConsumer, ShardLoad, StreamContents, StreamDescription, StreamMode, StreamStatus,
+    Client, Reason, RegisteredConsumer, ShardLoad, StreamContents, StreamDescription, StreamMode, StreamStatus,
 };
 use braid_env::time::unix_ms;
 use serde_json::{Value, json};
@@ -17,7 +17,8 @@ use crate::size::bytes_text;
 /// A stream, what its shards hold, and who reads them.
 pub struct Details {
     stream: StreamDescription,
-    consumers: Vec<RegisteredConsumer>,
+    /// `None` if the user may not see them.
+    consumers: Option<Vec<RegisteredConsumer>>,
     /// `None` if the stream serves no reads, or if the nodes are too old to say.
     contents: Option<StreamContents>,
     /// The shard that is nearest to its write limits.
@@ -27,7 +28,10 @@ pub struct Details {
 impl Details {
     pub async fn of(client: &Client, name: &str) -> Result<Details, Failure> {
         let stream = client.describe_stream(name).await?;
-        let consumers = client.registered_consumers(name).await?;
+        let consumers = match client.registered_consumers(name).await {
+            Err(error) if error.reason() == Some(Reason::PermissionDenied) => None,
+            found => Some(found?),
+        };
         let serves = matches!(stream.status, StreamStatus::Active | StreamStatus::Updating);
         let (mut contents, mut hottest) = (None, None);
         if serves {
@@ -47,8 +51,13 @@ impl Details {
         };
         let mut readers: Vec<String> = self.lags().iter().map(|it| it.name()).collect();
         readers.dedup();
-        let readers =
-            if readers.is_empty() { "nobody reads it".into() } else { format!("read by {}", readers.join(", ")) };
+        let readers = if readers.is_empty() && self.consumers.is_none() {
+            "you may not see who reads it".into()
+        } else if readers.is_empty() {
+            "nobody reads it".into()
+        } else {
+            format!("read by {}", readers.join(", "))
+        };
         format!("Stream {name}: {}, {held}; {readers}.", counted((*open_shards).into(), "open shard"))
     }
 
@@ -60,7 +69,7 @@ impl Details {
     }
 
     fn lags(&self) -> Vec<Lag> {
-        consumer::lags(self.contents.as_ref(), &self.consumers)
+        consumer::lags(self.contents.as_ref(), self.consumers.as_deref().unwrap_or_default())
     }
 
     fn to_json(&self) -> Value {
@@ -73,7 +82,8 @@ impl Details {
         value["oldest_record_ms"] = json!(self.contents.as_ref().and_then(oldest).map(unix_ms));
         value["hottest_shard"] = json!(self.hottest.as_ref().map(|it| it.shard.to_string()));
         value["hottest_shard_write_percent"] = json!(self.hottest.as_ref().map(|it| it.write_percent));
-        value["consumers"] = self.lags().iter().map(Lag::to_json).collect();
+        value["consumers"] =
+            json!(self.consumers.as_ref().map(|_| self.lags().iter().map(Lag::to_json).collect::<Value>()));
         value
     }
 
@@ -117,7 +127,10 @@ impl Details {
         let lags = self.lags();
         rows.extend(lags.iter().enumerate().map(|(nth, lag)| (if nth == 0 { "consumers" } else { "" }, lag.line())));
         if lags.is_empty() {
-            rows.push(("consumers", "none".to_string()));
+            rows.push((
+                "consumers",
+                if self.consumers.is_some() { "none" } else { "not shown: needs braid:Describe*" }.to_string(),
+            ));
         }
         print_line(&format!("{}  {}", self.stream.name, status_text(&self.stream)))?;
         for (name, text) in rows {

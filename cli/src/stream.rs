@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
 use braid_client::{
-    AutoscaleBounds, Client, LimitSettings, ShardLimits, StreamDescription, StreamMode, StreamSettings, StreamStatus,
+    AutoscaleBounds, Client, LimitSettings, StreamDescription, StreamMode, StreamSettings, StreamStatus,
 };
 use braid_stream::autoscale::Bounds;
 use serde_json::json;
@@ -230,18 +230,6 @@ impl NewLimitArgs {
     }
 }
 
-impl LimitArgs {
-    /// The limits to send, based on the current ones; `None` if the user gave no limit.
-    fn over(&self, now: ShardLimits) -> Option<LimitSettings> {
-        if self.default_limits {
-            return Some(LimitSettings::default());
-        }
-        let now = now.into();
-        let wanted = self.named.over(now);
-        (wanted != now).then_some(wanted)
-    }
-}
-
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let client = endpoints.connect().await?;
     match command {
@@ -315,10 +303,13 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
     let UpdateArgs { name, retention, limits, autoscale, encrypt, only_producer, any_producer, no_wait } = args;
     let now = client.describe_stream(&name).await?;
     let mut settings = StreamSettings::default();
-    settings.limits = limits.over(now.limits);
+    let changes_limits = limits.default_limits || limits.named.over(now.limits.into()) != now.limits.into();
+    settings.limits = changes_limits.then(|| limits.named.over(LimitSettings::default()));
     settings.retention = retention.filter(|retention| !retention.is_zero());
-    if settings.limits.is_some() || settings.retention.is_some_and(|retention| retention != now.retention) {
+    if limits.default_limits {
         client.update_stream(&name, settings).await?;
+    } else if changes_limits || settings.retention.is_some_and(|retention| retention != now.retention) {
+        client.patch_stream(&name, settings).await?;
     } else if autoscale.is_none() && encrypt.is_none() && only_producer.is_none() && !any_producer {
         note(format, &format!("Nothing to change: stream {name} has these settings."));
     }

@@ -119,6 +119,7 @@ fn users_and_their_keys(cluster: &Cluster) {
     );
     assert!(reader.starts_with(&format!("{id}~")), "{reader}");
     assert!(allowed(&reader, &["get", "s"]).contains("from ann"));
+    assert!(allowed(&reader, &["stream", "describe", "s"]).contains("not shown"));
     refused(&reader, &["put", "s", "no", "--key", "me"], "limited to less");
     let forged = format!("{id}:{}", reader.split_once(':').unwrap().1);
     refused(&forged, &["get", "s"], "not valid");
@@ -133,7 +134,12 @@ fn users_and_their_keys(cluster: &Cluster) {
     }
     assert!(cluster.admin(&["access", "user", "list"]).contains("kinesis:* on s"));
 
-    cluster.admin(&["access", "user", "set", "ann", "--allow", "kinesis:*", "--from", "10.9.0.0/16"]);
+    let set = cluster.admin(&["access", "user", "set", "ann", "--from", "10.9.0.0/16"]);
+    assert!(set.contains("may now do: kinesis:* on s from 10.9.0.0/16\nBefore: kinesis:* on s\n"), "{set}");
+    assert!(
+        cluster.admin(&["access", "explain", "ann", "kinesis:GetRecords", "s"]).starts_with("yes, from 10.9.0.0/16")
+    );
+    cluster.admin(&["access", "user", "set", "ann", "--replace", "--allow", "kinesis:*", "--from", "10.9.0.0/16"]);
     assert!(cluster.admin(&["access", "user", "list"]).contains("kinesis:* from 10.9.0.0/16"));
     let explained = |from| {
         let args = ["access", "explain", "ann", "kinesis:GetRecords", "s", "--from", from];
@@ -160,6 +166,8 @@ fn conditions_on_tags_and_time(cluster: &Cluster) {
     let statement = format!(r#"{{"Effect": "Allow", "Action": "*", "Resource": "*", "Condition": {condition}}}"#);
     std::fs::write(&policy, format!(r#"{{"Statement": [{statement}]}}"#)).unwrap();
     cluster.admin(&["access", "user", "set", "ann", "--policy", policy.to_str().unwrap()]);
+    let widened = cluster.braid(Some(&cluster.dir.join("admin.key")), &["access", "user", "set", "ann"]);
+    assert!(widened.status.code() == Some(2) && said(&widened).contains("--replace"), "{}", said(&widened));
     assert!(!may(), "the stream has no tag");
     cluster.admin(&["stream", "tag", "s", "team=web"]);
     let start = Instant::now();
@@ -169,7 +177,12 @@ fn conditions_on_tags_and_time(cluster: &Cluster) {
 }
 
 fn reads_leave_a_trace_if_a_tag_asks_for_it(cluster: &Cluster) {
-    let is_noted = || cluster.admin(&["audit", "export"]).contains(r#"\"streamName\":\"s\""#);
+    let is_noted = || {
+        cluster.admin(&["audit", "export"]).lines().any(|line| {
+            (line.contains("kinesis:GetRecords") || line.contains("kinesis:SubscribeToShard"))
+                && line.contains(r#""streamName":"s""#)
+        })
+    };
     cluster.admin(&["get", "s"]);
     assert!(!is_noted());
     cluster.admin(&["stream", "tag", "s", "braid:audit=on"]);
@@ -194,6 +207,9 @@ fn all_is_in_the_audit_log(cluster: &Cluster, key: &str) {
         assert!(events.contains(part), "{part} is missing: {events}");
     }
 
+    assert!(events.contains(&format!(r#""responseElements":{{"accessKeyId":"{id}"}}"#)), "{events}");
+    assert!(events.contains(r#""shardCount":3"#) && !events.contains("Request {"), "{events}");
+    assert!(!events.contains("DescribeAttributes"), "a client that only tries a call is no finding: {events}");
     assert!(!events.contains(secret) && !events.contains("from ann"), "{events}");
     let cluster_key = cluster.dir.join("cluster.key");
     let seen = cluster.dir.join("last-check.json");

@@ -2,13 +2,16 @@
 //!
 //! Invariant: a key's secret goes to stdout, once, and nowhere else.
 
+mod rights;
+
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use braid_client::{AccessKey, KeyLimits, User, UserKey};
+use braid_client::{AccessKey, KeyLimits, Reason, User, UserKey};
 use serde_json::{Value, json};
 
+use self::rights::Rights;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::moment::{age_text, parse_limit, utc};
@@ -19,7 +22,7 @@ use crate::output::{Format, note, print_json, print_line, print_table, table};
 /// The nodes must ask for access keys, and share a cluster key: `braid cluster init` configures both.
 ///
 /// Examples:
-///   braid access user set ann --allow 'kinesis:Get*' --stream clicks
+///   braid access user set ann --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks
 ///   braid access key create ann > ann.key
 ///   braid access explain ann kinesis:PutRecord clicks
 #[derive(clap::Subcommand)]
@@ -31,6 +34,7 @@ pub enum Command {
     Key(KeyCommand),
     /// Limit how much of the cluster an account may use, or show what it uses
     ///
+    /// The quota covers all regions, and a shard with raised limits counts as several.
     /// An account that has more already keeps it, and gets nothing more.
     ///
     /// Examples:
@@ -59,7 +63,7 @@ pub enum Command {
         user: String,
         /// The action: `kinesis:` and an operation of Kinesis, or `braid:` and a call of the gRPC API
         action: String,
-        /// The stream on which to perform it
+        /// What to perform it on: STREAM, STREAM/consumer/NAME, TABLE or TABLE/index/NAME
         stream: Option<String>,
         /// The address that the user calls from
         #[arg(long, value_name = "ADDRESS")]
@@ -72,25 +76,15 @@ pub enum Command {
 pub enum UserCommand {
     /// Create a user, or change what the user may do
     ///
-    /// Without options, the user may do everything, from everywhere.
+    /// An option replaces its own part of an existing user's rights; the other parts stay.
+    /// A new user is restricted only by the options given: without any, it may do everything.
     ///
     /// Examples:
-    ///   braid access user set ann --allow 'kinesis:Get*' --stream clicks
-    ///   braid access user set ops --from 10.1.0.0/16
+    ///   braid access user set ann --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks
+    ///   braid access user set ops --allow '*' --from 10.1.0.0/16
     ///   braid access user set ci --policy ci.json
     #[command(verbatim_doc_comment)]
-    Set {
-        /// The user's name
-        name: String,
-        #[command(flatten)]
-        rights: Rights,
-        /// The network or address that the user must call from; can be repeated
-        #[arg(long = "from", value_name = "NETWORK")]
-        networks: Vec<String>,
-        /// A file with a policy as in AWS' IAM
-        #[arg(long, value_name = "FILE", conflicts_with_all = ["allow", "streams", "networks"])]
-        policy: Option<PathBuf>,
-    },
+    Set(SetArgs),
     /// List the users, their access keys and what they may do
     List,
     /// Delete a user with all access keys
@@ -123,7 +117,7 @@ pub enum KeyCommand {
     /// nobody can remove them.
     ///
     /// Example:
-    ///   braid access key limit --allow 'kinesis:Get*' --stream clicks --valid 1h
+    ///   braid access key limit --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks --valid 1h
     #[command(verbatim_doc_comment)]
     Limit {
         #[command(flatten)]
@@ -151,13 +145,20 @@ fn parse_quota(text: &str) -> Result<Most, String> {
 }
 
 #[derive(clap::Args)]
-pub struct Rights {
-    /// An allowed action, such as kinesis:PutRecord, also with * and ?; can be repeated
-    #[arg(long, value_name = "ACTION")]
-    allow: Vec<String>,
-    /// An allowed stream, also with * and ?; can be repeated [default: all]
-    #[arg(long = "stream", value_name = "STREAM")]
-    streams: Vec<String>,
+pub struct SetArgs {
+    /// The user's name
+    name: String,
+    #[command(flatten)]
+    rights: Rights,
+    /// The network or address that the user must call from; can be repeated
+    #[arg(long = "from", value_name = "NETWORK")]
+    networks: Vec<String>,
+    /// Drop the user's present restrictions, and keep only those given here
+    #[arg(long, requires = "allow")]
+    replace: bool,
+    /// A file with a policy as in AWS' IAM; it replaces the user's rights
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["allow", "streams", "tables", "networks"])]
+    policy: Option<PathBuf>,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -170,6 +171,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let it = client.explain_access(&user, &action, stream.as_deref(), from).await?;
             match (format, it.allowed) {
                 (Format::Json, _) => print_json(&json!({ "allowed": it.allowed, "reason": it.reason }))?,
+                (_, true) if it.reason.starts_with("from ") => print_line(&format!("yes, {}", it.reason))?,
                 (_, true) if !it.reason.is_empty() => print_line(&format!("yes: {}", it.reason))?,
                 (_, true) => print_line("yes")?,
                 (_, false) => print_line(&it.reason)?,
@@ -209,14 +211,7 @@ async fn quota(
 
 async fn users(command: UserCommand, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        UserCommand::Set { name, rights, networks, policy } => {
-            let policy = match policy {
-                Some(path) => Some(read(&path)?),
-                None => rights.policy(&networks),
-            };
-            endpoints.connect().await?.put_user(&name, policy.as_deref()).await?;
-            done(format, &json!({ "user": name }), &format!("{name} is a user; `braid access key create` makes a key"))
-        }
+        UserCommand::Set(args) => set_user(args, endpoints, format).await,
         UserCommand::List => {
             let users = endpoints.connect().await?.users().await?;
             if format == Format::Json {
@@ -225,7 +220,7 @@ async fn users(command: UserCommand, endpoints: &Endpoints, format: Format) -> R
             let mut rows = table(&["user", "may", "access keys"]);
             for user in &users {
                 let keys: Vec<String> = user.keys.iter().map(key_text).collect();
-                rows.add_row([user.name.clone(), policy_text(user), keys.join("\n")]);
+                rows.add_row([user.name.clone(), rights::describe(user.policy.as_deref()), keys.join("\n")]);
             }
             Ok(print_table(&rows)?)
         }
@@ -234,6 +229,38 @@ async fn users(command: UserCommand, endpoints: &Endpoints, format: Format) -> R
             done(format, &json!({ "deleted_user": name }), &format!("{name} is deleted"))
         }
     }
+}
+
+async fn set_user(args: SetArgs, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    const REPLACE: &str = "Give all of the user's rights: --policy FILE, or --replace --allow ACTION …";
+    let SetArgs { name, rights, networks, replace, policy: path } = args;
+    let (given, file) = (Rights { networks, ..rights }, path.as_deref().map(read).transpose()?);
+    given.check().map_err(Failure::usage)?;
+    let client = endpoints.connect().await?;
+    let before = match client.user(&name).await {
+        Err(error) if error.reason() != Some(Reason::PermissionDenied) => return Err(error.into()),
+        Err(error) if !replace && file.is_none() => return Err(Failure::from(error).hint(REPLACE)),
+        found => found.ok().flatten(),
+    };
+    let policy = match (file, &before) {
+        (Some(file), _) => Some(file),
+        (None, Some(user)) if !replace => {
+            let is_complex = || Failure::usage(format!("{name} has a policy that options can't change")).hint(REPLACE);
+            given.over(Rights::from_policy(user.policy.as_deref()).ok_or_else(is_complex)?).policy()
+        }
+        (None, _) => given.policy(),
+    };
+    let policy = policy.as_deref();
+    client.put_user(&name, policy).await?;
+    let (may, notes) = (rights::describe(policy), rights::policy_notes(policy));
+    let document = json!({ "user": name, "may": may, "policy": rights::to_json(policy), "notes": notes });
+    done(format, &document, &format!("{name} may now do: {may}"))?;
+    match before {
+        Some(user) => note(format, &format!("Before: {}", rights::describe(user.policy.as_deref()))),
+        None => note(format, &format!("`braid access key create {name}` makes a key")),
+    }
+    notes.iter().for_each(|text| note(format, text));
+    Ok(())
 }
 
 async fn keys(command: KeyCommand, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -246,8 +273,11 @@ async fn keys(command: KeyCommand, endpoints: &Endpoints, format: Format) -> Res
             let own = endpoints.key()?.ok_or_else(|| {
                 Failure::usage("there is no key to limit").hint("Give yours: --key-file FILE, or BRAID_KEY=ID:SECRET.")
             })?;
+            rights.check().map_err(Failure::usage)?;
+            rights.notes().iter().for_each(|text| note(format, text));
             let limits = rights.allow.iter().fold(KeyLimits::new(), |limits, action| limits.action(action));
             let limits = rights.streams.iter().fold(limits, |limits, stream| limits.stream(stream));
+            let limits = rights.tables.iter().fold(limits, |limits, table| limits.table(table));
             let limits = valid.map_or(limits.clone(), |valid| limits.valid(valid));
             print_key(&own.limited(&limits)?, format)
         }
@@ -256,53 +286,6 @@ async fn keys(command: KeyCommand, endpoints: &Endpoints, format: Format) -> Res
             done(format, &json!({ "deleted_key": id }), &format!("{id} is deleted"))
         }
     }
-}
-
-impl Rights {
-    /// The policy of a user with these rights who calls from `networks`. `None` if everything is allowed.
-    fn policy(&self, networks: &[String]) -> Option<String> {
-        if self.allow.is_empty() && self.streams.is_empty() && networks.is_empty() {
-            return None;
-        }
-        let actions = if self.allow.is_empty() { vec!["*".to_string()] } else { self.allow.clone() };
-        let resources: Vec<String> = match self.streams.as_slice() {
-            [] => vec!["*".into()],
-            streams => streams
-                .iter()
-                .flat_map(|name| [format!("*:stream/{name}"), format!("*:stream/{name}/consumer/*")])
-                .collect(),
-        };
-        let mut statement = json!({ "Effect": "Allow", "Action": actions, "Resource": resources });
-        if !networks.is_empty() {
-            statement["Condition"] = json!({ "IpAddress": { "aws:SourceIp": networks } });
-        }
-        Some(json!({ "Version": "2012-10-17", "Statement": [statement] }).to_string())
-    }
-}
-
-fn texts(list: &Value) -> Option<Vec<&str>> {
-    list.as_array()?.iter().map(Value::as_str).collect()
-}
-
-/// The actions that the policy allows, if it is a simple one.
-fn policy_text(user: &User) -> String {
-    let Some(text) = &user.policy else { return "everything".into() };
-    let simple = || {
-        let policy: Value = serde_json::from_str(text).ok()?;
-        let [statement] = policy["Statement"].as_array()?.as_slice() else { return None };
-        let networks = match &statement["Condition"] {
-            Value::Null => Vec::new(),
-            condition if condition.as_object()?.len() == 1 => texts(&condition["IpAddress"]["aws:SourceIp"])?,
-            _ => return None,
-        };
-        let streams = texts(&statement["Resource"])?.into_iter().filter_map(|arn| arn.strip_prefix("*:stream/"));
-        let streams: Vec<&str> = streams.filter(|name| !name.ends_with("/consumer/*")).collect();
-        let actions = (statement["Effect"] == "Allow").then(|| texts(&statement["Action"]))??.join(", ");
-        let actions = if actions == "*" { "everything".into() } else { actions };
-        let limited = [("on", streams), ("from", networks)].into_iter().filter(|(_, to)| !to.is_empty());
-        Some(limited.fold(actions, |text, (word, to)| format!("{text} {word} {}", to.join(", "))))
-    };
-    simple().unwrap_or_else(|| text.clone())
 }
 
 fn key_text(key: &UserKey) -> String {
@@ -323,7 +306,7 @@ fn user_json(user: &User) -> Value {
         "account": user.account,
         "user": user.name,
         "created": time(user.created),
-        "policy": user.policy.as_ref().map(|text| serde_json::from_str(text).unwrap_or_else(|_| json!(text))),
+        "policy": rights::to_json(user.policy.as_deref()),
         "keys": user.keys.iter().map(key).collect::<Vec<_>>(),
     })
 }
