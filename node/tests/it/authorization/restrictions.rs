@@ -189,12 +189,8 @@ async fn a_tenant_stays_within_its_account_and_quota(node: &Secured) {
 async fn changes_of_different_limits_both_hold(node: &Secured) {
     use braid_client::{LimitSettings, StreamSettings};
     let address = &node.cluster.configs[0].client_advertise;
-    let client = braid_client::Client::builder()
-        .endpoints([address.clone()])
-        .key(OWNER.parse().unwrap())
-        .connect()
-        .await
-        .unwrap();
+    let client =
+        braid_client::Client::builder().endpoints(address).key(OWNER.parse().unwrap()).connect().await.unwrap();
     let patch = |limits| client.patch_stream("clicks", StreamSettings::of_limits(limits));
     for round in 1..=5 {
         let results = tokio::join!(
