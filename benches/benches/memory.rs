@@ -44,6 +44,7 @@ fn group(producers: usize, count: u32) -> Group {
                 last: 1,
                 range: shard.range,
                 digest: 0,
+                bookmark: None,
             };
             batch.push_slice(shard.id, &Terms { next: None, numbered: Some(numbered) }, [record.clone().into()]);
         }

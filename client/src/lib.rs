@@ -68,7 +68,7 @@ pub use client::{Client, ClientBuilder};
 pub use consumer::{Checkpoint, Consumer, ConsumerOptions, Event, Position, Record, ShardRecords};
 pub use error::{Error, ErrorKind};
 pub use group::{GroupConsumer, GroupOptions};
-pub use producer::{Ack, Permit, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, Summary};
+pub use producer::{Ack, Import, Permit, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, Summary};
 pub use stream::StreamHandle;
 
 /// Compiles the programs in the guide.

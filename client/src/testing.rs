@@ -31,6 +31,7 @@ use braid_env::time::wall_ms;
 use braid_env::{net, task};
 use braid_proto::v1::braid_server::{Braid, BraidServer};
 use braid_proto::v1::{self, ErrorDetail, ErrorReason as Reason};
+use braid_stream::producer::Digest;
 use braid_stream::{HashKey, HashRange, Offset, SequenceNumber, limits};
 use braid_transport::{ServeOptions, serve};
 use futures_util::stream;
@@ -74,6 +75,7 @@ struct Stored {
     arrival_ms: u64,
     /// The producer and the number that it gave to the record.
     numbered: Option<(String, u64)>,
+    bookmark: bytes::Bytes,
 }
 
 impl FakeCluster {
@@ -200,7 +202,21 @@ impl State {
             let number = records.filter_map(|stored| number(&open.keys, stored)).max()?;
             Some(v1::StoredNumber { hash_key_range: Some(to_wire(&open.keys)), number })
         });
-        Ok(v1::OpenProducerResponse { epoch: wall_ms(), stored: newest.collect() })
+        let receipts = shards.iter().filter_map(|shard| {
+            let (last, number) =
+                shard.records.iter().rev().find_map(|last| Some((last, number(&shard.keys, last)?)))?;
+            let mut digest = Digest::default();
+            digest.add(last.record.partition_key().as_bytes(), last.record.hash(), last.record.data());
+            Some(v1::ProducerReceipt {
+                first_number: number,
+                last_number: number,
+                hash_key_range: Some(to_wire(&shard.keys)),
+                digest: digest.value(),
+                bookmark: last.bookmark.clone(),
+            })
+        });
+        let (stored, receipts) = (newest.collect(), receipts.collect());
+        Ok(v1::OpenProducerResponse { epoch: wall_ms(), stored, receipts, keeps_bookmarks: true })
     }
 
     fn append(&mut self, request: v1::PutRecordsRequest) -> Result<v1::PutRecordsResponse, Status> {
@@ -230,7 +246,12 @@ impl State {
                 |shard: &Shard| shard.records.iter().position(|it| numbered.is_some() && it.numbered == numbered);
             let earlier = shards.iter().enumerate().find_map(|(index, shard)| Some((index, find(shard)?)));
             let (index, offset) = earlier.unwrap_or_else(|| {
-                shards[index].records.push(Stored { record, arrival_ms: wall_ms(), numbered });
+                shards[index].records.push(Stored {
+                    record,
+                    arrival_ms: wall_ms(),
+                    numbered,
+                    bookmark: entry.bookmark,
+                });
                 (index, shards[index].records.len() - 1)
             });
             results.push(v1::PutRecordsResultEntry {

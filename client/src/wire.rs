@@ -204,7 +204,7 @@ fn hash_range(shard: ShardId, range: Option<v1::HashKeyRange>) -> Result<HashRan
     keys(range).map_err(|why| Unreadable(format!("{shard}: {why}")))
 }
 
-fn keys(range: Option<v1::HashKeyRange>) -> Result<HashRange, Unreadable> {
+pub(crate) fn keys(range: Option<v1::HashKeyRange>) -> Result<HashRange, Unreadable> {
     let range = range.ok_or_else(|| Unreadable("no hash key range".to_owned()))?;
     let (start, end) = (hash_key(&range.starting_hash_key)?, hash_key(&range.ending_hash_key)?);
     HashRange::new(start, end).map_err(Unreadable::because)

@@ -463,6 +463,8 @@ pub enum Note {
     TableTagSeen { client: ClientId, found: bool },
     /// The cluster said that it has this value of an exactly-once producer.
     ToldStored { stream: Arc<str>, value: u64 },
+    /// An import accepted an edited copy of its input, or refused the unchanged input.
+    InputMisjudged { stream: Arc<str>, why: String },
     /// An exactly-once producer was told that the number of this value was used for something else.
     NumberTaken { stream: Arc<str>, value: u64 },
     /// An earlier run of an exactly-once producer is about to put this value, after a new run has begun.

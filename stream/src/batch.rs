@@ -7,6 +7,7 @@
 //!         flag 1: appended only if the shard's next offset is … | next u64
 //!         flag 2: numbered by their producer                    | epoch u64 | first, last number u64 | first, last
 //!                                                                 hash key u128 | digest u32 | producer's name
+//!         flag 4, with flag 2: a bookmark of 32 bytes precedes the producer's name
 //! record  flags u8 | 0 u8 | key bytes u16 | data bytes u32 | explicit hash u128, if flag 1 | key | data
 //!         flag 2: a sealed record. Its data are all of it, sealed, and it has neither key nor hash here.
 //! ```
@@ -32,7 +33,7 @@ use crate::hash::{HashKey, HashRange};
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::limits::STREAM_NAME_CHARS_MAX;
 use crate::name::{PartitionKey, PartitionKeyError, ProducerName};
-use crate::producer::{Epoch, Numbered};
+use crate::producer::{Bookmark, Epoch, Numbered};
 use crate::record::{Record, Stored};
 
 pub(crate) const VERSION: u8 = 1;
@@ -47,6 +48,7 @@ const RECORD_FLAG_HASH: u8 = 1;
 const RECORD_FLAG_SEALED: u8 = 2;
 const SLICE_FLAG_NEXT: u8 = 1;
 const SLICE_FLAG_NUMBERED: u8 = 2;
+const SLICE_FLAG_BOOKMARK: u8 = 4;
 const NEXT_BYTES: usize = 8;
 /// Without the producer's name.
 const NUMBERED_BYTES: usize = 3 * 8 + 2 * HASH_BYTES + 4;
@@ -56,7 +58,7 @@ const _: () = assert!(usize::BITS >= 64);
 const _: () = assert!(BATCH_HEADER == 1 + 1 + 1 + 1 + 4 + 8);
 const _: () = assert!(SLICE_HEADER == 4 + 4 + 4 + 4 + 1 + 1 + 2);
 const _: () = assert!(RECORD_HEADER == 1 + 1 + 2 + 4);
-const _: () = assert!(NEXT_BYTES + NUMBERED_BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);
+const _: () = assert!(NEXT_BYTES + NUMBERED_BYTES + Bookmark::BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);
 
 /// The terms on which a slice is appended: all of its records, or none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -79,6 +81,10 @@ impl Terms {
             [it.epoch.0, it.first, it.last].into_iter().for_each(|number| out.put_u64_le(number));
             [it.range.start(), it.range.end()].into_iter().for_each(|key| out.put_u128_le(key.0));
             out.put_u32_le(it.digest);
+            if let Some(bookmark) = &it.bookmark {
+                flags |= SLICE_FLAG_BOOKMARK;
+                out.put_slice(&bookmark.0);
+            }
             out.put_slice(it.producer.as_str().as_bytes());
         }
         (flags, out)
@@ -92,7 +98,11 @@ impl Terms {
             (terms.next, bytes) = (Some(Offset(u64::from_le_bytes(*next))), rest);
         }
         if flags & SLICE_FLAG_NUMBERED != 0 {
-            let (fixed, name) = bytes.split_at_checked(NUMBERED_BYTES)?;
+            let (fixed, rest) = bytes.split_at_checked(NUMBERED_BYTES)?;
+            let (bookmark, name) = match flags & SLICE_FLAG_BOOKMARK {
+                0 => (None, rest),
+                _ => rest.split_first_chunk().map(|(bookmark, name)| (Some(Bookmark(*bookmark)), name))?,
+            };
             let number = |nth: usize| u64::from_le_bytes(array_at(fixed, nth * 8));
             let key = |nth: usize| HashKey(u128::from_le_bytes(array_at(fixed, 24 + nth * HASH_BYTES)));
             let (first, last) = (number(1), number(2));
@@ -103,6 +113,7 @@ impl Terms {
                 last: (first <= last).then_some(last)?,
                 range: HashRange::new(key(0), key(1)).ok()?,
                 digest: u32_at(fixed, NUMBERED_BYTES - 4),
+                bookmark,
             });
             bytes = &[];
         }
@@ -339,6 +350,11 @@ impl BatchView {
         self.has_terms
     }
 
+    /// Whether any slice has a bookmark.
+    pub fn has_bookmarks(&self) -> bool {
+        self.has_terms && self.slices().any(|slice| slice.flags & SLICE_FLAG_BOOKMARK != 0)
+    }
+
     /// Number of slices in the batch; at least 1.
     pub fn slice_count(&self) -> usize {
         self.slices as usize
@@ -417,7 +433,8 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
     let Some(terms) = payload[at + SLICE_HEADER..].get(..usize::from(extension)) else {
         return Err(BatchError::Truncated { at });
     };
-    let known = flags <= SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED && (flags == 0) == terms.is_empty();
+    let bookmark = if flags & SLICE_FLAG_NUMBERED == 0 { 0 } else { SLICE_FLAG_BOOKMARK };
+    let known = flags & !(SLICE_FLAG_NEXT | SLICE_FLAG_NUMBERED | bookmark) == 0 && (flags == 0) == terms.is_empty();
     if !known || flags != 0 && Terms::decode(flags, terms).is_none() {
         return Err(BatchError::UnknownFlags { at: at + 16 });
     }

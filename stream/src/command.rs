@@ -146,6 +146,8 @@ impl GroupCommand {
         match self {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             GroupCommand::Tables(command) => command.level(),
+            GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
+            GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,
             GroupCommand::OpenProducer(_) => Level::PRODUCERS,
             GroupCommand::ConsumerGroup(it) => it.change.level(),

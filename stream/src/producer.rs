@@ -15,6 +15,8 @@
 //!
 //! Not here: where a group keeps this (`group/producers.rs`).
 
+mod encoding;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -26,6 +28,7 @@ use crate::ids::{Offset, ShardId, StreamId};
 use crate::name::ProducerName;
 use crate::record::Record;
 use crate::sequence::SequenceNumber;
+pub use encoding::{decode_opened, encode_opened};
 
 /// Which run of a producer sends. A higher epoch locks out the lower ones. It is the time when the run began, in
 /// milliseconds since the Unix epoch, or a little more if another run began at the same time.
@@ -41,6 +44,15 @@ impl fmt::Display for Epoch {
 /// The highest number of a record, and the highest epoch: whatever is added to them, they stay numbers.
 pub const NUMBER_MAX: u64 = u64::MAX >> 1;
 
+/// Opaque bytes that a producer stores atomically with a record, and gets back when it opens again. An import keeps a checksum of
+/// its input there.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Bookmark(pub [u8; Bookmark::BYTES]);
+
+impl Bookmark {
+    pub const BYTES: usize = 32;
+}
+
 /// What a slice of a batch says about its records, if their producer numbers them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Numbered {
@@ -53,10 +65,12 @@ pub struct Numbered {
     pub range: HashRange,
     /// The [`digest`] of the records.
     pub digest: u32,
+    /// The last record's bookmark.
+    pub bookmark: Option<Bookmark>,
 }
 
 /// Where a producer's newest records are. It never changes: shards that continue a closed one copy it.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Receipt {
     /// Numbers of the first and the last record.
     pub first: u64,
@@ -71,6 +85,8 @@ pub struct Receipt {
     pub offset: Offset,
     pub count: u32,
     pub time_ms: u64,
+    /// The last record's bookmark.
+    pub bookmark: Option<Bookmark>,
 }
 
 impl Receipt {
@@ -99,16 +115,29 @@ impl Receipt {
 
 /// A checksum over records, to tell a repeated call from another one that uses the same numbers.
 pub fn digest<'r>(records: impl IntoIterator<Item = &'r Record>) -> u32 {
-    let mut hasher = crc32fast::Hasher::new();
+    let mut digest = Digest::default();
     for record in records {
-        let key = record.partition_key.as_bytes();
-        hasher.update(&(key.len() as u64).to_le_bytes());
-        hasher.update(key);
-        hasher.update(&record.hash_key().0.to_le_bytes());
-        hasher.update(&(record.data.len() as u64).to_le_bytes());
-        hasher.update(&record.data);
+        digest.add(record.partition_key.as_bytes(), record.hash_key(), &record.data);
     }
-    hasher.finalize()
+    digest.value()
+}
+
+/// Computes a [`digest`] record by record.
+#[derive(Clone, Debug, Default)]
+pub struct Digest(crc32fast::Hasher);
+
+impl Digest {
+    pub fn add(&mut self, partition_key: &[u8], hash_key: HashKey, data: &[u8]) {
+        self.0.update(&(partition_key.len() as u64).to_le_bytes());
+        self.0.update(partition_key);
+        self.0.update(&hash_key.0.to_le_bytes());
+        self.0.update(&(data.len() as u64).to_le_bytes());
+        self.0.update(data);
+    }
+
+    pub fn value(&self) -> u32 {
+        self.0.clone().finalize()
+    }
 }
 
 /// A part of a shard's hash keys, and the newest records that a producer has stored there.
@@ -220,6 +249,12 @@ pub struct Inherited {
     pub areas: Vec<Area>,
 }
 
+impl Inherited {
+    pub(crate) fn has_bookmark(&self) -> bool {
+        self.areas.iter().any(|area| area.newest.bookmark.is_some())
+    }
+}
+
 /// The streams that take records from one producer only. The catalog has all of them; a data group, those with shards there.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OnlyProducers(BTreeMap<StreamId, ProducerName>);
@@ -261,6 +296,9 @@ pub struct Progress {
     pub range: HashRange,
     /// The newest number by hash keys. Where none is given, the shard knows of no record.
     pub stored: Vec<(HashRange, u64)>,
+    /// The receipts of these numbers. See [`encode_opened`].
+    #[serde(skip)]
+    pub receipts: Vec<Receipt>,
 }
 
 /// Why a shard did not append numbered records. None of them was appended.
@@ -319,7 +357,18 @@ mod tests {
 
     fn newest(last: u64) -> Receipt {
         let (range, offset) = (HashRange::FULL, Offset::ZERO);
-        Receipt { first: last, last, range, digest: 0, shard: 0, created_s: 0, offset, count: 1, time_ms: 0 }
+        Receipt {
+            first: last,
+            last,
+            range,
+            digest: 0,
+            shard: 0,
+            created_s: 0,
+            offset,
+            count: 1,
+            time_ms: 0,
+            bookmark: None,
+        }
     }
 
     /// The lower half's records have higher numbers, and were stored first.

@@ -14,6 +14,7 @@
 
 mod append;
 mod gates;
+mod import;
 mod numbering;
 mod pack;
 mod queue;
@@ -39,6 +40,7 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
 use gates::{Gates, Place};
+pub use import::Import;
 use numbering::Numbering;
 use queue::Queues;
 pub use record::{Ack, PutFailed, PutRecord};
@@ -268,22 +270,11 @@ impl Producer {
         Ok(Producer { inbox, stop_at, summary, gates, numbering, budget, budget_bytes, record_bytes_max })
     }
 
-    /// Whether an earlier run of this producer has stored the record. Always false for a record without a
-    /// [`number`](PutRecord::number), or without [`exactly_once`](ProducerOptions::exactly_once). A program that reads its
-    /// records from somewhere, in order, and uses their positions as numbers, thus continues after a crash where it was:
+    /// Whether an earlier run of this producer has stored this record's [`number`](PutRecord::number), or a higher one, for its
+    /// hash key. Always false without a number, or without [`exactly_once`](ProducerOptions::exactly_once).
     ///
-    /// ```no_run
-    /// # use braid_client::{Client, ProducerOptions, PutRecord};
-    /// # async fn run(client: Client, lines: Vec<String>) -> Result<(), Box<dyn std::error::Error>> {
-    /// let producer = client.stream("events").producer(ProducerOptions::default().exactly_once("import")).await?;
-    /// for (line, text) in (1..).zip(lines) {
-    ///     let record = PutRecord::new(text.clone(), text).number(line);
-    ///     if !producer.has_stored(&record) {
-    ///         producer.put(record).await?;
-    ///     }
-    /// }
-    /// # Ok(()) }
-    /// ```
+    /// **It does not compare data.** Use it only if a number always means the same record, as an offset in a shard does. For a
+    /// file, a table or any other input that may change, use [`import`](Producer::import).
     pub fn has_stored(&self, record: &PutRecord) -> bool {
         let stored = self.numbering.as_ref().map_or(0, |it| it.stored(record.hash));
         record.number.is_some_and(|number| number <= stored)
@@ -311,6 +302,22 @@ impl Producer {
     /// # Errors
     /// `InvalidArgument`: the record exceeds a limit. `Closed`: the producer is closed.
     pub async fn reserve(&self, record: &PutRecord) -> Result<Permit<'_>, Error> {
+        self.check(record)?;
+        let bytes = record.size();
+        if self.inbox.is_closed() {
+            return Err(closed());
+        }
+        let place = self.gates.enter(record.hash, bytes).await;
+        let cost = (bytes + RECORD_OVERHEAD_BYTES).min(self.budget_bytes);
+        let share = Arc::clone(&self.budget)
+            .acquire_many_owned(u32::try_from(cost).expect("the budget fits 32 bits"))
+            .await
+            .expect("the budget is never closed");
+        Ok(Permit { inbox: &self.inbox, hash: record.hash, bytes, place, share })
+    }
+
+    /// Checks a record against the limits.
+    fn check(&self, record: &PutRecord) -> Result<(), Error> {
         let chars = record.key.chars().count();
         if !(1..=limits::PARTITION_KEY_CHARS_MAX).contains(&chars) {
             let message = format!("a partition key has 1 to 256 characters, not {chars}");
@@ -325,16 +332,7 @@ impl Producer {
             let message = format!("a record of {bytes} bytes exceeds the stream's {}", self.record_bytes_max);
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
-        if self.inbox.is_closed() {
-            return Err(closed());
-        }
-        let place = self.gates.enter(record.hash, bytes).await;
-        let cost = (bytes + RECORD_OVERHEAD_BYTES).min(self.budget_bytes);
-        let share = Arc::clone(&self.budget)
-            .acquire_many_owned(u32::try_from(cost).expect("the budget fits 32 bits"))
-            .await
-            .expect("the budget is never closed");
-        Ok(Permit { inbox: &self.inbox, hash: record.hash, bytes, place, share })
+        Ok(())
     }
 
     /// Waits until every earlier put has its outcome. Meanwhile batches are sent without lingering. Cancel-safe.

@@ -14,6 +14,7 @@ use braid_proto::v1;
 use braid_stream::producer::NUMBER_MAX;
 use braid_stream::{GroupId, HashKey, HashRange};
 
+use super::import::History;
 use super::run::is_passing;
 use crate::caller::{Effect, Failure, Purpose, Reason, Repeat, backoff};
 use crate::client::Client;
@@ -27,6 +28,8 @@ pub(super) struct Numbering {
     producer: String,
     /// How far earlier runs were when this one began.
     stored: Vec<(HashRange, u64)>,
+    /// What an import compares its input with.
+    pub(super) history: History,
     state: Mutex<State>,
     /// Held while the run is opened again.
     opening: tokio::sync::Mutex<()>,
@@ -37,6 +40,7 @@ struct State {
     next: u64,
     /// The run is being opened again: some shards may know an epoch that this producer does not.
     opening: bool,
+    has_sent: bool,
 }
 
 /// What an answer asks for.
@@ -55,14 +59,17 @@ type Answer = Result<v1::PutRecordsResponse, Failure>;
 impl Numbering {
     /// Begins a new run of the producer. From then on, no earlier run can write to the stream.
     pub(super) async fn open(client: Client, stream: &str, producer: &str) -> Result<Numbering, Error> {
-        let (epoch, stored) = open(&client, stream, producer).await?;
-        let newest = stored.iter().map(|(_, number)| *number).max().unwrap_or(0);
+        let opened = open(&client, stream, producer).await?;
+        let unreadable = |e: wire::Unreadable| e.in_answer_to("OpenProducer");
+        let history = History::from_response(&opened).map_err(unreadable)?;
+        let (epoch, stored) = wire::opened_producer(opened).map_err(unreadable)?;
         Ok(Numbering {
             client,
             stream: stream.to_owned(),
             producer: producer.to_owned(),
             stored,
-            state: Mutex::new(State { epoch, next: newest + 1, opening: false }),
+            state: Mutex::new(State { epoch, next: history.newest + 1, opening: false, has_sent: false }),
+            history,
             opening: tokio::sync::Mutex::new(()),
         })
     }
@@ -80,6 +87,11 @@ impl Numbering {
         state.next - 1
     }
 
+    /// Whether this run has sent nothing, so that `history` is current.
+    pub(super) fn is_unused(&self) -> bool {
+        !self.state().has_sent
+    }
+
     fn epoch(&self) -> u64 {
         self.state().epoch
     }
@@ -92,6 +104,7 @@ impl Numbering {
     /// unknown in it.
     pub(super) async fn send(&self, group: GroupId, mut request: v1::PutRecordsRequest, until: Instant) -> Answer {
         let (mut attempts, mut in_doubt) = (0, false);
+        self.state().has_sent = true;
         loop {
             let epoch = self.epoch();
             let run = request.producer.get_or_insert_default();
@@ -180,18 +193,18 @@ impl Numbering {
             let mut state = self.state();
             // Also after a failure: another process may have opened the producer by now, and must keep it.
             state.opening = false;
-            state.epoch = opened?.0;
+            state.epoch = opened?.epoch;
         }
         Ok(())
     }
 }
 
-async fn open(client: &Client, stream: &str, producer: &str) -> Result<(u64, Vec<(HashRange, u64)>), Error> {
+async fn open(client: &Client, stream: &str, producer: &str) -> Result<v1::OpenProducerResponse, Error> {
     let request = v1::OpenProducerRequest { stream_name: stream.to_owned(), producer: producer.to_owned() };
     let caller = client.caller.bounded();
     let opened =
         caller.call(Repeat::Idempotent, request, |mut node, request| async move { node.open_producer(request).await });
-    wire::opened_producer(opened.await?).map_err(|e| e.in_answer_to("OpenProducer"))
+    opened.await
 }
 
 /// An earlier attempt may have appended what the last one did not.
@@ -225,12 +238,13 @@ mod tests {
 
     async fn numbering() -> Numbering {
         let client = FakeCluster::start().await.client().await;
-        let state = State { epoch: 7, next: 1, opening: false };
+        let state = State { epoch: 7, next: 1, opening: false, has_sent: false };
         Numbering {
             client,
             stream: "s".into(),
             producer: "billing".into(),
             stored: vec![],
+            history: History::default(),
             state: Mutex::new(state),
             opening: tokio::sync::Mutex::new(()),
         }

@@ -6,6 +6,7 @@ use std::error::Error as StdError;
 use std::fmt;
 
 use braid_proto::v1;
+use braid_stream::producer::Bookmark;
 use braid_stream::{HashKey, SequenceNumber};
 use bytes::Bytes;
 
@@ -29,6 +30,8 @@ pub struct PutRecord {
     pub(super) hash: HashKey,
     /// `None`: the producer gives it one, if it numbers its records.
     pub(super) number: Option<u64>,
+    /// Set by an import. Boxed, because most records have none.
+    pub(super) bookmark: Option<Box<Bookmark>>,
 }
 
 impl PutRecord {
@@ -36,7 +39,7 @@ impl PutRecord {
     pub fn new(partition_key: impl Into<String>, data: impl Into<Bytes>) -> PutRecord {
         let key = partition_key.into();
         let hash = HashKey::of_partition_key(&key);
-        PutRecord { key, data: data.into(), explicit: None, hash, number: None }
+        PutRecord { key, data: data.into(), explicit: None, hash, number: None, bookmark: None }
     }
 
     /// Sets the record's number, at least 1, for a producer with [`exactly_once`](crate::ProducerOptions::exactly_once): its
@@ -75,6 +78,7 @@ impl PutRecord {
             partition_key: self.key.clone(),
             explicit_hash_key: self.explicit.map_or_else(String::new, |it| it.to_string()),
             number: 0,
+            bookmark: self.bookmark.as_ref().map(|bookmark| Bytes::copy_from_slice(&bookmark.0)).unwrap_or_default(),
         }
     }
 

@@ -1,17 +1,17 @@
 //! What writing and reading return.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::ShardId;
 use braid_stream::iterator::IteratorKind;
 use braid_stream::name::{ProducerName, StreamName};
-use braid_stream::producer::{Epoch, Receipt};
+use braid_stream::producer::{Bookmark, Epoch, Receipt};
 use braid_stream::sequence::SequenceNumber;
 use futures_util::Stream;
 
-use super::{Error, Reader};
+use super::{Error, Reader, Reason};
 use crate::read::StoredRecord;
 
 /// How records are to be appended.
@@ -46,6 +46,8 @@ pub struct Numbers {
     pub epoch: Epoch,
     /// One per record.
     pub each: Vec<u64>,
+    /// By the record's index in the call.
+    pub bookmarks: BTreeMap<usize, Bookmark>,
     /// In order, without overlaps. In each of them, the records are in the order of their numbers, and the outcome of all
     /// smaller numbers is known.
     pub ranges: Vec<HashRange>,
@@ -77,6 +79,10 @@ pub struct OpenedProducer {
     pub epoch: Epoch,
     /// The newest stored number, by hash keys. Where none is given, the producer has no record.
     pub stored: Vec<(HashRange, u64)>,
+    /// The appends that stored these numbers.
+    pub receipts: Vec<Receipt>,
+    /// Whether the feature level allows bookmarks.
+    pub keeps_bookmarks: bool,
 }
 
 /// The outcome for one record.
@@ -89,6 +95,22 @@ pub struct Verdict {
     /// Set if an earlier call has appended the record. A node that was asked by another one doesn't look for the record
     /// among these, and returns the first one's sequence number.
     pub earlier: Option<Box<Receipt>>,
+}
+
+impl Verdict {
+    /// The error of a numbered call that no retry can complete. The Kinesis API fails the whole call with it, because clients
+    /// retry every error of a single record.
+    pub fn producer_conflict(verdicts: &[Verdict]) -> Option<Error> {
+        let conflict = verdicts.iter().filter_map(|verdict| verdict.outcome.as_ref().err()).find(|error| {
+            matches!(error.reason, Reason::NumberPassed | Reason::ProducerFenced | Reason::ProducerForgotten)
+        })?;
+        let stored: Vec<usize> = (0..verdicts.len()).filter(|&index| verdicts[index].outcome.is_ok()).collect();
+        let mut conflict = conflict.clone();
+        if !stored.is_empty() {
+            conflict.message = format!("{}; the records at indexes {stored:?} are stored", conflict.message);
+        }
+        Some(conflict)
+    }
 }
 
 impl Verdict {
@@ -184,7 +206,7 @@ mod tests {
         let range = |start, end| HashRange::new(HashKey(start), HashKey(end)).unwrap();
         let producer = ProducerName::parse("billing").unwrap();
         let ranges = vec![range(0, 99), range(100, 199), range(300, u128::MAX)];
-        let numbers = Numbers { producer, epoch: Epoch(1), each: vec![], ranges };
+        let numbers = Numbers { producer, epoch: Epoch(1), each: vec![], bookmarks: BTreeMap::new(), ranges };
         let ranges = |held: &[u128], others: &[u128]| {
             let held: BTreeSet<HashKey> = held.iter().copied().map(HashKey).collect();
             numbers.only_for(&held, others.iter().copied().map(HashKey).chain(held.iter().copied())).ranges

@@ -47,9 +47,7 @@ impl Outcome {
                 }
                 Bytes::from(out)
             }
-            Outcome::ProducerOpened(result) => {
-                Bytes::from(postcard::to_stdvec(result).expect("plain data always encodes"))
-            }
+            Outcome::ProducerOpened(result) => Bytes::from(braid_stream::producer::encode_opened(result)),
         }
     }
 

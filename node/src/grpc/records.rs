@@ -17,9 +17,9 @@ use crate::service::Service;
 use crate::wire::error::to_status;
 use crate::wire::records::{
     ITERATOR_START, SUBSCRIPTION_START, StartFields, from_record, from_run, from_start, to_begun, to_event,
-    to_forwarded, to_read, to_verdict,
+    to_forwarded, to_opened, to_read, to_verdict,
 };
-use crate::wire::{shard_index, to_range};
+use crate::wire::shard_index;
 
 /// The events of a subscription, as API messages.
 pub type Told = Pin<Box<dyn Stream<Item = Result<v1::SubscribeToShardEvent, Status>> + Send>>;
@@ -82,11 +82,10 @@ pub async fn put(
 
 /// The records' numbers, if their producer gives them any.
 fn numbers(message: &v1::PutRecordsRequest) -> Result<Option<Numbers>, Error> {
-    let each = || message.records.iter().map(|record| record.number);
     match &message.producer {
-        Some(run) => from_run(run, each().collect()).map(Some),
-        None if each().any(|number| number > 0) => {
-            Err(Error::invalid("producer", "is missing: only a producer's records have numbers"))
+        Some(run) => from_run(run, &message.records).map(Some),
+        None if message.records.iter().any(|record| record.number > 0 || !record.bookmark.is_empty()) => {
+            Err(Error::invalid("producer", "is missing: only a producer's records have numbers and bookmarks"))
         }
         None => Ok(None),
     }
@@ -100,9 +99,7 @@ pub async fn open_producer(
     let name = stream_name(&message.stream_name)?;
     let producer = ProducerName::parse(&message.producer).map_err(|e| Error::invalid("producer", e))?;
     let opened = service.open_producer(call, &name, &producer).await?;
-    let stored = opened.stored.into_iter();
-    let stored = stored.map(|(range, number)| v1::StoredNumber { hash_key_range: Some(to_range(range)), number });
-    Ok(v1::OpenProducerResponse { epoch: opened.epoch.0, stored: stored.collect() })
+    Ok(to_opened(opened))
 }
 
 /// Names the field that has the wrong sequence number. The shard's leader found the error, because only it knows which

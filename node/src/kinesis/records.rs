@@ -64,6 +64,9 @@ impl Asked<'_> {
             // SDKs send records again that only have an error of their own.
             return Err(of_record(why, &Subject::stream(&stream)));
         }
+        if let Some(why) = Verdict::producer_conflict(&verdicts) {
+            return Err(of_record(&why, &Subject::stream(&stream)));
+        }
         let failed = verdicts.iter().filter(|verdict| verdict.outcome.is_err()).count() as u32;
         let entries: Vec<Structure> = verdicts.into_iter().map(|verdict| entry(&stream, verdict)).collect();
         Ok(Structure::new()
@@ -106,6 +109,7 @@ impl Asked<'_> {
             producer,
             epoch: Epoch(epoch),
             each: (first..).take(count).collect(),
+            bookmarks: Default::default(),
             ranges: vec![HashRange::FULL],
         }))
     }

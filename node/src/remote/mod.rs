@@ -267,7 +267,7 @@ pub async fn open_producer(
 ) -> Result<Result<Vec<Progress>, ProducerRefused>, CallError> {
     let command = GroupCommand::OpenProducer(command).encode();
     let body = catalog.ask_of(group, leader, Kind::Propose, command, deadline - Instant::now()).await?;
-    postcard::from_bytes(&body).map_err(|e| CallError::Lost(Error::lost(e)))
+    braid_stream::producer::decode_opened(&body).map_err(|e| CallError::Lost(Error::lost(e)))
 }
 
 /// Asks the node that leads the tables' group.

@@ -102,7 +102,8 @@ impl Service {
     }
 
     async fn may_number(&self, put: &Put<'_>, handle: &GroupHandle) -> Result<(), Error> {
-        self.needs_level(handle, Level::PRODUCERS).await?;
+        let has_bookmarks = put.options.numbers.as_ref().is_some_and(|numbers| !numbers.bookmarks.is_empty());
+        self.needs_level(handle, if has_bookmarks { Level::FENCING } else { Level::PRODUCERS }).await?;
         let latest = self.clock.now_ms() + PRODUCER_MS;
         match put.options.numbers.as_ref().map(|it| it.epoch) {
             // It would lock out all later runs that begin with the time.
@@ -197,7 +198,7 @@ fn numbered_parts<'i>(
     items: &[&'i Item<'i>],
     judged: &mut Judged,
 ) -> Vec<Part<'i>> {
-    let Numbers { producer, epoch, each, ranges } = numbers;
+    let Numbers { producer, epoch, each, bookmarks, ranges } = numbers;
     let (shard, range) = (items[0].route.shard, items[0].route.range);
     let from = ranges.partition_point(|it| it.end() < range.start());
     let ranges: Vec<HashRange> = match planted(Bug::WholeShardClaimed) {
@@ -242,7 +243,8 @@ fn numbered_parts<'i>(
         let items: Vec<&Item<'_>> = nth.into_iter().map(|nth| items[nth]).collect();
         let digest = producer::digest(items.iter().map(|item| item.record));
         let (first, last) = (each[items[0].nth], each[items[items.len() - 1].nth]);
-        let numbered = Numbered { producer: producer.clone(), epoch: *epoch, first, last, range, digest };
+        let bookmark = bookmarks.get(&items[items.len() - 1].nth).copied();
+        let numbered = Numbered { producer: producer.clone(), epoch: *epoch, first, last, range, digest, bookmark };
         Part { shard, terms: Terms { next, numbered: Some(numbered) }, items }
     };
     let parts: Vec<Part<'_>> = plan.slices.into_iter().map(slice).collect();

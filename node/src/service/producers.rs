@@ -38,6 +38,7 @@ impl Service {
         producer: &ProducerName,
     ) -> Result<OpenedProducer, Error> {
         self.in_force(Level::PRODUCERS).await?;
+        let keeps_bookmarks = self.in_force(Level::FENCING).await.is_ok();
         let mut epoch = Epoch(self.agreed_ms()?);
         while !call.is_late() {
             let routes = self.router.serving_stream(name).await?;
@@ -54,7 +55,10 @@ impl Service {
                 }
             }
             if current.is_none() && (cover_all(&mut known) || planted(Bug::FencedInPart)) {
-                return Ok(OpenedProducer { epoch, stored: known.into_iter().flat_map(|it| it.stored).collect() });
+                let mut receipts: Vec<_> = known.iter().flat_map(|shard| &shard.receipts).copied().collect();
+                receipts.dedup(); // the children of a split share their parent's
+                let stored = known.into_iter().flat_map(|shard| shard.stored).collect();
+                return Ok(OpenedProducer { epoch, stored, receipts, keeps_bookmarks });
             }
             reachable!(Mark::ProducerOpenedAgain);
             // The groups that have taken this epoch want a higher one, too.

@@ -6,7 +6,7 @@ use braid_stream::ids::{ShardId, StreamId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::limits::PUT_RECORDS_MAX;
 use braid_stream::name::{PartitionKey, ProducerName, StreamName};
-use braid_stream::producer::{Epoch, NUMBER_MAX, Receipt};
+use braid_stream::producer::{Bookmark, Epoch, NUMBER_MAX, Receipt};
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use tonic::Code;
 
 use super::error::{from_detail, to_detail};
 use super::{from_range, to_range};
-use crate::call::{Begun, Child, Error, Event, Numbers, PutOptions, Read, Verdict};
+use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
 use crate::read::StoredRecord;
 
 // ---------------------------------------------------------------- writing
@@ -31,7 +31,8 @@ pub fn from_record(path: &str, data: Bytes, partition_key: String, explicit_hash
 }
 
 /// The run of a producer that numbers its records.
-pub fn from_run(it: &v1::ProducerRun, each: Vec<u64>) -> Result<Numbers, Error> {
+pub fn from_run(it: &v1::ProducerRun, records: &[v1::PutRecordsRequestEntry]) -> Result<Numbers, Error> {
+    let each: Vec<u64> = records.iter().map(|record| record.number).collect();
     let producer = ProducerName::parse(&it.name).map_err(|e| Error::invalid("producer.name", e))?;
     let is_sound = |number: &u64| (1..=NUMBER_MAX).contains(number);
     if !is_sound(&it.epoch) {
@@ -43,7 +44,37 @@ pub fn from_run(it: &v1::ProducerRun, each: Vec<u64>) -> Result<Numbers, Error> 
         return Err(Error::invalid(format!("records[{nth}].number"), why));
     }
     let ranges = if it.hash_key_ranges.is_empty() { vec![HashRange::FULL] } else { from_ranges(&it.hash_key_ranges)? };
-    Ok(Numbers { producer, epoch: Epoch(it.epoch), each, ranges })
+    let bookmarks =
+        records.iter().enumerate().filter(|(_, record)| !record.bookmark.is_empty()).map(|(nth, record)| {
+            let bytes = record.bookmark[..].try_into().map_err(|_| {
+                let why = format!("has {} bytes, not {}", record.bookmark.len(), Bookmark::BYTES);
+                Error::invalid(format!("records[{nth}].bookmark"), why)
+            })?;
+            Ok((nth, Bookmark(bytes)))
+        });
+    Ok(Numbers { producer, epoch: Epoch(it.epoch), each, bookmarks: bookmarks.collect::<Result<_, Error>>()?, ranges })
+}
+
+/// The response to `OpenProducer`.
+pub fn to_opened(opened: OpenedProducer) -> v1::OpenProducerResponse {
+    let stored = |(range, number)| v1::StoredNumber { hash_key_range: Some(to_range(range)), number };
+    let receipt = |receipt: Receipt| v1::ProducerReceipt {
+        first_number: receipt.first,
+        last_number: receipt.last,
+        hash_key_range: Some(to_range(receipt.range)),
+        digest: receipt.digest,
+        bookmark: to_bookmark(receipt.bookmark.as_ref()),
+    };
+    v1::OpenProducerResponse {
+        epoch: opened.epoch.0,
+        stored: opened.stored.into_iter().map(stored).collect(),
+        receipts: opened.receipts.into_iter().map(receipt).collect(),
+        keeps_bookmarks: opened.keeps_bookmarks,
+    }
+}
+
+fn to_bookmark(bookmark: Option<&Bookmark>) -> Bytes {
+    bookmark.map(|bookmark| Bytes::copy_from_slice(&bookmark.0)).unwrap_or_default()
 }
 
 fn from_ranges(ranges: &[v1::HashKeyRange]) -> Result<Vec<HashRange>, Error> {
@@ -74,7 +105,8 @@ pub fn to_put(
 ) -> v1::PutRecordsRequest {
     let PutOptions { keep_order, numbers, after, all_or_nothing } = options;
     let number = |nth: usize| numbers.as_ref().map_or(0, |it| it.each[nth]);
-    let entry = |((_, record), nth): (&(ShardId, &Record), &usize)| to_record(record, number(*nth));
+    let bookmark = |nth| numbers.as_ref().and_then(|numbers| numbers.bookmarks.get(&nth));
+    let entry = |((_, record), nth): (&(ShardId, &Record), &usize)| to_record(record, number(*nth), bookmark(*nth));
     let run = |it: &Numbers| v1::ProducerRun {
         name: it.producer.as_str().to_string(),
         epoch: it.epoch.0,
@@ -90,9 +122,10 @@ pub fn to_put(
     }
 }
 
-fn to_record(record: &Record, number: u64) -> v1::PutRecordsRequestEntry {
+fn to_record(record: &Record, number: u64, bookmark: Option<&Bookmark>) -> v1::PutRecordsRequestEntry {
     v1::PutRecordsRequestEntry {
         number,
+        bookmark: to_bookmark(bookmark),
         data: record.data.clone(),
         partition_key: record.partition_key.as_str().to_string(),
         explicit_hash_key: record.explicit_hash.map(|hash| hash.to_string()).unwrap_or_default(),

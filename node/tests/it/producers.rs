@@ -2,6 +2,7 @@
 
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
+use braid_stream::Level;
 
 use crate::support::TestCluster;
 use crate::support::calls::{Client, client, detail, entry, get, iterator, settle_as, shards, texts};
@@ -274,5 +275,44 @@ async fn a_stream_can_take_one_producers_records_only() {
     client.change_attributes(only(None)).await.unwrap();
     settle_as(&mut client, "s", |it| it.only_producer.is_empty()).await;
     assert_eq!(put(&mut client, &anybody()).await[0].outcome(), Outcome::Appended);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn other_data_fails_for_good_and_bookmarks_wait_for_their_level() {
+    let mut cluster = TestCluster::start_with(|config| config.level = Level::ONLY_PRODUCERS).await;
+    let mut node = client(&cluster, 0).await;
+    create(&mut node, "s", 1).await;
+    let opened = open(&mut node).await;
+    for (data, status, word) in [("aGk=", 200, "ShardId"), ("aGk=", 200, "ShardId"), ("aG8=", 400, "InvalidArgument")] {
+        let body = format!(r#"{{"StreamName":"s","Records":[{{"Data":"{data}","PartitionKey":"k"}}]}}"#);
+        let mut call = signed_request(("a", "b"), "PutRecords", &body, SIGNED);
+        call.headers_mut().insert("x-braid-producer", format!("billing/{}/1", opened.epoch).parse().unwrap());
+        let response = ask(cluster.node(0), call).await;
+        assert!(response.0 == status && response.1.contains(word), "{data}: {response:?}");
+    }
+    let bookmarked = |epoch, number: u8| {
+        let mut call = request(epoch, &[(number.into(), "k", "marked")]);
+        call.records[0].bookmark = vec![number; 32].into();
+        call
+    };
+    let early = put(&mut node, &bookmarked(opened.epoch, 2)).await;
+    assert!(!opened.keeps_bookmarks && early[0].error_message.contains("feature level 7"), "{early:?}");
+    assert_eq!(stored(&mut node).await, ["hi"]);
+
+    for index in 0..3 {
+        cluster.stop(index).await;
+        cluster.configs[index].level = Level::NEWEST;
+        cluster.restart(index).await;
+        cluster.ready().await;
+    }
+    client(&cluster, 0).await.upgrade_cluster(v1::UpgradeClusterRequest { finalize: true }).await.unwrap();
+    // Two of the three nodes forward the calls.
+    for (index, number) in (0..3).zip(2..) {
+        let mut node = client(&cluster, index).await;
+        let epoch = open(&mut node).await.epoch;
+        assert_eq!(put(&mut node, &bookmarked(epoch, number)).await[0].outcome(), Outcome::Appended);
+        assert_eq!(open(&mut node).await.receipts[0].bookmark, vec![number; 32]);
+    }
     cluster.stop_all().await;
 }

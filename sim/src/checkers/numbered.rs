@@ -20,7 +20,20 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
     wrong.extend(missing(history, bounds));
     wrong.extend(haunted(history));
     wrong.extend(taken(history));
+    wrong.extend(misjudged(history));
     wrong
+}
+
+/// Imports that took another input for the stored one, or the reverse: a bookmark was lost, or stored with the wrong record.
+fn misjudged(history: &History) -> Vec<Violation> {
+    let wrong = history.notes().filter_map(|(at, note)| match note {
+        // A stream that was created again takes the records of fenced runs, which are not in the input.
+        Note::InputMisjudged { stream, why } if history.deletions(stream).next().is_none() => {
+            Some(Violation::new(CHECKER.name, format!("an import into {stream} {why}")).at(at))
+        }
+        _ => None,
+    });
+    wrong.collect()
 }
 
 /// Records whose numbers were used for others, as the cluster says. A producer repeats each record with its own number until it
@@ -170,6 +183,13 @@ mod tests {
         let open = script.send_numbered(None);
         script.put_returned(&open, vec![Outcome::Unknown { why: "number taken".into() }]);
         script.recorder.note(Note::NumberTaken { stream: script.stream.clone(), value: open.sent[0].value });
+        only(&["numbered"], script.finish(&[]));
+    }
+
+    #[test]
+    fn a_misjudged_input_is_seen() {
+        let script = Script::new(1);
+        script.recorder.note(Note::InputMisjudged { stream: script.stream.clone(), why: "accepted an edit".into() });
         only(&["numbered"], script.finish(&[]));
     }
 

@@ -221,6 +221,7 @@ impl fmt::Display for Note {
             Note::TableTagSeen { client, found } => {
                 write!(f, "{client} {} its tag on the lease table", if *found { "finds" } else { "misses" })
             }
+            Note::InputMisjudged { stream, why } => write!(f, "an import into {stream} {why}"),
             Note::LeaseSeen { client, counter, .. } => write!(f, "{client} sees the lease at counter {counter}"),
             Note::LeaseTaken { client, counter, .. } => {
                 write!(f, "{client} has taken the lease from counter {counter}")

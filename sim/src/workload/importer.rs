@@ -5,11 +5,12 @@
 //!  run 1    1 2 3 4 ✗                       crashes, or is given up and continues in the background
 //!  run 2    · · · 4 5 6 ✗                   asks what is stored, and continues after that
 //! ```
+//! Each run first tries an edited copy of its input, which must be refused. Some runs start a new input.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use braid_client::{Client, Producer, ProducerOptions, PutRecord};
+use braid_client::{Client, Producer, ProducerOptions, PutRecord, Reason};
 use braid_env::task::{self, JoinHandle};
 use bytes::Bytes;
 
@@ -28,12 +29,23 @@ struct Source {
     read: Vec<(Sent, Bytes)>,
     /// The records that the cluster said it has.
     told: BTreeSet<u64>,
+    /// The index in `read` at which the current input starts. It is also the input's number.
+    start: usize,
+}
+
+impl Source {
+    /// The record at this index of `read`, and its position in the current input.
+    fn record(&self, index: usize, edited: bool) -> (u64, PutRecord) {
+        let (sent, data) = &self.read[index];
+        let data = if edited { [&data[..], b"!"].concat().into() } else { data.clone() };
+        ((index - self.start) as u64 + 1, PutRecord::new(sent.key.to_string(), data).explicit_hash_key(sent.explicit))
+    }
 }
 
 pub async fn work(mut actor: Actor, spec: ImporterSpec) {
     let client = ClientId(actor.spec.id);
     let records = Records::new(&actor.scene.recorder, client, 0, spec.keys, spec.sizes);
-    let mut source = Source { records, read: Vec::new(), told: BTreeSet::new() };
+    let mut source = Source { records, read: Vec::new(), told: BTreeSet::new(), start: 0 };
     let mut run = actor.spec.id << 16;
     let mut waiting = Vec::new();
     let mut old: Option<Producer> = None;
@@ -47,6 +59,11 @@ pub async fn work(mut actor: Actor, spec: ImporterSpec) {
             waiting.push(haunt(&mut actor, &mut source, &old).await);
         }
         run += 1;
+        try_edited(&mut actor, &source, &producer);
+        // Below level 7, the cluster takes no further input.
+        if actor.dice.below(4) == 0 && producer.import(source.read.len() as u64).is_ok() {
+            source.start = source.read.len();
+        }
         waiting.extend(import(&mut actor, &spec, &mut source, &producer, run).await);
         match actor.dice.below(4) {
             0 => drop(producer.close().await),
@@ -84,7 +101,33 @@ async fn open(actor: &mut Actor, spec: &ImporterSpec) -> Option<Producer> {
     client.producer(&actor.stream(), options).await.ok()
 }
 
-/// Reads the source from its beginning, and puts what the stream lacks. Ends after some records, or after a failure.
+/// Edits one record of the input. The import must not skip it as verified. Puts nothing.
+fn try_edited(actor: &mut Actor, source: &Source, producer: &Producer) {
+    let Ok(mut import) = producer.import(source.start as u64) else { return };
+    let edited = actor.dice.between(source.start as u64, source.read.len() as u64) as usize;
+    let mut is_skipped = false;
+    for index in source.start..source.read.len() {
+        let ((position, record), skipped) = (source.record(index, index == edited), import.skipped());
+        if import.push(position, record).is_err() {
+            return;
+        }
+        is_skipped |= index == edited && import.skipped() > skipped;
+    }
+    // Every record of a numbered input has a bookmark.
+    if is_skipped && import.finish().is_ok() && (import.unverified() == 0 || source.start > 0) {
+        let why = format!("skipped value {}, which was edited", source.read[edited].0.value);
+        actor.scene.recorder.note(Note::InputMisjudged { stream: actor.stream(), why });
+    }
+}
+
+fn note_refusal(actor: &Actor, error: &braid_client::Error) {
+    if error.reason() == Some(Reason::NumberPassed) {
+        let why = format!("refused its unchanged input: {error}");
+        actor.scene.recorder.note(Note::InputMisjudged { stream: actor.stream(), why });
+    }
+}
+
+/// Reads the current input from its beginning, and puts what the stream lacks. Ends after some records, or after a failure.
 async fn import(
     actor: &mut Actor,
     spec: &ImporterSpec,
@@ -94,28 +137,39 @@ async fn import(
 ) -> Vec<JoinHandle<()>> {
     let (mut waiting, stream) = (Vec::new(), actor.stream());
     let end = source.read.len() + actor.dice.between(1, u64::from(spec.restart_after)) as usize;
-    for position in 0..end {
+    let Ok(mut import) = producer.import(source.start as u64).inspect_err(|error| note_refusal(actor, error)) else {
+        actor.rest(RETRY).await;
+        return waiting;
+    };
+    let mut missing = Vec::new();
+    for index in source.start..end {
         if actor.is_over() || producer.is_closed() {
             break;
         }
-        let is_new = position == source.read.len();
+        let is_new = index == source.read.len();
         if is_new {
             let next = source.records.next(&mut actor.dice);
             source.read.push(next);
         }
-        let (sent, data) = source.read[position].clone();
-        let number = position as u64 + 1;
-        let record = PutRecord::new(sent.key.to_string(), data).explicit_hash_key(sent.explicit).number(number);
-        if producer.has_stored(&record) {
-            if source.told.insert(sent.value) {
-                let (stream, value) = (stream.clone(), sent.value);
-                actor.scene.recorder.note(Note::ToldStored { stream, value });
-            }
+        let (sent, skipped) = (source.read[index].0.clone(), import.skipped());
+        let (position, record) = source.record(index, false);
+        let Ok(released) = import.push(position, record).inspect_err(|error| note_refusal(actor, error)) else {
+            actor.rest(RETRY).await;
+            break;
+        };
+        if import.skipped() == skipped {
+            missing.push(sent);
+        } else if source.told.insert(sent.value) {
+            actor.scene.recorder.note(Note::ToldStored { stream: stream.clone(), value: sent.value });
+        }
+        if released.is_empty() {
             continue;
         }
-        let (records, order) = (vec![sent], Order::Pipeline(run));
-        let call = PutCall { stream: stream.clone(), records, order, delivery: Delivery::ExactlyOnce };
-        waiting.push(put(&actor.scene.recorder, actor.calls.client, producer, call, record).await);
+        for (sent, record) in std::mem::take(&mut missing).into_iter().zip(released) {
+            let (records, order) = (vec![sent], Order::Pipeline(run));
+            let call = PutCall { stream: stream.clone(), records, order, delivery: Delivery::ExactlyOnce };
+            waiting.push(put(&actor.scene.recorder, actor.calls.client, producer, call, record).await);
+        }
         if is_new && actor.dice.below(BURST) == 0 {
             let rate = writer::records_per_s(&spec.pace, actor.scene.started);
             actor.rest_us(BURST as u64 * 1_000_000 / rate).await;

@@ -97,6 +97,7 @@ impl NodeClient {
                 partition_key: sent.key.to_string(),
                 explicit_hash_key: hash(sent.explicit),
                 number: if style == PutStyle::Numbered { nth } else { 0 },
+                ..Default::default()
             })
             .collect();
         let count = entries.len();

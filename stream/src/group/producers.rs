@@ -99,10 +99,10 @@ impl Producers {
 
     /// Remembers records that the shard has just appended.
     pub(super) fn appended(&mut self, shard: &Shard, it: Numbered, placed: Placed) {
-        let Numbered { producer, epoch, first, last, range, digest } = it;
+        let Numbered { producer, epoch, first, last, range, digest, bookmark } = it;
         let Placed { first: offset, count, time_ms } = placed;
         let (index, created_s) = (shard.id.index, shard.created_s);
-        let newest = Receipt { first, last, range, digest, shard: index, created_s, offset, count, time_ms };
+        let newest = Receipt { first, last, range, digest, shard: index, created_s, offset, count, time_ms, bookmark };
         let known = self.enter(shard.id.stream, producer, epoch, time_ms);
         let areas = known.shards.entry(index).or_default();
         let before = areas.len();
@@ -148,8 +148,8 @@ impl Producers {
     /// How far the producer's records are stored in an open shard.
     pub(super) fn progress(&self, shard: &Shard, producer: &ProducerName) -> Progress {
         let areas = self.areas(shard.id, producer).iter();
-        let stored = areas.map(|area| (area.range, area.newest.last)).collect();
-        Progress { shard: shard.id, range: shard.range, stored }
+        let (stored, receipts) = areas.map(|area| ((area.range, area.newest.last), area.newest)).unzip();
+        Progress { shard: shard.id, range: shard.range, stored, receipts }
     }
 
     /// What the successors of a closed shard have to know.

@@ -14,7 +14,7 @@ use crate::consumer_group::{Change, ConsumerGroupCommand, Given, Place, Progress
 use crate::hash::{HashKey, HashRange};
 use crate::limits::{DROPPED_MS, Limits, TIME_MS_MAX};
 use crate::name::{ConsumerName, MemberName, PartitionKey, ProducerName};
-use crate::producer::{Area, Epoch, Inherited, Numbered, ProducerRefused, Receipt};
+use crate::producer::{Area, Bookmark, Epoch, Inherited, Numbered, ProducerRefused, Receipt};
 use crate::record::Record;
 use crate::sequence::{SECOND_MAX, SequenceNumber};
 use crate::shard::{ShardSpec, ShardState, WrongSequenceWhy};
@@ -100,8 +100,18 @@ fn changes() -> impl Strategy<Value = Change> {
 fn areas() -> impl Strategy<Value = Area> {
     (0..2usize, 1..9u64).prop_map(|(half, last)| {
         let (offset, range) = (Offset(0), HashRange::split_even(2)[half]);
-        let newest =
-            Receipt { first: 1, last, range, digest: 0, shard: 99, created_s: 0, offset, count: 1, time_ms: 0 };
+        let newest = Receipt {
+            first: 1,
+            last,
+            range,
+            digest: 0,
+            shard: 99,
+            created_s: 0,
+            offset,
+            count: 1,
+            time_ms: 0,
+            bookmark: None,
+        };
         Area { range, newest }
     })
 }
@@ -115,6 +125,7 @@ fn terms() -> impl Strategy<Value = Terms> {
             last: first + more,
             range: if part == 0 { HashRange::FULL } else { HashRange::split_even(4)[part as usize - 1] },
             digest: 7,
+            bookmark: (more == 2).then_some(Bookmark([first as u8; 32])),
         });
     let next = option::weighted(0.3, (0..4u64).prop_map(Offset));
     (next, option::weighted(0.9, numbered)).prop_map(|(next, numbered)| Terms { next, numbered })
@@ -332,7 +343,8 @@ fn a_repetition_is_found_before_it_is_refused_for_another_reason() {
     let mut group = sample();
     let (shard, producer) = (shard_id(1, 1), ProducerName::parse("p").unwrap());
     let range = HashRange::split_even(2)[1];
-    let numbered = Numbered { producer: producer.clone(), epoch: Epoch(5), first: 1, last: 1, range, digest: 7 };
+    let numbered =
+        Numbered { producer: producer.clone(), epoch: Epoch(5), first: 1, last: 1, range, digest: 7, bookmark: None };
     let call = append_on_terms(12_000, &[(shard, Terms { next: Some(Offset(0)), numbered: Some(numbered) })]);
     let outcome = |applied| match applied {
         Applied::Appended(mut appended) => appended.slices.remove(0).outcome,
@@ -639,6 +651,7 @@ fn slice_of(shard: ShardId, producer: Option<(&str, u64)>) -> GroupCommand {
         last: number,
         range: HashRange::FULL,
         digest: 7,
+        bookmark: None,
     });
     append_on_terms(1, &[(shard, Terms { next: None, numbered })])
 }

@@ -151,7 +151,7 @@ impl Cluster {
 fn numbered(producer: &ProducerName, epoch: Epoch, range: HashRange, records: &[&(u64, Record)]) -> Numbered {
     let digest = digest(records.iter().map(|(_, record)| record));
     let (first, last) = (records[0].0, records[records.len() - 1].0);
-    Numbered { producer: producer.clone(), epoch, first, last, range, digest }
+    Numbered { producer: producer.clone(), epoch, first, last, range, digest, bookmark: None }
 }
 
 fn record(key: u8, data: u64) -> Record {
@@ -273,6 +273,7 @@ fn other_records_under_the_same_numbers_are_no_repetition() {
         offset: braid_stream::Offset(10),
         count: 2,
         time_ms: 5_000,
+        bookmark: None,
     };
     let found = receipt.find(&sent).unwrap();
     assert_eq!(found.iter().map(|(nth, place)| (*nth, place.offset.0)).collect::<Vec<_>>(), [(0, 10), (1, 11)]);
