@@ -174,7 +174,7 @@ pub fn at(path: &Path, why: &dyn Display) -> Failure {
 }
 
 pub fn read(path: &Path) -> Result<String, Failure> {
-    fs::read_to_string(path).map_err(|e| at(path, &e))
+    braid_env::text::read_blocking(path).map_err(|e| at(path, &e))
 }
 
 pub fn write(path: &Path, text: &str) -> Result<(), Failure> {

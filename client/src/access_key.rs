@@ -128,7 +128,8 @@ impl FromStr for AccessKey {
 
     /// Parses `ID:SECRET`.
     fn from_str(text: &str) -> Result<AccessKey, Error> {
-        let (id, secret) = text.trim().split_once(':').unwrap_or_default();
+        // `$(cat FILE)` passes a byte order mark on.
+        let (id, secret) = text.trim_start_matches('\u{feff}').trim().split_once(':').unwrap_or_default();
         AccessKey::new(id, secret)
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use braid_env::disk;
+use braid_env::text;
 use braid_transport::{Channel, ClientTls};
 
 use crate::access_key::AccessKey;
@@ -48,12 +48,13 @@ impl Client {
 
     /// Connects to the cluster that the environment names, with the variables of the `braid` command: `BRAID_ENDPOINT`
     /// has the endpoints, separated by commas, `BRAID_CA` the path of a PEM file with the trusted CA, and `BRAID_KEY` the
-    /// access key, `ID:SECRET`. Without `BRAID_ENDPOINT`, connects to the nodes of `braid dev`.
+    /// access key, `ID:SECRET`. `BRAID_KEY_FILE` names a file with the key, and takes precedence.
+    /// Without `BRAID_ENDPOINT`, connects to the nodes of `braid dev`.
     ///
     /// Cancel-safe.
     ///
     /// # Errors
-    /// Same as [`ClientBuilder::connect`], and `InvalidArgument` if the PEM file can't be used.
+    /// Same as [`ClientBuilder::connect`], and `InvalidArgument` if a file can't be used.
     pub async fn from_env() -> Result<Client, Error> {
         Client::builder().env().await?.connect().await
     }
@@ -152,7 +153,7 @@ impl ClientBuilder {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// `InvalidArgument`: the PEM file can't be used, or the key is malformed.
+    /// `InvalidArgument`: a file can't be used, or the key is malformed.
     pub async fn env(mut self) -> Result<ClientBuilder, Error> {
         if let Ok(endpoints) = env::var("BRAID_ENDPOINT") {
             self = self.endpoints(&endpoints);
@@ -161,10 +162,14 @@ impl ClientBuilder {
             let unusable = |why: &dyn fmt::Display| {
                 Error::new(ErrorKind::InvalidArgument, format!("BRAID_CA: {}: {why}", path.display()))
             };
-            let pem = disk::read_file(Path::new(&path)).await.map_err(|e| unusable(&e))?;
+            let pem = text::read_bytes(Path::new(&path)).await.map_err(|e| unusable(&e))?;
             self = self.tls(ClientTls::new(&pem).map_err(|e| unusable(&e))?);
         }
-        if let Ok(key) = env::var("BRAID_KEY") {
+        if let Some(path) = env::var_os("BRAID_KEY_FILE").filter(|path| !path.is_empty()) {
+            let text = text::read(&path).await.map_err(|e| Error::new(ErrorKind::InvalidArgument, e.to_string()));
+            let key = text.and_then(|text| text.parse::<AccessKey>());
+            self = self.key(key.map_err(|e| e.context(format_args!("BRAID_KEY_FILE: {}", path.display())))?);
+        } else if let Ok(key) = env::var("BRAID_KEY") {
             self = self.key(key.parse::<AccessKey>().map_err(|e| e.context("BRAID_KEY"))?);
         }
         Ok(self)

@@ -289,12 +289,18 @@ pub async fn exists(path: impl AsRef<Path>) -> io::Result<bool> {
 
 /// Reads a whole file. For small files.
 pub async fn read_file(path: impl AsRef<Path>) -> io::Result<Bytes> {
+    read_prefix(path, u64::MAX).await
+}
+
+/// Reads a file, but no more than its first `limit` bytes.
+pub(crate) async fn read_prefix(path: impl AsRef<Path>, limit: u64) -> io::Result<Bytes> {
     let path = path.as_ref().to_owned();
     OPENS.fetch_add(1, Ordering::Relaxed);
-    let bytes = match seam::disk() {
-        None => real::read_file(path).await?,
+    let mut bytes = match seam::disk() {
+        None => real::read_prefix(path, limit).await?,
         Some(sim) => sim.read_file(&path).await?,
     };
+    bytes.truncate(limit as usize);
     count_read(bytes.len());
     Ok(bytes)
 }

@@ -44,5 +44,6 @@ pub mod net;
 pub mod random;
 pub mod seam;
 pub mod task;
+pub mod text;
 pub mod time;
 pub mod watch;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use braid_env::time::wall_ms;
-use braid_env::{disk, time};
+use braid_env::{text, time};
 use braid_stream::ids::{NodeId, Zone};
 use braid_transport::{NodeTls, ServerTls, TlsError, host_of};
 use bytes::Bytes;
@@ -180,7 +180,7 @@ async fn read(files: &[(&'static str, PathBuf)]) -> Result<Vec<Bytes>, TlsFileEr
 
 async fn read_one(setting: &'static str, path: &Path) -> Result<Bytes, TlsFileError> {
     let unreadable = |why: std::io::Error| TlsFileError { setting, path: path.to_path_buf(), why: why.to_string() };
-    disk::read_file(path).await.map_err(unreadable)
+    text::read_bytes(path).await.map(Bytes::from).map_err(unreadable)
 }
 
 #[cfg(test)]

@@ -179,8 +179,14 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
+/// PEM as an editor saved it, or as it was pasted from an indented block.
+fn normalize(pem: &[u8]) -> Result<Vec<u8>, TlsError> {
+    let text = braid_env::text::normalize(pem).map_err(|e| TlsError(e.to_string()))?;
+    Ok(text.split(|&byte| byte == b'\n').flat_map(|line| line.trim_ascii().iter().chain(b"\n")).copied().collect())
+}
+
 pub(crate) fn certificates_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
+    let found = CertificateDer::pem_slice_iter(&normalize(pem)?).collect::<Result<Vec<_>, _>>();
     match found {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) => Err(TlsError("there is no certificate in it, as PEM".into())),
@@ -197,7 +203,8 @@ pub(crate) fn roots_of(authorities: &[u8]) -> Result<RootCertStore, TlsError> {
 }
 
 pub(crate) fn key_of(pem: &[u8]) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|e| TlsError(format!("there is no private key in it, as PEM: {e}")))
+    PrivateKeyDer::from_pem_slice(&normalize(pem)?)
+        .map_err(|e| TlsError(format!("there is no private key in it, as PEM: {e}")))
 }
 
 fn server_config(certificates: &[u8], key: &[u8]) -> Result<Arc<ServerConfig>, TlsError> {

@@ -327,5 +327,5 @@ fn done(format: Format, document: &Value, text: &str) -> Result<(), Failure> {
 }
 
 fn read(path: &Path) -> Result<String, Failure> {
-    std::fs::read_to_string(path).map_err(|e| Failure::usage(format!("{}: {e}", path.display())))
+    braid_env::text::read_blocking(path).map_err(|e| Failure::usage(format!("{}: {e}", path.display())))
 }

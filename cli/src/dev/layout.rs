@@ -116,7 +116,7 @@ impl Layout {
     }
 
     fn check_port(&self) -> Result<(), Failure> {
-        let Ok(before) = fs::read_to_string(self.config(1)) else { return Ok(()) };
+        let Ok(before) = braid_env::text::read_blocking(self.config(1)) else { return Ok(()) };
         let ours = format!("client_listen = {:?}", self.client(1));
         match before.lines().find(|line| line.starts_with("client_listen")) {
             Some(line) if line != ours => {

@@ -6,7 +6,7 @@
 
 use std::ffi::CString;
 use std::fs;
-use std::io;
+use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -224,8 +224,15 @@ pub(super) async fn exists(path: PathBuf) -> io::Result<bool> {
     threads::read(move || fs::exists(path)).await
 }
 
-pub(super) async fn read_file(path: PathBuf) -> io::Result<Bytes> {
-    threads::read(move || fs::read(path).map(Bytes::from)).await
+pub(super) async fn read_prefix(path: PathBuf, limit: u64) -> io::Result<Bytes> {
+    threads::read(move || {
+        let file = fs::File::open(path)?;
+        let mut bytes = Vec::new();
+        bytes.try_reserve_exact(file.metadata()?.len().min(limit) as usize)?;
+        file.take(limit).read_to_end(&mut bytes)?;
+        Ok(Bytes::from(bytes))
+    })
+    .await
 }
 
 pub(super) async fn lock_exclusive(path: PathBuf) -> io::Result<fs::File> {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use braid_env::{disk, random};
+use braid_env::{random, text};
 use braid_stream::catalog::ClusterKeyName;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -53,7 +53,7 @@ impl ClusterKeys {
     /// Reads the file at `path`.
     pub async fn open(path: &Path) -> Result<ClusterKeys, ClusterKeyError> {
         let failed = |why: String| ClusterKeyError { path: path.to_path_buf(), why };
-        let bytes = disk::read_file(path).await.map_err(|e| failed(e.to_string()))?;
+        let bytes = text::read_bytes(path).await.map_err(|e| failed(e.to_string()))?;
         ClusterKeys::parse(&String::from_utf8_lossy(&bytes)).map_err(failed)
     }
 

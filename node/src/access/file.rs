@@ -7,7 +7,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use braid_env::disk;
+use braid_env::text;
 use braid_stream::access_key::SEPARATOR;
 use serde::Deserialize;
 
@@ -70,8 +70,7 @@ impl std::error::Error for CredentialsError {}
 /// Reads the file at `path`: its keys by id.
 pub async fn read(path: &Path) -> Result<BTreeMap<String, FileKey>, CredentialsError> {
     let failed = |why: String| CredentialsError { path: path.to_path_buf(), why };
-    let bytes = disk::read_file(path).await.map_err(|e| failed(e.to_string()))?;
-    let text = String::from_utf8(bytes.to_vec()).map_err(|_| failed("it is not utf-8".into()))?;
+    let text = text::read(path).await.map_err(|e| failed(e.to_string()))?;
     parse(&text).map_err(failed)
 }
 

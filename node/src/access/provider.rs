@@ -12,7 +12,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, RwLock};
 
-use braid_env::disk;
+use braid_env::text;
 use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::jwk::JwkSet;
@@ -125,8 +125,8 @@ impl Provider {
 
 async fn read(path: &Path) -> Result<JwkSet, ProviderError> {
     let failed = |why: String| ProviderError { path: path.to_path_buf(), why };
-    let bytes = disk::read_file(path).await.map_err(|e| failed(e.to_string()))?;
-    serde_json::from_slice(&bytes).map_err(|e| failed(format!("it is not a JSON Web Key Set: {e}")))
+    let text = text::read(path).await.map_err(|e| failed(e.to_string()))?;
+    serde_json::from_str(&text).map_err(|e| failed(format!("it is not a JSON Web Key Set: {e}")))
 }
 
 /// Begins the names of users who were made for the provider.
@@ -234,7 +234,7 @@ mod tests {
     async fn only_the_providers_own_tokens_for_this_cluster_count() {
         let (signer, dir) = (Signer::new(), tempfile::tempdir().unwrap());
         let path = dir.path().join("keys.json");
-        disk::write_file_durably(&path, signer.keys().to_string().into()).await.unwrap();
+        braid_env::disk::write_file_durably(&path, signer.keys().to_string().into()).await.unwrap();
         let provider = Provider::open("https://id.example", "braid", &path).await.unwrap();
         let now_s = wall_ms() / 1000;
         let header = json!({ "alg": "ES256", "kid": "k" });

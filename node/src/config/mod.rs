@@ -20,7 +20,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use braid_env::disk;
+use braid_env::text;
 use braid_stream::Level;
 use braid_stream::ids::{NodeId, Zone};
 use serde::{Deserialize, Serialize};
@@ -336,8 +336,7 @@ impl NodeConfig {
 
 async fn read(path: &Path) -> Result<String, ConfigError> {
     let unreadable = |why: String| ConfigError::Unreadable { path: path.to_path_buf(), why };
-    let bytes = disk::read_file(path).await.map_err(|e| unreadable(e.to_string()))?;
-    String::from_utf8(bytes.to_vec()).map_err(|e| unreadable(format!("it is not utf-8: {e}")))
+    text::read(path).await.map_err(|e| unreadable(e.to_string()))
 }
 
 #[cfg(test)]

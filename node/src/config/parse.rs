@@ -10,7 +10,6 @@ use braid_stream::limits::ADDRESS_CHARS_MAX;
 use serde_json::{Map, Value};
 
 use super::error::Mistake;
-use super::settings::UNITS;
 
 type Parsed = Result<Value, Mistake>;
 type Parser = fn(&str) -> Parsed;
@@ -34,9 +33,11 @@ fn digits(text: &str) -> Option<u64> {
 }
 
 pub fn size(text: &str, min: u64, max: u64) -> Parsed {
-    let with_unit = |(suffix, unit): &(&str, u64)| Some((text.strip_suffix(suffix)?.trim_end(), *unit));
-    let (count, unit) = UNITS.iter().find_map(with_unit).unwrap_or((text, 1));
-    let bytes = digits(count).and_then(|count| count.checked_mul(unit));
+    let bytes = text
+        .parse()
+        .ok()
+        .map(|bytesize::ByteSize(bytes)| bytes)
+        .filter(|&bytes| bytes < u64::MAX && !text.starts_with('+'));
     bytes.filter(|bytes| (min..=max).contains(bytes)).map(Value::from).ok_or(Mistake::Value)
 }
 
@@ -193,9 +194,10 @@ mod tests {
     #[test]
     fn sizes_take_units() {
         assert_eq!(size("64MiB", 1, u64::MAX).unwrap(), 64 << 20);
+        assert_eq!(size("1.5 GB", 1, u64::MAX).unwrap(), 1_500_000_000);
         assert_eq!(size("1 GiB", 1, u64::MAX).unwrap(), 1 << 30);
         assert_eq!(size("512", 1, u64::MAX).unwrap(), 512);
-        for bad in ["", "MiB", "-1", "+1", "1.5GiB", "64MB", "99999999999GiB"] {
+        for bad in ["", "MiB", "-1", "+1", "1,5GiB", "64XB", "99999999999GiB"] {
             assert!(size(bad, 0, u64::MAX).is_err(), "{bad}");
         }
     }

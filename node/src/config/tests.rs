@@ -113,8 +113,8 @@ const REFUSED: &[(&[(&str, &str)], &str)] = &[
     (&[("election_timeout_min_ms", "600")], "have at least 3 × heartbeat_ms = 750"),
     (&[("election_timeout_max_ms", "1100")], "have at least 1.5 × election_timeout_min_ms = 1125"),
     (
-        &[("segment_bytes", "64MB")],
-        "segment_bytes = \"64MB\" (from file braid.toml, line 5) is not allowed; allowed: a size from 32MiB",
+        &[("segment_bytes", "64XB")],
+        "segment_bytes = \"64XB\" (from file braid.toml, line 5) is not allowed; allowed: a size from 32MiB",
     ),
     (&[("cache_bytes", "-1")], "cache_bytes = \"-1\""),
     (&[("max_inflight_bytes", "1KiB")], "max_inflight_bytes = \"1KiB\""),

@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use braid_env::disk;
+use braid_env::text;
 use braid_stream::catalog::{Catalog, Node};
 use braid_stream::ids::{NodeId, Zone};
 use braid_transport::NodeName;
@@ -81,8 +81,7 @@ impl Service {
         let mut files = Vec::new();
         for (name, path) in &gifts.files {
             let unreadable = |why: String| Error::new(Reason::NotPossible, format!("{}: {why}", path.display()));
-            let bytes = disk::read_file(path).await.map_err(|e| unreadable(e.to_string()))?;
-            files.push((*name, String::from_utf8(bytes.into()).map_err(|_| unreadable("it is not text".into()))?));
+            files.push((*name, text::read(path).await.map_err(|e| unreadable(e.to_string()))?));
         }
         let failed = |e: crate::authority::AuthorityError| Error::invalid("host", e);
         let authority = Authority::open(&files[0].1, &files[1].1).map_err(failed)?;
