@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use braid_client::{Client, ConsumerOptions, Record};
 use braid_node::{ClusterKeys, hash_of};
@@ -12,8 +11,7 @@ use serde_json::{Value, json};
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::get::ago;
-use crate::moment::parse_duration;
+use crate::moment::Moment;
 use crate::output::{Format, note, print_json, print_line};
 use crate::shown::escaped;
 
@@ -29,9 +27,9 @@ pub enum Command {
     ///   braid audit tail --since 1h
     #[command(verbatim_doc_comment)]
     Tail {
-        /// Start with events from this long ago [default: from now on]
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-        since: Option<Duration>,
+        /// Start with events from this time or this long ago [default: from now on]
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+        since: Option<Moment>,
     },
     /// Print the whole audit log as JSON lines, exactly as it is stored
     Export,
@@ -59,7 +57,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let mut options = ConsumerOptions::default().retry_forever();
             options.name = String::new();
             if let Some(since) = since {
-                options.start = ago(since);
+                options.start = since.position();
             }
             read(&client, options, |record| {
                 match (format, serde_json::from_slice::<Value>(&record.data)) {
@@ -70,15 +68,13 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             })
             .await
         }
-        Command::Export => {
-            read(&client, whole(), |record| Ok(print_line(&String::from_utf8_lossy(&record.data))?)).await
-        }
+        Command::Export => read(&client, whole(), |record| Ok(crate::output::print_data(&record.data)?)).await,
         Command::Verify { cluster_key, seen } => {
             let keys = match &cluster_key {
                 None => None,
                 Some(path) => {
                     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-                    let text = std::fs::read_to_string(path).map_err(|e| wrong(e.to_string()))?;
+                    let text = braid_env::text::read_blocking(path).map_err(|e| wrong(e.to_string()))?;
                     Some(ClusterKeys::parse(&text).map_err(wrong)?)
                 }
             };
@@ -153,9 +149,9 @@ type Ends = BTreeMap<String, Last>;
 /// What an earlier check has written. Nothing, if this is the first one.
 fn read_seen(path: &Path) -> Result<Ends, Failure> {
     let wrong = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    match std::fs::read(path) {
+    match braid_env::text::read_blocking(path) {
         Ok(text) => {
-            serde_json::from_slice(&text).map_err(|e| wrong(format!("braid audit verify did not write this: {e}")))
+            serde_json::from_str(&text).map_err(|e| wrong(format!("braid audit verify did not write this: {e}")))
         }
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Ends::new()),
         Err(e) => Err(wrong(e.to_string())),

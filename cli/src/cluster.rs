@@ -383,7 +383,7 @@ impl View {
         }
         for (node, status) in &self.nodes {
             for warning in &status.warnings {
-                eprintln!("node {node}: {warning}");
+                crate::output::print_stderr(&format!("node {node}: {warning}"));
             }
         }
         if doctor::finds_something_wrong(self) {

@@ -71,7 +71,7 @@ fn stream_names() -> Vec<CompletionCandidate> {
     let Ok(Asker { endpoints }) = Asker::try_parse_from(["braid"]) else { return Vec::new() };
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else { return Vec::new() };
     let listed = runtime.block_on(async {
-        let names = async { Ok::<_, Failure>(endpoints.connect().await?.list_streams().await?) };
+        let names = async { Ok::<_, Failure>(endpoints.connect_now().await?.list_streams().await?) };
         tokio::time::timeout(PATIENCE, names).await
     });
     let streams = listed.ok().and_then(Result::ok).unwrap_or_default();

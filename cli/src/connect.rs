@@ -1,13 +1,16 @@
 //! The endpoints given on the command line, and a client that connects to them.
 
+use std::convert::Infallible;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use braid_client::{AccessKey, Client, ClientOptions, ClientTls, Error, ErrorKind, Reason};
+use braid_env::text;
 use clap::Args;
 use tokio::net::TcpStream;
 
 use crate::exit::{Exit, Failure};
+use crate::output::waiting;
 
 /// The nodes of `braid dev`.
 const DEV: [&str; 3] = ["127.0.0.1:4570", "127.0.0.1:4571", "127.0.0.1:4572"];
@@ -25,6 +28,7 @@ pub struct Endpoints {
         value_name = "HOST:PORT",
         env = "BRAID_ENDPOINT",
         value_delimiter = ',',
+        value_parser = |address: &str| Ok::<_, Infallible>(address.trim().to_owned()),
         help_heading = "Everywhere",
         global = true,
         long_help = "A node's client address, HOST:PORT. Repeat it, or separate several by commas, so that one \
@@ -54,10 +58,27 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
+    /// Connects, and waits for up to `--patience` for a cluster that is starting.
     pub async fn connect(&self) -> Result<Client, Failure> {
+        let started = Instant::now();
+        let attempts = async {
+            loop {
+                match self.connect_now().await {
+                    Err(failure) if failure.reason == Some(Reason::NoLeader) && started.elapsed() < self.patience => {
+                        tokio::time::sleep(PAUSE).await;
+                    }
+                    connected => return connected,
+                }
+            }
+        };
+        waiting("waiting for the cluster".into(), attempts).await
+    }
+
+    /// Connects within a few seconds or fails, for commands that report the cluster's present state.
+    pub async fn connect_now(&self) -> Result<Client, Failure> {
         // The first client gives up soon if no node answers. The second has the user's patience.
         let mut options = ClientOptions::default();
-        options.tls = self.believed()?;
+        options.tls = self.believed().await?;
         options.key = self.key()?;
         options.call_timeout = self.patience.min(CONNECT_PATIENCE_MAX);
         let (started, mut was_there) = (Instant::now(), false);
@@ -99,8 +120,13 @@ impl Endpoints {
             {
                 return refused(own);
             }
+            let other_scheme = match address.strip_prefix("https://") {
+                Some(plain) => format!("If the port has no TLS: --endpoint {plain}"),
+                None => format!("If the port has TLS: --endpoint https://{} --ca FILE", host_and_port(address)),
+            };
             return Failure::new(Exit::Unreachable, error.to_string()).hint(format!(
                 "A process listens at {address}, and does not answer as a node does.\n\
+                 {other_scheme}\n\
                  If it is a node, its log says why: journalctl -u braid -n 100"
             ));
         }
@@ -136,7 +162,7 @@ impl Endpoints {
     pub fn key(&self) -> Result<Option<AccessKey>, Failure> {
         let (name, text) = match (&self.key_file, std::env::var("BRAID_KEY")) {
             (Some(path), _) => {
-                let read = std::fs::read_to_string(path);
+                let read = text::read_blocking(path);
                 (path.display().to_string(), read.map_err(|e| Failure::usage(format!("{}: {e}", path.display())))?)
             }
             (None, Ok(text)) => ("BRAID_KEY".to_string(), text),
@@ -145,7 +171,7 @@ impl Endpoints {
         text.parse().map(Some).map_err(|e: Error| Failure::usage(format!("{name}: {e}")))
     }
 
-    fn believed(&self) -> Result<Option<ClientTls>, Failure> {
+    async fn believed(&self) -> Result<Option<ClientTls>, Failure> {
         let Some(path) = &self.ca else {
             let secure = !self.given.is_empty() && self.given.iter().all(|address| address.starts_with("https://"));
             return match secure {
@@ -155,7 +181,7 @@ impl Endpoints {
             };
         };
         let wrong = |why: String| Failure::usage(format!("--ca {}: {why}", path.display()));
-        let pem = std::fs::read(path).map_err(|e| wrong(e.to_string()))?;
+        let pem = text::read_bytes(path).await.map_err(|e| wrong(e.to_string()))?;
         ClientTls::new(&pem).map(Some).map_err(|e| wrong(e.to_string()))
     }
 }
@@ -177,12 +203,16 @@ fn refused(error: Error) -> Failure {
 /// One of the addresses where something accepts connections.
 async fn listening(addresses: &[String]) -> Option<&str> {
     for address in addresses {
-        let connected = TcpStream::connect(address.trim_start_matches("https://"));
+        let connected = TcpStream::connect(host_and_port(address));
         if tokio::time::timeout(PROBE, connected).await.is_ok_and(|it| it.is_ok()) {
             return Some(address);
         }
     }
     None
+}
+
+fn host_and_port(endpoint: &str) -> &str {
+    endpoint.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/')
 }
 
 /// How long one address may take to accept a connection, or to say why it refuses to serve.

@@ -10,7 +10,8 @@ use std::process::ExitCode;
 use braid_client::{Error, ErrorKind, Reason};
 use serde_json::{Value, json};
 
-use crate::output::Format;
+use crate::output::{Format, print_stderr};
+use crate::terminal;
 
 /// Scripts rely on them. [`EXIT_CODES`] explains them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -39,7 +40,7 @@ pub const EXIT_CODES: &[(Exit, &str)] = &[
     (Exit::Unknown, "unknown outcome: it may or may not have been done"),
     (Exit::Unreachable, "unreachable: no node served the request; nothing was done"),
     (Exit::Restart, "from `braid node`: start it again to heal one of its replicas"),
-    (Exit::Unfit, "from `braid node`: it must not run as it is; somebody has to look"),
+    (Exit::Unfit, "from `braid node`: it must not run as it is; an operator must intervene"),
     (Exit::Unhealthy, "from `braid cluster health`: the cluster is not healthy"),
     (Exit::Interrupted, "interrupted by Ctrl-C"),
 ];
@@ -88,8 +89,8 @@ impl Failure {
     pub fn report(self, format: Format) -> ExitCode {
         match format {
             _ if self.message.is_empty() => {}
-            Format::Table => eprintln!("braid: {self}"),
-            Format::Json => eprintln!("{}", self.to_json()),
+            Format::Table => print_stderr(&format!("braid: {self}")),
+            Format::Json => eprintln!("{}", terminal::json(&self.to_json())),
         }
         self.exit.into()
     }

@@ -7,10 +7,9 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use braid_client::{Client, Position, SequenceNumber, Shard, ShardId};
-use braid_env::time::{from_unix_ms, wall_ms};
+use braid_env::time::from_unix_ms;
 use braid_proto::v1;
 use futures_util::StreamExt;
 use futures_util::stream;
@@ -18,21 +17,24 @@ use indicatif::ProgressBar;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::moment::parse_duration;
+use crate::moment::Moment;
 use crate::output::{Format, progress};
 use crate::pieces::{Assembly, AssemblyError, PieceKey};
 use crate::scan::{Page, Scan};
 use crate::shown::Shown;
 use crate::size::bytes_text;
+use crate::terminal;
 
 /// Read a stream's records, from a position to the current end
 ///
 /// Prints one shard after the other, each in order. For records as they arrive, use `braid tail`.
+/// A time without a zone is UTC.
 ///
 /// Examples:
 ///   braid get clicks
 ///   braid get clicks --shard shardId-000000000001 --since 10m -o json
 ///   braid get clicks --since 2h --until 1h
+///   braid get clicks --since 2026-01-31T12:00:00Z --until '2026-01-31 14:30+01'
 ///   braid get logs --lines > logs.txt
 ///   braid get backups --file photo.raw --out photo.raw
 #[derive(clap::Args)]
@@ -45,17 +47,17 @@ pub struct Args {
     #[arg(long)]
     pub shard: Option<String>,
 
-    /// Start at trim-horizon (the oldest record) or at a sequence number
+    /// Start at trim-horizon (the oldest record), at a time or at a sequence number
     #[arg(long, value_name = "POSITION", value_parser = Start::parse, default_value = "trim-horizon")]
     pub from: Start,
 
-    /// Start with records that arrived this long ago, such as 5m
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "from")]
-    pub since: Option<Duration>,
+    /// Start with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 5m
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+    pub since: Option<Moment>,
 
-    /// Stop at records that arrived this long ago
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "file")]
-    pub until: Option<Duration>,
+    /// Stop at records that arrived at this time or this long ago
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "file")]
+    pub until: Option<Moment>,
 
     /// Only records with this partition key
     #[arg(long, short)]
@@ -93,16 +95,18 @@ pub enum Start {
     TrimHorizon,
     Latest,
     Sequence(SequenceNumber),
+    Time(Moment),
 }
 
 impl Start {
     pub fn parse(text: &str) -> Result<Start, String> {
-        match text {
-            "trim-horizon" => Ok(Start::TrimHorizon),
+        match text.trim().to_ascii_lowercase().as_str() {
+            "trim-horizon" | "trim_horizon" | "earliest" => Ok(Start::TrimHorizon),
             "latest" => Ok(Start::Latest),
-            number => SequenceNumber::parse(number)
+            other => SequenceNumber::parse(other)
                 .map(Start::Sequence)
-                .map_err(|_| "neither trim-horizon, latest nor a sequence number of 56 digits".to_string()),
+                .or_else(|_| Moment::parse(text).map(Start::Time))
+                .map_err(|why| format!("neither trim-horizon, latest nor a sequence number of 56 digits, and {why}")),
         }
     }
 
@@ -112,15 +116,11 @@ impl Start {
         match self {
             Start::TrimHorizon => Position::TrimHorizon,
             Start::Latest => Position::Latest,
+            Start::Time(time) => time.position(),
             Start::Sequence(number) if ShardId(number.shard_index) == shard => Position::AtSequence(number),
             Start::Sequence(number) => Position::AtTimestamp(from_unix_ms(number.arrival_s * 1_000)),
         }
     }
-}
-
-/// The time `since` ago, by this machine's clock.
-pub fn ago(since: Duration) -> Position {
-    Position::AtTimestamp(from_unix_ms(wall_ms().saturating_sub(since.as_millis() as u64)))
 }
 
 /// A shard's full id: `shardId-000000000012`, also from `12`.
@@ -137,19 +137,18 @@ pub fn parse_shard(text: &str) -> Result<ShardId, Failure> {
 }
 
 /// The arrival time at which reading stops, in milliseconds since the Unix epoch (exclusive).
-fn end(since: Option<Duration>, until: Option<Duration>) -> Result<u64, Failure> {
-    let Some(until) = until else { return Ok(u64::MAX) };
-    if since.is_some_and(|since| since <= until) {
-        return Err(Failure::usage(format!(
-            "--until {until:?} ago is not after --since {:?} ago",
-            since.unwrap_or_default()
-        )));
+fn end(since: Option<Moment>, until: Option<Moment>) -> Result<u64, Failure> {
+    match (since, until) {
+        (Some(since), Some(until)) if until <= since => {
+            Err(Failure::usage(format!("--until {until} is not after the start, {since}")))
+        }
+        _ => Ok(until.map_or(u64::MAX, Moment::unix_ms)),
     }
-    Ok(wall_ms().saturating_sub(until.as_millis() as u64))
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let end_ms = end(args.since, args.until)?;
+    let from = if let Start::Time(time) = args.from { Some(time) } else { None };
+    let end_ms = end(args.since.or(from), args.until)?;
     let client = endpoints.connect().await?;
     let shards = positions(&client, &args).await?;
     let addresses = any_node(&client).await;
@@ -167,7 +166,7 @@ async fn positions(client: &Client, args: &Args) -> Result<Vec<(ShardId, Positio
         None => client.list_shards(&args.stream).await?,
     };
     let start = |shard: Shard| match args.since {
-        Some(since) => (shard.id, ago(since)),
+        Some(since) => (shard.id, since.position()),
         None => (shard.id, args.from.in_shard(shard.id)),
     };
     Ok(shards.into_iter().map(start).collect())
@@ -237,7 +236,7 @@ fn write(
     format: Format,
 ) -> Result<(), Failure> {
     if args.raw || args.lines {
-        out.write_all(&record.data)?;
+        out.write_all(&terminal::data(&record.data))?;
         if args.lines {
             out.write_all(b"\n")?;
         }
@@ -325,11 +324,9 @@ mod tests {
 
     #[test]
     fn an_end_is_after_the_beginning() {
-        let hours = |n: u64| Some(Duration::from_secs(n * 3_600));
-        let now_ms = wall_ms();
+        let hours = |n: u64| Moment::parse(&format!("{n}h")).ok();
         assert_eq!(end(hours(2), None).unwrap(), u64::MAX);
-        let an_hour_ago = end(hours(2), hours(1)).unwrap();
-        assert!(an_hour_ago.abs_diff(now_ms - 3_600_000) < 60_000);
+        assert_eq!(end(hours(2), hours(1)).unwrap(), Moment::now().unix_ms() - 3_600_000);
         assert_eq!(end(hours(1), hours(2)).unwrap_err().exit, Exit::Usage);
         assert_eq!(end(hours(1), hours(1)).unwrap_err().exit, Exit::Usage);
         assert!(end(None, hours(1)).is_ok());

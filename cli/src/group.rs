@@ -1,7 +1,5 @@
 //! `braid group`: consumer groups, whose members share a stream's shards.
 
-use std::time::Duration;
-
 use braid_client::{Client, ConsumerGroup, Error, Position, Reason, SequenceNumber};
 use serde_json::{Value, json};
 
@@ -9,8 +7,8 @@ use crate::connect::Endpoints;
 use crate::consumer::{self, LagArgs};
 use crate::describe::counted;
 use crate::exit::Failure;
-use crate::get::{Start, ago};
-use crate::moment::parse_duration;
+use crate::get::Start;
+use crate::moment::Moment;
 use crate::output::{Format, note, print_json, print_table, table};
 
 /// See and change consumer groups: programs that share a stream's shards
@@ -48,12 +46,12 @@ pub enum Command {
         stream: String,
         /// The group
         group: String,
-        /// Begin here: trim-horizon (the oldest record kept) or latest (what arrives from now on)
+        /// Begin here: trim-horizon (the oldest record kept), latest (what arrives from now on) or a time
         #[arg(long, value_name = "POSITION", value_parser = Start::parse, required_unless_present_any = ["since", "after"])]
         from: Option<Start>,
-        /// Begin with records that arrived this long ago, such as 2h
-        #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "from")]
-        since: Option<Duration>,
+        /// Begin with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 2h
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+        since: Option<Moment>,
         /// Go on after this record in its shard, for example to pass over a bad one; all other shards stay as they are
         #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "since"])]
         after: Option<String>,
@@ -87,7 +85,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let after = after.map_err(|e| Failure::usage(format!("--after: {e}")))?;
             let to = match (after, since, from) {
                 (Some(after), ..) => Position::AfterSequence(after),
-                (_, Some(since), _) => ago(since),
+                (_, Some(since), _) | (.., Some(Start::Time(since))) => since.position(),
                 (.., Some(Start::Latest)) => Position::Latest,
                 (.., Some(Start::TrimHorizon) | None) => Position::TrimHorizon,
                 (.., Some(Start::Sequence(_))) => {

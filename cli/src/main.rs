@@ -47,6 +47,7 @@ mod size;
 mod stop;
 mod stream;
 mod tail;
+mod terminal;
 mod verify;
 mod watch;
 
@@ -175,9 +176,14 @@ fn parse() -> Result<Cli, Failure> {
         Ok(cli) => return Ok(cli),
         Err(error) => error,
     };
-    let arguments: Vec<String> = std::env::args().collect();
+    let arguments: Vec<String> = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let json = arguments.iter().any(|it| it == "-ojson" || it == "-o=json" || it == "--output=json")
         || arguments.windows(2).any(|it| (it[0] == "-o" || it[0] == "--output") && it[1] == "json");
+    // clap repeats a wrong argument as it is.
+    if !json && error.use_stderr() && arguments.iter().any(|argument| argument.contains(terminal::is_unsafe)) {
+        output::print_stderr(error.render().to_string().trim_end());
+        std::process::exit(error.exit_code());
+    }
     if !json || !error.use_stderr() {
         error.exit();
     }

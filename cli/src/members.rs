@@ -136,7 +136,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Join(args) => return join::join(*args, endpoints.patience, format).await,
         command => command,
     };
-    let client = endpoints.connect().await?;
+    let client =
+        if matches!(command, Command::Ready) { endpoints.connect_now().await? } else { endpoints.connect().await? };
     match command {
         Command::Join(_) => unreachable!("taken above"),
         Command::List => list(&client, format).await,
@@ -257,7 +258,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     }
     print_table(&nodes)?;
     if let Some(line) = progress(&view.cluster) {
-        eprintln!("{line}");
+        crate::output::print_stderr(&line);
     }
     Ok(())
 }

@@ -1,29 +1,100 @@
-//! Durations and times as people write and read them: `90s`, `5m`, `1h30m`; `2026-01-31T12:00:00.000Z`.
+//! Durations and times as people write and read them: `90s`, `1.5h`, `7 days`; `2026-01-31T12:00:00.000Z`.
 //!
-//! Owns the calendar arithmetic: a date library for one column would be too much.
+//! Invariant: every duration and time that `braid` prints can be typed back. A time without a zone is UTC, as the printed ones
+//! are. Dates that depend on the country, such as `01/02/2026`, are refused.
 
+use std::fmt;
+use std::io::{self, IsTerminal};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-const UNITS_MS: &[(&str, u64)] = &[("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+use braid_client::Position;
+use braid_env::time::{from_unix_ms, wall_ms};
+use chrono::{DateTime, SecondsFormat, Utc};
 
-/// `500ms`, `90s`, `5m`, `1h30m`, `7d`.
+/// A thousand years: adding it to any clock does not overflow.
+const DURATION_MAX: Duration = Duration::from_secs(1_000 * 366 * 86_400);
+
+/// A point in time from the command line, in milliseconds since the Unix epoch.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Moment(u64);
+
+impl Moment {
+    /// One instant for all arguments of the command, by this machine's clock.
+    pub fn now() -> Moment {
+        static NOW_MS: LazyLock<u64> = LazyLock::new(wall_ms);
+        Moment(*NOW_MS)
+    }
+
+    /// RFC 3339, also without zone, seconds or time of day; Unix seconds or milliseconds; `now`; or a duration before now.
+    pub fn parse(text: &str) -> Result<Moment, String> {
+        let text = text.trim();
+        let unix = text.strip_prefix('@').unwrap_or(text);
+        let ms = match (unix.parse::<u64>(), unix.len()) {
+            (Ok(seconds), 10) => Some(seconds * 1_000),
+            (Ok(ms), 13) => Some(ms),
+            // `--from 0` looks like an offset.
+            (Ok(_), _) => None,
+            _ if text.eq_ignore_ascii_case("now") => Some(Moment::now().0),
+            _ => parse_date(text).or_else(|| {
+                let age = parse_duration(text.strip_suffix("ago").unwrap_or(text)).ok()?;
+                Some(Moment::now().0.saturating_sub(age.as_millis() as u64))
+            }),
+        };
+        ms.map(Moment).ok_or_else(|| {
+            format!(
+                "{text:?} is not a time such as 2026-01-31T12:00:00Z or 2026-01-31, or a duration such as 5m or 1.5h"
+            )
+        })
+    }
+
+    pub fn unix_ms(self) -> u64 {
+        self.0
+    }
+
+    /// The first record that arrived at this time or later.
+    pub fn position(self) -> Position {
+        Position::AtTimestamp(from_unix_ms(self.0))
+    }
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&utc(self.0))
+    }
+}
+
+fn parse_date(text: &str) -> Option<u64> {
+    // chrono would read 01-02-26 as a day of the year 1.
+    text.get(..4)?.parse::<u16>().ok()?;
+    let text = text.to_ascii_uppercase().replace("UTC", "Z").replace('T', " ");
+    let completed = |rest: &str| {
+        ["%F %T%.f %#z", "%F %R %#z"]
+            .iter()
+            .find_map(|format| DateTime::parse_from_str(&format!("{text}{rest}"), format).ok())
+    };
+    let zoned = completed("");
+    let time = zoned.or_else(|| completed("Z")).or_else(|| completed(" 00:00Z"))?;
+    if zoned.is_none() && io::stderr().is_terminal() {
+        eprintln!("{} is taken as UTC. For another zone, add its offset, such as +01:00.", time.naive_utc());
+    }
+    Some(u64::try_from(time.timestamp_millis()).unwrap_or(0))
+}
+
+/// `500ms`, `90s`, `1h30m`, `1.5h`, `7 days`, `1w`.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let refused = || format!("{text:?} is not a duration such as 500ms, 90s, 5m, 1h30m or 7d");
-    let mut rest = text.trim();
-    let mut total_ms = 0u64;
-    if rest.is_empty() {
-        return Err(refused());
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(format!("{text:?} is ambiguous: write m for minutes, or months"));
     }
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or_else(refused)?;
-        let count: u64 = rest[..digits].parse().map_err(|_| refused())?;
-        let unit_end = rest[digits..].find(|c: char| c.is_ascii_digit()).map_or(rest.len(), |at| digits + at);
-        let unit = &rest[digits..unit_end];
-        let (_, unit_ms) = UNITS_MS.iter().find(|(name, _)| *name == unit).ok_or_else(refused)?;
-        total_ms = count.checked_mul(*unit_ms).and_then(|ms| ms.checked_add(total_ms)).ok_or_else(refused)?;
-        rest = &rest[unit_end..];
+    // humantime would read `1 30m` as 130 minutes.
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let lacks_unit =
+        words.windows(2).any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric));
+    match humantime::parse_duration(&words.concat().to_lowercase()) {
+        Ok(duration) if duration > DURATION_MAX => Err(format!("{text:?} is longer than 1000 years")),
+        Ok(duration) if !lacks_unit && duration.subsec_nanos() % 1_000_000 == 0 => Ok(duration),
+        _ => Err(format!("{text:?} is not a duration such as 500ms, 90s, 5m, 1h30m, 1.5h or 7 days")),
     }
-    Ok(Duration::from_millis(total_ms))
 }
 
 /// A duration for which something may take: more than zero.
@@ -61,25 +132,8 @@ pub fn age_text(span: Duration) -> String {
 
 /// Milliseconds since the Unix epoch as RFC 3339 in UTC.
 pub fn utc(ms: u64) -> String {
-    let (days, in_day) = (ms / 86_400_000, ms % 86_400_000);
-    let (year, month, day) = civil(days as i64);
-    let (hour, minute) = (in_day / 3_600_000, in_day / 60_000 % 60);
-    let (second, milli) = (in_day / 1_000 % 60, in_day % 1_000);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z")
-}
-
-/// The Gregorian date of a day, counted from 1970-01-01 (Howard Hinnant, "chrono-compatible low-level
-/// date algorithms", `civil_from_days`).
-fn civil(days: i64) -> (i64, i64, i64) {
-    let shifted = days + 719_468; // count from 0000-03-01, so that a leap day is the last day of its year
-    let era = shifted.div_euclid(146_097);
-    let day_of_era = shifted.rem_euclid(146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    (year_of_era + era * 400 + i64::from(month <= 2), month, day)
+    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 #[cfg(test)]
@@ -92,12 +146,38 @@ mod tests {
         {
             assert_eq!(parse_duration(text), Ok(Duration::from_millis(ms)), "{text}");
         }
-        for text in ["", "5", "m", "5x", "-5m", "1.5h", "99999999999999999999s", "5 m"] {
+        for (text, same) in [("1.5h", "90m"), ("7 days", "7d"), ("1w", "7d"), (" 3d 4H ", "76h"), ("0.25s", "250ms")] {
+            assert_eq!(parse_duration(text).unwrap(), parse_duration(same).unwrap(), "{text}");
+        }
+        for text in ["", "5", "m", "5x", "-5m", "1,5h", "1M", "1ns", "9999y", "99999999999999999999s", "1 30m"] {
             assert!(parse_duration(text).is_err(), "{text}");
         }
         assert!(parse_limit("0s").unwrap_err().contains("1ms"));
         assert_eq!(duration_text(Duration::from_secs(86_400)), "1d");
         assert_eq!(duration_text(Duration::from_millis(90_500)), "1m 30s");
+    }
+
+    #[test]
+    fn times_as_people_write_them() {
+        let midnight = Moment(951_782_400_000);
+        for text in [
+            "2000-02-29T00:00:00.000Z",
+            "2000-02-29",
+            "2000-02-29 00:00",
+            "2000-02-29t05:30:00+05:30",
+            "2000-02-28 19:00-05",
+            "2000-02-29 01:00:00 +0100",
+            "2000-02-29 00:00:00 UTC",
+        ] {
+            assert_eq!(Moment::parse(text), Ok(midnight), "{text}");
+        }
+        for text in ["1769860800", "@1769860800", "1769860800000"] {
+            assert_eq!(Moment::parse(text).unwrap().to_string(), "2026-01-31T12:00:00.000Z");
+        }
+        assert_eq!(Moment::parse("2 hours ago"), Ok(Moment(Moment::now().0 - 7_200_000)));
+        for text in ["", "0", "20260131", "01/02/2026", "01-02-26", "2026-02-30", "2026-01-31 12:00 CET", "12:00"] {
+            assert!(Moment::parse(text).is_err(), "{text}");
+        }
     }
 
     #[test]

@@ -1,16 +1,18 @@
 //! Prints results to stdout: tables for people, JSON for programs.
 //!
 //! Invariant: with `-o json`, stdout holds JSON documents, one per line, and nothing else. All other
-//! messages go to stderr.
+//! messages go to stderr. Control characters are escaped in both.
 
 use std::io::{self, IsTerminal, Write};
 use std::pin::pin;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use comfy_table::{ContentArrangement, Table, presets};
+use comfy_table::{ContentArrangement, Row, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
+
+use crate::terminal;
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Format {
@@ -26,7 +28,11 @@ pub fn table(header: &[&str]) -> Table {
     table
 }
 
-pub fn print_table(table: &Table) -> io::Result<()> {
+pub fn print_table(unescaped: &Table) -> io::Result<()> {
+    // Escape before the layout, so that the columns stay aligned.
+    let cells = |row: &Row| row.cell_iter().map(|cell| terminal::lines(&cell.content())).collect::<Vec<_>>();
+    let mut table = table(&[]);
+    table.set_header(unescaped.header().map(cells).unwrap_or_default()).add_rows(unescaped.row_iter().map(cells));
     let mut out = io::stdout().lock();
     for line in table.lines() {
         writeln!(out, "{}", line.strip_prefix(' ').unwrap_or(&line).trim_end())?; // cells are padded with spaces
@@ -36,21 +42,33 @@ pub fn print_table(table: &Table) -> io::Result<()> {
 
 pub fn print_json(value: &Value) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{value}")?;
+    writeln!(out, "{}", terminal::json(value))?;
     out.flush()
 }
 
 pub fn print_line(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    writeln!(out, "{line}")?;
+    writeln!(out, "{}", terminal::lines(line))?;
     out.flush()
+}
+
+/// Prints stored bytes and a line feed. They are exact unless stdout is a terminal.
+pub fn print_data(data: &[u8]) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    out.write_all(&terminal::data(data))?;
+    writeln!(out)
 }
 
 /// Tells people something that is neither a result nor an error. With JSON, stderr only has errors.
 pub fn note(format: Format, text: &str) {
     if format == Format::Table {
-        eprintln!("{text}");
+        print_stderr(text);
     }
+}
+
+/// Prints a message in either format.
+pub fn print_stderr(text: &str) {
+    eprintln!("{}", terminal::lines(text));
 }
 
 /// Shows what a command waits for, if stderr is a terminal and `work` takes longer than a second.
@@ -65,7 +83,7 @@ pub async fn waiting<T>(what: String, work: impl Future<Output = T>) -> T {
     }
     let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
     bar.set_style(ProgressStyle::with_template("{spinner} {msg}, {elapsed}").expect("a constant template"));
-    bar.set_message(what);
+    bar.set_message(terminal::escaped(&what));
     bar.enable_steady_tick(TICK);
     let done = work.await;
     bar.finish_and_clear();

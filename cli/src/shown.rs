@@ -6,9 +6,10 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use braid_client::{SequenceNumber, ShardId};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::moment;
+pub use crate::terminal::escaped;
+use crate::{moment, terminal};
 
 /// If data is not text, at most this many of its bytes are shown.
 const BINARY_SHOWN: usize = 32;
@@ -41,7 +42,7 @@ impl Shown<'_> {
         format!("<{} bytes: {hex}{more}>", self.data.len())
     }
 
-    pub fn json(&self) -> Value {
+    pub fn json(&self) -> String {
         let mut value = json!({
             "shard": self.shard.to_string(),
             "sequence_number": self.number.to_string(),
@@ -53,20 +54,8 @@ impl Shown<'_> {
             Ok(text) => value["data"] = json!(text),
             Err(_) => value["data_base64"] = json!(STANDARD.encode(self.data)),
         }
-        value
+        terminal::json(&value)
     }
-}
-
-/// `text` with its control characters escaped, except tabs.
-pub fn escaped(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c.is_control() && c != '\t' {
-            true => shown.extend(c.escape_default()),
-            false => shown.push(c),
-        }
-    }
-    shown
 }
 
 #[cfg(test)]
@@ -87,7 +76,8 @@ mod tests {
 
     #[test]
     fn json_keeps_every_byte() {
-        assert_eq!(shown("ü\n".as_bytes()).json()["data"], "ü\n");
-        assert_eq!(shown(&[0xff, 0]).json()["data_base64"], "/wA=");
+        let parsed = |data: &[u8]| shown(data).json().parse::<serde_json::Value>().unwrap();
+        assert_eq!(parsed("ü\n".as_bytes())["data"], "ü\n");
+        assert_eq!(parsed(&[0xff, 0])["data_base64"], "/wA=");
     }
 }

@@ -332,7 +332,7 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
 
 /// Shows what a stream holds, and asks whether to delete it.
 async fn confirm(stream: &Details) -> Result<(), Failure> {
-    eprint!("{}\nDelete it with all its records? [y/N] ", stream.holds());
+    eprint!("{}\nDelete it with all its records? [y/N] ", crate::terminal::lines(&stream.holds()));
     io::stderr().flush()?;
     let (send, answer) = tokio::sync::oneshot::channel();
     // Reading blocks. If the user presses Ctrl-C, the process leaves the thread behind.

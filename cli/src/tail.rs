@@ -1,16 +1,15 @@
 //! `braid tail`: prints records as they arrive, from all shards of a stream, until interrupted.
 
 use std::io::{self, Write};
-use std::time::Duration;
 
 use braid_client::{Client, ConsumerOptions, Event, GroupOptions, ShardId, ShardRecords};
 use braid_env::time::unix_ms;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::get::{self, Start, ago};
+use crate::get::{self, Start};
 use crate::interrupt;
-use crate::moment::parse_duration;
+use crate::moment::Moment;
 use crate::output::{Format, note};
 use crate::shown::Shown;
 
@@ -33,18 +32,18 @@ pub struct Args {
     /// The stream
     stream: String,
 
-    /// Begin here: latest (what arrives from now on), trim-horizon (the oldest record kept), or a
+    /// Begin here: latest (what arrives from now on), trim-horizon (the oldest record kept), a time, or a
     /// sequence number; then the other shards begin at the moment its record arrived
     #[arg(long, value_name = "POSITION", value_parser = Start::parse, default_value = "latest")]
     from: Start,
 
-    /// Start with records that arrived this long ago, such as 5m
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, conflicts_with = "from")]
-    since: Option<Duration>,
+    /// Start with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 5m
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+    since: Option<Moment>,
 
-    /// Stop at records that arrived this long ago
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
-    until: Option<Duration>,
+    /// Stop at records that arrived at this time or this long ago
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+    until: Option<Moment>,
 
     /// Read as a member of this consumer group: members share the shards, and the group continues where it was. A new
     /// group begins at --from or --since
@@ -81,7 +80,10 @@ pub struct Args {
 const NO_SHARD: ShardId = ShardId(u32::MAX);
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    if args.until.is_some() {
+    if let Some(until) = args.until {
+        if until > Moment::now() {
+            return Err(Failure::usage(format!("--until {until} is in the future: tail stops only at a past time")));
+        }
         if args.since.is_none() && matches!(args.from, Start::Latest) {
             return Err(Failure::usage("--until is in the past: say where to begin with --since or --from"));
         }
@@ -98,7 +100,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let mut options = ConsumerOptions::default().retry_forever();
     options.name = String::new(); // a look into the stream: nobody waits for its reader to come back
     match (args.since, args.from) {
-        (Some(since), _) => options.start = ago(since),
+        (Some(since), _) => options.start = since.position(),
         (None, Start::Sequence(number)) => {
             options.start = args.from.in_shard(NO_SHARD);
             for shard in client.list_shards(&args.stream).await? {
@@ -139,7 +141,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
 /// Reads as a member of a consumer group. At the end, others continue at once, unless the member has a name.
 async fn share(client: &Client, group: &str, args: &Args, format: Format) -> Result<(), Failure> {
     let start = match (args.since, args.from) {
-        (Some(since), _) => ago(since),
+        (Some(since), _) => since.position(),
         (None, Start::Sequence(_)) => return Err(Failure::usage("a group begins at latest, trim-horizon or --since")),
         (None, start) => start.in_shard(NO_SHARD),
     };
@@ -201,7 +203,7 @@ fn print(batch: &ShardRecords, args: &Args, most: u64, format: Format) -> Result
         }
         printed += 1;
         if args.lines {
-            out.write_all(&record.data)?;
+            out.write_all(&crate::terminal::data(&record.data))?;
             out.write_all(b"\n")?;
             continue;
         }

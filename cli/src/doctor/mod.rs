@@ -79,7 +79,7 @@ impl Examined {
 }
 
 async fn examine(endpoints: &Endpoints) -> Result<Examined, Failure> {
-    let view = async { View::of(&endpoints.connect().await?).await };
+    let view = async { View::of(&endpoints.connect_now().await?).await };
     let is_silent = |it: &Failure| it.exit == Exit::Unreachable && it.reason.is_none() && !endpoints.given.is_empty();
     let view = view.await.map_err(|it| if is_silent(&it) { no_node(it) } else { it })?;
     Ok(Examined::of(&view, endpoints))
