@@ -40,7 +40,7 @@ pub struct Args {
     #[arg(long, value_name = "PATH", env = "BRAID_CONFIG")]
     config: Option<PathBuf>,
 
-    /// Check the configuration, the data directory, the ports and this machine's limits; start nothing
+    /// Check the configuration, its certificates and keys, the data directory, the ports and this machine's limits; start nothing
     #[arg(long)]
     check: bool,
 

@@ -1,5 +1,5 @@
 //! What a node needs from its machine and its cluster. Every start checks the machine; `braid node --check` also checks the
-//! ports and, with `--online`, asks the cluster.
+//! ports, the certificates and the keys and, with `--online`, asks the cluster.
 //!
 //! Invariant: nothing is changed, so an operator may run the check as root, and while the node runs.
 
@@ -11,12 +11,13 @@ use std::time::Duration;
 use braid_env::{disk, net};
 use braid_node::config::{NodeConfig, memory_summary};
 use braid_node::control::{IDENTITY_FILE, Identity, inquire};
+use braid_node::{Node, StartError};
 use rustix::fs::{Access, access};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json};
+use crate::output::{Format, print_json, print_stderr};
 use crate::size::bytes_text;
 
 /// With fewer files and connections, a node can't even open its logs and serve some clients.
@@ -73,6 +74,8 @@ pub async fn machine(config: &NodeConfig) -> (Findings, Option<Identity>) {
 pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<(), Failure> {
     let (mut findings, identity) = machine(config).await;
     ports(config, &mut findings).await;
+    let is_reported = |error: &StartError| matches!(error, StartError::DataDir { .. }) && !config.data_dir.is_dir();
+    findings.wrong.extend(Node::check_files(config).await.iter().filter(|e| !is_reported(e)).map(ToString::to_string));
     let mut silent = false;
     if online {
         silent = !cluster(config, identity.as_ref(), &mut findings).await;
@@ -91,8 +94,8 @@ pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<
         if findings.wrong.is_empty() {
             eprintln!("The configuration is valid: node {} in zone {}.", config.node_id, config.zone.as_str());
         }
-        findings.notes.iter().for_each(|it| eprintln!("  {it}"));
-        findings.warnings.iter().for_each(|it| eprintln!("warning: {it}"));
+        findings.notes.iter().for_each(|it| print_stderr(&format!("  {it}")));
+        findings.warnings.iter().for_each(|it| print_stderr(&format!("warning: {it}")));
     }
     findings.refuse()?;
     if silent {

@@ -91,6 +91,35 @@ fn each_mistake_is_named_before_the_node_starts() {
 }
 
 #[test]
+fn the_check_finds_each_file_that_stops_a_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = |name: &str, text: &str| {
+        std::fs::write(dir.path().join(name), text).unwrap();
+        dir.path().join(name).display().to_string()
+    };
+    let broken = file("broken", "[[key");
+    let keys = file(
+        "keys.toml",
+        "\u{feff}[[key]]\rid = 'A'\ruser = 'a'\rsecret = 'a long enough secret'\raccount = '000000000000'\r",
+    );
+    let fails_alike = |flags: &[&str], cause: &str| {
+        let check = node("", dir.path(), &[flags, &["--check"]].concat());
+        let error = said(&check).split_once("braid: ").unwrap_or_default().1.to_owned();
+        assert!(error.contains(cause), "{flags:?}: {}", said(&check));
+        let start = node("", dir.path(), &[flags, &["--while-stdin-open"]].concat());
+        assert!(said(&start).contains(&error) && start.status == check.status, "{flags:?}: {}", said(&start));
+    };
+    let valid = node("", dir.path(), &["--credentials", &keys, "--check"]);
+    assert!(valid.status.success(), "{}", said(&valid));
+    fails_alike(&["--credentials", &broken], "broken");
+    fails_alike(&["--credentials", "/dev/zero"], "16 MiB");
+    fails_alike(&["--credentials", &keys, "--cluster-key", &broken], "base64");
+    fails_alike(&["--tls-certificate", &broken, "--tls-key", &broken], "PEM");
+    file("past.json", "{");
+    fails_alike(&[], "past.json");
+}
+
+#[test]
 fn a_node_must_be_able_to_write_to_its_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o555)).unwrap();

@@ -211,6 +211,21 @@ impl Node {
         })
     }
 
+    /// Opens the certificates, keys and credentials with the functions that a start uses, and returns their errors. Changes
+    /// nothing, so the node may be running.
+    pub async fn check_files(config: &NodeConfig) -> Vec<StartError> {
+        // Already stopping: the tasks that would follow the files end at once.
+        let (_stop, stopping) = watch::channel(true);
+        let mut tasks = Tasks { running: Vec::new(), stopping };
+        let errors = [
+            tasks.open_peer_tls(config).await.err(),
+            Past::check(&config.data_dir).await.err().map(|e| in_dir(&config.data_dir, e.to_string())),
+            tasks.open_secrets(config, None, &NodeClock::start()).await.err(),
+            tasks.open_client_tls(config).await.err(),
+        ];
+        errors.into_iter().flatten().collect()
+    }
+
     /// The address where clients are served.
     pub fn client_address(&self) -> SocketAddr {
         self.client_address

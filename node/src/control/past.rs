@@ -155,19 +155,26 @@ impl Past {
     /// A full disk does not keep a node from starting. Its age is told once it can be stored.
     pub async fn open(data_dir: &Path, process: u64, lease: Duration) -> io::Result<Arc<Past>> {
         let path = data_dir.join(FILE);
-        let before = if disk::exists(&path).await? {
-            let bytes = disk::read_file(&path).await?;
-            let wrong = |error| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()));
-            serde_json::from_slice(&bytes).map_err(wrong)?
-        } else {
-            Stored::default()
-        };
+        let before = Past::read(&path).await?;
         let state = State { stored: before.clone(), heard: before.heard.clone(), accepted: BTreeMap::new() };
         let older = watch::channel(before.refused_by.map(|by| OlderCopy { by })).0;
         let past = Past { path, process, before, state: Mutex::new(state), older };
         // If this process ends soon, the next one has to wait for the longer lease, too.
         past.grow_older(|stored| stored.lease_ms = stored.lease_ms.max(lease.as_millis() as u64)).await;
         Ok(Arc::new(past))
+    }
+
+    /// Fails if [`Past::open`] would. Changes nothing.
+    pub async fn check(data_dir: &Path) -> io::Result<()> {
+        Past::read(&data_dir.join(FILE)).await.map(drop)
+    }
+
+    async fn read(path: &Path) -> io::Result<Stored> {
+        if !disk::exists(path).await? {
+            return Ok(Stored::default());
+        }
+        let wrong = |error| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {error}", path.display()));
+        serde_json::from_slice(&disk::read_file(path).await?).map_err(wrong)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
