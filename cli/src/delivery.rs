@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_client::{
-    Ack, Client, ErrorKind, HashKey, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, SequenceNumber,
-    ShardId,
+    Ack, Client, ErrorKind, Import, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, SequenceNumber, ShardId,
 };
 use bytes::Bytes;
 use indicatif::ProgressBar;
@@ -47,6 +46,8 @@ pub struct Guarantee {
 pub struct Tally {
     /// Records that an earlier run of the same producer has stored; `None` without a producer's name.
     pub stored_before: Option<u64>,
+    /// Those of `stored_before` that could not be compared with the input.
+    pub unverified: u64,
     pub acked: u64,
     pub acked_bytes: u64,
     pub refused: u64,
@@ -97,6 +98,7 @@ impl Tally {
         });
         if let Some(before) = self.stored_before {
             result["stored_before"] = json!(before);
+            result["unverified"] = json!(self.unverified);
         }
         result
     }
@@ -104,7 +106,11 @@ impl Tally {
     /// A one-line summary for people.
     pub fn to_line(&self, took: Duration) -> String {
         let seconds = took.as_secs_f64().max(0.001);
-        let before = self.stored_before.map_or(String::new(), |before| format!("{before} stored before, "));
+        let before = match (self.stored_before, self.unverified) {
+            (None, _) => String::new(),
+            (Some(before), 0) => format!("{before} stored before, "),
+            (Some(before), unverified) => format!("{before} stored before ({unverified} unverified), "),
+        };
         format!(
             "{before}{} acked, {} refused, {} unknown; {} in {} ({:.0} records/s, {}/s)",
             self.acked,
@@ -175,28 +181,41 @@ impl Delivery {
         Ok(Delivery { producer, under_way, counting, refused_here, number: stored_before.map(|_| 1) })
     }
 
-    /// Whether an earlier run of the same producer has stored the next record. Then the record is counted, and is not put.
-    pub fn skip(&mut self, key: &str, hash: Option<HashKey>) -> bool {
+    /// The import of this input, if the producer has a name.
+    pub fn import(&self, input_number: u64) -> Result<Option<Import>, Failure> {
+        let import = self.number.map(|_| self.producer.import(input_number)).transpose();
+        import.map_err(|error| Failure::from(error).hint("Nothing was put. Check --input-number."))
+    }
+
+    /// For generated records, of which only the count matters: whether an earlier run has stored the next one. Then it is counted,
+    /// and is not put.
+    pub fn skip(&mut self, key: &str) -> bool {
         let Some(number) = self.number else { return false };
-        let record = PutRecord::new(key, Bytes::new()).explicit_hash_key(hash).number(number);
+        let record = PutRecord::new(key, Bytes::new()).number(number);
         let skipped = self.producer.has_stored(&record);
         if skipped {
             self.number = Some(number + 1);
             self.refused_here.stored_before = self.refused_here.stored_before.map(|before| before + 1);
+            self.refused_here.unverified += 1;
         }
         skipped
     }
 
-    /// Hands over a record; waits while too many bytes are in flight. `what` names the record in messages. If this is
-    /// cancelled, the record is not put.
-    pub async fn put(&mut self, what: String, key: String, hash: Option<HashKey>, data: Bytes) -> Result<(), Failure> {
-        let bytes = data.len() as u64;
-        let place = self.under_way.reserve().await.map_err(|_| Failure::failed("counting outcomes died"))?;
-        let mut record = PutRecord::new(key, data).explicit_hash_key(hash);
+    /// Hands over the next generated record.
+    pub async fn put(&mut self, what: String, key: String, data: Bytes) -> Result<(), Failure> {
+        let mut record = PutRecord::new(key, data);
         if let Some(number) = &mut self.number {
             record = record.number(*number);
             *number += 1;
         }
+        self.put_record(what, record).await
+    }
+
+    /// Hands over a record; waits while too many bytes are in flight. `what` names the record in messages. If this is
+    /// cancelled, the record is not put.
+    pub async fn put_record(&mut self, what: String, record: PutRecord) -> Result<(), Failure> {
+        let bytes = record.data().len() as u64;
+        let place = self.under_way.reserve().await.map_err(|_| Failure::failed("counting outcomes died"))?;
         match self.producer.reserve(&record).await {
             Ok(room) => {
                 place.send((what, bytes, room.put(record)));
@@ -224,6 +243,7 @@ impl Delivery {
         let mut tally = counting.await.map_err(|e| Failure::failed(format!("counting outcomes died: {e}")))?;
         tally.refused += refused_here.refused;
         tally.stored_before = refused_here.stored_before;
+        tally.unverified = refused_here.unverified;
         tally.problems.extend(refused_here.problems);
         tally.problems.truncate(PROBLEMS_TOLD);
         Ok(tally)

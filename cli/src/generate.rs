@@ -78,13 +78,13 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let all = async {
         while put < count {
             let (device, reading) = sensors.next();
-            if delivery.skip(&device, None) {
+            if delivery.skip(&device) {
                 put += 1;
                 continue;
             }
             pace.wait().await;
             // Waits while the device's shard has as much as it can take.
-            delivery.put(format!("record {put} of {device}"), device, None, Bytes::from(reading)).await?;
+            delivery.put(format!("record {put} of {device}"), device, Bytes::from(reading)).await?;
             put += 1;
         }
         Ok::<(), Failure>(())

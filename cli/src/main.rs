@@ -26,6 +26,7 @@ mod exit;
 mod generate;
 mod get;
 mod group;
+mod input;
 mod interrupt;
 mod join;
 mod load;

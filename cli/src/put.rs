@@ -1,29 +1,27 @@
 //! `braid put`: puts records from an argument, from lines, or from a file cut into pieces.
 //!
-//! Owns how the input becomes records. `delivery` counts and reports their outcomes.
+//! `input` turns the input into records. `delivery` counts and reports their outcomes.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::io::{self, BufReader, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, HashKey, PutRecord, SequenceNumber};
-use braid_stream::limits::PUT_RECORDS_MAX;
-use bytes::Bytes;
-use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use braid_client::{Client, HashKey, Import, PutRecord, Reason, SequenceNumber};
+use braid_stream::limits::{PUT_RECORDS_MAX, RECORD_BYTES_CEILING};
+use serde_json::json;
 
 use crate::connect::Endpoints;
 use crate::delivery::{DELIVERY_MIN, Delivery, Guarantee, Tally, watch_throttling};
 use crate::exit::{Exit, Failure};
+use crate::input::{self, Item, Keys, Sink, TextOptions};
 use crate::interrupt::{self, unless_interrupted};
-use crate::output::{Format, print_json, print_line, progress};
-use crate::pieces::PieceKey;
-use crate::size::parse_bytes;
+use crate::output::{Format, note, print_json, print_line, progress};
+use crate::size::{bytes_text, parse_bytes};
 
 /// Put records into a stream
 ///
-/// One record from the command line, one per line of standard input or of a file, or a whole file
+/// One record from the command line, one per line, CSV row or JSON element of standard input or of a file, or a whole file
 /// cut into pieces with --chunk-bytes, which `braid get --file NAME` puts together again.
 ///
 /// Prints how many records were acked (on disk in two zones), refused (certainly not stored) and
@@ -34,6 +32,8 @@ use crate::size::parse_bytes;
 ///   tail -f app.log | braid put logs
 ///   braid put readings --file readings.ndjson --key-field device.id
 ///   braid put orders --file orders.ndjson --key-field customer --producer import-1
+///   braid put orders --file orders.csv --format csv --key-field customer
+///   braid put orders --file today.ndjson --producer erp --input-number 20260131
 ///   braid put backups --file photo.raw --chunk-bytes 256KiB --retry-unknown
 ///   braid put ledger 'paid' --key alice --after 49673041950253…
 #[derive(clap::Args)]
@@ -59,7 +59,7 @@ pub struct Args {
     #[arg(long, short, conflicts_with = "key_field")]
     key: Option<String>,
 
-    /// Lines are JSON objects; the partition key is this field, such as device or device.id
+    /// The partition key is this JSON field or CSV column, such as device or device.id
     #[arg(long, value_name = "FIELD", conflicts_with_all = ["data", "chunk_bytes"])]
     key_field: Option<String>,
 
@@ -74,22 +74,26 @@ pub struct Args {
 
     #[command(flatten)]
     guarantee: Guarantee,
-}
 
-/// A record that the producer does not have yet.
-struct Item {
-    /// For messages: `line 17`, `bytes 65536…`.
-    what: String,
-    key: String,
-    data: Bytes,
+    /// With --producer: which of its inputs this is, such as 20260131. A higher number starts a new input, the same number
+    /// continues it, and a lower one is refused [default: 0]
+    #[arg(long, value_name = "NUMBER", requires = "producer", conflicts_with_all = ["retry_unknown", "after"])]
+    input_number: Option<u64>,
+
+    #[command(flatten)]
+    text: TextOptions,
 }
 
 /// A single record waits for none before it. So it is tried only for as long as the user's patience lasts, and at least
 /// this long.
 const ALONE_MIN: Duration = Duration::from_secs(1);
 
-/// Records read ahead, before the producer takes them.
-const READ_AHEAD: usize = 64;
+const UNVERIFIED: &str = "warning: the earlier run stored no checksum of its input (an older version, or a feature level \
+    below 7). The unverified records were skipped by their line numbers alone.";
+
+const OTHER_INPUT: &str = "Nothing was put. To continue, give the earlier input with the same options; it may have grown.\n\
+    For new input, give a higher --input-number (today's date, such as 20260131) or another --producer name.\n\
+    A file whose last line may be unfinished needs --growing in every run.";
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let hash = match &args.explicit_hash_key {
@@ -100,47 +104,35 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     if args.guarantee.producer.is_some() && args.data.is_some() {
         return Err(Failure::usage("--producer is for lines and files: it continues them after a crash"));
     }
-    let source = Source::of(&args)?;
+    let (reader, bytes) = open_input(&args, format)?;
     let client = unless_interrupted(endpoints.connect()).await?;
-    if source.is_terminal {
+    if args.data.is_none() && args.file.is_none() && io::stdin().is_terminal() {
         eprintln!("Type records, one a line; end with Ctrl-D.");
     }
     if let Some(after) = &args.after {
-        return append(&client, &args.stream, source, hash, after, format).await;
+        return append(&client, &args.stream, reader, hash, after, format).await;
     }
-    let bar = progress(source.bytes);
+    let bar = progress(bytes);
     let _throttling = watch_throttling(&client, &args.stream, &bar);
-    let single = matches!(source.kind, Kind::One(_));
+    let single = args.data.is_some();
     let within = if single { ALONE_MIN } else { DELIVERY_MIN };
     let delivery = Delivery::open(&client, &args.stream, &args.guarantee, within, bar);
     let mut delivery = unless_interrupted(delivery).await?;
 
+    let mut import = delivery.import(args.input_number.unwrap_or(0))?;
+
     let started = Instant::now();
-    let mut items = source.read();
-    let mut stopped = None;
-    let mut interrupted = false;
-    let interruption = interrupt::interrupted();
-    tokio::pin!(interruption);
-    loop {
-        let item = tokio::select! {
-            item = items.recv() => item,
-            () = &mut interruption => {
-                interrupted = true;
-                stopped = Some(interrupt::failure("interrupted: what follows was not put"));
-                break;
-            }
-        };
-        match item {
-            Some(Ok(Item { key, .. })) if delivery.skip(&key, hash) => {}
-            Some(Ok(Item { what, key, data })) => delivery.put(what, key, hash, data).await?,
-            Some(Err(failure)) => {
-                stopped = Some(failure);
-                break;
-            }
-            None => break,
-        }
+    let (stopped, interrupted) = tokio::select! {
+        result = put_all(reader, hash, &mut delivery, import.as_mut()) => (result.err(), false),
+        () = interrupt::interrupted() => (Some(interrupt::failure("interrupted: what follows was not put")), true),
+    };
+    let mut tally = delivery.finish(interrupted).await?;
+    if let Some(import) = import.filter(|import| !import.is_resuming()) {
+        (tally.stored_before, tally.unverified) = (Some(import.skipped()), import.unverified());
     }
-    let tally = delivery.finish(interrupted).await?;
+    if tally.unverified > 0 {
+        note(format, UNVERIFIED);
+    }
     show(&tally, started.elapsed(), single, format)?;
     match (tally.verdict(), stopped) {
         (Ok(()), Some(failure)) => Err(failure),
@@ -150,19 +142,57 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     }
 }
 
+/// Hands over the input's records; with an import, only those that the stream lacks.
+async fn put_all(
+    reader: Reader,
+    hash: Option<HashKey>,
+    delivery: &mut Delivery,
+    mut import: Option<&mut Import>,
+) -> Result<(), Failure> {
+    let mut items = input::spawn(reader);
+    // The labels of the records that the import holds back.
+    let mut labels = Vec::new();
+    while let Some(item) = items.recv().await {
+        let Item { position, label, key, data } = item?;
+        let record = PutRecord::new(key, data).explicit_hash_key(hash);
+        let Some(import) = &mut import else {
+            delivery.put_record(label, record).await?;
+            continue;
+        };
+        let skipped = import.skipped();
+        let released = import.push(position, record).map_err(|error| match error.reason() {
+            Some(Reason::NumberPassed) => Failure::from(error).hint(OTHER_INPUT),
+            _ => Failure::new(Exit::Refused, format!("{label}: refused: {error}"))
+                .hint("Nothing from there on was put. Correct it, and run the same command again."),
+        })?;
+        labels.extend((import.skipped() == skipped).then_some(label));
+        for (label, record) in labels.drain(..released.len()).zip(released) {
+            delivery.put_record(label, record).await?;
+        }
+    }
+    import.map_or(Ok(()), |import| import.finish()).map_err(|error| Failure::from(error).hint(OTHER_INPUT))
+}
+
 /// Puts all records together, right after the record with this number.
 async fn append(
     client: &Client,
     stream: &str,
-    source: Source,
+    reader: Reader,
     hash: Option<HashKey>,
     after: &str,
     format: Format,
 ) -> Result<(), Failure> {
     let after = SequenceNumber::parse(after).map_err(|e| Failure::usage(format!("--after: {e}")))?;
-    let (mut items, mut records) = (source.read(), Vec::new());
+    let (mut items, mut records, mut bytes) = (input::spawn(reader), Vec::new(), 0);
     while let Some(item) = unless_interrupted(async { Ok(items.recv().await) }).await? {
         let Item { key, data, .. } = item?;
+        bytes += data.len() as u64;
+        if bytes > RECORD_BYTES_CEILING {
+            return Err(Failure::usage(format!(
+                "--after: no stream takes over {} together",
+                bytes_text(RECORD_BYTES_CEILING)
+            )));
+        }
         records.push(PutRecord::new(key, data).explicit_hash_key(hash));
         if records.len() > PUT_RECORDS_MAX {
             return Err(Failure::usage(format!("--after: at most {PUT_RECORDS_MAX} records can be put together")));
@@ -199,187 +229,51 @@ fn show(tally: &Tally, took: Duration, single: bool, format: Format) -> io::Resu
     }
 }
 
-/// Where records come from.
-struct Source {
-    kind: Kind,
-    key: Option<String>,
-    /// The size of the whole input, if known.
-    bytes: Option<u64>,
-    is_terminal: bool,
-}
+/// Reads the input, once the cluster is ready for it.
+type Reader = Box<dyn FnOnce(Sink<'_, Item>) -> Result<(), Failure> + Send>;
 
-enum Kind {
-    One(String),
-    Lines { from: Box<dyn BufRead + Send>, keys: Keys },
-    Pieces { file: File, name: String, total: u64, piece_bytes: u64 },
-}
-
-/// Where the partition keys of lines come from, unless all have the same.
-enum Keys {
-    /// A field of the line's JSON.
-    Field(String),
-    /// The line's number: the same key when the line is read again.
-    Numbers,
-    Random,
-}
-
-impl Keys {
-    fn of(args: &Args) -> Keys {
-        match (&args.key_field, &args.guarantee.producer) {
-            (Some(field), _) => Keys::Field(field.clone()),
-            (None, Some(_)) => Keys::Numbers,
-            (None, None) => Keys::Random,
+/// Opens the input. Also returns its size, if that is known.
+fn open_input(args: &Args, format: Format) -> Result<(Reader, Option<u64>), Failure> {
+    args.text.check()?;
+    let keys = match (&args.key, &args.key_field) {
+        (Some(key), _) => Keys::Fixed(key.clone()),
+        (None, Some(field)) => Keys::Field(field.clone()),
+        (None, None) if args.guarantee.producer.is_some() => Keys::Position,
+        (None, None) => Keys::Random,
+    };
+    if let Some(data) = &args.data {
+        let key = keys.key(1, data.as_bytes()).map_err(Failure::usage)?;
+        let item = Item { position: 1, label: "the record".into(), key, data: data.clone().into() };
+        return Ok((Box::new(|sink| sink(item)), Some(data.len() as u64)));
+    }
+    let (source, bytes) = args.file.as_deref().map_or_else(|| Ok((Box::new(io::stdin()) as _, None)), open_file)?;
+    let source = BufReader::with_capacity(1 << 16, source);
+    let path = args.file.clone().unwrap_or_default();
+    if let Some(piece_bytes) = args.chunk_bytes {
+        let total = bytes.ok_or_else(|| Failure::usage("--chunk-bytes needs a regular file: each key has its size"))?;
+        if piece_bytes == 0 {
+            return Err(Failure::usage("--chunk-bytes must be at least 1"));
         }
+        let name = args.key.clone().unwrap_or_else(|| path.file_name().unwrap_or_default().to_string_lossy().into());
+        return Ok((Box::new(move |sink| input::chunks(source, &name, total, piece_bytes, sink)), bytes));
     }
+    if let Some(advice) = args.text.advice(&path.extension().unwrap_or_default().to_string_lossy(), &keys) {
+        note(format, advice);
+    }
+    let options = args.text.clone();
+    let reader: Reader = Box::new(move |sink| {
+        options.read(source, &keys, sink)?.iter().for_each(|text| note(format, text));
+        Ok(())
+    });
+    Ok((reader, bytes))
 }
 
-impl Source {
-    fn of(args: &Args) -> Result<Source, Failure> {
-        let key = args.key.clone();
-        if let Some(data) = &args.data {
-            let bytes = Some(data.len() as u64);
-            return Ok(Source { kind: Kind::One(data.clone()), key, bytes, is_terminal: false });
-        }
-        let keys = Keys::of(args);
-        let Some(path) = &args.file else {
-            let from = Box::new(BufReader::new(io::stdin()));
-            let is_terminal = io::stdin().is_terminal();
-            return Ok(Source { kind: Kind::Lines { from, keys }, key, bytes: None, is_terminal });
-        };
-        let (file, total) = open(path)?;
-        let kind = match args.chunk_bytes {
-            None => Kind::Lines { from: Box::new(BufReader::new(file)), keys },
-            Some(0) => return Err(Failure::usage("--chunk-bytes must be at least 1")),
-            Some(piece_bytes) => {
-                let name = match &key {
-                    Some(name) => name.clone(),
-                    None => path.file_name().map_or_else(|| "file".into(), |n| n.to_string_lossy().into_owned()),
-                };
-                Kind::Pieces { file, name, total, piece_bytes }
-            }
-        };
-        Ok(Source { kind, key, bytes: Some(total), is_terminal: false })
-    }
-
-    /// Reads on its own thread, because reading blocks.
-    fn read(self) -> mpsc::Receiver<Result<Item, Failure>> {
-        let (out, items) = mpsc::channel(READ_AHEAD);
-        std::thread::spawn(move || {
-            // Sending fails if the receiver is gone: then stop reading.
-            let give = |item| out.blocking_send(item).is_ok();
-            match self.kind {
-                Kind::One(data) => {
-                    let key = self.key.unwrap_or_else(random_key);
-                    give(Ok(Item { what: "the record".into(), key, data: data.into() }));
-                }
-                Kind::Lines { from, keys } => lines(from, self.key, &keys, give),
-                Kind::Pieces { file, name, total, piece_bytes } => pieces(file, name, total, piece_bytes, give),
-            }
-        });
-        items
-    }
-}
-
-fn open(path: &Path) -> Result<(File, u64), Failure> {
+fn open_file(path: &Path) -> Result<(Box<dyn Read + Send>, Option<u64>), Failure> {
     let failed = |e: io::Error| Failure::failed(format!("can't read {}: {e}", path.display()));
     let file = File::open(path).map_err(failed)?;
     let metadata = file.metadata().map_err(failed)?;
-    match metadata.is_dir() {
-        true => Err(Failure::usage(format!("{} is a directory", path.display()))),
-        false => Ok((file, metadata.len())),
+    if metadata.is_dir() {
+        return Err(Failure::usage(format!("{} is a directory", path.display())));
     }
-}
-
-/// A random key: spreads the records over all shards if the user gave no key.
-fn random_key() -> String {
-    format!("{:016x}", braid_env::random::u64())
-}
-
-fn lines(
-    mut from: Box<dyn BufRead + Send>,
-    key: Option<String>,
-    keys: &Keys,
-    give: impl Fn(Result<Item, Failure>) -> bool,
-) {
-    for number in 1u64.. {
-        let mut line = Vec::new();
-        match from.read_until(b'\n', &mut line) {
-            Ok(0) => return,
-            Ok(_) => {}
-            Err(e) => {
-                give(Err(Failure::failed(format!("can't read line {number}: {e}"))));
-                return;
-            }
-        }
-        if line.last() == Some(&b'\n') {
-            line.pop();
-        }
-        let found = match (&key, keys) {
-            (Some(key), _) => Ok(key.clone()),
-            (None, Keys::Field(field)) => field_of(&line, field).map_err(|why| {
-                Failure::new(Exit::Usage, format!("line {number}: {why}; this line and what follows were not put"))
-            }),
-            (None, Keys::Numbers) => Ok(format!("line-{number}")),
-            (None, Keys::Random) => Ok(random_key()),
-        };
-        let stop = found.is_err();
-        if !give(found.map(|key| Item { what: format!("line {number}"), key, data: line.into() })) || stop {
-            return;
-        }
-    }
-}
-
-/// The text of a JSON object's field; `a.b` is the field b of the object a.
-fn field_of(line: &[u8], field: &str) -> Result<String, String> {
-    let object: Value = serde_json::from_slice(line).map_err(|e| format!("not JSON: {e}"))?;
-    let value = field.split('.').try_fold(&object, |value, name| value.get(name));
-    match value {
-        Some(Value::String(text)) if !text.is_empty() => Ok(text.clone()),
-        Some(Value::Number(number)) => Ok(number.to_string()),
-        Some(Value::Bool(bool)) => Ok(bool.to_string()),
-        Some(other) => Err(format!("field {field:?} is {other}, which can't be a key")),
-        None => Err(format!("no field {field:?}")),
-    }
-}
-
-fn pieces(file: File, name: String, total: u64, piece_bytes: u64, give: impl Fn(Result<Item, Failure>) -> bool) {
-    let mut from = BufReader::with_capacity(1 << 20, file);
-    let mut offset = 0;
-    loop {
-        let mut data = Vec::new();
-        let wanted = piece_bytes.min(total - offset);
-        let read = (&mut from).take(wanted).read_to_end(&mut data);
-        let why = match read {
-            Ok(read) if read as u64 == wanted => None,
-            Ok(_) => Some("it became shorter while it was read".to_string()),
-            Err(e) => Some(e.to_string()),
-        };
-        if let Some(why) = why {
-            give(Err(Failure::failed(format!("can't read {name} at byte {offset}: {why}"))));
-            return;
-        }
-        let key = PieceKey { file: name.clone(), offset, total }.to_string();
-        offset += wanted;
-        // An empty file becomes one empty piece, so that it can be read back too.
-        if !give(Ok(Item { what: key.clone(), key, data: data.into() })) || offset == total {
-            return;
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_from_fields() {
-        let line = br#"{"device":{"id":"p-1"},"n":7,"on":true,"empty":"","list":[1]}"#;
-        assert_eq!(field_of(line, "device.id"), Ok("p-1".into()));
-        assert_eq!(field_of(line, "n"), Ok("7".into()));
-        assert_eq!(field_of(line, "on"), Ok("true".into()));
-        for bad in ["device", "empty", "list", "nothing", "device.id.x"] {
-            assert!(field_of(line, bad).is_err(), "{bad}");
-        }
-        assert!(field_of(b"not json", "a").is_err());
-    }
+    Ok((Box::new(file), metadata.is_file().then_some(metadata.len())))
 }

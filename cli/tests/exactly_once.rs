@@ -1,6 +1,8 @@
 //! `--producer`: a file is stored once, in order, however often its `braid put` and the nodes are killed on the way.
 #![allow(clippy::disallowed_methods)]
 
+mod input;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
