@@ -90,7 +90,7 @@ const KEYS: &[(&str, Key)] = &[
     ("aws:username", Key::Username),
 ];
 
-/// Before the name of a tag of the stream or the consumer.
+/// Before the name of a tag of the resource.
 const TAG: &str = "aws:ResourceTag/";
 /// The key that operators on networks have.
 const SOURCE: &str = "aws:SourceIp";
@@ -140,6 +140,11 @@ impl Condition {
     /// The lowest feature level whose nodes can parse it.
     pub fn level(&self) -> Level {
         self.level
+    }
+
+    /// Whether it is about the resource's tags.
+    pub fn tests_tags(&self) -> bool {
+        matches!(self.test, Test::Text { key: Key::ResourceTag(_), .. })
     }
 
     /// Its values that may have variables.

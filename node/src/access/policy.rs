@@ -172,6 +172,11 @@ impl Policy {
         self.0.iter().map(Statement::level).max().unwrap_or(Level::FIRST)
     }
 
+    /// Whether a condition is about the resource's tags.
+    pub fn tests_tags(&self) -> bool {
+        self.0.iter().flat_map(|statement| &statement.conditions).any(Condition::tests_tags)
+    }
+
     /// The networks that its conditions name.
     pub fn networks(&self) -> impl Iterator<Item = IpNet> {
         self.0.iter().flat_map(|statement| &statement.conditions).flat_map(Condition::networks).copied()

@@ -12,7 +12,7 @@ use braid_stream::catalog_command::{AccessChange, CatalogCommand, ChangeAccess};
 use braid_stream::name::StreamName;
 
 use super::authorization::Resolved;
-use super::{Service, Target};
+use super::{Service, TableTarget, Target};
 use crate::access::{self, Denied, Keys, Policy, Principal, Scope, Who, random_word, single_action};
 use crate::call::{Call, Error, Reason};
 use crate::replication::CatalogHandle;
@@ -84,9 +84,10 @@ impl Service {
         let known = self.keys()?.user(user).ok_or_else(|| {
             Error::new(Reason::UserNotFound, format!("account {} has no user {}", user.account, user.name))
         })?;
-        let target = self.named_target(&user.account, action.scope, name)?;
+        let mut target = self.named_target(&user.account, action.scope, name)?;
         self.catch_up_on(call, &target).await?;
         let principal = |from| Principal { who: Who::User(known.clone()), from };
+        self.load_table_tags(call, &principal(from), &mut target).await?;
         let explain = |from| -> Result<String, Denied> {
             let Resolved { resource, policy } = self.verdict(&principal(from), action, &target)?;
             Ok(access::allowed_by(&principal(from), action, &resource, policy.as_ref(), self.context()))
@@ -116,8 +117,8 @@ impl Service {
         Ok(match (scope, name.split_once("/consumer/")) {
             (Scope::Cluster, _) => Target::Cluster,
             (Scope::Table, _) => {
-                let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b.into())));
-                Target::Table { account, region, name: if table.is_empty() { "*" } else { table }.into(), index }
+                let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b)));
+                Target::Table(TableTarget::new(&account, &region, if table.is_empty() { "*" } else { table }, index))
             }
             _ if scope == Scope::Account || name.is_empty() => Target::Account { account, region },
             (Scope::Consumer | Scope::StreamOrConsumer, Some((name, consumer))) => {

@@ -13,16 +13,17 @@ use std::collections::BTreeMap;
 
 use braid_stream::catalog::Consumer;
 use braid_stream::name::StreamName;
+use braid_stream::tables::{TableAnswer, TableError, TableRead};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
-use super::intent::{Intent, Permission, Target};
+use super::intent::{Intent, Permission, TableTarget, Target};
 use super::{Carried, Service};
 use crate::access::{
     self, Audit, Because, Context, Denied, Home, Operation, Policy, Principal, Resource, Scope, Who, stream_arn,
     table_arn,
 };
-use crate::call::{Call, Error, Reason};
+use crate::call::{Call, Error, Reason, TableCall, TableResult};
 
 /// Why a call may not go ahead.
 #[derive(Debug)]
@@ -66,12 +67,16 @@ impl Service {
         intent: Intent,
     ) -> BoxFuture<'a, Result<(), AuthorizationError>> {
         async move {
-            for permission in self.permissions(call, operation, intent).await? {
+            for mut permission in self.permissions(call, operation, intent).await? {
                 self.catch_up_on(call, &permission.target).await?;
+                self.load_table_tags(call, &call.principal, &mut permission.target).await?;
                 let Err(denied) = self.check_permission(&call.principal, &permission) else { continue };
-                let is_probe = !denied.is_explicit()
-                    && matches!(permission.target, Target::Stream(_))
-                    && matches!(operation.audit, Audit::DenialsWithout(other) if self.may(call, other, permission.target));
+                let is_probe = match (operation.audit, permission.target) {
+                    (Audit::DenialsWithout(fallback), stream @ Target::Stream(_)) => {
+                        !denied.is_explicit() && self.may(call, fallback, stream)
+                    }
+                    _ => false,
+                };
                 return Err(AuthorizationError::Denied { denied: Box::new(denied), is_probe });
             }
             Ok(())
@@ -80,7 +85,7 @@ impl Service {
     }
 
     /// Checks one action on a target, without waiting for the catalog.
-    pub fn authorize_action(&self, principal: &Principal, action: &str, target: Target) -> Result<(), Denied> {
+    pub(super) fn authorize_action(&self, principal: &Principal, action: &str, target: Target) -> Result<(), Denied> {
         self.check_permission(principal, &Permission::new(action, target))
     }
 
@@ -163,12 +168,11 @@ impl Service {
             Target::Consumer { stream, created_s, .. } => {
                 Some((Target::Stream(stream.clone()), action.scope == Scope::Consumer && created_s.is_none()))
             }
-            Target::Table { account, region, name, index: Some(_) } => {
-                let (account, region, name) = (account.clone(), region.clone(), name.clone());
-                Some((Target::Table { account, region, name, index: None }, true))
+            Target::Table(table) if table.index.is_some() => {
+                Some((Target::Table(TableTarget { index: None, ..table.clone() }), true))
             }
             Target::Account { account, .. } if *account == self.home.account => Some((Target::Cluster, true)),
-            Target::Cluster | Target::Account { .. } | Target::Stream(_) | Target::Table { .. } => None,
+            Target::Cluster | Target::Account { .. } | Target::Stream(_) | Target::Table(_) => None,
         }
     }
 
@@ -189,9 +193,10 @@ impl Service {
         match target {
             Target::Cluster => bare(format!("arn:aws:braid:{region}:{account}:cluster"), account),
             Target::Account { account, region } => bare(stream_arn(account, region, "*"), account),
-            Target::Table { account, region, name, index } => {
+            Target::Table(TableTarget { account, region, name, index, tags }) => {
                 let index = index.as_ref().map(|index| format!("/index/{index}")).unwrap_or_default();
-                bare(table_arn(account, region, name) + &index, account)
+                let arn = table_arn(account, region, name) + &index;
+                (Resource { arn, account: account.clone(), tags: tags.clone() }, None)
             }
             Target::Stream(stream) if stream.is_system() => {
                 bare(format!("arn:aws:braid:{region}:{account}:{stream}"), account)
@@ -223,10 +228,31 @@ impl Service {
         let is_known = match target {
             Target::Stream(stream) => self.router.stream(stream).is_ok(),
             Target::Consumer { stream, name, created_s } => self.known_consumer(stream, name, *created_s).is_some(),
-            Target::Cluster | Target::Account { .. } | Target::Table { .. } => true,
+            Target::Cluster | Target::Account { .. } | Target::Table(_) => true,
         };
         if !is_known {
             self.current_catalog(call).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads a table's tags from its Raft group, if the policy of `principal` depends on tags.
+    pub(super) async fn load_table_tags(
+        &self,
+        call: &Call,
+        principal: &Principal,
+        target: &mut Target,
+    ) -> Result<(), Error> {
+        let (Who::User(user), Target::Table(table)) = (&principal.who, target) else { return Ok(()) };
+        if !user.policy().is_some_and(Policy::tests_tags) {
+            return Ok(());
+        }
+        let read = TableCall::Read(TableRead::DescribeWithSettings(table.qualified_name()));
+        match self.tables(call, &read).boxed().await? {
+            Ok(TableResult::Read(TableAnswer::TableWithSettings(_, settings))) => table.tags = settings.tags,
+            // Below level 7, tables have no tags.
+            Ok(TableResult::Read(TableAnswer::Table(_))) | Err(TableError::NoTable(_)) => {}
+            _ => return Err(Error::new(Reason::Internal, "the table's tags can't be read")),
         }
         Ok(())
     }

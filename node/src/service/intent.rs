@@ -6,6 +6,7 @@
 //! Not here: whether a caller has these permissions (`authorization.rs`).
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 use braid_stream::catalog::Stream;
 use braid_stream::catalog_command::AttributeChange;
@@ -49,13 +50,31 @@ pub enum Target {
         name: String,
         created_s: Option<u64>,
     },
-    /// A lease table, or one of its indexes.
-    Table {
-        account: String,
-        region: String,
-        name: String,
-        index: Option<String>,
-    },
+    Table(TableTarget),
+}
+
+/// A lease table, or one of its indexes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TableTarget {
+    pub(super) account: String,
+    pub(super) region: String,
+    pub(super) name: String,
+    pub(super) index: Option<String>,
+    /// Tables are not in the catalog, so their tags are read only for a policy that tests tags.
+    pub(super) tags: BTreeMap<String, String>,
+}
+
+impl TableTarget {
+    /// The table as a request names it.
+    pub fn new(account: &str, region: &str, name: &str, index: Option<&str>) -> TableTarget {
+        let (account, region, name) = (account.into(), region.into(), name.into());
+        TableTarget { account, region, name, index: index.map(Into::into), tags: BTreeMap::new() }
+    }
+
+    /// The cluster's name for the table.
+    pub fn qualified_name(&self) -> String {
+        format!("{}.{}/{}", self.account, self.region, self.name)
+    }
 }
 
 /// An action on a target.
@@ -86,7 +105,7 @@ impl Target {
     pub(super) fn stream(&self) -> Option<&StreamName> {
         match self {
             Target::Stream(stream) | Target::Consumer { stream, .. } => Some(stream),
-            Target::Cluster | Target::Account { .. } | Target::Table { .. } => None,
+            Target::Cluster | Target::Account { .. } | Target::Table(_) => None,
         }
     }
 }

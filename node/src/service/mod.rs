@@ -82,7 +82,7 @@ pub use authorization::AuthorizationError;
 use autoscale::Scalers;
 pub use cluster::NodeSummary;
 use groups::Members;
-pub use intent::{Intent, Target};
+pub use intent::{Intent, TableTarget, Target};
 pub use load::SHARDS_MAX;
 pub use moves::{Moving, NodeStanding};
 use readers::Readers;

@@ -37,7 +37,7 @@ use crate::audit::{Event, Parameters};
 use crate::call::{Call, Certainty, Error, Origin, Reason, TableCall, TableResult};
 use crate::config::{is_account, is_region};
 use crate::memory::Unread;
-use crate::service::Target;
+use crate::service::{AuthorizationError, Intent, TableTarget, Target};
 
 /// The prefix of `X-Amz-Target`.
 pub const SERVICE: &str = "DynamoDB_20120810";
@@ -236,12 +236,17 @@ impl Asked<'_> {
     }
 
     /// The cluster's name for a table that a request names, by name or by ARN, if the caller may do this to it.
-    fn table(&self, operation: &str, name: Option<&str>) -> Result<String, TableFault> {
-        self.indexed_table(operation, name, None)
+    async fn table(&self, operation: &str, name: Option<&str>) -> Result<String, TableFault> {
+        self.indexed_table(operation, name, None).await
     }
 
     /// The same for a request that may read one of the table's indexes.
-    fn indexed_table(&self, operation: &str, name: Option<&str>, index: Option<&str>) -> Result<String, TableFault> {
+    async fn indexed_table(
+        &self,
+        operation: &str,
+        name: Option<&str>,
+        index: Option<&str>,
+    ) -> Result<String, TableFault> {
         let name = Input::required("TableName", name)?;
         let Caller { account, region } = &self.caller;
         let (region, account, name) = match name.strip_prefix("arn:") {
@@ -259,27 +264,19 @@ impl Asked<'_> {
             let text = "TableName must be at least 3 characters long and at most 255 characters long, of a-z, A-Z, 0-9, _, - and .";
             return Err(TableFault::invalid(text));
         }
-        self.allows(operation, account, region, name, index)?;
-        Ok(format!("{account}.{region}/{name}"))
+        let table = TableTarget::new(account, region, name, index);
+        let qualified = table.qualified_name();
+        self.allows(operation, table).await?;
+        Ok(qualified)
     }
 
-    fn allows(
-        &self,
-        operation: &str,
-        account: &str,
-        region: &str,
-        name: &str,
-        index: Option<&str>,
-    ) -> Result<(), TableFault> {
-        let target = Target::Table {
-            account: account.into(),
-            region: region.into(),
-            name: name.into(),
-            index: index.map(Into::into),
-        };
-        let verdict =
-            self.face.service.authorize_action(&self.call.principal, &format!("{SIGNED_FOR}:{operation}"), target);
-        verdict.map_err(|why| denied(why).into())
+    async fn allows(&self, operation: &str, table: TableTarget) -> Result<(), TableFault> {
+        let operation = Operation::find(SIGNED_FOR, operation).expect("every served operation has a row");
+        let verdict = self.face.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await;
+        verdict.map_err(|error| match error {
+            AuthorizationError::Denied { denied: why, .. } => denied(*why).into(),
+            AuthorizationError::Unresolved(error) => error.into(),
+        })
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
@@ -312,7 +309,10 @@ impl Asked<'_> {
     }
 
     async fn create(&self, input: Input<'_>) -> Answer {
-        let table = self.table("CreateTable", input.text("TableName")?)?;
+        let table = self.table("CreateTable", input.text("TableName")?).await?;
+        if !input.list("Tags")?.is_empty() {
+            self.table("TagResource", input.text("TableName")?).await?;
+        }
         let types = types(input, &BTreeMap::new())?;
         let schema = schema(input, &types)?;
         let mut indexes = BTreeMap::new();
@@ -331,7 +331,7 @@ impl Asked<'_> {
     }
 
     async fn delete(&self, input: Input<'_>) -> Answer {
-        let table = self.table("DeleteTable", input.text("TableName")?)?;
+        let table = self.table("DeleteTable", input.text("TableName")?).await?;
         let mut was = self.description(&table).await?;
         self.change(TableCommand::Delete { table }).await??;
         was["TableStatus"] = "DELETING".into();
@@ -339,12 +339,12 @@ impl Asked<'_> {
     }
 
     async fn describe(&self, input: Input<'_>) -> Answer {
-        let table = self.table("DescribeTable", input.text("TableName")?)?;
+        let table = self.table("DescribeTable", input.text("TableName")?).await?;
         Ok(json!({ "Table": self.description(&table).await? }))
     }
 
     async fn update(&self, input: Input<'_>) -> Answer {
-        let table = self.table("UpdateTable", input.text("TableName")?)?;
+        let table = self.table("UpdateTable", input.text("TableName")?).await?;
         let mut spec = self.described(&table).await?.0.spec;
         let settings = settings::from_update(input)?;
         let types = types(input, &known_types(&spec))?;
@@ -372,7 +372,7 @@ impl Asked<'_> {
 
     async fn list(&self, input: Input<'_>) -> Answer {
         let Caller { account, region } = &self.caller;
-        self.allows("ListTables", account, region, "*", None)?;
+        self.allows("ListTables", TableTarget::new(account, region, "*", None)).await?;
         let prefix = format!("{account}.{region}/");
         let after = input.text("ExclusiveStartTableName")?.map(|name| format!("{prefix}{name}"));
         let limit = input.count("Limit")?.unwrap_or(NAMES_MAX).clamp(1, NAMES_MAX);
@@ -390,7 +390,7 @@ impl Asked<'_> {
 
     /// These tables are replicated, and have no backups of their own.
     async fn backups(&self, operation: &str, input: Input<'_>) -> Answer {
-        let table = self.table(operation, input.text("TableName")?)?;
+        let table = self.table(operation, input.text("TableName")?).await?;
         self.described(&table).await?;
         if let Some(recovery) = input.object("PointInTimeRecoverySpecification")?
             && recovery.flag("PointInTimeRecoveryEnabled")? == Some(true)
@@ -413,7 +413,7 @@ impl Asked<'_> {
     /// TagResource, UntagResource or ListTagsOfResource.
     async fn tags(&self, operation: &str, input: Input<'_>) -> Answer {
         let arn = Input::required("ResourceArn", input.text("ResourceArn")?)?;
-        let table = self.table(operation, Some(arn))?;
+        let table = self.table(operation, Some(arn)).await?;
         let changes = match operation {
             "TagResource" => settings::added_tags(input)?,
             "UntagResource" => settings::removed_tags(input)?,
@@ -428,7 +428,7 @@ impl Asked<'_> {
     }
 
     async fn describe_ttl(&self, input: Input<'_>) -> Answer {
-        let table = self.table("DescribeTimeToLive", input.text("TableName")?)?;
+        let table = self.table("DescribeTimeToLive", input.text("TableName")?).await?;
         let ttl = match self.described(&table).await?.1.ttl_attribute {
             Some(attribute) => json!({ "TimeToLiveStatus": "ENABLED", "AttributeName": attribute }),
             None => json!({ "TimeToLiveStatus": "DISABLED" }),
@@ -437,7 +437,7 @@ impl Asked<'_> {
     }
 
     async fn update_ttl(&self, input: Input<'_>) -> Answer {
-        let table = self.table("UpdateTimeToLive", input.text("TableName")?)?;
+        let table = self.table("UpdateTimeToLive", input.text("TableName")?).await?;
         let (enabled, attribute) = settings::time_to_live(input)?;
         self.configure(table, vec![SettingChange::TimeToLive(enabled.then(|| attribute.into()))]).await?;
         Ok(json!({ "TimeToLiveSpecification": { "Enabled": enabled, "AttributeName": attribute } }))
@@ -451,7 +451,7 @@ impl Asked<'_> {
     }
 
     async fn get(&self, input: Input<'_>) -> Answer {
-        let table = self.table("GetItem", input.text("TableName")?)?;
+        let table = self.table("GetItem", input.text("TableName")?).await?;
         let key = Input::required("Key", input.item("Key")?)?;
         let projection = input.projection()?;
         let found = self.items(vec![(table, key)]).await?.pop().flatten();
@@ -463,7 +463,7 @@ impl Asked<'_> {
         let asked = Input::required("RequestItems", input.object("RequestItems")?)?;
         let (mut keys, mut shown) = (Vec::new(), Vec::new());
         for (name, of) in asked.fields() {
-            let (table, of) = (self.table("BatchGetItem", Some(name))?, Input::of(of)?);
+            let (table, of) = (self.table("BatchGetItem", Some(name)).await?, Input::of(of)?);
             let projection = of.projection()?;
             for key in of.list("Keys")? {
                 keys.push((table.clone(), json::item(key)?));
@@ -487,7 +487,7 @@ impl Asked<'_> {
         input: Input<'_>,
         what: impl Fn(Item, Input<'_>) -> Result<What, String>,
     ) -> Answer {
-        let table = self.table(operation, input.text("TableName")?)?;
+        let table = self.table(operation, input.text("TableName")?).await?;
         let name = if operation == "PutItem" { "Item" } else { "Key" };
         let what = what(Input::required(name, input.item(name)?)?, input)?;
         let touched = match &what {
@@ -525,7 +525,7 @@ impl Asked<'_> {
         let asked = Input::required("RequestItems", input.object("RequestItems")?)?;
         let mut writes = Vec::new();
         for (name, requests) in asked.fields() {
-            let table = self.table("BatchWriteItem", Some(name))?;
+            let table = self.table("BatchWriteItem", Some(name)).await?;
             let raw::Raw::List(requests) = requests else {
                 return Err(TableFault::invalid(format!("RequestItems: {name} is a list")));
             };
@@ -560,7 +560,7 @@ impl Asked<'_> {
                 "ConditionCheck" => ("ConditionCheckItem", What::Check(key("Key")?)),
                 _ => return Err(TableFault::invalid(format!("TransactItems: {kind} is not known"))),
             };
-            let table = self.table(operation, of.text("TableName")?)?;
+            let table = self.table(operation, of.text("TableName")?).await?;
             writes.push(Write { table, what, condition: of.condition()? });
             returns_item.push(of.text("ReturnValuesOnConditionCheckFailure")? == Some("ALL_OLD"));
         }
@@ -596,7 +596,7 @@ impl Asked<'_> {
     }
 
     async fn scan(&self, operation: &str, input: Input<'_>) -> Answer {
-        let table = self.indexed_table(operation, input.text("TableName")?, input.text("IndexName")?)?;
+        let table = self.indexed_table(operation, input.text("TableName")?, input.text("IndexName")?).await?;
         // All items are in the first segment of a parallel scan: the others are empty.
         if input.count("Segment")?.unwrap_or(0) > 0 {
             return Ok(json!({ "Items": [], "Count": 0, "ScannedCount": 0 }));

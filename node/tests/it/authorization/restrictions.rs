@@ -26,6 +26,7 @@ async fn restrictions_hold_and_least_privilege_works() {
     Box::pin(iterators_and_tokens_stand_for_their_stream(&node)).await;
     Box::pin(kcl_needs_only_its_consumers_and_indexes(&node)).await;
     Box::pin(a_deny_holds_wherever_its_effect_can_be_had(&node)).await;
+    Box::pin(a_tables_tags_count(&node)).await;
     Box::pin(a_dry_run_fails_as_the_call_would(&node)).await;
     Box::pin(resource_policies_are_applied_or_refused(&node)).await;
     Box::pin(a_tenant_stays_within_its_account_and_quota(&node)).await;
@@ -110,6 +111,23 @@ async fn a_deny_holds_wherever_its_effect_can_be_had(node: &Secured) {
     }
     let unknown = node.set_user(HOME, "ann", &[statement("Deny", "*", arn("${aws:userid}"))]).await.unwrap_err();
     assert!(unknown.message().contains("unknown policy variable"), "{unknown}");
+}
+
+async fn a_tables_tags_count(node: &Secured) {
+    let is_live = json!({ "StringEquals": { "aws:ResourceTag/stage": "live" } });
+    let key = node.user(HOME, "tester", &[everything(), with(statement("Deny", "*", "*"), "Condition", is_live)]).await;
+    for stage in ["live", "test"] {
+        let table = json!({
+            "TableName": stage,
+            "BillingMode": "PAY_PER_REQUEST",
+            "AttributeDefinitions": [{ "AttributeName": "k", "AttributeType": "S" }],
+            "KeySchema": [{ "AttributeName": "k", "KeyType": "HASH" }],
+            "Tags": [{ "Key": "stage", "Value": stage }],
+        });
+        node.aws(&key, "dynamodb:CreateTable", table).await.unwrap();
+    }
+    node.refuses(&key, "dynamodb:DeleteTable", json!({ "TableName": "live" }), DENIED).await;
+    node.aws(&key, "dynamodb:DeleteTable", json!({ "TableName": "test" })).await.unwrap();
 }
 
 async fn a_dry_run_fails_as_the_call_would(node: &Secured) {
