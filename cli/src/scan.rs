@@ -72,13 +72,15 @@ struct Reader {
     /// Where to continue if the iterator is lost.
     from: Position,
     iterator: Option<String>,
+    /// The iterator was replaced since the last page.
+    renewed: bool,
     node: usize,
     channel: Option<BraidClient<Channel>>,
 }
 
 impl Reader {
     fn new(scan: Scan, shard: ShardId, from: Position) -> Reader {
-        Reader { scan, shard, from, iterator: None, node: 0, channel: None }
+        Reader { scan, shard, from, iterator: None, renewed: false, node: 0, channel: None }
     }
 
     async fn run(mut self, out: mpsc::Sender<Page>) {
@@ -145,6 +147,7 @@ impl Reader {
             self.from = Position::AfterSequence(number);
         }
         self.iterator = Some(answer.next_shard_iterator.clone());
+        self.renewed = false;
         Ok(())
     }
 
@@ -152,7 +155,12 @@ impl Reader {
     fn after(&mut self, status: &Status, since_success: Duration) -> Option<Failure> {
         let exit = match status.code() {
             Code::ResourceExhausted => return None, // throttled: retry later
-            Code::FailedPrecondition if self.iterator.take().is_some() => return None, // expired: get a new one
+            // The iterator may have expired. If a new one fails too, the cause is another, such as a missing cluster key.
+            Code::FailedPrecondition if self.iterator.take().is_some() && !self.renewed => {
+                self.renewed = true;
+                return None;
+            }
+            Code::FailedPrecondition | Code::Unauthenticated | Code::PermissionDenied => Exit::Refused,
             Code::NotFound => Exit::NotFound,
             Code::InvalidArgument => Exit::Usage,
             Code::DataLoss => Exit::Failed,

@@ -349,7 +349,7 @@ impl Consumer {
     ///
     /// # Errors
     /// Some shard could not be read for [`ConsumerOptions::give_up_after`], or no retry can help: the stream was
-    /// deleted.
+    /// deleted, the access key is revoked or may not read it, or the node can't decrypt it.
     pub async fn next(&mut self) -> Option<Result<ShardRecords, Error>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -73,8 +73,6 @@ pub(super) struct Reader {
     interrupted: Option<Instant>,
     /// A node has answered after an interruption, and `out` does not know it yet.
     recovered: bool,
-    /// A node has answered at least once.
-    served: bool,
     /// The shard was read to its tip once.
     at_tip: bool,
 }
@@ -104,7 +102,6 @@ impl Reader {
             attempts: 0,
             interrupted: None,
             recovered: false,
-            served: false,
             at_tip: false,
         }
     }
@@ -358,7 +355,7 @@ impl Reader {
 
     /// A node has answered. Returns whether reading was interrupted before.
     fn is_served(&mut self) -> bool {
-        (self.interrupted, self.served) = (None, true);
+        self.interrupted = None;
         let resumed = std::mem::take(&mut self.attempts) > 0;
         self.recovered |= resumed;
         resumed
@@ -383,9 +380,10 @@ impl Reader {
     /// The error to stop with if a retry is useless.
     fn hopeless(&self, failure: &Failure) -> Option<Error> {
         let final_reasons = [Reason::InvalidArgument, Reason::StreamNotFound, Reason::ShardNotFound];
-        // A denial may pass: somebody mends a policy, or the node has not heard of it yet.
-        let never_allowed = failure.reason == Reason::PermissionDenied && !self.served;
-        let refused = failure.is_answer() && (final_reasons.contains(&failure.reason) || never_allowed);
+        // Only an operator can fix these. A node that is not sure of its copy of the access keys gives another reason.
+        let locked_out = [Reason::Unauthenticated, Reason::PermissionDenied, Reason::NoStreamKey];
+        let refused =
+            failure.is_answer() && (final_reasons.contains(&failure.reason) || locked_out.contains(&failure.reason));
         refused.then(|| self.unread(failure).retry(false, Duration::ZERO))
     }
 
