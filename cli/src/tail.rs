@@ -1,8 +1,12 @@
 //! `braid tail`: prints records as they arrive, from all shards of a stream, until interrupted.
 
-use std::io::{self, Write};
+mod pipe;
 
-use braid_client::{Client, ConsumerOptions, Event, GroupOptions, ShardId, ShardRecords};
+use std::io::{self, Write};
+use std::pin::pin;
+use std::time::Duration;
+
+use braid_client::{Client, ConsumerOptions, Event, GroupConsumer, GroupOptions, Record, ShardId, ShardRecords};
 use braid_env::time::unix_ms;
 
 use crate::connect::Endpoints;
@@ -12,6 +16,7 @@ use crate::interrupt;
 use crate::moment::Moment;
 use crate::output::{Format, note};
 use crate::shown::Shown;
+use pipe::Pipe;
 
 /// Follow a stream: print records as they arrive
 ///
@@ -46,12 +51,12 @@ pub struct Args {
     until: Option<Moment>,
 
     /// Read as a member of this consumer group: members share the shards, and the group continues where it was. A new
-    /// group begins at --from or --since
+    /// group begins at --from or --since. Only printed records are committed
     #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "shard"])]
     group: Option<String>,
 
     /// With --group: the name of this member. A member that is stopped and started again under its name within 15 seconds
-    /// keeps its shards. Without a name, the others get them at once
+    /// keeps its shards. Without a name, the others get them at once. A running member of this name exits with an error
     #[arg(long, value_name = "NAME", requires = "group")]
     member: Option<String>,
 
@@ -59,7 +64,7 @@ pub struct Args {
     #[arg(long)]
     shard: Option<String>,
 
-    /// Only records with this partition key
+    /// Only records with this partition key. Not with --group
     #[arg(long, short)]
     key: Option<String>,
 
@@ -88,6 +93,12 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
             return Err(Failure::usage("--until is in the past: say where to begin with --since or --from"));
         }
         return get::run(args.ended(), endpoints, format).await;
+    }
+    if args.group.is_some() && args.key.is_some() {
+        return Err(Failure::usage(
+            "--key can't be used with --group: the group would skip the records of all other keys",
+        )
+        .hint("Leave out --group to follow one key, or filter the output of -o json."));
     }
     let client = interrupt::unless_interrupted(endpoints.connect()).await?;
     if let Some(group) = &args.group {
@@ -118,8 +129,13 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let mut consumer = client.consumer(&args.stream, options).await?;
 
     let mut left = args.limit.unwrap_or(u64::MAX);
+    let pipe = Pipe::stdout(args.limit.is_some())?;
     while left > 0 {
-        let Some(event) = consumer.next_event().await else {
+        let event = tokio::select! {
+            event = consumer.next_event() => event,
+            error = pipe.closed() => return Err(error.into()),
+        };
+        let Some(event) = event else {
             note(format, &format!("Every shard of {} is closed and read to its end.", args.stream));
             return Ok(());
         };
@@ -132,7 +148,8 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
             _ => continue,
         };
         if wanted.is_none_or(|wanted| wanted == batch.shard) {
-            left -= print(&batch, &args, left, format)?;
+            note_missed(&batch, format);
+            left -= print(batch.shard, &batch.records, &args, left, format)?;
         }
     }
     Ok(())
@@ -152,25 +169,64 @@ async fn share(client: &Client, group: &str, args: &Args, format: Format) -> Res
     let stream = client.stream(&args.stream);
     let joined = async { Ok(stream.group(group, options).await?) };
     let mut member = interrupt::unless_interrupted(joined).await?;
-    let interrupted = interrupt::stopped();
-    tokio::pin!(interrupted);
-    let mut left = args.limit.unwrap_or(u64::MAX);
-    let ended = loop {
-        if left == 0 {
-            break Ok(());
-        }
-        let batch = tokio::select! {
-            batch = member.next() => batch?,
-            () = &mut interrupted => break Err(interrupt::failure("interrupted")),
-        };
-        left -= print(&batch, args, left, format)?;
-        member.done();
-    };
+    let ended = consume(&mut member, args, format).await;
     match args.member {
         Some(_) => member.stop().await,
         None => member.leave().await,
     }
     ended
+}
+
+/// How long the reader of a pipe has to finish its batch after Ctrl-C or SIGTERM.
+const FINISH_BATCH: Duration = Duration::from_secs(1);
+
+/// Prints the member's records, and commits exactly those that were delivered.
+async fn consume(member: &mut GroupConsumer, args: &Args, format: Format) -> Result<(), Failure> {
+    let mut pipe = Pipe::stdout(args.limit.is_some())?;
+    let mut interrupted = pin!(interrupt::stopped());
+    let mut left = args.limit.unwrap_or(u64::MAX);
+    while left > 0 {
+        let batch = tokio::select! {
+            biased;
+            () = &mut interrupted => return Err(interrupt::failure("interrupted")),
+            error = pipe.closed() => return Err(error.into()),
+            batch = member.next() => batch?,
+        };
+        note_missed(&batch, format);
+        let count = left.min(batch.records.len() as u64) as usize;
+        let mut delivery = pin!(deliver(&mut pipe, batch.shard, &batch.records[..count], args, format));
+        tokio::select! {
+            delivered = &mut delivery => delivered?,
+            () = &mut interrupted => {
+                if let Ok(Ok(())) = tokio::time::timeout(FINISH_BATCH, delivery).await {
+                    member.done_up_to(&batch, count)?;
+                }
+                return Err(interrupt::failure("interrupted"));
+            }
+        }
+        member.done_up_to(&batch, count)?;
+        left -= count as u64;
+    }
+    Ok(())
+}
+
+/// Prints records, and waits until the reader of a pipe has them.
+///
+/// An empty pipe proves little: `head -3` reads a hundred lines at once, and drops 97. So the last record is written on its own.
+/// A reader that comes back for it has used up the others.
+async fn deliver(
+    pipe: &mut Pipe,
+    shard: ShardId,
+    records: &[Record],
+    args: &Args,
+    format: Format,
+) -> Result<(), Failure> {
+    let (first, last) = records.split_at(records.len().saturating_sub(1));
+    for part in [first, last].into_iter().filter(|part| !part.is_empty()) {
+        print(shard, part, args, u64::MAX, format)?;
+        pipe.drained().await?;
+    }
+    Ok(())
 }
 
 impl Args {
@@ -186,15 +242,18 @@ impl Args {
     }
 }
 
-/// Prints up to `most` of the records; returns how many it printed.
-fn print(batch: &ShardRecords, args: &Args, most: u64, format: Format) -> Result<u64, Failure> {
+fn note_missed(batch: &ShardRecords, format: Format) {
     if batch.missed > 0 {
         let lost = format!("{}: {} records were removed by retention before they were read", batch.shard, batch.missed);
         note(format, &lost);
     }
+}
+
+/// Prints up to `most` of the records; returns how many it printed.
+fn print(shard: ShardId, records: &[Record], args: &Args, most: u64, format: Format) -> Result<u64, Failure> {
     let mut out = io::BufWriter::new(io::stdout().lock());
     let mut printed = 0;
-    for record in &batch.records {
+    for record in records {
         if args.key.as_ref().is_some_and(|key| *key != record.partition_key) {
             continue;
         }
@@ -208,7 +267,7 @@ fn print(batch: &ShardRecords, args: &Args, most: u64, format: Format) -> Result
             continue;
         }
         let shown = Shown {
-            shard: batch.shard,
+            shard,
             number: record.sequence_number,
             arrival_ms: unix_ms(record.arrival),
             key: &record.partition_key,

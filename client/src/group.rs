@@ -35,7 +35,7 @@ use crate::caller::{Reason, Repeat, backoff};
 use crate::client::Client;
 use crate::consumer::{ConsumerOptions, Event, Item, Out, Position, ShardRecords, read_shard};
 use crate::error::{Error, ErrorKind};
-use crate::options::{refused, setters};
+use crate::options::{refused, setters, within};
 use crate::stream::StreamHandle;
 use crate::wire;
 
@@ -117,6 +117,8 @@ pub struct GroupConsumer {
     shared: Arc<Shared>,
     /// The batch that the application processes.
     under_way: Option<(ShardId, u64)>,
+    /// Its [`extent`].
+    extent: (Option<SequenceNumber>, usize),
     manual: bool,
     /// The names of the group and of its stream.
     of: (String, Arc<str>),
@@ -247,7 +249,17 @@ impl GroupConsumer {
         let next = worker.beat().await?;
         let of = (group.to_owned(), worker.stream.clone());
         let worker = task::spawn(worker.run(woken, next));
-        Ok(GroupConsumer { items, rest: None, batch_max, shared, under_way: None, manual, of, worker })
+        Ok(GroupConsumer {
+            items,
+            rest: None,
+            batch_max,
+            shared,
+            under_way: None,
+            extent: (None, 0),
+            manual,
+            of,
+            worker,
+        })
     }
 
     /// Returns the next records of any of the member's shards. The batch before counts as processed then, and the member says so
@@ -287,6 +299,7 @@ impl GroupConsumer {
                 held.progress = held.returned;
             }
             self.under_way = Some((batch.shard, reading));
+            self.extent = extent(&batch);
             return Ok(batch);
         }
     }
@@ -307,8 +320,37 @@ impl GroupConsumer {
         }
     }
 
-    /// With [`GroupOptions::manual`]: everything up to this record of the shard is processed. Ignored if the member has lost
-    /// the shard.
+    /// Says that only the first `count` records of the last batch are processed. The others come again: from
+    /// [`next`](GroupConsumer::next), or to the member that gets the shard. The records of an aggregate share one sequence number,
+    /// so an aggregate is committed only when all of them are processed.
+    ///
+    /// # Errors
+    /// `InvalidArgument`: `batch` is not the unchanged batch in progress, or has fewer than `count` records. Then nothing of the
+    /// batch in progress counts as processed.
+    pub fn done_up_to(&mut self, batch: &ShardRecords, count: usize) -> Result<(), Error> {
+        let unfinished = self.begin_batch();
+        if unfinished.batch != Some((batch.shard, batch.reading)) || extent(batch) != self.extent {
+            return Err(Error::new(ErrorKind::InvalidArgument, "this is not the batch in progress, or it was changed"));
+        }
+        within("count", count, 0..=batch.records.len())?;
+        let (processed, remaining) = batch.records.split_at(count);
+        if let Some(next) = remaining.first() {
+            let after =
+                processed.iter().map(|record| record.sequence_number).rfind(|number| *number < next.sequence_number);
+            if let Some(held) =
+                self.shared.lock().held.get_mut(&batch.shard).filter(|held| held.reading == batch.reading)
+            {
+                held.returned = after.map(|after| Progress { after: Some(after), finished: false });
+            }
+            let empty = || ShardRecords { records: Vec::new(), missed: 0, children: batch.children.clone(), ..*batch };
+            self.rest.get_or_insert_with(empty).records.splice(..0, remaining.iter().cloned());
+        }
+        self.finish(unfinished);
+        Ok(())
+    }
+
+    /// With [`GroupOptions::manual`]: everything up to this record of the shard is processed, including all records of
+    /// its aggregate. Ignored if the member has lost the shard.
     pub fn processed(&self, shard: ShardId, record: SequenceNumber) {
         let finished = |before: Option<Progress>| before.is_some_and(|it| it.finished);
         self.report(shard, |before| Progress { after: Some(record), finished: finished(before) });
@@ -425,6 +467,7 @@ impl Worker {
                     if !error.is_retryable()
                         && error.certainly_not_done()
                         && (error.reason() != Some(Reason::PermissionDenied)
+                            || self.shared.lock().is_ending()
                             || heard.elapsed() >= self.options.session) =>
                 {
                     let _ = self.out.send(Err(error)).await; // the application may be gone
@@ -471,11 +514,11 @@ impl Worker {
         }
         let epochs: BTreeMap<ShardId, u64> = leases.iter().map(|lease| (lease.shard, lease.epoch)).collect();
         state.held.retain(|shard, held| epochs.get(shard) == Some(&held.epoch));
+        if state.is_ending() {
+            return Ok(Duration::ZERO); // the last heartbeat reports `given_up`
+        }
         let given_up = std::mem::take(&mut state.given_up);
         for lease in leases {
-            if state.is_ending() {
-                break;
-            }
             if !state.held.contains_key(&lease.shard) {
                 state.readings += 1;
                 let known = given_up.get(&lease.shard).filter(|(epoch, _)| *epoch == lease.epoch).map(|it| it.1);
@@ -547,6 +590,11 @@ pub(crate) struct Lease {
     pub position: Position,
     pub group: Option<GroupId>,
     pub release: bool,
+}
+
+/// A batch's first sequence number and its length, which tell it from the other batches of its shard.
+fn extent(batch: &ShardRecords) -> (Option<SequenceNumber>, usize) {
+    (batch.records.first().map(|record| record.sequence_number), batch.records.len())
 }
 
 /// Divides a batch after `most` records, or after the aggregate that the last one of them is in.
