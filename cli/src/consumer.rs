@@ -3,9 +3,9 @@
 //! Owns how the shards' reports become one line for each reader. The shards' leaders measure.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use braid_client::{Client, Reader, ReaderLag, RegisteredConsumer, ShardId, StreamContents};
+use braid_client::{Client, Reader, ReaderLag, RegisteredConsumer, ShardContents, ShardId, StreamContents};
 use serde_json::{Value, json};
 
 use crate::connect::Endpoints;
@@ -210,8 +210,39 @@ async fn contents(client: &Client, stream: &str, format: Format) -> Result<Strea
     Ok(contents)
 }
 
+/// The shards' leaders learn of a new consumer group within five seconds, if all nodes respond.
+const GROUP_KNOWN_WITHIN: Duration = Duration::from_secs(15);
+const POLL: Duration = Duration::from_millis(250);
+
+/// If `name` is a consumer group that `contents` lacks, waits until the shards report it.
+async fn wait_for_group(
+    client: &Client,
+    stream: &str,
+    name: &str,
+    mut contents: StreamContents,
+) -> Result<StreamContents, Failure> {
+    let reader = Reader::Client(name.to_owned());
+    let reports = |shard: &ShardContents| shard.readers.iter().any(|lag| lag.reader == reader);
+    if contents.shards.iter().any(reports) || client.consumer_groups(stream, Some(name)).await.is_err() {
+        return Ok(contents);
+    }
+    let start = Instant::now();
+    while contents.shards.is_empty() || !contents.shards.iter().all(reports) {
+        if start.elapsed() >= GROUP_KNOWN_WITHIN {
+            let message = format!("group {name} exists, but the shards' leaders don't know its lag yet");
+            return Err(Failure::new(Exit::Unreachable, message).hint("Try again in a minute."));
+        }
+        tokio::time::sleep(POLL).await;
+        contents = client.stream_contents(stream, None).await?;
+    }
+    Ok(contents)
+}
+
 async fn lag(client: &Client, args: &LagArgs, format: Format) -> Result<(), Failure> {
-    let contents = contents(client, &args.stream, format).await?;
+    let mut contents = contents(client, &args.stream, format).await?;
+    if let Some(name) = &args.consumer {
+        contents = wait_for_group(client, &args.stream, name, contents).await?;
+    }
     let mut lags: Vec<(ShardId, Lag)> = Vec::new();
     for shard in &contents.shards {
         for of_shard in &shard.readers {
