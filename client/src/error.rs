@@ -185,6 +185,7 @@ impl ErrorKind {
             Reason::Unspecified | Reason::Internal | Reason::Damaged => ErrorKind::Internal,
             Reason::StreamExists
             | Reason::NoStreamKey
+            | Reason::MemberFenced
             | Reason::ProducerFenced
             | Reason::ProducerForgotten
             | Reason::NumberPassed

@@ -15,6 +15,7 @@
 //! Deliberately absent: who gets which shard. The cluster decides that. `transform.rs` stores what is made of the records.
 
 mod transform;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,29 +23,27 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::task::{self, JoinHandle};
-use braid_env::time::{self, Instant};
+use braid_env::time::Instant;
 use braid_env::{random, watch};
 use braid_probe::{Bug, Mark, planted, reachable};
-use braid_proto::v1;
 use braid_stream::{GroupId, SequenceNumber};
 use tokio::sync::{Semaphore, mpsc};
-use tracing::debug;
 
 use crate::admin::shards::ShardId;
-use crate::caller::{Reason, Repeat, backoff};
 use crate::client::Client;
-use crate::consumer::{ConsumerOptions, Event, Item, Out, Position, ShardRecords, read_shard};
+use crate::consumer::{ConsumerOptions, Event, Item, Out, Position, ShardRecords};
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, within};
 use crate::stream::StreamHandle;
-use crate::wire;
+use worker::{FETCHES, Worker};
 
 /// Settings of a [`GroupConsumer`]. Each field has a method of the same name, for chains.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupOptions {
     /// The member's name: 1 to 128 characters of `[a-zA-Z0-9_.-]`, unique in the group. By default random. Under a name that
-    /// stays the same, a member that restarts within its session gets its shards back at once.
+    /// stays the same, a member that restarts within its session gets its shards back at once. If a live member has the name,
+    /// the new one fences it: the older one ends with [`MemberFenced`](crate::Reason::MemberFenced).
     pub member: String,
     /// Where a new group begins: `TrimHorizon`, `Latest` or `AtTimestamp`. Ignored if the group exists.
     pub start: Position,
@@ -141,6 +140,7 @@ enum Ending {
 
 struct State {
     held: BTreeMap<ShardId, Held>,
+    incarnation: Option<u64>,
     /// The number of the last reading. What an earlier reading of a shard has left in the channel is not returned.
     readings: u64,
     session: Duration,
@@ -227,6 +227,7 @@ impl GroupConsumer {
         let (manual, (news, woken)) = (options.manual, watch::channel(()));
         let state = State {
             held: BTreeMap::new(),
+            incarnation: None,
             readings: 0,
             session: options.session,
             heard: None,
@@ -267,7 +268,8 @@ impl GroupConsumer {
     /// the member has no shards. Cancel-safe.
     ///
     /// # Errors
-    /// Final: the stream was deleted, or a shard can't be read for a reason that no retry can help.
+    /// Final: a newer member has taken this one's name ([`MemberFenced`](crate::Reason::MemberFenced)), the stream was deleted, or a shard
+    /// can't be read for a reason that no retry can help.
     pub async fn next(&mut self) -> Result<ShardRecords, Error> {
         self.done();
         loop {
@@ -374,6 +376,12 @@ impl GroupConsumer {
         self.shared.lock().held.keys().copied().collect()
     }
 
+    /// Tells this member from others of its name: one that joins later has a higher incarnation, and fences this one. `None`
+    /// while the cluster is below feature level 7, where members are not fenced.
+    pub fn incarnation(&self) -> Option<u64> {
+        self.shared.lock().incarnation
+    }
+
     /// Takes the last batch out of the application's hands: it doesn't count as processed until [`finish`](GroupConsumer::finish).
     fn begin_batch(&mut self) -> Unfinished {
         Unfinished { shared: self.shared.clone(), batch: self.under_way.take() }
@@ -421,165 +429,6 @@ impl fmt::Debug for GroupConsumer {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no panic while locked")
-    }
-}
-
-/// Polls under way at the same time.
-const FETCHES: usize = 16;
-
-struct Worker {
-    client: Client,
-    stream: Arc<str>,
-    group: String,
-    options: GroupOptions,
-    reading: Arc<ConsumerOptions>,
-    fetches: Arc<Semaphore>,
-    shared: Arc<Shared>,
-    out: Out,
-}
-
-impl Worker {
-    async fn run(mut self, mut woken: watch::Receiver<()>, mut next: Duration) {
-        let (mut attempt, mut heard) = (0, Instant::now());
-        loop {
-            tokio::select! {
-                biased;
-                // `leave` closes the channel, too, and then there is something left to say.
-                () = self.out.closed(), if !self.shared.lock().is_ending() => {
-                    if !self.shared.lock().is_ending() {
-                        return;
-                    }
-                }
-                _ = woken.changed() => {}
-                () = time::sleep(next) => {}
-            }
-            next = match self.beat().await {
-                Ok(_) if self.shared.lock().ended => return,
-                Ok(next) => {
-                    (attempt, heard) = (0, Instant::now());
-                    next
-                }
-                Err(error) if self.shared.lock().is_ending() && heard.elapsed() >= self.options.session => {
-                    return debug!(%error, "the session has ended by itself");
-                }
-                // A policy may be mended within the session. After that, the member has lost its shards anyway.
-                Err(error)
-                    if !error.is_retryable()
-                        && error.certainly_not_done()
-                        && (error.reason() != Some(Reason::PermissionDenied)
-                            || self.shared.lock().is_ending()
-                            || heard.elapsed() >= self.options.session) =>
-                {
-                    let _ = self.out.send(Err(error)).await; // the application may be gone
-                    // Its shards' tasks would keep the channel open, and `next` would wait for ever.
-                    self.shared.lock().held.clear();
-                    return;
-                }
-                Err(error) => {
-                    debug!(group = self.group, %error, "a heartbeat was not answered");
-                    self.shared.lock().give_up_if_silent();
-                    attempt += 1;
-                    backoff::wait(attempt, error.retry_after(), &mut random::below)
-                }
-            };
-        }
-    }
-
-    /// Sends a heartbeat, and follows the answer. Returns when to send the next one.
-    async fn beat(&mut self) -> Result<Duration, Error> {
-        let sent = Instant::now();
-        // The application may end the member while this heartbeat is under way.
-        let is_last = self.shared.lock().is_ending();
-        let (request, said) = self.request();
-        // A lost heartbeat is repeated soon, with newer facts. Within this time, another node is asked if one is silent: a member
-        // once stayed with a frozen node until its session was over.
-        let caller = self.client.caller.within(self.options.session / 2);
-        let answer = caller.call(Repeat::Idempotent, request, |mut node, request| async move {
-            node.consumer_group_heartbeat(request).await
-        });
-        let answer = answer.await?;
-        let mut leases = Vec::new();
-        for lease in answer.leases {
-            leases.push(wire::lease(lease).map_err(|e| e.in_answer_to("ConsumerGroupHeartbeat"))?);
-        }
-        let mut state = self.shared.lock();
-        state.heard = Some(sent);
-        state.ended = is_last;
-        for (shard, epoch, progress) in said {
-            if let Some(held) =
-                state.held.get_mut(&shard).filter(|it| it.epoch == epoch && it.progress == Some(progress))
-            {
-                held.progress = None;
-            }
-        }
-        let epochs: BTreeMap<ShardId, u64> = leases.iter().map(|lease| (lease.shard, lease.epoch)).collect();
-        state.held.retain(|shard, held| epochs.get(shard) == Some(&held.epoch));
-        if state.is_ending() {
-            return Ok(Duration::ZERO); // the last heartbeat reports `given_up`
-        }
-        let given_up = std::mem::take(&mut state.given_up);
-        for lease in leases {
-            if !state.held.contains_key(&lease.shard) {
-                state.readings += 1;
-                let known = given_up.get(&lease.shard).filter(|(epoch, _)| *epoch == lease.epoch).map(|it| it.1);
-                let held = self.begin(&lease, known, state.readings);
-                state.held.insert(lease.shard, held);
-            }
-            state.held.get_mut(&lease.shard).expect("it is there").asked |= lease.release;
-        }
-        let may_release = state.held.values().any(|held| held.asked && held.returned.is_none());
-        Ok(if may_release { Duration::ZERO } else { Duration::from_millis(answer.next_ms.into()) })
-    }
-
-    /// The next heartbeat, and the progress in it.
-    fn request(&self) -> (v1::ConsumerGroupHeartbeatRequest, Vec<(ShardId, u64, Progress)>) {
-        let state = self.shared.lock();
-        let (mut progress, mut said) = (Vec::new(), Vec::new());
-        for (shard, held) in &state.held {
-            let released = held.asked && held.returned.is_none();
-            if held.progress.is_none() && !released {
-                continue;
-            }
-            said.extend(held.progress.map(|it| (*shard, held.epoch, it)));
-            let it = held.progress.unwrap_or(Progress { after: None, finished: false });
-            progress.push(said_of(*shard, held.epoch, it, released));
-        }
-        // The cluster takes them if nobody else has had the shard.
-        progress.extend(state.given_up.iter().map(|(shard, (epoch, it))| said_of(*shard, *epoch, *it, false)));
-        let (kind, sequence_number, timestamp_ms) = wire::position(self.options.start);
-        let request = v1::ConsumerGroupHeartbeatRequest {
-            stream_name: self.stream.to_string(),
-            group_name: self.group.clone(),
-            member: self.options.member.clone(),
-            starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
-            progress,
-            session_ms: u32::try_from(self.options.session.as_millis()).unwrap_or(u32::MAX),
-            leaves: state.ending == Some(Ending::Leaves),
-        };
-        (request, said)
-    }
-
-    /// Begins to read a shard. `known`: what the member has processed under the same lease, and perhaps not reported.
-    fn begin(&self, lease: &Lease, known: Option<Progress>, reading: u64) -> Held {
-        let position = match known.and_then(|it| it.after) {
-            Some(after) if !planted(Bug::ProcessedAgain) => Position::AfterSequence(after),
-            _ => lease.position,
-        };
-        debug!(group = self.group, shard = %lease.shard, "holds the shard from {position:?}");
-        let (client, stream, out) = (self.client.clone(), self.stream.clone(), self.out.of_reading(reading));
-        let (shard, options, fetches) = ((lease.shard, lease.group), self.reading.clone(), self.fetches.clone());
-        let task = task::spawn(read_shard(client, stream, shard, position, options, fetches, out));
-        Held { epoch: lease.epoch, reading, progress: known, returned: None, begun: false, asked: false, task }
-    }
-}
-
-fn said_of(shard: ShardId, epoch: u64, it: Progress, released: bool) -> v1::ShardProgress {
-    v1::ShardProgress {
-        shard_id: shard.to_string(),
-        epoch,
-        sequence_number: it.after.map(|number| number.to_string()).unwrap_or_default(),
-        finished: it.finished,
-        released,
     }
 }
 

@@ -157,6 +157,7 @@ marks! {
     AppliedTrim "apply.trim" Reachable "a trim is applied";
     AppliedOpenProducer "apply.open_producer" Reachable "a new run of a producer begins";
     NumberRepeated "apply.number_repeated" Reachable "records arrive in the log although their numbers are stored";
+    MemberFenced "apply.member_fenced" Reachable "a member sends a heartbeat after a newer one has taken its name";
     ProducerFenced "apply.producer_fenced" Reachable "a run of a producer writes after a newer one has begun";
     OnlyProducerKept "apply.only_producer_kept" Reachable "somebody writes to a stream that takes another producer's records";
     NumbersMerged "apply.numbers_merged" Sometimes "a merged shard takes over a producer's numbers from both parents";

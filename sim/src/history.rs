@@ -476,6 +476,11 @@ pub enum Note {
     /// How far the stream's consumer group is, as the cluster says: the last record processed, and whether the shard is
     /// finished.
     GroupPlaces { stream: Arc<str>, places: Vec<(SequenceNumber, bool)> },
+    /// A second process has joined under the name of a live member. `older` and `newer` are their incarnations. `older_served`:
+    /// the older one still returned records a whole session later.
+    MemberReplaced { stream: Arc<str>, member: String, older: u64, newer: u64, older_served: bool },
+    /// The newest process of a member name was told that it is fenced.
+    NewestFenced { stream: Arc<str>, client: ClientId },
     /// A remark for the story.
     Remark(String),
 }

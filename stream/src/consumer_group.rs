@@ -10,6 +10,8 @@
 //!
 //! Not here: who is alive. The leader of the group that has this state knows it, and says so to [`plan`].
 
+mod incarnations;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Deref;
@@ -22,6 +24,7 @@ use crate::level::Level;
 use crate::limits::{CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX};
 use crate::name::{ConsumerName, MemberName};
 use crate::sequence::SequenceNumber;
+pub use incarnations::{Incarnations, Join};
 
 /// Where a consumer group begins to read.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -78,6 +81,9 @@ pub struct ConsumerGroups {
     /// A section of its own, because it came later.
     #[serde(skip)]
     pub(crate) idle: Idle,
+    /// A section of its own, too.
+    #[serde(skip)]
+    pub(crate) incarnations: Incarnations,
 }
 
 /// For how many hours leaders have seen a consumer group without members. A group that has some is not in it.
@@ -110,12 +116,17 @@ pub enum Change {
     Expire { hours: u32 },
     /// Goes on after this record in its shard. The places in all other shards stay.
     GoOn { after: SequenceNumber },
+    /// Issues an incarnation to a new process of this member. Changes nothing.
+    IssueIncarnation { member: MemberName },
+    /// Fences the older processes of a member.
+    Join(Join),
 }
 
 impl Change {
     /// The lowest feature level whose nodes know it.
     pub(crate) fn level(&self) -> Level {
         match self {
+            Change::IssueIncarnation { .. } | Change::Join(_) => Level::FENCING,
             Change::Idle { .. } | Change::Expire { .. } | Change::GoOn { .. } => Level::ONLY_PRODUCERS,
             _ => Level::PRODUCERS,
         }
@@ -150,6 +161,14 @@ pub enum ConsumerGroupRefused {
     Finished {
         shard: u32,
     },
+    /// A newer process has joined under the member's name.
+    Fenced {
+        group: ConsumerName,
+        member: MemberName,
+    },
+    TooManyMembers {
+        most: usize,
+    },
 }
 
 impl fmt::Display for ConsumerGroupRefused {
@@ -159,6 +178,12 @@ impl fmt::Display for ConsumerGroupRefused {
             ConsumerGroupRefused::TooMany { most } => {
                 write!(f, "the cluster has {most} consumer groups already: delete some")
             }
+            ConsumerGroupRefused::Fenced { group, member } => write!(
+                f,
+                "member {member} is fenced: a newer process has joined consumer group {group} under the same name; give \
+                 each process its own member name"
+            ),
+            ConsumerGroupRefused::TooManyMembers { most } => write!(f, "the consumer group has {most} members already"),
             ConsumerGroupRefused::Finished { shard } => {
                 let name = ShardId::name_of(*shard);
                 write!(
@@ -175,6 +200,10 @@ impl std::error::Error for ConsumerGroupRefused {}
 impl ConsumerGroups {
     pub fn get(&self, stream: StreamId, name: &ConsumerName) -> Option<&ConsumerGroup> {
         self.by_stream.get(&stream)?.get(name)
+    }
+
+    pub fn incarnations(&self) -> &Incarnations {
+        &self.incarnations
     }
 
     /// For how many hours the group has had no members, while a leader was there to see that.
@@ -215,6 +244,8 @@ impl ConsumerGroups {
                 }
             }
             Change::GoOn { after } => return group.go_on(*after),
+            Change::IssueIncarnation { .. } => {}
+            Change::Join(join) => return self.incarnations.join(*stream, name, group, join),
             Change::Delete => self.delete(*stream, name),
             Change::Reset { start } => {
                 group.start = *start;
@@ -248,6 +279,7 @@ impl ConsumerGroups {
             }
         }
         self.idle.set(stream, name, 0);
+        self.incarnations.0.remove(&(stream, name.clone()));
     }
 
     /// All broken rules; empty if all is well.
@@ -258,6 +290,9 @@ impl ConsumerGroups {
             found.extend(
                 wrong.map(|(name, hours)| format!("consumer group {name} of stream {stream}: {hours} hours idle")),
             );
+        }
+        for (stream, name) in self.incarnations.0.keys().filter(|(stream, name)| self.get(*stream, name).is_none()) {
+            found.push(format!("consumer group {name} of stream {stream} has members, but does not exist"));
         }
         for (stream, name, group) in self.all() {
             for (shard, lease) in group.leases.iter() {

@@ -35,7 +35,7 @@ use shards::Shards;
 use crate::command::{
     DropStream, ForgetShards, GroupCommand, OpenProducer, OpenShards, SealShard, SetSettings, ShardTrim, Trim,
 };
-use crate::consumer_group::{ConsumerGroupRefused, ConsumerGroups};
+use crate::consumer_group::{Change, ConsumerGroupCommand, ConsumerGroupRefused, ConsumerGroups};
 use crate::ids::{GroupId, Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::name::ProducerName;
@@ -75,6 +75,8 @@ pub enum Applied {
     /// What each open shard of the stream has of the producer.
     ProducerOpened(Result<Vec<Progress>, ProducerRefused>),
     ConsumerGroup(Result<(), ConsumerGroupRefused>),
+    /// The incarnation that was issued to a member of a consumer group.
+    Incarnation(u64),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -254,6 +256,11 @@ impl Group {
                 reachable!(Mark::AppliedOpenProducer);
                 Applied::ProducerOpened(self.open_producer(it))
             }
+            GroupCommand::ConsumerGroup(ConsumerGroupCommand {
+                stream,
+                name,
+                change: Change::IssueIncarnation { member },
+            }) => Applied::Incarnation(self.consumers.incarnations.issue(*stream, name, member, log_index)),
             GroupCommand::ConsumerGroup(it) => {
                 reachable!(Mark::AppliedConsumerGroup);
                 Applied::ConsumerGroup(self.consumers.apply(it))

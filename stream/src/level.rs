@@ -25,6 +25,7 @@
 //! | 7 | lease tables' tags, capacity and time to live; idempotency tokens of their transactions |
 //! | 7 | a change of single limits; quotas over all regions, which count raised limits; policy variables, `Bool`, `IfExists` |
 //! | 7 | producers' bookmarks, with which an import verifies its input |
+//! | 7 | members of consumer groups have incarnations: the newer process of a name fences the older |
 
 use std::fmt;
 

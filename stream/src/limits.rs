@@ -149,6 +149,12 @@ pub const CONSUMER_GROUPS_MAX: usize = 1_000;
 /// Shards that a consumer group reads at the same time: as many as a stream can have.
 pub const GROUP_LEASES_MAX: usize = SHARDS_PER_STREAM_MAX as usize;
 
+/// Member names that a consumer group remembers: one for each shard of the largest stream, and a standby for each.
+pub const GROUP_MEMBERS_MAX: usize = 2 * GROUP_LEASES_MAX;
+
+/// Former members whose names a consumer group remembers, so that an older process stays fenced after the newer one has left.
+pub const GROUP_FORMER_MEMBERS_KEPT: usize = 64;
+
 /// How long a group remembers a dropped stream, in group time, so that a delayed `OpenShards` cannot bring it back. No
 /// proposal is delayed for nearly as long.
 pub const DROPPED_MS: u64 = 24 * HOUR_MS;

@@ -112,6 +112,8 @@ reasons! {
     NotLast,
     /// The stream takes records from another producer only.
     NotTheProducer,
+    /// A newer process has joined the consumer group under this member's name.
+    MemberFenced,
 }
 
 impl fmt::Display for Reason {

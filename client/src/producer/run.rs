@@ -443,6 +443,7 @@ pub(super) fn is_passing(reason: Reason) -> bool {
         | Reason::ConsumerNotFound
         | Reason::UserNotFound
         | Reason::NoStreamKey
+        | Reason::MemberFenced
         | Reason::ProducerFenced
         | Reason::ProducerForgotten
         | Reason::NumberPassed

@@ -98,6 +98,8 @@ pub enum Reason {
     NoStreamKey,
     /// The consumer subscribed to the shard a moment ago.
     Subscribed,
+    /// A newer process has joined the consumer group under this member's name.
+    MemberFenced,
     /// Another run of the producer was opened since.
     ProducerFenced,
     /// The producer was silent for so long that its numbers are forgotten.
@@ -363,7 +365,8 @@ impl From<ConsumerGroupRefused> for Error {
     fn from(refused: ConsumerGroupRefused) -> Error {
         let reason = match refused {
             ConsumerGroupRefused::NoSuchGroup { .. } => Reason::ConsumerNotFound,
-            ConsumerGroupRefused::TooMany { .. } => Reason::LimitExceeded,
+            ConsumerGroupRefused::TooMany { .. } | ConsumerGroupRefused::TooManyMembers { .. } => Reason::LimitExceeded,
+            ConsumerGroupRefused::Fenced { .. } => Reason::MemberFenced,
             ConsumerGroupRefused::Finished { .. } => Reason::NotPossible,
         };
         Error::new(reason, refused.to_string())

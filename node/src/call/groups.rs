@@ -68,6 +68,13 @@ pub enum GroupCall {
         after: SequenceNumber,
         forced: bool,
     },
+    /// Issues an incarnation to a new process of this member. From level 7 on.
+    IssueIncarnation(MemberName),
+    /// The heartbeat of a process that has an incarnation. From level 7 on.
+    HeartbeatAs {
+        incarnation: u64,
+        beat: Heartbeat,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -75,6 +82,7 @@ pub enum GroupReply {
     Leases(Leases),
     Done,
     Described(Vec<Described>),
+    Incarnation(u64),
 }
 
 /// A consumer group, and who is alive in it.

@@ -47,7 +47,11 @@ pub async fn heartbeat(
         session_ms: u64::from(message.session_ms),
         leaves: message.leaves,
     };
-    match service.consumer_group(call, &stream, Some(name), &GroupCall::Heartbeat(beat)).await? {
+    let request = service.heartbeat_call(beat, message.incarnation)?;
+    match service.consumer_group(call, &stream, Some(name), &request).await? {
+        GroupReply::Incarnation(issued) => {
+            Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() })
+        }
         GroupReply::Leases(leases) => Ok(to_leases(&leases)),
         other => Err(unexpected(&other)),
     }
@@ -89,7 +93,7 @@ fn to_leases(it: &Leases) -> v1::ConsumerGroupHeartbeatResponse {
         release: held.asked,
     };
     let next_ms = u32::try_from(it.next_ms).unwrap_or(u32::MAX);
-    v1::ConsumerGroupHeartbeatResponse { leases: it.held.iter().map(lease).collect(), next_ms }
+    v1::ConsumerGroupHeartbeatResponse { leases: it.held.iter().map(lease).collect(), next_ms, incarnation: None }
 }
 
 pub async fn describe(

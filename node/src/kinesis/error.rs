@@ -110,9 +110,11 @@ pub fn of_call(why: &Error, on: &Subject) -> Fault {
         Reason::ConsumerNotFound | Reason::PolicyNotFound | Reason::UserNotFound => said(FaultKind::ResourceNotFound),
         Reason::ConsumerExists | Reason::Subscribed => said(FaultKind::ResourceInUse),
         // Only clients that number their records get these.
-        Reason::ProducerFenced | Reason::ProducerForgotten | Reason::NumberPassed | Reason::NotLast(_) => {
-            said(FaultKind::InvalidArgument)
-        }
+        Reason::MemberFenced
+        | Reason::ProducerFenced
+        | Reason::ProducerForgotten
+        | Reason::NumberPassed
+        | Reason::NotLast(_) => said(FaultKind::InvalidArgument),
         Reason::IteratorInvalid => Fault::argument("Invalid ShardIterator."),
         Reason::IteratorExpired => said(FaultKind::ExpiredIterator),
         Reason::PageTokenInvalid => Fault::argument("Invalid NextToken."),

@@ -187,7 +187,10 @@ impl Machine {
             (_, Applied::Dropped(shards)) => waiters.wake(shards.iter().copied()),
             // A shard has no readers before it is open, and settings don't change what they read.
             (_, Applied::Opened(_) | Applied::SettingsSet { .. } | Applied::LevelSet) => {}
-            (_, Applied::Tables(_) | Applied::ProducerOpened(_) | Applied::ConsumerGroup(_)) => {}
+            (
+                _,
+                Applied::Tables(_) | Applied::ProducerOpened(_) | Applied::ConsumerGroup(_) | Applied::Incarnation(_),
+            ) => {}
             // Refused: nothing has changed.
             (_, Applied::Sealed(_) | Applied::Trimmed(_)) => {}
         }

@@ -14,6 +14,8 @@
 //! would not notice that its stream or group was deleted and created again, and would say of the new shard how far it was in the
 //! old one.
 
+mod fencing;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Mutex, MutexGuard};
@@ -43,6 +45,7 @@ use crate::call::{
 use crate::peer::Links;
 use crate::remote::{ask_groups, tell_readers};
 use crate::replication::{CatalogHandle, GroupHandle, ProposeError};
+use fencing::Sender;
 
 const GROUP: GroupId = GroupId::PLACES;
 
@@ -279,7 +282,13 @@ impl Service {
                 group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
                 Ok(GroupReply::Described(self.described(&group, stream, name)))
             }
-            GroupCall::Heartbeat(beat) => self.beat(&group, &named()?, beat).await.map(GroupReply::Leases),
+            GroupCall::Heartbeat(beat) => self.beat(&group, &named()?, beat, None).await.map(GroupReply::Leases),
+            GroupCall::HeartbeatAs { incarnation, beat } => {
+                self.beat(&group, &named()?, beat, Some(*incarnation)).await.map(GroupReply::Leases)
+            }
+            GroupCall::IssueIncarnation(member) => {
+                self.issue_incarnation(&group, named()?, member.clone()).await.map(GroupReply::Incarnation)
+            }
             GroupCall::Reset { start, forced } => {
                 let name = &named()?;
                 self.has_no_members(&group, name, *forced).await?;
@@ -341,7 +350,13 @@ impl Service {
         }
     }
 
-    async fn beat(&self, group: &GroupHandle, name: &GroupName, beat: &Heartbeat) -> Result<Leases, Error> {
+    async fn beat(
+        &self,
+        group: &GroupHandle,
+        name: &GroupName,
+        beat: &Heartbeat,
+        incarnation: Option<u64>,
+    ) -> Result<Leases, Error> {
         // A group may have ten thousand shards, and a heartbeat is about a few of them: nothing is copied, or looked at again.
         let known = || group.state(|it| it.consumers().get(name.stream, &name.name).map(|it| it.created_ms));
         let gone = || Error::from(ConsumerGroupRefused::NoSuchGroup { name: name.name.clone() });
@@ -357,16 +372,17 @@ impl Service {
             self.change(group, name, Change::Idle { hours: 0 }).await?;
         }
         let Heartbeat { member, leaves, .. } = beat;
+        let sender = Sender { name, member, incarnation };
+        self.take_member_name(group, &sender).await?;
         let own_epoch = |told: u64| told.checked_sub(created_ms);
         let own = |it: &Progress| Some(Progress { epoch: own_epoch(it.epoch)?, ..it.clone() });
         let progress: Vec<Progress> = beat.progress.iter().filter_map(own).collect();
         let released = beat.released.iter().filter_map(|(shard, epoch)| Some((*shard, own_epoch(*epoch)?)));
         let mut released: Vec<(u32, u64)> = released.collect();
         if *leaves {
-            group.state(|it| {
-                let found = it.consumers().get(name.stream, &name.name).into_iter();
-                released.extend(found.flat_map(|it| it.leases_of(member)).map(|(shard, lease)| (shard, lease.epoch)));
-            });
+            sender.read(group, |found| {
+                released.extend(found.leases_of(member).map(|(shard, lease)| (shard, lease.epoch)))
+            })?;
         }
         let frees = !released.is_empty() || progress.iter().any(|it| it.place == Place::End);
         if progress.is_empty() && released.is_empty() {
@@ -377,26 +393,20 @@ impl Service {
             self.change(group, name, report).await?;
         }
         let term = group.term();
-        let differs = group.state(|it| {
-            let found = it.consumers().get(name.stream, &name.name);
-            found.map(|found| self.members.hear(term, name, found, beat))
-        });
+        let differs = sender.read(group, |found| self.members.hear(term, name, found, beat))?;
         // Everything else that moves shards is seen within a second, by `tend_consumer_groups`.
-        let moving = match differs.ok_or_else(gone)? || frees {
+        let moving = match differs || frees {
             true => self.balance(group, name).await?,
             false => self.members.are_moving(term, name),
         };
         let asked = self.members.asked(term, name, Duration::ZERO);
-        let (start, mut held) = group
-            .state(|it| {
-                let found = it.consumers().get(name.stream, &name.name)?;
-                let held = found.leases_of(member).map(|(shard, lease)| {
-                    let (epoch, place, asked) = (found.created_ms + lease.epoch, lease.place, asked.contains(&shard));
-                    HeldLease { shard, epoch, place, group: None, asked }
-                });
-                Some((found.start, held.collect::<Vec<_>>()))
-            })
-            .ok_or_else(gone)?;
+        let (start, mut held) = sender.read(group, |found| {
+            let held = found.leases_of(member).map(|(shard, lease)| {
+                let (epoch, place, asked) = (found.created_ms + lease.epoch, lease.place, asked.contains(&shard));
+                HeldLease { shard, epoch, place, group: None, asked }
+            });
+            (found.start, held.collect::<Vec<_>>())
+        })?;
         self.router.catalog()?.state(|c| {
             let shards = c.stream_by_id(name.stream).map(|it| &it.shards);
             held.iter_mut()

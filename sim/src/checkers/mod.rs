@@ -14,6 +14,7 @@ mod backups;
 mod begin;
 pub mod behind;
 pub mod durable;
+mod fencing;
 pub mod final_reads;
 pub mod iterators;
 pub mod kept;
@@ -207,6 +208,7 @@ pub const ALL: &[Checker] = &[
     leased::CHECKER,
     numbered::CHECKER,
     shared::CHECKER,
+    fencing::CHECKER,
     only::CHECKER,
 ];
 

@@ -212,6 +212,10 @@ impl fmt::Display for Note {
                 write!(f, "{} has processed {} to {} of {}/{}", it.client, it.from, it.to, it.stream, it.shard)
             }
             Note::GroupPlaces { stream, places } => write!(f, "the consumer group of {stream} is at {places:?}"),
+            Note::MemberReplaced { stream, member, older, newer, .. } => {
+                write!(f, "incarnation {newer} of member {member} has replaced {older} in {stream}")
+            }
+            Note::NewestFenced { stream, client } => write!(f, "{client} is fenced in {stream}"),
             Note::LockedOut { stream, value } => write!(f, "value {value} comes too late for {stream}"),
             Note::NumberTaken { stream, value } => write!(f, "the number of value {value} is taken in {stream}"),
             Note::ToldStored { stream, value } => write!(f, "value {value} is stored in {stream}, the cluster says"),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_client::{Client, Error, ErrorKind, GroupConsumer, GroupOptions};
+use braid_client::{Client, Error, ErrorKind, GroupConsumer, GroupOptions, Reason};
 use braid_env::time::{self, Instant};
 
 use super::producer::options;
@@ -33,23 +33,64 @@ pub async fn work(mut actor: Actor, spec: MemberSpec) {
         }
         let mut options = GroupOptions::default().member(&name).session(Duration::from_millis(spec.session_ms));
         options.max_poll_records = spec.poll_max;
-        if let Ok(member) = client.stream(&actor.stream()).group(GROUP, options).await {
-            has_ended = process(&mut actor, &spec, &client, member).await;
+        if let Ok(member) = client.stream(&actor.stream()).group(GROUP, options.clone()).await {
+            has_ended = live(&mut actor, &spec, &client, member, options).await;
         }
         note_places(&actor, &client).await;
         actor.rest(RETRY).await;
     }
 }
 
-/// Returns whether the member has ended in good order.
-async fn process(actor: &mut Actor, spec: &MemberSpec, client: &Client, mut member: GroupConsumer) -> bool {
+/// Processes records, is sometimes replaced by a second process of its name, and ends. Returns whether it has ended gracefully.
+async fn live(
+    actor: &mut Actor,
+    spec: &MemberSpec,
+    client: &Client,
+    mut member: GroupConsumer,
+    options: GroupOptions,
+) -> bool {
+    loop {
+        if !process(actor, spec, client, &mut member).await {
+            return false;
+        }
+        let Some(older) = member.incarnation().filter(|_| !actor.is_over() && actor.dice.percent(40)) else { break };
+        let Ok(twin) = client.stream(&actor.stream()).group(GROUP, options.clone()).await else { return false };
+        // A node that has not heard of level 7 yet issues no incarnation.
+        let Some(newer) = twin.incarnation() else { return false };
+        let replaced = std::mem::replace(&mut member, twin);
+        let older_served = is_still_served(actor, replaced, options.session).await;
+        let (stream, member) = (actor.stream(), options.member.clone());
+        actor.scene.recorder.note(Note::MemberReplaced { stream, member, older, newer, older_served });
+    }
+    match actor.dice.below(4) {
+        0 | 1 => member.leave().await,
+        2 => member.stop().await,
+        _ => return false,
+    }
+    true
+}
+
+/// Whether a member that was just replaced still returns records a session later. By then it is fenced, or has given up its shards.
+async fn is_still_served(actor: &mut Actor, mut replaced: GroupConsumer, session: Duration) -> bool {
+    let start = Instant::now();
+    time::sleep_until((start + session).min(actor.scene.until)).await;
+    start.elapsed() >= session && matches!(time::timeout(RETRY, replaced.next()).await, Ok(Ok(_)))
+}
+
+/// Processes records for a while. Returns whether the member is still alive.
+async fn process(actor: &mut Actor, spec: &MemberSpec, client: &Client, member: &mut GroupConsumer) -> bool {
     let until = Instant::now() + Duration::from_millis(actor.dice.between(spec.keep_ms / 2, spec.keep_ms));
     let (recorder, id) = (actor.scene.recorder.clone(), actor.calls.client);
     let stores_elsewhere = actor.dice.percent(30);
     while !actor.is_over() && Instant::now() < until {
         let batch = match time::timeout(PATIENCE, member.next()).await {
             Ok(Ok(batch)) => batch,
-            Ok(Err(_)) => return false,
+            Ok(Err(error)) => {
+                if error.reason() == Some(Reason::MemberFenced) {
+                    recorder.note(Note::NewestFenced { stream: actor.stream(), client: id });
+                }
+                return false;
+            }
             Err(_) => continue,
         };
         let first = batch.records.first().map(|it| it.sequence_number);
@@ -70,17 +111,19 @@ async fn process(actor: &mut Actor, spec: &MemberSpec, client: &Client, mut memb
         if actor.dice.percent(3) {
             return false; // it dies while it processes the batch
         }
-        recorder.note(Note::GroupProcessed(note));
+        if batch.records.len() > 1 && actor.dice.percent(10) {
+            let count = actor.dice.between(0, batch.records.len() as u64 - 1) as usize;
+            let to = batch.records[count].sequence_number.offset.0;
+            recorder.note(Note::GroupProcessed(GroupBatch { to, ended: false, ..note }));
+            member.done_up_to(&batch, count).expect("the batch in progress");
+        } else {
+            recorder.note(Note::GroupProcessed(note));
+        }
         if actor.dice.percent(20) {
             note_places(actor, client).await;
         }
     }
     member.done();
-    match actor.dice.below(4) {
-        0 | 1 => member.leave().await,
-        2 => member.stop().await,
-        _ => return false,
-    }
     true
 }
 

@@ -45,7 +45,8 @@ const ONLY_PRODUCERS: u8 = 8;
 const CONSUMERS_IDLE: u8 = 9;
 const TABLE_SETTINGS: u8 = 10;
 const TABLE_TOKENS: u8 = 11;
-const TAGS: RangeInclusive<u8> = HEAD..=TABLE_TOKENS;
+const INCARNATIONS: u8 = 12;
+const TAGS: RangeInclusive<u8> = HEAD..=INCARNATIONS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -89,6 +90,7 @@ impl Group {
         sections::write(&mut out, CONSUMERS_IDLE, &consumers.idle);
         sections::write(&mut out, TABLE_SETTINGS, &tables.settings);
         sections::write(&mut out, TABLE_TOKENS, &tables.tokens);
+        sections::write(&mut out, INCARNATIONS, &consumers.incarnations);
         Bytes::from(out)
     }
 
@@ -117,6 +119,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
     let mut producers = found.read(PRODUCERS)?;
     let mut consumers: ConsumerGroups = found.read(CONSUMERS)?;
     consumers.idle = found.read(CONSUMERS_IDLE)?;
+    consumers.incarnations = found.read(INCARNATIONS)?;
     if planted(Bug::ProducersNotCopied) {
         producers = Producers::default();
     }
