@@ -6,6 +6,7 @@ use braid_stream::ids::{ClusterId, GroupId};
 
 use crate::BackupError;
 use crate::store::{Backup, Store};
+use crate::verify::replay_all;
 
 /// A node that was restored, and can be started.
 pub struct Restored {
@@ -30,7 +31,9 @@ pub async fn restore(
 ) -> Result<Restored, BackupError> {
     let cluster = cluster.unwrap_or_else(new_cluster_id);
     let catalog = store.catalog(backup).await?;
-    let restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
+    let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
+    // All groups, not only this node's: the catalog records where each shard ends.
+    restore.roll_over(replay_all(store, backup).await?)?;
     let groups = restore.groups();
     for copy in backup.groups.iter().filter(|copy| groups.contains(&GroupId(copy.group))) {
         let start = store.start(copy).await?;

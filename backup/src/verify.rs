@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use braid_log::{Entry, EntryKind};
-use braid_stream::Stream;
+use braid_node::restore::RestoreError;
 use braid_stream::catalog::StreamStatus;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
 use braid_stream::ids::GroupId;
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
+use braid_stream::{Catalog, Stream};
 
 use crate::BackupError;
 use crate::store::{Backup, GroupCopy, Store};
@@ -43,27 +44,40 @@ impl Contents {
 /// # Errors
 /// The first file that is missing or damaged, or the first rule of Braid that the backup breaks.
 pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupError> {
-    let broken = |what: String| BackupError::Refused(format!("backup {}: {what}", backup.name()));
-    let catalog = store.catalog(backup).await?;
-    if let Some(violation) = catalog.check().first() {
-        return Err(broken(format!("the catalog breaks a rule: {violation:?}")));
-    }
-    let mut groups = BTreeMap::new();
-    for copy in &backup.groups {
-        let group = replay(store, copy).await?;
-        if let Some(violation) = group.check().first() {
-            return Err(broken(format!("group {} breaks a rule: {violation:?}", copy.group)));
-        }
-        groups.insert(GroupId(copy.group), group);
-    }
-    if let Some(missing) = catalog.streams().find_map(|stream| missing(stream, &groups)) {
-        return Err(broken(missing));
-    }
+    let mut catalog = store.catalog(backup).await?;
+    let mut groups = replay_all(store, backup).await?;
+    check(backup, &catalog, &groups)?;
     let copies = groups.values().flat_map(Group::shards).filter_map(|shard| {
         let stream = catalog.stream_by_id(shard.id.stream)?.name.clone();
         Some(ShardCopy { stream, shard: shard.clone() })
     });
-    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes() })
+    let contents = Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes() };
+    // As a restore would.
+    catalog.roll_over(&mut groups, backup.taken_ms, backup.taken_ms).map_err(RestoreError::Rollover)?;
+    check(backup, &catalog, &groups)?;
+    Ok(contents)
+}
+
+/// All data groups at the backup's end.
+pub(crate) async fn replay_all(store: &Store, backup: &Backup) -> Result<BTreeMap<GroupId, Group>, BackupError> {
+    let mut groups = BTreeMap::new();
+    for copy in &backup.groups {
+        groups.insert(GroupId(copy.group), replay(store, copy).await?);
+    }
+    Ok(groups)
+}
+
+fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) -> Result<(), BackupError> {
+    let broken = |what: String| Err(BackupError::Refused(format!("backup {}: {what}", backup.name())));
+    if let Some(violation) = catalog.check().first() {
+        return broken(format!("the catalog breaks a rule: {violation:?}"));
+    }
+    for (id, group) in groups {
+        if let Some(violation) = group.check().first() {
+            return broken(format!("group {id} breaks a rule: {violation:?}"));
+        }
+    }
+    catalog.streams().find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
 }
 
 /// The group's state after all of its entries.

@@ -60,8 +60,8 @@ pub enum Command {
 ///
 /// The new cluster may have other nodes than the old one, and more or fewer. Each needs its
 /// configuration file, and can read the backup's directory. Records keep their sequence numbers, so
-/// consumers go on where they were. This needs no running node, and writes only to data_dir. Run it
-/// as the user that runs the node.
+/// consumers go on where they were; new records go to new shards. This needs no running node, and
+/// writes only to data_dir. Run it as the user that runs the node, with the same version on all nodes.
 ///
 /// Examples:
 ///   braid restore /mnt/backups/braid --config node-1.toml
@@ -164,6 +164,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         }))?);
     }
     print_line(&format!("node {node} is restored from {}, with {groups} groups", backup.name()))?;
+    print_line("The restored shards are closed. New records go to new shards with the same hash ranges.")?;
     if !longer.is_zero() {
         let longer = duration_text(longer);
         print_line(&format!(

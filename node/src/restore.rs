@@ -1,7 +1,7 @@
 //! Makes a node's data directory from a backup.
 //!
 //! ```text
-//!  Restore::begin ─▶ each group of this node: group ─▶ append … ─▶ finish_group ─▶ Restore::finish ─▶ start the node
+//!  Restore::begin ─▶ roll_over ─▶ each group of this node: group ─▶ append … ─▶ finish ─▶ Restore::finish ─▶ start the node
 //! ```
 //! Every node restores itself, from the same backup and under the same new cluster id. So all of them make the same
 //! catalog and the same logs, without talking to each other.
@@ -11,16 +11,18 @@
 //!
 //! Not here: the backup's files (`braid-backup`).
 
+use std::collections::BTreeMap;
 use std::{fmt, io};
 
 use braid_env::disk::{self, DirLock};
 use braid_env::{random, time};
 use braid_log::{Entry, Identity as LogIdentity, LogId, LogIndex, LogOptions, Term};
 use braid_stream::Catalog;
-use braid_stream::catalog::{Addresses, CatalogError, NewCluster, Node, longer_ms};
+use braid_stream::catalog::{Addresses, CatalogError, NewCluster, Node, RolloverError, longer_ms};
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
 use braid_stream::ids::{ClusterId, GroupId, Incarnation, NodeId, Zone};
+use braid_stream::limits::HOUR_MS;
 
 use crate::config::NodeConfig;
 use crate::control::{IDENTITY_FILE, Identity, Member, catalog_voters};
@@ -37,6 +39,9 @@ pub enum RestoreError {
     Catalog(CatalogError),
     /// This version can't serve what is in the backup.
     TooOld(TooOld),
+    /// The time in the new cluster's id is far in the future.
+    ClusterId(ClusterId),
+    Rollover(RolloverError),
     Io(io::Error),
 }
 
@@ -55,6 +60,12 @@ impl fmt::Display for RestoreError {
             ),
             RestoreError::Catalog(error) => write!(f, "the backup does not fit the nodes in [[cluster]]: {error}"),
             RestoreError::TooOld(error) => error.fmt(f),
+            RestoreError::ClusterId(id) => write!(
+                f,
+                "cluster id {id} was not printed by a restore, or a clock is wrong by more than a day: restore the first \
+                 node without an id, and use the one that it prints"
+            ),
+            RestoreError::Rollover(error) => error.fmt(f),
             RestoreError::Io(error) => error.fmt(f),
         }
     }
@@ -89,13 +100,17 @@ pub struct Restore {
     founders: Vec<Member>,
     catalog: Catalog,
     late_ms: u64,
+    taken_ms: u64,
+    /// The commands that roll each group's shards over.
+    rollover: BTreeMap<GroupId, Vec<GroupCommand>>,
     _lock: DirLock,
 }
 
 /// A group of that node.
 pub struct RestoredGroup {
     log: RestoredLog,
-    settings: Vec<GroupCommand>,
+    /// What follows the backup's entries.
+    commands: Vec<GroupCommand>,
 }
 
 impl Restore {
@@ -111,6 +126,10 @@ impl Restore {
             return Err(RestoreError::NotAFounder(config.node_id));
         }
         TooOld::check(catalog.level(), config.level).map_err(RestoreError::TooOld)?;
+        // That time becomes a part of new sequence numbers.
+        if drawn_ms(cluster) > time::wall_ms() + 24 * HOUR_MS {
+            return Err(RestoreError::ClusterId(cluster));
+        }
         let founders = founders(&config, cluster);
         let late_ms = drawn_ms(cluster).saturating_sub(taken_ms);
         let nodes = config.cluster.iter().zip(&founders).map(|(node, it)| (it.node, registered(&node.zone, it)));
@@ -123,7 +142,17 @@ impl Restore {
             return Err(used());
         }
         let lock = disk::lock_exclusive(dir.join("LOCK")).await.map_err(|_| used())?;
-        Ok(Restore { config, cluster, founders, catalog, late_ms, _lock: lock })
+        Ok(Restore { config, cluster, founders, catalog, late_ms, taken_ms, rollover: BTreeMap::new(), _lock: lock })
+    }
+
+    /// Continues every open shard in a new one, so that no offset is given out twice. `groups`: all data groups at the backup's
+    /// end. Call it before [`Restore::group`].
+    pub fn roll_over(&mut self, mut groups: BTreeMap<GroupId, Group>) -> Result<(), RestoreError> {
+        self.rollover = self
+            .catalog
+            .roll_over(&mut groups, self.taken_ms, drawn_ms(self.cluster))
+            .map_err(RestoreError::Rollover)?;
+        Ok(())
     }
 
     /// The data groups that have a replica on this node.
@@ -144,8 +173,9 @@ impl Restore {
             |node: &NodeId| self.founders.iter().find(|it| it.node == *node).map(|it| it.peer_address.clone());
         let voters: Vec<_> = nodes.filter_map(|node| Some((*node, address(node)?))).collect();
         let log = self.log(group, &voters, start.map(|(last, state)| (last, State::Data(Box::new(state))))).await?;
-        let settings = self.catalog.settings_in(group).into_iter().map(GroupCommand::SetSettings).collect();
-        Ok(RestoredGroup { log, settings })
+        let mut commands = self.rollover.get(&group).cloned().unwrap_or_default();
+        commands.extend(self.catalog.settings_in(group).into_iter().map(GroupCommand::SetSettings));
+        Ok(RestoredGroup { log, commands })
     }
 
     async fn log(
@@ -183,7 +213,7 @@ impl RestoredGroup {
 
     /// Ends the group's log. Everything is durable on return.
     pub async fn finish(self) -> io::Result<()> {
-        self.log.finish(self.settings).await
+        self.log.finish(self.commands).await
     }
 }
 

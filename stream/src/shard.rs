@@ -129,7 +129,8 @@ impl Shard {
     }
 
     /// The offset of the record with this number, readable or not. For the shard's beginning number, this is the first
-    /// record's offset; for its ending number, the offset after the last record.
+    /// record's offset; for its ending number, the offset after the last record. So it is for any number beyond a closed
+    /// shard's end: a restore has lost that record, and its reader continues in the shard's children.
     pub fn place(&self, number: &SequenceNumber) -> Result<Offset, WrongSequence> {
         let refused = |why| Err(WrongSequence { number: *number, shard: self.id, why });
         if (number.shard_index, number.created_s) != (self.id.index, self.created_s) {
@@ -138,7 +139,7 @@ impl Shard {
         }
         match number.offset {
             offset if offset < self.next || number.is_beginning() => Ok(offset),
-            _ if number.is_ending() && !self.is_open() => Ok(self.next),
+            _ if !self.is_open() => Ok(self.next),
             _ => refused(WrongSequenceWhy::NotYet),
         }
     }
@@ -152,7 +153,7 @@ impl Shard {
             false if number.is_ending() => {
                 Err(WrongSequence { number: *number, shard: self.id, why: WrongSequenceWhy::Ending })
             }
-            false => Ok(place.advance(1)),
+            false => Ok(place.advance(1).min(self.next)),
         }
     }
 
@@ -189,8 +190,8 @@ impl fmt::Display for WrongSequence {
             WrongSequenceWhy::Elsewhere => write!(f, "sequence number {number} is not one of {shard}"),
             WrongSequenceWhy::OtherStream => write!(
                 f,
-                "sequence number {number} is of another stream, perhaps of one that had the same name and was deleted; to \
-                 read this stream's {shard}, begin at TRIM_HORIZON, LATEST or a time"
+                "sequence number {number} is of another stream, perhaps of one that had the same name and was deleted, or \
+                 of a shard that a restore has lost; to read this stream's {shard}, begin at TRIM_HORIZON, LATEST or a time"
             ),
             WrongSequenceWhy::NotYet => write!(f, "sequence number {number} was not given out yet by {shard}"),
             WrongSequenceWhy::Ending => {

@@ -314,7 +314,7 @@ impl Client {
 impl Consumer {
     async fn open(client: Client, stream: &str, mut options: ConsumerOptions) -> Result<Consumer, Error> {
         options.check()?;
-        if let Some(checkpoint) = options.resume.take() {
+        if let Some(checkpoint) = &options.resume {
             options.positions = checkpoint.positions().clone();
             // A checkpoint covers all that is left to read. With `Latest`, closed shards that it does not cover are
             // skipped, as they were when the first consumer began.
@@ -455,7 +455,7 @@ async fn plan(client: &Client, stream: &str, options: &ConsumerOptions) -> Resul
     loop {
         let shards = client.list_shards(stream).await?;
         let shard = match planned(&shards, options) {
-            Ok(lineage) => return Ok(lineage),
+            Ok(lineage) => return check_coverage(&lineage, &shards, options).map(|()| lineage),
             Err(UnknownShard(shard)) => shard,
         };
         if shards.iter().any(|listed| listed.id > shard) {
@@ -469,6 +469,24 @@ async fn plan(client: &Client, stream: &str, options: &ConsumerOptions) -> Resul
         attempt += 1;
         time::sleep(backoff::wait(attempt, Duration::ZERO, &mut random::below)).await;
     }
+}
+
+/// Refuses a checkpoint that leads to no position in a shard with parents: the consumer would skip that shard's records. After
+/// a restore, the ids of shards that were opened after the backup name other shards.
+fn check_coverage(lineage: &Lineage, shards: &[Shard], options: &ConsumerOptions) -> Result<(), Error> {
+    if options.resume.is_none() || options.shards.is_some() {
+        return Ok(());
+    }
+    let planned = lineage.to_read();
+    let mut children = shards.iter().filter(|shard| !shard.parents.is_empty()).map(|shard| shard.id);
+    let uncovered =
+        children.find(|id| planned.get(id) == Some(&Position::Latest) && !options.positions.contains_key(id));
+    let Some(shard) = uncovered else { return Ok(()) };
+    let message = format!(
+        "the checkpoint does not cover {shard}: it is for some shards only, for another stream, or for shards that a \
+         restore has lost; set `shards`, or start at a time"
+    );
+    Err(Error::new(ErrorKind::InvalidArgument, message).of_shard(shard))
 }
 
 fn planned(shards: &[Shard], options: &ConsumerOptions) -> Result<Lineage, UnknownShard> {

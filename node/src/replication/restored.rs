@@ -1,7 +1,7 @@
 //! The log of a replica that is restored from a backup: a group that continues in another cluster.
 //!
 //! ```text
-//!  state at the log's beginning ─ the old entries, each under its old id ─ the new members ─ new settings
+//!  state at the log's beginning ─ the old entries, each under its old id ─ the new members ─ new shards and settings
 //! ```
 //! Invariant: all replicas of a group get the same entries, so they need no leader to agree. The old cluster's members
 //! appear nowhere: their entries become blank ones, which the state counts all the same.

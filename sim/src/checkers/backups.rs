@@ -1,6 +1,7 @@
 //! A backup has every record that was acknowledged before it began.
 //!
-//! `braid_backup::verify` has already applied all of its entries, and checked the resulting state.
+//! `braid_backup::verify` has already applied all of its entries, rolled its shards over as a restore does, and checked
+//! both states.
 
 use super::{Bounds, Checker, Violation};
 use crate::history::{History, Note};

@@ -583,6 +583,45 @@ fn new_cluster(replicas: u8) -> NewCluster {
 }
 
 #[test]
+fn a_rollover_closes_every_shard_that_the_old_cluster_could_write_to() {
+    use crate::command::{GroupCommand, OpenShards};
+    use crate::group::Group;
+
+    let id = StreamId(1);
+    let mut resharding = active();
+    // Shard 0's lower child has one hash key.
+    let shapes = [Reshape::Split { shard: 0, at: HashKey(1) }, Reshape::Merge { shard: 3, adjacent: 2 }];
+    resharding.apply(&begin_reshard(1, 20_000, &shapes)).unwrap();
+    for mut catalog in [sample(), active(), resharding] {
+        let old = catalog.stream_by_id(id).unwrap().clone();
+        let mut groups: BTreeMap<_, _> = catalog.groups().keys().map(|&group| (group, Group::new(group))).collect();
+        for group in groups.values_mut().filter(|_| old.status != StreamStatus::Creating) {
+            let open =
+                OpenShards { at_ms: 10_000, shards: old.specs_in(group.id()), producers: vec![], only_producer: None };
+            group.apply(0, &GroupCommand::OpenShards(open));
+        }
+        let commands = catalog.roll_over(&mut groups, 30_000, 90_000).unwrap();
+        assert!(commands.values().flatten().all(|command| command.level() == Level::FIRST));
+        assert_eq!((catalog.check(), groups.values().flat_map(Group::check).count()), (vec![], 0));
+        let new = catalog.stream_by_id(id).unwrap();
+        assert_eq!(
+            (new.status, new.shards.values().filter(|shard| shard.is_open()).count()),
+            (StreamStatus::Active, 4)
+        );
+        for (&index, shard) in &new.shards {
+            assert_eq!(groups[&shard.group].shard(new.shard_id(index)).unwrap().state, shard.state);
+            if shard.is_open() {
+                assert!(index >= old.next_shard && shard.created_s >= 90, "{index}: {shard:?}");
+                assert!(
+                    shard.parents[1].is_some() || shard.range.start() == shard.range.end(),
+                    "KCL needs two parents"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn a_restored_catalog_has_the_same_streams_on_other_nodes() {
     let old = active();
     for replicas in [1, 3] {

@@ -1,0 +1,190 @@
+//! Rollover: a restore closes every open shard, and continues its hash range in a new one.
+//!
+//! The old cluster gave out offsets beyond the backup. If a restored shard gave them out again, a consumer whose checkpoint is
+//! ahead of the backup would skip new records, and a transform would take their results for stored.
+//!
+//! ```text
+//!  shard 0, closed at the backup's end ─┬─▶ shard 1, empty ─┬─▶ shard 3, open, with the range of shard 0
+//!                                       └─▶ shard 2, empty ─┘
+//! ```
+//! It takes a split and a merge, because KCL fails at a shard whose only child has no second parent (`ShutdownTask`). The
+//! commands are those of any resharding, so this works at every feature level.
+//!
+//! Invariant: a pure function of its arguments. Each node restores itself, and all must get the same catalog and commands.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use super::{Catalog, Change, Step, Stream, StreamShard, StreamStatus};
+use crate::catalog_command::{CommitReshard, SealedParent};
+use crate::command::{GroupCommand, OpenShards, SealShard};
+use crate::group::{Applied, Group, Sealed};
+use crate::hash::{HashKey, HashRange};
+use crate::ids::{GroupId, StreamId};
+use crate::producer::Inherited;
+use crate::shard::{ShardSpec, ShardState};
+
+/// The catalog and the groups of a backup don't fit together.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RolloverError(String);
+
+impl fmt::Display for RolloverError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the backup's shards can't be continued: {}", self.0)
+    }
+}
+
+impl std::error::Error for RolloverError {}
+
+impl RolloverError {
+    fn new(cause: impl fmt::Display) -> RolloverError {
+        RolloverError(cause.to_string())
+    }
+}
+
+impl Catalog {
+    /// Rolls all open shards over, here and in `groups`, which are the data groups at the backup's end. Splits and merges in
+    /// progress are completed first. Returns the commands to append to each group's log.
+    ///
+    /// Both times are in milliseconds since the Unix epoch. Shards close at the earlier one: group time never goes back, so one
+    /// wrong clock must not advance it.
+    pub fn roll_over(
+        &mut self,
+        groups: &mut BTreeMap<GroupId, Group>,
+        backup_ms: u64,
+        restore_ms: u64,
+    ) -> Result<BTreeMap<GroupId, Vec<GroupCommand>>, RolloverError> {
+        let kept = self.streams().filter(|stream| stream.status != StreamStatus::Deleting);
+        let streams: Vec<StreamId> = kept.map(|stream| stream.id).collect();
+        let mut commands = BTreeMap::new();
+        for id in streams {
+            let (at_ms, created_s) = (backup_ms.min(restore_ms), restore_ms / 1000);
+            let mut rollover = Rollover { catalog: self, groups, commands: &mut commands, id, at_ms, created_s };
+            rollover.complete_change()?;
+            let open = rollover.stream().shards.iter().filter(|(_, shard)| shard.is_open());
+            for index in open.map(|(index, _)| *index).collect::<Vec<_>>() {
+                rollover.replace(index)?;
+            }
+        }
+        Ok(commands)
+    }
+}
+
+/// The rollover of one stream.
+struct Rollover<'a> {
+    catalog: &'a mut Catalog,
+    groups: &'a mut BTreeMap<GroupId, Group>,
+    commands: &'a mut BTreeMap<GroupId, Vec<GroupCommand>>,
+    id: StreamId,
+    at_ms: u64,
+    /// The least creation second of a new shard. It tells the shard from one of the same index that the old cluster opened after
+    /// the backup.
+    created_s: u64,
+}
+
+impl Rollover<'_> {
+    /// Does what the catalog's leader had left to do: the old cluster went on to write to these shards, too.
+    fn complete_change(&mut self) -> Result<(), RolloverError> {
+        if self.stream().status == StreamStatus::Creating {
+            for group in self.stream().groups() {
+                self.open(group, self.stream().specs_in(group), Vec::new())?;
+            }
+            self.catalog.stream_opened(self.id).map_err(RolloverError::new)?;
+        }
+        while let Some(Change::Reshard(steps)) = self.catalog.change(self.id).cloned() {
+            steps.iter().try_for_each(|step| self.complete_step(step))?;
+        }
+        Ok(())
+    }
+
+    fn complete_step(&mut self, step: &Step) -> Result<(), RolloverError> {
+        let (mut sealed, mut inherited) = (Vec::new(), Vec::new());
+        for &shard in &step.parents {
+            let Sealed { last, at_ms, producers } = self.seal(shard, step.child_indexes())?;
+            sealed.push(SealedParent { shard, last, at_ms });
+            inherited.extend(producers);
+        }
+        for (group, specs) in self.catalog.specs_of_step(self.stream(), step) {
+            self.open(group, specs, inherited.clone())?;
+        }
+        self.catalog.commit_reshard(&CommitReshard { stream: self.id, sealed }).map(drop).map_err(RolloverError::new)
+    }
+
+    /// Replaces an open shard with a new one in the same group.
+    fn replace(&mut self, index: u32) -> Result<(), RolloverError> {
+        let (range, next) = (self.stream().shards[&index].range, self.stream().next_shard);
+        if next.checked_add(3).is_none() {
+            return Err(RolloverError(format!("stream {} has no shard ids left", self.stream().name)));
+        }
+        if range.start() == range.end() {
+            // One hash key can't be split.
+            let producers = self.close(index, vec![next])?;
+            return self.add(range, (index, None), producers);
+        }
+        let (lower, upper, merged) = (next, next + 1, next + 2);
+        let producers = self.close(index, vec![lower, upper])?;
+        for (start, end) in [(range.start(), HashKey(range.middle().0 - 1)), (range.middle(), range.end())] {
+            self.add(HashRange::new(start, end).expect("the middle is after the start"), (index, None), Vec::new())?;
+        }
+        self.close(lower, vec![merged])?;
+        self.close(upper, vec![merged])?;
+        self.add(range, (lower, Some(upper)), producers)
+    }
+
+    /// Closes a shard in its group and in the catalog. Returns what its successor has to know about producers.
+    fn close(&mut self, index: u32, children: Vec<u32>) -> Result<Vec<Inherited>, RolloverError> {
+        let Sealed { last, at_ms, producers } = self.seal(index, children.clone())?;
+        self.stream_mut().shards.get_mut(&index).expect("it was sealed").state =
+            ShardState::Closed { last, at_ms, children };
+        Ok(producers)
+    }
+
+    /// Opens the stream's next shard in its parent's group and in the catalog.
+    fn add(
+        &mut self,
+        range: HashRange,
+        (parent, adjacent): (u32, Option<u32>),
+        producers: Vec<Inherited>,
+    ) -> Result<(), RolloverError> {
+        let StreamShard { group, created_s, .. } = self.stream().shards[&parent];
+        let created_s = self.created_s.max(created_s + 1);
+        let shard = StreamShard { range, group, created_s, parents: [Some(parent), adjacent], state: ShardState::Open };
+        let stream = self.stream_mut();
+        let spec = stream.spec(stream.next_shard, &shard);
+        stream.shards.insert(stream.next_shard, shard);
+        stream.next_shard += 1;
+        self.open(group, vec![spec], producers)
+    }
+
+    fn seal(&mut self, index: u32, children: Vec<u32>) -> Result<Sealed, RolloverError> {
+        let command = SealShard { at_ms: self.at_ms, shard: self.stream().shard_id(index), children };
+        match self.apply(self.stream().shards[&index].group, GroupCommand::SealShard(command))? {
+            Applied::Sealed(sealed) => sealed.map_err(RolloverError::new),
+            other => unreachable!("a seal was answered with {other:?}"),
+        }
+    }
+
+    fn open(&mut self, group: GroupId, shards: Vec<ShardSpec>, producers: Vec<Inherited>) -> Result<(), RolloverError> {
+        let only_producer = self.catalog.only_producer(self.id).cloned();
+        let command = OpenShards { at_ms: self.at_ms, shards, producers, only_producer };
+        match self.apply(group, GroupCommand::OpenShards(command))? {
+            Applied::Opened(opened) => opened.map(drop).map_err(RolloverError::new),
+            other => unreachable!("an opening was answered with {other:?}"),
+        }
+    }
+
+    fn apply(&mut self, id: GroupId, command: GroupCommand) -> Result<Applied, RolloverError> {
+        let group = self.groups.get_mut(&id).ok_or_else(|| RolloverError(format!("group {id} is missing")))?;
+        let applied = group.apply(group.applied().map_or(0, |index| index + 1), &command);
+        self.commands.entry(id).or_default().push(command);
+        Ok(applied)
+    }
+
+    fn stream(&self) -> &Stream {
+        &self.catalog.streams.by_id[&self.id]
+    }
+
+    fn stream_mut(&mut self) -> &mut Stream {
+        self.catalog.streams.by_id.get_mut(&self.id).expect("a rollover removes no stream")
+    }
+}
