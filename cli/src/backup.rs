@@ -2,12 +2,15 @@
 //!
 //! `braid_backup` does the work. This file has the arguments, and says what to do next.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use braid_backup::{Backup, BackupError, Store, create, restore, verify};
+use braid_env::time::wall_ms;
+use braid_node::ClusterKeys;
+use braid_stream::catalog::{AccessKey, MissingClusterKey};
 use braid_stream::ids::ClusterId;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -79,6 +82,10 @@ pub struct Restore {
     /// The new cluster's id, as printed for its first node. Without it, a new cluster begins
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     cluster: Option<ClusterId>,
+
+    /// Restore although the old cluster's cluster_key is lost. Its encrypted streams can't be read, and its access keys don't work
+    #[arg(long)]
+    allow_missing_cluster_key: bool,
 
     /// The node's configuration file (TOML)
     #[arg(long, value_name = "PATH", env = "BRAID_CONFIG")]
@@ -154,6 +161,19 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     let store = Store::at(&args.dir);
     let backup = store.open(args.backup.as_deref()).await?;
     let (node, others) = (config.node_id, config.cluster.len() - 1);
+    let catalog = store.catalog(&backup).await?;
+    let cluster_keys = match &config.cluster_key {
+        Some(path) => Some(ClusterKeys::open(path).await.map_err(|error| Failure::usage(error.to_string()))?),
+        None => None,
+    };
+    let missing =
+        catalog.missing_cluster_key(|name| cluster_keys.as_ref().is_some_and(|keys| keys.has(name)), backup.taken_ms);
+    if !missing.is_empty() && !args.allow_missing_cluster_key {
+        return Err(wrong_cluster_key(config.cluster_key.as_deref(), &missing));
+    }
+    let access_keys = catalog.access().keys.iter();
+    let access_keys: Vec<_> =
+        access_keys.filter(|(_, key)| key.until_ms.is_none_or(|until_ms| wall_ms() < until_ms)).collect();
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;
     let (cluster, groups, longer) = (restored.cluster, restored.groups, Duration::from_millis(restored.longer_ms));
@@ -161,6 +181,8 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         return Ok(print_json(&json!({
             "node": node.0, "cluster": cluster.to_string(), "backup": backup.name(), "groups": groups,
             "retention_extended_hours": longer.as_secs() / 3_600,
+            "access_keys": access_keys.iter().map(|(id, key)| access_key_json(id, key)).collect::<Vec<_>>(),
+            "missing_cluster_key": (!missing.is_empty()).then(|| missing.to_string()),
         }))?);
     }
     print_line(&format!("node {node} is restored from {}, with {groups} groups", backup.name()))?;
@@ -171,6 +193,10 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
             "The backup is old: every stream keeps its records {longer} longer, or they would expire at once."
         ))?;
     }
+    if !missing.is_empty() {
+        print_line(&format!("Without the old cluster's key, this node can't use {missing}."))?;
+    }
+    print_access_keys(&access_keys)?;
     if args.cluster.is_none() && others > 0 {
         print_line(&format!(
             "Restore the other nodes under the same id, then start them all:\n  \
@@ -180,6 +206,32 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         ))?;
     }
     Ok(())
+}
+
+fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failure {
+    let cause =
+        path.map_or("cluster_key is not set".into(), |path| format!("cluster_key {} does not have it", path.display()));
+    Failure::new(Exit::Refused, format!("the backup needs the old cluster's key for {missing}, and {cause}")).hint(
+        "Nothing was changed. Give every new node the old cluster's cluster.key.\n\
+         If that is lost, --allow-missing-cluster-key restores everything else.",
+    )
+}
+
+fn access_key_json(id: &str, key: &AccessKey) -> Value {
+    json!({ "id": id, "account": key.user.account, "user": key.user.name, "created_at": utc(key.created_ms) })
+}
+
+fn print_access_keys(keys: &[(&String, &AccessKey)]) -> Result<(), Failure> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    print_line("These access keys are restored, even if they were deleted after the backup:")?;
+    let mut rows = table(&["key", "user", "created"]);
+    for (id, key) in keys {
+        rows.add_row([(*id).clone(), key.user.to_string(), utc(key.created_ms)]);
+    }
+    print_table(&rows)?;
+    Ok(print_line("Delete revoked ones again before clients can reach the cluster: braid access key delete ID")?)
 }
 
 fn cluster_id(text: &str) -> Result<ClusterId, String> {

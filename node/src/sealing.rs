@@ -66,7 +66,7 @@ impl fmt::Display for SealError {
         f.write_str(match self {
             SealError::NoClusterKey => {
                 "the stream is encrypted, and this node lacks the cluster's key: set cluster_key to the same file as on the \
-                 other nodes"
+                 other nodes or, after a restore, as on the old cluster"
             }
             SealError::Behind => "this node's catalog does not have the stream's key yet",
             SealError::Forged => "a sealed record does not open: its bytes were changed",
@@ -80,6 +80,11 @@ impl Sealing {
     /// Without `cluster_keys`, encrypted streams can't be used.
     pub fn new(cluster_keys: Option<ClusterKeys>) -> Sealing {
         Sealing(Arc::new(Shared { cluster_keys, ciphers: Mutex::default() }))
+    }
+
+    /// Whether this node has this cluster key.
+    pub fn has_cluster_key(&self, name: ClusterKeyName) -> bool {
+        self.0.cluster_keys.as_ref().is_some_and(|keys| keys.has(name))
     }
 
     /// Makes a key for a stream. Returns it sealed with the cluster's newest key.

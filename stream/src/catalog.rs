@@ -18,6 +18,7 @@ mod checkpoint;
 mod error;
 mod forgetting;
 mod members;
+mod missing_keys;
 mod moving;
 mod quotas;
 mod replicas;
@@ -46,6 +47,7 @@ pub use error::{
 };
 use members::Members;
 pub use members::{Addresses, Cluster, Node, Settings, TokenKey};
+pub use missing_keys::MissingClusterKey;
 pub use moving::Standing;
 use quotas::Quotas;
 pub use quotas::{Quota, Usage};

@@ -70,6 +70,8 @@ pub struct Report {
     pub peer_port_open: bool,
     /// Whether they can reach a port for clients that asks nobody for an access key, or encrypts nothing.
     pub client_port_open: bool,
+    /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
+    pub missing_cluster_key: Option<String>,
     /// What an older version warns of. Newer versions report it above.
     pub warnings: Vec<String>,
 }
@@ -182,6 +184,7 @@ impl Report {
                 .map(|at| at.duration_since(SystemTime::now()).unwrap_or_default()),
             peer_port_open: details.is_some_and(|it| it.peer_port_open),
             client_port_open: details.is_some_and(|it| it.client_port_open),
+            missing_cluster_key: details.and_then(|details| details.missing_cluster_key.clone()),
             warnings: if details.is_some() { Vec::new() } else { own.warnings.clone() },
         }
     }

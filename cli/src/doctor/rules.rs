@@ -69,7 +69,7 @@ const NOT_STOPPED: &str = "This alone stops neither reads nor writes.";
 
 /// Everything that is wrong, the most urgent first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let rules: [fn(&Facts) -> Vec<Finding>; 12] = [
+    let rules: [fn(&Facts) -> Vec<Finding>; 13] = [
         unmade,
         replicas::diagnose,
         zones,
@@ -77,6 +77,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         clocks,
         connections,
         certificates,
+        cluster_keys,
         strangers,
         settings,
         stuck,
@@ -431,6 +432,30 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
         }
     };
     ends.filter(|(_, valid)| *valid < CERTIFICATE_ENDS_SOON).map(finding).collect()
+}
+
+/// Nodes without the cluster key that streams were encrypted with, or access keys were made with.
+fn cluster_keys(facts: &Facts) -> Vec<Finding> {
+    let mut lacking: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for (id, _, report) in reports(facts) {
+        if let Some(what) = &report.missing_cluster_key {
+            lacking.entry(what).or_default().push(id);
+        }
+    }
+    let finding = |(what, nodes): (&str, Vec<NodeId>)| Finding {
+        urgency: Urgency::Now,
+        what: format!("The cluster_key of {} lacks the key for {what}.", nodes_text(&nodes)),
+        means: "Such a node can't read or write these streams, and refuses these access keys.".into(),
+        mend: vec![
+            Step::run(
+                "Add the lines of the right cluster.key to the file that cluster_key names. After a restore, that is \
+                 the old cluster's key. Then restart these nodes, one after the other:",
+                "braid safe-to-stop NODE && systemctl restart braid",
+            ),
+            Step::say("If the key is lost, delete these streams and access keys, and create new ones."),
+        ],
+    };
+    lacking.into_iter().map(finding).collect()
 }
 
 /// Ports that lack protection.

@@ -56,6 +56,7 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             certificate_valid: Some(Duration::from_secs(31 * 86_400)),
             peer_port_open: false,
             client_port_open: false,
+            missing_cluster_key: None,
             warnings: Vec::new(),
         }),
     }

@@ -255,6 +255,8 @@ pub struct NodeDetails {
     pub peer_port_open: bool,
     /// Whether other machines can reach a port for clients although it asks nobody for an access key, or encrypts nothing.
     pub client_port_open: bool,
+    /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
+    pub missing_cluster_key: Option<String>,
 }
 
 /// A replica that ended or could not be opened.

@@ -86,6 +86,11 @@ impl ClusterKeys {
         self.0[0].0
     }
 
+    /// Whether this is one of the keys.
+    pub fn has(&self, name: ClusterKeyName) -> bool {
+        self.0.iter().any(|(known, _)| *known == name)
+    }
+
     /// Adds a signature to the text of a JSON object.
     pub fn signed(&self, object: &str) -> String {
         let open = object.strip_suffix('}').expect("the text of an object");

@@ -62,6 +62,8 @@ pub struct NodeDetails {
     pub peer_port_open: bool,
     /// The same for clients: without an access key, or unencrypted.
     pub client_port_open: bool,
+    /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
+    pub missing_cluster_key: Option<String>,
 }
 
 /// A replica that ended or could not be opened.

@@ -119,6 +119,11 @@ impl Service {
         let failed = |(group, it): (GroupId, Failure)| FailedReplica { group, why: it.why, remedy: it.remedy };
         let failed: Vec<FailedReplica> = groups.failures().into_iter().map(failed).collect();
         warnings.extend(failed.iter().map(|it| warned("does not run", it.group, &it.why)));
+        let now_ms = self.clock.now_ms();
+        let mut missing = catalog.state(|c| c.missing_cluster_key(|name| self.sealing.has_cluster_key(name), now_ms));
+        missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
+        let missing_cluster_key = (!missing.is_empty()).then(|| missing.to_string());
+        warnings.extend(missing_cluster_key.iter().map(|what| format!("cluster_key lacks the key for {what}")));
         Ok(NodeReport {
             node: me.node,
             zone: self.zone.clone(),
@@ -143,6 +148,7 @@ impl Service {
                 certificate_expires: self.dialer.certificate_expires(),
                 peer_port_open: self.open_ports.iter().any(|it| it.name == PEER_PORT),
                 client_port_open: self.open_ports.iter().any(|it| it.name != PEER_PORT),
+                missing_cluster_key,
             }),
         })
     }

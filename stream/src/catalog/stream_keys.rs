@@ -95,6 +95,12 @@ impl Catalog {
 }
 
 impl Keyring {
+    /// The keys that were not replaced before `since_ms`.
+    pub(super) fn used_since(&self, since_ms: u64) -> impl Iterator<Item = &StreamKey> {
+        let replaced = self.keys.values().skip(1).take_while(|successor| successor.at_ms < since_ms).count();
+        self.keys.values().skip(replaced)
+    }
+
     /// Drops the keys that no record needs any more: they were replaced longer ago than any record is kept.
     fn forget(&mut self, now_ms: u64) {
         let since: Vec<u64> = self.keys.values().skip(1).map(|it| it.at_ms).collect();
