@@ -477,6 +477,7 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         certificate_expires: wire.certificate_expires_ms.map(from_unix_ms),
         peer_port_open: wire.peer_port_open,
         client_port_open: wire.client_port_open,
+        data_dir_bytes: wire.data_dir_bytes,
         missing_cluster_key: wire.missing_cluster_key.clone(),
     })
 }

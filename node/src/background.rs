@@ -171,6 +171,7 @@ impl Background {
             Job::new("scale streams by load", Scope::CatalogLeader, seconds(10), |stream| service.scale_by_load(StreamId(stream)))
                 .for_each(|| service.scaled_by_load()),
             Job::new("measure the disk's space", EveryNode, seconds(1), |_| service.measure_space()),
+            Job::new("measure the data directory", EveryNode, seconds(5), |_| service.measure_data_dir()),
             Job::new("count this disk's age", EveryNode, seconds(10), move |_| self.past.count(groups, lease)),
             Job::new("tell this disk's age", EveryNode, seconds(1), move |_| self.tell_age(links)),
             Job::new("set the clock", EveryNode, seconds(10), move |_| clock::correct(clock, links)),

@@ -28,6 +28,8 @@ pub struct Voter {
     pub node: NodeId,
     /// Whether the node answered just now and its replica is running.
     pub live: bool,
+    /// Whether the node answered, but its replica does not run.
+    pub closed: bool,
     /// Whether the node reported that its replica is undamaged and may lead.
     pub may_lead: bool,
     /// Number of log entries that the voter is not known to have. `None` if the leader does not know.
@@ -52,6 +54,7 @@ pub enum Unsafe {
         left: Vec<NodeId>,
         needed: usize,
         silent: Vec<NodeId>,
+        closed: Vec<NodeId>,
         behind: Vec<NodeId>,
     },
     /// A majority would remain, but none of its voters may lead.
@@ -85,9 +88,10 @@ fn reason_against(view: &GroupView, nodes: &BTreeSet<NodeId>) -> Option<Unsafe> 
     let left = ids(&mut stay().filter(counts));
     let needed = view.voters.len() / 2 + 1;
     if left.len() < needed {
-        let silent = ids(&mut stay().filter(|voter| !voter.live));
+        let silent = ids(&mut stay().filter(|voter| !voter.live && !voter.closed));
+        let closed = ids(&mut stay().filter(|voter| voter.closed));
         let behind = ids(&mut stay().filter(|voter| voter.live && !near(voter)));
-        return Some(Unsafe::Majority { group, left, needed, silent, behind });
+        return Some(Unsafe::Majority { group, left, needed, silent, closed, behind });
     }
     let may_lead = stay().any(|voter| voter.may_lead && left.contains(&voter.node));
     (!may_lead).then_some(Unsafe::NobodyMayLead { group, left })
@@ -98,9 +102,13 @@ impl fmt::Display for Unsafe {
         match self {
             Unsafe::NoLeader { group } => write!(f, "group {group} has no leader that answers"),
             Unsafe::Moving { group } => write!(f, "a replica of group {group} is being moved"),
-            Unsafe::Majority { group, left, needed, silent, behind } => {
+            Unsafe::Majority { group, left, needed, silent, closed, behind } => {
                 write!(f, "group {group} would have {} of the {needed} voters that it needs", left.len())?;
-                for (what, nodes) in [("does not answer", silent), ("is behind", behind)] {
+                for (what, nodes) in [
+                    ("does not answer", silent),
+                    ("answers, but its replica does not run", closed),
+                    ("is behind", behind),
+                ] {
                     for node in nodes {
                         write!(f, "; node {node} {what}")?;
                     }
@@ -123,8 +131,13 @@ mod tests {
     use super::*;
 
     fn view(voters: [(u64, bool, bool, u64); 3]) -> GroupView {
-        let voters =
-            voters.map(|(node, live, may_lead, lag)| Voter { node: NodeId(node), live, may_lead, lag: Some(lag) });
+        let voters = voters.map(|(node, live, may_lead, lag)| Voter {
+            node: NodeId(node),
+            live,
+            closed: false,
+            may_lead,
+            lag: Some(lag),
+        });
         GroupView { group: GroupId(4), leader: Some(NodeId(1)), moving: false, voters: voters.to_vec() }
     }
 
@@ -160,6 +173,9 @@ mod tests {
         ] {
             assert_eq!(against(view, &stop).as_deref(), Some(why));
         }
+        let mut full_disk = well();
+        (full_disk.voters[2].live, full_disk.voters[2].closed) = (false, true);
+        assert!(against(full_disk, &[1]).unwrap().ends_with("needs; node 3 answers, but its replica does not run"));
         let mut unknown = well();
         unknown.voters[1].lag = None;
         assert!(against(unknown, &[3]).is_some(), "what is not known counts against it");

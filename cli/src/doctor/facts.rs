@@ -81,8 +81,8 @@ pub struct Disk {
     pub free_bytes: u64,
     /// What is used there, by whatever program.
     pub used_bytes: u64,
-    /// The size of the node's logs. They are on this disk.
-    pub log_bytes: u64,
+    /// The size of the node's own files, if it has measured them.
+    pub data_dir_bytes: Option<u64>,
     /// With less free space, the node accepts no records.
     pub reserve_bytes: u64,
     /// When only the reserve will be free, at the last hour's rate.
@@ -169,7 +169,7 @@ impl Report {
             disk: (own.disk_used_bytes + own.disk_free_bytes > 0).then(|| Disk {
                 free_bytes: own.disk_free_bytes,
                 used_bytes: own.disk_used_bytes,
-                log_bytes: own.groups.iter().map(|group| group.log_bytes).sum(),
+                data_dir_bytes: details.and_then(|details| details.data_dir_bytes),
                 reserve_bytes: details.map_or(0, |it| it.disk_reserve_bytes),
                 full_in: details.and_then(|it| it.disk_full_in),
             }),

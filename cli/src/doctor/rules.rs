@@ -201,7 +201,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
 }
 
 fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
-    let Disk { used_bytes, log_bytes, .. } = disk;
+    let Disk { used_bytes, data_dir_bytes, .. } = disk;
     let mut mend = vec![
         Step::run(
             "Shorten the retention of a large stream, or delete streams that nobody needs. This deletes records, and can't \
@@ -212,14 +212,16 @@ fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
         Step::say("Or enlarge the file system. You don't have to restart anything."),
     ];
     // Nobody should delete records to make room for other files.
-    if log_bytes < used_bytes / 2 {
-        let (logs, used) = (bytes_text(log_bytes), bytes_text(used_bytes));
-        let say = format!(
-            "Braid's logs are only {logs} of the {used} that are used there. On the machine of node {id}, see what else \
-             fills the disk:"
-        );
-        mend.insert(0, Step::run(say, "df -h"));
-    }
+    let share = match data_dir_bytes {
+        Some(own) if own >= used_bytes / 2 => return mend,
+        Some(own) => format!(
+            "Braid's files take only {} of the {} that are used there. ",
+            bytes_text(own),
+            bytes_text(used_bytes)
+        ),
+        None => String::new(),
+    };
+    mend.insert(0, Step::run(format!("{share}On the machine of node {id}, see what else fills the disk:"), "df -h"));
     mend
 }
 

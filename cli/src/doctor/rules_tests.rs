@@ -47,7 +47,7 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             disk: Some(Disk {
                 free_bytes: 100 * GIB,
                 used_bytes: 60 * GIB,
-                log_bytes: 50 * GIB,
+                data_dir_bytes: Some(50 * GIB),
                 reserve_bytes: GIB,
                 full_in: None,
             }),
@@ -342,7 +342,7 @@ const MACHINES: &[Row] = &[
         "other files fill a disk",
         |facts| {
             let disk = facts.report(2).disk.as_mut().unwrap();
-            (disk.free_bytes, disk.log_bytes) = (0, GIB);
+            (disk.free_bytes, disk.data_dir_bytes) = (0, Some(GIB));
         },
         &[(Soon, &["only 1.0 GiB of the 60.0 GiB", "node 2, see what else", "df -h Shorten", "can't be undone"])],
     ),

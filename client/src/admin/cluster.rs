@@ -257,6 +257,8 @@ pub struct NodeDetails {
     pub client_port_open: bool,
     /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
     pub missing_cluster_key: Option<String>,
+    /// The size of its files in bytes, with preallocated space. Measured only while its disk is full, or will be soon.
+    pub data_dir_bytes: Option<u64>,
 }
 
 /// A replica that ended or could not be opened.

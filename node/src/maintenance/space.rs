@@ -75,6 +75,8 @@ struct Seen {
     now: Option<Space>,
     /// The free space over the last hour, oldest first.
     samples: VecDeque<(Instant, u64)>,
+    /// The size of the data directory, and when it was measured.
+    data_dir: Option<(Instant, u64)>,
 }
 
 impl DiskSpace {
@@ -91,6 +93,22 @@ impl DiskSpace {
             }
             Err(e) => tracing::warn!("free space of {} not measured: {e}", self.data_dir.display()),
         }
+    }
+
+    /// Measures the data directory once a minute, while space is short: that opens every file.
+    pub async fn measure_data_dir(&self) {
+        let last = self.seen.lock().expect("no panic while locked").data_dir;
+        let size = match last {
+            _ if self.warning().is_none() => None,
+            Some((at, _)) if at.elapsed() < SAMPLE => return,
+            _ => Some((Instant::now(), data_dir_bytes(&self.data_dir).await)),
+        };
+        self.seen.lock().expect("no panic while locked").data_dir = size;
+    }
+
+    /// The size of the node's files, if the disk is full or will be soon.
+    pub fn data_dir_bytes(&self) -> Option<u64> {
+        self.seen.lock().expect("no panic while locked").data_dir.map(|(_, bytes)| bytes)
     }
 
     /// Takes the ballast once, when there is plenty of space.
@@ -168,6 +186,27 @@ impl DiskSpace {
     }
 }
 
+/// The size of the logs with their preallocated space, the index and the ballast. Files may vanish meanwhile; they don't count.
+async fn data_dir_bytes(data_dir: &Path) -> u64 {
+    let mut files = vec![Ballast::of(data_dir).0];
+    for dir in entries(&data_dir.join("groups")).await.into_iter().chain([data_dir.join("index")]) {
+        files.extend(entries(&dir).await);
+    }
+    // Closing any descriptor of RocksDB's lock file would release its POSIX lock.
+    files.retain(|path| !path.ends_with("LOCK"));
+    let mut bytes = 0;
+    for path in files {
+        if let Ok(file) = disk::File::open(path, disk::Open::Read).await {
+            bytes += file.len().await.unwrap_or(0);
+        }
+    }
+    bytes
+}
+
+async fn entries(dir: &Path) -> Vec<PathBuf> {
+    disk::list_dir(dir).await.unwrap_or_default().into_iter().map(|name| dir.join(name)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,5 +254,21 @@ mod tests {
         assert_eq!(disk.warning().unwrap(), "at the last hour's rate, the disk of /data is full in 2 h");
         free_after(20, 1_100 * MIB);
         assert_eq!(disk.warning(), None, "trims freed it");
+    }
+
+    #[tokio::test]
+    async fn a_full_disk_reports_the_space_that_the_node_takes() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, bytes) in [("groups/1/segment-0", 4_000), ("index/1.sst", 300), ("ballast", 20)] {
+            let path = dir.path().join(name);
+            disk::create_dir_all(path.parent().unwrap()).await.unwrap();
+            disk::File::open(path, disk::Open::Create).await.unwrap().allocate(bytes).await.unwrap();
+        }
+        for (reserve, bytes) in [(0, None), (u64::MAX, Some(4_320))] {
+            let space = DiskSpace::new(dir.path().to_path_buf(), reserve, None);
+            space.measure().await;
+            space.measure_data_dir().await;
+            assert_eq!(space.data_dir_bytes(), bytes);
+        }
     }
 }

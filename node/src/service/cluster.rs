@@ -148,6 +148,7 @@ impl Service {
                 certificate_expires: self.dialer.certificate_expires(),
                 peer_port_open: self.open_ports.iter().any(|it| it.name == PEER_PORT),
                 client_port_open: self.open_ports.iter().any(|it| it.name != PEER_PORT),
+                data_dir_bytes: self.space.data_dir_bytes(),
                 missing_cluster_key,
             }),
         })

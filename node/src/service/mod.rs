@@ -266,6 +266,11 @@ impl Service {
         self.metrics.disk_size.set(space.total as f64);
     }
 
+    /// Measures the node's own files, if space is short.
+    pub async fn measure_data_dir(&self) {
+        self.space.measure_data_dir().await;
+    }
+
     /// This node's clock.
     pub fn now_ms(&self) -> u64 {
         self.clock.now_ms()

@@ -181,6 +181,7 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
             Voter {
                 node: replica.node,
                 live: own.is_some() && heard,
+                closed: own.is_none() && answers.contains_key(&replica.node),
                 may_lead: own.is_some_and(|own| own.damaged.is_none()),
                 lag: match is_leader {
                     true => Some(0),
@@ -215,7 +216,7 @@ fn unled(catalog: &Catalog, group: GroupId, answers: &Answers) -> GroupView {
 }
 
 fn unheard(node: NodeId) -> Voter {
-    Voter { node, live: false, may_lead: false, lag: None }
+    Voter { node, live: false, closed: false, may_lead: false, lag: None }
 }
 
 #[cfg(test)]

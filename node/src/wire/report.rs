@@ -64,6 +64,7 @@ fn to_details(it: NodeDetails) -> v1::NodeStatusResponse {
         certificate_expires_ms: it.certificate_expires.map(unix_ms),
         peer_port_open: it.peer_port_open,
         client_port_open: it.client_port_open,
+        data_dir_bytes: it.data_dir_bytes,
         missing_cluster_key: it.missing_cluster_key,
         ..v1::NodeStatusResponse::default()
     }
