@@ -2,6 +2,9 @@
 //! backup began is in each of them, at the same place.
 #![allow(clippy::disallowed_methods)]
 
+#[path = "backup/continuing.rs"]
+mod continuing;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};

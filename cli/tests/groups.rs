@@ -2,6 +2,9 @@
 //! continues where it was.
 #![allow(clippy::disallowed_methods)]
 
+#[path = "groups/tail.rs"]
+mod tail;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -6,7 +6,9 @@ use std::time::Duration;
 use braid_client::{
     Checkpoint, Consumer, ConsumerOptions, ErrorKind, Event, GroupOptions, HashKey, Position, ShardId, ShardRecords,
 };
+use braid_proto::v1::ErrorReason;
 use futures_util::TryStreamExt;
+use tonic::Code;
 
 use crate::fake::{Cluster, STREAM};
 use crate::{client, soon};
@@ -471,4 +473,20 @@ async fn a_member_that_was_cut_off_goes_on_where_it_was() {
     }
     cluster.state().frozen = None;
     assert_eq!(offset(soon(member.next()).await.unwrap()), 3, "the last one was not processed yet");
+}
+
+#[tokio::test]
+async fn a_consumer_that_loses_its_access_ends_with_the_reason() {
+    for refusal in
+        [(Code::Unauthenticated, ErrorReason::Unauthenticated), (Code::PermissionDenied, ErrorReason::PermissionDenied)]
+    {
+        let cluster = Cluster::start(1, 1, 1).await;
+        fill(&cluster, 0..1);
+        let mut consumer = consumer(&cluster, options(true).retry_forever()).await;
+        read(&mut consumer, 1).await;
+        cluster.state().locked_out = Some(refusal);
+        cluster.shared.changed();
+        let error = soon(consumer.next()).await.unwrap().unwrap_err();
+        assert_eq!((error.reason().unwrap().name(), error.is_retryable()), (refusal.1.as_str_name(), false));
+    }
 }

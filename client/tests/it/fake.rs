@@ -88,6 +88,8 @@ pub struct State {
     pub frozen: Option<usize>,
     /// Heartbeats are refused: the member's access key was revoked.
     pub revoked: bool,
+    /// If set, subscriptions end and polls are refused with this.
+    pub locked_out: Option<(Code, Reason)>,
     pub heartbeats: usize,
     /// If set, the group's member has lost its shard, and has it again. Others have processed it up to this offset.
     pub processed_by_others: Option<usize>,

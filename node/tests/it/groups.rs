@@ -1,6 +1,7 @@
 //! Consumer groups, as their members see them.
 
 use braid_proto::v1;
+use braid_stream::Level;
 use tonic::Code;
 
 use crate::support::TestCluster;
@@ -75,5 +76,46 @@ async fn a_node_without_replicas_lists_the_consumer_groups() {
     }
     let request = v1::DescribeConsumerGroupsRequest { stream_name: "s".into(), group_name: "other".into() };
     assert_eq!(client(&cluster, 3).describe_consumer_groups(request).await.unwrap_err().code(), Code::NotFound);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_are_fenced_from_level_7_on_and_old_clients_never() {
+    let mut cluster = TestCluster::start_with(|config| config.level = Level::ONLY_PRODUCERS).await;
+    create(&mut client(&cluster, 0), "s", 1).await;
+    let send = async |cluster: &TestCluster, node, incarnation, leaves| {
+        let (stream_name, group_name, member) = ("s".into(), "billing".into(), "m".into());
+        let request = v1::ConsumerGroupHeartbeatRequest {
+            stream_name,
+            group_name,
+            member,
+            session_ms: 600_000,
+            incarnation,
+            leaves,
+            ..Default::default()
+        };
+        client(cluster, node).consumer_group_heartbeat(request).await.map(tonic::Response::into_inner)
+    };
+    let unfenced = send(&cluster, 0, Some(0), false).await.unwrap();
+    assert_eq!((unfenced.incarnation, unfenced.leases.len()), (None, 1));
+    for node in 0..3 {
+        cluster.stop(node).await;
+        cluster.configs[node].level = Level::NEWEST;
+        cluster.restart(node).await;
+        cluster.ready().await;
+    }
+    client(&cluster, 2).upgrade_cluster(v1::UpgradeClusterRequest { finalize: true }).await.unwrap();
+    let older = send(&cluster, 2, Some(0), false).await.unwrap().incarnation;
+    let old_leases = send(&cluster, 1, older, false).await.unwrap().leases;
+    let newer = send(&cluster, 2, Some(0), false).await.unwrap().incarnation;
+    let leases = send(&cluster, 0, newer, false).await.unwrap().leases;
+    assert!(newer > older && leases[0].epoch > old_leases[0].epoch);
+    for node in 0..3 {
+        let fenced = send(&cluster, node, older, true).await.unwrap_err();
+        assert!(fenced.code() == Code::FailedPrecondition && fenced.message().contains("fenced"), "{fenced}");
+        for incarnation in [newer, None] {
+            assert_eq!(send(&cluster, node, incarnation, false).await.unwrap().leases, leases);
+        }
+    }
     cluster.stop_all().await;
 }

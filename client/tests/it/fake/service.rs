@@ -201,6 +201,9 @@ impl Braid for Node {
         let mut state = self.shared.state();
         state.get_calls += 1;
         self.shared.changed();
+        if let Some((code, reason)) = state.locked_out {
+            return Err(refuse(code, reason, "locked out"));
+        }
         if state.expire_iterators > 0 {
             state.expire_iterators -= 1;
             return Err(refuse(Code::FailedPrecondition, Reason::IteratorExpired, "old"));
@@ -255,6 +258,8 @@ impl Braid for Node {
                     let shard = state.shard(&request.shard_id).unwrap().clone();
                     if let Err(moved) = state.lead_check(node, shard.group) {
                         Err(moved)
+                    } else if let Some((code, reason)) = state.locked_out {
+                        Err(refuse(code, reason, "locked out"))
                     } else if state.subscription_events.is_some_and(|max| sent >= max) {
                         Err(Status::unavailable("broken"))
                     } else {
