@@ -49,9 +49,11 @@ pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -
 
     let Some(header) = next_row(&mut reader)? else { return Ok(()) };
     let names = column_names(&header).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
+    // In `a, b, c` the space belongs to the delimiter.
+    let is_padded = header.iter().skip(1).all(|name| name.starts_with(' '));
     for position in 1.. {
         let Some(row) = next_row(&mut reader)? else { break };
-        let data = to_json(&names, &row).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
+        let data = to_json(&names, &row, is_padded).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
         sink(Row { position, line: reader.get_ref().row_line, data })?;
     }
     Ok(())
@@ -105,12 +107,18 @@ fn column_names(header: &StringRecord) -> Result<Vec<&str>, String> {
     }
 }
 
-fn to_json(names: &[&str], row: &StringRecord) -> Result<Vec<u8>, String> {
+fn to_json(names: &[&str], row: &StringRecord, is_padded: bool) -> Result<Vec<u8>, String> {
     if row.len() < names.len() {
         return Err(format!("the row has only {} of the header's {} fields", row.len(), names.len()));
     }
     let mut fields = Vec::with_capacity(names.len());
     for (index, value) in row.iter().enumerate() {
+        let value = match value.strip_prefix(' ').filter(|_| is_padded && index > 0) {
+            Some(rest) if rest.starts_with('"') => {
+                return Err(format!("field {} has a space before its quote", index + 1));
+            }
+            rest => rest.unwrap_or(value),
+        };
         match names.get(index).copied().unwrap_or_default() {
             "" if value.trim().is_empty() => {}
             // Only the first column may have no name: data frames write their index there.

@@ -35,7 +35,7 @@ fn field_text(data: &[u8], field: &str) -> Result<String, String> {
     let object: Value = serde_json::from_str(text).map_err(|e| {
         format!("not JSON: {e}\nFor a CSV file, add --format csv; for JSON that spans lines, --format json.")
     })?;
-    match field.split('.').try_fold(&object, |value, name| value.get(name)).or_else(|| object.get(field)) {
+    match field.split('.').try_fold(&object, |value, name| value.get(name)).or_else(|| column(&object, field)) {
         Some(Value::String(text)) if !text.is_empty() => Ok(text.clone()),
         Some(Value::Number(number)) => Ok(number.to_string()),
         Some(Value::Bool(bool)) => Ok(bool.to_string()),
@@ -47,6 +47,12 @@ fn field_text(data: &[u8], field: &str) -> Result<String, String> {
     }
 }
 
+/// The field with this name, or else the only one that differs from it in case.
+fn column<'v>(object: &'v Value, name: &str) -> Option<&'v Value> {
+    let mut similar = object.as_object()?.iter().filter(|(other, _)| other.to_lowercase() == name.to_lowercase());
+    object.get(name).or_else(|| similar.next().filter(|_| similar.next().is_none()).map(|(_, value)| value))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,12 +60,13 @@ mod tests {
     #[test]
     fn keys_from_fields() {
         let line = br#"{"device":{"id":"p-1"},"n":7,"on":true,"empty":"","list":[1],"No.":"007"}"#;
-        for (field, key) in [("device.id", "p-1"), ("n", "7"), ("on", "true"), ("No.", "007")] {
+        for (field, key) in [("device.id", "p-1"), ("n", "7"), ("on", "true"), ("No.", "007"), ("NO.", "007")] {
             assert_eq!(field_text(line, field), Ok(key.into()));
         }
         for bad in ["device", "empty", "list", "nothing", "device.id.x"] {
             assert!(field_text(line, bad).is_err(), "{bad}");
         }
+        assert!(field_text(br#"{"Id":1,"ID":2}"#, "id").is_err());
         assert!(field_text(b"not json", "a").is_err());
     }
 }

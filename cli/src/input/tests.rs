@@ -46,7 +46,11 @@ fn lines_lose_only_their_endings() {
 fn csv_rows_become_objects_of_strings() {
     let (csv, rows) = (format(TextFormat::Csv), [r#"{"zip":"007","city":"Zürich"}"#, r#"{"zip":"1.10","city":""}"#]);
     for delimiter in [",", ";", "\t", "|"] {
-        for text in ["zip,city\n007,Zürich\n1.10,", "sep=,\n\n\"zip\", city ,\n,,\n007,\"Zürich\",\n\n1.10,,\n"] {
+        for text in [
+            "zip,city\n007,Zürich\n1.10,",
+            "zip, city\n007, Zürich\n1.10, ",
+            "sep=,\n\n\"zip\", city ,\n,,\n007,\"Zürich\",\n\n1.10,,\n",
+        ] {
             for input in as_saved(&text.replace(',', delimiter)) {
                 assert_eq!(read(&csv, input).unwrap(), rows);
             }
@@ -64,6 +68,7 @@ fn csv_errors_name_the_line_and_the_cause() {
         ("\na,b\n\"1\n\",2\n\n3\n", "line 6: the row has only 1 of the header's 2 fields"),
         ("a,b\n1,\"2\n3,4\n", "line 2: a quote is never closed"),
         ("Report,\na,b\n", "line 2: field 2 has a value, but no name"),
+        ("a, b\n1, \"2\"\n", "line 2: field 2 has a space before its quote"),
         ("a,b,a\n", "line 1: the header has the column \"a\" twice"),
         ("name;price, EUR\n", "choose with --delimiter"),
     ] {
