@@ -115,6 +115,9 @@ fn the_check_finds_each_file_that_stops_a_start() {
     fails_alike(&["--credentials", "/dev/zero"], "16 MiB");
     fails_alike(&["--credentials", &keys, "--cluster-key", &broken], "base64");
     fails_alike(&["--tls-certificate", &broken, "--tls-key", &broken], "PEM");
+    let certificate =
+        file("node.pem", &rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap().cert.pem());
+    fails_alike(&["--tls-certificate", &certificate, "--tls-key", &broken], "broken: there is no private key");
     file("past.json", "{");
     fails_alike(&[], "past.json");
 }

@@ -179,8 +179,14 @@ async fn read(files: &[(&'static str, PathBuf)]) -> Result<Vec<Bytes>, TlsFileEr
 }
 
 async fn read_one(setting: &'static str, path: &Path) -> Result<Bytes, TlsFileError> {
-    let unreadable = |why: std::io::Error| TlsFileError { setting, path: path.to_path_buf(), why: why.to_string() };
-    text::read_bytes(path).await.map(Bytes::from).map_err(unreadable)
+    let unusable = |why: String| TlsFileError { setting, path: path.to_path_buf(), why };
+    let pem = text::read_bytes(path).await.map_err(|e| unusable(e.to_string()))?;
+    // Later errors concern the files together, and can't say which of them is empty or of the wrong kind.
+    let label = if setting.ends_with("_key") { "PRIVATE KEY" } else { "CERTIFICATE" };
+    if !String::from_utf8_lossy(&pem).contains(label) {
+        return Err(unusable(format!("there is no {} in it, as PEM", label.to_lowercase())));
+    }
+    Ok(pem.into())
 }
 
 #[cfg(test)]
