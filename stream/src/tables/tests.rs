@@ -241,3 +241,53 @@ fn only_items_with_a_recent_past_time_expire() {
     assert_eq!(all(&tables, |_| {}).0, ["millis", "none", "present", "zero"]);
     assert_eq!(tables.check(), Vec::<String>::new());
 }
+
+#[test]
+fn golden_settings_and_tokens() {
+    use Capacity::*;
+
+    use crate::command::{GroupCommand, SetLevel};
+    use crate::group::Group;
+    use crate::{GroupId, Level};
+
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let kinds = [ProvisionedRead, ProvisionedWrite, OnDemandRead, OnDemandWrite, WarmRead, WarmWrite];
+    let create = TableCommand::CreateWithSettings {
+        at_ms: 5,
+        table: "t".into(),
+        spec: TableSpec { schema: schema("k", None), indexes: BTreeMap::new(), is_protected: false },
+        settings: kinds.map(|kind| SettingChange::Capacity { index: None, kind, units: Some(7) }).into(),
+    };
+    let change = TableCommand::ChangeWithSettings {
+        table: "t".into(),
+        add: [("i".into(), Index { schema: schema("k", None), attributes: None })].into(),
+        remove: Vec::new(),
+        protect: Some(true),
+        settings: vec![
+            SettingChange::Tag { key: "a".into(), value: Some("b".into()) },
+            SettingChange::PayPerRequest,
+            SettingChange::LocalIndex("i".into()),
+            SettingChange::Class("c".into()),
+            SettingChange::TimeToLive(Some("e".into())),
+        ],
+    };
+    let commands = [
+        (create, "0b04050174016b015300000006010000010701000101070100020107010003010701000401070100050107"),
+        (change, "0b050174010169016b01530000000101050001610101620203016904016305010165"),
+        (TableCommand::WriteOnce { at_ms: 6, token: "x".into(), writes: Vec::new() }, "0b0606017800"),
+        (TableCommand::Expire { at_ms: 8 }, "0b0708"),
+    ];
+    let mut group = Group::new(GroupId::PLACES);
+    group.apply(0, &GroupCommand::SetLevel(SetLevel { level: Level::FENCING }));
+    for (index, (command, golden)) in (1..).zip(commands) {
+        let command = GroupCommand::Tables(command);
+        assert_eq!((hex(&command.encode()[1..]), command.level()), (golden.into(), Level::FENCING));
+        group.apply(index, &command);
+    }
+    let checkpoint = group.encode();
+    let sections = "0a011e000000010174010161016204000207000307000407000507010169010163010165\
+                    0b013300000001062d711642b726b04401627ca9fbac32f5\
+                    012d711642b726b04401627ca9fbac32f56e340b9cffb37a989ca544e6bb780a2c";
+    assert!(hex(&checkpoint).ends_with(sections), "{}", hex(&checkpoint));
+    assert_eq!(Group::decode(&checkpoint), Ok(group));
+}
