@@ -17,6 +17,8 @@ mod check;
 mod checkpoint;
 mod error;
 mod forgetting;
+#[cfg(test)]
+mod golden_tests;
 mod members;
 mod missing_keys;
 mod moving;

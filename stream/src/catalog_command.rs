@@ -414,17 +414,54 @@ pub enum AccessChange {
 impl CatalogCommand {
     /// The lowest feature level whose nodes know this command. That level must be in force before the command is
     /// proposed, unless the command itself raises it.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> Level {
         match self {
             CatalogCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             CatalogCommand::CreateTaggedStream(_) | CatalogCommand::UpdateStream(_) => Level::SECTIONS,
-            CatalogCommand::ChangeAccess(_) | CatalogCommand::SealStream(_) => Level::KEYS,
+            CatalogCommand::ChangeAccess(access) => match access.change {
+                AccessChange::PutUser { .. }
+                | AccessChange::DeleteUser { .. }
+                | AccessChange::CreateKey { .. }
+                | AccessChange::DeleteKey { .. } => Level::KEYS,
+            },
+            CatalogCommand::SealStream(_) => Level::KEYS,
             CatalogCommand::SetQuota(_) => Level::TABLES,
+            CatalogCommand::ChangeAttributes(attributes) => match attributes.change {
+                AttributeChange::OnlyProducer { .. } => Level::ONLY_PRODUCERS,
+                AttributeChange::Tags { .. }
+                | AttributeChange::Policy { .. }
+                | AttributeChange::Encryption { .. }
+                | AttributeChange::ShardMetrics { .. }
+                | AttributeChange::Mode { .. }
+                | AttributeChange::WarmThroughput { .. }
+                | AttributeChange::Register { .. }
+                | AttributeChange::Deregister { .. } => Level::FIRST,
+            },
+            CatalogCommand::Init(_)
+            | CatalogCommand::PutNode(_)
+            | CatalogCommand::CreateGroup(_)
+            | CatalogCommand::CreateStream(_)
+            | CatalogCommand::StreamOpened(_)
+            | CatalogCommand::DeleteStream(_)
+            | CatalogCommand::StreamDropped(_)
+            | CatalogCommand::SetSettings(_)
+            | CatalogCommand::ReplaceNode(_)
+            | CatalogCommand::BeginReshard(_)
+            | CatalogCommand::CommitReshard(_)
+            | CatalogCommand::SettingsTold(_)
+            | CatalogCommand::SetShardCount(_)
+            | CatalogCommand::ForgetShards(_)
+            | CatalogCommand::ShardsForgotten(_)
+            | CatalogCommand::SetAutoscale(_)
+            | CatalogCommand::NameVoters(_)
+            | CatalogCommand::SetStanding(_)
+            | CatalogCommand::SetRebalancing(_)
+            | CatalogCommand::BeginMove(_)
+            | CatalogCommand::EndMove(_)
+            | CatalogCommand::SettleConsumers(_)
+            | CatalogCommand::SetAccount(_) => Level::FIRST,
             CatalogCommand::PatchStream(_) => Level::FENCING,
-            CatalogCommand::ChangeAttributes(ChangeAttributes {
-                change: AttributeChange::OnlyProducer { .. }, ..
-            }) => Level::ONLY_PRODUCERS,
-            _ => Level::FIRST,
         }
     }
 

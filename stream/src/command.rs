@@ -142,6 +142,7 @@ pub struct SetLevel {
 
 impl GroupCommand {
     /// The lowest feature level whose nodes know this command. It must be in force before the command is proposed.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub fn level(&self) -> Level {
         match self {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
@@ -154,7 +155,13 @@ impl GroupCommand {
             GroupCommand::OpenShards(OpenShards { only_producer: Some(_), .. })
             | GroupCommand::SetSettings(SetSettings { only_producer: Some(_), .. }) => Level::ONLY_PRODUCERS,
             GroupCommand::OpenShards(it) if !it.producers.is_empty() => Level::PRODUCERS,
-            _ => Level::FIRST,
+            GroupCommand::Append(_)
+            | GroupCommand::OpenShards(_)
+            | GroupCommand::DropStream(_)
+            | GroupCommand::SealShard(_)
+            | GroupCommand::Trim(_)
+            | GroupCommand::SetSettings(_)
+            | GroupCommand::ForgetShards(_) => Level::FIRST,
         }
     }
 

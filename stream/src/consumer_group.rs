@@ -124,11 +124,16 @@ pub enum Change {
 
 impl Change {
     /// The lowest feature level whose nodes know it.
+    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(crate) fn level(&self) -> Level {
         match self {
             Change::IssueIncarnation { .. } | Change::Join(_) => Level::FENCING,
             Change::Idle { .. } | Change::Expire { .. } | Change::GoOn { .. } => Level::ONLY_PRODUCERS,
-            _ => Level::PRODUCERS,
+            Change::Delete
+            | Change::Create { .. }
+            | Change::Reset { .. }
+            | Change::Report { .. }
+            | Change::Assign { .. } => Level::PRODUCERS,
         }
     }
 }

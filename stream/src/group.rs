@@ -12,6 +12,8 @@
 
 mod check;
 mod checkpoint;
+#[cfg(test)]
+mod golden_tests;
 mod gone;
 mod head;
 mod opening;

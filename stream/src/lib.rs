@@ -14,6 +14,8 @@ pub mod catalog;
 pub mod catalog_command;
 pub mod command;
 pub mod consumer_group;
+#[cfg(test)]
+mod golden;
 pub mod group;
 pub mod hash;
 pub mod ids;

@@ -1,0 +1,20 @@
+//! Golden bytes of a data group's checkpoint.
+
+use super::{Group, Head};
+use crate::golden::{assert_all_sections, assert_golden, sample, section_samples};
+use crate::level::Level;
+
+#[test]
+fn checkpoint() {
+    let empty = Group { head: sample(), ..Group::new(sample()) };
+    let mut checkpoints = section_samples! { Group, empty;
+        head, shards, gone, settings, tables, producers, consumers, only_producers, consumers.idle,
+    };
+    assert_all_sections(&checkpoints, Group::decode);
+
+    let (shards, gone, settings) = sample();
+    let flat = Group { head: Head { level: Level::FIRST, ..sample() }, shards, gone, settings, ..empty };
+    assert_eq!(Group::decode(&flat.encode()).as_ref(), Ok(&flat));
+    checkpoints.insert("level-1".into(), flat.encode());
+    assert_golden("data-group-checkpoint.txt", &checkpoints);
+}
