@@ -150,7 +150,7 @@ pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), 
         data_dir: &data_dir,
         founders: &node.founders.iter().map(founder).collect::<Vec<_>>(),
         files: &names,
-        settings: &node.settings,
+        settings: &settings(&node),
     };
     write(&configuration, &file.text())?;
     // Only root can give files away. Anybody else runs the node as the user who has written them.
@@ -173,12 +173,20 @@ pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), 
     Ok(())
 }
 
+/// The cluster-wide settings. The OpenID issuer arrives among the files, together with its keys.
+fn settings(node: &NewNode) -> Vec<(String, String)> {
+    let issuer = node.files.iter().filter(|(name, _)| name == "oidc-issuer");
+    node.settings.iter().cloned().chain(issuer.map(|(_, url)| ("oidc_issuer".into(), url.clone()))).collect()
+}
+
 /// Writes the files that the cluster gave. Returns their names.
 fn write_files<'a>(node: &'a NewNode, dir: &Path) -> Result<Vec<&'a str>, Failure> {
     let mut names = Vec::new();
     for (name, text) in &node.files {
         // The cluster is trusted with everything but this machine's other files.
-        if !["ca.pem", "ca.key", "keys.toml", "cluster.key", "node.pem", "node.key"].contains(&name.as_str()) {
+        if !["ca.pem", "ca.key", "keys.toml", "cluster.key", "oidc-keys.json", "node.pem", "node.key"]
+            .contains(&name.as_str())
+        {
             continue;
         }
         let path = dir.join(name);

@@ -142,6 +142,7 @@ impl NodeFile<'_> {
                 "cluster_key",
                 "The nodes make the access keys of `braid access` from it. Have the same file on every node.",
             ),
+            ("oidc-keys.json", "oidc_keys", "A copy of the OpenID provider's keys. Update it when they are rotated."),
         ] {
             if has(file) {
                 text += &format!("\n# {why}\n{setting} = {:?}\n", installed(file));

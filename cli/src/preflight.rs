@@ -66,6 +66,7 @@ impl Findings {
 pub async fn machine(config: &NodeConfig) -> (Findings, Option<Identity>) {
     let mut findings = Findings::default();
     files(&mut findings);
+    findings.warnings.extend(config.deprecations());
     let identity = data_dir(config, &mut findings).await;
     (findings, identity)
 }

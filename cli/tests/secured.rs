@@ -71,6 +71,12 @@ impl Cluster {
         let mut command = command(BRAID);
         let log = std::fs::File::create(folder.join("log")).unwrap();
         command.args(["node", "--memory-bytes", "1GiB", "--config"]).arg(folder.join("node.toml"));
+        // Node 5 joins by invitation, and gets these from the cluster.
+        if id < 5 {
+            std::fs::write(folder.join("jwks.json"), r#"{"keys": []}"#).unwrap();
+            command.args(["--oidc-issuer", "https://id.invalid", "--oidc-audience", "orders", "--oidc-keys"]);
+            command.arg(folder.join("jwks.json"));
+        }
         self.nodes.push(command.stdout(Stdio::null()).stderr(log).spawn().expect("braid runs"));
     }
 }
@@ -384,6 +390,10 @@ fn a_machine_joins_by_invitation(cluster: &mut Cluster, place: &str) {
     let joined = join(&good, place);
     assert!(joined.status.success() && said(&joined).contains("node 5 of orders"), "{}", said(&joined));
     refused_again(&join(&good, place));
+    let settings = std::fs::read_to_string(folder.join("node.toml")).unwrap();
+    for line in [r#"oidc_issuer = "https://id.invalid""#, r#"oidc_audience = "orders""#, "oidc_keys = "] {
+        assert!(settings.contains(line), "{settings}");
+    }
     cluster.start(5);
     let start = Instant::now();
     while !cluster.admin(&["cluster", "status", "-o", "json"]).contains("\"node\":5") {

@@ -34,7 +34,7 @@ use crate::metrics::serve::MetricsServer;
 use crate::peer::Dialer;
 use crate::replication::Groups;
 use crate::service::Service;
-use crate::tls::{TlsFileError, open_clients, open_peers};
+use crate::tls::{TlsFileError, open_client_ca, open_clients, open_peers};
 
 /// How long requests in progress may take to finish when the node stops.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -156,7 +156,8 @@ impl Node {
             Some(simulated) => Some(NodeTls::simulated(simulated)),
             None => tasks.open_peer_tls(&config).await?,
         };
-        let dialer = Dialer::new(certificate.clone());
+        let client_ca = open_client_ca(&config).await.map_err(StartError::Tls)?;
+        let dialer = Dialer::new(certificate.clone()).with_client_port_tls(client_ca);
         let membership = open_membership(&config, dialer.clone()).await?;
         let lease = Duration::from_millis(config.election_timeout_max_ms);
         let past = Past::open(&config.data_dir, membership.process(), lease).await;
@@ -179,7 +180,8 @@ impl Node {
         let intake = Intake::new(config.max_concurrent_requests, service.memory().requests.clone(), metrics.clone());
         let edge = listen::edge(&service, intake.clone());
         tasks.serve_peers(listeners.peer, peers, edge.clone(), certificate.map(|it| it.server()));
-        let callers = secrets.keys.clone().map_or(Callers::Anybody, Callers::Users);
+        // `kinesis_credentials` does not cover gRPC.
+        let callers = config.credentials.as_ref().and(secrets.keys.clone()).map_or(Callers::Anybody, Callers::Users);
         let kinesis = open_kinesis(&config, &service, intake, secrets);
         let tls = tasks.open_client_tls(&config).await?;
         let kinesis_address = tasks.serve_kinesis(&config, service.clone(), &kinesis, tls.clone()).await?;
@@ -452,7 +454,7 @@ impl Tasks {
             Some(path) => Some(ClusterKeys::open(path).await.map_err(StartError::ClusterKey)?),
             None => simulated,
         };
-        let Some(path) = &config.credentials else { return Ok(Secrets { cluster_keys, ..Secrets::default() }) };
+        let Some(path) = config.keys_file() else { return Ok(Secrets { cluster_keys, ..Secrets::default() }) };
         let keys = Keys::open(path, cluster_keys.clone(), clock.clone()).await.map_err(StartError::Credentials)?;
         self.run(keys.clone().follow(path.clone()));
         let provider = match (&config.oidc_issuer, &config.oidc_keys) {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use braid_env::time::wall_ms;
 use braid_env::{text, time};
 use braid_stream::ids::{NodeId, Zone};
-use braid_transport::{NodeTls, ServerTls, TlsError, host_of};
+use braid_transport::{ClientTls, NodeTls, ServerTls, TlsError, host_of};
 use bytes::Bytes;
 
 use crate::authority::{AuthorityError, Shown};
@@ -78,6 +78,13 @@ pub async fn open_clients(config: &NodeConfig, files: &TlsFiles) -> Result<(Serv
     let replaced = tls.clone();
     let replace = Box::new(move |new: &[Bytes]| replaced.replace(&new[0], &new[1]));
     Ok((tls, Followed { port: "client port", files, used, until_ms, hosts, replace }))
+}
+
+/// How to verify other nodes' client ports. A node with TLS but without `tls_ca` trusts none: it never falls back to clear text.
+pub async fn open_client_ca(config: &NodeConfig) -> Result<Option<ClientTls>, TlsFileError> {
+    let Some(path) = &config.tls_ca else { return Ok(config.tls.as_ref().map(|_| ClientTls::pinned(Vec::new()))) };
+    let tls = ClientTls::new(&read_one("tls_ca", path).await?);
+    tls.map(Some).map_err(|error| unusable(&[("tls_ca", path.clone())], &error))
 }
 
 /// Opens the certificate that this node shows to other nodes. It must name the configured node.

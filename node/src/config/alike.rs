@@ -10,8 +10,8 @@ use braid_stream::ids::NodeId;
 use super::NodeConfig;
 use super::settings::{A_FILE, Alike, DefaultValue, SETTINGS, Setting};
 
-/// Other nodes' values are shown up to this length. It is longer than any valid value.
-const SHOWN_CHARS_MAX: usize = 64;
+/// Other nodes' values are shown up to this length. It has room for an OpenID issuer's URL.
+const SHOWN_CHARS_MAX: usize = 256;
 
 /// A node's values of these settings, by name. Empty if its version does not tell them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,12 +38,13 @@ impl NodeConfig {
     }
 
     /// Names and values of the settings that a new node of the same cluster needs, because they are not the defaults.
-    /// Without those that name files, which only this machine has.
+    /// Without those that name files, which only this machine has, and without `oidc_issuer`, which is invalid without
+    /// its file.
     pub fn to_share(&self) -> Vec<(&'static str, String)> {
         let share = |(setting, alike): (&'static Setting, &Alike)| {
             let DefaultValue::Text(default) = setting.default else { return None };
             let value = (alike.value)(self);
-            (value != default && value != A_FILE).then_some((setting.name, value))
+            (value != default && value != A_FILE && setting.name != "oidc_issuer").then_some((setting.name, value))
         };
         alike_settings().filter_map(share).collect()
     }
@@ -117,6 +118,7 @@ mod tests {
         ("kinesis_clock_skew_s", "0", false),
         ("kinesis_call_limits", "on", false),
         ("cluster_key", "/k", false),
+        ("oidc_audience", "braid", false),
         ("audit", "on", false),
         ("kinesis_allowed_origins", "https://a", false),
     ];
@@ -143,13 +145,25 @@ mod tests {
         }
         let tls = differences(&[("tls_certificate", &"c"), ("tls_key", &"k")]);
         assert!(tls.len() == 1 && !tls[0].breaks_promise, "{tls:?}");
-        assert_eq!(alike_settings().count(), OTHERS.len() + 1, "one is missing here");
+        let keys = differences(&[("kinesis_credentials", &"k")]);
+        assert!(keys.len() == 1 && keys[0].breaks_promise, "{keys:?}");
+        assert_eq!(alike_settings().count(), OTHERS.len() + 4, "one is missing here");
         assert_eq!(
             differences(&[("heartbeat_ms", &200)])[0].to_string(),
             "heartbeat_ms is \"200\" on node 4 and \"250\" on node 1. A node whose election timeout does not fit the \
              others' heartbeats holds needless elections. Each interrupts writes. Correct the configuration of the node \
              that is wrong, and restart it"
         );
+    }
+
+    #[test]
+    fn the_openid_provider_is_compared_only_with_nodes_that_report_it() {
+        let mine = config(&[("credentials", &"c"), ("oidc_issuer", &"https://id"), ("oidc_keys", &"k")]).alike_values();
+        let mut theirs = config(&[("credentials", &"c")]).alike_values();
+        let found = mine.differences(NodeId(1), NodeId(2), &theirs);
+        assert_eq!(Vec::from_iter(found.iter().map(|difference| difference.setting)), ["oidc_issuer", "oidc_keys"]);
+        theirs.0.retain(|name, _| !name.starts_with("oidc_"));
+        assert_eq!(mine.differences(NodeId(1), NodeId(2), &theirs), []);
     }
 
     #[test]

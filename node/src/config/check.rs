@@ -75,6 +75,12 @@ impl Check {
         } else if config.oidc_issuer.is_some() && config.credentials.is_none() {
             self.conflict("oidc_issuer", "without `credentials`, nobody needs an access key".into());
         }
+        if config.tls_ca.is_some() && config.tls.is_none() {
+            self.conflict("tls_ca", "there is no tls_certificate, so the client port has no TLS".into());
+        }
+        if config.kinesis_credentials.is_some() && config.credentials.is_some() {
+            self.conflict("kinesis_credentials", "credentials covers both APIs; remove kinesis_credentials".into());
+        }
         self.check_strangers(&config);
         Some(config)
     }
@@ -227,7 +233,7 @@ impl Check {
             let why = format!(
                 "other machines can reach it, and whoever does {who}. Set {missing}; `braid cluster init` makes the files. \
                  To try things out on this machine only, set {name} to 127.0.0.1:{}. On a network that nobody else can \
-                 reach, insecure = on does without",
+                 reach, or to upgrade a cluster that ran without them, add this line at the top of the file: insecure = \"on\"",
                 address.port()
             );
             self.conflict(name, why);

@@ -198,7 +198,13 @@ pub fn divide(
     let sum = SHARES.iter().map(needed).fold(0, u64::saturating_add);
     if sum > memory {
         let terms: Vec<String> = SHARES.iter().map(|part| part.term(size(part), data_groups)).collect();
-        return Err(format!("the parts need at least {} = {}", in_units(sum), terms.join(" + ")));
+        // With no more than the sum, every part that is not set would get only its minimum.
+        let enough = in_units(sum.saturating_add(MEMORY_MIN));
+        return Err(format!(
+            "the parts need at least {} = {}. Reduce them, or set this at the top of the file: memory_bytes = {enough:?}",
+            in_units(sum),
+            terms.join(" + ")
+        ));
     }
     let mut sizes = given.clone();
     let mut left = memory - SHARES.iter().filter(|part| given.contains_key(part.field)).map(needed).sum::<u64>();

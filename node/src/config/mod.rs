@@ -108,6 +108,8 @@ pub struct NodeConfig {
     pub peer_advertise: String,
     /// The files for TLS with clients; `None` for unencrypted connections.
     pub tls: Option<TlsFiles>,
+    /// Deprecated: the CA of other nodes' client ports.
+    pub tls_ca: Option<PathBuf>,
     /// The files for mutual TLS between nodes; `None` if nodes believe what others say of themselves.
     pub peer_tls: Option<PeerTlsFiles>,
     /// The private key of a CA in `peer_tls`.
@@ -180,8 +182,10 @@ pub struct NodeConfig {
     pub kinesis_account: String,
     /// The region whose streams have plain names, without a namespace.
     pub kinesis_region: String,
-    /// The file with the access keys for Kinesis requests; `None` accepts any signature.
+    /// The file with the access keys for both APIs.
     pub credentials: Option<PathBuf>,
+    /// Deprecated: the file with access keys for the Kinesis API only.
+    pub kinesis_credentials: Option<PathBuf>,
     /// Whether the node writes down who changed something, and who was refused.
     pub audit: bool,
     /// The file with the cluster's own key; `None`: there are no access keys in the catalog.
@@ -229,6 +233,24 @@ impl NodeConfig {
     /// The number of replicas of each group in a new cluster of these nodes.
     pub fn replicas(&self) -> u8 {
         if self.cluster.len() >= 3 { 3 } else { 1 }
+    }
+
+    /// The file with the access keys that the Kinesis API requires, whichever setting names it.
+    pub fn keys_file(&self) -> Option<&PathBuf> {
+        self.credentials.as_ref().or(self.kinesis_credentials.as_ref())
+    }
+
+    /// A warning for each deprecated setting in use, with what to do about it.
+    pub fn deprecations(&self) -> Vec<String> {
+        let keys = self.kinesis_credentials.as_ref().map(|path| {
+            format!(
+                "kinesis_credentials is deprecated: it protects the Kinesis API only, and gRPC requires no access key. Once \
+                 the upgrade is finalized and gRPC clients have keys, replace it with: credentials = {path:?}"
+            )
+        });
+        let ca =
+            self.tls_ca.as_ref().map(|_| "tls_ca is deprecated: remove it once the upgrade is finalized".to_owned());
+        keys.into_iter().chain(ca).collect()
     }
 
     /// The addresses on which it listens, by setting.

@@ -55,6 +55,10 @@ pub const SETTINGS: &[Setting] = &[
     setting("tls_key", PEM_FILE, Otherwise("none"),
         "The private key of tls_certificate")
         .rule("together with tls_certificate"),
+    setting("tls_ca", PEM_FILE, Otherwise("none"),
+        "Deprecated: the CA of the other nodes' client ports, to forward calls to nodes that know only feature level 1")
+        .rule("together with tls_certificate")
+        .note("See [upgrades](upgrade.md#from-c133759)."),
     setting("peer_tls_certificate", PEM_FILE, Otherwise("none"),
         "The certificate that proves to other nodes which node this is; with it, the peer port talks only to nodes with one")
         .rule("together with peer_tls_key and peer_tls_ca")
@@ -124,11 +128,12 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| c.retention_ceiling_hours.to_string(),
             "A new cluster takes the value of the node that leads the catalog first, and keeps it"),
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
-        "How long a consumer group without members is kept; then it is deleted, with its places; 0: for ever")
+        "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")
         .alike(|c| c.group_expiry_hours.to_string(),
             "When a consumer group is deleted depends on the node that leads the consumer groups"),
     setting("index", INDEX, Text("rocksdb"),
-        "Where the record index is kept"),
+        "Where the record index is kept")
+        .note("`memory` suits tests and small streams: the index grows with the records, and every start rebuilds it."),
     setting("throttle", SWITCH, Text("on"),
         "Whether to enforce shards' rates")
         .alike(|c| on_or_off(c.throttle), "Whether a shard has limits depends on the node that leads it"),
@@ -151,6 +156,12 @@ pub const SETTINGS: &[Setting] = &[
         .note("See [the file](security.md#access-keys).")
         .required_alike(|c| if c.credentials.is_some() { A_FILE } else { "any" }.into(),
             "A node that asks for no keys lets everybody read and write all streams"),
+    setting("kinesis_credentials", CREDENTIALS, Text("any"),
+        "Deprecated: access keys for the Kinesis API only; gRPC requires none")
+        .rule("not together with credentials")
+        .note("See [upgrades](upgrade.md#from-c133759).")
+        .required_alike(|c| if c.kinesis_credentials.is_some() { A_FILE } else { "any" }.into(),
+            "A node without access keys lets everybody use the Kinesis API"),
     setting("cluster_key", SECRET_FILE, Text("none"),
         "The file with the cluster's own key, which makes the secrets of the access keys that `braid access` creates")
         .rule("the same file on every node")
@@ -160,12 +171,15 @@ pub const SETTINGS: &[Setting] = &[
     setting("oidc_issuer", ISSUER, Text("none"),
         "The OpenID provider whose tokens get a temporary access key, as tokens name it")
         .rule("together with oidc_keys and credentials, and the same on every node")
-        .note("See [tokens](security.md#tokens-of-an-openid-provider)."),
+        .note("See [tokens](security.md#tokens-of-an-openid-provider).")
+        .alike(|c| c.oidc_issuer.clone().unwrap_or_else(|| "none".into()), TOKENS),
     setting("oidc_audience", AUDIENCE, Text("sts.amazonaws.com"),
-        "Whom the provider's tokens must be for"),
+        "Whom the provider's tokens must be for")
+        .alike(|c| c.oidc_audience.clone(), TOKENS),
     setting("oidc_keys", SECRET_FILE, Text("none"),
         "The provider's public keys: a JSON Web Key Set; the node reads it again when it changes")
-        .rule("together with oidc_issuer"),
+        .rule("together with oidc_issuer")
+        .alike(|c| if c.oidc_keys.is_some() { A_FILE } else { "none" }.into(), TOKENS),
     setting("audit", SWITCH, Otherwise("on if credentials names a file"),
         "Whether to write down who changed something, and who was refused")
         .note("See [the audit log](security.md#the-audit-log).")
@@ -199,6 +213,7 @@ pub const A_FILE: &str = "a file";
 
 const ELECTIONS: &str = "A node whose election timeout does not fit the others' heartbeats holds needless elections. Each interrupts writes";
 const ASKED: &str = "Whether a request is refused depends on the node that is asked";
+const TOKENS: &str = "Whether a token is accepted depends on the node that receives it";
 const PLAIN_NAMES: &str = "The same name means another stream on such a node";
 
 const ZONE: Kind = Kind::Text { placeholder: "NAME", allowed: "1 to 64 of [a-zA-Z0-9_.-]", parse: parse::zone };
@@ -399,7 +414,13 @@ impl Setting {
         let alone = match self.kind {
             Kind::Number { unit, min, max, .. } => format!("{unit} from {min} to {max}"),
             Kind::Size { min, max } => {
-                format!("a size from {} to {}, such as 64MiB or 67108864", in_units(min), in_units(max))
+                let example = min.max(64 * MIB);
+                format!(
+                    "a size from {} to {}, such as {} or {example}",
+                    in_units(min),
+                    in_units(max),
+                    in_units(example)
+                )
             }
             Kind::Text { allowed, .. } => allowed.to_string(),
         };

@@ -37,6 +37,47 @@ fn the_least_configuration_gets_the_defaults() {
 }
 
 #[test]
+fn deprecated_settings_work_from_every_source_with_a_warning() {
+    let base = format!("node_id = 1\nzone = 'a'\ndata_dir = '/d'\ninsecure = 'on'\ncluster = '{THREE}'\n");
+    let old = [("kinesis_credentials", "/keys"), ("tls_ca", "/ca"), ("tls_certificate", "/c"), ("tls_key", "/k")];
+    let file = Some((Path::new("braid.toml"), base.as_str()));
+    let variables = old.map(|(name, value)| (format!("BRAID_{}", name.to_uppercase()), value.to_owned()));
+    let config = with(&old).unwrap();
+    assert_eq!(NodeConfig::from_sources(file, variables, []).unwrap(), config);
+    assert_eq!(NodeConfig::from_sources(file, [], old.map(|(name, value)| (name, value.to_owned()))).unwrap(), config);
+    assert_eq!((config.keys_file(), &config.tls_ca), (Some(&"/keys".into()), &Some("/ca".into())));
+    let [keys, ca] = &config.deprecations()[..] else { panic!("one warning for each") };
+    assert!(keys.ends_with("credentials = \"/keys\"") && ca.starts_with("tls_ca is deprecated"), "{keys}\n{ca}");
+    assert_eq!(config.open_ports()[0].missing, "credentials", "gRPC is not protected");
+
+    let error = with(&[old[0], old[1], ("credentials", "/other")]).unwrap_err().to_string();
+    assert!(error.contains("remove kinesis_credentials") && error.contains("there is no tls_certificate"), "{error}");
+}
+
+#[test]
+fn an_older_file_is_valid_with_the_line_that_its_error_gives() {
+    let load = |text: &str| NodeConfig::from_sources(Some((Path::new("braid.toml"), text)), [], []);
+    for settings in ["", "insecure = 'on'\ncache_bytes = '4GiB'\nmax_inflight_bytes = '64MiB'"] {
+        let file = format!("node_id = 1\nzone = 'a'\ndata_dir = '/d'\ncluster = '{THREE}'\n{settings}");
+        let error = load(&file).unwrap_err().to_string();
+        let (_, line) = error.rsplit_once("the file: ").expect(&error);
+        load(&format!("{line}\n{file}")).expect(line);
+    }
+}
+
+#[test]
+fn the_example_files_are_valid_and_leave_no_port_open() {
+    let blocks = include_str!("../../../docs/configuration.md").split("```toml\n").skip(1);
+    let mut examples: Vec<&str> = blocks.map(|block| block.split_once("```").unwrap().0).collect();
+    assert!(!examples.is_empty());
+    examples.push(include_str!("../../../packaging/node.toml"));
+    for example in examples {
+        let config = NodeConfig::from_sources(Some((Path::new("node.toml"), example)), [], []).expect(example);
+        assert!(config.open_ports().is_empty() && config.deprecations().is_empty(), "{example}");
+    }
+}
+
+#[test]
 fn a_joining_node_says_itself_where_it_is() {
     let joining = |changes: &[(&str, &str)]| {
         let all: Vec<_> = [("node_id", "4")].iter().chain(changes).copied().collect();

@@ -1,9 +1,9 @@
-//! Opening a gRPC channel to another node's peer port.
+//! Opening a gRPC channel to another node.
 
 use std::time::{Duration, SystemTime};
 
 use braid_stream::ids::NodeId;
-use braid_transport::{Channel, ChannelOptions, ConnectError, NodeName, NodeTls};
+use braid_transport::{Channel, ChannelOptions, ClientTls, ConnectError, NodeName, NodeTls};
 
 /// The windows hold several AppendEntries of the largest size. A peer that takes longer than the timeout to accept a
 /// connection counts as unreachable.
@@ -12,27 +12,40 @@ const OPTIONS: ChannelOptions =
 
 /// Calls other nodes, and shows them this node's certificate if it has one. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Dialer(Option<NodeTls>);
+pub struct Dialer {
+    tls: Option<NodeTls>,
+    client_port_tls: Option<ClientTls>,
+}
 
 impl Dialer {
     /// `tls`: `None` if nodes have no certificates.
     pub fn new(tls: Option<NodeTls>) -> Dialer {
-        Dialer(tls)
+        Dialer { tls, client_port_tls: None }
+    }
+
+    /// Sets how to verify other nodes' client ports; `None` if they have no TLS.
+    pub fn with_client_port_tls(self, client_port_tls: Option<ClientTls>) -> Dialer {
+        Dialer { client_port_tls, ..self }
+    }
+
+    /// Connects to a node's client port. Only nodes at feature level 1 are called there.
+    pub async fn dial_client_port(&self, address: &str) -> Result<Channel, ConnectError> {
+        Channel::connect(address, OPTIONS, self.client_port_tls.clone()).await
     }
 
     /// When this node's certificate expires, if it has one.
     pub fn certificate_expires(&self) -> Option<SystemTime> {
-        self.0.as_ref().map(|tls| tls.certificate().expires)
+        self.tls.as_ref().map(|tls| tls.certificate().expires)
     }
 
     /// This node, as its certificate names it.
     pub fn name(&self) -> Option<NodeName> {
-        self.0.as_ref().map(|tls| tls.certificate().name)
+        self.tls.as_ref().map(|tls| tls.certificate().name)
     }
 
     /// Connects to `address` (host:port), where `node` must answer; `None`: any node of the cluster.
     pub async fn dial(&self, address: &str, node: Option<NodeId>) -> Result<Channel, ConnectError> {
-        let tls = self.0.as_ref().map(|tls| tls.client(node.map(|it| it.0)));
+        let tls = self.tls.as_ref().map(|tls| tls.client(node.map(|it| it.0)));
         Channel::connect(address, OPTIONS, tls).await
     }
 }

@@ -33,6 +33,7 @@ pub struct Admission {
 pub(super) struct Gifts {
     /// Files that are the same on every node, by the name that they get.
     files: Vec<(&'static str, PathBuf)>,
+    oidc_issuer: Option<String>,
     founders: Vec<Founder>,
     settings: Vec<(&'static str, String)>,
     load_balancers: Vec<String>,
@@ -45,8 +46,10 @@ impl Gifts {
         let mut files = vec![("ca.pem", peers.ca.clone()), ("ca.key", key)];
         files.extend(config.credentials.iter().map(|path| ("keys.toml", path.clone())));
         files.extend(config.cluster_key.iter().map(|path| ("cluster.key", path.clone())));
+        files.extend(config.oidc_keys.iter().map(|path| ("oidc-keys.json", path.clone())));
         Some(Gifts {
             files,
+            oidc_issuer: config.oidc_issuer.clone(),
             founders: config.cluster.clone(),
             settings: config.to_share(),
             load_balancers: config.load_balancer_names.clone(),
@@ -89,6 +92,9 @@ impl Service {
         let name = NodeName { zone: zone.as_str().into(), node: node.0, ..name };
         let certified = authority.certify(&name, host, RENEWED_VALID).map_err(failed)?;
         files.extend([("node.pem", certified.certificate), ("node.key", certified.key)]);
+        // Not among the settings: an older `braid node join` writes all of those but skips unknown files, and a node with an
+        // issuer and no keys does not start.
+        files.extend(gifts.oidc_issuer.clone().map(|issuer| ("oidc-issuer", issuer)));
         let mut settings = gifts.settings.clone();
         if !gifts.load_balancers.is_empty() {
             settings.push(("load_balancer_names", gifts.load_balancers.join(",")));
