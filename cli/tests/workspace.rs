@@ -150,7 +150,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("routing", &["control", "replication"]),
     ("call", &["access", "clock", "config", "memory", "read", "replication", "routing", "sealing"]),
     ("wire", &["call", "clock", "read", "replication"]),
-    ("remote", &["call", "peer", "replication", "wire"]),
+    ("remote", &["call", "peer", "replication", "routing", "wire"]),
     (
         "service",
         &[

@@ -30,6 +30,7 @@ use crate::audit::{Event, Parameters};
 use crate::call::{Call, Error, Origin};
 use crate::memory::Unread;
 use crate::service::{AuthorizationError, Service};
+use crate::wire::FORWARDED;
 use crate::wire::error::{to_detail, to_status};
 
 use edge::Deadline;
@@ -69,12 +70,15 @@ impl Api {
         Served: Future<Output = Result<R, Error>>,
     {
         let deadline = request.extensions().get::<Deadline>().map(|it| it.0);
-        let call = Call {
+        let mut call = Call {
             principal: request.extensions().get::<Principal>().expect("the edge has identified the caller").clone(),
             origin: self.origin,
             deadline: deadline.unwrap_or_else(|| Instant::now() + self.service.deadline()),
             unread: request.extensions().get::<Unread>().cloned().unwrap_or_default(),
         };
+        if request.metadata().contains_key(FORWARDED) && self.service.accepts_legacy_forward(&call.principal) {
+            call.origin = Origin::Peer;
+        }
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
             self.service.refuse_departed(NodeId(name.node)).map_err(to_status)?;
         }

@@ -11,10 +11,10 @@ use braid_probe::{Bug, Mark, planted, reachable};
 use braid_proto::v1::braid_client::BraidClient;
 use braid_stream::ids::NodeId;
 use braid_transport::{Channel, ConnectError, never_sent};
-use tonic::{Response, Status};
+use tonic::{Code, Response, Status};
 
 use super::{CallError, MESSAGE_BYTES_MAX};
-use crate::call::Error;
+use crate::call::{Error, Reason};
 use crate::peer::Dialer;
 use crate::wire::error::from_status;
 
@@ -22,13 +22,22 @@ use crate::wire::error::from_status;
 /// end knowing (a lost NAT entry, a peer without power). TCP would keep trying for many minutes.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// A node, and the address at which it serves other nodes.
+/// A node, and the address at which it takes forwarded calls.
 pub type Place = (NodeId, String);
+
+/// Which of the other nodes' ports the channels lead to.
+#[derive(Clone, Copy)]
+pub enum Port {
+    Peer,
+    /// For [legacy nodes](super::legacy).
+    Client,
+}
 
 /// See the module's documentation.
 pub struct Channels {
     known: Mutex<BTreeMap<Place, Known>>,
     dialer: Dialer,
+    port: Port,
 }
 
 struct Known {
@@ -39,8 +48,8 @@ struct Known {
 
 impl Channels {
     /// Starts without any channel.
-    pub fn new(dialer: Dialer) -> Channels {
-        Channels { known: Mutex::default(), dialer }
+    pub fn new(dialer: Dialer, port: Port) -> Channels {
+        Channels { known: Mutex::default(), dialer, port }
     }
 
     /// Calls the node at `place`. A caller that drops this future early, at a deadline, gives up the call.
@@ -65,7 +74,15 @@ impl Channels {
                 self.forget(place);
                 return CallError::NotSent;
             }
-            from_status(&status).map_or_else(|| CallError::Lost(lost(&status)), CallError::Refused)
+            match from_status(&status) {
+                Some(error) => CallError::Refused(error),
+                // gRPC itself responds so to a call that it has no handler for.
+                None if status.code() == Code::Unimplemented => {
+                    let why = format!("node {} runs a release that does not serve this call", place.0);
+                    CallError::Refused(Error::new(Reason::Unsupported, why))
+                }
+                None => CallError::Lost(lost(&status)),
+            }
         })
     }
 
@@ -74,7 +91,10 @@ impl Channels {
             return Ok(known.channel.clone());
         }
         // Two callers may dial at once. The later channel stays; the other one ends with its call.
-        let channel = self.dialer.dial(&place.1, Some(place.0)).await?;
+        let channel = match self.port {
+            Port::Peer => self.dialer.dial(&place.1, Some(place.0)).await?,
+            Port::Client => self.dialer.dial_client_port(&place.1).await?,
+        };
         self.lock().insert(place.clone(), Known { channel: channel.clone(), silent_since: None });
         Ok(channel)
     }

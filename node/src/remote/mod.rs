@@ -1,9 +1,12 @@
 //! Calls to other nodes: the functions of `service/` that only a group's leader can serve.
 //!
 //! Invariant: a forwarded call goes to the peer port, where a node knows that it must not forward it again; it carries the
-//! time that is left. The result is an answer, a refusal that a node gave, or *unknown*.
+//! time that is left. The result is an answer, a refusal that a node gave, or *unknown*. `legacy.rs` has the one exception
+//! to the port.
 
 mod channels;
+mod legacy;
+mod legacy_catalog;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,20 +25,31 @@ use braid_stream::name::{ConsumerName, StreamName};
 use braid_stream::producer::{ProducerRefused, Progress};
 use braid_stream::record::Record;
 use braid_transport::Channel;
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::call::{
-    Begun, Error, Events, GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, ShardLoads,
-    StreamContents, Subscribe, TableCall, TableReply, Verdict,
+    Begun, Error, Events, GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason,
+    ShardLoads, StreamContents, Subscribe, TableCall, TableReply, Verdict,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
-use crate::wire::{contents, copies, error, records, report};
-use channels::{Channels, Place, lost};
+use crate::routing::Router;
+use crate::wire::{FORWARDED, contents, copies, error, records, report};
+use channels::{Channels, Place, Port, lost};
+use legacy::LegacyNodes;
 
 /// The largest message: 10 MiB of records, plus overhead.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// A method of the gRPC client, for [`Remote::call`].
+macro_rules! rpc {
+    ($method:ident) => {
+        |mut client, request| async move { client.$method(request).await }
+    };
+}
+use rpc;
 
 /// Why a call to another node has no result.
 #[derive(Debug)]
@@ -69,32 +83,74 @@ impl From<LinkError> for CallError {
 
 /// All other nodes. Cheap to clone.
 #[derive(Clone)]
-pub struct Nodes(Arc<Channels>);
+pub struct Nodes(Arc<Connections>);
+
+struct Connections {
+    peer_ports: Channels,
+    client_ports: Channels,
+    legacy: LegacyNodes,
+}
 
 /// One other node.
 pub struct Remote {
-    channels: Arc<Channels>,
+    connections: Arc<Connections>,
     place: Place,
 }
 
 impl Nodes {
     /// Connects to no node yet.
-    pub fn new(dialer: Dialer) -> Nodes {
-        Nodes(Arc::new(Channels::new(dialer)))
+    pub fn new(dialer: Dialer, router: Router) -> Nodes {
+        Nodes(Arc::new(Connections {
+            legacy: LegacyNodes::new(router, dialer.name().is_some()),
+            peer_ports: Channels::new(dialer.clone(), Port::Peer),
+            client_ports: Channels::new(dialer, Port::Client),
+        }))
     }
 
     /// The node `node`, which serves other nodes at `address`.
     pub fn at(&self, node: NodeId, address: impl Into<String>) -> Remote {
-        Remote { channels: self.0.clone(), place: (node, address.into()) }
+        Remote { connections: self.0.clone(), place: (node, address.into()) }
+    }
+
+    /// Whether some of them may be legacy nodes.
+    pub fn may_be_legacy(&self) -> bool {
+        self.0.legacy.may_exist()
     }
 }
 
 impl Remote {
-    async fn call<R, Made>(&self, make: impl FnOnce(BraidClient<Channel>) -> Made) -> Result<R, CallError>
+    /// Sends `message` to the node's peer port, or to its client port if it is a legacy node.
+    async fn call<M: Clone, R, Made>(
+        &self,
+        message: M,
+        deadline: Option<Instant>,
+        make: impl Fn(BraidClient<Channel>, Request<M>) -> Made,
+    ) -> Result<R, CallError>
     where
         Made: Future<Output = Result<Response<R>, Status>>,
     {
-        self.channels.call(&self.place, make).await
+        let Connections { peer_ports, client_ports, legacy } = &*self.connections;
+        let node = self.place.0;
+        if !legacy.may_exist() {
+            return peer_ports.call(&self.place, |client| make(client, request(message, deadline))).await;
+        }
+        if !legacy.contains(node) {
+            match peer_ports.call(&self.place, |client| make(client, request(message.clone(), deadline))).await {
+                Err(CallError::Refused(error)) if error.reason == Reason::Unsupported => legacy.insert(node),
+                result => return result,
+            }
+        }
+        let client_port = (node, legacy.address(node).ok_or(CallError::NotSent)?);
+        let mut marked = request(message, deadline);
+        marked.metadata_mut().insert(FORWARDED, MetadataValue::from_static("1"));
+        match client_ports.call(&client_port, |client| make(client, marked)).await {
+            // The node has been upgraded meanwhile and requires an access key there. The caller's retry goes to the peer port.
+            Err(CallError::Refused(error)) if error.reason == Reason::Unauthenticated => {
+                legacy.remove(node);
+                Err(CallError::NotSent)
+            }
+            result => result,
+        }
     }
 
     /// Appends records that belong to these shards; `nth`: their indexes in the call, for its `options`. Returns one
@@ -108,8 +164,7 @@ impl Remote {
         deadline: Instant,
     ) -> Result<Vec<Verdict>, CallError> {
         let message = records::to_put(stream, records, nth, options);
-        let request = request(message, Some(deadline));
-        let results = self.call(|mut client| async move { client.put_records(request).await }).await?.records;
+        let results = self.call(message, Some(deadline), rpc!(put_records)).await?.records;
         if results.len() != records.len() {
             let why = format!("the leader's node answered {} results for {} records", results.len(), records.len());
             return Err(CallError::Lost(Error::lost(why)));
@@ -134,8 +189,7 @@ impl Remote {
             starting_sequence_number: start.sequence_number,
             timestamp_ms: start.timestamp_ms,
         };
-        let request = request(message, Some(deadline));
-        let begun = self.call(|mut client| async move { client.get_shard_iterator(request).await }).await?;
+        let begun = self.call(message, Some(deadline), rpc!(get_shard_iterator)).await?;
         Ok(records::from_begun(begun)?)
     }
 
@@ -152,8 +206,7 @@ impl Remote {
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
             reader: reader.to_string(),
         };
-        let request = request(message, Some(deadline));
-        Ok(records::from_read(self.call(|mut client| async move { client.get_records(request).await }).await?)?)
+        Ok(records::from_read(self.call(message, Some(deadline), rpc!(get_records)).await?)?)
     }
 
     /// Subscribes to a shard's records. There is no deadline: a subscription ends by itself.
@@ -165,8 +218,7 @@ impl Remote {
             consumer: it.consumer.clone(),
             reader: it.reader.clone(),
         };
-        let request = request(message, None);
-        let events = self.call(|mut client| async move { client.subscribe_to_shard(request).await }).await?;
+        let events = self.call(message, None, rpc!(subscribe_to_shard)).await?;
         Ok(Box::pin(events.map(|event| match event {
             Ok(event) => records::from_event(event),
             Err(status) => Err(error::from_status(&status).unwrap_or_else(|| lost(&status))),
@@ -186,8 +238,7 @@ impl Remote {
             shard_id: only.map(|shard| shard.name()).unwrap_or_default(),
             max_results: u32::try_from(most).unwrap_or(u32::MAX),
         };
-        let request = request(message, Some(deadline));
-        let loads = self.call(|mut client| async move { client.describe_shard_loads(request).await }).await?;
+        let loads = self.call(message, Some(deadline), rpc!(describe_shard_loads)).await?;
         Ok(report::from_loads(loads))
     }
 
@@ -202,15 +253,14 @@ impl Remote {
             stream_name: stream.as_str().to_string(),
             shard_id: only.map(ShardId::name_of).unwrap_or_default(),
         };
-        let request = request(message, Some(deadline));
-        let contents = self.call(|mut client| async move { client.describe_shard_contents(request).await }).await?;
+        let contents = self.call(message, Some(deadline), rpc!(describe_shard_contents)).await?;
         Ok(contents::from_contents(contents))
     }
 
     /// The node's report about itself.
     pub async fn report(&self, within: Duration) -> Result<NodeReport, CallError> {
-        let request = request(v1::NodeStatusRequest {}, Some(Instant::now() + within));
-        self.call(|mut client| async move { client.node_status(request).await }).await.map(report::from_node)
+        let (message, deadline) = (v1::NodeStatusRequest {}, Instant::now() + within);
+        self.call(message, Some(deadline), rpc!(node_status)).await.map(report::from_node)
     }
 
     /// A part of a group's log.
@@ -223,8 +273,7 @@ impl Remote {
     ) -> Result<LogCopy, CallError> {
         let (from_index, to_index) = (range.start.0, range.end.0);
         let message = v1::ReadLogRequest { group: group.0, from_index, to_index, with_state };
-        let request = request(message, Some(deadline));
-        Ok(copies::from_log(self.call(|mut client| async move { client.read_log(request).await }).await?)?)
+        Ok(copies::from_log(self.call(message, Some(deadline), rpc!(read_log)).await?)?)
     }
 
     /// Asks the node to hand a group's leadership to another replica. Returns the new leader and the term.
@@ -234,8 +283,8 @@ impl Remote {
         to: NodeId,
         deadline: Instant,
     ) -> Result<(NodeId, Term), CallError> {
-        let request = request(v1::TransferLeaderRequest { group: group.0, to_node: to.0 }, Some(deadline));
-        let moved = self.call(|mut client| async move { client.transfer_leader(request).await }).await?;
+        let message = v1::TransferLeaderRequest { group: group.0, to_node: to.0 };
+        let moved = self.call(message, Some(deadline), rpc!(transfer_leader)).await?;
         Ok((NodeId(moved.leader_node), Term(moved.term)))
     }
 }
@@ -246,11 +295,15 @@ impl Remote {
 /// This does not use the client API: it sends the catalog command that a client's call has already become.
 pub async fn change_catalog(
     catalog: &CatalogHandle,
-    leader: NodeId,
+    leader: &Remote,
     command: &CatalogCommand,
     deadline: Instant,
 ) -> Result<LogIndex, CallError> {
-    let asked = catalog.ask(leader, Kind::CatalogChange, command.encode(), deadline - Instant::now()).await;
+    let asked = catalog.ask(leader.place.0, Kind::CatalogChange, command.encode(), deadline - Instant::now()).await;
+    if matches!(&asked, Err(LinkError::Refused(why)) if why == legacy_catalog::UNKNOWN_FRAME) {
+        // Boxed, so that this rare path adds nothing to the size and type depth of every caller's future.
+        return legacy_catalog::change(catalog, leader, command, deadline).boxed().await;
+    }
     match asked.map_err(CallError::from) {
         Ok(body) => error::from_change(&body).map_err(CallError::Refused),
         Err(CallError::Lost(_)) if planted(Bug::LostChangeMade) => Ok(LogIndex(0)),

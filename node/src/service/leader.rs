@@ -13,6 +13,7 @@ use braid_stream::ids::{GroupId, NodeId};
 use futures_util::future::{Either, select};
 
 use super::Service;
+use crate::access::{Principal, Who};
 use crate::call::{Call, Error, Reason};
 use crate::remote::{CallError, Remote, change_catalog};
 use crate::routing::{LEADER_WAIT, Target};
@@ -79,6 +80,12 @@ impl Service {
         }
     }
 
+    /// Whether to believe that a call on the client port was forwarded by a node at feature level 1. Any client can claim that, so
+    /// it counts only where it gains nothing: no access key is required, and there is no audit log to evade.
+    pub fn accepts_legacy_forward(&self, principal: &Principal) -> bool {
+        matches!(principal.who, Who::Anybody) && self.audit.is_none() && self.nodes.may_be_legacy()
+    }
+
     /// Waits for the answer of `node`, which led the group when it was called. Gives up if the node is silent and has
     /// been replaced: otherwise, every call to a stopped process would take its whole deadline.
     pub(super) async fn unless_replaced<R>(
@@ -103,7 +110,7 @@ impl Service {
         let here = || self.decide(command.clone());
         let there = |leader: Leader| {
             let (catalog, command) = (catalog.clone(), command.clone());
-            async move { change_catalog(&catalog, leader.node, &command, call.deadline).await }
+            async move { change_catalog(&catalog, &leader.remote, &command, call.deadline).await }
         };
         let index = self.at_leader(GroupId::CATALOG, Effect::Changes, call, here, there).await?;
         catalog.has_applied(index, HEARD.min(call.deadline - Instant::now())).await;

@@ -163,9 +163,10 @@ impl Service {
         dialer: Dialer,
         secrets: Secrets,
     ) -> Service {
+        let router = Router::new(membership.clone());
         Service(Arc::new(Shared {
-            router: Router::new(membership.clone()),
-            nodes: Nodes::new(dialer.clone()),
+            nodes: Nodes::new(dialer.clone(), router.clone()),
+            router,
             open_ports: config.open_ports(),
             dialer,
             membership,

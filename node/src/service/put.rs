@@ -97,6 +97,8 @@ impl Service {
         if options.all_or_nothing {
             // An older node, to which this one forwards the call, would not see that.
             self.in_force(Level::ONLY_PRODUCERS).await?;
+        } else if options.has_terms() {
+            self.in_force(Level::PRODUCERS).await?;
         }
         let mut put = Put { routes, options: Cow::Borrowed(options), call };
         let mut judged: Judged = Vec::with_capacity(records.len());

@@ -17,6 +17,9 @@ use braid_stream::ids::{ShardId, StreamId};
 
 use crate::call::Error;
 
+/// The metadata key with which nodes at feature level 1 mark a call that must not be forwarded again.
+pub const FORWARDED: &str = "braid-forwarded";
+
 /// Parses a shard's name, given in `field`. Returns the shard's index.
 pub fn shard_index(field: &'static str, name: &str) -> Result<u32, Error> {
     ShardId::parse(StreamId(0), name).map(|it| it.index).map_err(|e| Error::invalid(field, e))
