@@ -39,6 +39,8 @@ mod output;
 mod pieces;
 mod preflight;
 mod put;
+#[cfg(test)]
+mod released_tests;
 mod replace;
 mod scale;
 mod scan;

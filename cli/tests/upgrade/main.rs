@@ -1,12 +1,17 @@
 //! Runs the commands of docs/upgrade.md, as they are written there, while clients write. The "previous version" is this
-//! build with a lower feature level.
+//! build with a lower feature level; `scripts/test-upgrade` uses real ones. The modules test against recordings of the releases.
 #![allow(clippy::disallowed_methods)]
 
+mod interfaces;
+mod stored;
+
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ClientOptions, StreamSettings};
 use braid_env::net;
 use braid_jepsen::cluster::command;
+use braid_jepsen::history::Seen;
 use braid_jepsen::load::{Load, read_all, violations};
 use braid_node::config::NodeConfig;
 use braid_node::{Listeners, Node};
@@ -16,6 +21,15 @@ const STREAM: &str = "sensors";
 
 /// The time limit of every wait.
 const BOUND: Duration = Duration::from_secs(60);
+
+/// The folder of each release.
+fn releases() -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../releases")).unwrap();
+    let releases: Vec<_> =
+        entries.map(|entry| entry.unwrap().path()).filter(|path| path.join("stored.tar.gz").exists()).collect();
+    assert!(releases.len() >= 2, "{releases:?}");
+    releases
+}
 
 struct Cluster {
     _dir: tempfile::TempDir,
@@ -112,7 +126,7 @@ fn commands(page: &str, heading: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upgrade_works_as_it_is_described() {
-    let page = include_str!("../../docs/upgrade.md");
+    let page = include_str!("../../../docs/upgrade.md");
     let (before, each, after) = (commands(page, "## 1."), commands(page, "## 2."), commands(page, "## 3."));
     assert_eq!((before.len(), each.len(), after.len()), (2, 4, 2));
     let mut cluster = Cluster::start(Level::FIRST).await;
@@ -139,7 +153,9 @@ async fn the_upgrade_works_as_it_is_described() {
     assert!(shown.contains(&format!("level {newest} is in force, the highest that every node knows")), "{shown}");
     let writes = load.stop().await;
     let wrong = violations(&writes, &read_all(&client, STREAM).await);
-    assert!(wrong.is_empty() && !writes.is_empty(), "{wrong:#?}");
+    let acked = writes.iter().filter(|write| matches!(write.seen, Seen::Acked { .. })).count();
+    assert!(acked > 100, "the load hardly ran: {acked} acknowledged");
+    assert!(wrong.is_empty(), "{wrong:#?}");
     for node in cluster.nodes.into_iter().flatten() {
         node.shutdown().await;
     }
