@@ -126,19 +126,9 @@ fn the_check_finds_each_file_that_stops_a_start() {
 fn a_node_must_be_able_to_write_to_its_data_directory() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::set_permissions(dir.path(), Permissions::from_mode(0o555)).unwrap();
-    // Root may write to any directory, except in a file system that is read-only.
-    let read_only = match rustix::process::geteuid().is_root() {
-        true => format!(
-            "exec unshare -m sh -c 'mount -t tmpfs -o ro none {} && exec \"$@\"' sh \"$@\";",
-            dir.path().display()
-        ),
-        false => String::new(),
-    };
-    let output = node(&read_only, dir.path(), &["--check"]);
-    if said(&output).contains("unshare: ") || said(&output).contains("mount: ") {
-        eprintln!("NOT TESTED: root can't mount a file system here: {}", said(&output));
-        return;
-    }
+    // Root may write to any directory, unless it gives up that capability.
+    let unprivileged = "set -- setpriv --inh-caps=-dac_override --bounding-set=-dac_override \"$@\";";
+    let output = node(if rustix::process::geteuid().is_root() { unprivileged } else { "" }, dir.path(), &["--check"]);
     assert_eq!(output.status.code(), Some(1), "{}", said(&output));
     assert!(said(&output).contains("can't write there"), "{}", said(&output));
 }

@@ -5,16 +5,19 @@
 //! gaps in writes over twenty kills.
 #![allow(clippy::disallowed_methods)]
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use braid_client::StreamSettings;
+use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
 use braid_jepsen::cluster::{Cluster, NODES};
+use braid_jepsen::history::Seen;
 use braid_jepsen::load::{Load, longest_silence, read_all, violations};
 use braid_jepsen::soak;
 
 const BINARY: &str = env!("CARGO_BIN_EXE_braid");
 const STREAM: &str = "sensors";
+const PROBES: &str = "probes";
 const WRITERS: usize = 48;
 
 /// How long the load runs before and after each kill.
@@ -27,6 +30,14 @@ async fn cluster_with_stream() -> Cluster {
     cluster
 }
 
+/// Writes must succeed while a node is still down, within the producer's delivery timeout.
+async fn assert_every_shard_fails_over(client: &Client) {
+    let producer = client.producer(PROBES, ProducerOptions::default().retry_unknown(true)).await.expect("a producer");
+    let puts = (0..200).map(|key| producer.put(PutRecord::new(key.to_string(), "probe")));
+    let acks = futures_util::future::try_join_all(puts).await.expect("two nodes take writes");
+    assert_eq!(acks.iter().map(|ack| ack.shard).collect::<BTreeSet<_>>().len(), 12);
+}
+
 fn assert_sound(wrong: Vec<String>) {
     assert!(wrong.is_empty(), "{} violations, the first: {:#?}", wrong.len(), &wrong[..wrong.len().min(10)]);
 }
@@ -37,6 +48,7 @@ async fn killing_any_node_in_the_middle_of_a_load_loses_nothing() {
     let mut cluster = cluster_with_stream().await;
     let client = cluster.client().await;
     let load = Load::start(&client, STREAM, "w", WRITERS, Duration::ZERO).await;
+    client.create_and_wait_active(PROBES, 12, StreamSettings::default()).await.expect("a stream");
     let mut blows = Vec::new();
     for i in 0..kills {
         tokio::time::sleep(BETWEEN).await;
@@ -46,6 +58,7 @@ async fn killing_any_node_in_the_middle_of_a_load_loses_nothing() {
         cluster.kill(node);
         tokio::time::sleep(BETWEEN).await;
         blows.push((node, at, Instant::now()));
+        assert_every_shard_fails_over(&client).await;
         cluster.start_node(node);
         cluster.serving(&[0, 1, 2]).await;
     }
@@ -54,6 +67,8 @@ async fn killing_any_node_in_the_middle_of_a_load_loses_nothing() {
     let mut gaps: Vec<Duration> = blows.iter().map(|(_, at, until)| longest_silence(&writes, *at, *until)).collect();
     println!("{} writes, {} records read, gaps in writes by kill: {gaps:?}", writes.len(), reads.len());
     assert_sound(violations(&writes, &reads));
+    let acked = writes.iter().filter(|write| matches!(write.seen, Seen::Acked { .. })).count();
+    assert!(acked > 100, "the load hardly ran: {acked} acknowledged");
     gaps.sort_unstable();
     println!("gap in writes over {kills} kills: median {:?}, longest {:?}", gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
 }
@@ -76,7 +91,7 @@ async fn killing_all_nodes_at_once_loses_nothing() {
     tokio::time::sleep(BETWEEN).await;
     writes.extend(load.stop().await);
     let reads = read_all(&client, STREAM).await;
-    let acked = writes.iter().filter(|w| matches!(w.seen, braid_jepsen::history::Seen::Acked { .. })).count();
+    let acked = writes.iter().filter(|w| matches!(w.seen, Seen::Acked { .. })).count();
     println!("{} writes, {acked} acknowledged, {} records read", writes.len(), reads.len());
     assert!(acked > 100, "the load hardly ran: {acked} acknowledged");
     assert_sound(violations(&writes, &reads));

@@ -132,6 +132,10 @@ impl Drop for Disk {
 /// # Errors
 /// This machine can't make the troubles.
 pub async fn run(binary: &Path, only: &str) -> io::Result<Report> {
+    let names = Kind::ALL.map(Kind::name);
+    if !names.iter().any(|name| name.contains(only)) {
+        return Err(io::Error::other(format!("--only {only:?} matches none of the faults {names:?}")));
+    }
     Command::new("strace")
         .arg("-V")
         .stdout(Stdio::null())

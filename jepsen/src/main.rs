@@ -134,8 +134,7 @@ async fn main() -> ExitCode {
         Command::Limits { seconds } => {
             let duration = Duration::from_secs(seconds);
             let calm = limits::run(&binary, duration, false).await;
-            tell_limits(&calm, &limits::run(&binary, duration, true).await);
-            true
+            told_limits(&calm, &limits::run(&binary, duration, true).await)
         }
         Command::Faces { rounds, seconds } => {
             tell_faces(&faces::run(&binary, rounds, Duration::from_secs(seconds)).await);
@@ -246,7 +245,11 @@ fn told_disks(report: &disks::Report) -> bool {
     report.violations.is_empty()
 }
 
-fn tell_limits(calm: &[Measured], killed: &[Measured]) {
+/// How far a shard's rate may be from its limit while it has a leader. Counting whole responses costs a few percent.
+const LIMIT_TOLERANCE: f64 = 0.1;
+
+fn told_limits(calm: &[Measured], killed: &[Measured]) -> bool {
+    let mut accurate = true;
     let mut rows = table(&[
         "limit",
         "a second",
@@ -262,6 +265,7 @@ fn tell_limits(calm: &[Measured], killed: &[Measured]) {
         let limit = measured.limit.per_second() as f64;
         let share = measured.per_second / limit;
         let served = measured.over.as_secs_f64() / (measured.over - measured.silent).as_secs_f64();
+        accurate &= (share * served - 1.0).abs() <= LIMIT_TOLERANCE;
         rows.add_row([
             measured.limit.name().to_string(),
             format!("{limit:.0}"),
@@ -274,6 +278,10 @@ fn tell_limits(calm: &[Measured], killed: &[Measured]) {
         ]);
     }
     println!("{rows}");
+    if !accurate {
+        println!("WRONG: a rate is more than {:.0} % off its limit", 100.0 * LIMIT_TOLERANCE);
+    }
+    accurate
 }
 
 fn tell_faces(measured: &[faces::Measured]) {
