@@ -367,6 +367,13 @@ impl Membership {
         let others = directory.all().into_iter().map(|(node, peer)| (node, peer.peer_address));
         let others = others.chain(self.contacts.iter().map(|it| (it.node, it.peer_address.clone())));
         let addresses: BTreeSet<String> = others.filter(|it| it.0 != mine.node).map(|it| it.1).collect();
+        if addresses.is_empty() {
+            // The only node leads the catalog itself.
+            if let Err(status) = self.on_join(JoinRequest { from: Some(self.describe()) }).await {
+                tracing::warn!("not registered at {} yet: {}", mine.peer_address, status.message());
+            }
+            return;
+        }
         let told = join_all(addresses.iter().map(|address| self.register(address))).await;
         if !told.iter().any(Result::is_ok) {
             let why: Vec<String> = told.into_iter().filter_map(Result::err).collect();
