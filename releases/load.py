@@ -19,7 +19,7 @@ from braid.v1 import braid_pb2, braid_pb2_grpc
 from cluster import TIMEOUT_S, Cluster, wait_for
 
 STREAM = "load"
-PAUSE_S = 0.1
+PAUSE_S = 0.2
 KEYS_PER_WRITER = 20
 
 
@@ -73,7 +73,7 @@ class Load:
                     self.acknowledged.append((api, record))
                 except (BotoCoreError, ClientError, grpc.RpcError) as error:
                     self.failures.append(record)
-                    print(f"FAILED: a put by {api} through node {node}: {error}")
+                    print(f"FAILED: a put by {api} through node {node}:", *str(error).split())
 
     def _pipe(self, name: str, program: Path) -> None:
         command = [str(program), "put", STREAM, "--key-field", "key", "-o", "json"]

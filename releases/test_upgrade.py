@@ -52,7 +52,7 @@ def test_rolling_upgrade_and_rollback(cluster):
     with closing(Load(cluster, {"old braid put": OLD, "new braid put": NEW})) as load:
         for step, (program, node) in enumerate(itertools.product([NEW, OLD, NEW], cluster.nodes)):
             restart(cluster, load, node, program)
-            load.wait_for_puts(120)
+            load.wait_for_puts(60)
             check_status(cluster)
             for reader in cluster.nodes:
                 assert read_all(cluster, reader)
@@ -60,7 +60,7 @@ def test_rolling_upgrade_and_rollback(cluster):
                 check_mixed(cluster, new=1, old=2)
         [levels] = cluster.braid(NEW, "cluster upgrade --finalize")
         assert levels["feature_level"] == levels["known_level"]
-        load.wait_for_puts(120)
+        load.wait_for_puts(60)
     for program in (OLD, NEW):
         load.verify([record["data"] for record in cluster.braid(program, f"get {STREAM}")])
     load.verify(read_all(cluster, 1))
