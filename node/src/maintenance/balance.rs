@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use braid_env::time;
 use braid_log::LogIndex;
 use braid_probe::{Mark, sometimes};
 use braid_stream::ids::{GroupId, NodeId};
@@ -105,10 +106,27 @@ impl GiveWay {
 /// Hands over every leadership of this node, before the node stops.
 pub async fn hand_over(groups: &Groups) {
     let led: Vec<Arc<GroupReplica>> = groups.all().into_iter().filter(|g| g.is_leader()).collect();
-    let moves = led.iter().map(|replica| async { (replica.id(), replica.hand_over(|_| true, MOVE).await) });
+    let moves = led.iter().map(|replica| async {
+        let became = replica.hand_over(|_| true, MOVE).await;
+        if became == Transfer::Done {
+            settle_proposals(replica).await;
+        }
+        (replica.id(), became)
+    });
     let kept: Vec<_> = join_all(moves).await.into_iter().filter(|(_, became)| *became != Transfer::Done).collect();
     if !kept.is_empty() {
         tracing::warn!("no other node took over {} groups: {kept:?}", kept.len());
+    }
+}
+
+/// Waits until a former leader has applied its log. Only the new leader can tell it that its last proposals are committed:
+/// if the node closed its peer connections first, those puts would end with an unknown outcome.
+async fn settle_proposals(replica: &GroupReplica) {
+    let Some(last) = replica.log().last_id() else { return };
+    let mut applied = replica.applied();
+    let settled = async move { applied.wait_for(|applied| *applied >= last.index).await.is_ok() };
+    if !time::timeout(MOVE, settled).await.unwrap_or(false) {
+        tracing::info!(group = replica.id().0, "stopping before the last log entries are applied");
     }
 }
 
