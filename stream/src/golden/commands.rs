@@ -26,7 +26,7 @@ fn catalog_commands() {
     let commands = command_samples! { CatalogCommand:
         Init PutNode CreateGroup ReplaceNode NameVoters SetStanding SetRebalancing BeginMove EndMove SetLevel
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
-        BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten
+        BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess
     };
     let mut encodings = Encodings::new();
