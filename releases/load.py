@@ -15,8 +15,7 @@ from typing import Any
 import grpc
 from botocore.exceptions import BotoCoreError, ClientError
 from braid.v1 import braid_pb2, braid_pb2_grpc
-
-from cluster import TIMEOUT_S, Cluster, wait_for
+from cluster import TIMEOUT_S, Cluster, has_command, wait_for
 
 STREAM = "load"
 PAUSE_S = 0.2
@@ -77,6 +76,9 @@ class Load:
 
     def _pipe(self, name: str, program: Path) -> None:
         command = [str(program), "put", STREAM, "--key-field", "key", "-o", "json"]
+        if not has_command(program, "cluster", "upgrade"):
+            # c133759 reports a call as unknown that a closing connection never sent. `verify` allows no duplicate.
+            command.append("--retry-unknown")
         pipe, sent = subprocess.PIPE, []
         with subprocess.Popen(command, env=self.cluster.environment(), stdin=pipe, stdout=pipe, text=True) as put:
             for _, record in self._records(name):

@@ -9,7 +9,6 @@ from pathlib import Path
 import grpc
 import pytest
 from botocore.exceptions import ClientError
-
 from cluster import Cluster, has_command, wait_for
 from load import STREAM, Load, grpc_call
 

@@ -21,9 +21,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{BOUND, releases};
 
-/// Keys whose values depend on the run, not on the stored data.
-const VOLATILE: &[&str] =
-    &["elapsed_ms", "leader_address", "consumers", "hottest_shard", "hottest_shard_write_percent"];
+/// Keys whose values depend on the run, not on the stored data; and a closed shard's ending number, which c133759 computed
+/// differently from Kinesis.
+const VOLATILE: &[&str] = &[
+    "elapsed_ms",
+    "ending_sequence_number",
+    "leader_address",
+    "consumers",
+    "hottest_shard",
+    "hottest_shard_write_percent",
+];
 
 #[derive(Deserialize)]
 struct Manifest {
