@@ -224,6 +224,7 @@ impl Node {
             Past::check(&config.data_dir).await.err().map(|e| in_dir(&config.data_dir, e.to_string())),
             tasks.open_secrets(config, None, &NodeClock::start()).await.err(),
             tasks.open_client_tls(config).await.err(),
+            open_client_ca(config).await.err().map(StartError::Tls),
         ];
         errors.into_iter().flatten().collect()
     }
