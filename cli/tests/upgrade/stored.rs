@@ -112,8 +112,8 @@ impl Fixture {
         assert!(changed.is_empty(), "{}:\n{}", recording.display(), changed.join("\n"));
     }
 
-    async fn assert_whole(&self, node: &Node, release: &Path) {
-        self.replay(node, &release.join("values.jsonl"), has_values).await;
+    async fn assert_whole(&self, node: &Node, release: &Path, matches: fn(&Value, &Value) -> bool) {
+        self.replay(node, &release.join("values.jsonl"), matches).await;
         let bulk = self.braid(node, "get bulk --lines").await;
         assert!(
             bulk.stdout == fs::read(self.dir.path().join("bulk")).unwrap(),
@@ -143,6 +143,22 @@ fn has_values(recorded: &Value, now: &Value) -> bool {
     }
 }
 
+/// Like [`has_values`], for the documents of a restored cluster. It has closed all shards, and continues in new ones.
+fn has_restored_values(recorded: &Value, now: &Value) -> bool {
+    let (mut recorded, mut now) = (recorded.clone(), now.clone());
+    let is_shard_list = recorded.pointer("/0/0/state").is_some();
+    let shards = if is_shard_list { "/0" } else { "/0/shards" };
+    match (recorded.pointer_mut(shards), now.pointer_mut(shards)) {
+        (Some(Value::Array(recorded)), Some(Value::Array(now))) => {
+            now.truncate(recorded.len());
+            recorded.iter_mut().filter_map(|shard| shard.get_mut("state")).for_each(|state| *state = "closed".into());
+        }
+        (Some(recorded), Some(now)) if now.as_u64() > recorded.as_u64() => *now = recorded.clone(),
+        _ => {}
+    }
+    has_values(&recorded, &now)
+}
+
 /// Whether `now` has all of `recorded`'s keys, with the same types. `null` and an empty array fit any.
 fn has_keys(recorded: &Value, now: &Value) -> bool {
     match (recorded, now) {
@@ -153,6 +169,8 @@ fn has_keys(recorded: &Value, now: &Value) -> bool {
         (Value::Array(recorded), Value::Array(now)) => {
             now.is_empty() || recorded.iter().all(|recorded| now.iter().any(|now| has_keys(recorded, now)))
         }
+        // c133759 printed 64-bit ids as numbers, which many JSON parsers round.
+        (Value::Number(id), Value::String(text)) if id.as_u64() > Some(1 << 53) => id.to_string() == *text,
         _ => std::mem::discriminant(recorded) == std::mem::discriminant(now),
     }
 }
@@ -183,7 +201,7 @@ async fn released_data_directories_open_whole_and_keep_their_json_keys_and_metri
         let _clock = fixture.clock().enter();
         let (config, listeners) = fixture.configure("data-1").await;
         let node = fixture.start(config, listeners).await;
-        fixture.assert_whole(&node, &release).await;
+        fixture.assert_whole(&node, &release, has_values).await;
         fixture.braid(&node, "cluster upgrade --finalize").await;
         assert_eq!(node.groups().catalog().unwrap().state(|c| c.level()), Level::NEWEST);
         fixture.replay(&node, &release.join("values.jsonl"), has_values).await;
@@ -204,7 +222,7 @@ async fn released_backups_restore_whole() {
         let store = braid_backup::Store::at(&fixture.dir.path().join("backup"));
         braid_backup::restore(config.clone(), &store, &store.open(None).await.unwrap(), None).await.unwrap();
         let node = fixture.start(config, listeners).await;
-        fixture.assert_whole(&node, &release).await;
+        fixture.assert_whole(&node, &release, has_restored_values).await;
         node.shutdown().await;
     }
 }
