@@ -73,12 +73,15 @@ fn appends() -> Vec<(&'static str, GroupCommand)> {
     let record = |explicit_hash| {
         Stored::Clear(Record { partition_key: PartitionKey::parse("key").unwrap(), explicit_hash, data: "data".into() })
     };
-    let numbered = Numbered { producer: sample(), epoch: sample(), first: 7, last: 8, range: sample(), digest: 9 };
+    let numbered =
+        Numbered { producer: sample(), epoch: sample(), first: 7, last: 8, range: sample(), digest: 9, bookmark: None };
+    let bookmarked = Numbered { bookmark: sample(), ..numbered.clone() };
     vec![
         ("Append", append(Terms::default(), record(None))),
         ("Append/explicit-hash", append(Terms::default(), record(sample()))),
         ("Append/encrypted", append(Terms::default(), Stored::Sealed("ciphertext".into()))),
         ("Append/conditional", append(Terms { next: sample(), ..Terms::default() }, record(None))),
+        ("Append/bookmark", append(Terms { numbered: Some(bookmarked), ..Terms::default() }, record(None))),
         ("Append/idempotent", append(Terms { numbered: Some(numbered), ..Terms::default() }, record(None))),
     ]
 }

@@ -30,8 +30,10 @@ impl Serialize for Receipt {
 
 impl<'de> Deserialize<'de> for Receipt {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Receipt, D::Error> {
-        // Postcard does not store a tuple's length: this is only an upper bound.
-        deserializer.deserialize_tuple(3, ReceiptVisitor)
+        // Postcard stores neither names nor their number, which is only an upper bound. The golden samples use the names.
+        let fields =
+            &["first", "last", "range", "digest", "shard", "created_s", "offset", "count", "time_ms", "bookmark"];
+        deserializer.deserialize_struct("Receipt", fields, ReceiptVisitor)
     }
 }
 
@@ -50,9 +52,18 @@ impl<'de> Visitor<'de> for ReceiptVisitor {
             BOOKMARK_FOLLOWS => fields.next_element()?.ok_or_else(truncated)?,
             first => (None, first),
         };
-        let (last, range, digest, shard, created_s, offset, count, time_ms) =
-            fields.next_element()?.ok_or_else(truncated)?;
-        Ok(Receipt { first, last, range, digest, shard, created_s, offset, count, time_ms, bookmark })
+        Ok(Receipt {
+            first,
+            last: fields.next_element()?.ok_or_else(truncated)?,
+            range: fields.next_element()?.ok_or_else(truncated)?,
+            digest: fields.next_element()?.ok_or_else(truncated)?,
+            shard: fields.next_element()?.ok_or_else(truncated)?,
+            created_s: fields.next_element()?.ok_or_else(truncated)?,
+            offset: fields.next_element()?.ok_or_else(truncated)?,
+            count: fields.next_element()?.ok_or_else(truncated)?,
+            time_ms: fields.next_element()?.ok_or_else(truncated)?,
+            bookmark,
+        })
     }
 }
 
