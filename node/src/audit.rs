@@ -211,9 +211,14 @@ impl AuditLog {
         self.locked().waiting.iter().take(most).cloned().collect()
     }
 
-    /// The stream has the oldest `count` events.
-    pub fn written(&self, count: usize) {
-        self.locked().waiting.drain(..count);
+    /// The stream has these events, which were the oldest. At shutdown, two tasks may have written the same ones.
+    pub fn written(&self, lines: &[String]) {
+        let waiting = &mut self.locked().waiting;
+        for line in lines {
+            if waiting.front() == Some(line) {
+                waiting.pop_front();
+            }
+        }
     }
 
     fn locked(&self) -> MutexGuard<'_, Chain> {
@@ -255,7 +260,9 @@ mod tests {
             assert!(keys.has_signed(line) && !keys.has_signed(&line.replace("Delete", "Create")), "{line}");
             assert!(line.len() < 3_000);
         }
-        log.written(2);
+        log.written(&lines[..1]);
+        // The flush at shutdown has written the first one, too.
+        log.written(&lines[..2]);
         assert_eq!(log.waiting(10), lines[2..]);
     }
 
@@ -264,11 +271,11 @@ mod tests {
         let log = AuditLog::new(NodeId(1), None);
         (0..USES_MAX + 2).for_each(|_| log.add_use(0, event("a")));
         assert_eq!(log.waiting(usize::MAX).len(), USES_MAX, "there is room for others");
-        log.written(USES_MAX);
+        log.written(&log.waiting(USES_MAX));
         log.add(0, event("a"));
-        log.written(1);
+        log.written(&log.waiting(1));
         (0..QUEUE_MAX + 7).for_each(|_| log.add(0, event("a")));
-        log.written(1);
+        log.written(&log.waiting(1));
         log.add(0, event("a"));
         let last: Value = serde_json::from_str(log.waiting(usize::MAX).last().unwrap()).unwrap();
         assert_eq!(

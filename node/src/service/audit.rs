@@ -83,7 +83,7 @@ impl Service {
         let options = PutOptions { keep_order: true, ..PutOptions::default() };
         let verdicts = self.put(&Call::of_node(Instant::now() + ATTEMPT), &audit_stream(), records, &options).await?;
         let written = verdicts.iter().take_while(|it| it.outcome.is_ok()).count();
-        audit.written(written);
+        audit.written(&lines[..written]);
         Ok(written == lines.len())
     }
 
