@@ -8,7 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use braid_client::{Client, Position, SequenceNumber, Shard, ShardId};
+use braid_client::{Client, Position, Reason, SequenceNumber, Shard, ShardId};
 use braid_env::time::from_unix_ms;
 use braid_proto::v1;
 use futures_util::StreamExt;
@@ -52,7 +52,7 @@ pub struct Args {
     pub from: Start,
 
     /// Start with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 5m
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse_start, conflicts_with = "from")]
     pub since: Option<Moment>,
 
     /// Stop at records that arrived at this time or this long ago
@@ -105,7 +105,7 @@ impl Start {
             "latest" => Ok(Start::Latest),
             other => SequenceNumber::parse(other)
                 .map(Start::Sequence)
-                .or_else(|_| Moment::parse(text).map(Start::Time))
+                .or_else(|_| Moment::parse_start(text).map(Start::Time))
                 .map_err(|why| format!("neither trim-horizon, latest nor a sequence number of 56 digits, and {why}")),
         }
     }
@@ -185,6 +185,11 @@ pub async fn find_shard(client: &Client, stream: &str, shard: &str) -> Result<Sh
 /// The addresses of all nodes: the endpoints given, and those that the cluster's status adds.
 async fn any_node(client: &Client) -> Vec<String> {
     let mut addresses = client.addresses();
+    // A reader need not be an operator. A denied NodeStatus stays out of the audit log; a denied ClusterStatus would not.
+    let probe = tokio::time::timeout(std::time::Duration::from_secs(1), client.node_status(&addresses[0])).await;
+    if matches!(probe, Ok(Err(error)) if error.reason() == Some(Reason::PermissionDenied)) {
+        return addresses;
+    }
     if let Ok(status) = client.cluster_status().await {
         for node in status.nodes {
             if !node.client_address.is_empty() && !addresses.contains(&node.client_address) {

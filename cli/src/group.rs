@@ -50,7 +50,7 @@ pub enum Command {
         #[arg(long, value_name = "POSITION", value_parser = Start::parse, required_unless_present_any = ["since", "after"])]
         from: Option<Start>,
         /// Begin with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 2h
-        #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse_start, conflicts_with = "from")]
         since: Option<Moment>,
         /// Go on after this record in its shard, for example to pass over a bad one; all other shards stay as they are
         #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "since"])]

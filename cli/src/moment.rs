@@ -48,6 +48,21 @@ impl Moment {
         })
     }
 
+    /// As [`Moment::parse`], for where reading begins.
+    /// A reader that begins in the future skips all records until then. A local time that is taken for UTC leads to that.
+    pub fn parse_start(text: &str) -> Result<Moment, String> {
+        /// The time may be a record's, from a cluster whose clock is ahead of this machine's.
+        const SKEW_MS: u64 = 60_000;
+        let start = Moment::parse(text)?;
+        if start.0 > Moment::now().0 + SKEW_MS {
+            return Err(format!(
+                "{start} is in the future: it is {} now, and a time without a zone is UTC",
+                Moment::now()
+            ));
+        }
+        Ok(start)
+    }
+
     pub fn unix_ms(self) -> u64 {
         self.0
     }

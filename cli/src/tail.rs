@@ -43,7 +43,7 @@ pub struct Args {
     from: Start,
 
     /// Start with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 5m
-    #[arg(long, value_name = "TIME", value_parser = Moment::parse, conflicts_with = "from")]
+    #[arg(long, value_name = "TIME", value_parser = Moment::parse_start, conflicts_with = "from")]
     since: Option<Moment>,
 
     /// Stop at records that arrived at this time or this long ago

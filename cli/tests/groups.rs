@@ -104,6 +104,10 @@ async fn members_share_the_shards_and_take_over_from_the_dead() {
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--force"), "{refused:?}");
     c.leave().await;
+    for option in ["--since", "--from"] {
+        let refused = cluster.braid(&["group", "reset", "s", "billing", option, "2999-01-01"]).output().expect("runs");
+        assert!(refused.status.code() == Some(2) && String::from_utf8_lossy(&refused.stderr).contains("in the future"));
+    }
     run(&cluster, &["group", "reset", "s", "billing", "--from", "trim-horizon"]);
     let all = run(&cluster, &["tail", "s", "--group", "billing", "--lines", "--limit", "2100"]);
     assert_eq!(String::from_utf8(all).expect("text").lines().count(), 2_100);
