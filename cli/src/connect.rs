@@ -10,7 +10,7 @@ use clap::Args;
 use tokio::net::TcpStream;
 
 use crate::exit::{Exit, Failure};
-use crate::output::waiting;
+use crate::output::{print_stderr, waiting};
 
 /// The nodes of `braid dev`.
 const DEV: [&str; 3] = ["127.0.0.1:4570", "127.0.0.1:4571", "127.0.0.1:4572"];
@@ -161,7 +161,12 @@ impl Endpoints {
     /// The user's access key.
     pub fn key(&self) -> Result<Option<AccessKey>, Failure> {
         let (name, text) = match (&self.key_file, std::env::var("BRAID_KEY")) {
-            (Some(path), _) => {
+            (Some(path), variable) => {
+                if variable.is_ok_and(|key| !key.is_empty())
+                    && std::env::var_os("BRAID_KEY_FILE").is_some_and(|file| file == *path)
+                {
+                    print_stderr("warning: BRAID_KEY is not used, because BRAID_KEY_FILE is set");
+                }
                 let read = text::read_blocking(path);
                 (path.display().to_string(), read.map_err(|e| Failure::usage(format!("{}: {e}", path.display())))?)
             }

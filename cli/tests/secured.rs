@@ -134,6 +134,10 @@ fn users_and_their_keys(cluster: &Cluster) {
     while !said(&with(&short, &["get", "s"])).contains("has expired") {
         assert!(start.elapsed() < BOUND, "it never expires");
     }
+    let admin = std::fs::read_to_string(cluster.dir.join("admin.key")).unwrap();
+    for (key, how) in [(&reader, "which it was made from"), (&admin, "credentials file")] {
+        refused(&admin, &["access", "key", "delete", key.split_once(':').unwrap().0], how);
+    }
     cluster.admin(&["access", "key", "delete", id]);
     for key in [&key, &reader] {
         refused(key, &["get", "s"], "not valid");

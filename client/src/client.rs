@@ -48,7 +48,7 @@ impl Client {
 
     /// Connects to the cluster that the environment names, with the variables of the `braid` command: `BRAID_ENDPOINT`
     /// has the endpoints, separated by commas, `BRAID_CA` the path of a PEM file with the trusted CA, and `BRAID_KEY` the
-    /// access key, `ID:SECRET`. `BRAID_KEY_FILE` names a file with the key, and takes precedence.
+    /// access key, `ID:SECRET`. Without that, `BRAID_KEY_FILE` names a file with the key.
     /// Without `BRAID_ENDPOINT`, connects to the nodes of `braid dev`.
     ///
     /// Cancel-safe.
@@ -165,12 +165,12 @@ impl ClientBuilder {
             let pem = text::read_bytes(Path::new(&path)).await.map_err(|e| unusable(&e))?;
             self = self.tls(ClientTls::new(&pem).map_err(|e| unusable(&e))?);
         }
-        if let Some(path) = env::var_os("BRAID_KEY_FILE").filter(|path| !path.is_empty()) {
+        if let Ok(key) = env::var("BRAID_KEY") {
+            self = self.key(key.parse::<AccessKey>().map_err(|e| e.context("BRAID_KEY"))?);
+        } else if let Some(path) = env::var_os("BRAID_KEY_FILE").filter(|path| !path.is_empty()) {
             let text = text::read(&path).await.map_err(|e| Error::new(ErrorKind::InvalidArgument, e.to_string()));
             let key = text.and_then(|text| text.parse::<AccessKey>());
             self = self.key(key.map_err(|e| e.context(format_args!("BRAID_KEY_FILE: {}", path.display())))?);
-        } else if let Ok(key) = env::var("BRAID_KEY") {
-            self = self.key(key.parse::<AccessKey>().map_err(|e| e.context("BRAID_KEY"))?);
         }
         Ok(self)
     }

@@ -237,7 +237,9 @@ async fn set_user(args: SetArgs, endpoints: &Endpoints, format: Format) -> Resul
     let (given, file) = (Rights { networks, ..rights }, path.as_deref().map(read).transpose()?);
     given.check().map_err(Failure::usage)?;
     let client = endpoints.connect().await?;
-    let before = match client.user(&name).await {
+    let found = client.user(&name).await;
+    let sees_users = found.is_ok();
+    let before = match found {
         Err(error) if error.reason() != Some(Reason::PermissionDenied) => return Err(error.into()),
         Err(error) if !replace && file.is_none() => return Err(Failure::from(error).hint(REPLACE)),
         found => found.ok().flatten(),
@@ -257,7 +259,8 @@ async fn set_user(args: SetArgs, endpoints: &Endpoints, format: Format) -> Resul
     done(format, &document, &format!("{name} may now do: {may}"))?;
     match before {
         Some(user) => note(format, &format!("Before: {}", rights::describe(user.policy.as_deref()))),
-        None => note(format, &format!("`braid access key create {name}` makes a key")),
+        None if !sees_users => {}
+        None => note(format, &format!("{name} is a new user; `braid access key create {name}` makes a key")),
     }
     notes.iter().for_each(|text| note(format, text));
     Ok(())

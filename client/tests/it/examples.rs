@@ -110,14 +110,16 @@ async fn errors_tells_them_apart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_file_takes_precedence_over_a_key() {
+async fn a_key_file_is_read_unless_a_key_is_given() {
     let cluster = FakeCluster::start().await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut program = example("administer", &cluster.endpoint());
-    program.env("BRAID_KEY_FILE", file.path()).env("BRAID_KEY", "malformed");
+    program.env("BRAID_KEY_FILE", file.path()).env_remove("BRAID_KEY");
     let empty = program.output().unwrap();
     assert!(!empty.status.success() && printed(&empty).contains("BRAID_KEY_FILE"), "{}", printed(&empty));
     std::fs::write(&file, b"\xff\xfeA\0:\0s\0\r\0\n\0").unwrap();
     let saved = program.output().unwrap();
     assert!(saved.status.success(), "{}", printed(&saved));
+    let both = program.env("BRAID_KEY", "malformed").output().unwrap();
+    assert!(!both.status.success() && printed(&both).contains("BRAID_KEY:"), "{}", printed(&both));
 }

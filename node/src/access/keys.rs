@@ -210,6 +210,18 @@ impl Keys {
         Ok(Key { secret: Secret(secret), user: Arc::new(User { key: id.into(), ..User::clone(&user) }) })
     }
 
+    /// How to revoke a key that works although the catalog does not have it; `None` for any other id.
+    pub fn revoked_otherwise(&self, text: &str) -> Option<String> {
+        let first = KeyId::parse(text)?.first;
+        if self.0.file.read().expect("no panic while locked").contains_key(first) {
+            Some(format!("remove {first} from the credentials file of every node"))
+        } else if let Some(temporary) = Temporary::read(first) {
+            Some(format!("it is a temporary key: delete or restrict its user {}", temporary.user.name))
+        } else {
+            (first != text).then(|| format!("it is a limited key: delete {first}, which it was made from"))
+        }
+    }
+
     /// The secret of a new key, and the cluster key that it is made with. `None`: this node has no cluster key.
     pub fn secret_of_new(&self, id: &str) -> Option<(String, ClusterKeyName)> {
         let cluster_keys = self.0.cluster_keys.as_ref()?;

@@ -62,6 +62,9 @@ impl Service {
             // The catalog's refusal would repeat the secret, in its log and in the audit log.
             return Err(Error::invalid("id", "give only the key's id: the part before the colon"));
         }
+        if let Some(how) = self.keys()?.revoked_otherwise(&id) {
+            return Err(Error::new(Reason::NotPossible, format!("this key was not deleted; {how}")));
+        }
         self.change_access(call, AccessChange::DeleteKey { id }).await
     }
 
