@@ -28,7 +28,7 @@ pub enum Command {
     #[command(verbatim_doc_comment)]
     Tail {
         /// Start with events from this time or this long ago [default: from now on]
-        #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse_start)]
         since: Option<Moment>,
     },
     /// Print the whole audit log as JSON lines, exactly as it is stored
@@ -122,15 +122,11 @@ async fn read(
 fn sentence(event: &Value) -> String {
     let text = |name: &str| escaped(event[name].as_str().unwrap_or_default());
     let who = event["userIdentity"]["arn"].as_str().and_then(|arn| arn.rsplit('/').next()).unwrap_or("-");
-    let outcome = match event["errorMessage"].as_str() {
-        Some(message) => format!("refused: {}", escaped(message)),
-        // Older nodes wrote a text.
-        None if event["requestParameters"].is_string() => text("requestParameters"),
-        None => {
-            let parts = ["requestParameters", "responseElements"].into_iter().filter_map(|name| event.get(name));
-            escaped(&parts.map(Value::to_string).collect::<Vec<_>>().join(" "))
-        }
-    };
+    // Older nodes wrote the parameters as a text.
+    let fields = ["requestParameters", "responseElements"].into_iter().filter_map(|name| event.get(name));
+    let fields = fields.map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
+    let refusal = event["errorMessage"].as_str().map(|message| format!("refused: {message}"));
+    let outcome = escaped(&refusal.into_iter().chain(fields).collect::<Vec<_>>().join(" "));
     format!("{}  {}  {}  {outcome}", text("eventTime"), escaped(who), text("eventName"))
 }
 
@@ -224,7 +220,14 @@ impl Checked {
             print_json(&json!({ "events": events, "lost": lost, "signatures": signed, "problems": problems }))?;
         } else {
             problems.iter().try_for_each(|it| print_line(it))?;
-            let signatures = if signed { ", signed by this cluster's nodes" } else { "" };
+            let signatures = match (signed, problems.is_empty()) {
+                (true, true) => ", signed by this cluster's nodes",
+                (true, false) if events > 0 && problems.len() as u64 >= events => {
+                    "; is --cluster-key this cluster's key?"
+                }
+                (true, false) => "",
+                (false, _) => "; signatures are checked only with --cluster-key",
+            };
             print_line(&format!("{events} events, {} problems{signatures}", problems.len()))?;
             if lost > 0 {
                 note(format, &format!("{lost} events were never written: the stream did not take them in time."));

@@ -227,6 +227,11 @@ async fn cluster(config: &NodeConfig, identity: Option<&Identity>, findings: &mu
         let answered = found.answered.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         findings.notes.push(format!("cluster: no objections from the founding nodes that answer: {answered}"));
     }
+    if config.cluster_key.is_some() {
+        findings
+            .notes
+            .push("cluster_key: not compared with the cluster's; after the start, `braid doctor` does that".into());
+    }
     findings.wrong.extend(found.refusals);
     for (node, off, ahead) in found.clocks.into_iter().filter(|(_, off, _)| *off > CLOCK_OFF) {
         let side = if ahead { "ahead of" } else { "behind" };

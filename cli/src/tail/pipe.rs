@@ -12,6 +12,8 @@ use rustix::io::ioctl_fionread;
 use tokio::io::Interest;
 use tokio::net::unix::pipe::Sender;
 
+use crate::output::print_stderr;
+
 /// No event says that a pipe is empty, so it is polled. The interval doubles from the first value to the second.
 const POLL_MIN: Duration = Duration::from_micros(20);
 const POLL_MAX: Duration = Duration::from_millis(10);
@@ -61,6 +63,7 @@ impl Pipe {
             if unread == 0 || unread < written {
                 self.reader = Reader::Streaming;
             } else if self.reader == Reader::Unknown && start.elapsed() >= FIRST_READ {
+                print_stderr("warning: nothing reads the output yet; what is written to the pipe counts as processed");
                 self.reader = Reader::WaitingForExit;
             }
             if unread == 0 || self.reader == Reader::WaitingForExit {
