@@ -144,6 +144,15 @@ fn users_and_their_keys(cluster: &Cluster) {
     }
     assert!(cluster.admin(&["access", "user", "list"]).contains("kinesis:* on s"));
 
+    a_network_only_restricts(cluster);
+    conditions_on_tags_and_time(cluster);
+    reads_leave_a_trace_if_a_tag_asks_for_it(cluster);
+
+    cluster.admin(&["access", "user", "delete", "ann"]);
+    all_is_in_the_audit_log(cluster, &key);
+}
+
+fn a_network_only_restricts(cluster: &Cluster) {
     let set = cluster.admin(&["access", "user", "set", "ann", "--from", "10.9.0.0/16"]);
     assert!(set.contains("may now do: kinesis:* on s from 10.9.0.0/16\nBefore: kinesis:* on s\n"), "{set}");
     assert!(
@@ -156,12 +165,6 @@ fn users_and_their_keys(cluster: &Cluster) {
         cluster.braid(Some(&cluster.dir.join("admin.key")), &args).status.code()
     };
     assert_eq!((explained("10.9.1.1"), explained("10.8.1.1")), (Some(0), Some(4)));
-
-    conditions_on_tags_and_time(cluster);
-    reads_leave_a_trace_if_a_tag_asks_for_it(cluster);
-
-    cluster.admin(&["access", "user", "delete", "ann"]);
-    all_is_in_the_audit_log(cluster, &key);
 }
 
 /// Allows a user only the streams with a tag, and only from a time on.
