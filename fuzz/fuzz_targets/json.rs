@@ -1,7 +1,7 @@
 //! Bodies in JSON.
 #![no_main]
 
-use braid_node::kinesis::decoders;
+use braid_node::aws::decoders;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| decoders::json(bytes));

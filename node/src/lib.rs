@@ -1,6 +1,6 @@
 //! The Braid server: one node of a cluster.
 //!
-//! A record's path through this crate, file by file: `grpc` or [`kinesis`] (message → domain type) → `service` →
+//! A record's path through this crate, file by file: `grpc` or [`aws`] (message → domain type) → `service` →
 //! `routing` (key → shard → group → leader) → `throttle` → [`replication`] (propose, log, apply) → answer; and back out
 //! through `read`. `docs/life-of-a-record.md` describes the path.
 //!
@@ -12,6 +12,7 @@
 mod access;
 mod audit;
 pub mod authority;
+pub mod aws;
 mod background;
 mod call;
 pub mod clock;
@@ -21,7 +22,6 @@ mod grpc;
 pub mod index;
 mod intake;
 mod jobs;
-pub mod kinesis;
 mod listen;
 mod maintenance;
 mod memory;
@@ -41,6 +41,8 @@ mod wire;
 
 pub use access::{ClusterKeys, granted_actions, random_word};
 pub use audit::hash_of;
+/// The released name of [`aws`].
+pub use aws as kinesis;
 pub use background::GaveUp;
 pub use node::{Listeners, Node, SimulatedMachine, StartError};
 pub use tls::TlsFileError;

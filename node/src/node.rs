@@ -16,6 +16,7 @@ use braid_env::{disk, net, task, time, watch};
 use braid_transport::{NodeCertificate, NodeTls, ServerTls, host_of};
 
 use crate::access::{ClusterKeyError, ClusterKeys, CredentialsError, Keys, Provider, ProviderError, Secrets};
+use crate::aws::{AwsApi, Home, Identity, Sts};
 use crate::background::{Background, GaveUp, Readiness};
 use crate::clock::NodeClock;
 use crate::config::{IndexKind, NodeConfig};
@@ -26,7 +27,6 @@ use crate::index::ordered::OrderedIndex;
 #[cfg(feature = "rocksdb")]
 use crate::index::rocks::RocksIndex;
 use crate::intake::Intake;
-use crate::kinesis::{Face, Home, Identity, Sts};
 use crate::listen::{self, PeerService};
 use crate::maintenance::balance::hand_over;
 use crate::metrics::NodeMetrics;
@@ -113,7 +113,7 @@ pub struct Node {
     metrics_server: Option<MetricsServer>,
     groups: Arc<Groups>,
     service: Service,
-    kinesis: Face,
+    kinesis: AwsApi,
     ready: watch::Receiver<Readiness>,
     told_to_stop: watch::Receiver<bool>,
     stop: watch::Sender<bool>,
@@ -250,7 +250,7 @@ impl Node {
     }
 
     /// The Kinesis API without a socket in front of it, for tests and tools that look inside.
-    pub fn kinesis(&self) -> &Face {
+    pub fn kinesis(&self) -> &AwsApi {
         &self.kinesis
     }
 
@@ -394,7 +394,7 @@ async fn serve_metrics(
     MetricsServer::start(address, metrics, names.to_vec()).await.map_err(|e| refused(e.to_string()))
 }
 
-fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets: Secrets) -> Face {
+fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets: Secrets) -> AwsApi {
     let (home, Secrets { keys, provider, .. }) = (Home::of(config), secrets);
     let sts = provider.zip(keys.clone()).map(|(provider, keys)| Sts { provider, keys });
     let identity = match keys {
@@ -402,7 +402,7 @@ fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets:
         Some(keys) => Identity::verified(home.clone(), keys, Duration::from_secs(config.kinesis_clock_skew_s)),
     };
     let origins = config.kinesis_allowed_origins.clone();
-    Face::new(service.clone(), intake, home, identity, sts, origins, config.kinesis_call_limits)
+    AwsApi::new(service.clone(), intake, home, identity, sts, origins, config.kinesis_call_limits)
 }
 
 /// The tasks that run until the node stops.
@@ -475,7 +475,7 @@ impl Tasks {
         &mut self,
         config: &NodeConfig,
         service: Service,
-        kinesis: &Face,
+        kinesis: &AwsApi,
         tls: Option<ServerTls>,
     ) -> Result<Option<SocketAddr>, StartError> {
         let Some(address) = config.kinesis_listen else { return Ok(None) };
@@ -495,7 +495,7 @@ impl Tasks {
         listener: net::Listener,
         service: Service,
         edge: EdgeLayer,
-        kinesis: Option<Face>,
+        kinesis: Option<AwsApi>,
         tls: Option<ServerTls>,
     ) {
         let stopped = wait_stop(self.stopping.clone());

@@ -23,8 +23,8 @@ use tower::{Layer, service_fn};
 
 use super::REQUEST_BYTES_MAX;
 use super::health::HealthPaths;
+use crate::aws::{AwsApi, HttpLayer};
 use crate::grpc::{Api, EdgeLayer};
-use crate::kinesis::{DoorLayer, Face};
 use crate::remote::MESSAGE_BYTES_MAX;
 use crate::service::Service;
 
@@ -41,7 +41,7 @@ const OPTIONS: ServeOptions = ServeOptions {
 /// Serves the Kinesis API alone on `listener` until `stop`, then lets the calls in progress finish.
 pub async fn serve_kinesis(
     service: Service,
-    face: Face,
+    aws: AwsApi,
     tls: Option<ServerTls>,
     listener: net::Listener,
     stop: impl Future<Output = ()> + Send,
@@ -50,16 +50,16 @@ pub async fn serve_kinesis(
         let status = Status::unimplemented("this port serves only the Kinesis API: see client_listen");
         Ok::<_, Infallible>(status.into_http())
     });
-    let handler = HealthPaths::new(service, DoorLayer(Some(face)).layer(no_grpc));
+    let handler = HealthPaths::new(service, HttpLayer(Some(aws)).layer(no_grpc));
     braid_transport::serve(listener, OPTIONS, tls, handler, stop).await
 }
 
-/// Serves clients on `listener` until `stop`, then lets the calls in progress finish. `face`: the Kinesis API, if it has
+/// Serves clients on `listener` until `stop`, then lets the calls in progress finish. `aws`: the Kinesis API, if it has
 /// no port of its own.
 pub async fn serve(
     service: Service,
     edge: EdgeLayer,
-    face: Option<Face>,
+    aws: Option<AwsApi>,
     tls: Option<ServerTls>,
     listener: net::Listener,
     stop: impl Future<Output = ()> + Send,
@@ -98,7 +98,7 @@ pub async fn serve(
         .add_service(reflection().build_v1().expect(described))
         .add_service(reflection().build_v1alpha().expect(described))
         .prepare();
-    let handler = HealthPaths::new(checked, DoorLayer(face).layer(edge.layer(routes)));
+    let handler = HealthPaths::new(checked, HttpLayer(aws).layer(edge.layer(routes)));
     let server = braid_transport::serve(listener, OPTIONS, tls, handler, stopping);
     match select(std::pin::pin!(server), std::pin::pin!(health_follows)).await {
         Either::Left((served, _)) => served,
@@ -115,7 +115,7 @@ mod tests {
 
     use super::*;
     use crate::access::{OPERATIONS, Operation};
-    use crate::kinesis::wire::table::table;
+    use crate::aws::wire::table::table;
 
     #[test]
     fn the_table_of_operations_has_exactly_the_calls_of_both_apis() {

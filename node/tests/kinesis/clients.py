@@ -39,7 +39,7 @@ from web_identity import web_identity
 
 def table(endpoints):
     """api.table must say the same as the model that botocore has of Kinesis."""
-    path = os.path.join(os.path.dirname(__file__), "../../src/kinesis/wire/api.table")
+    path = os.path.join(os.path.dirname(__file__), "../../src/aws/wire/api.table")
     ours = {}
     for line in open(path):
         if line.strip() and not line.startswith("#"):

@@ -14,7 +14,7 @@
 //! | `settings` | tags, capacity and time to live |
 //! | `tokens` | idempotency tokens of transactions |
 //!
-//! Not here: the API's texts (the node's `kinesis/tables/`).
+//! Not here: the API's texts (the node's `aws/dynamodb/`).
 
 mod command;
 mod expression;

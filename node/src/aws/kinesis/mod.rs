@@ -1,14 +1,12 @@
 //! The Kinesis API: translates Kinesis' HTTP requests to the functions that the gRPC API also calls.
 //!
 //! ```text
-//!  door ─▶ identity ─▶ wire::read ─▶ intent ───▶ an operation ─▶ service::Service ─▶ … as in gRPC
-//!   HTTP    caller       Value       authorize     Value ↔ domain                     wire::write ─▶ door
+//!  endpoint ─▶ wire::read ─▶ intent ─▶ an operation ─▶ service::Service ─▶ wire::write
+//!    HTTP        Value     authorize   Value ↔ domain    as in gRPC
 //! ```
 //! Invariant: an operation only translates; everything else is done by functions of `service/`. So both APIs behave the
 //! same. Faults are built in `error.rs`, from the errors of those functions. Only an account's limits are checked here, in
 //! `attributes.rs` and `rates.rs`, because the gRPC API has no accounts.
-//!
-//! `tables/` is another API at the same door, for the libraries that keep their leases in DynamoDB.
 //!
 //! Deliberately absent: routing, throttling and anything about the cluster; TLS; channels and queues, whose operations
 //! are answered as unknown.
@@ -17,114 +15,50 @@
 mod answers_tests;
 mod attributes;
 mod consumers;
-#[cfg(any(test, feature = "fuzzing"))]
-pub mod decoders;
-mod door;
+pub(super) mod endpoint;
 mod error;
-mod identity;
 mod intent;
-mod iterator;
+pub(super) mod iterator;
 mod names;
 mod numbers;
-mod pages;
-mod rates;
+pub(super) mod rates;
 mod records;
 #[cfg(test)]
 mod requests_tests;
 mod shards;
-mod signature;
 mod stray;
 mod streams;
-mod sts;
-mod subscribe;
-pub mod tables;
-pub mod wire;
+pub(super) mod subscribe;
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
-use std::time::Duration;
 
 use braid_env::time::Instant;
-use http::{Request, Response};
-use tonic::body::Body;
 
-pub use door::{Door, DoorLayer};
-pub use identity::Identity;
-pub use names::Home;
-pub use sts::Sts;
-
+use super::Shared;
+use super::http::Frames;
+use super::sigv4::{Caller, Identified};
+use super::wire::Form;
+use super::wire::fault::{Fault, FaultKind};
+use super::wire::table::Operation;
+use super::wire::value::Structure;
 use crate::access;
 use crate::audit::Event;
 use crate::call::{Call, Origin};
-use crate::intake::Intake;
 use crate::memory::Unread;
-use crate::metrics::NodeMetrics;
-use crate::service::Service;
-use identity::Identified;
-use names::{Caller, Named};
-use rates::Rates;
-use subscribe::Frames;
-use wire::Form;
-use wire::fault::{Fault, FaultKind};
-use wire::table::Operation;
-use wire::value::Structure;
-
-/// The Kinesis API of one node. Cheap to clone.
-#[derive(Clone)]
-pub struct Face(Arc<Shared>);
-
-/// State that all calls share.
-struct Shared {
-    service: Service,
-    home: Home,
-    identity: Identity,
-    /// `None`: no token is exchanged for a key.
-    sts: Option<Sts>,
-    /// The web pages that may call this API.
-    origins: Vec<String>,
-    /// `None`: an account's calls are not limited.
-    rates: Option<Rates>,
-    /// Shared with the gRPC API.
-    intake: Intake,
-    deadline: Duration,
-    metrics: Arc<NodeMetrics>,
-}
+use names::Named;
 
 /// One call: its caller and its deadline.
-struct Asked<'a> {
-    face: &'a Shared,
+struct KinesisCall<'a> {
+    api: &'a Shared,
     caller: Caller,
     /// The name under which the caller reads.
     reader: String,
-    /// How it numbers its records, if it does: see [`identity::PRODUCER`].
+    /// How it numbers its records, if it does: see [`super::sigv4::PRODUCER`].
     producer: Option<String>,
     /// Whether the call is only checked.
     is_dry_run: bool,
     call: Call,
-}
-
-impl Face {
-    /// The Kinesis API over `service`. `origins`: the web pages that may call it. `limited`: accounts are held to Kinesis'
-    /// limits on calls per second, streams and shards.
-    pub fn new(
-        service: Service,
-        intake: Intake,
-        home: Home,
-        identity: Identity,
-        sts: Option<Sts>,
-        origins: Vec<String>,
-        limited: bool,
-    ) -> Face {
-        let (deadline, metrics) = (service.deadline(), service.metrics());
-        let rates = limited.then(Rates::new);
-        Face(Arc::new(Shared { service, home, identity, sts, origins, rates, intake, deadline, metrics }))
-    }
-
-    /// Answers a request that came to the client port and is not gRPC.
-    pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
-        door::answer(self.0.clone(), request).await
-    }
 }
 
 /// The successful answer to a call.
@@ -163,7 +97,7 @@ impl Shared {
         let operation =
             access::Operation::find("kinesis", operation.name).expect("a test finds an operation without a row");
         let call = Call { principal, origin: Origin::Client, deadline, unread };
-        let asked = Asked { face: self, caller, reader, producer, is_dry_run: input.is_set("DryRun"), call };
+        let asked = KinesisCall { api: self, caller, reader, producer, is_dry_run: input.is_set("DryRun"), call };
         let audits = |fault: Option<&Fault>| {
             self.service.audits(
                 &asked.call,
@@ -187,7 +121,12 @@ impl Shared {
         served
     }
 
-    async fn carry_out(asked: &Asked<'_>, operation: &str, input: Structure, form: Form) -> Result<Answer, Fault> {
+    async fn carry_out(
+        asked: &KinesisCall<'_>,
+        operation: &str,
+        input: Structure,
+        form: Form,
+    ) -> Result<Answer, Fault> {
         let given = &input;
         let answering = match operation {
             // These two operations take ownership of their input, to move its records out of it.
@@ -237,7 +176,7 @@ impl Shared {
     }
 }
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     /// Ends a dry run. An operation calls this after its checks, and before it has any effect.
     fn end_dry_run(&self) -> Result<(), Fault> {
         if self.is_dry_run {
@@ -251,13 +190,13 @@ impl Asked<'_> {
 
     /// The stream that an input names, by name or by ARN.
     fn stream(&self, input: &Structure) -> Result<Named, Fault> {
-        self.face.home.stream(&self.caller, input.text("StreamName"), input.text("StreamARN"))
+        self.api.home.stream(&self.caller, input.text("StreamName"), input.text("StreamARN"))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::wire::table::table;
+    use crate::aws::wire::table::table;
 
     #[test]
     fn every_operation_of_the_table_is_served() {

@@ -12,16 +12,16 @@ use braid_stream::record::Record;
 use bytes::Bytes;
 use chrono::DateTime;
 
-use super::Asked;
+use super::KinesisCall;
 use super::error::{Subject, of_record};
-use super::identity::PRODUCER;
 use super::iterator;
 use super::names::Named;
 use super::numbers::{self, Beginning};
 use super::shards::hash_keys;
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::validate;
-use super::wire::value::{Structure, Value, time};
+use crate::aws::sigv4::PRODUCER;
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::validate;
+use crate::aws::wire::value::{Structure, Value, time};
 use crate::call::{Child, Error, Numbers, PutOptions, Reason, Verdict};
 use crate::read::StoredRecord;
 
@@ -29,11 +29,11 @@ use crate::read::StoredRecord;
 /// and even synchronized clocks differ by milliseconds. Such an iterator begins with the next record.
 const CLIENT_AHEAD_MS_MAX: u64 = 1_000;
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     pub(super) async fn put_record(&self, mut input: Structure) -> Result<Structure, Fault> {
         let stream = self.stream(&input)?;
         if let Some(number) = input.text("SequenceNumberForOrdering") {
-            numbers::check_ordering(number, self.face.service.now_ms() / 1000, &Subject::stream(&stream))?;
+            numbers::check_ordering(number, self.api.service.now_ms() / 1000, &Subject::stream(&stream))?;
         }
         let record = record(&mut input)?;
         let verdict = self.put(&stream, vec![record], "data").await?.pop().expect("one record has one verdict");
@@ -83,10 +83,10 @@ impl Asked<'_> {
             _ => of_record(&error, &Subject::stream(stream)),
         };
         if self.is_dry_run {
-            self.face.service.check_put(&stream.name, &records, &options).await.map_err(fault)?;
+            self.api.service.check_put(&stream.name, &records, &options).await.map_err(fault)?;
         }
         self.end_dry_run()?;
-        self.face.service.put(&self.call, &stream.name, records, &options).await.map_err(fault)
+        self.api.service.put(&self.call, &stream.name, records, &options).await.map_err(fault)
     }
 
     /// The records' numbers, if the caller gives them any: they follow the first one's.
@@ -120,19 +120,19 @@ impl Asked<'_> {
         let subject = Subject::shard(&stream, shard);
         // Kinesis looks for the shard before it checks the other parameters. If the stream does not exist, it says that
         // the shard does not.
-        let created_s = self.face.service.shard_created_s(&stream.name, shard).await;
+        let created_s = self.api.service.shard_created_s(&stream.name, shard).await;
         let created_s = created_s.map_err(|error| match error.reason {
             Reason::StreamNotFound => subject.no_shard(),
             _ => of_record(&error, &subject),
         })?;
-        if let Some(rates) = &self.face.rates {
+        if let Some(rates) = &self.api.rates {
             rates.count_iterator(&stream, shard)?;
         }
         let start = Start::of(input, "ShardIteratorType", "StartingSequenceNumber")?;
-        start.not_in_the_future(self.face.service.now_ms())?;
+        start.not_in_the_future(self.api.service.now_ms())?;
         let beginning = start.beginning("GetShardIterator", &subject);
         let from = start.read(beginning.as_ref(), created_s)?;
-        let begun = self.face.service.iterator(&self.call, &stream.name, shard, from).await;
+        let begun = self.api.service.iterator(&self.call, &stream.name, shard, from).await;
         let begun = begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
         self.end_dry_run()?;
         Ok(Structure::new().with("ShardIterator", iterator::encode(&begun.iterator, stream.name.as_str())))
@@ -141,9 +141,9 @@ impl Asked<'_> {
     /// The stream of a request's iterator, and Braid's own token: its text, and what it says.
     pub(super) async fn opened_iterator(&self, input: &Structure) -> Result<(Named, String, IteratorToken), Fault> {
         if let Some(arn) = input.text("StreamARN") {
-            self.face.home.arn(arn)?;
+            self.api.home.arn(arn)?;
         }
-        let (service, home) = (&self.face.service, &self.face.home);
+        let (service, home) = (&self.api.service, &self.api.home);
         let invalid = || Fault::argument("Invalid ShardIterator.");
         let given = iterator::decode(input.needed("ShardIterator")).ok_or_else(invalid)?;
         let token = service.read_iterator(&given.token);
@@ -162,7 +162,7 @@ impl Asked<'_> {
     }
 
     pub(super) async fn get_records(&self, input: &Structure) -> Result<Structure, Fault> {
-        let service = &self.face.service;
+        let service = &self.api.service;
         let (stream, text, token) = self.opened_iterator(input).await?;
         if self.is_dry_run {
             token.check_age(service.now_ms()).map_err(|_| expired(token.issued_ms, service.now_ms()))?;

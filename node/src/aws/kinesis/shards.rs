@@ -10,12 +10,12 @@ use braid_stream::scale::Shares;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard::ShardState;
 
-use super::Asked;
+use super::KinesisCall;
 use super::error::{Subject, of_call};
 use super::names::Named;
 use super::streams::open_shards;
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::Structure;
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::value::Structure;
 use crate::call::{Error, Reason};
 use crate::routing::StreamRoutes;
 use crate::service::{Freshness, Scale, ShardFrom, ShardPage};
@@ -27,7 +27,7 @@ const PAGE: i64 = 1_000;
 const NOT_BESIDE_TOKEN: &[&str] =
     &["StreamName", "StreamARN", "ExclusiveStartShardId", "StreamCreationTimestamp", "ShardFilter"];
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     pub(super) async fn list_shards(&self, input: &Structure) -> Result<Structure, Fault> {
         let (stream, token) = self.listed_stream(input)?;
         let filter = match (input.structure("ShardFilter"), input.text("ExclusiveStartShardId")) {
@@ -40,7 +40,7 @@ impl Asked<'_> {
         };
         let from = token.map_or(ShardFrom::Start(filter), ShardFrom::Token);
         let limit = input.integer("MaxResults").unwrap_or(PAGE).min(PAGE) as usize;
-        let page = self.face.service.list_shards(&self.call, &stream.name, &from, limit, Freshness::Fresh).await;
+        let page = self.api.service.list_shards(&self.call, &stream.name, &from, limit, Freshness::Fresh).await;
         let page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         Ok(Structure::new()
             .with("Shards", shards(&page))
@@ -65,7 +65,7 @@ impl Asked<'_> {
     fn of_token(&self, token: &str) -> Result<(Named, String), Fault> {
         let invalid = || Fault::argument("Invalid NextToken.");
         let (token, name) = token.split_once('.').ok_or_else(invalid)?;
-        let stream = self.face.home.of_name(name).ok_or_else(invalid)?;
+        let stream = self.api.home.of_name(name).ok_or_else(invalid)?;
         Ok((stream, token.to_string()))
     }
 
@@ -73,7 +73,7 @@ impl Asked<'_> {
         let stream = self.stream(input)?;
         let (shard, at) = (stream.shard(input.needed("ShardToSplit"))?, input.needed("NewStartingHashKey"));
         let at = self.check_split(&stream, shard, at).await?;
-        let split = self.face.service.split(&self.call, &stream.name, shard, at).await;
+        let split = self.api.service.split(&self.call, &stream.name, shard, at).await;
         split.map_err(|error| not_changed(&error, &stream, shard))
     }
 
@@ -129,7 +129,7 @@ impl Asked<'_> {
         {
             return Err(not_adjacent());
         }
-        let merged = self.face.service.merge(&self.call, &stream.name, shard, adjacent).await;
+        let merged = self.api.service.merge(&self.call, &stream.name, shard, adjacent).await;
         merged.map_err(|error| match error.reason {
             Reason::Invalid => not_adjacent(),
             _ => not_changed(&error, &stream, shard),
@@ -143,7 +143,7 @@ impl Asked<'_> {
         self.check_account(false, (target - i64::from(open)).max(0)).await?;
         let shards = u32::try_from(target).unwrap_or(u32::MAX);
         let scale = Scale { shards, shares: Shares::Equal, unbounded: false };
-        let before = self.face.service.scale(&self.call, &stream.name, scale).await;
+        let before = self.api.service.scale(&self.call, &stream.name, scale).await;
         let before = before.map_err(|error| match of_call(&error, &Subject::stream(&stream)) {
             // The number of shards is the only argument, and Kinesis reports a number above its maximum as an exceeded
             // limit.

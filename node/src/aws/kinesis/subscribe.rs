@@ -7,30 +7,26 @@
 //! subscription just ends: its consumer subscribes again after the last event's ContinuationSequenceNumber, and misses
 //! nothing.
 
-use std::pin::Pin;
-
 use braid_stream::catalog::ConsumerStatus;
 use braid_stream::sequence::SequenceNumber;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 
-use super::Asked;
+use super::KinesisCall;
 use super::attributes::KMS;
 use super::consumers::consumer_status;
 use super::error::{Subject, of_interruption, of_record};
 use super::records::{Start, begin_fault, children, stored};
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::Structure;
-use super::wire::{self, Form};
+use crate::aws::http::Frames;
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::value::Structure;
+use crate::aws::wire::{self, Form};
 use crate::call::{Event, Subscribe};
 
-/// A stream of encoded frames.
-pub type Frames = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
-
-impl Asked<'_> {
+impl KinesisCall<'_> {
     pub(super) async fn subscribe(&self, input: &Structure, form: Form) -> Result<Frames, Fault> {
         let arn = input.needed("ConsumerARN");
-        let (stream, consumer) = self.face.home.consumer(arn)?;
+        let (stream, consumer) = self.api.home.consumer(arn)?;
         let attributes = self.attributes(&stream).await?;
         let (name, found) = consumer.find(&attributes, &stream)?;
         if found.status != ConsumerStatus::Active {
@@ -43,7 +39,7 @@ impl Asked<'_> {
         let shard = stream.shard(input.needed("ShardId"))?;
         let subject = Subject::shard(&stream, shard);
         let beginning = start.beginning("SubscribeToShard", &subject);
-        let created_s = self.face.service.shard_created_s(&stream.name, shard).await;
+        let created_s = self.api.service.shard_created_s(&stream.name, shard).await;
         let created_s = created_s.map_err(|error| of_record(&error, &subject))?;
         let it = Subscribe {
             stream: stream.name.clone(),
@@ -54,11 +50,11 @@ impl Asked<'_> {
             reader: String::new(),
         };
         if self.is_dry_run {
-            let begun = self.face.service.iterator(&self.call, &stream.name, shard, it.from).await;
+            let begun = self.api.service.iterator(&self.call, &stream.name, shard, it.from).await;
             begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
         }
         self.end_dry_run()?;
-        let events = self.face.service.subscribe(&self.call, &it).await;
+        let events = self.api.service.subscribe(&self.call, &it).await;
         let events = events.map_err(|error| match begin_fault(&error, &subject, beginning.as_ref()) {
             fault if fault.kind == FaultKind::ResourceInUse => {
                 let shard = subject.shard_name();
@@ -71,7 +67,7 @@ impl Asked<'_> {
         // records.
         let first_number = SequenceNumber::beginning(created_s, shard);
         let first = stream::iter([frame("event", "initial-response", form, &Structure::new())]);
-        let (service, name, on) = (self.face.service.clone(), stream.name.clone(), subject.clone());
+        let (service, name, on) = (self.api.service.clone(), stream.name.clone(), subject.clone());
         let rest = events.map(move |event| match event {
             Ok(event) => {
                 let event = to_event(event, first_number, service.is_encrypted(&name).then_some(KMS));
@@ -104,7 +100,7 @@ fn to_event(event: Event, first_number: SequenceNumber, encryption: Option<&'sta
 /// total u32 | headers u32 | crc of these | headers … | body | crc of all
 /// header: name len u8, name, type u8 = 7, value len u16, value
 /// ```
-pub(super) fn frame(kind: &str, name: &str, form: Form, body: &Structure) -> Bytes {
+pub fn frame(kind: &str, name: &str, form: Form, body: &Structure) -> Bytes {
     const TEXT: u8 = 7;
     let named = if kind == "exception" { ":exception-type" } else { ":event-type" };
     let mut headers = Vec::new();

@@ -10,9 +10,9 @@ use braid_stream::sequence::SequenceNumber;
 use http_body_util::BodyExt;
 
 use super::requests_tests::{Case, Head, Place};
-use super::wire::table::table;
-use super::wire::value::{Structure, Value};
-use super::wire::{Form, model, write};
+use crate::aws::wire::table::table;
+use crate::aws::wire::value::{Structure, Value};
+use crate::aws::wire::{Form, model, write};
 
 /// Source, operation, input, answer. A refusal is given as `Kind: text`, an output as a part of its JSON.
 type Row = (&'static str, &'static str, &'static str, &'static str);
@@ -245,7 +245,7 @@ fn answers_are_the_services_to_the_letter() {
             let input = model::input(operation.input, &filled(input));
             for form in [Form::Json, Form::Cbor] {
                 let case = Case { operation, form, head: Head::Right, body: write(form, &input), piece: usize::MAX };
-                let (head, body) = place.face.answer(case.request()).await.into_parts();
+                let (head, body) = place.api.answer(case.request()).await.into_parts();
                 let body = body.collect().await.unwrap().to_bytes();
                 let (answer, right) = if head.status.is_success() {
                     let output = operation.output.map(|shape| model::output(form, shape, &body).unwrap());

@@ -202,7 +202,7 @@ fn action(name: &str, what: Input<'_>) -> Result<Action, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinesis::wire::raw::of_json;
+    use crate::aws::wire::raw::of_json;
 
     fn read<T>(text: &str, read: impl Fn(Input<'_>) -> Result<T, String>) -> Result<T, String> {
         read(Input::of(&of_json(text.as_bytes()).unwrap()).unwrap())

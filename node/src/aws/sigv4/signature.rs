@@ -14,7 +14,7 @@ use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
 use sha2::{Digest, Sha256};
 
-use super::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::fault::{Fault, FaultKind};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 

@@ -23,12 +23,12 @@ use proptest::sample::select;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use tonic::body::Body;
 
-use super::Face;
-use super::wire::fault::FaultKind;
-use super::wire::model::{self, Hand, Harm, Known, Twist};
-use super::wire::table::{Operation, table};
-use super::wire::value::Structure;
-use super::wire::{Form, JSON, write};
+use crate::aws::AwsApi;
+use crate::aws::wire::fault::FaultKind;
+use crate::aws::wire::model::{self, Hand, Harm, Known, Twist};
+use crate::aws::wire::table::{Operation, table};
+use crate::aws::wire::value::Structure;
+use crate::aws::wire::{Form, JSON, write};
 use crate::config::NodeConfig;
 use crate::{ClusterKeys, Listeners, Node};
 
@@ -134,7 +134,7 @@ impl Case {
 
 /// A single node with two streams, and with the resources that requests name.
 pub(super) struct Place {
-    pub face: Face,
+    pub api: AwsApi,
     _node: Node,
     _dir: tempfile::TempDir,
 }
@@ -170,7 +170,7 @@ impl Place {
         let config = NodeConfig { segment_bytes: 4 << 20, ..config.unwrap() };
         let node = Node::start_on(config, listeners).await.unwrap();
         node.ready(Duration::from_secs(60)).await.unwrap();
-        Place { face: node.kinesis().clone(), _node: node, _dir: dir }
+        Place { api: node.kinesis().clone(), _node: node, _dir: dir }
     }
 
     /// Sends a valid call.
@@ -178,7 +178,7 @@ impl Place {
         let operation = table().operation(operation).unwrap();
         let body = write(Form::Json, &input);
         let case = Case { operation, form: Form::Json, head: Head::Right, body, piece: usize::MAX };
-        let (head, body) = self.face.answer(case.request()).await.into_parts();
+        let (head, body) = self.api.answer(case.request()).await.into_parts();
         let body = body.collect().await.unwrap().to_bytes();
         match (head.status, operation.output) {
             (StatusCode::OK, Some(shape)) => model::output(Form::Json, shape, &body),
@@ -362,7 +362,7 @@ fn any_request_gets_a_well_formed_answer() {
                 if missing.take() {
                     place.furnish().await;
                 }
-                let asked = async { judge(&case, place.face.answer(case.request()).await).await };
+                let asked = async { judge(&case, place.api.answer(case.request()).await).await };
                 let judged = time::timeout(HANG, asked).await.unwrap_or_else(|_| Err("no answer".into()));
                 let kind = judged.map_err(|why| TestCaseError::fail(format!("{}: {why}", operation.name)))?;
                 missing.set(kind == "output" && matches!(operation.name, "DeleteStream" | "DeregisterStreamConsumer"));
@@ -408,11 +408,11 @@ fn any_request_about_tables_gets_a_well_formed_answer() {
                 let request = Request::builder()
                     .method("POST")
                     .header("authorization", SIGNED)
-                    .header("x-amz-target", format!("{}.{operation}", super::tables::SERVICE))
+                    .header("x-amz-target", format!("{}.{operation}", crate::aws::dynamodb::SERVICE))
                     .header("x-amz-date", "20260101T000000Z")
                     .body(Body::new(http_body_util::Full::new(Bytes::copy_from_slice(body.as_bytes()))))
                     .unwrap();
-                let answer = time::timeout(HANG, place.face.answer(request)).await.expect("an answer");
+                let answer = time::timeout(HANG, place.api.answer(request)).await.expect("an answer");
                 let status = answer.status().as_u16();
                 let text = answer.into_body().collect().await.unwrap().to_bytes();
                 let said: serde_json::Value = serde_json::from_slice(&text).expect("JSON");
@@ -446,7 +446,7 @@ fn bombs_are_refused_at_once() {
         for (form, body) in bombs {
             for operation in table().operations() {
                 let case = Case { operation, form, head: Head::Right, body: body.clone().into(), piece: usize::MAX };
-                let asked = async { judge(&case, place.face.answer(case.request()).await).await };
+                let asked = async { judge(&case, place.api.answer(case.request()).await).await };
                 let judged = time::timeout(HANG, asked).await;
                 assert_eq!(
                     judged,
@@ -463,7 +463,7 @@ fn bombs_are_refused_at_once() {
         let request =
             Request::post("/").header("content-type", JSON).header("x-amz-target", "Kinesis_20131202.PutRecords");
         let request = request.header("x-amz-date", "20260101T000000Z");
-        let answer = place.face.answer(request.header("authorization", SIGNED).body(endless).unwrap()).await;
+        let answer = place.api.answer(request.header("authorization", SIGNED).body(endless).unwrap()).await;
         assert_eq!(answer.status(), StatusCode::PAYLOAD_TOO_LARGE);
     });
 }

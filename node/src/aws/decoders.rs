@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 use http::Request;
 use http::request::Parts;
 
-use super::iterator::{self, Decoded};
-use super::signature::{Signature, moment, parameters, shown_moment};
-use super::subscribe::frame;
-use super::tables::input::Input;
-use super::tables::json::{item, of_item};
+use super::dynamodb::input::Input;
+use super::dynamodb::json::{item, of_item};
+use super::kinesis::iterator::{self, Decoded};
+use super::kinesis::subscribe::frame;
+use super::sigv4::signature::{Signature, moment, parameters, shown_moment};
 use super::wire::table::{Operation, table};
 use super::wire::value::Structure;
 use super::wire::{self, Form, raw, validate};

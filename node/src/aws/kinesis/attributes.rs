@@ -9,12 +9,12 @@ use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::{ACCOUNT_ON_DEMAND_MAX, ACCOUNT_SHARDS_MAX, TAGS_MAX};
 use braid_stream::name::{ConsumerName, StreamName};
 
-use super::Asked;
+use super::KinesisCall;
 use super::consumers::consumer_name;
 use super::error::{Subject, of_call};
 use super::names::{Consumer, Named, Resource};
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::{self, Structure, Value};
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::value::{self, Structure, Value};
 use crate::service::{AccountUse, Changed};
 
 /// Kinesis' names of the metrics.
@@ -40,14 +40,14 @@ const COMMITMENT_MS: u64 = 24 * 3_600_000;
 /// The largest warm throughput of a stream in on-demand mode, in MiB/s.
 const WARM_MIBPS_MAX: i64 = 10_240;
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     pub(super) async fn attributes(&self, stream: &Named) -> Result<Attributes, Fault> {
-        let found = self.face.service.attributes(&self.call, &stream.name).await;
+        let found = self.api.service.attributes(&self.call, &stream.name).await;
         found.map(|it| it.attributes).map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
     pub(super) async fn change(&self, stream: &Named, change: AttributeChange) -> Result<Changed, Fault> {
-        let changed = self.face.service.change_attributes(&self.call, &stream.name, change).await;
+        let changed = self.api.service.change_attributes(&self.call, &stream.name, change).await;
         changed.map_err(|error| match error.message.strip_prefix("policy: ") {
             Some(why) => Fault::argument(format!("Policy is not valid: {why}.")),
             None => of_call(&error, &Subject::stream(stream)),
@@ -56,7 +56,7 @@ impl Asked<'_> {
 
     /// The stream or consumer that a ResourceARN names. Fails if the consumer does not exist.
     async fn resource(&self, input: &Structure) -> Result<(Resource, Attributes), Fault> {
-        let resource = self.face.home.resource(input.needed("ResourceARN"))?;
+        let resource = self.api.home.resource(input.needed("ResourceARN"))?;
         let attributes = self.attributes(&resource.stream).await?;
         if let Some(consumer) = &resource.consumer {
             consumer.find(&attributes, &resource.stream)?;
@@ -173,7 +173,7 @@ impl Asked<'_> {
     /// The EncryptionType in answers about records that are put into or read from a stream; `None` if the stream is not
     /// encrypted.
     pub(super) fn encryption(&self, stream: &StreamName) -> Option<&'static str> {
-        self.face.service.is_encrypted(stream).then_some(KMS)
+        self.api.service.is_encrypted(stream).then_some(KMS)
     }
 
     pub(super) async fn set_monitoring(&self, input: &Structure, on: bool) -> Result<Structure, Fault> {
@@ -225,8 +225,8 @@ impl Asked<'_> {
     }
 
     async fn account(&self, committed: Option<bool>) -> Result<AccountUse, Fault> {
-        let namespace = self.face.home.namespace(&self.caller.account, &self.caller.region).unwrap_or_default();
-        let found = self.face.service.account(&self.call, &namespace, committed).await;
+        let namespace = self.api.home.namespace(&self.caller.account, &self.caller.region).unwrap_or_default();
+        let found = self.api.service.account(&self.call, &namespace, committed).await;
         found.map_err(|error| of_call(&error, &Subject::iterator(&self.caller)))
     }
 
@@ -241,7 +241,7 @@ impl Asked<'_> {
 
     /// Checks whether the account may have one more on-demand stream, or `shards` more shards.
     pub(super) async fn check_account(&self, on_demand: bool, shards: i64) -> Result<(), Fault> {
-        if self.face.rates.is_none() {
+        if self.api.rates.is_none() {
             return Ok(());
         }
         let (account, caller) = (self.account(None).await?, &self.caller);

@@ -8,7 +8,7 @@ use std::fmt;
 use braid_stream::ids::ShardId;
 
 use super::names::{Caller, Named};
-use super::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::call::{Error, Reason, status_name};
 
 /// The stream or shard that a call concerns, for its messages.

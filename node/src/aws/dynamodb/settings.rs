@@ -8,7 +8,7 @@ use serde_json::{Value as Json, json};
 
 use super::definition::NAME_BYTES_MAX;
 use super::input::Input;
-use crate::kinesis::wire::raw::Raw;
+use crate::aws::wire::raw::Raw;
 
 /// Each kind of capacity, with its object and field in requests and descriptions.
 const CAPACITIES: [(Capacity, &str, &str); 6] = [

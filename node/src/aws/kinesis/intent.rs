@@ -1,19 +1,19 @@
-//! What a Kinesis request says about itself: its intent, for authorization, and its members for the audit log. Also words
-//! a denial as IAM does.
+//! What a Kinesis request says about itself: its intent, for authorization, and its members for the audit log.
 //!
 //! Not here: the decision (`service/authorization.rs`).
 
 use futures_util::FutureExt;
 
-use super::Asked;
+use super::KinesisCall;
 use super::consumers::registration;
 use super::error::{Subject, of_call};
 use super::names::{Caller, Consumer, Resource};
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::Structure;
-use super::wire::{self, Form};
-use crate::access::{Because, Denied, Operation, Scope};
+use crate::access::{Operation, Scope};
 use crate::audit::Parameters;
+use crate::aws::denial::denied;
+use crate::aws::wire::fault::Fault;
+use crate::aws::wire::value::Structure;
+use crate::aws::wire::{self, Form};
 use crate::service::{AuthorizationError, Intent, Target};
 
 /// The only members that reach the audit log: no records, iterators or tokens. Those that can be long come last.
@@ -50,23 +50,23 @@ pub(super) fn parameters(input: &Structure) -> Parameters {
     Parameters::from_json(&wire::write(Form::Json, &chosen), AUDITED)
 }
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     /// Checks that the caller may make this call, and that its account is within its call rate.
     pub(super) async fn admit(&self, operation: &Operation, input: &Structure) -> Result<(), Fault> {
         let is_user = self.call.principal.is_user();
-        if !is_user && self.face.rates.is_none() {
+        if !is_user && self.api.rates.is_none() {
             return Ok(());
         }
         // Boxed: otherwise, the type of the caller's future is nested too deeply for the compiler.
         let resource = self.addressed(operation, input).boxed().await?;
         if is_user {
             let intent = self.intent(operation, input, resource.clone())?;
-            self.face.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
+            self.api.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
                 AuthorizationError::Denied { denied: why, .. } => denied(*why),
                 AuthorizationError::Unresolved(error) => of_call(&error, &Subject::iterator(&self.caller)),
             })?;
         }
-        let rates = self.face.rates.as_ref();
+        let rates = self.api.rates.as_ref();
         rates.map_or(Ok(()), |rates| rates.count(&self.caller, operation.name(), resource.as_ref()))
     }
 
@@ -74,7 +74,7 @@ impl Asked<'_> {
     async fn addressed(&self, operation: &Operation, input: &Structure) -> Result<Option<Resource>, Fault> {
         let stream = match (operation.name(), operation.scope, input.text("ResourceARN")) {
             (_, Scope::Account, _) => return Ok(None),
-            (_, _, Some(arn)) => return self.face.home.resource(arn).map(Some),
+            (_, _, Some(arn)) => return self.api.home.resource(arn).map(Some),
             (_, Scope::Consumer | Scope::StreamOrConsumer, None) => {
                 let (stream, consumer) = self.consumer(input)?;
                 return Ok(Some(Resource { stream, consumer: Some(consumer) }));
@@ -99,40 +99,5 @@ impl Asked<'_> {
             }
             (_, None) => Intent::On(Target::Stream(stream.name)),
         })
-    }
-}
-
-/// The refusal in IAM's wording.
-pub(super) fn denied(it: Denied) -> Fault {
-    let Denied { user, action, resource, because, statement: _ } = it;
-    let why = match because {
-        Because::UserDenied => "with an explicit deny in an identity-based policy".to_string(),
-        Because::ResourceDenied => "with an explicit deny in a resource-based policy".to_string(),
-        Because::UserSilent => format!("because no identity-based policy allows the {action} action"),
-        Because::ResourceSilent => format!("because no resource-based policy allows the {action} action"),
-        Because::KeyLimited => format!("because no session policy allows the {action} action"),
-        Because::SystemStream => "because only the cluster itself changes its own streams".to_string(),
-    };
-    let text = format!("User: {user} is not authorized to perform: {action} on resource: {resource} {why}");
-    Fault::new(FaultKind::AccessDenied, text)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refusal_is_said_as_iam_says_it() {
-        let it = Denied {
-            user: "arn:aws:iam::000000000000:user/u".into(),
-            action: "kinesis:PutRecord".into(),
-            resource: "arn:aws:kinesis:us-east-1:000000000000:stream/b".into(),
-            because: Because::UserSilent,
-            statement: None,
-        };
-        let text = "User: arn:aws:iam::000000000000:user/u is not authorized to perform: kinesis:PutRecord on resource: \
-                    arn:aws:kinesis:us-east-1:000000000000:stream/b because no identity-based policy allows the \
-                    kinesis:PutRecord action";
-        assert_eq!(denied(it).message.as_deref(), Some(text));
     }
 }

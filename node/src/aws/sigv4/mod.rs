@@ -6,6 +6,8 @@
 //! Invariant: a request without a signature is refused, whatever the settings. With a credentials file, a call is
 //! served only if its signature is correct and its time is close to this node's. Without a claim, no body is taken in.
 
+pub mod signature;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -14,10 +16,9 @@ use braid_stream::limits::READER_CHARS_MAX;
 use braid_transport::OtherEnd;
 use http::request::Parts;
 
-use super::names::{Caller, Home};
-use super::signature::{Signature, moment, shown_moment};
+use self::signature::{Signature, moment, shown_moment};
 use super::wire::fault::{Fault, FaultKind};
-use crate::access::{Key, KeyRefused, Keys, Principal, Who};
+use crate::access::{Home, Key, KeyRefused, Keys, Principal, Who};
 use crate::config::{is_account, is_region};
 
 /// The longest validity of a signature in a query, as in Kinesis.
@@ -41,6 +42,15 @@ pub struct Claim<'a> {
     from: Option<IpAddr>,
     /// Where the key is that has to have signed the request; `None` if any signature is accepted.
     keys: Option<&'a Keys>,
+}
+
+/// The caller of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Caller {
+    /// Twelve digits.
+    pub account: String,
+    /// From the scope of its signature.
+    pub region: String,
 }
 
 /// An identified caller.

@@ -13,12 +13,16 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use braid_stream::catalog::UserId;
+use braid_transport::OtherEnd;
 use http::StatusCode;
 
 use super::Shared;
-use super::identity::{Claim, Identified};
-use super::signature::parameters;
+use super::http::request::{drain, receive};
+use super::http::{HttpCall, Reply};
+use super::sigv4::signature::parameters;
+use super::sigv4::{Claim, Identified};
 use super::wire::fault::{Fault, FaultKind};
+use super::wire::media_type;
 use crate::access::{KeyRefused, Keys, Principal, Provider, TokenError, Who};
 use crate::audit::{Event, Parameters};
 use crate::service::Service;
@@ -49,17 +53,42 @@ pub struct Sts {
 /// A refusal: its status, STS's error code, and a message.
 pub struct Refused(StatusCode, &'static str, String);
 
+/// Whether a request is for STS, which takes forms.
+pub(super) fn accepts(call: &HttpCall) -> bool {
+    call.is_post() && call.header("x-amz-target").is_empty() && media_type(call.header("content-type")) == FORM
+}
+
+/// Serves a call.
+pub(super) async fn serve(api: &Shared, call: HttpCall) -> Reply {
+    let (status, xml) = response(serve_request(api, call).await);
+    Reply::Foreign(status, Some(XML), xml)
+}
+
+/// Only a token exchange is unsigned, so a node that offers none takes no body from an unknown sender.
+async fn serve_request(api: &Shared, HttpCall { request, until, .. }: HttpCall) -> Result<String, Refused> {
+    let (head, body) = request.into_parts();
+    let claim = match api.identity.claim(&head, api.service.now_ms()) {
+        Err(fault) if api.sts.is_none() => {
+            drain(body, BODY_BYTES_MAX, until).await;
+            return Err(fault.into());
+        }
+        claim => claim,
+    };
+    let received = receive(api, body, BODY_BYTES_MAX, until).await?;
+    serve_form(api, claim, &received.bytes(), head.extensions.get().and_then(OtherEnd::address))
+}
+
 /// Serves the request in `body`, which came from the address `from`. Returns the XML of the result.
-pub(super) fn serve(
-    face: &Shared,
+fn serve_form(
+    api: &Shared,
     claim: Result<Claim<'_>, Fault>,
     body: &[u8],
     from: Option<IpAddr>,
 ) -> Result<String, Refused> {
     let given = parameters(&String::from_utf8_lossy(body).replace('+', " "));
-    match (given.get("Action").map(String::as_str), &face.sts) {
+    match (given.get("Action").map(String::as_str), &api.sts) {
         (Some("GetCallerIdentity"), _) => Ok(caller_identity(&claim?.prove(body, "sts")?)),
-        (Some(ACTION), Some(sts)) => sts.exchange(&face.service, &given, from),
+        (Some(ACTION), Some(sts)) => sts.exchange(&api.service, &given, from),
         _ => Err(Refused(StatusCode::BAD_REQUEST, "InvalidAction", SERVED.into())),
     }
 }

@@ -84,7 +84,7 @@ pub fn of_item(item: &Item) -> Json {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kinesis::wire::raw::of_json;
+    use crate::aws::wire::raw::of_json;
 
     #[test]
     fn items_come_back_as_they_were() {

@@ -4,12 +4,12 @@ use braid_stream::catalog::{Attributes, ConsumerStatus};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::name::ConsumerName;
 
-use super::Asked;
+use super::KinesisCall;
 use super::attributes::tags;
 use super::error::{Subject, of_call};
 use super::names::{Consumer, Found, Named};
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::{Structure, time};
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::value::{Structure, time};
 
 /// Default number of consumers in a page; a stream has at most 20.
 const PAGE: i64 = 100;
@@ -17,7 +17,7 @@ const PAGE: i64 = 100;
 /// Kinesis' message, including its spelling mistake: aws-sdk-java-v2, issue 4737.
 const NOT_NAMED: &str = "Both streamARN and consumer name must be provided if consumerARN is not provied.";
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     pub(super) async fn register_consumer(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
         let name = input.needed("ConsumerName").to_string();
@@ -52,7 +52,7 @@ impl Asked<'_> {
 
     pub(super) async fn list_consumers(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
-        let (service, subject, name) = (&self.face.service, Subject::stream(&stream), stream.name.as_str());
+        let (service, subject, name) = (&self.api.service, Subject::stream(&stream), stream.name.as_str());
         let after = input.text("NextToken").map(|token| service.consumer_page(name, token)).transpose();
         let after = after.map_err(|error| of_call(&error, &subject))?.unwrap_or_default();
         let limit = input.integer("MaxResults").unwrap_or(PAGE) as usize;
@@ -71,7 +71,7 @@ impl Asked<'_> {
 
     /// The consumer that an input names: by its ARN, by its name and its stream's ARN, or by both if they agree.
     pub(super) fn consumer(&self, input: &Structure) -> Result<(Named, Consumer), Fault> {
-        let home = &self.face.home;
+        let home = &self.api.home;
         let (stream, name) = (input.text("StreamARN"), input.text("ConsumerName"));
         let Some(arn) = input.text("ConsumerARN") else {
             let (Some(stream), Some(name)) = (stream, name) else { return Err(Fault::argument(NOT_NAMED)) };

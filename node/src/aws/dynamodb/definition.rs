@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use super::input::Input;
 use super::settings::describe_capacity;
 use crate::access::table_arn;
-use crate::kinesis::wire::{raw, uuid};
+use crate::aws::wire::{raw, uuid};
 
 /// The longest name of an index or attribute, as in DynamoDB.
 pub const NAME_BYTES_MAX: usize = 255;

@@ -8,19 +8,11 @@
 use braid_stream::catalog::{self, Attributes};
 use braid_stream::name::{ConsumerName, StreamName};
 
-use super::wire::fault::{Fault, FaultKind};
 pub use crate::access::Home;
 use crate::access::stream_arn;
+pub use crate::aws::sigv4::Caller;
+use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::config::{is_account, is_region};
-
-/// The caller of a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Caller {
-    /// Twelve digits.
-    pub account: String,
-    /// From the scope of its signature.
-    pub region: String,
-}
 
 /// A stream with its owner, as the Kinesis API and as the cluster name it.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use braid_stream::throttle::TokenBucket;
 
 use super::error::{Subject, rate_exceeded};
 use super::names::{Caller, Named, Resource};
-use super::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::fault::{Fault, FaultKind};
 
 /// Whether calls are counted for each account or for each stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,8 +153,8 @@ impl Buckets {
 #[cfg(test)]
 mod tests {
     use super::super::names::Home;
-    use super::super::wire::table::table;
     use super::*;
+    use crate::aws::wire::table::table;
 
     fn caller(account: &str) -> Caller {
         Caller { account: account.into(), region: "us-east-1".into() }

@@ -14,9 +14,9 @@ use braid_stream::listing::ShardFilter;
 use super::error::{Subject, of_call};
 use super::names::Named;
 use super::shards::{after_shard, shards};
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::value::{Structure, time};
-use super::{Asked, attributes};
+use super::{KinesisCall, attributes};
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::value::{Structure, time};
 use crate::call::status_name;
 use crate::routing::StreamRoutes;
 use crate::service::{Freshness, NewStream, ShardFrom, StreamChange, StreamFrom};
@@ -29,7 +29,7 @@ const PAGE: i64 = 100;
 /// How often a call looks whether its new stream is ACTIVE.
 const CREATING_POLL: Duration = Duration::from_millis(20);
 
-impl Asked<'_> {
+impl KinesisCall<'_> {
     /// The stream that CreateStream asks for.
     pub(super) fn new_stream(&self, input: &Structure) -> Result<NewStream, Fault> {
         let stream = self.stream(input)?;
@@ -59,7 +59,7 @@ impl Asked<'_> {
         let (stream, new) = (self.stream(input)?, self.new_stream(input)?);
         let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
         self.check_account(new.mode == StreamMode::OnDemand, new.shards.into()).await?;
-        let created = self.face.service.create_stream(&self.call, new).await;
+        let created = self.api.service.create_stream(&self.call, new).await;
         created.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         if let Some(mibps) = warm {
             // The catalog takes this attribute only once the shards are open.
@@ -81,12 +81,12 @@ impl Asked<'_> {
             );
             return Err(Fault::new(FaultKind::ResourceInUse, text));
         }
-        let deleted = self.face.service.delete_stream(&self.call, &stream.name).await;
+        let deleted = self.api.service.delete_stream(&self.call, &stream.name).await;
         deleted.map_err(|error| of_call(&error, &Subject::stream(&stream)))
     }
 
     pub(super) async fn described(&self, stream: &Named) -> Result<Arc<StreamRoutes>, Fault> {
-        let found = self.face.service.stream(&self.call, &stream.name, Freshness::Fresh).await;
+        let found = self.api.service.stream(&self.call, &stream.name, Freshness::Fresh).await;
         found.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
@@ -94,7 +94,7 @@ impl Asked<'_> {
         let stream = self.stream(input)?;
         let limit = input.integer("Limit").unwrap_or(PAGE).min(PAGE) as usize;
         let filter = input.text("ExclusiveStartShardId").map(after_shard).transpose()?.unwrap_or(ShardFilter::All);
-        let (from, service) = (ShardFrom::Start(filter), &self.face.service);
+        let (from, service) = (ShardFrom::Start(filter), &self.api.service);
         let page = service.list_shards(&self.call, &stream.name, &from, limit, Freshness::Fresh).await;
         let mut page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         // A stream that is being created has shards that can't be used yet; Kinesis shows none.
@@ -121,7 +121,7 @@ impl Asked<'_> {
 
     /// Lists the streams of the caller's account and region.
     pub(super) async fn list_streams(&self, input: &Structure) -> Result<Structure, Fault> {
-        let home = &self.face.home;
+        let home = &self.api.home;
         let (account, region) = (&self.caller.account, &self.caller.region);
         let limit = input.integer("Limit").unwrap_or(PAGE).min(PAGE) as usize;
         let from = match (input.text("ExclusiveStartStreamName"), input.text("NextToken")) {
@@ -131,7 +131,7 @@ impl Asked<'_> {
                 return Err(Fault::argument("NextToken and ExclusiveStartStreamName cannot be provided together."));
             }
         };
-        let (namespace, service) = (home.namespace(account, region).unwrap_or_default(), &self.face.service);
+        let (namespace, service) = (home.namespace(account, region).unwrap_or_default(), &self.api.service);
         let page = service.list_streams(&self.call, Some(&namespace), from, limit, Freshness::Fresh).await;
         let page = page.map_err(|error| of_call(&error, &Subject::iterator(&self.caller)))?;
         let named = page.streams.iter().filter_map(|it| Some((home.of_name(it.stream.name.as_str())?, it)));
@@ -193,7 +193,7 @@ impl Asked<'_> {
     }
 
     async fn update(&self, stream: &Named, change: StreamChange) -> Result<(), Fault> {
-        let updated = self.face.service.update_stream(&self.call, &stream.name, change).await;
+        let updated = self.api.service.update_stream(&self.call, &stream.name, change).await;
         updated.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 }

@@ -2,10 +2,10 @@
 
 use http::{Method, StatusCode};
 
-use super::door::Ending;
-use super::wire::fault::{Fault, FaultKind};
-use super::wire::table::{Operation, table};
-use super::wire::{self, Form};
+use crate::aws::http::Reply;
+use crate::aws::wire::fault::{Fault, FaultKind};
+use crate::aws::wire::table::{Operation, table};
+use crate::aws::wire::{self, Form};
 
 /// The prefix of `X-Amz-Target`.
 const SERVICE: &str = "Kinesis_20131202";
@@ -27,23 +27,21 @@ pub(super) enum Stray {
 
 impl Stray {
     /// `body`: as much of the request's body as was read.
-    pub(super) fn ending(self, body: &[u8]) -> Ending {
+    pub(super) fn reply(self, body: &[u8]) -> Reply {
         let older = |status, kind: &str| {
             let text = format!(r#"{{"Output":{{"__type":"com.amazon.coral.service#{kind}"}},"Version":"1.0"}}"#);
-            Ending::Foreign(status, Some("application/json"), text)
+            Reply::Foreign(status, Some("application/json"), text)
         };
         match self {
             Stray::Denied => {
                 let text = "<AccessDeniedException>\n  <Message>Unable to determine service/operation name to be \
                             authorized</Message>\n</AccessDeniedException>\n";
-                Ending::Foreign(StatusCode::FORBIDDEN, None, text.to_string())
+                Reply::Foreign(StatusCode::FORBIDDEN, None, text.to_string())
             }
-            Stray::Unknown => {
-                Ending::Foreign(StatusCode::NOT_FOUND, None, "<UnknownOperationException/>\n".to_string())
-            }
-            Stray::NoOperation(form) if !form.may_begin(body) => Ending::Refused(form, Fault::unreadable()),
-            Stray::NoOperation(form) => Ending::Refused(form, Fault::bare(FaultKind::UnknownOperation)),
-            Stray::NoBody(form, kind) => Ending::Refused(form, Fault::bare(kind)),
+            Stray::Unknown => Reply::Foreign(StatusCode::NOT_FOUND, None, "<UnknownOperationException/>\n".to_string()),
+            Stray::NoOperation(form) if !form.may_begin(body) => Reply::Refused(form, Fault::unreadable()),
+            Stray::NoOperation(form) => Reply::Refused(form, Fault::bare(FaultKind::UnknownOperation)),
+            Stray::NoBody(form, kind) => Reply::Refused(form, Fault::bare(kind)),
             Stray::Older if Form::Json.may_begin(body) => older(StatusCode::NOT_FOUND, "UnknownOperationException"),
             Stray::Older => older(StatusCode::BAD_REQUEST, "SerializationException"),
         }
@@ -122,9 +120,9 @@ mod tests {
         for (method, content_type, target, body, (status, form, text)) in rows {
             let method = Method::from_bytes(method.as_bytes()).unwrap();
             let stray = called(&method, content_type, target, body.is_empty()).unwrap_err();
-            let told = match stray.ending(body.as_bytes()) {
-                Ending::Foreign(status, form, text) => (status.as_u16(), form, text),
-                Ending::Refused(form, fault) => {
+            let told = match stray.reply(body.as_bytes()) {
+                Reply::Foreign(status, form, text) => (status.as_u16(), form, text),
+                Reply::Refused(form, fault) => {
                     let json = wire::write(Form::Json, &fault.body()).to_vec();
                     (fault.kind.status(), Some(form.content_type()), String::from_utf8(json).unwrap())
                 }

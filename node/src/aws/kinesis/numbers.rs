@@ -14,7 +14,7 @@
 use braid_stream::sequence::{SequenceNumber, hex_of_decimal};
 
 use super::error::Subject;
-use super::wire::fault::Fault;
+use crate::aws::wire::fault::Fault;
 
 /// Kinesis accepts creation seconds below this, up to the year 2477.
 const CREATED_S_END: u64 = 16_025_175_000;

@@ -1,7 +1,7 @@
 //! Tables for leases: the part of DynamoDB's API that KCL and similar libraries use, on the same port as the Kinesis API.
 //!
 //! ```text
-//!  door ─▶ identity ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Service::tables ─▶ JSON
+//!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Service::tables ─▶ JSON
 //! ```
 //! Invariant: an operation only translates. If a change may have been made, the answer never says that it was refused: it is
 //! an internal error, after which AWS's SDKs try again.
@@ -9,6 +9,7 @@
 //! Not here: what tables do (`braid_stream::tables`), and everything else that DynamoDB can. It is refused by name.
 
 mod definition;
+pub(super) mod endpoint;
 mod expressions;
 pub(super) mod input;
 pub(super) mod json;
@@ -27,9 +28,8 @@ use serde_json::{Value as Json, json};
 use self::definition::{check, description, index, known_types, schema, types};
 use self::input::Input;
 use super::Shared;
-use super::identity::Identified;
-use super::intent::denied;
-use super::names::Caller;
+use super::denial::denied;
+use super::sigv4::{Caller, Identified};
 use super::wire::fault::Fault;
 use super::wire::raw;
 use crate::access::Operation;
@@ -163,8 +163,8 @@ impl From<TableError> for TableFault {
 const FAILED: &str = "The conditional request failed";
 
 /// One call.
-struct Asked<'a> {
-    face: &'a Shared,
+struct TableRequest<'a> {
+    api: &'a Shared,
     caller: Caller,
     call: Call,
 }
@@ -183,7 +183,7 @@ impl Shared {
     ) -> Answer {
         let call = Call { principal, origin: Origin::Client, deadline, unread: Unread::default() };
         let raw = raw::of_json(body).ok_or_else(Fault::unreadable)?;
-        let asked = Asked { face: self, caller, call };
+        let asked = TableRequest { api: self, caller, call };
         // Boxed as `dyn`: otherwise, the type of the caller's future is nested too deeply for the compiler, which only a build
         // with optimization shows.
         let answer = asked.carry_out(operation, Input::of(&raw)?).boxed().await;
@@ -202,7 +202,7 @@ impl Shared {
     }
 }
 
-impl Asked<'_> {
+impl TableRequest<'_> {
     #[rustfmt::skip] // one line per operation
     async fn carry_out(&self, operation: &str, input: Input<'_>) -> Answer {
         match operation {
@@ -272,7 +272,7 @@ impl Asked<'_> {
 
     async fn allows(&self, operation: &str, table: TableTarget) -> Result<(), TableFault> {
         let operation = Operation::find(SIGNED_FOR, operation).expect("every served operation has a row");
-        let verdict = self.face.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await;
+        let verdict = self.api.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await;
         verdict.map_err(|error| match error {
             AuthorizationError::Denied { denied: why, .. } => denied(*why).into(),
             AuthorizationError::Unresolved(error) => error.into(),
@@ -280,14 +280,14 @@ impl Asked<'_> {
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
-        match self.face.service.tables(&self.call, &TableCall::Read(read)).await?? {
+        match self.api.service.tables(&self.call, &TableCall::Read(read)).await?? {
             TableResult::Read(answer) => Ok(answer),
             TableResult::Written(_) => Err(TableFault::internal("a question was answered as a change")),
         }
     }
 
     async fn change(&self, change: TableCommand) -> Result<Result<Vec<Written>, TableError>, TableFault> {
-        match self.face.service.tables(&self.call, &TableCall::Change(change)).await? {
+        match self.api.service.tables(&self.call, &TableCall::Change(change)).await? {
             Ok(TableResult::Written(written)) => Ok(Ok(written)),
             Ok(TableResult::Read(_)) => Err(TableFault::internal("a change was answered as a question")),
             Err(refused) => Ok(Err(refused)),

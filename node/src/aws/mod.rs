@@ -1,0 +1,102 @@
+//! The AWS APIs that a node serves over HTTP, beside gRPC.
+//!
+//! ```text
+//!  http ─▶ SERVICES ─┬▶ dynamodb: lease tables ─┐
+//!                    ├▶ sts: identities ────────┼▶ sigv4: who calls ─▶ service::Service
+//!                    └▶ kinesis: streams ───────┘
+//! ```
+//! Invariant: a service only translates, and uses no other service. To add one, give it a folder and a row in `SERVICES`.
+
+#[cfg(any(test, feature = "fuzzing"))]
+pub mod decoders;
+mod denial;
+pub mod dynamodb;
+mod http;
+mod kinesis;
+mod sigv4;
+mod sts;
+pub mod wire;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::http::{Request, Response};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tonic::body::Body;
+
+pub use self::http::{HttpHandler, HttpLayer};
+pub use self::sigv4::Identity;
+pub use self::sts::Sts;
+pub use crate::access::Home;
+
+// The released names.
+#[doc(hidden)]
+pub use self::{AwsApi as Face, HttpHandler as Door, HttpLayer as DoorLayer, dynamodb as tables};
+
+use self::http::{HttpCall, Reply};
+use self::kinesis::rates::Rates;
+use crate::intake::Intake;
+use crate::metrics::NodeMetrics;
+use crate::service::Service;
+
+/// One of the APIs.
+struct AwsService {
+    /// Whether a request is for it, by the request's head.
+    accepts: fn(&HttpCall) -> bool,
+    serve: for<'a> fn(&'a Shared, HttpCall) -> BoxFuture<'a, Reply>,
+}
+
+/// The first service that accepts a request serves it. Kinesis also responds to requests that are no call at all.
+const SERVICES: &[AwsService] = &[
+    AwsService {
+        accepts: dynamodb::endpoint::accepts,
+        serve: |api, call| dynamodb::endpoint::serve(api, call).boxed(),
+    },
+    AwsService { accepts: sts::accepts, serve: |api, call| sts::serve(api, call).boxed() },
+    AwsService { accepts: |_| true, serve: |api, call| kinesis::endpoint::serve(api, call).boxed() },
+];
+
+/// The AWS APIs of one node. Cheap to clone.
+#[derive(Clone)]
+pub struct AwsApi(Arc<Shared>);
+
+/// State that all calls share.
+struct Shared {
+    service: Service,
+    home: Home,
+    identity: Identity,
+    /// `None`: no token is exchanged for a key.
+    sts: Option<Sts>,
+    /// The web pages that may call this API.
+    origins: Vec<String>,
+    /// `None`: an account's calls are not limited.
+    rates: Option<Rates>,
+    /// Shared with the gRPC API.
+    intake: Intake,
+    deadline: Duration,
+    metrics: Arc<NodeMetrics>,
+}
+
+impl AwsApi {
+    /// The AWS APIs over `service`. `origins`: the web pages that may call it. `limited`: accounts are held to Kinesis'
+    /// limits on calls per second, streams and shards.
+    pub fn new(
+        service: Service,
+        intake: Intake,
+        home: Home,
+        identity: Identity,
+        sts: Option<Sts>,
+        origins: Vec<String>,
+        limited: bool,
+    ) -> AwsApi {
+        let (deadline, metrics) = (service.deadline(), service.metrics());
+        let rates = limited.then(Rates::new);
+        AwsApi(Arc::new(Shared { service, home, identity, sts, origins, rates, intake, deadline, metrics }))
+    }
+
+    /// Answers a request that came to the client port and is not gRPC.
+    pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
+        self::http::answer(&self.0, request).await
+    }
+}
