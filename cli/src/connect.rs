@@ -49,7 +49,7 @@ pub struct Endpoints {
     #[arg(
         long,
         value_name = "DURATION",
-        value_parser = crate::moment::parse_limit,
+        value_parser = crate::units::time::parse_limit,
         default_value = "30s",
         help_heading = "Everywhere",
         global = true

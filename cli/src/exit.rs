@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use braid_client::{Error, ErrorKind, Reason};
 use serde_json::{Value, json};
 
+use crate::output::terminal;
 use crate::output::{Format, print_stderr};
-use crate::terminal;
 
 /// Scripts rely on them. [`EXIT_CODES`] explains them.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

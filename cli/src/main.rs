@@ -8,54 +8,23 @@
 // This tool does not run in the simulator: it may use clocks, files and sockets directly.
 #![allow(clippy::disallowed_methods)]
 
-mod access;
-mod audit;
-mod backup;
-mod bench;
-mod certify;
-mod cluster;
-mod completions;
+mod commands;
 mod connect;
-mod consumer;
-mod debug;
-mod delivery;
-mod describe;
-mod dev;
-mod doctor;
 mod exit;
-mod generate;
-mod get;
-mod group;
 mod input;
 mod interrupt;
-mod join;
-mod load;
-mod man;
-mod members;
-mod moment;
-mod node;
-mod node_files;
 mod output;
-mod pieces;
-mod preflight;
-mod put;
+mod records;
 #[cfg(test)]
 mod released_tests;
-mod replace;
-mod scale;
-mod scan;
-mod shard;
-mod shown;
-mod size;
-mod stop;
-mod stream;
-mod tail;
-mod terminal;
-mod verify;
-mod watch;
+mod units;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use commands::{
+    access, audit, backup, bench, cluster, completions, consumer, debug, dev, doctor, generate, get, group, man,
+    members, node, put, scale, shard, stream, tail,
+};
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
 use interrupt::unless_interrupted;
@@ -183,7 +152,7 @@ fn parse() -> Result<Cli, Failure> {
     let json = arguments.iter().any(|it| it == "-ojson" || it == "-o=json" || it == "--output=json")
         || arguments.windows(2).any(|it| (it[0] == "-o" || it[0] == "--output") && it[1] == "json");
     // clap repeats a wrong argument as it is.
-    if !json && error.use_stderr() && arguments.iter().any(|argument| argument.contains(terminal::is_unsafe)) {
+    if !json && error.use_stderr() && arguments.iter().any(|argument| argument.contains(output::terminal::is_unsafe)) {
         output::print_stderr(error.render().to_string().trim_end());
         std::process::exit(error.exit_code());
     }

@@ -6,7 +6,7 @@ use braid_stream::limits::RECORD_BYTES_CEILING;
 
 use super::{Item, Sink, too_long};
 use crate::exit::Failure;
-use crate::pieces::PieceKey;
+use crate::records::chunks::PieceKey;
 
 /// Cuts the `total` bytes of a file into pieces. An empty file becomes one empty piece, so that it can be read back too.
 pub fn chunks(

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::exit::{Exit, Failure};
-use crate::size::bytes_text;
+use crate::units::size::bytes_text;
 pub use chunks::chunks;
 pub use keys::Keys;
 

@@ -1,0 +1,250 @@
+//! `braid backup` and `braid restore`.
+//!
+//! `braid_backup` does the work. This file has the arguments, and says what to do next.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use braid_backup::{Backup, BackupError, Store, create, restore, verify};
+use braid_env::time::wall_ms;
+use braid_node::ClusterKeys;
+use braid_stream::catalog::{AccessKey, MissingClusterKey};
+use braid_stream::ids::ClusterId;
+use serde_json::{Value, json};
+
+use super::node::Settings;
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, print_json, print_line, print_table, progress, table, waiting};
+use crate::units::size::bytes_text;
+use crate::units::time::{duration_text, utc};
+
+/// Copy all streams to a directory, and check such copies
+///
+/// `braid restore` makes a new cluster from them.
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Copy all streams of the cluster to a directory
+    ///
+    /// Writers and readers go on. Everything that was acknowledged before is copied: records, shards,
+    /// settings, tags, policies and consumers. A second backup to the same directory only copies what
+    /// is new.
+    ///
+    /// Examples:
+    ///   braid backup create /mnt/backups/braid
+    ///   braid backup create /mnt/backups/braid --keep 7
+    #[command(verbatim_doc_comment)]
+    Create {
+        /// The directory; it is created if there is none
+        dir: PathBuf,
+        /// Then delete all but the newest N backups
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+        keep: Option<u64>,
+    },
+    /// List the backups in a directory
+    List {
+        /// The directory
+        dir: PathBuf,
+    },
+    /// Read a whole backup and check it, without a cluster
+    ///
+    /// Example:
+    ///   braid backup verify /mnt/backups/braid
+    #[command(verbatim_doc_comment)]
+    Verify {
+        /// The directory
+        dir: PathBuf,
+        /// The backup's name [default: the newest one]
+        name: Option<String>,
+    },
+}
+
+/// Make a new cluster from a backup: run this for each of its nodes, then start them
+///
+/// The new cluster may have other nodes than the old one, and more or fewer. Each needs its
+/// configuration file, and can read the backup's directory. Records keep their sequence numbers, so
+/// consumers go on where they were; new records go to new shards. This needs no running node, and
+/// writes only to data_dir. Run it as the user that runs the node, with the same version on all nodes.
+///
+/// Examples:
+///   braid restore /mnt/backups/braid --config node-1.toml
+///   braid restore /mnt/backups/braid --config node-2.toml --cluster ID
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Restore {
+    /// The directory with the backup
+    dir: PathBuf,
+
+    /// The backup's name [default: the newest one]
+    #[arg(long, value_name = "NAME")]
+    backup: Option<String>,
+
+    /// The new cluster's id, as printed for its first node. Without it, a new cluster begins
+    #[arg(long, value_name = "ID", value_parser = cluster_id)]
+    cluster: Option<ClusterId>,
+
+    /// Restore although the old cluster's cluster_key is lost. Its encrypted streams can't be read, and its access keys don't work
+    #[arg(long)]
+    allow_missing_cluster_key: bool,
+
+    /// The node's configuration file (TOML)
+    #[arg(long, value_name = "PATH", env = "BRAID_CONFIG")]
+    config: Option<PathBuf>,
+
+    #[command(flatten)]
+    settings: Settings,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Create { dir, keep } => {
+            let client = endpoints.connect().await?;
+            let bar = progress(None);
+            let keep = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));
+            let created = create(&client, &dir, keep, |nth, all, bytes| {
+                bar.set_message(format!("group {nth} of {all}"));
+                bar.set_position(bytes);
+            });
+            let created = created.await?;
+            bar.finish_and_clear();
+            let (name, all, copied) = (created.backup.name(), created.backup.bytes(), created.copied_bytes);
+            match format {
+                Format::Json => print_json(&json!({ "backup": name, "bytes": all, "copied_bytes": copied }))?,
+                Format::Table => {
+                    print_line(&format!("{name}: {}, of which {} were new", bytes_text(all), bytes_text(copied)))?;
+                }
+            }
+            Ok(())
+        }
+        Command::List { dir } => list(&Store::at(&dir), format).await,
+        Command::Verify { dir, name } => {
+            let store = Store::at(&dir);
+            let backup = store.open(name.as_deref()).await?;
+            let it = waiting("reading the backup".into(), verify(&store, &backup)).await?;
+            let (name, bytes) = (backup.name(), it.bytes);
+            let (streams, shards, records) = (it.streams, it.shards.len(), it.records());
+            match format {
+                Format::Json => print_json(&json!({
+                    "backup": name, "streams": streams, "shards": shards, "records": records, "bytes": bytes,
+                }))?,
+                Format::Table => print_line(&format!(
+                    "{name} is whole: {streams} streams, {shards} shards, {records} records, {}",
+                    bytes_text(bytes)
+                ))?,
+            }
+            Ok(())
+        }
+    }
+}
+
+async fn list(store: &Store, format: Format) -> Result<(), Failure> {
+    let mut rows = table(&["backup", "taken at", "size", "cluster"]);
+    for name in store.names().await? {
+        let it: Backup = store.open(Some(&name)).await?;
+        match format {
+            Format::Json => print_json(&json!({
+                "backup": name, "taken_at": utc(it.taken_ms), "bytes": it.bytes(), "cluster": it.cluster,
+            }))?,
+            Format::Table => {
+                rows.add_row(vec![name, utc(it.taken_ms), bytes_text(it.bytes()), it.cluster]);
+            }
+        }
+    }
+    if format == Format::Table {
+        print_table(&rows)?;
+    }
+    Ok(())
+}
+
+pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
+    let config = args.settings.load(args.config.as_deref()).await?;
+    let store = Store::at(&args.dir);
+    let backup = store.open(args.backup.as_deref()).await?;
+    let (node, others) = (config.node_id, config.cluster.len() - 1);
+    let catalog = store.catalog(&backup).await?;
+    let cluster_keys = match &config.cluster_key {
+        Some(path) => Some(ClusterKeys::open(path).await.map_err(|error| Failure::usage(error.to_string()))?),
+        None => None,
+    };
+    let missing =
+        catalog.missing_cluster_key(|name| cluster_keys.as_ref().is_some_and(|keys| keys.has(name)), backup.taken_ms);
+    if !missing.is_empty() && !args.allow_missing_cluster_key {
+        return Err(wrong_cluster_key(config.cluster_key.as_deref(), &missing));
+    }
+    let access_keys = catalog.access().keys.iter();
+    let access_keys: Vec<_> =
+        access_keys.filter(|(_, key)| key.until_ms.is_none_or(|until_ms| wall_ms() < until_ms)).collect();
+    let restored = restore(config, &store, &backup, args.cluster);
+    let restored = waiting("restoring the node".into(), restored).await?;
+    let (cluster, groups, longer) = (restored.cluster, restored.groups, Duration::from_millis(restored.longer_ms));
+    if format == Format::Json {
+        return Ok(print_json(&json!({
+            "node": node.0, "cluster": cluster.to_string(), "backup": backup.name(), "groups": groups,
+            "retention_extended_hours": longer.as_secs() / 3_600,
+            "access_keys": access_keys.iter().map(|(id, key)| access_key_json(id, key)).collect::<Vec<_>>(),
+            "missing_cluster_key": (!missing.is_empty()).then(|| missing.to_string()),
+        }))?);
+    }
+    print_line(&format!("node {node} is restored from {}, with {groups} groups", backup.name()))?;
+    print_line("The restored shards are closed. New records go to new shards with the same hash ranges.")?;
+    if !longer.is_zero() {
+        let longer = duration_text(longer);
+        print_line(&format!(
+            "The backup is old: every stream keeps its records {longer} longer, or they would expire at once."
+        ))?;
+    }
+    if !missing.is_empty() {
+        print_line(&format!("Without the old cluster's key, this node can't use {missing}."))?;
+    }
+    print_access_keys(&access_keys)?;
+    if args.cluster.is_none() && others > 0 {
+        print_line(&format!(
+            "Restore the other nodes under the same id, then start them all:\n  \
+             braid restore {} --backup {} --cluster {cluster} --config …",
+            args.dir.display(),
+            backup.name()
+        ))?;
+    }
+    Ok(())
+}
+
+fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failure {
+    let cause =
+        path.map_or("cluster_key is not set".into(), |path| format!("cluster_key {} does not have it", path.display()));
+    Failure::new(Exit::Refused, format!("the backup needs the old cluster's key for {missing}, and {cause}")).hint(
+        "Nothing was changed. Give every new node the old cluster's cluster.key.\n\
+         If that is lost, --allow-missing-cluster-key restores everything else.",
+    )
+}
+
+fn access_key_json(id: &str, key: &AccessKey) -> Value {
+    json!({ "id": id, "account": key.user.account, "user": key.user.name, "created_at": utc(key.created_ms) })
+}
+
+fn print_access_keys(keys: &[(&String, &AccessKey)]) -> Result<(), Failure> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    print_line("These access keys are restored, even if they were deleted after the backup:")?;
+    let mut rows = table(&["key", "user", "created"]);
+    for (id, key) in keys {
+        rows.add_row([(*id).clone(), key.user.to_string(), utc(key.created_ms)]);
+    }
+    print_table(&rows)?;
+    Ok(print_line("Delete revoked ones again before clients can reach the cluster: braid access key delete ID")?)
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, String> {
+    let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
+    id.map(|id| ClusterId(id.to_be_bytes())).ok_or_else(|| "a cluster's id has 32 hexadecimal digits".into())
+}
+
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Failure {
+        match error {
+            BackupError::Call(error) => error.into(),
+            BackupError::Refused(_) | BackupError::Restore(_) => Failure::new(Exit::Refused, error.to_string()),
+            BackupError::Io { .. } | BackupError::Damaged { .. } => Failure::failed(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! `braid group`: consumer groups, whose members share a stream's shards.
+
+use braid_client::{Client, ConsumerGroup, Error, Position, Reason, SequenceNumber};
+use serde_json::{Value, json};
+
+use super::consumer::{self, LagArgs};
+use super::describe::counted;
+use super::get::Start;
+use crate::connect::Endpoints;
+use crate::exit::Failure;
+use crate::output::{Format, note, print_json, print_table, table};
+use crate::units::time::Moment;
+
+/// See and change consumer groups: programs that share a stream's shards
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// List a stream's consumer groups
+    List {
+        /// The stream
+        stream: String,
+    },
+    /// Show who reads which shard, and how far each is processed
+    Describe {
+        /// The stream
+        stream: String,
+        /// The group
+        group: String,
+    },
+    /// Show what a group has not processed yet, and when it will be lost
+    ///
+    /// Example:
+    ///   braid group lag clicks billing --watch
+    #[command(verbatim_doc_comment)]
+    Lag(LagArgs),
+    /// Make a group begin anew
+    ///
+    /// Stop its members first, or use --force: then they lose their shards, and get them again.
+    ///
+    /// Examples:
+    ///   braid group reset clicks billing --from trim-horizon
+    ///   braid group reset clicks billing --since 2h
+    ///   braid group reset clicks billing --after 49673041950253…
+    #[command(verbatim_doc_comment)]
+    Reset {
+        /// The stream
+        stream: String,
+        /// The group
+        group: String,
+        /// Begin here: trim-horizon (the oldest record kept), latest (what arrives from now on) or a time
+        #[arg(long, value_name = "POSITION", value_parser = Start::parse, required_unless_present_any = ["since", "after"])]
+        from: Option<Start>,
+        /// Begin with records that arrived at this time or this long ago: 2026-01-31T12:00:00Z, 2h
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse_start, conflicts_with = "from")]
+        since: Option<Moment>,
+        /// Go on after this record in its shard, for example to pass over a bad one; all other shards stay as they are
+        #[arg(long, value_name = "NUMBER", conflicts_with_all = ["from", "since"])]
+        after: Option<String>,
+        /// Also while members are alive
+        #[arg(long)]
+        force: bool,
+    },
+    /// Delete a group, and what it knows about its places
+    Delete {
+        /// The stream
+        stream: String,
+        /// The group
+        group: String,
+        /// Also while members are alive
+        #[arg(long)]
+        force: bool,
+    },
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let client = match command {
+        Command::Lag(args) => return consumer::run(consumer::Command::Lag(args), endpoints, format).await,
+        _ => endpoints.connect().await?,
+    };
+    match command {
+        Command::List { stream } => list(&client, &stream, format).await,
+        Command::Describe { stream, group } => describe(&client, &stream, &group, format).await,
+        Command::Lag(_) => unreachable!("done above"),
+        Command::Reset { stream, group, from, since, after, force } => {
+            let after = after.map(|number| SequenceNumber::parse(&number)).transpose();
+            let after = after.map_err(|e| Failure::usage(format!("--after: {e}")))?;
+            let to = match (after, since, from) {
+                (Some(after), ..) => Position::AfterSequence(after),
+                (_, Some(since), _) | (.., Some(Start::Time(since))) => since.position(),
+                (.., Some(Start::Latest)) => Position::Latest,
+                (.., Some(Start::TrimHorizon) | None) => Position::TrimHorizon,
+                (.., Some(Start::Sequence(_))) => {
+                    return Err(Failure::usage(
+                        "--from: a group begins at trim-horizon or latest, or --since a time; --after NUMBER is for one shard",
+                    ));
+                }
+            };
+            client.reset_consumer_group(&stream, &group, to, force).await.map_err(|e| refused(e, &stream))?;
+            note(
+                format,
+                &match after {
+                    Some(after) => format!("Group {group} goes on after offset {} in its shard.", after.offset),
+                    None => format!("Group {group} begins anew."),
+                },
+            );
+            Ok(())
+        }
+        Command::Delete { stream, group, force } => {
+            client.delete_consumer_group(&stream, &group, force).await.map_err(|e| refused(e, &stream))?;
+            note(format, &format!("Group {group} is deleted."));
+            Ok(())
+        }
+    }
+}
+
+async fn list(client: &Client, stream: &str, format: Format) -> Result<(), Failure> {
+    let groups = client.consumer_groups(stream, None).await?;
+    if format == Format::Json {
+        return Ok(print_json(&groups.iter().map(to_json).collect())?);
+    }
+    if groups.is_empty() {
+        note(format, &format!("Stream {stream} has no consumer groups."));
+        return Ok(());
+    }
+    let mut table = table(&["group", "members", "shards", "finished"]);
+    for group in &groups {
+        let finished = group.shards.iter().filter(|it| it.finished).count();
+        let counts = [group.members.len(), group.shards.len() - finished, finished];
+        table.add_row([group.name.clone()].into_iter().chain(counts.map(|count| count.to_string())));
+    }
+    Ok(print_table(&table)?)
+}
+
+async fn describe(client: &Client, stream: &str, group: &str, format: Format) -> Result<(), Failure> {
+    for found in client.consumer_groups(stream, Some(group)).await.map_err(|e| refused(e, stream))? {
+        if format == Format::Json {
+            return Ok(print_json(&to_json(&found))?);
+        }
+        note(format, &format!("{}: {}", counted(found.members.len() as u64, "member"), found.members.join(", ")));
+        let mut table = table(&["shard", "member", "processed to"]);
+        for it in &found.shards {
+            let place = match (it.finished, it.processed) {
+                (true, _) => "its end".to_string(),
+                (false, Some(number)) => format!("offset {}", number.offset),
+                (false, None) => String::new(),
+            };
+            table.add_row([it.shard.to_string(), it.member.clone().unwrap_or_default(), place]);
+        }
+        print_table(&table)?;
+    }
+    Ok(())
+}
+
+/// Adds the command or the flag that helps: nodes don't know how they are called here.
+fn refused(error: Error, stream: &str) -> Failure {
+    let is_unknown = error.reason() == Some(Reason::ConsumerNotFound);
+    let has_members = error.to_string().ends_with("or force it");
+    let failure = Failure::from(error);
+    if is_unknown {
+        failure.hint(format!("`braid group list {stream}` shows the groups there are."))
+    } else if has_members {
+        failure.hint("--force does it while they run.")
+    } else {
+        failure
+    }
+}
+
+fn to_json(group: &ConsumerGroup) -> Value {
+    let shards = group.shards.iter().map(|it| {
+        json!({
+            "shard": it.shard.to_string(),
+            "member": it.member,
+            "processed": it.processed.map(|number| number.to_string()),
+            "finished": it.finished,
+        })
+    });
+    json!({ "group": group.name, "members": group.members, "shards": shards.collect::<Vec<_>>() })
+}

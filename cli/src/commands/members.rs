@@ -1,0 +1,349 @@
+//! The nodes of a cluster, and where its replicas are: `braid node list|drain|remove`, `braid cluster rebalance`,
+//! `braid safe-to-stop`.
+//!
+//! Deliberately absent: moving replicas. The cluster decides and continues by itself; these commands only send the
+//! request and show the progress.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use braid_client::{Client, ClusterStatus, ErrorKind, GroupId, NodeId, NodeStanding, ReplicaMove};
+use serde_json::json;
+
+use super::cluster::View;
+use super::join;
+use super::stop;
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, print_json, print_line, print_table, table};
+
+/// Interval between progress checks.
+const LOOK: Duration = Duration::from_millis(500);
+
+/// Interval between reports about a move that takes long: a replica needs more time if its log is large.
+const SLOW: Duration = Duration::from_secs(60);
+
+/// Manage the nodes of a cluster
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// List nodes, their status and the replicas on them
+    ///
+    /// Examples:
+    ///   braid node list
+    ///   braid node list -o json
+    #[command(verbatim_doc_comment)]
+    List,
+    /// Move every replica off a node, one at a time, so that it can be removed
+    ///
+    /// Writers and readers go on. You can interrupt the command: the cluster continues by itself, and
+    /// the same command shows its progress again. Until you remove the node, --cancel lets it keep
+    /// the replicas that it still has.
+    ///
+    /// Examples:
+    ///   braid node drain 3 --dry-run
+    ///   braid node drain 3
+    ///   braid node drain 3 --cancel
+    #[command(verbatim_doc_comment)]
+    Drain {
+        /// The node
+        node: u64,
+        /// Only print the moves that this takes
+        #[arg(long, conflicts_with = "cancel")]
+        dry_run: bool,
+        /// Stop draining: the node keeps the replicas that it still has
+        #[arg(long)]
+        cancel: bool,
+        /// Return immediately; the cluster continues in the background
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Stop a node, if the cluster can do without it now
+    ///
+    /// The node checks that itself, hands over its leaderships, and ends with exit code 0. So a service
+    /// manager that restarts only after failures leaves it stopped.
+    ///
+    /// Examples:
+    ///   braid node stop 3
+    ///   braid node stop 3 --when-safe
+    #[command(verbatim_doc_comment)]
+    Stop {
+        /// The node
+        node: u64,
+        /// Wait until the cluster can do without it
+        #[arg(long)]
+        when_safe: bool,
+    },
+    /// Make this machine a node of a running cluster, with an invitation
+    ///
+    /// Writes the node's configuration, its certificate, and the secrets that all nodes share.
+    ///
+    /// Example:
+    ///   sudo braid node join braid://… eu-1a=10.0.0.4
+    #[command(verbatim_doc_comment)]
+    Join(Box<join::Join>),
+    /// Check whether the nodes at the endpoints take requests: for health checks
+    ///
+    /// Exit code: 0 if all of them do, 4 if one is up but does not, 6 if one can't be reached.
+    ///
+    /// Example:
+    ///   braid node ready --endpoint localhost:7070
+    #[command(verbatim_doc_comment)]
+    Ready,
+    /// Remove a drained node from the cluster for good; its id can't be used again
+    ///
+    /// Example:
+    ///   braid node drain 3 && braid node remove 3
+    #[command(verbatim_doc_comment)]
+    Remove {
+        /// The node
+        node: u64,
+    },
+}
+
+/// What `braid cluster rebalance` takes.
+#[derive(clap::Args)]
+pub struct Rebalance {
+    /// Only print the moves that this takes
+    #[arg(long, conflicts_with = "cancel")]
+    dry_run: bool,
+    /// Stop after the current move
+    #[arg(long)]
+    cancel: bool,
+    /// Return immediately; the cluster continues in the background
+    #[arg(long)]
+    no_wait: bool,
+}
+
+/// Check whether a node or a zone can be stopped now without interrupting the cluster
+///
+/// Prints "yes" (exit code 0), or "no" (4) with a reason for each group that would stand still.
+/// The answer holds for this moment: ask again before each node.
+///
+/// Examples:
+///   braid safe-to-stop 2
+///   braid safe-to-stop a
+///   braid safe-to-stop 2 && systemctl stop braid
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct SafeToStop {
+    /// Node ids, or the name of a zone
+    #[arg(required = true, value_name = "NODE|ZONE")]
+    what: Vec<String>,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let command = match command {
+        Command::Join(args) => return join::join(*args, endpoints.patience, format).await,
+        command => command,
+    };
+    let client =
+        if matches!(command, Command::Ready) { endpoints.connect_now().await? } else { endpoints.connect().await? };
+    match command {
+        Command::Join(_) => unreachable!("taken above"),
+        Command::List => list(&client, format).await,
+        Command::Ready => ready(&client, format).await,
+        Command::Drain { node, dry_run: true, .. } => print_moves(&client.plan_drain(NodeId(node)).await?, format),
+        Command::Drain { node, cancel: true, .. } => {
+            client.cancel_drain(NodeId(node)).await?;
+            said(format, &format!("node {node} keeps what it has"), json!({ "node": node, "standing": "member" }))
+        }
+        Command::Drain { node, no_wait, .. } => {
+            let moves = client.drain_node(NodeId(node)).await?;
+            print_moves(&moves, format)?;
+            if !no_wait {
+                follow(&client, |view| drained(view, NodeId(node))).await?;
+                eprintln!("Node {node} has no replicas any more: stop it, then `braid node remove {node}`.");
+            }
+            Ok(())
+        }
+        Command::Stop { node, when_safe } => stop::run(&client, NodeId(node), when_safe, format).await,
+        Command::Remove { node } => {
+            client.remove_node(NodeId(node)).await?;
+            said(
+                format,
+                &format!("node {node} left the cluster for good"),
+                json!({ "node": node, "standing": "removed" }),
+            )
+        }
+    }
+}
+
+pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let client = endpoints.connect().await?;
+    let Rebalance { dry_run, cancel, no_wait } = args;
+    if cancel {
+        client.cancel_rebalance().await?;
+        return said(format, "no more replicas move after the one that is on its way", json!({ "rebalancing": false }));
+    }
+    let moves = if dry_run { client.plan_rebalance().await? } else { client.rebalance().await? };
+    print_moves(&moves, format)?;
+    if dry_run || no_wait || moves.is_empty() {
+        return Ok(());
+    }
+    follow(&client, |view| !view.rebalancing && view.moving.is_none()).await
+}
+
+pub async fn safe_to_stop(args: SafeToStop, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let client = endpoints.connect().await?;
+    let (mut nodes, mut zone) = (Vec::new(), None);
+    for what in args.what {
+        match (what.parse(), &zone) {
+            (Ok(node), _) => nodes.push(NodeId(node)),
+            (Err(_), None) => zone = Some(what),
+            (Err(_), Some(zone)) => {
+                return Err(Failure::usage(format!("{zone} and {what}: one zone at a time can be asked about")));
+            }
+        }
+    }
+    let answer = match client.safe_to_stop(&nodes, zone.as_deref()).await {
+        Err(error) if error.kind() == ErrorKind::NotFound && zone.is_some() => {
+            let nodes = client.cluster_status().await?.nodes;
+            let zones: BTreeSet<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
+            let zones = zones.into_iter().collect::<Vec<_>>().join(", ");
+            return Err(Failure::from(error).hint(format!("The cluster's zones: {zones}")));
+        }
+        answer => answer?,
+    };
+    match format {
+        Format::Json => {
+            print_json(&json!({ "safe": answer.safe, "nodes": answer.nodes, "reasons": answer.reasons }))?;
+        }
+        Format::Table if answer.safe => print_line("yes")?,
+        Format::Table => {
+            print_line("no")?;
+            for reason in &answer.reasons {
+                print_line(&format!("  {reason}"))?;
+            }
+        }
+    }
+    match answer.safe {
+        true => Ok(()),
+        false => Err(Failure::new(Exit::Refused, "")),
+    }
+}
+
+/// `client` must be new: then it knows only the endpoints given, and no other nodes.
+async fn ready(client: &Client, format: Format) -> Result<(), Failure> {
+    let mut all = true;
+    for address in client.addresses() {
+        let node = client.node_status(&address).await?;
+        all &= node.ready;
+        let text = if node.ready { "is ready" } else { "does not take requests" };
+        said(
+            format,
+            &format!("node {} in zone {} {text}", node.id, node.zone),
+            json!({ "node": node.id, "zone": node.zone, "ready": node.ready }),
+        )?;
+    }
+    if all { Ok(()) } else { Err(Failure::new(Exit::Refused, "")) }
+}
+
+async fn list(client: &Client, format: Format) -> Result<(), Failure> {
+    let view = View::of(client).await?;
+    if format == Format::Json {
+        return Ok(print_json(&json!(view.cluster.nodes.iter().map(|node| view.node_json(node)).collect::<Vec<_>>()))?);
+    }
+    let mut nodes = table(&["node", "zone", "standing", "state", "replicas", "leads", "client", "peer"]);
+    for node in &view.cluster.nodes {
+        nodes.add_row([
+            node.id.to_string(),
+            node.zone.clone(),
+            standing_text(node.standing).to_string(),
+            view.state(node),
+            node.groups.len().to_string(),
+            node.groups_led.len().to_string(),
+            node.client_address.clone(),
+            node.peer_address.clone(),
+        ]);
+    }
+    print_table(&nodes)?;
+    if let Some(line) = progress(&view.cluster) {
+        crate::output::print_stderr(&line);
+    }
+    Ok(())
+}
+
+/// The name on the command line and in JSON.
+pub fn standing_text(standing: NodeStanding) -> &'static str {
+    match standing {
+        NodeStanding::Member => "member",
+        NodeStanding::Draining => "draining",
+        NodeStanding::Removed => "removed",
+        NodeStanding::Replaced => "replaced",
+        _ => "-",
+    }
+}
+
+fn drained(view: &ClusterStatus, node: NodeId) -> bool {
+    let holds = view.nodes.iter().any(|it| it.id == node && !it.groups.is_empty());
+    let moving = view.moving.as_ref().is_some_and(|it| it.from == node || it.to == node);
+    !holds && !moving
+}
+
+fn move_text(it: &ReplicaMove) -> String {
+    let group = if it.group == GroupId::CATALOG { "the catalog".to_string() } else { format!("group {}", it.group) };
+    format!("{group}: node {} to node {}", it.from, it.to)
+}
+
+pub fn move_json(it: &ReplicaMove) -> serde_json::Value {
+    json!({ "group": it.group, "from_node": it.from, "to_node": it.to })
+}
+
+pub fn print_moves(moves: &[ReplicaMove], format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return Ok(print_json(&json!(moves.iter().map(move_json).collect::<Vec<_>>()))?);
+    }
+    if moves.is_empty() {
+        print_line("nothing has to move")?;
+    }
+    for it in moves {
+        print_line(&move_text(it))?;
+    }
+    Ok(())
+}
+
+/// The current move, and how many will follow; `None` if nothing moves.
+pub fn progress(view: &ClusterStatus) -> Option<String> {
+    let stuck = view.stuck_reason.as_ref().map(|why| format!("stuck: {why}"));
+    let moving =
+        view.moving.as_ref().map(|it| format!("moving {}, {} to come", move_text(it), view.planned_moves.len()));
+    match (moving, stuck) {
+        (Some(moving), Some(stuck)) => Some(format!("{moving}; {stuck}")),
+        (moving, stuck) => moving.or(stuck),
+    }
+}
+
+/// Prints each move when it begins, until `over` is true.
+async fn follow(client: &Client, over: impl Fn(&ClusterStatus) -> bool) -> Result<(), Failure> {
+    let (mut said, mut since) = (None, Instant::now());
+    loop {
+        let view = client.cluster_status().await?;
+        if over(&view) {
+            return Ok(());
+        }
+        if let Some(why) = &view.stuck_reason
+            && view.moving.is_none()
+            && view.planned_moves.is_empty()
+        {
+            return Err(Failure::new(Exit::Refused, why).hint("It goes on by itself once there is such a node."));
+        }
+        let line = progress(&view);
+        if line != said {
+            eprintln!("{}", line.as_deref().unwrap_or("waiting for the next move to begin"));
+            (said, since) = (line, Instant::now());
+        } else if since.elapsed() > SLOW {
+            eprintln!("… still on its way: `braid cluster status` shows how many entries its replica lacks");
+            since = Instant::now();
+        }
+        tokio::time::sleep(LOOK).await;
+    }
+}
+
+/// Prints a command's result.
+pub fn said(format: Format, line: &str, value: serde_json::Value) -> Result<(), Failure> {
+    match format {
+        Format::Json => print_json(&value)?,
+        Format::Table => print_line(line)?,
+    }
+    Ok(())
+}

@@ -1,0 +1,31 @@
+//! The subcommands, by topic. They read with `input/` and `units/`, move records with `records/`, and print with `output/`.
+
+pub mod access;
+pub mod audit;
+pub mod backup;
+pub mod bench;
+pub mod certify;
+pub mod cluster;
+pub mod completions;
+pub mod consumer;
+pub mod debug;
+pub mod describe;
+pub mod dev;
+pub mod doctor;
+pub mod generate;
+pub mod get;
+pub mod group;
+pub mod join;
+pub mod load;
+pub mod man;
+pub mod members;
+pub mod node;
+pub mod node_files;
+pub mod preflight;
+pub mod put;
+pub mod replace;
+pub mod scale;
+pub mod shard;
+pub mod stop;
+pub mod stream;
+pub mod tail;

@@ -1,0 +1,5 @@
+//! How commands move records to and from a stream.
+
+pub mod chunks;
+pub mod scan;
+pub mod sender;

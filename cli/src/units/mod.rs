@@ -1,0 +1,4 @@
+//! Quantities as people type and read them.
+
+pub mod size;
+pub mod time;
