@@ -18,8 +18,8 @@ mod restore;
 mod store;
 mod verify;
 
+use std::io;
 use std::path::PathBuf;
-use std::{fmt, io};
 
 use braid_node::restore::RestoreError;
 
@@ -29,33 +29,24 @@ pub use store::{Backup, Store};
 pub use verify::{Contents, ShardCopy, verify};
 
 /// Why a backup can't be made, checked or restored.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// A file or directory of the backup can't be read or written.
+    #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     /// A file of the backup is not as it was written.
+    #[error("{} is damaged: {why}", path.display())]
     Damaged { path: PathBuf, why: String },
     /// The cluster did not answer.
+    #[error("{0}")]
     Call(braid_client::Error),
     /// The backup can't be made or used, for the reason given.
+    #[error("{0}")]
     Refused(String),
     /// The node can't be restored.
+    #[error("{0}")]
     Restore(RestoreError),
 }
-
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BackupError::Io { path, error } => write!(f, "{}: {error}", path.display()),
-            BackupError::Damaged { path, why } => write!(f, "{} is damaged: {why}", path.display()),
-            BackupError::Call(error) => error.fmt(f),
-            BackupError::Refused(why) => f.write_str(why),
-            BackupError::Restore(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for BackupError {}
 
 impl From<braid_client::Error> for BackupError {
     fn from(error: braid_client::Error) -> BackupError {

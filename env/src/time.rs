@@ -228,16 +228,9 @@ impl<F: Future> Future for Timeout<F> {
 }
 
 /// The time was up before the future was ready. The outcome of its operation is unknown.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("timed out: the outcome is unknown")]
 pub struct Elapsed(());
-
-impl fmt::Display for Elapsed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("timed out: the outcome is unknown")
-    }
-}
-
-impl std::error::Error for Elapsed {}
 
 /// Milliseconds since the Unix epoch, from a clock that may jump in either direction; 0 if it is set before 1970.
 pub fn wall_ms() -> u64 {

@@ -169,16 +169,9 @@ pub struct Receiver<T> {
 }
 
 /// There is no sender any more: the value will not change again.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("every sender is gone")]
 pub struct Closed(());
-
-impl fmt::Display for Closed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("every sender is gone")
-    }
-}
-
-impl std::error::Error for Closed {}
 
 impl<T> Receiver<T> {
     /// The current value.

@@ -9,7 +9,6 @@
 //! Invariant: a checkpoint under its final name is complete and durable, and so is every entry that it covers: it is
 //! written only after the log has made its last entry durable. This file does not interpret the state.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -58,24 +57,15 @@ pub(crate) enum Look {
     Whole,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
+    #[error("no checkpoint {}", file.display())]
     Missing { file: PathBuf },
+    #[error("{} is damaged: {why}", file.display())]
     Damaged { file: PathBuf, why: String },
+    #[error("reading {}: {error}", file.display())]
     Io { file: PathBuf, error: io::Error },
 }
-
-impl fmt::Display for CheckpointError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CheckpointError::Missing { file } => write!(f, "no checkpoint {}", file.display()),
-            CheckpointError::Damaged { file, why } => write!(f, "{} is damaged: {why}", file.display()),
-            CheckpointError::Io { file, error } => write!(f, "reading {}: {error}", file.display()),
-        }
-    }
-}
-
-impl std::error::Error for CheckpointError {}
 
 /// Encodes the file as pieces to write: header, state, trailer. The state is not copied.
 pub(crate) fn encode(identity: Identity, last: LogId, state: Bytes) -> Vec<Bytes> {

@@ -12,8 +12,6 @@
 //! plus the frame's offset. So a record whose bytes look like a frame is never read as one, and neither is a copy of a
 //! frame elsewhere in the file. On the wire, the salt is 0. This file reads no files and does not interpret frames.
 
-use std::fmt;
-
 use crate::id::{LogId, LogIndex, Term};
 
 pub const VERSION: u8 = 1;
@@ -218,29 +216,31 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 }
 
 /// Why bytes are not a valid frame.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FrameError {
-    Short {
-        have: usize,
-        need: usize,
-    },
+    #[error("frame cut short: {have} bytes of {need}")]
+    Short { have: usize, need: usize },
+    #[error("frame header does not match its checksum")]
     HeaderCrc,
+    #[error("frame payload does not match its checksum")]
     PayloadCrc,
-    TooLong {
-        bytes: usize,
-    },
+    #[error("frame payload of {bytes} bytes, limit {PAYLOAD_BYTES_MAX}")]
+    TooLong { bytes: usize },
+    #[error("frame version {0}, this program reads version {VERSION}")]
     Version(u8),
+    #[error("frame kind {0} is not known to this program")]
     Kind(u8),
+    #[error("frame flags {0:#04x} are not known to this program")]
     Flags(u8),
-    NotAnEntry {
-        kind: u8,
-    },
+    #[error("frame kind {kind} is not a log entry")]
+    NotAnEntry { kind: u8 },
     /// Of a Seal that had one when it was written.
+    #[error("the segment's seal has no summary")]
     NoSummary,
+    #[error("the entry is not packed as it should be")]
     Packed,
-    Gap {
-        bytes: u64,
-    },
+    #[error("a gap of {bytes} bytes")]
+    Gap { bytes: u64 },
 }
 
 impl FrameError {
@@ -249,26 +249,6 @@ impl FrameError {
         matches!(self, FrameError::Version(_) | FrameError::Kind(_) | FrameError::Flags(_))
     }
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::Short { have, need } => write!(f, "frame cut short: {have} bytes of {need}"),
-            FrameError::HeaderCrc => f.write_str("frame header does not match its checksum"),
-            FrameError::PayloadCrc => f.write_str("frame payload does not match its checksum"),
-            FrameError::TooLong { bytes } => write!(f, "frame payload of {bytes} bytes, limit {PAYLOAD_BYTES_MAX}"),
-            FrameError::Version(v) => write!(f, "frame version {v}, this program reads version {VERSION}"),
-            FrameError::Kind(k) => write!(f, "frame kind {k} is not known to this program"),
-            FrameError::Flags(b) => write!(f, "frame flags {b:#04x} are not known to this program"),
-            FrameError::NotAnEntry { kind } => write!(f, "frame kind {kind} is not a log entry"),
-            FrameError::NoSummary => f.write_str("the segment's seal has no summary"),
-            FrameError::Packed => f.write_str("the entry is not packed as it should be"),
-            FrameError::Gap { bytes } => write!(f, "a gap of {bytes} bytes"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
 
 #[cfg(test)]
 mod tests {

@@ -26,58 +26,23 @@ use crate::writer::Writer;
 
 const LOCK_NAME: &str = "lock";
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    Io {
-        path: PathBuf,
-        error: io::Error,
-    },
+    #[error("{}: {error}", path.display())]
+    Io { path: PathBuf, error: io::Error },
     /// Another process, or another handle in this process, has the log open.
-    Locked {
-        dir: PathBuf,
-    },
+    #[error("{} is in use by another process", dir.display())]
+    Locked { dir: PathBuf },
     /// Durable data is missing or wrong, and no power cut explains it. `byte` counts from the start of the file.
-    Damaged {
-        file: PathBuf,
-        byte: u64,
-        why: String,
-    },
-    Missing {
-        file: PathBuf,
-        why: String,
-    },
-    WrongIdentity {
-        file: PathBuf,
-        found: Identity,
-        expected: Identity,
-    },
-    UnknownFormat {
-        file: PathBuf,
-        byte: u64,
-        why: FrameError,
-    },
+    #[error("{} is damaged at byte {byte}: {why}", file.display())]
+    Damaged { file: PathBuf, byte: u64, why: String },
+    #[error("{} is missing: {why}", file.display())]
+    Missing { file: PathBuf, why: String },
+    #[error("{} belongs to {found}, not to {expected}", file.display())]
+    WrongIdentity { file: PathBuf, found: Identity, expected: Identity },
+    #[error("{} has a format this program can't read at byte {byte}: {why}", file.display())]
+    UnknownFormat { file: PathBuf, byte: u64, why: FrameError },
 }
-
-impl fmt::Display for OpenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenError::Io { path, error } => write!(f, "{}: {error}", path.display()),
-            OpenError::Locked { dir } => write!(f, "{} is in use by another process", dir.display()),
-            OpenError::Damaged { file, byte, why } => {
-                write!(f, "{} is damaged at byte {byte}: {why}", file.display())
-            }
-            OpenError::Missing { file, why } => write!(f, "{} is missing: {why}", file.display()),
-            OpenError::WrongIdentity { file, found, expected } => {
-                write!(f, "{} belongs to {found}, not to {expected}", file.display())
-            }
-            OpenError::UnknownFormat { file, byte, why } => {
-                write!(f, "{} has a format this program can't read at byte {byte}: {why}", file.display())
-            }
-        }
-    }
-}
-
-impl std::error::Error for OpenError {}
 
 /// A torn or damaged segment is read again up to this many times, if each reading differs from the one before. Then it
 /// is refused.

@@ -9,7 +9,6 @@
 //! the meantime.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -35,42 +34,20 @@ const SHARED_CHUNK_BYTES: u64 = 256 << 10;
 /// Open files per log. A group with more segments reopens those that were not used recently.
 const FILES_MAX: usize = 16;
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// The range starts below the log's first index.
-    Purged {
-        first_index: LogIndex,
-    },
+    #[error("purged: the log starts at {first_index}")]
+    Purged { first_index: LogIndex },
     /// A file does not contain what was written to it.
-    Damaged {
-        segment: SegmentSeq,
-        file: PathBuf,
-        byte: u64,
-        why: FrameError,
-    },
-    Io {
-        segment: SegmentSeq,
-        file: PathBuf,
-        error: io::Error,
-    },
+    #[error("{} is damaged at byte {byte}: {why}", file.display())]
+    Damaged { segment: SegmentSeq, file: PathBuf, byte: u64, why: FrameError },
+    #[error("reading {}: {error}", file.display())]
+    Io { segment: SegmentSeq, file: PathBuf, error: io::Error },
     /// The log is closed or has failed.
+    #[error("{0}")]
     Stopped(io::Error),
 }
-
-impl fmt::Display for ReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadError::Purged { first_index } => write!(f, "purged: the log starts at {first_index}"),
-            ReadError::Damaged { file, byte, why, .. } => {
-                write!(f, "{} is damaged at byte {byte}: {why}", file.display())
-            }
-            ReadError::Io { file, error, .. } => write!(f, "reading {}: {error}", file.display()),
-            ReadError::Stopped(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ReadError {}
 
 impl ReadError {
     /// The segment whose file is damaged or can't be read, if that is the reason.

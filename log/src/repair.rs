@@ -19,7 +19,6 @@
 //! This file asks no other replica. The caller does that, and decides how fast the work goes on. `rewrite.rs` writes the new
 //! file.
 
-use std::fmt;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -37,40 +36,20 @@ use crate::rewrite::{Rewrite, Rewritten};
 use crate::segment::{Control, HEADER_BLOCK};
 
 /// Why a segment is not repaired. Its file is as it was.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The log does not know yet that all of the segment's entries are committed. Try again later.
+    #[error("its entries are not known to be committed yet")]
     NotCommitted,
     /// Another replica gave an entry that is not the lost one. Ask the next replica.
-    WrongEntry {
-        found: LogId,
-        lost: LogIndex,
-    },
+    #[error("got entry {found}, which is not the lost one at {lost}")]
+    WrongEntry { found: LogId, lost: LogIndex },
     /// No replica has what is lost here.
-    Lost {
-        file: PathBuf,
-        byte: u64,
-        why: String,
-    },
+    #[error("{} can't be repaired at byte {byte}: {why}", file.display())]
+    Lost { file: PathBuf, byte: u64, why: String },
+    #[error("{0}")]
     Io(io::Error),
 }
-
-impl fmt::Display for RepairError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RepairError::NotCommitted => f.write_str("its entries are not known to be committed yet"),
-            RepairError::WrongEntry { found, lost } => {
-                write!(f, "got entry {found}, which is not the lost one at {lost}")
-            }
-            RepairError::Lost { file, byte, why } => {
-                write!(f, "{} can't be repaired at byte {byte}: {why}", file.display())
-            }
-            RepairError::Io(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RepairError {}
 
 impl From<io::Error> for RepairError {
     fn from(error: io::Error) -> RepairError {

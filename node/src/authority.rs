@@ -31,16 +31,9 @@ pub const RENEWED_VALID: Duration = Duration::from_secs(90 * 86_400);
 const CLOCKS_DIFFER: Duration = Duration::from_secs(86_400);
 
 /// Why nothing was signed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct AuthorityError(String);
-
-impl fmt::Display for AuthorityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for AuthorityError {}
 
 impl AuthorityError {
     fn new(why: impl Into<String>) -> AuthorityError {

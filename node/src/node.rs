@@ -5,7 +5,6 @@
 //!
 //! Stop: hand over leaderships · refuse new requests and finish those in progress · stop Raft and flush the logs.
 
-use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -43,9 +42,10 @@ const DRAIN: Duration = Duration::from_secs(5);
 const LAST_EVENTS: Duration = Duration::from_secs(2);
 
 /// Why a node does not start.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory cannot be used.
+    #[error("data_dir {}: {why}", dir.display())]
     DataDir {
         /// The directory.
         dir: PathBuf,
@@ -53,6 +53,7 @@ pub enum StartError {
         why: String,
     },
     /// The node cannot listen on an address.
+    #[error("{field} {address}: {why}")]
     Listen {
         /// The configuration field with the address.
         field: &'static str,
@@ -60,32 +61,21 @@ pub enum StartError {
         why: String,
     },
     /// The identity does not fit the configuration or the cluster.
+    #[error("{0}")]
     Identity(JoinError),
     /// The credentials file can't be used.
+    #[error("{0}")]
     Credentials(CredentialsError),
     /// The file with the cluster's key can't be used.
+    #[error("{0}")]
     ClusterKey(ClusterKeyError),
     /// The file with the OpenID provider's keys can't be used.
+    #[error("{0}")]
     Provider(ProviderError),
     /// A certificate can't be used.
+    #[error("{0}")]
     Tls(TlsFileError),
 }
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StartError::DataDir { dir, why } => write!(f, "data_dir {}: {why}", dir.display()),
-            StartError::Listen { field, address, why } => write!(f, "{field} {address}: {why}"),
-            StartError::Identity(error) => error.fmt(f),
-            StartError::Credentials(error) => error.fmt(f),
-            StartError::ClusterKey(error) => error.fmt(f),
-            StartError::Provider(error) => error.fmt(f),
-            StartError::Tls(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for StartError {}
 
 /// The sockets of a node.
 pub struct Listeners {

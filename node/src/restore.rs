@@ -12,7 +12,7 @@
 //! Not here: the backup's files (`braid-backup`).
 
 use std::collections::BTreeMap;
-use std::{fmt, io};
+use std::io;
 
 use braid_env::disk::{self, DirLock};
 use braid_env::{random, time};
@@ -29,49 +29,37 @@ use crate::control::{IDENTITY_FILE, Identity, Member, catalog_voters};
 use crate::replication::{RestoredLog, State, TooOld};
 
 /// Why a node can't be restored.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// `data_dir` is used by a running node, or has a node's data.
+    #[error(
+        "{0} is not empty: a node is restored into a new directory. Nothing was changed; if the directory is \
+         from a restore that was interrupted, delete it"
+    )]
     NotEmpty(String),
     /// The configuration does not list this node as one that makes the cluster.
+    #[error(
+        "node {0} is not in its configuration's [[cluster]] list: only the nodes in this list are restored; \
+         others join later"
+    )]
     NotAFounder(NodeId),
     /// The catalog can't be placed on these nodes.
+    #[error("the backup does not fit the nodes in [[cluster]]: {0}")]
     Catalog(CatalogError),
     /// This version can't serve what is in the backup.
+    #[error("{0}")]
     TooOld(TooOld),
     /// The time in the new cluster's id is far in the future.
+    #[error(
+        "cluster id {0} was not printed by a restore, or a clock is wrong by more than a day: restore the first \
+         node without an id, and use the one that it prints"
+    )]
     ClusterId(ClusterId),
+    #[error("{0}")]
     Rollover(RolloverError),
+    #[error("{0}")]
     Io(io::Error),
 }
-
-impl fmt::Display for RestoreError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RestoreError::NotEmpty(dir) => write!(
-                f,
-                "{dir} is not empty: a node is restored into a new directory. Nothing was changed; if the directory is \
-                 from a restore that was interrupted, delete it"
-            ),
-            RestoreError::NotAFounder(node) => write!(
-                f,
-                "node {node} is not in its configuration's [[cluster]] list: only the nodes in this list are restored; \
-                 others join later"
-            ),
-            RestoreError::Catalog(error) => write!(f, "the backup does not fit the nodes in [[cluster]]: {error}"),
-            RestoreError::TooOld(error) => error.fmt(f),
-            RestoreError::ClusterId(id) => write!(
-                f,
-                "cluster id {id} was not printed by a restore, or a clock is wrong by more than a day: restore the first \
-                 node without an id, and use the one that it prints"
-            ),
-            RestoreError::Rollover(error) => error.fmt(f),
-            RestoreError::Io(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for RestoreError {}
 
 impl From<io::Error> for RestoreError {
     fn from(error: io::Error) -> RestoreError {

@@ -23,7 +23,8 @@ use crate::config::{NodeConfig, PeerTlsFiles, TlsFiles};
 const LOOK: Duration = Duration::from_secs(2);
 
 /// Why one of the files can't be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{} {}: {}", self.setting, self.path.display(), self.why)]
 pub struct TlsFileError {
     /// The setting that names the file.
     pub setting: &'static str,
@@ -32,14 +33,6 @@ pub struct TlsFileError {
     /// What is wrong with it.
     pub why: String,
 }
-
-impl fmt::Display for TlsFileError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}: {}", self.setting, self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for TlsFileError {}
 
 /// Files that belong together, as they were when last used.
 pub struct Followed {

@@ -10,8 +10,6 @@
 //!
 //! Not here: what a limit means for a call. The node decides that with its patterns for policies.
 
-use std::fmt;
-
 use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use hmac::{Hmac, KeyInit, Mac};
@@ -48,24 +46,13 @@ pub struct KeyId<'a> {
 }
 
 /// Why a key can't be limited further, or why its limits can't be read.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyError {
+    #[error("the key's id would have {chars} characters: at most {ID_CHARS_MAX} are allowed")]
     TooLong { chars: usize },
+    #[error("the key has limits that this version does not know")]
     Unreadable,
 }
-
-impl fmt::Display for KeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            KeyError::TooLong { chars } => {
-                write!(f, "the key's id would have {chars} characters: at most {ID_CHARS_MAX} are allowed")
-            }
-            KeyError::Unreadable => write!(f, "the key has limits that this version does not know"),
-        }
-    }
-}
-
-impl std::error::Error for KeyError {}
 
 impl<'a> KeyId<'a> {
     /// Splits an id. `None` if it is too long.

@@ -57,20 +57,12 @@ impl Bounds {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{min} to {max} shards are no bounds: ascending, 1 to {SHARDS_PER_STREAM_MAX}")]
 pub struct BoundsError {
     pub min: u32,
     pub max: u32,
 }
-
-impl fmt::Display for BoundsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BoundsError { min, max } = self;
-        write!(f, "{min} to {max} shards are no bounds: ascending, 1 to {SHARDS_PER_STREAM_MAX}")
-    }
-}
-
-impl std::error::Error for BoundsError {}
 
 /// The demand on a stream's open shards at one moment.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]

@@ -565,47 +565,24 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// Why bytes are not a valid batch or slice. `at` is the byte where the error starts: in the payload, or for a record,
 /// relative to the start of its slice's records.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BatchError {
+    #[error("batch of {bytes} bytes: at most {} are allowed", u32::MAX)]
     TooLong { bytes: usize },
+    #[error("batch ends within what starts at byte {at}")]
     Truncated { at: usize },
+    #[error("batch version {found} is unknown: this node reads version {VERSION}")]
     UnknownVersion { found: u8 },
+    #[error("command tag {tag} is not an append's ({TAG})")]
     NotAnAppend { tag: u8 },
+    #[error("batch has flags or terms unknown to this node at byte {at}")]
     UnknownFlags { at: usize },
+    #[error("batch has no slices: at least 1 is expected")]
     NoSlices,
+    #[error("slice at byte {at} claims {records} records in {bytes} bytes")]
     WrongCount { at: usize, records: u32, bytes: u32 },
+    #[error("batch has {bytes} bytes after its last record")]
     TrailingBytes { bytes: usize },
+    #[error("record at byte {at}: {error}")]
     Key { at: usize, error: PartitionKeyError },
 }
-
-impl fmt::Display for BatchError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BatchError::TooLong { bytes } => {
-                write!(f, "batch of {bytes} bytes: at most {} are allowed", u32::MAX)
-            }
-            BatchError::Truncated { at } => {
-                write!(f, "batch ends within what starts at byte {at}")
-            }
-            BatchError::UnknownVersion { found } => {
-                write!(f, "batch version {found} is unknown: this node reads version {VERSION}")
-            }
-            BatchError::NotAnAppend { tag } => {
-                write!(f, "command tag {tag} is not an append's ({TAG})")
-            }
-            BatchError::UnknownFlags { at } => {
-                write!(f, "batch has flags or terms unknown to this node at byte {at}")
-            }
-            BatchError::NoSlices => write!(f, "batch has no slices: at least 1 is expected"),
-            BatchError::WrongCount { at, records, bytes } => {
-                write!(f, "slice at byte {at} claims {records} records in {bytes} bytes")
-            }
-            BatchError::TrailingBytes { bytes } => {
-                write!(f, "batch has {bytes} bytes after its last record")
-            }
-            BatchError::Key { at, error } => write!(f, "record at byte {at}: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for BatchError {}

@@ -49,26 +49,13 @@ fn excerpt(text: &str) -> String {
     text.chars().take(64).collect()
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HashKeyError {
+    #[error("hash key {text:?} is not a decimal number: digits only, no sign, no leading zeros")]
     NotDecimal { text: String },
+    #[error("hash key {text:?} is too large: at most {} is allowed", u128::MAX)]
     TooLarge { text: String },
 }
-
-impl fmt::Display for HashKeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            HashKeyError::NotDecimal { text } => {
-                write!(f, "hash key {text:?} is not a decimal number: digits only, no sign, no leading zeros")
-            }
-            HashKeyError::TooLarge { text } => {
-                write!(f, "hash key {text:?} is too large: at most {} is allowed", u128::MAX)
-            }
-        }
-    }
-}
-
-impl std::error::Error for HashKeyError {}
 
 /// The hash keys from `start` to `end`, both inclusive.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -165,16 +152,9 @@ impl From<HashRange> for (HashKey, HashKey) {
     }
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("hash range starts at {} after its end {}: the start must not exceed the end", self.start, self.end)]
 pub struct HashRangeError {
     pub start: HashKey,
     pub end: HashKey,
 }
-
-impl fmt::Display for HashRangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "hash range starts at {} after its end {}: the start must not exceed the end", self.start, self.end)
-    }
-}
-
-impl std::error::Error for HashRangeError {}

@@ -62,18 +62,11 @@ impl fmt::Display for ShardId {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{:?} is not a shard name: {SHARD_PREFIX} and {SHARD_DIGITS} digits, at most {}", self.name, u32::MAX)]
 pub struct ShardIdError {
     pub name: String,
 }
-
-impl fmt::Display for ShardIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a shard name: {SHARD_PREFIX} and {SHARD_DIGITS} digits, at most {}", self.name, u32::MAX)
-    }
-}
-
-impl std::error::Error for ShardIdError {}
 
 /// The id of a Raft group. Group 0 is the catalog; the others hold shards.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
@@ -187,15 +180,8 @@ impl From<Zone> for String {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("zone {:?} is not allowed: 1 to {ZONE_CHARS_MAX} of [a-zA-Z0-9_.-]", self.text)]
 pub struct ZoneError {
     pub text: String,
 }
-
-impl fmt::Display for ZoneError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "zone {:?} is not allowed: 1 to {ZONE_CHARS_MAX} of [a-zA-Z0-9_.-]", self.text)
-    }
-}
-
-impl std::error::Error for ZoneError {}

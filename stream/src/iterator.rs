@@ -11,8 +11,6 @@
 //!
 //! Not here: finding the position for a time, and whether a position is still readable when it is used.
 
-use std::fmt;
-
 use braid_probe::{Mark, reachable};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
@@ -192,50 +190,19 @@ fn from_base64url(text: &str) -> Option<[u8; TOKEN]> {
 }
 
 /// Why a token was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
-    Malformed {
-        chars: usize,
-    },
-    UnknownVersion {
-        found: u8,
-    },
+    #[error("iterator of {chars} characters is malformed: {TEXT} of [A-Za-z0-9_-] as given out")]
+    Malformed { chars: usize },
+    #[error("iterator version {found} is unknown: this node reads version {VERSION}")]
+    UnknownVersion { found: u8 },
+    #[error("iterator was not given out by this cluster")]
     Forged,
-    Expired {
-        age_ms: u64,
-    },
+    #[error("iterator expired: it is {age_ms} ms old, at most {ITERATOR_MS_MAX} are allowed")]
+    Expired { age_ms: u64 },
     /// The stream was deleted and recreated, or the token belongs to another stream.
-    WrongStream {
-        token: StreamId,
-        stream: StreamId,
-    },
-    WrongShard {
-        token: ShardId,
-        shard: ShardId,
-    },
+    #[error("iterator is for stream id {token}, not for {stream}")]
+    WrongStream { token: StreamId, stream: StreamId },
+    #[error("iterator is for shard {token}, not for {shard}")]
+    WrongShard { token: ShardId, shard: ShardId },
 }
-
-impl fmt::Display for TokenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TokenError::Malformed { chars } => {
-                write!(f, "iterator of {chars} characters is malformed: {TEXT} of [A-Za-z0-9_-] as given out")
-            }
-            TokenError::UnknownVersion { found } => {
-                write!(f, "iterator version {found} is unknown: this node reads version {VERSION}")
-            }
-            TokenError::Forged => write!(f, "iterator was not given out by this cluster"),
-            TokenError::Expired { age_ms } => {
-                write!(f, "iterator expired: it is {age_ms} ms old, at most {ITERATOR_MS_MAX} are allowed")
-            }
-            TokenError::WrongStream { token, stream } => {
-                write!(f, "iterator is for stream id {token}, not for {stream}")
-            }
-            TokenError::WrongShard { token, shard } => {
-                write!(f, "iterator is for shard {token}, not for {shard}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for TokenError {}

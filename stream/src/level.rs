@@ -67,27 +67,15 @@ impl fmt::Display for Level {
 }
 
 /// Why a level was not set, or a command was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LevelError {
     /// The state written at the level in force would become unreadable.
+    #[error("the cluster is at feature level {in_force} and can't go back to {asked}")]
     Lower { asked: Level, in_force: Level },
     /// Some nodes may not know the command.
+    #[error(
+        "this needs feature level {needs}, and the cluster is at {in_force}: once all nodes run the new version, \
+         `braid cluster upgrade --finalize` raises it"
+    )]
     NotInForce { needs: Level, in_force: Level },
 }
-
-impl fmt::Display for LevelError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            LevelError::Lower { asked, in_force } => {
-                write!(f, "the cluster is at feature level {in_force} and can't go back to {asked}")
-            }
-            LevelError::NotInForce { needs, in_force } => write!(
-                f,
-                "this needs feature level {needs}, and the cluster is at {in_force}: once all nodes run the new version, \
-                 `braid cluster upgrade --finalize` raises it"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for LevelError {}

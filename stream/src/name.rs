@@ -86,24 +86,13 @@ impl From<StreamName> for String {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("stream name {:?} is not allowed: 1 to {STREAM_NAME_CHARS_MAX} of [a-zA-Z0-9_.-], after a namespace of \
+     at most {NAMESPACE_CHARS_MAX} and a slash if it is in one", self.text)]
 pub struct StreamNameError {
     /// The refused text, cut to 128 characters.
     pub text: String,
 }
-
-impl fmt::Display for StreamNameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "stream name {:?} is not allowed: 1 to {STREAM_NAME_CHARS_MAX} of [a-zA-Z0-9_.-], after a namespace of \
-             at most {NAMESPACE_CHARS_MAX} and a slash if it is in one",
-            self.text
-        )
-    }
-}
-
-impl std::error::Error for StreamNameError {}
 
 /// A name within a stream: 1 to 128 characters of `[a-zA-Z0-9_.-]`, as a stream's local name has.
 macro_rules! local_names {

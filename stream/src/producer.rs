@@ -302,50 +302,35 @@ pub struct Progress {
 }
 
 /// Why a shard did not append numbered records. None of them was appended.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum ProducerRefused {
     /// Another run of the producer has begun since.
+    #[error(
+        "producer {producer} was opened again since: epoch {epoch} may not write any more, the current one is \
+         {current}"
+    )]
     Fenced { producer: ProducerName, epoch: Epoch, current: Epoch },
     /// The producer has stored nothing for so long that nobody knows any more how far it was.
+    #[error(
+        "producer {producer} has stored nothing for at least 24 hours, so its numbers are forgotten: open it again"
+    )]
     Forgotten { producer: ProducerName },
     /// The shard already has a number that is not smaller.
+    #[error(
+        "producer {producer} has already stored number {newest} for this key, so {number} was stored before, or \
+         is left out for good"
+    )]
     Repeated { producer: ProducerName, number: u64, newest: u64 },
     /// The group remembers as many producers as it may.
+    #[error(
+        "the group already remembers {most} producers and shards: numbers are possible again when others have \
+         been silent for 24 hours"
+    )]
     TooMany { most: usize },
     /// The stream takes records from one producer only, and this is not the one.
+    #[error("the stream takes records from producer {only} only, until an operator changes that")]
     NotTheOnly { only: ProducerName },
 }
-
-impl fmt::Display for ProducerRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ProducerRefused::Fenced { producer, epoch, current } => write!(
-                f,
-                "producer {producer} was opened again since: epoch {epoch} may not write any more, the current one is \
-                 {current}"
-            ),
-            ProducerRefused::Forgotten { producer } => write!(
-                f,
-                "producer {producer} has stored nothing for at least 24 hours, so its numbers are forgotten: open it again"
-            ),
-            ProducerRefused::Repeated { producer, number, newest } => write!(
-                f,
-                "producer {producer} has already stored number {newest} for this key, so {number} was stored before, or \
-                 is left out for good"
-            ),
-            ProducerRefused::TooMany { most } => write!(
-                f,
-                "the group already remembers {most} producers and shards: numbers are possible again when others have \
-                 been silent for 24 hours"
-            ),
-            ProducerRefused::NotTheOnly { only } => {
-                write!(f, "the stream takes records from producer {only} only, until an operator changes that")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ProducerRefused {}
 
 #[cfg(test)]
 mod tests {

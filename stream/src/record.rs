@@ -5,8 +5,6 @@
 //!
 //! Not here: offset and time. A record gets them only when it is applied.
 
-use std::fmt;
-
 use bytes::Bytes;
 
 use crate::hash::HashKey;
@@ -94,37 +92,19 @@ pub fn check_request(records: &[Record], limits: &Limits) -> Result<(), RequestE
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("record of {} bytes is too large: data and partition key may have {} together", self.bytes, self.max)]
 pub struct RecordError {
     pub bytes: u64,
     pub max: u64,
 }
 
-impl fmt::Display for RecordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "record of {} bytes is too large: data and partition key may have {} together", self.bytes, self.max)
-    }
-}
-
-impl std::error::Error for RecordError {}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum RequestError {
+    #[error("request of {records} records: 1 to {PUT_RECORDS_MAX} are allowed")]
     Count { records: usize },
+    #[error("record {nth} (from 0): {error}")]
     Record { nth: usize, error: RecordError },
+    #[error("request of {bytes} bytes is too large: {max} are allowed")]
     Bytes { bytes: u64, max: u64 },
 }
-
-impl fmt::Display for RequestError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RequestError::Count { records } => {
-                write!(f, "request of {records} records: 1 to {PUT_RECORDS_MAX} are allowed")
-            }
-            RequestError::Record { nth, error } => write!(f, "record {nth} (from 0): {error}"),
-            RequestError::Bytes { bytes, max } => write!(f, "request of {bytes} bytes is too large: {max} are allowed"),
-        }
-    }
-}
-
-impl std::error::Error for RequestError {}

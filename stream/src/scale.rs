@@ -6,7 +6,6 @@
 //! Not here: carrying out the plan, and storing the remaining steps (`catalog/scaling.rs`).
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -43,44 +42,33 @@ pub enum Step {
 }
 
 /// Why there is no plan.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ScaleError {
     /// A stream cannot have this number of shards.
+    #[error("{shards} shards: 1 to {SHARDS_PER_STREAM_MAX} are allowed")]
     Count {
         /// The requested number.
         shards: u32,
     },
     /// The plan would need more shards at the same time than a stream may have.
+    #[error("on the way there would be {shards} open shards: {SHARDS_PER_STREAM_MAX} are allowed")]
     Room {
         /// The number that it would need.
         shards: usize,
     },
     /// Shards with a single hash key cannot be split.
+    #[error("{shards} shards of one key each can't be split")]
     Narrow {
         /// The number of shards reached before that.
         shards: usize,
     },
     /// The given ranges overlap or leave a gap.
+    #[error("hash key {at} belongs to no open shard, or to two")]
     NotTiled {
         /// The first hash key that is in no range or in two.
         at: HashKey,
     },
 }
-
-impl fmt::Display for ScaleError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ScaleError::Count { shards } => write!(f, "{shards} shards: 1 to {SHARDS_PER_STREAM_MAX} are allowed"),
-            ScaleError::Room { shards } => {
-                write!(f, "on the way there would be {shards} open shards: {SHARDS_PER_STREAM_MAX} are allowed")
-            }
-            ScaleError::Narrow { shards } => write!(f, "{shards} shards of one key each can't be split"),
-            ScaleError::NotTiled { at } => write!(f, "hash key {at} belongs to no open shard, or to two"),
-        }
-    }
-}
-
-impl std::error::Error for ScaleError {}
 
 impl Step {
     /// The open shards that the step replaces.

@@ -188,17 +188,10 @@ fn divide(limbs: &mut [u32; LIMBS], by: u64) -> u64 {
     rest
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{:?} is not a sequence number: {}", self.text, self.reason)]
 pub struct SequenceNumberError {
     /// The refused text, cut to 64 characters.
     pub text: String,
     pub reason: &'static str,
 }
-
-impl fmt::Display for SequenceNumberError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not a sequence number: {}", self.text, self.reason)
-    }
-}
-
-impl std::error::Error for SequenceNumberError {}

@@ -5,8 +5,6 @@
 //!
 //! Not here: which node leads a group.
 
-use std::fmt;
-
 use braid_probe::{Bug, planted};
 
 use crate::hash::{HashKey, HashRange};
@@ -93,15 +91,8 @@ pub(crate) fn tiled(ranges: impl Iterator<Item = HashRange>) -> Result<(), NotTi
 }
 
 /// The lowest hash key that was found in no range or in two.
-#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("open ranges do not tile the hash space: trouble at hash key {}", self.at)]
 pub struct NotTiled {
     pub at: HashKey,
 }
-
-impl fmt::Display for NotTiled {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "open ranges do not tile the hash space: trouble at hash key {}", self.at)
-    }
-}
-
-impl std::error::Error for NotTiled {}

@@ -5,8 +5,6 @@
 //!
 //! Not here: checksums. They belong to the files and frames that contain these bytes.
 
-use std::fmt;
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -25,52 +23,22 @@ pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeE
 }
 
 /// Why bytes could not be decoded.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
+    #[error("no bytes where a version byte was expected")]
     Empty,
-    UnknownVersion {
-        found: u8,
-        known: u8,
-    },
-    UnknownTag {
-        found: u8,
-    },
-    Malformed {
-        bytes: usize,
-    },
-    TrailingBytes {
-        bytes: usize,
-    },
+    #[error("format version {found} is unknown: this node reads version {known}")]
+    UnknownVersion { found: u8, known: u8 },
+    #[error("command tag {found} is unknown to this version: a newer one is needed")]
+    UnknownTag { found: u8 },
+    #[error("{bytes} bytes do not decode to the expected value")]
+    Malformed { bytes: usize },
+    #[error("{bytes} bytes are left after the expected value")]
+    TrailingBytes { bytes: usize },
     /// The section is from a checkpoint that a newer version wrote.
-    UnknownSection {
-        found: u8,
-    },
+    #[error("section {found} is unknown to this version: a newer one is needed")]
+    UnknownSection { found: u8 },
     /// The payload is an append, and its batch is invalid.
+    #[error("{0}")]
     Batch(crate::batch::BatchError),
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DecodeError::Empty => write!(f, "no bytes where a version byte was expected"),
-            DecodeError::UnknownVersion { found, known } => {
-                write!(f, "format version {found} is unknown: this node reads version {known}")
-            }
-            DecodeError::UnknownTag { found } => {
-                write!(f, "command tag {found} is unknown to this version: a newer one is needed")
-            }
-            DecodeError::UnknownSection { found } => {
-                write!(f, "section {found} is unknown to this version: a newer one is needed")
-            }
-            DecodeError::Malformed { bytes } => {
-                write!(f, "{bytes} bytes do not decode to the expected value")
-            }
-            DecodeError::TrailingBytes { bytes } => {
-                write!(f, "{bytes} bytes are left after the expected value")
-            }
-            DecodeError::Batch(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}

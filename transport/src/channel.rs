@@ -52,16 +52,9 @@ enum Way {
 }
 
 /// An address that is not `host:port`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{:?} is not host:port", self.0)]
 pub struct InvalidAddress(pub String);
-
-impl fmt::Display for InvalidAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} is not host:port", self.0)
-    }
-}
-
-impl Error for InvalidAddress {}
 
 impl Channel {
     fn of(way: Way) -> Channel {
@@ -180,19 +173,12 @@ impl Service<http::Request<Body>> for Channel {
 }
 
 /// Why a channel could not be opened.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("cannot reach {}: {}", self.address, self.why)]
 pub struct ConnectError {
     address: String,
     why: String,
 }
-
-impl fmt::Display for ConnectError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot reach {}: {}", self.address, self.why)
-    }
-}
-
-impl Error for ConnectError {}
 
 /// No connection could be opened for a call.
 #[derive(Debug)]

@@ -43,16 +43,9 @@ impl fmt::Display for NodeName {
 }
 
 /// A text that names no node.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("it is not like {SCHEME}CLUSTER/zone/ZONE/node/ID")]
 pub struct NoNodeName;
-
-impl fmt::Display for NoNodeName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "it is not like {SCHEME}CLUSTER/zone/ZONE/node/ID")
-    }
-}
-
-impl std::error::Error for NoNodeName {}
 
 impl FromStr for NodeName {
     type Err = NoNodeName;

@@ -1,7 +1,6 @@
 //! The server side.
 
 use std::convert::Infallible;
-use std::fmt;
 use std::future::Future;
 use std::time::Duration;
 
@@ -30,16 +29,9 @@ pub struct ServeOptions {
 }
 
 /// Why a listener stopped serving.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct ServeError(String);
-
-impl fmt::Display for ServeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ServeError {}
 
 /// Serves the calls that arrive at `listener` until `stop`, then lets the calls in progress finish. With `tls`,
 /// unencrypted connections are refused. On a simulated network, only the certificates of nodes are looked at.

@@ -33,7 +33,8 @@ use crate::node_tls::{NodeTls, OtherEnd, denied};
 pub(crate) const PROTOCOLS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 
 /// Why a certificate, a key or a CA certificate is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub struct TlsError(String);
 
 impl TlsError {
@@ -41,14 +42,6 @@ impl TlsError {
         TlsError(why.into())
     }
 }
-
-impl fmt::Display for TlsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for TlsError {}
 
 /// A listener's certificate and key. Clones share them.
 #[derive(Clone)]

@@ -6,7 +6,6 @@
 //! ```
 //! Invariant: no text and no other node gets it.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,19 +27,12 @@ const SIGNATURE: &str = ",\"signature\":\"";
 pub struct ClusterKeys(Arc<Vec<(ClusterKeyName, Hmac<Sha256>)>>);
 
 /// Why a file has no usable key.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cluster_key {}: {}", self.path.display(), self.why)]
 pub struct ClusterKeyError {
     path: PathBuf,
     why: String,
 }
-
-impl fmt::Display for ClusterKeyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cluster_key {}: {}", self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for ClusterKeyError {}
 
 impl ClusterKeys {
     /// A new key, as a line of the file.

@@ -3,7 +3,6 @@
 //! Invariant: no error shows a secret, because errors are logged.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -53,19 +52,12 @@ struct Written {
 }
 
 /// Why a credentials file is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("credentials {}: {}", self.path.display(), self.why)]
 pub struct CredentialsError {
     path: PathBuf,
     why: String,
 }
-
-impl fmt::Display for CredentialsError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "credentials {}: {}", self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for CredentialsError {}
 
 /// Reads the file at `path`: its keys by id.
 pub async fn read(path: &Path) -> Result<BTreeMap<String, FileKey>, CredentialsError> {

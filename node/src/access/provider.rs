@@ -54,19 +54,12 @@ impl fmt::Display for TokenError {
 }
 
 /// Why the file with the provider's keys can't be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("oidc_keys {}: {}", self.path.display(), self.why)]
 pub struct ProviderError {
     path: PathBuf,
     why: String,
 }
-
-impl fmt::Display for ProviderError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "oidc_keys {}: {}", self.path.display(), self.why)
-    }
-}
-
-impl std::error::Error for ProviderError {}
 
 #[derive(Deserialize)]
 struct Claims {

@@ -5,7 +5,6 @@
 //! runs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -57,21 +56,13 @@ pub struct Controller {
 }
 
 /// A replica that failed, and would fail again, although its disk is not full. A new process may heal it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("group {group}'s replica failed, {times} times in a row, and can't go on in this process: {why}")]
 pub struct Helpless {
     group: GroupId,
     times: u32,
     why: String,
 }
-
-impl fmt::Display for Helpless {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Helpless { group, times, why } = self;
-        write!(f, "group {group}'s replica failed, {times} times in a row, and can't go on in this process: {why}")
-    }
-}
-
-impl std::error::Error for Helpless {}
 
 impl Controller {
     /// A controller for a node that already belongs to a cluster.

@@ -13,77 +13,44 @@ use crate::peer::{LinkError, hex};
 use crate::replication::ProposeError;
 
 /// Why this node must not take part in a cluster with its data directory and its configuration. This is final.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The identity in the file `path` can't be used.
+    #[error("{}: {error}", path.display())]
     Identity { path: PathBuf, error: IdentityError },
     /// Another node than the configured one answers at a contact's address.
+    #[error("the configuration says that {address} is node {configured}, and node {answers} answers there")]
     WrongContact { address: String, configured: NodeId, answers: NodeId },
     /// The cluster at `address` knows this node's id with another disk. `known` and `mine` are incarnations.
+    #[error(
+        "the cluster at {address} knows node {node} with another disk (incarnation {known:016x}, this data \
+         directory has {mine:016x}); a node id is never used again with an empty disk: give this node a new id \
+         and let it replace the old one"
+    )]
     IdUsed { address: String, node: NodeId, known: u64, mine: u64 },
     /// Another process answers at `address` with the identity in the file `path`.
+    #[error("{}: the node with this identity runs at {address}, so this data directory is a copy, and must not be \
+         used: give this node an empty directory and a new id", path.display())]
     Copied { path: PathBuf, address: String },
     /// The file `path` names cluster `mine`, and every contact belongs to cluster `theirs`.
+    #[error(
+        "{}: this data directory belongs to cluster {}; the nodes that the configuration names belong to {}",
+        path.display(), hex(mine), hex(theirs)
+    )]
     OtherCluster { path: PathBuf, mine: [u8; 16], theirs: Bytes },
     /// The node was removed from the cluster of the file `path`, or replaced there.
+    #[error("{why}. Keep this node stopped. To use the machine again, start a node with an empty data_dir and a node_id \
+         that was never used (this data directory: {})", path.parent().unwrap_or(path).display())]
     Departed { path: PathBuf, why: String },
     /// A setting differs from the cluster's in a way that breaks a promise to clients.
+    #[error("{0}")]
     Setting(String),
 }
 
-impl fmt::Display for JoinError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            JoinError::Identity { path, error } => write!(f, "{}: {error}", path.display()),
-            JoinError::WrongContact { address, configured, answers } => {
-                write!(
-                    f,
-                    "the configuration says that {address} is node {configured}, and node {answers} answers there"
-                )
-            }
-            JoinError::IdUsed { address, node, known, mine } => write!(
-                f,
-                "the cluster at {address} knows node {node} with another disk (incarnation {known:016x}, this data \
-                 directory has {mine:016x}); a node id is never used again with an empty disk: give this node a new id \
-                 and let it replace the old one"
-            ),
-            JoinError::Copied { path, address } => write!(
-                f,
-                "{}: the node with this identity runs at {address}, so this data directory is a copy, and must not be \
-                 used: give this node an empty directory and a new id",
-                path.display()
-            ),
-            JoinError::OtherCluster { path, mine, theirs } => write!(
-                f,
-                "{}: this data directory belongs to cluster {}; the nodes that the configuration names belong to {}",
-                path.display(),
-                hex(mine),
-                hex(theirs)
-            ),
-            JoinError::Departed { path, why } => write!(
-                f,
-                "{why}. Keep this node stopped. To use the machine again, start a node with an empty data_dir and a node_id \
-                 that was never used (this data directory: {})",
-                path.parent().unwrap_or(path).display()
-            ),
-            JoinError::Setting(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for JoinError {}
-
 /// This version can't apply what is in a group's log; a newer one can.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Unable(pub String);
-
-impl fmt::Display for Unable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Unable {}
 
 /// Why a step was not done. Every step may be repeated, so the next round tries again.
 #[derive(Debug)]

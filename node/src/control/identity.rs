@@ -3,8 +3,8 @@
 //! Invariant: an identity is durable, its file name included, before any other node learns of it. Node id, zone and
 //! incarnation never change. The incarnation is drawn when the file is created, so a new disk has a new one.
 
+use std::io;
 use std::path::Path;
-use std::{fmt, io};
 
 use braid_env::{disk, random};
 use braid_probe::{Bug, planted};
@@ -101,48 +101,33 @@ pub struct Identity {
 }
 
 /// Why the identity in a data directory can't be used.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file can't be read or written.
+    #[error("{0}")]
     Io(io::Error),
     /// The file contains something else.
+    #[error("not a node's identity: {0}")]
     Malformed(serde_json::Error),
     /// There is no such file, and yet the directory holds a node's data.
+    #[error(
+        "missing, though the directory holds a node's data; restore the file, or give this node an empty \
+         directory and a new id"
+    )]
     Missing,
     /// The file has another format version.
+    #[error("written in format version {0}; this build reads version {VERSION}")]
     Version(u32),
     /// The directory belongs to another node than the configured one.
+    #[error("this data directory belongs to node {stored}; the configuration says node_id = {configured}")]
     Node { stored: NodeId, configured: NodeId },
     /// The node was placed in another zone than the configured one.
+    #[error(
+        "node {node} was placed in zone {stored:?} and its groups' replicas rely on it; the configuration says \
+         zone = {configured:?}"
+    )]
     Zone { node: NodeId, stored: String, configured: String },
 }
-
-impl fmt::Display for IdentityError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            IdentityError::Io(error) => error.fmt(f),
-            IdentityError::Malformed(error) => write!(f, "not a node's identity: {error}"),
-            IdentityError::Missing => write!(
-                f,
-                "missing, though the directory holds a node's data; restore the file, or give this node an empty \
-                 directory and a new id"
-            ),
-            IdentityError::Version(found) => {
-                write!(f, "written in format version {found}; this build reads version {VERSION}")
-            }
-            IdentityError::Node { stored, configured } => {
-                write!(f, "this data directory belongs to node {stored}; the configuration says node_id = {configured}")
-            }
-            IdentityError::Zone { node, stored, configured } => write!(
-                f,
-                "node {node} was placed in zone {stored:?} and its groups' replicas rely on it; the configuration says \
-                 zone = {configured:?}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for IdentityError {}
 
 impl From<io::Error> for IdentityError {
     fn from(error: io::Error) -> IdentityError {

@@ -23,10 +23,10 @@
 //! know better are down, cut off, or have lost their own files.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
-use std::{fmt, io};
 
 use braid_env::time::{self, Instant};
 use braid_env::{disk, watch};
@@ -110,24 +110,13 @@ fn descends(processes: &[Aged], known: Aged) -> bool {
 }
 
 /// This data directory is an older copy: node `by` knows a newer state of it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this data directory is an older copy: node {} knows a newer state of it. So it lacks votes and records that \
+     this node has confirmed. Bring the newest directory back. If that is lost, start a node with an empty \
+     directory and a new id, and give it this node's replicas with `braid cluster replace-node`", self.by)]
 pub struct OlderCopy {
     by: NodeId,
 }
-
-impl fmt::Display for OlderCopy {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "this data directory is an older copy: node {} knows a newer state of it. So it lacks votes and records that \
-             this node has confirmed. Bring the newest directory back. If that is lost, start a node with an empty \
-             directory and a new id, and give it this node's replicas with `braid cluster replace-node`",
-            self.by
-        )
-    }
-}
-
-impl std::error::Error for OlderCopy {}
 
 /// See the module's documentation.
 pub struct Past {

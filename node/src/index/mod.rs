@@ -20,8 +20,6 @@ pub mod rocks;
 #[cfg(test)]
 mod conformance;
 
-use std::fmt;
-
 use braid_log::{Entry, LogIndex};
 use braid_stream::batch::BatchView;
 use braid_stream::group::Appended;
@@ -94,24 +92,15 @@ impl Content {
 }
 
 /// Why an operation on the index failed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
     /// Stored bytes differ from what was written. The index must be rebuilt from the log; the next start removes it.
+    #[error("record index is damaged: {0}")]
     Damaged(String),
     /// The storage failed (disk full, I/O error). Entries put since the last flush may be lost.
+    #[error("record index storage failed: {0}")]
     Storage(String),
 }
-
-impl fmt::Display for IndexError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            IndexError::Damaged(why) => write!(f, "record index is damaged: {why}"),
-            IndexError::Storage(why) => write!(f, "record index storage failed: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for IndexError {}
 
 /// The index of all groups on a node. All methods may be called from any task.
 ///

@@ -4,7 +4,6 @@
 //! an upgrade of openraft can't change what is on disk.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use braid_log::{LogIndex, Term};
 use braid_stream::ids::NodeId;
@@ -16,26 +15,15 @@ use super::raft::{LogId, Member, Membership, StoredMembership, from_log_id, to_l
 const VERSION: u8 = 1;
 
 /// Why bytes can't be decoded as a membership.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Written by another version.
+    #[error("membership has format version {0}; this build reads version {VERSION}")]
     Version(u8),
     /// The bytes can't be decoded, or openraft does not accept the membership.
+    #[error("malformed membership: {0}")]
     Malformed(String),
 }
-
-impl fmt::Display for MembershipError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MembershipError::Version(v) => {
-                write!(f, "membership has format version {v}; this build reads version {VERSION}")
-            }
-            MembershipError::Malformed(why) => write!(f, "malformed membership: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for MembershipError {}
 
 #[derive(Serialize, Deserialize)]
 struct Repr {

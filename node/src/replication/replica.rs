@@ -4,8 +4,8 @@
 //! to one openraft task, changes the state. All other code reads it under a short lock, and never holds the lock over
 //! an await.
 
+use std::io;
 use std::sync::{Arc, Mutex, OnceLock};
-use std::{fmt, io};
 
 use braid_env::watch;
 use braid_log::{Log, LogIndex};
@@ -62,7 +62,8 @@ impl State {
 }
 
 /// This version is too old for a state or a command.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the cluster uses feature level {needs}, and this version knows {knows}: install a newer one")]
 pub struct TooOld {
     needs: Level,
     knows: Level,
@@ -74,15 +75,6 @@ impl TooOld {
         if needs > knows { Err(TooOld { needs, knows }) } else { Ok(()) }
     }
 }
-
-impl fmt::Display for TooOld {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TooOld { needs, knows } = self;
-        write!(f, "the cluster uses feature level {needs}, and this version knows {knows}: install a newer one")
-    }
-}
-
-impl std::error::Error for TooOld {}
 
 /// The shared parts of one replica.
 pub struct Replica {

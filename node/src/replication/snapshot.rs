@@ -36,26 +36,15 @@ pub struct Snapshot {
 }
 
 /// Why bytes can't be decoded as a snapshot.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// Written by another version.
+    #[error("checkpoint has format version {0}; this build reads version {VERSION}")]
     Version(u8),
     /// The bytes are incomplete or can't be decoded.
+    #[error("malformed checkpoint: {0}")]
     Malformed(String),
 }
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SnapshotError::Version(v) => {
-                write!(f, "checkpoint has format version {v}; this build reads version {VERSION}")
-            }
-            SnapshotError::Malformed(why) => write!(f, "malformed checkpoint: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for SnapshotError {}
 
 /// Encodes a state and its membership.
 pub fn encode(membership: &StoredMembership, state: &State) -> Bytes {

@@ -4,7 +4,6 @@
 //! payload, and the receiver verifies both checksums before it appends the entry. The few fixed fields around the
 //! entries are encoded with postcard, after a version byte.
 
-use std::fmt;
 use std::ops::Range;
 use std::slice;
 use std::time::Duration;
@@ -32,26 +31,15 @@ const NUMBER_MAX: u64 = u64::MAX / 2;
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
 /// Why a message can't be decoded.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The sender runs another version of Braid.
+    #[error("peer message has version {0}; this build speaks version {VERSION}")]
     Version(u8),
     /// The bytes can't be decoded, or a checksum does not match.
+    #[error("malformed peer message: {0}")]
     Malformed(String),
 }
-
-impl fmt::Display for WireError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WireError::Version(v) => {
-                write!(f, "peer message has version {v}; this build speaks version {VERSION}")
-            }
-            WireError::Malformed(why) => write!(f, "malformed peer message: {why}"),
-        }
-    }
-}
-
-impl std::error::Error for WireError {}
 
 #[derive(Serialize, Deserialize, Clone, Copy)]
 struct Id(u64, u64);

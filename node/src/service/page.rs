@@ -6,8 +6,6 @@
 //! Invariant: a token that decodes was issued by this cluster at most five minutes ago. The same key signs iterators;
 //! the MAC's prefix keeps the two apart.
 
-use std::fmt;
-
 use braid_stream::catalog::TokenKey;
 use braid_stream::limits::ITERATOR_MS_MAX;
 use hmac::{Hmac, KeyInit, Mac};
@@ -50,29 +48,18 @@ pub enum Page {
 }
 
 /// Why a page token is refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageTokenError {
     /// Older than five minutes.
+    #[error("page token expired: it is {age_ms} ms old, at most {ITERATOR_MS_MAX} are allowed")]
     Expired {
         /// The token's age.
         age_ms: u64,
     },
     /// Not issued by this cluster, or issued for another call.
+    #[error("page token was not given out by this cluster for this call")]
     Invalid,
 }
-
-impl fmt::Display for PageTokenError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PageTokenError::Expired { age_ms } => {
-                write!(f, "page token expired: it is {age_ms} ms old, at most {ITERATOR_MS_MAX} are allowed")
-            }
-            PageTokenError::Invalid => write!(f, "page token was not given out by this cluster for this call"),
-        }
-    }
-}
-
-impl std::error::Error for PageTokenError {}
 
 impl From<PageTokenError> for Error {
     fn from(error: PageTokenError) -> Error {

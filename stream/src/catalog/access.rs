@@ -143,45 +143,23 @@ fn check_name(name: &str) -> Result<(), AccessError> {
 }
 
 /// Why a change of users or access keys was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AccessError {
-    Name {
-        name: String,
-    },
+    #[error(
+        "{name:?} can't be a user's name: 1 to {USER_NAME_CHARS_MAX} letters, digits and any of +=,.@_- are allowed"
+    )]
+    Name { name: String },
+    #[error("the policy is too long: at most {USER_POLICY_BYTES_MAX} bytes are allowed")]
     PolicyTooLong,
-    NoSuchUser {
-        user: UserId,
-    },
+    #[error("account {} has no user {}", user.account, user.name)]
+    NoSuchUser { user: UserId },
+    #[error("there is no such access key")]
     NoSuchKey,
     /// A node has drawn an id that exists, or none.
+    #[error("the access key's id exists, or it is not made of 1 to {ACCESS_KEY_CHARS_MAX} letters and digits")]
     KeyId,
-    TooMany {
-        what: &'static str,
-        most: usize,
-    },
+    #[error("too many {what}: at most {most} are allowed")]
+    TooMany { what: &'static str, most: usize },
 }
-
-impl fmt::Display for AccessError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AccessError::Name { name } => write!(
-                f,
-                "{name:?} can't be a user's name: 1 to {USER_NAME_CHARS_MAX} letters, digits and any of +=,.@_- are allowed"
-            ),
-            AccessError::PolicyTooLong => {
-                write!(f, "the policy is too long: at most {USER_POLICY_BYTES_MAX} bytes are allowed")
-            }
-            AccessError::NoSuchUser { user } => write!(f, "account {} has no user {}", user.account, user.name),
-            AccessError::NoSuchKey => write!(f, "there is no such access key"),
-            AccessError::KeyId => write!(
-                f,
-                "the access key's id exists, or it is not made of 1 to {ACCESS_KEY_CHARS_MAX} letters and digits"
-            ),
-            AccessError::TooMany { what, most } => write!(f, "too many {what}: at most {most} are allowed"),
-        }
-    }
-}
-
-impl std::error::Error for AccessError {}
 
 const _: () = assert!(!SEPARATOR.is_ascii_alphanumeric(), "an id can't look like that of a limited key");

@@ -10,7 +10,6 @@
 //! Not here: evaluating policies, and the reads of a consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -346,27 +345,16 @@ fn change_tags(
 }
 
 /// Why a change of attributes was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AttributeError {
+    #[error("too many {what}: at most {most} are allowed")]
     TooMany { what: &'static str, most: usize },
+    #[error("{what} is empty or too long: at most {most} are allowed")]
     TooLong { what: &'static str, most: usize },
+    #[error("consumer {name} does not exist")]
     NoSuchConsumer { name: ConsumerName },
+    #[error("consumer {name} exists")]
     ConsumerExists { name: ConsumerName },
+    #[error("there is no policy")]
     NoPolicy,
 }
-
-impl fmt::Display for AttributeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            AttributeError::TooMany { what, most } => write!(f, "too many {what}: at most {most} are allowed"),
-            AttributeError::TooLong { what, most } => {
-                write!(f, "{what} is empty or too long: at most {most} are allowed")
-            }
-            AttributeError::NoSuchConsumer { name } => write!(f, "consumer {name} does not exist"),
-            AttributeError::ConsumerExists { name } => write!(f, "consumer {name} exists"),
-            AttributeError::NoPolicy => write!(f, "there is no policy"),
-        }
-    }
-}
-
-impl std::error::Error for AttributeError {}

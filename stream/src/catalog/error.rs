@@ -22,34 +22,25 @@ use crate::moves::{Move, NoPlace};
 use crate::name::StreamName;
 use crate::scale::ScaleError;
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CatalogError {
+    #[error("the cluster is not initialised yet")]
     NotInitialised,
+    #[error("{0}")]
     Init(InitError),
+    #[error("{0}")]
     Node(NodeError),
+    #[error("{0}")]
     Group(GroupError),
+    #[error("{0}")]
     Stream(StreamError),
+    #[error("{0}")]
     Attribute(AttributeError),
+    #[error("{0}")]
     Level(LevelError),
+    #[error("{0}")]
     Access(AccessError),
 }
-
-impl fmt::Display for CatalogError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CatalogError::NotInitialised => write!(f, "the cluster is not initialised yet"),
-            CatalogError::Init(error) => error.fmt(f),
-            CatalogError::Node(error) => error.fmt(f),
-            CatalogError::Group(error) => error.fmt(f),
-            CatalogError::Stream(error) => error.fmt(f),
-            CatalogError::Attribute(error) => error.fmt(f),
-            CatalogError::Level(error) => error.fmt(f),
-            CatalogError::Access(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for CatalogError {}
 
 impl From<InitError> for CatalogError {
     fn from(error: InitError) -> CatalogError {
@@ -93,34 +84,18 @@ impl From<AttributeError> for CatalogError {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InitError {
+    #[error("already initialised as cluster {cluster}, or with other settings")]
     AlreadyInitialised { cluster: ClusterId },
+    #[error("{replicas} replicas are not allowed: 1 or 3")]
     Replicas { replicas: u8 },
+    #[error(
+        "retention bounds {} to {} are not allowed: ascending, up to {}",
+        Span(*min), Span(*max), Span(RETENTION_MS_CEILING)
+    )]
     Retention { min: u64, max: u64 },
 }
-
-impl fmt::Display for InitError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            InitError::AlreadyInitialised { cluster } => {
-                write!(f, "already initialised as cluster {cluster}, or with other settings")
-            }
-            InitError::Replicas { replicas } => {
-                write!(f, "{replicas} replicas are not allowed: 1 or 3")
-            }
-            InitError::Retention { min, max } => write!(
-                f,
-                "retention bounds {} to {} are not allowed: ascending, up to {}",
-                Span(*min),
-                Span(*max),
-                Span(RETENTION_MS_CEILING)
-            ),
-        }
-    }
-}
-
-impl std::error::Error for InitError {}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeError {
@@ -216,58 +191,28 @@ impl fmt::Display for NodeError {
 
 impl std::error::Error for NodeError {}
 
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GroupError {
     /// The id exists with other replicas, or it is not the next free one.
-    Id {
-        given: GroupId,
-        next: GroupId,
-    },
-    Replicas {
-        given: usize,
-        wanted: usize,
-    },
-    UnknownNode {
-        node: NodeId,
-    },
-    SharedZone {
-        node: NodeId,
-        zone: Zone,
-    },
+    #[error("group id {given} can't be created: the next one is {next}")]
+    Id { given: GroupId, next: GroupId },
+    #[error("group with {given} replicas: {wanted} are required")]
+    Replicas { given: usize, wanted: usize },
+    #[error("node {node} is not registered")]
+    UnknownNode { node: NodeId },
+    #[error("node {node} is in zone {zone}, as another replica: each has its own zone")]
+    SharedZone { node: NodeId, zone: Zone },
+    #[error("the cluster has its most groups: {GROUPS_MAX}")]
     TooMany,
-    NoSuchGroup {
-        group: GroupId,
-    },
+    #[error("group {group} does not exist")]
+    NoSuchGroup { group: GroupId },
     /// The move does not match the group's replicas.
+    #[error("{0} is not possible: the first must have a replica of the group, and the other none")]
     NotPossible(Move),
     /// Another move is in progress, and only one is allowed at a time.
+    #[error("a replica is on its way ({0}), and only one is at a time")]
     Moving(Move),
 }
-
-impl fmt::Display for GroupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            GroupError::Id { given, next } => {
-                write!(f, "group id {given} can't be created: the next one is {next}")
-            }
-            GroupError::Replicas { given, wanted } => {
-                write!(f, "group with {given} replicas: {wanted} are required")
-            }
-            GroupError::UnknownNode { node } => write!(f, "node {node} is not registered"),
-            GroupError::SharedZone { node, zone } => {
-                write!(f, "node {node} is in zone {zone}, as another replica: each has its own zone")
-            }
-            GroupError::TooMany => write!(f, "the cluster has its most groups: {GROUPS_MAX}"),
-            GroupError::NoSuchGroup { group } => write!(f, "group {group} does not exist"),
-            GroupError::NotPossible(it) => {
-                write!(f, "{it} is not possible: the first must have a replica of the group, and the other none")
-            }
-            GroupError::Moving(it) => write!(f, "a replica is on its way ({it}), and only one is at a time"),
-        }
-    }
-}
-
-impl std::error::Error for GroupError {}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StreamError {
@@ -435,72 +380,37 @@ impl fmt::Display for ReshardError {
 impl std::error::Error for ReshardError {}
 
 /// Why a change of the number of shards was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ShardCountError {
+    #[error("{0}")]
     Plan(ScaleError),
     /// More than twice or less than half the current number.
-    Factor {
-        open: u32,
-        shards: u32,
-    },
+    #[error(
+        "{shards} shards: from {open} open shards, {} to {} can be reached at once",
+        open.div_ceil(2), open.saturating_mul(2).min(SHARDS_PER_STREAM_MAX)
+    )]
+    Factor { open: u32, shards: u32 },
     /// The stream's daily limit of calls is reached.
+    #[error(
+        "the stream's number of shards was set {SHARD_COUNT_CALLS} times within 24 hours, which is the most: try \
+         again in {retry_after_ms} ms"
+    )]
     Calls {
         /// The time until the oldest counted call is a day old.
         retry_after_ms: u64,
     },
+    #[error("{0}")]
     Bounds(BoundsError),
 }
 
-impl fmt::Display for ShardCountError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ShardCountError::Plan(error) => error.fmt(f),
-            ShardCountError::Bounds(error) => error.fmt(f),
-            ShardCountError::Factor { open, shards } => write!(
-                f,
-                "{shards} shards: from {open} open shards, {} to {} can be reached at once",
-                open.div_ceil(2),
-                open.saturating_mul(2).min(SHARDS_PER_STREAM_MAX)
-            ),
-            ShardCountError::Calls { retry_after_ms } => write!(
-                f,
-                "the stream's number of shards was set {SHARD_COUNT_CALLS} times within 24 hours, which is the most: try \
-                 again in {retry_after_ms} ms"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for ShardCountError {}
-
 /// Why a command to forget shards was refused.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ForgetError {
-    NoSuchShard {
-        shard: ShardId,
-    },
+    #[error("shard {shard} was never there")]
+    NoSuchShard { shard: ShardId },
     /// The shard is open, or may have records that are not past retention.
-    Kept {
-        shard: ShardId,
-    },
-    ParentKept {
-        shard: ShardId,
-        parent: ShardId,
-    },
+    #[error("shard {shard} can't be forgotten: it is open, or closed for less than the retention")]
+    Kept { shard: ShardId },
+    #[error("shard {shard} can't be forgotten before its parent {parent}")]
+    ParentKept { shard: ShardId, parent: ShardId },
 }
-
-impl fmt::Display for ForgetError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ForgetError::NoSuchShard { shard } => write!(f, "shard {shard} was never there"),
-            ForgetError::Kept { shard } => {
-                write!(f, "shard {shard} can't be forgotten: it is open, or closed for less than the retention")
-            }
-            ForgetError::ParentKept { shard, parent } => {
-                write!(f, "shard {shard} can't be forgotten before its parent {parent}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ForgetError {}

@@ -25,16 +25,9 @@ use crate::producer::Inherited;
 use crate::shard::{ShardSpec, ShardState};
 
 /// The catalog and the groups of a backup don't fit together.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("the backup's shards can't be continued: {}", self.0)]
 pub struct RolloverError(String);
-
-impl fmt::Display for RolloverError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the backup's shards can't be continued: {}", self.0)
-    }
-}
-
-impl std::error::Error for RolloverError {}
 
 impl RolloverError {
     fn new(cause: impl fmt::Display) -> RolloverError {

@@ -60,92 +60,44 @@ impl fmt::Display for Refused {
 impl std::error::Error for Refused {}
 
 /// Why an `OpenShards` was refused. No shard of it was opened.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OpenRefused {
+    #[error("shard {shard} belongs to a dropped stream")]
     StreamDropped { shard: ShardId },
+    #[error("shard {shard} was closed, and is forgotten")]
     Forgotten { shard: ShardId },
+    #[error("shard {shard} exists with another range, creation second or parents")]
     Conflict { shard: ShardId },
+    #[error("shard {shard} overlaps the open shard {other}")]
     Overlaps { shard: ShardId, other: ShardId },
+    #[error("shard {shard}'s parent {parent} is not sealed")]
     ParentOpen { shard: ShardId, parent: ShardId },
+    #[error("shard {shard} must have a greater index and creation second than its parent {parent}")]
     NotAfterParent { shard: ShardId, parent: ShardId },
+    #[error("shard {shard}'s creation second {created_s} is too large: at most {SECOND_MAX}")]
     Time { shard: ShardId, created_s: u64 },
 }
 
-impl fmt::Display for OpenRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            OpenRefused::StreamDropped { shard } => {
-                write!(f, "shard {shard} belongs to a dropped stream")
-            }
-            OpenRefused::Forgotten { shard } => {
-                write!(f, "shard {shard} was closed, and is forgotten")
-            }
-            OpenRefused::Conflict { shard } => {
-                write!(f, "shard {shard} exists with another range, creation second or parents")
-            }
-            OpenRefused::Overlaps { shard, other } => {
-                write!(f, "shard {shard} overlaps the open shard {other}")
-            }
-            OpenRefused::ParentOpen { shard, parent } => {
-                write!(f, "shard {shard}'s parent {parent} is not sealed")
-            }
-            OpenRefused::NotAfterParent { shard, parent } => {
-                write!(f, "shard {shard} must have a greater index and creation second than its parent {parent}")
-            }
-            OpenRefused::Time { shard, created_s } => {
-                write!(f, "shard {shard}'s creation second {created_s} is too large: at most {SECOND_MAX}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for OpenRefused {}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SealRefused {
+    #[error("shard {shard} is not in this group")]
     NoSuchShard { shard: ShardId },
+    #[error(
+        "shard {shard} can't be sealed with children {children:?}: one or two, ascending, \
+         with greater indexes than its own"
+    )]
     Children { shard: ShardId, children: Vec<u32> },
+    #[error("shard {shard} is already sealed with children {children:?}")]
     AlreadySealed { shard: ShardId, children: Vec<u32> },
 }
 
-impl fmt::Display for SealRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SealRefused::NoSuchShard { shard } => write!(f, "shard {shard} is not in this group"),
-            SealRefused::Children { shard, children } => write!(
-                f,
-                "shard {shard} can't be sealed with children {children:?}: one or two, ascending, \
-                 with greater indexes than its own"
-            ),
-            SealRefused::AlreadySealed { shard, children } => {
-                write!(f, "shard {shard} is already sealed with children {children:?}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for SealRefused {}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TrimRefused {
+    #[error("can't trim the log through index {through}: the trim itself is at {log_index}")]
     BeyondLog { through: u64, log_index: u64 },
+    #[error("can't trim shard {shard} below {below}: its next offset is {next}")]
     BeyondNext { shard: ShardId, below: Offset, next: Offset },
 }
-
-impl fmt::Display for TrimRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TrimRefused::BeyondLog { through, log_index } => {
-                write!(f, "can't trim the log through index {through}: the trim itself is at {log_index}")
-            }
-            TrimRefused::BeyondNext { shard, below, next } => {
-                write!(f, "can't trim shard {shard} below {below}: its next offset is {next}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for TrimRefused {}
 
 #[cfg(test)]
 mod tests {
