@@ -22,6 +22,7 @@ use braid_stream::Catalog;
 use braid_stream::group::Group;
 use bytes::Bytes;
 use chrono::DateTime;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -339,7 +340,7 @@ impl PartWriter {
     /// Ends the file; its content is durable on return.
     pub async fn end(self) -> Result<Part, BackupError> {
         self.file.fsync().await.map_err(in_file(&self.path))?;
-        Ok(Part { name: self.name, bytes: self.bytes, sha256: hex(&self.hasher.finalize()) })
+        Ok(Part { name: self.name, bytes: self.bytes, sha256: HEXLOWER.encode(&self.hasher.finalize()) })
     }
 }
 
@@ -355,11 +356,7 @@ fn listed(backup: &Backup) -> Vec<u8> {
 }
 
 fn sha256(bytes: &[u8]) -> String {
-    hex(&Sha256::digest(bytes))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
 /// For `map_err`: names the file.

@@ -19,6 +19,7 @@ use braid_env::random;
 use braid_stream::ids::NodeId;
 use braid_stream::name::StreamName;
 use chrono::{DateTime, SecondsFormat};
+use data_encoding::HEXLOWER;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
@@ -228,7 +229,7 @@ impl AuditLog {
 
 /// How an event names the one before it: the SHA-256 of its line, in hexadecimal digits.
 pub fn hash_of(line: &str) -> String {
-    Sha256::digest(line).iter().map(|byte| format!("{byte:02x}")).collect()
+    HEXLOWER.encode(&Sha256::digest(line))
 }
 
 #[cfg(test)]

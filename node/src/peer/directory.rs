@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 
 use braid_stream::ids::NodeId;
 use braid_transport::OtherEnd;
+use data_encoding::HEXLOWER;
 
 use super::dial::Dialer;
 
@@ -148,7 +149,7 @@ impl Directory {
 /// Lowercase hexadecimal, for messages. Only the first 16 bytes are shown, so that an overlong id is not sent back in
 /// full.
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().take(16).map(|b| format!("{b:02x}")).collect()
+    HEXLOWER.encode(&bytes[..bytes.len().min(16)])
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 
 use braid_stream::catalog::TokenKey;
 use braid_stream::limits::ITERATOR_MS_MAX;
+use data_encoding::HEXLOWER;
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
@@ -80,13 +81,12 @@ impl Page {
     pub fn encode(&self, key: &TokenKey, now_ms: u64) -> String {
         let body = postcard::to_stdvec(&(now_ms, self)).expect("encoding into memory cannot fail");
         let mac = mac(key, &body).finalize().into_bytes();
-        let bytes = [VERSION].iter().chain(&mac[..MAC]).chain(&body);
-        bytes.map(|byte| format!("{byte:02x}")).collect()
+        HEXLOWER.encode(&[&[VERSION], &mac[..MAC], &body].concat())
     }
 
     /// Decodes a token; checks its MAC and its age.
     pub fn decode(text: &str, key: &TokenKey, now_ms: u64) -> Result<Page, PageTokenError> {
-        let bytes = from_hex(text).ok_or(PageTokenError::Invalid)?;
+        let bytes = HEXLOWER.decode(text.as_bytes()).map_err(|_| PageTokenError::Invalid)?;
         let Some((&VERSION, rest)) = bytes.split_first() else { return Err(PageTokenError::Invalid) };
         let Some((given, body)) = rest.split_at_checked(MAC) else { return Err(PageTokenError::Invalid) };
         mac(key, body).verify_truncated_left(given).map_err(|_| PageTokenError::Invalid)?;
@@ -104,19 +104,6 @@ fn mac(key: &TokenKey, body: &[u8]) -> Hmac<Sha256> {
     mac.update(b"braid page token\0");
     mac.update(body);
     mac
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        _ => None,
-    };
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }
 
 #[cfg(test)]

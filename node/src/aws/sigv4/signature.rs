@@ -10,8 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
 use hmac::{Hmac, KeyInit, Mac};
 use http::request::Parts;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use sha2::{Digest, Sha256};
 
 use crate::aws::wire::fault::{Fault, FaultKind};
@@ -145,9 +147,9 @@ impl Signature {
             return refused(format!("'{name}' must be a 'SignedHeader' in the AWS Authorization."));
         }
         let scope = format!("{}/{}/{}/aws4_request", self.day, self.region, self.service);
-        let canonical = hex(&Sha256::digest(self.canonical(head, body)));
+        let canonical = HEX.encode(&Sha256::digest(self.canonical(head, body)));
         let to_sign = format!("{ALGORITHM}\n{}\n{scope}\n{canonical}", self.date);
-        let given = from_hex(&self.value).unwrap_or_default();
+        let given = HEX.decode(self.value.as_bytes()).unwrap_or_default();
         let mac = [self.day.as_str(), &self.region, &self.service, "aws4_request"]
             .iter()
             .fold(mac(format!("AWS4{secret}").as_bytes()), |key, part| {
@@ -181,7 +183,7 @@ impl Signature {
         let query: Vec<String> = pairs.into_iter().map(|(name, value)| format!("{name}={value}")).collect();
         let headers: String = self.signed_headers.split(';').map(|it| format!("{it}:{}\n", value(head, it))).collect();
         let (method, query) = (&head.method, query.join("&"));
-        format!("{method}\n{path}\n{query}\n{headers}\n{}\n{}", self.signed_headers, hex(&Sha256::digest(body)))
+        format!("{method}\n{path}\n{query}\n{headers}\n{}\n{}", self.signed_headers, HEX.encode(&Sha256::digest(body)))
     }
 }
 
@@ -208,45 +210,17 @@ pub fn parameters(text: &str) -> BTreeMap<String, String> {
 }
 
 fn decode(text: &str) -> String {
-    let mut out = Vec::with_capacity(text.len());
-    let mut rest = text.as_bytes();
-    while let Some((&byte, after)) = rest.split_first() {
-        let digits = after.get(..2).filter(|_| byte == b'%');
-        match digits.and_then(|it| from_hex(std::str::from_utf8(it).ok()?)) {
-            Some(decoded) => {
-                out.extend(decoded);
-                rest = &after[2..];
-            }
-            None => {
-                out.push(byte);
-                rest = after;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 fn encode(text: &str) -> String {
-    let plain = |it: u8| it.is_ascii_alphanumeric() || matches!(it, b'-' | b'_' | b'.' | b'~');
-    let each = text.bytes().map(|it| if plain(it) { char::from(it).to_string() } else { format!("%{it:02X}") });
-    each.collect()
+    /// All but the unreserved characters of RFC 3986.
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 fn mac(key: &[u8]) -> Hmac<Sha256> {
     Hmac::<Sha256>::new_from_slice(key).expect("hmac takes keys of any length")
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    if !rest.is_empty() {
-        return None;
-    }
-    pairs.iter().map(|[high, low]| u8::try_from(digit(*high)? << 4 | digit(*low)?).ok()).collect()
 }
 
 /// A caller's text, shortened for a message.
@@ -313,7 +287,7 @@ mod tests {
                     .unwrap()
                     .contains("correct service")
             );
-            let canonical = hex(&Sha256::digest(signature.canonical(&head, b"")));
+            let canonical = HEX.encode(&Sha256::digest(signature.canonical(&head, b"")));
             signature.service = "service".into();
             let scope = "20150830/us-east-1/service/aws4_request";
             let to_sign = format!("{ALGORITHM}\n20150830T123600Z\n{scope}\n{canonical}");
@@ -322,7 +296,7 @@ mod tests {
                 .fold(format!("AWS4{SECRET}").into_bytes(), |key, part| {
                     mac(&key).chain_update(part).finalize().into_bytes().to_vec()
                 });
-            assert_eq!(hex(&mac(&key).chain_update(to_sign).finalize().into_bytes()), value);
+            assert_eq!(HEX.encode(&mac(&key).chain_update(to_sign).finalize().into_bytes()), value);
         }
     }
 
