@@ -48,7 +48,6 @@ INVENTIONS = {
     "test_kinesis::test_put_records": NUMBERS,
     "test_kinesis::test_get_records_after_sequence_number": NUMBERS,
     "test_kinesis::test_get_records_latest": "LATEST with a StartingSequenceNumber is refused by the service",
-    "test_kinesis::test_get_records_at_very_new_timestamp": "a time in the future is refused by the service",
     "test_kinesis::test_invalid_shard_iterator_type": "an enumeration of the model: a ValidationException",
     "test_kinesis::test_merge_shards_invalid_arg": "moto's message is the shard's name; the service's is a sentence",
     "test_kinesis_boto3::test_list_shards_paging": "the model: no StreamName beside a NextToken",

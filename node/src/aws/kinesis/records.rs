@@ -27,7 +27,7 @@ use crate::read::StoredRecord;
 
 /// How far an iterator's time may be ahead of the cluster's clock. Flink asks for LATEST as AT_TIMESTAMP of its own present,
 /// and even synchronized clocks differ by milliseconds. Such an iterator begins with the next record.
-const CLIENT_AHEAD_MS_MAX: u64 = 1_000;
+const CLIENT_AHEAD_MS_MAX: u64 = 2_000;
 
 impl KinesisCall<'_> {
     pub(super) async fn put_record(&self, mut input: Structure) -> Result<Structure, Fault> {
