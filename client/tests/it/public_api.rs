@@ -44,12 +44,31 @@ fn items(folder: &Path, found: &mut Vec<Item>) {
             let items = syn::parse_file(&std::fs::read_to_string(path).unwrap()).unwrap().items;
             // A private type may have the name of an exported one.
             let private: BTreeSet<String> = types(&items, false).collect();
-            found.extend(items.into_iter().filter(|item| match item {
+            found.extend(items.into_iter().flat_map(expand_error_derive).filter(|item| match item {
                 Item::Impl(it) => !is_of(&it.self_ty, &private),
                 _ => true,
             }));
         }
     }
+}
+
+/// Replaces `#[derive(thiserror::Error)]` with the impls that it stands for: users see no difference.
+fn expand_error_derive(mut item: Item) -> Vec<Item> {
+    let (attributes, name) = match &mut item {
+        Item::Struct(one) => (&mut one.attrs, one.ident.to_string()),
+        Item::Enum(one) => (&mut one.attrs, one.ident.to_string()),
+        _ => return vec![item],
+    };
+    for attribute in attributes {
+        if let syn::Meta::List(list) = &mut attribute.meta
+            && let Some(others) = list.tokens.to_string().strip_suffix(", thiserror :: Error")
+        {
+            list.tokens = syn::parse_str(others).unwrap();
+            let implement = |path: &str| syn::parse_str(&format!("impl {path} for {name} {{}}")).unwrap();
+            return vec![item, implement("fmt::Display"), implement("std::error::Error")];
+        }
+    }
+    vec![item]
 }
 
 /// The names of the types among `items` that are public, or of those that are not.
