@@ -240,7 +240,7 @@ async fn a_stream_has_one_writer_if_its_operator_says_so() {
     assert!(code == Some(4) && why.contains("from producer billing only"), "{code:?}: {why}");
     let (code, why) = refused(&cluster, &["put", "ledger", "--file", "Cargo.toml", "--producer", "other"]);
     assert!(code == Some(4) && why.contains("from producer billing only") && why.contains("--any-producer"), "{why}");
-    json(&cluster, &["put", "ledger", "--file", "Cargo.toml", "--key", "alice", "--producer", "billing"]);
+    json(&cluster, &["put", "ledger", "--file", "Cargo.toml", "--raw", "--key", "alice", "--producer", "billing"]);
     json(&cluster, &["stream", "update", "ledger", "--any-producer"]);
     json(&cluster, &["put", "ledger", "3", "--key", "alice"]);
 

@@ -913,10 +913,10 @@ def signatures(endpoints):
         shared["Condition"] = {operator: {key: value}}
         owner.put_resource_policy(ResourceARN=consumer, Policy=json.dumps({"Statement": [shared]}))
         let_in("describe_stream_consumer", is_in, ConsumerARN=consumer)
-    shared["Condition"] = {"Bool": {"aws:SecureTransport": "true"}}
+    shared["Condition"] = {"Null": {"aws:SecureTransport": "true"}}
     policy = json.dumps({"Statement": [shared]})
     text = refused("InvalidArgumentException", owner.put_resource_policy, ResourceARN=arn, Policy=policy)
-    assert '"Bool" is not known' in text, text
+    assert '"Null" is not known' in text, text
 
     # A node reads the file again when it changes. If the file is broken, the last good one stays in force.
     path = os.environ["CREDENTIALS"]

@@ -22,7 +22,8 @@ use crate::units::time::{age_text, parse_limit, utc};
 /// The nodes must ask for access keys, and share a cluster key: `braid cluster init` configures both.
 ///
 /// Examples:
-///   braid access user set ann --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks
+///   braid access user set ann --stream clicks \
+///     --allow 'kinesis:Get*' --allow kinesis:ListShards
 ///   braid access key create ann > ann.key
 ///   braid access explain ann kinesis:PutRecord clicks
 #[derive(clap::Subcommand)]
@@ -80,7 +81,8 @@ pub enum UserCommand {
     /// A new user is restricted only by the options given: without any, it may do everything.
     ///
     /// Examples:
-    ///   braid access user set ann --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks
+    ///   braid access user set ann --stream clicks \
+    ///     --allow 'kinesis:Get*' --allow kinesis:ListShards
     ///   braid access user set ops --allow '*' --from 10.1.0.0/16
     ///   braid access user set ci --policy ci.json
     #[command(verbatim_doc_comment)]
@@ -117,7 +119,8 @@ pub enum KeyCommand {
     /// nobody can remove them.
     ///
     /// Example:
-    ///   braid access key limit --allow 'kinesis:Get*' --allow kinesis:ListShards --stream clicks --valid 1h
+    ///   braid access key limit --stream clicks --valid 1h \
+    ///     --allow 'kinesis:Get*' --allow kinesis:ListShards
     #[command(verbatim_doc_comment)]
     Limit {
         #[command(flatten)]
