@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
-use crate::support::calls::{Client, client, detail, entry, get, iterator, put, settle, settle_as, shards, texts};
+use crate::support::calls::{
+    Client, client, detail, entry, get, get_once, iterator, put, settle, settle_as, shards, texts,
+};
 use crate::support::{BOUND, TestCluster};
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
@@ -201,7 +203,7 @@ async fn the_sixth_read_of_a_second_is_throttled() {
     let horizon = iterator(&mut client, "s", "shardId-000000000000", Kind::TrimHorizon, "", 0).await;
     let mut refused = None;
     for _ in 0..12 {
-        if let Err(status) = get(&mut client, &horizon, 0).await {
+        if let Err(status) = get_once(&mut client, &horizon, 0).await {
             refused = Some(status);
             break;
         }
@@ -435,7 +437,7 @@ async fn whole(client: &mut Client, name: &str, shard: &str) -> (Vec<v1::Record>
     let mut records = Vec::new();
     let start = Instant::now();
     loop {
-        match get(client, &next, 0).await {
+        match get_once(client, &next, 0).await {
             Ok(page) => {
                 let at_tip = page.records.is_empty() && page.millis_behind_latest == 0;
                 records.extend(page.records);

@@ -6,7 +6,7 @@ use braid_proto::v1;
 use braid_proto::v1::ShardIteratorType as Kind;
 use tonic::Code;
 
-use crate::support::calls::{Client, client, get, iterator, put, shards};
+use crate::support::calls::{Client, client, get_once, iterator, put, shards};
 use crate::support::sentinel::create;
 use crate::support::{BOUND, TestCluster};
 
@@ -81,7 +81,7 @@ async fn a_dead_readers_lag_grows_whoever_else_reads() {
     let start = Instant::now();
     loop {
         let at_tip = iterator(&mut first, "s", SHARD, Kind::Latest, "", 0).await;
-        let _ = get(&mut first, &at_tip, 0).await; // too many reads a second are refused
+        let _ = get_once(&mut first, &at_tip, 0).await; // too many reads a second are refused
         let now = lag(&contents(&mut first).await, "dead").clone();
         if now.behind_ms >= before.behind_ms + 300 {
             assert!(now.silent_ms > before.silent_ms && now.lost_in_ms < before.lost_in_ms, "{before:?} {now:?}");

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::support::calls::{
-    Client, client, describe, detail, entry, get, iterator, put, settle, settle_as, shards, texts,
+    Client, client, describe, detail, entry, get, get_once, iterator, put, settle, settle_as, shards, texts,
 };
 use crate::support::{BOUND, TestCluster};
 use braid_proto::v1;
@@ -17,7 +17,7 @@ async fn whole(client: &mut Client, name: &str, shard: &str) -> (Vec<v1::Record>
     let mut records = Vec::new();
     let start = Instant::now();
     loop {
-        match get(client, &next, 0).await {
+        match get_once(client, &next, 0).await {
             Ok(page) => {
                 let at_tip = page.records.is_empty() && page.millis_behind_latest == 0;
                 records.extend(page.records);
@@ -138,7 +138,7 @@ async fn a_stream_is_created_with_limits_and_a_refusal_says_which_and_how_full()
         assert!((1..=200).contains(&alone.retry_after_ms) && alone.limit_used_percent >= 80, "{alone:?}");
         let at = iterator(&mut client, "s", "shardId-000000000000", Kind::TrimHorizon, "", 0).await;
         let read = loop {
-            match get(&mut client, &at, 0).await.map_err(|status| detail(&status)) {
+            match get_once(&mut client, &at, 0).await.map_err(|status| detail(&status)) {
                 // A refusal may come at the end of a second in which nothing was read.
                 Ok(_) | Err(v1::ErrorDetail { limit_used_percent: 0, .. }) => {}
                 Err(refused) => break refused,

@@ -86,7 +86,20 @@ pub async fn iterator(client: &mut Client, name: &str, shard: &str, kind: Kind, 
     client.get_shard_iterator(request).await.unwrap().into_inner().shard_iterator
 }
 
+/// Retries a throttled read, as every client does: a new leader starts with empty token buckets.
 pub async fn get(client: &mut Client, iterator: &str, limit: u32) -> Result<v1::GetRecordsResponse, Status> {
+    let start = Instant::now();
+    loop {
+        match get_once(client, iterator, limit).await {
+            Err(status) if detail(&status).reason() == v1::ErrorReason::Throttled && start.elapsed() < BOUND => {
+                braid_env::time::sleep(Duration::from_millis(50)).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+pub async fn get_once(client: &mut Client, iterator: &str, limit: u32) -> Result<v1::GetRecordsResponse, Status> {
     let request = v1::GetRecordsRequest { shard_iterator: iterator.into(), limit, ..Default::default() };
     Ok(client.get_records(request).await?.into_inner())
 }
