@@ -20,6 +20,8 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-stream", &["braid-probe"], &[]),
     ("braid-env", &[], &[]),
     ("braid-proto", &[], &[]),
+    ("braid-pipeline", &["braid-stream"], &[]),
+    ("braid-worker", &["braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),
     ("braid-log", &["braid-env", "braid-probe"], &[]),
     ("braid-transport", &["braid-env", "braid-probe"], &[]),
     (
@@ -29,13 +31,13 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "braid-node",
-        &["braid-stream", "braid-log", "braid-env", "braid-proto", "braid-transport", "braid-probe"],
+        &["braid-stream", "braid-pipeline", "braid-log", "braid-env", "braid-proto", "braid-transport", "braid-probe"],
         &["braid-client"],
     ),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
     (
         "braid-cli",
-        &["braid-backup", "braid-client", "braid-node", "braid-env", "braid-proto", "braid-stream"],
+        &["braid-backup", "braid-client", "braid-node", "braid-pipeline", "braid-env", "braid-proto", "braid-stream"],
         &["braid-jepsen"],
     ),
     ("braid-jepsen", &["braid-client", "braid-proto", "braid-stream", "braid-env"], &[]),

@@ -1,0 +1,176 @@
+//! The defaults and checks of a delivery.
+
+use std::mem::discriminant;
+
+use crate::kind::{function_name, require, sized, start, stream_name, unchanged, url, within};
+use crate::prefix::Prefix;
+use crate::schema::Schema;
+use crate::{
+    Compression, Delivery, Destination, Files, Format, Http, OpenSearch, Postgres, Rotation, Spec, SpecError,
+    Transform, Uses, limits, secret,
+};
+
+impl Spec for Delivery {
+    const KIND: &'static str = "delivery";
+
+    fn complete(&mut self, now_ms: u64) -> Result<Uses, SpecError> {
+        let mut uses = Uses {
+            source: stream_name("stream", &self.stream)?,
+            owns_source: self.direct_put,
+            start_ms: start(&mut self.start_ms, now_ms)?,
+            error_stream: None,
+            function: self.transform.as_mut().map(Transform::complete).transpose()?,
+            targets: Vec::new(),
+            secrets: Vec::new(),
+        };
+        let mut prefix = None;
+        match self.destination.as_mut().ok_or_else(|| SpecError::new("destination", "is missing"))? {
+            Destination::Files(files) => prefix = Some(files.complete(&mut uses)?),
+            Destination::Postgres(postgres) => postgres.check(&mut uses)?,
+            Destination::OpenSearch(search) => search.check(&mut uses)?,
+            Destination::Http(http) => http.check(&mut uses)?,
+        }
+        self.check_partitioning(prefix.as_ref())?;
+        for (field, files) in [("backup", &mut self.backup), ("error_files", &mut self.error_files)] {
+            let Some(files) = files else { continue };
+            let prefix = files.complete(&mut uses).map_err(|error| SpecError::new(field, error))?;
+            // These outputs have nowhere to send a record that they reject.
+            require(field, matches!(files.format(), Format::Raw | Format::Lines), "the format must be raw or lines")?;
+            let by_record = prefix.uses_fields() || prefix.uses_query() || prefix.uses_function();
+            require(field, !by_record, "the prefix can't use fields or partition keys")?;
+            require(field, field == "error_files" || !prefix.uses_error_type(), ERROR_TYPE)?;
+        }
+        let bytes = if prefix.is_some() { limits::FILE_BYTES_DEFAULT } else { limits::BATCH_BYTES_DEFAULT };
+        let bytes = *self.batch_bytes.get_or_insert(bytes);
+        within("batch_bytes", bytes, limits::BATCH_BYTES_MIN..=limits::BATCH_BYTES_MAX)?;
+        let interval_ms = *self.interval_ms.get_or_insert(limits::INTERVAL_MS_DEFAULT);
+        within("interval_ms", interval_ms, 0..=limits::INTERVAL_MS_MAX)?;
+        within("retry_ms", self.retry_ms(), 0..=limits::RETRY_MS_MAX)?;
+        sized("split", self.split(), limits::DELIMITER_BYTES_MAX)?;
+        sized("jq", &self.jq, limits::JQ_BYTES_MAX)?;
+        Ok(uses)
+    }
+
+    fn check_update(&self, old: &Delivery) -> Result<(), SpecError> {
+        unchanged("stream", &self.stream, &old.stream)?;
+        unchanged("start_ms", self.start_ms, old.start_ms)?;
+        unchanged("direct_put", self.direct_put, old.direct_put)?;
+        // These two decide what a record's id means.
+        unchanged("keep_aggregates", self.keep_aggregates, old.keep_aggregates)?;
+        unchanged("split", &self.split, &old.split)?;
+        let same = self.destination.as_ref().map(discriminant) == old.destination.as_ref().map(discriminant);
+        require("destination", same, "its type can't be changed: create another delivery")
+    }
+}
+
+const ERROR_TYPE: &str = "only the prefix of error files can use !{firehose:error-output-type}";
+
+impl Delivery {
+    fn check_partitioning(&self, prefix: Option<&Prefix>) -> Result<(), SpecError> {
+        sized("partition_query", &self.partition_query, limits::JQ_BYTES_MAX)?;
+        let paired = prefix.is_some_and(Prefix::uses_query) != self.partition_query.is_empty();
+        require("partition_query", paired, "it and !{partitionKeyFromQuery:NAME} in the prefix need each other")?;
+        let supplied = !prefix.is_some_and(Prefix::uses_function) || self.transform.is_some();
+        require("prefix", supplied, "!{partitionKeyFromLambda:NAME} needs a function")?;
+        require("prefix", !prefix.is_some_and(Prefix::uses_error_type), ERROR_TYPE)
+    }
+}
+
+impl Transform {
+    /// Returns the function's name.
+    fn complete(&mut self) -> Result<String, SpecError> {
+        let retries = *self.retries.get_or_insert(limits::TRANSFORM_RETRIES_DEFAULT);
+        within("transform.retries", retries, 0..=limits::TRANSFORM_RETRIES_MAX)?;
+        let bytes = *self.batch_bytes.get_or_insert(limits::TRANSFORM_BYTES_DEFAULT);
+        within("transform.batch_bytes", bytes, limits::BATCH_BYTES_MIN..=limits::TRANSFORM_BYTES_MAX)?;
+        let timeout_ms = *self.timeout_ms.get_or_insert(limits::TIMEOUT_MS_DEFAULT);
+        within("transform.timeout_ms", timeout_ms, 1..=limits::TRANSFORM_TIMEOUT_MS_MAX)?;
+        function_name(&self.function)
+    }
+}
+
+impl Files {
+    /// Compression and extension stay unset, so that their defaults follow a change of the format.
+    fn complete(&mut self, uses: &mut Uses) -> Result<Prefix, SpecError> {
+        let location = url("url", &self.url, &["s3", "file"])?;
+        require("url", location.query().is_none(), "must not have a query: write ? as %3F")?;
+        require("url", !self.url.contains("!{"), "expressions belong in the prefix")?;
+        if location.scheme() == "s3" {
+            require("url", location.port().is_none(), "names a bucket, not a server: give the server as the endpoint")?;
+            uses.secrets.extend([secret::S3_ACCESS_KEY_ID, secret::S3_SECRET_ACCESS_KEY]);
+        } else {
+            require("endpoint", self.endpoint.is_empty(), "applies only to s3:// URLs")?;
+            require("region", self.region.is_empty(), "applies only to s3:// URLs")?;
+        }
+        uses.targets.push(location.into());
+        if !self.endpoint.is_empty() {
+            uses.targets.push(url("endpoint", &self.endpoint, &["https", "http"])?.into());
+        }
+        require("region", self.region.len() <= 64 && made_of(&self.region, "-"), "must be at most 64 of [a-z0-9-]")?;
+        Format::try_from(self.format).map_err(|error| SpecError::new("format", error))?;
+        self.compression
+            .map(Compression::try_from)
+            .transpose()
+            .map_err(|error| SpecError::new("compression", error))?;
+        let parquet = self.format() == Format::Parquet;
+        require("compression", parquet || self.compression() != Compression::Snappy, "Snappy applies only to Parquet")?;
+        if !self.schema.is_empty() {
+            require("schema", parquet, "applies only to Parquet")?;
+            Schema::parse(&self.schema)?;
+        }
+        let extension = self.extension();
+        sized("extension", extension, limits::EXTENSION_CHARS_MAX)?;
+        let valid = extension.is_empty() || (extension.starts_with('.') && made_of(extension, "!-_.*'()"));
+        require("extension", valid, "must be a dot, followed by [a-z0-9!_.*'()-]")?;
+        Prefix::parse(self.prefix.get_or_insert_with(|| "!{timestamp:yyyy/MM/dd/HH}/".to_owned()), &self.time_zone)
+    }
+}
+
+impl Postgres {
+    fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
+        let url = url("url", &self.url, &["postgres", "postgresql"])?;
+        let whole = !url.username().is_empty() && url.path().len() > 1;
+        require("url", whole, "must name a user and a database: postgres://USER@HOST/DATABASE")?;
+        let modes = ["disable", "prefer", "require", "verify-full"];
+        let known = url.query_pairs().all(|(key, value)| key == "sslmode" && modes.contains(&&*value));
+        require("url", known, format!("its only parameter is sslmode: {}", modes.join(", ")))?;
+        require("table", !self.table.is_empty(), "is missing")?;
+        for (field, name) in [("table", &self.table), ("schema", &self.schema), ("column", &self.column)] {
+            sized(field, name, limits::IDENTIFIER_BYTES_MAX)?;
+            require(field, !name.contains('\0'), "has a NUL character")?;
+        }
+        uses.targets.push(url.into());
+        uses.secrets.push(secret::PASSWORD);
+        Ok(())
+    }
+}
+
+impl OpenSearch {
+    fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
+        let url = url("url", &self.url, &["https", "http"])?;
+        require("url", url.query().is_none(), "must not have a query")?;
+        sized("index", &self.index, limits::INDEX_CHARS_MAX)?;
+        let valid = self.index.starts_with(char::is_alphanumeric) && made_of(&self.index, "._-");
+        require("index", valid, "must be a lowercase letter or a digit, followed by [a-z0-9._-]")?;
+        Rotation::try_from(self.rotation).map_err(|error| SpecError::new("rotation", error))?;
+        require("user", !self.user.contains(':'), "must not have a colon")?;
+        uses.targets.push(url.into());
+        uses.secrets.extend((!self.user.is_empty()).then_some(secret::PASSWORD));
+        Ok(())
+    }
+}
+
+impl Http {
+    fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
+        within("attributes", self.attributes.len(), 0..=limits::ATTRIBUTES_MAX)?;
+        require("attributes", !self.attributes.contains_key(""), "a name is empty")?;
+        uses.targets.push(url("url", &self.url, &["https", "http"])?.into());
+        uses.secrets.push(secret::TOKEN);
+        Ok(())
+    }
+}
+
+/// Whether the text has only lowercase letters, digits and these `others`.
+fn made_of(text: &str, others: &str) -> bool {
+    text.chars().all(|character| matches!(character, 'a'..='z' | '0'..='9') || others.contains(character))
+}

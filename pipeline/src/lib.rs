@@ -1,0 +1,28 @@
+//! The specs of deliveries and triggers: their defaults, limits and checks, and the formats that workers store.
+//!
+//! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
+//! so end a struct literal with `..Default::default()`.
+
+mod delivery;
+mod failure;
+mod kind;
+pub mod limits;
+pub mod pattern;
+pub mod prefix;
+pub mod schema;
+pub mod secret;
+mod trigger;
+
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/braid.pipeline.v1.rs"));
+}
+
+pub use failure::Failure;
+pub use generated::delivery::Destination;
+pub use generated::trigger::Handler;
+pub use generated::{
+    Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, Postgres, Progress,
+    Rotation, Transform, Trigger,
+};
+pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
+pub use prost::Message;

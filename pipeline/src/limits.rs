@@ -1,0 +1,39 @@
+//! The limits and defaults of specs. Most are those of Firehose and Lambda.
+
+use braid_stream::limits::{HOUR_MS, KIB, MIB};
+
+pub const INTERVAL_MS_DEFAULT: u64 = 10_000;
+pub const INTERVAL_MS_MAX: u64 = 900_000;
+pub const BATCH_BYTES_DEFAULT: u64 = 5 * MIB;
+/// Query engines prefer large files.
+pub const FILE_BYTES_DEFAULT: u64 = 64 * MIB;
+pub const BATCH_BYTES_MIN: u64 = KIB;
+pub const BATCH_BYTES_MAX: u64 = 128 * MIB;
+pub const RETRY_MS_MAX: u64 = 2 * HOUR_MS;
+pub const URL_BYTES_MAX: usize = 1_000;
+pub const JQ_BYTES_MAX: usize = 5_120;
+pub const DELIMITER_BYTES_MAX: usize = 64;
+pub const FUNCTION_NAME_CHARS_MAX: usize = 64;
+/// PostgreSQL would cut a longer name without an error.
+pub const IDENTIFIER_BYTES_MAX: usize = 63;
+pub const INDEX_CHARS_MAX: usize = 80;
+pub const EXTENSION_CHARS_MAX: usize = 128;
+pub const ATTRIBUTES_MAX: usize = 50;
+
+pub const TRANSFORM_RETRIES_DEFAULT: u32 = 3;
+pub const TRANSFORM_RETRIES_MAX: u32 = 300;
+pub const TRANSFORM_BYTES_DEFAULT: u64 = MIB;
+pub const TRANSFORM_BYTES_MAX: u64 = 3 * MIB;
+pub const TRANSFORM_TIMEOUT_MS_MAX: u64 = 300_000;
+
+pub const TIMEOUT_MS_DEFAULT: u64 = 60_000;
+pub const TIMEOUT_MS_MAX: u64 = 900_000;
+/// Of an event, and of a handler's response.
+pub const PAYLOAD_BYTES_MAX: u64 = 6 * MIB;
+pub const EVENT_RECORDS_DEFAULT: u32 = 100;
+pub const EVENT_RECORDS_MAX: u32 = 10_000;
+pub const WINDOW_MS_MAX: u64 = 300_000;
+pub const FILTERS_MAX: usize = 5;
+pub const PARALLELISM_MAX: u32 = 10;
+pub const RETRIES_MAX: u32 = 10_000;
+pub const AGE_MS_MAX: u64 = 168 * HOUR_MS;

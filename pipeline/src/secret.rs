@@ -1,0 +1,8 @@
+//! The names of a resource's secrets. They travel beside its spec, and only workers get them back.
+
+pub const S3_ACCESS_KEY_ID: &str = "s3_access_key_id";
+pub const S3_SECRET_ACCESS_KEY: &str = "s3_secret_access_key";
+/// Of a PostgreSQL or OpenSearch user.
+pub const PASSWORD: &str = "password";
+/// An HTTP endpoint's access key, or a webhook's bearer token.
+pub const TOKEN: &str = "token";
