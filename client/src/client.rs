@@ -12,6 +12,7 @@ use braid_env::text;
 use braid_transport::{Channel, ClientTls};
 
 use crate::access_key::AccessKey;
+use crate::admin::workers::AssignmentCache;
 use crate::caller::{Caller, ClientOptions};
 use crate::error::{Error, ErrorKind};
 
@@ -38,6 +39,7 @@ const LOCAL: &str = "127.0.0.1:4570,127.0.0.1:4571,127.0.0.1:4572";
 #[derive(Clone)]
 pub struct Client {
     pub(crate) caller: Caller,
+    pub(crate) assignments: AssignmentCache,
 }
 
 impl Client {
@@ -73,12 +75,12 @@ impl Client {
         // A node that gives a reason has answered.
         let silent = |e: Error| if e.reason().is_none() { e.context("no endpoint answered") } else { e };
         caller.bounded().reach().await.map_err(silent)?;
-        Ok(Client { caller })
+        Ok(Client { caller, assignments: AssignmentCache::default() })
     }
 
     /// A client for an operation of several calls, which share one `call_timeout`.
     pub(crate) fn bounded(&self) -> Client {
-        Client { caller: self.caller.bounded() }
+        Client { caller: self.caller.bounded(), assignments: self.assignments.clone() }
     }
 
     /// The client's settings.

@@ -173,6 +173,7 @@ impl ErrorKind {
             | Reason::NodeNotFound
             | Reason::ConsumerNotFound
             | Reason::UserNotFound
+            | Reason::ResourceNotFound
             | Reason::PolicyNotFound => ErrorKind::NotFound,
             Reason::Throttled => ErrorKind::Throttled,
             Reason::Overloaded
@@ -186,6 +187,9 @@ impl ErrorKind {
             Reason::StreamExists
             | Reason::NoStreamKey
             | Reason::MemberFenced
+            | Reason::ResourceExists
+            | Reason::VersionConflict
+            | Reason::StreamInUse
             | Reason::ProducerFenced
             | Reason::ProducerForgotten
             | Reason::NumberPassed

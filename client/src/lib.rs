@@ -53,11 +53,13 @@ pub use admin::cluster::{
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 pub use admin::copies::{CatalogCopy, LogCopy, LogPosition};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
+pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};
 pub use admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 pub use admin::streams::{
     AutoscaleBounds, LimitSettings, RegisteredConsumer, Scaling, ShardLimits, StreamDescription, StreamMode,
     StreamSettings, StreamStatus,
 };
+pub use admin::workers::{Assignment, WorkerReport};
 pub use braid_stream::hash::{HashKeyError, HashRangeError};
 pub use braid_stream::ids::ShardIdError;
 pub use braid_stream::sequence::SequenceNumberError;

@@ -473,6 +473,16 @@ impl Braid for Node {
         transfer_leader TransferLeaderRequest TransferLeaderResponse;
         read_catalog ReadCatalogRequest ReadCatalogResponse;
         read_log ReadLogRequest ReadLogResponse;
+        create_resource CreateResourceRequest CreateResourceResponse;
+        update_resource UpdateResourceRequest UpdateResourceResponse;
+        describe_resource DescribeResourceRequest DescribeResourceResponse;
+        list_resources ListResourcesRequest ListResourcesResponse;
+        pause_resource PauseResourceRequest PauseResourceResponse;
+        resume_resource ResumeResourceRequest ResumeResourceResponse;
+        delete_resource DeleteResourceRequest DeleteResourceResponse;
+        change_resource_tags ChangeResourceTagsRequest ChangeResourceTagsResponse;
+        store_resource_state StoreResourceStateRequest StoreResourceStateResponse;
+        worker_heartbeat WorkerHeartbeatRequest WorkerHeartbeatResponse;
     }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! Not here: errors (`caller/failure.rs`), and what a record's result means for the producer (`producer/run.rs`).
 
+mod resources;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -14,6 +16,7 @@ use braid_env::time::{from_unix_ms, unix_ms};
 use braid_proto::v1;
 use braid_stream::{GroupId, HashKey, HashRange, NodeId, SequenceNumber};
 
+pub(crate) use self::resources::{assignment, resource, secrets, to_worker_report};
 use crate::admin::access::{User, UserKey};
 use crate::admin::cluster::{
     ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, NewNode, NodeDebug,

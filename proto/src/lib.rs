@@ -10,6 +10,12 @@ pub mod codec;
 /// The public API: service `braid.v1.Braid`.
 pub mod v1 {
     tonic::include_proto!("braid.v1");
+
+    impl std::fmt::Debug for ResourceSecret {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.debug_struct("ResourceSecret").field("name", &self.name).finish_non_exhaustive()
+        }
+    }
 }
 
 /// Node to node: service `braid.peer.v1.Peer`. Not for clients.

@@ -155,6 +155,27 @@ pub const GROUP_MEMBERS_MAX: usize = 2 * GROUP_LEASES_MAX;
 /// Former members whose names a consumer group remembers, so that an older process stays fenced after the newer one has left.
 pub const GROUP_FORMER_MEMBERS_KEPT: usize = 64;
 
+/// Deliveries, triggers and channels in a cluster. Each has up to two consumer groups, which leaves half of those to users.
+pub const RESOURCES_MAX: usize = 250;
+/// A resource's encoded spec. It is in every node's memory, and in every checkpoint of the catalog.
+pub const RESOURCE_SPEC_BYTES_MAX: usize = 96 << 10;
+/// The state that a resource's workers share, such as an inferred schema.
+pub const RESOURCE_STATE_BYTES_MAX: usize = 64 << 10;
+/// One secret of a resource, as for the access key of Firehose's HTTP endpoints.
+pub const SECRET_BYTES_MAX: usize = 4_096;
+/// Secrets of one resource.
+pub const SECRETS_MAX: usize = 8;
+/// The token by which the cluster recognizes a retried create or update of a resource.
+pub const REQUEST_TOKEN_BYTES_MAX: usize = 64;
+/// Workers of a cluster. One node keeps their reports in memory.
+pub const WORKERS_MAX: usize = 100;
+/// A worker's name.
+pub const WORKER_NAME_BYTES_MAX: usize = 128;
+/// A worker's reason for waiting.
+pub const WAITING_BYTES_MAX: usize = 1_000;
+/// How long a worker's reports last without a heartbeat: as long as its leases.
+pub const WORKER_REPORT_MS: u64 = 10_000;
+
 /// How long a group remembers a dropped stream, in group time, so that a delayed `OpenShards` cannot bring it back. No
 /// proposal is delayed for nearly as long.
 pub const DROPPED_MS: u64 = 24 * HOUR_MS;

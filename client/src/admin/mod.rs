@@ -8,8 +8,10 @@ pub(crate) mod cluster;
 pub(crate) mod contents;
 pub(crate) mod copies;
 pub(crate) mod groups;
+pub(crate) mod resources;
 pub(crate) mod shards;
 pub(crate) mod streams;
+pub(crate) mod workers;
 
 use std::future::Future;
 

@@ -114,6 +114,14 @@ reasons! {
     NotTheProducer,
     /// A newer process has joined the consumer group under this member's name.
     MemberFenced,
+    /// No resource of this kind has this name.
+    ResourceNotFound,
+    /// A resource of this kind already has this name.
+    ResourceExists,
+    /// The resource has another version than the update was for. Nothing was changed.
+    VersionConflict,
+    /// A resource uses the stream. Delete the resource first.
+    StreamInUse,
 }
 
 impl fmt::Display for Reason {

@@ -444,6 +444,10 @@ pub(super) fn is_passing(reason: Reason) -> bool {
         | Reason::UserNotFound
         | Reason::NoStreamKey
         | Reason::MemberFenced
+        | Reason::ResourceNotFound
+        | Reason::ResourceExists
+        | Reason::VersionConflict
+        | Reason::StreamInUse
         | Reason::ProducerFenced
         | Reason::ProducerForgotten
         | Reason::NumberPassed

@@ -112,6 +112,16 @@ macro_rules! calls {
         #[tonic::async_trait]
         impl Braid for Api {
             type SubscribeToShardStream = Told;
+            async fn create_resource(&self, _: Request<v1::CreateResourceRequest>) -> Result<Response<v1::CreateResourceResponse>, Status> { Err(Status::unimplemented("CreateResource")) }
+            async fn update_resource(&self, _: Request<v1::UpdateResourceRequest>) -> Result<Response<v1::UpdateResourceResponse>, Status> { Err(Status::unimplemented("UpdateResource")) }
+            async fn describe_resource(&self, _: Request<v1::DescribeResourceRequest>) -> Result<Response<v1::DescribeResourceResponse>, Status> { Err(Status::unimplemented("DescribeResource")) }
+            async fn list_resources(&self, _: Request<v1::ListResourcesRequest>) -> Result<Response<v1::ListResourcesResponse>, Status> { Err(Status::unimplemented("ListResources")) }
+            async fn pause_resource(&self, _: Request<v1::PauseResourceRequest>) -> Result<Response<v1::PauseResourceResponse>, Status> { Err(Status::unimplemented("PauseResource")) }
+            async fn resume_resource(&self, _: Request<v1::ResumeResourceRequest>) -> Result<Response<v1::ResumeResourceResponse>, Status> { Err(Status::unimplemented("ResumeResource")) }
+            async fn delete_resource(&self, _: Request<v1::DeleteResourceRequest>) -> Result<Response<v1::DeleteResourceResponse>, Status> { Err(Status::unimplemented("DeleteResource")) }
+            async fn change_resource_tags(&self, _: Request<v1::ChangeResourceTagsRequest>) -> Result<Response<v1::ChangeResourceTagsResponse>, Status> { Err(Status::unimplemented("ChangeResourceTags")) }
+            async fn store_resource_state(&self, _: Request<v1::StoreResourceStateRequest>) -> Result<Response<v1::StoreResourceStateResponse>, Status> { Err(Status::unimplemented("StoreResourceState")) }
+            async fn worker_heartbeat(&self, _: Request<v1::WorkerHeartbeatRequest>) -> Result<Response<v1::WorkerHeartbeatResponse>, Status> { Err(Status::unimplemented("WorkerHeartbeat")) }
 
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<$response>, Status> {
                 let audited = None $(.or(Some($audited as fn(&$response) -> Parameters)))?;
