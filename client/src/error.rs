@@ -187,6 +187,7 @@ impl ErrorKind {
             Reason::StreamExists
             | Reason::NoStreamKey
             | Reason::MemberFenced
+            | Reason::LeaseLost
             | Reason::ResourceExists
             | Reason::VersionConflict
             | Reason::StreamInUse

@@ -14,6 +14,8 @@
 //!
 //! Deliberately absent: who gets which shard. The cluster decides that. `transform.rs` stores what is made of the records.
 
+mod leases;
+mod member;
 mod transform;
 mod worker;
 
@@ -33,11 +35,16 @@ use crate::admin::shards::ShardId;
 use crate::client::Client;
 use crate::consumer::{ConsumerOptions, Event, Item, Out, Position, ShardRecords};
 use crate::error::{Error, ErrorKind};
-use crate::options::{refused, setters, within};
+use crate::options::{setters, within};
 use crate::stream::StreamHandle;
+pub use leases::{Leases, ShardLease, ShardReader};
+use member::Member;
 use worker::{FETCHES, Worker};
 
-/// Settings of a [`GroupConsumer`]. Each field has a method of the same name, for chains.
+/// The default of [`GroupOptions::max_poll_records`].
+const POLL_RECORDS: u32 = 1_000;
+
+/// Settings of a [`GroupConsumer`] or of [`Leases`]. Each field has a method of the same name, for chains.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct GroupOptions {
@@ -66,7 +73,7 @@ impl Default for GroupOptions {
             start: Position::TrimHorizon,
             session: Duration::from_secs(15),
             manual: false,
-            max_poll_records: 1_000,
+            max_poll_records: POLL_RECORDS,
             deaggregate: false,
         }
     }
@@ -215,9 +222,8 @@ const BUFFERED: usize = 4;
 
 impl GroupConsumer {
     async fn join(client: Client, stream: &str, group: &str, options: GroupOptions) -> Result<GroupConsumer, Error> {
-        if let Position::AtSequence(_) | Position::AfterSequence(_) = options.start {
-            return Err(refused("start", options.start, "TrimHorizon, Latest or AtTimestamp".to_owned()));
-        }
+        let member = Member::new(client, stream, group, options)?;
+        let options = &member.options;
         let mut reading = ConsumerOptions::default().retry_forever().max_poll_records(options.max_poll_records);
         // What counts is what is processed, and the cluster knows that.
         reading.name = String::new();
@@ -238,17 +244,14 @@ impl GroupConsumer {
         let shared = Arc::new(Shared { state: Mutex::new(state), news });
         let (out, items) = Out::new(BUFFERED, None);
         let mut worker = Worker {
-            client,
-            stream: Arc::from(stream),
-            group: group.to_owned(),
-            options,
+            member,
             reading: Arc::new(reading),
             fetches: Arc::new(Semaphore::new(FETCHES)),
             shared: shared.clone(),
             out,
         };
         let next = worker.beat().await?;
-        let of = (group.to_owned(), worker.stream.clone());
+        let of = (group.to_owned(), worker.member.stream.clone());
         let worker = task::spawn(worker.run(woken, next));
         Ok(GroupConsumer {
             items,

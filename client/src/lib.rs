@@ -69,7 +69,7 @@ pub use caller::{ClientOptions, Reason};
 pub use client::{Client, ClientBuilder};
 pub use consumer::{Checkpoint, Consumer, ConsumerOptions, Event, Position, Record, ShardRecords};
 pub use error::{Error, ErrorKind};
-pub use group::{GroupConsumer, GroupOptions};
+pub use group::{GroupConsumer, GroupOptions, Leases, ShardLease, ShardReader};
 pub use producer::{Ack, Import, Permit, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, Summary};
 pub use stream::StreamHandle;
 

@@ -307,6 +307,14 @@ macro_rules! absent {
 #[tonic::async_trait]
 impl Braid for Node {
     type SubscribeToShardStream = stream::Empty<Result<v1::SubscribeToShardEvent, Status>>;
+    type WatchShardsStream = tonic::codegen::BoxStream<v1::WatchShardsEvent>;
+
+    async fn watch_shards(
+        &self,
+        _: Request<v1::WatchShardsRequest>,
+    ) -> Result<Response<Self::WatchShardsStream>, Status> {
+        Err(refuse(Reason::Unsupported, "the fake cluster has no call watch_shards"))
+    }
 
     async fn node_status(&self, _: Request<v1::NodeStatusRequest>) -> Answer<v1::NodeStatusResponse> {
         let client_address = self.address.to_string();
@@ -454,6 +462,8 @@ impl Braid for Node {
         explain_access ExplainAccessRequest ExplainAccessResponse;
         change_attributes ChangeAttributesRequest ChangeAttributesResponse;
         consumer_group_heartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;
+        commit_lease CommitLeaseRequest CommitLeaseResponse;
+        fetch_records FetchRecordsRequest FetchRecordsResponse;
         describe_consumer_groups DescribeConsumerGroupsRequest DescribeConsumerGroupsResponse;
         change_consumer_group ChangeConsumerGroupRequest ChangeConsumerGroupResponse;
         describe_attributes DescribeAttributesRequest DescribeAttributesResponse;

@@ -359,6 +359,7 @@ pub(crate) fn consumer_group(it: v1::ConsumerGroupDescription) -> Result<Consume
             member: present(it.member),
             processed: sequence_number(&it.sequence_number)?,
             finished: it.finished,
+            metadata: it.metadata,
         })
     };
     let shards = it.shards.into_iter().map(shard).collect::<Result<_, Unreadable>>()?;

@@ -214,6 +214,8 @@ bugs! {
         "a program that transforms a stream, is interrupted, and goes on as the same member";
     MemberNotFenced "member-not-fenced" Apply "an older process keeps its member name when a newer one joins",
         "two live members of a consumer group with one name";
+    CommitNotFenced "commit-not-fenced" Apply "a commit is stored although its lease has ended",
+        "a holder of a lease that commits after another member has got the shard";
     ProcessedAgain "processed-again" Read
         "a member that gave up a shard, and gets it back, processes again what it could not report",
         "a member of a consumer group that is cut off for longer than its session, and alone";

@@ -10,6 +10,7 @@
 //!
 //! Not here: who is alive. The leader of the group that has this state knows it, and says so to [`plan`].
 
+mod commits;
 mod incarnations;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,10 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ids::{ShardId, StreamId};
 use crate::level::Level;
-use crate::limits::{CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX};
+use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX, GROUP_METADATA_BYTES_MAX};
 use crate::name::{ConsumerName, MemberName};
 use crate::sequence::SequenceNumber;
+pub use commits::{Commit, Commits};
 pub use incarnations::{Incarnations, Join};
 
 /// Where a consumer group begins to read.
@@ -84,6 +86,9 @@ pub struct ConsumerGroups {
     /// A section of its own, too.
     #[serde(skip)]
     pub(crate) incarnations: Incarnations,
+    /// A section of its own, too.
+    #[serde(skip)]
+    pub(crate) commits: Commits,
 }
 
 /// For how many hours leaders have seen a consumer group without members. A group that has some is not in it.
@@ -120,6 +125,8 @@ pub enum Change {
     IssueIncarnation { member: MemberName },
     /// Fences the older processes of a member.
     Join(Join),
+    /// Stores a shard's position and metadata, if the member holds its lease.
+    Commit(Commit),
 }
 
 impl Change {
@@ -127,7 +134,7 @@ impl Change {
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(crate) fn level(&self) -> Level {
         match self {
-            Change::IssueIncarnation { .. } | Change::Join(_) => Level::FENCING,
+            Change::IssueIncarnation { .. } | Change::Join(_) | Change::Commit(_) => Level::FENCING,
             Change::Idle { .. } | Change::Expire { .. } | Change::GoOn { .. } => Level::ONLY_PRODUCERS,
             Change::Delete
             | Change::Create { .. }
@@ -174,6 +181,19 @@ pub enum ConsumerGroupRefused {
     TooManyMembers {
         most: usize,
     },
+    /// The member does not hold the shard under the commit's epoch.
+    LeaseLost {
+        shard: u32,
+    },
+    /// The shard has a later commit or position.
+    StaleCommit {
+        shard: u32,
+    },
+    /// The commit would raise the metadata to these totals.
+    TooMuchMetadata {
+        group_bytes: usize,
+        cluster_bytes: usize,
+    },
 }
 
 impl fmt::Display for ConsumerGroupRefused {
@@ -189,6 +209,15 @@ impl fmt::Display for ConsumerGroupRefused {
                  each process its own member name"
             ),
             ConsumerGroupRefused::TooManyMembers { most } => write!(f, "the consumer group has {most} members already"),
+            ConsumerGroupRefused::LeaseLost { shard } => write!(f, "the lease of {} is lost", ShardId::name_of(*shard)),
+            ConsumerGroupRefused::StaleCommit { shard } => {
+                write!(f, "{} already has a later commit or position", ShardId::name_of(*shard))
+            }
+            ConsumerGroupRefused::TooMuchMetadata { group_bytes, cluster_bytes } => write!(
+                f,
+                "too much commit metadata: the consumer group would have {group_bytes} of {GROUP_METADATA_BYTES_MAX} \
+                 bytes, and the cluster {cluster_bytes} of {CLUSTER_METADATA_BYTES_MAX}"
+            ),
             ConsumerGroupRefused::Finished { shard } => {
                 let name = ShardId::name_of(*shard);
                 write!(
@@ -205,6 +234,10 @@ impl std::error::Error for ConsumerGroupRefused {}
 impl ConsumerGroups {
     pub fn get(&self, stream: StreamId, name: &ConsumerName) -> Option<&ConsumerGroup> {
         self.by_stream.get(&stream)?.get(name)
+    }
+
+    pub fn commits(&self) -> &Commits {
+        &self.commits
     }
 
     pub fn incarnations(&self) -> &Incarnations {
@@ -248,12 +281,17 @@ impl ConsumerGroups {
                     self.delete(*stream, name);
                 }
             }
-            Change::GoOn { after } => return group.go_on(*after),
+            Change::GoOn { after } => {
+                group.go_on(*after)?;
+                self.commits.remove_shards(*stream, name, &[after.shard_index]);
+            }
+            Change::Commit(commit) => return self.commits.apply(*stream, name, group, commit),
             Change::IssueIncarnation { .. } => {}
             Change::Join(join) => return self.incarnations.join(*stream, name, group, join),
             Change::Delete => self.delete(*stream, name),
             Change::Reset { start } => {
                 group.start = *start;
+                self.commits.remove_group(*stream, name);
                 // Epochs go on: the holders of before must not move the new places.
                 let next = |(shard, lease): (&u32, &Lease)| {
                     (*shard, Lease { epoch: lease.epoch + 1, holder: None, place: Place::Start })
@@ -271,6 +309,7 @@ impl ConsumerGroups {
             Change::Assign { given, forgotten } => {
                 given.iter().for_each(|it| group.give(it));
                 forgotten.iter().for_each(|shard| group.leases.remove(*shard));
+                self.commits.remove_shards(*stream, name, forgotten);
             }
         }
         Ok(())
@@ -284,12 +323,13 @@ impl ConsumerGroups {
             }
         }
         self.idle.set(stream, name, 0);
+        self.commits.remove_group(stream, name);
         self.incarnations.0.remove(&(stream, name.clone()));
     }
 
     /// All broken rules; empty if all is well.
     pub(crate) fn check(&self) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut found = self.commits.check(self);
         for (stream, names) in &self.idle.0 {
             let wrong = names.iter().filter(|(name, hours)| self.get(*stream, name).is_none() || **hours == 0);
             found.extend(

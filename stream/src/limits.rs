@@ -149,6 +149,13 @@ pub const CONSUMER_GROUPS_MAX: usize = 1_000;
 /// Shards that a consumer group reads at the same time: as many as a stream can have.
 pub const GROUP_LEASES_MAX: usize = SHARDS_PER_STREAM_MAX as usize;
 
+/// Metadata of one commit.
+pub const COMMIT_METADATA_BYTES_MAX: usize = 8 << 10;
+/// Metadata of all shards of a consumer group: its description must fit into one message.
+pub const GROUP_METADATA_BYTES_MAX: usize = 10 << 20;
+/// Metadata of all consumer groups: every checkpoint of their data group contains it.
+pub const CLUSTER_METADATA_BYTES_MAX: usize = 32 << 20;
+
 /// Member names that a consumer group remembers: one for each shard of the largest stream, and a standby for each.
 pub const GROUP_MEMBERS_MAX: usize = 2 * GROUP_LEASES_MAX;
 

@@ -4,6 +4,7 @@ use std::time::SystemTime;
 
 use braid_proto::v1;
 use braid_stream::SequenceNumber;
+use bytes::Bytes;
 
 use super::shards::ShardId;
 use crate::caller::Repeat;
@@ -38,6 +39,8 @@ pub struct ConsumerGroupShard {
     pub processed: Option<SequenceNumber>,
     /// The shard is closed, and processed to its end.
     pub finished: bool,
+    /// The metadata of the last [commit](crate::ShardLease::commit). Empty unless the group was requested by name.
+    pub metadata: Bytes,
 }
 
 impl Client {

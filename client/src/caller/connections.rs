@@ -30,6 +30,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
 pub(crate) enum Purpose {
     Calls,
     Subscriptions,
+    Watches,
 }
 
 pub(super) struct Connections {

@@ -88,6 +88,8 @@ pub(crate) struct Caller {
     shared: Arc<Shared>,
     /// The common deadline of the calls of one operation. `None`: each call has its own.
     deadline: Option<Instant>,
+    /// The Raft group whose leader is tried first.
+    group: GroupId,
 }
 
 struct Shared {
@@ -113,18 +115,23 @@ impl Caller {
         }
         let start = random::below(addresses.len() as u64) as usize;
         let shared = Shared { nodes: Nodes::new(addresses, start), connections, options };
-        Ok(Caller { shared: Arc::new(shared), deadline: None })
+        Ok(Caller { shared: Arc::new(shared), deadline: None, group: GroupId::CATALOG })
     }
 
     /// A caller for an operation of several calls: all of them together have `call_timeout` from now. If this caller
     /// already belongs to an operation, that one's deadline stays.
     pub(crate) fn bounded(&self) -> Caller {
-        Caller { shared: Arc::clone(&self.shared), deadline: Some(self.deadline()) }
+        Caller { deadline: Some(self.deadline()), ..self.clone() }
     }
 
     /// Like `bounded`, with at most `limit` for the whole operation. If there are several nodes, the first gets half of it.
     pub(crate) fn within(&self, limit: Duration) -> Caller {
-        Caller { shared: Arc::clone(&self.shared), deadline: Some(self.deadline().min(Instant::now() + limit)) }
+        Caller { deadline: Some(self.deadline().min(Instant::now() + limit)), ..self.clone() }
+    }
+
+    /// A caller for calls that the leader of `group` serves.
+    pub(crate) fn routed_to(self, group: GroupId) -> Caller {
+        Caller { group, ..self }
     }
 
     /// When a call that begins now has to end.
@@ -196,7 +203,7 @@ impl Caller {
         let mut attempt = 0;
         let mut not_done = true;
         loop {
-            let address = self.nodes().address_for(Some(GroupId::CATALOG), Instant::now());
+            let address = self.nodes().address_for(Some(self.group), Instant::now());
             let limit = self.attempt_limit(repeat, deadline);
             let failure = match self.ask_for(limit, &address, Purpose::Calls, |n| send(n, request.clone())).await {
                 Ok(answer) => return Ok(answer),
@@ -213,7 +220,7 @@ impl Caller {
                 return Err(if answered { error } else { error.context(address) });
             }
             reachable!(Mark::CallRetried);
-            self.learn_from(GroupId::CATALOG, &address, &failure);
+            self.learn_from(self.group, &address, &failure);
             if failure.leader.is_none() {
                 // This node cannot serve the call now. Another one may, and asking it costs nothing.
                 self.nodes().pass_over(&address);

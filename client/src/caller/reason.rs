@@ -114,6 +114,8 @@ reasons! {
     NotTheProducer,
     /// A newer process has joined the consumer group under this member's name.
     MemberFenced,
+    /// The member no longer holds the shard's lease.
+    LeaseLost,
     /// No resource of this kind has this name.
     ResourceNotFound,
     /// A resource of this kind already has this name.

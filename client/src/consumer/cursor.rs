@@ -8,7 +8,7 @@ use braid_stream::{Offset, SequenceNumber};
 
 use super::{Position, Record};
 
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     /// Where to resume after an interruption.
     position: Position,
     /// The offset of the next record, if known.
@@ -16,7 +16,7 @@ pub(super) struct Cursor {
 }
 
 /// Records in order, and the number of records before them that were trimmed unread.
-pub(super) struct Accepted {
+pub(crate) struct Accepted {
     pub records: Vec<Record>,
     pub missed: u64,
 }

@@ -46,9 +46,11 @@ use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
 pub use checkpoint::Checkpoint;
+pub(crate) use cursor::Cursor;
 pub(crate) use lineage::ChildShard;
 use lineage::{Lineage, Start, UnknownShard};
 pub(crate) use out::{Item, Out};
+pub(crate) use reader::SILENCE_MAX;
 use reader::{End, Reader};
 use run::Coordinator;
 
@@ -242,7 +244,7 @@ pub struct Record {
 pub struct ShardRecords {
     /// The shard.
     pub shard: ShardId,
-    /// In the shard's order. Empty only with `end_of_shard`.
+    /// In the shard's order. Empty only with `end_of_shard`, or from a [`ShardReader`](crate::ShardReader).
     pub records: Vec<Record>,
     /// The age of the newest of these records when the node answered. Zero at the tip.
     pub behind_latest: Duration,
@@ -434,7 +436,7 @@ pub(crate) async fn read_shard(
 
 impl Record {
     /// Returns the record itself or, if it is an aggregate, the records in it.
-    fn apart(self) -> Vec<Record> {
+    pub(crate) fn apart(self) -> Vec<Record> {
         // An empty aggregate, which no library writes, is returned as it is.
         let Some(parts) = aggregate::unpack(&self.data).filter(|it| !it.is_empty()) else { return vec![self] };
         let numbered = parts.into_iter().zip(0..);

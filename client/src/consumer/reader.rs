@@ -25,7 +25,7 @@ use crate::error::{Error, ErrorKind};
 use crate::wire::{self, Unreadable};
 
 /// A subscription sends a heartbeat every 5 s. After three missed ones it counts as dead.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 /// How long to poll after a node refused a subscription, because it has too many or does not support them. Then try to
 /// subscribe again.

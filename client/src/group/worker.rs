@@ -11,10 +11,10 @@ use braid_proto::v1;
 use tokio::sync::Semaphore;
 use tracing::debug;
 
-use super::{Ending, GroupOptions, Held, Lease, Progress, Shared};
+use super::member::Member;
+use super::{Ending, Held, Lease, Progress, Shared};
 use crate::admin::shards::ShardId;
-use crate::caller::{Reason, Repeat, backoff};
-use crate::client::Client;
+use crate::caller::backoff;
 use crate::consumer::{ConsumerOptions, Out, Position, read_shard};
 use crate::error::Error;
 use crate::wire;
@@ -23,10 +23,7 @@ use crate::wire;
 pub(super) const FETCHES: usize = 16;
 
 pub(super) struct Worker {
-    pub client: Client,
-    pub stream: Arc<str>,
-    pub group: String,
-    pub options: GroupOptions,
+    pub member: Member,
     pub reading: Arc<ConsumerOptions>,
     pub fetches: Arc<Semaphore>,
     pub shared: Arc<Shared>,
@@ -54,24 +51,17 @@ impl Worker {
                     (attempt, heard) = (0, Instant::now());
                     next
                 }
-                Err(error) if self.shared.lock().is_ending() && heard.elapsed() >= self.options.session => {
+                Err(error) if self.shared.lock().is_ending() && heard.elapsed() >= self.member.options.session => {
                     return debug!(%error, "the session has ended by itself");
                 }
-                // A policy may be mended within the session. After that, the member has lost its shards anyway.
-                Err(error)
-                    if !error.is_retryable()
-                        && error.certainly_not_done()
-                        && (error.reason() != Some(Reason::PermissionDenied)
-                            || self.shared.lock().is_ending()
-                            || heard.elapsed() >= self.options.session) =>
-                {
+                Err(error) if self.member.is_fatal(&error, heard.elapsed(), self.shared.lock().is_ending()) => {
                     // First, so that `next` drops the buffered batches. The shards' tasks would also keep the channel open.
                     self.shared.lock().held.clear();
                     let _ = self.out.send(Err(error)).await; // the application may be gone
                     return;
                 }
                 Err(error) => {
-                    debug!(group = self.group, %error, "a heartbeat was not answered");
+                    debug!(group = self.member.group, %error, "a heartbeat was not answered");
                     self.shared.lock().give_up_if_silent();
                     attempt += 1;
                     backoff::wait(attempt, error.retry_after(), &mut random::below)
@@ -86,11 +76,11 @@ impl Worker {
         // The application may end the member while this heartbeat is under way.
         let is_last = self.shared.lock().is_ending();
         let (mut request, said) = self.request();
-        let mut answer = self.send(request.clone()).await?;
+        let mut answer = self.member.send(request.clone()).await?;
         if answer.incarnation.is_some() {
             self.shared.lock().incarnation = answer.incarnation;
             request.incarnation = answer.incarnation;
-            answer = self.send(request).await?;
+            answer = self.member.send(request).await?;
         }
         let mut leases = Vec::new();
         for lease in answer.leases {
@@ -125,19 +115,6 @@ impl Worker {
         Ok(if may_release { Duration::ZERO } else { Duration::from_millis(answer.next_ms.into()) })
     }
 
-    async fn send(
-        &self,
-        request: v1::ConsumerGroupHeartbeatRequest,
-    ) -> Result<v1::ConsumerGroupHeartbeatResponse, Error> {
-        // A lost heartbeat is repeated soon, with newer facts. Within this time, another node is asked if one is silent: a member
-        // once stayed with a frozen node until its session was over.
-        let caller = self.client.caller.within(self.options.session / 2);
-        let answer = caller.call(Repeat::Idempotent, request, |mut node, request| async move {
-            node.consumer_group_heartbeat(request).await
-        });
-        answer.await
-    }
-
     /// The next heartbeat, and the progress in it.
     fn request(&self) -> (v1::ConsumerGroupHeartbeatRequest, Vec<(ShardId, u64, Progress)>) {
         let state = self.shared.lock();
@@ -153,18 +130,10 @@ impl Worker {
         }
         // The cluster takes them if nobody else has had the shard.
         progress.extend(state.given_up.iter().map(|(shard, (epoch, it))| said_of(*shard, *epoch, *it, false)));
-        let (kind, sequence_number, timestamp_ms) = wire::position(self.options.start);
-        let request = v1::ConsumerGroupHeartbeatRequest {
-            stream_name: self.stream.to_string(),
-            group_name: self.group.clone(),
-            member: self.options.member.clone(),
-            starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
-            progress,
-            session_ms: u32::try_from(self.options.session.as_millis()).unwrap_or(u32::MAX),
-            leaves: state.ending == Some(Ending::Leaves),
-            // 0 asks for one. A member that ends does not: it would fence its successor.
-            incarnation: state.incarnation.or((!state.is_ending()).then_some(0)),
-        };
+        // 0 asks for one. A member that ends does not: it would fence its successor.
+        let incarnation = state.incarnation.or((!state.is_ending()).then_some(0));
+        let leaves = state.ending == Some(Ending::Leaves);
+        let request = v1::ConsumerGroupHeartbeatRequest { progress, leaves, ..self.member.heartbeat(incarnation) };
         (request, said)
     }
 
@@ -174,8 +143,9 @@ impl Worker {
             Some(after) if !planted(Bug::ProcessedAgain) => Position::AfterSequence(after),
             _ => lease.position,
         };
-        debug!(group = self.group, shard = %lease.shard, "holds the shard from {position:?}");
-        let (client, stream, out) = (self.client.clone(), self.stream.clone(), self.out.of_reading(reading));
+        debug!(group = self.member.group, shard = %lease.shard, "holds the shard from {position:?}");
+        let (client, stream, out) =
+            (self.member.client.clone(), self.member.stream.clone(), self.out.of_reading(reading));
         let (shard, options, fetches) = ((lease.shard, lease.group), self.reading.clone(), self.fetches.clone());
         let task = task::spawn(read_shard(client, stream, shard, position, options, fetches, out));
         Held { epoch: lease.epoch, reading, progress: known, returned: None, begun: false, asked: false, task }

@@ -444,6 +444,7 @@ pub(super) fn is_passing(reason: Reason) -> bool {
         | Reason::UserNotFound
         | Reason::NoStreamKey
         | Reason::MemberFenced
+        | Reason::LeaseLost
         | Reason::ResourceNotFound
         | Reason::ResourceExists
         | Reason::VersionConflict

@@ -81,6 +81,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("braid:ChangeAttributes", Stream),
     logged("braid:ChangeConsumerGroup", Stream),
     quiet("braid:ClusterStatus", Cluster).for_operators(),
+    quiet("braid:CommitLease", Stream).needs("kinesis:GetRecords"),
     quiet("braid:ConsumerGroupHeartbeat", Stream).needs("kinesis:GetRecords"),
     quiet("braid:DebugNode", Cluster).for_operators(),
     quiet("braid:DescribeAccess", Cluster),
@@ -90,6 +91,7 @@ pub const OPERATIONS: &[Operation] = &[
     optional("braid:DescribeShardLoads", Stream, "kinesis:DescribeStream").system(),
     logged("braid:DrainNode", Cluster).for_operators(),
     quiet("braid:ExplainAccess", Cluster),
+    quiet("braid:FetchRecords", Stream).needs("kinesis:SubscribeToShard"),
     logged("braid:JoinCluster", Cluster),
     // Every Braid client calls it when it connects, whether it may or not.
     row("braid:NodeStatus", Cluster, Audit::Never).for_operators(),
@@ -106,6 +108,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("braid:UpdateAccount", Cluster),
     logged("braid:UpdateStream", Stream),
     logged("braid:UpgradeCluster", Cluster).for_operators(),
+    quiet("braid:WatchShards", Stream).needs("kinesis:SubscribeToShard"),
     quiet("dynamodb:BatchGetItem", Table),
     quiet("dynamodb:BatchWriteItem", Table),
     // Only a part of a transaction.

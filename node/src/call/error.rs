@@ -100,6 +100,8 @@ pub enum Reason {
     Subscribed,
     /// A newer process has joined the consumer group under this member's name.
     MemberFenced,
+    /// The member no longer holds the shard under this epoch.
+    LeaseLost,
     /// No resource of this kind has this name.
     ResourceNotFound,
     /// A resource of this kind already has this name.
@@ -373,9 +375,12 @@ impl From<ConsumerGroupRefused> for Error {
     fn from(refused: ConsumerGroupRefused) -> Error {
         let reason = match refused {
             ConsumerGroupRefused::NoSuchGroup { .. } => Reason::ConsumerNotFound,
-            ConsumerGroupRefused::TooMany { .. } | ConsumerGroupRefused::TooManyMembers { .. } => Reason::LimitExceeded,
+            ConsumerGroupRefused::TooMany { .. }
+            | ConsumerGroupRefused::TooManyMembers { .. }
+            | ConsumerGroupRefused::TooMuchMetadata { .. } => Reason::LimitExceeded,
             ConsumerGroupRefused::Fenced { .. } => Reason::MemberFenced,
-            ConsumerGroupRefused::Finished { .. } => Reason::NotPossible,
+            ConsumerGroupRefused::LeaseLost { .. } => Reason::LeaseLost,
+            ConsumerGroupRefused::Finished { .. } | ConsumerGroupRefused::StaleCommit { .. } => Reason::NotPossible,
         };
         Error::new(reason, refused.to_string())
     }

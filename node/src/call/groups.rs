@@ -1,6 +1,8 @@
 //! Consumer groups: what their members say, and are told.
 
-use braid_stream::consumer_group::{ConsumerGroup, Place, Progress, Start};
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_stream::consumer_group::{Commit, ConsumerGroup, Place, Progress, Start};
 use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::{ConsumerName, MemberName};
 use braid_stream::sequence::SequenceNumber;
@@ -75,6 +77,16 @@ pub enum GroupCall {
         incarnation: u64,
         beat: Heartbeat,
     },
+    /// The same, and returns the metadata of these shards. From level 7 on.
+    HeartbeatWithMetadata {
+        incarnation: u64,
+        beat: Heartbeat,
+        shards: BTreeSet<u32>,
+    },
+    /// Describes one group. From level 7 on.
+    DescribeWithMetadata,
+    /// From level 7 on.
+    Commit(Commit),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -83,7 +95,12 @@ pub enum GroupReply {
     Done,
     Described(Vec<Described>),
     Incarnation(u64),
+    LeasesWithMetadata(Leases, Metadata),
+    DescribedWithMetadata(Described, Metadata),
 }
+
+/// The metadata of the last commits, by shard index.
+pub type Metadata = BTreeMap<u32, Vec<u8>>;
 
 /// A consumer group, and who is alive in it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -2,14 +2,15 @@
 
 use braid_probe::{Bug, planted};
 use braid_proto::v1;
-use braid_stream::consumer_group::{Place, Progress, Start};
+use braid_stream::consumer_group::{Commit, Place, Progress, Start};
 use braid_stream::ids::ShardId;
 use braid_stream::iterator::IteratorKind;
+use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
 use braid_stream::name::{ConsumerName, MemberName};
 use braid_stream::sequence::SequenceNumber;
 
 use super::streams::stream_name;
-use crate::call::{Call, Described, Error, GroupCall, GroupReply, Heartbeat, HeldLease, Leases, Reason};
+use crate::call::{Call, Described, Error, GroupCall, GroupReply, Heartbeat, HeldLease, Leases, Metadata, Reason};
 use crate::service::Service;
 use crate::wire::records::{StartFields, from_start, to_start};
 use crate::wire::shard_index;
@@ -47,14 +48,50 @@ pub async fn heartbeat(
         session_ms: u64::from(message.session_ms),
         leaves: message.leaves,
     };
-    let request = service.heartbeat_call(beat, message.incarnation)?;
+    let request = match service.heartbeat_call(beat, message.incarnation)? {
+        request if message.metadata_shard_ids.is_empty() => request,
+        GroupCall::HeartbeatAs { incarnation, beat } => {
+            let shards = message.metadata_shard_ids.iter().map(|name| shard_index("metadata_shard_ids", name));
+            GroupCall::HeartbeatWithMetadata { incarnation, beat, shards: shards.collect::<Result<_, _>>()? }
+        }
+        _ => return Err(Error::invalid("metadata_shard_ids", "needs an incarnation")),
+    };
     match service.consumer_group(call, &stream, Some(name), &request).await? {
         GroupReply::Incarnation(issued) => {
             Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() })
         }
-        GroupReply::Leases(leases) => Ok(to_leases(&leases)),
+        GroupReply::Leases(leases) => Ok(to_leases(&leases, Metadata::new())),
+        GroupReply::LeasesWithMetadata(leases, metadata) => Ok(to_leases(&leases, metadata)),
         other => Err(unexpected(&other)),
     }
+}
+
+pub async fn commit(
+    service: &Service,
+    call: &Call,
+    message: v1::CommitLeaseRequest,
+) -> Result<v1::CommitLeaseResponse, Error> {
+    let (stream, name) = (stream_name(&message.stream_name)?, group_name(&message.group_name)?);
+    let shard = shard_index("shard_id", &message.shard_id)?;
+    let after = Some(message.sequence_number.as_str()).filter(|text| !text.is_empty()).map(SequenceNumber::parse);
+    let after = after.transpose().map_err(|error| Error::invalid("sequence_number", error))?;
+    if after.is_some_and(|after| after.shard_index != shard) {
+        return Err(Error::invalid("sequence_number", format!("is not one of {}", ShardId::name_of(shard))));
+    }
+    if message.metadata.len() > COMMIT_METADATA_BYTES_MAX {
+        let why = format!("{} bytes: at most {COMMIT_METADATA_BYTES_MAX} are allowed", message.metadata.len());
+        return Err(Error::invalid("metadata", why));
+    }
+    let commit = Commit {
+        member: MemberName::parse(&message.member).map_err(|error| Error::invalid("member", error))?,
+        shard,
+        epoch: message.epoch,
+        number: message.commit_number,
+        place: if message.finished { Some(Place::End) } else { after.map(Place::After) },
+        metadata: message.metadata.to_vec(),
+    };
+    service.consumer_group(call, &stream, Some(name), &GroupCall::Commit(commit)).await?;
+    Ok(v1::CommitLeaseResponse {})
 }
 
 fn group_name(text: &str) -> Result<ConsumerName, Error> {
@@ -78,7 +115,7 @@ fn start(service: &Service, position: Option<&v1::StartingPosition>, field: &'st
     }
 }
 
-fn to_leases(it: &Leases) -> v1::ConsumerGroupHeartbeatResponse {
+fn to_leases(it: &Leases, mut metadata: Metadata) -> v1::ConsumerGroupHeartbeatResponse {
     let begin = |place| match (place, it.start) {
         (Place::After(number), _) => IteratorKind::AfterSequence(number),
         (_, Start::Horizon) if planted(Bug::GroupBeginsLate) => IteratorKind::Latest,
@@ -91,6 +128,7 @@ fn to_leases(it: &Leases) -> v1::ConsumerGroupHeartbeatResponse {
         starting_position: Some(to_start(begin(held.place))),
         group: held.group.map_or(0, |group| group.0),
         release: held.asked,
+        metadata: metadata.remove(&held.shard).map(Into::into),
     };
     let next_ms = u32::try_from(it.next_ms).unwrap_or(u32::MAX);
     v1::ConsumerGroupHeartbeatResponse { leases: it.held.iter().map(lease).collect(), next_ms, incarnation: None }
@@ -106,24 +144,27 @@ pub async fn describe(
         "" => None,
         name => Some(group_name(name)?),
     };
-    let found = match service.consumer_group(call, &stream, name.clone(), &GroupCall::Describe).await? {
-        GroupReply::Described(found) => found,
+    let request = if name.is_some() { service.describe_group_call()? } else { GroupCall::Describe };
+    let found = match service.consumer_group(call, &stream, name.clone(), &request).await? {
+        GroupReply::Described(found) => found.iter().map(|group| to_description(group, Metadata::new())).collect(),
+        GroupReply::DescribedWithMetadata(group, metadata) => vec![to_description(&group, metadata)],
         other => return Err(unexpected(&other)),
     };
     match name {
         Some(name) if found.is_empty() => {
             Err(Error::new(Reason::ConsumerNotFound, format!("the stream has no consumer group {name}")))
         }
-        _ => Ok(v1::DescribeConsumerGroupsResponse { groups: found.iter().map(to_description).collect() }),
+        _ => Ok(v1::DescribeConsumerGroupsResponse { groups: found }),
     }
 }
 
-fn to_description(it: &Described) -> v1::ConsumerGroupDescription {
+fn to_description(it: &Described, mut metadata: Metadata) -> v1::ConsumerGroupDescription {
     let shards = it.group.leases.iter().map(|(shard, lease)| v1::ConsumerGroupShard {
         shard_id: ShardId::name_of(*shard),
         member: lease.holder.as_ref().map(ToString::to_string).unwrap_or_default(),
         sequence_number: if let Place::After(number) = lease.place { number.to_string() } else { String::new() },
         finished: lease.place == Place::End,
+        metadata: metadata.remove(shard).unwrap_or_default().into(),
     });
     v1::ConsumerGroupDescription {
         group_name: it.name.to_string(),

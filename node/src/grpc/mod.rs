@@ -112,6 +112,7 @@ macro_rules! calls {
         #[tonic::async_trait]
         impl Braid for Api {
             type SubscribeToShardStream = Told;
+            type WatchShardsStream = records::WatchEvents;
             async fn create_resource(&self, _: Request<v1::CreateResourceRequest>) -> Result<Response<v1::CreateResourceResponse>, Status> { Err(Status::unimplemented("CreateResource")) }
             async fn update_resource(&self, _: Request<v1::UpdateResourceRequest>) -> Result<Response<v1::UpdateResourceResponse>, Status> { Err(Status::unimplemented("UpdateResource")) }
             async fn describe_resource(&self, _: Request<v1::DescribeResourceRequest>) -> Result<Response<v1::DescribeResourceResponse>, Status> { Err(Status::unimplemented("DescribeResource")) }
@@ -149,6 +150,9 @@ calls! {
     get_shard_iterator(GetShardIteratorRequest) -> v1::GetShardIteratorResponse = records::iterator;
     get_records(GetRecordsRequest) -> v1::GetRecordsResponse = records::get;
     subscribe_to_shard(SubscribeToShardRequest) -> Told = records::subscribe;
+    fetch_records(FetchRecordsRequest) -> v1::FetchRecordsResponse = records::fetch;
+    watch_shards(WatchShardsRequest) -> records::WatchEvents = records::watch;
+    commit_lease(CommitLeaseRequest) -> v1::CommitLeaseResponse = groups::commit;
     consumer_group_heartbeat(ConsumerGroupHeartbeatRequest) -> v1::ConsumerGroupHeartbeatResponse = groups::heartbeat;
     describe_consumer_groups(DescribeConsumerGroupsRequest) -> v1::DescribeConsumerGroupsResponse = groups::describe;
     change_consumer_group(ChangeConsumerGroupRequest) -> v1::ChangeConsumerGroupResponse = groups::change;

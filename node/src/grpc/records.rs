@@ -15,6 +15,7 @@ use super::streams::stream_name;
 use crate::call::{Call, Error, Numbers, PutOptions, Reason, Subscribe};
 use crate::service::Service;
 use crate::wire::error::to_status;
+use crate::wire::fetch::{from_fetch, from_watch, to_fetched, to_tips};
 use crate::wire::records::{
     ITERATOR_START, SUBSCRIPTION_START, StartFields, from_record, from_run, from_start, to_begun, to_event,
     to_forwarded, to_opened, to_read, to_verdict,
@@ -162,4 +163,21 @@ pub async fn subscribe(service: &Service, call: &Call, message: v1::SubscribeToS
     let events = service.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
     let events = events.map_err(|error| named(error, SUBSCRIPTION_START))?;
     Ok(Box::pin(events.map(|event| event.map(to_event).map_err(to_status))))
+}
+
+pub async fn fetch(
+    service: &Service,
+    call: &Call,
+    message: v1::FetchRecordsRequest,
+) -> Result<v1::FetchRecordsResponse, Error> {
+    let fetch = from_fetch(stream_name(&message.stream_name)?, message)?;
+    service.fetch(call, &fetch).await.map(to_fetched).map_err(|error| named(error, SUBSCRIPTION_START))
+}
+
+/// The events of a watch.
+pub type WatchEvents = tonic::codegen::BoxStream<v1::WatchShardsEvent>;
+
+pub async fn watch(service: &Service, call: &Call, message: v1::WatchShardsRequest) -> Result<WatchEvents, Error> {
+    let events = service.watch(call, &from_watch(stream_name(&message.stream_name)?, &message)?).await?;
+    Ok(Box::pin(events.map(|tips| tips.map(to_tips).map_err(to_status))))
 }

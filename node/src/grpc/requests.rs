@@ -64,6 +64,7 @@ macro_rules! on_the_cluster {
 }
 
 on_a_stream! {
+    CommitLeaseRequest(group_name member shard_id)
     ConsumerGroupHeartbeatRequest(group_name member)
     DeleteStreamRequest()
     DescribeAttributesRequest()
@@ -71,6 +72,7 @@ on_a_stream! {
     DescribeShardContentsRequest()
     DescribeShardLoadsRequest()
     DescribeStreamRequest()
+    FetchRecordsRequest(shard_id reader)
     GetShardIteratorRequest(shard_id)
     ListShardsRequest()
     MergeShardsRequest(shard_to_merge adjacent_shard_to_merge)
@@ -79,6 +81,7 @@ on_a_stream! {
     PutRecordsRequest()
     SplitShardRequest(shard_to_split new_starting_hash_key)
     UpdateShardCountRequest(target_shard_count)
+    WatchShardsRequest()
 }
 
 on_the_cluster! {

@@ -232,7 +232,8 @@ impl Extent {
         self.shard.next == Offset::ZERO
     }
 
-    fn ended(&self, next: Offset) -> Option<Vec<u32>> {
+    /// The shard's children, if it is closed and has no record from `next` on.
+    pub fn ended(&self, next: Offset) -> Option<Vec<u32>> {
         match &self.shard.state {
             ShardState::Closed { children, .. } if next >= self.shard.next => Some(children.clone()),
             ShardState::Closed { children, .. }

@@ -30,13 +30,13 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::call::{
-    Begun, Error, Events, GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason,
-    ShardLoads, StreamContents, Subscribe, TableCall, TableReply, Verdict,
+    Begun, Error, Events, Fetch, Fetched, GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace,
+    Reason, ShardLoads, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
 use crate::routing::Router;
-use crate::wire::{FORWARDED, contents, copies, error, records, report};
+use crate::wire::{FORWARDED, contents, copies, error, fetch, records, report};
 use channels::{Channels, Place, Port, lost};
 use legacy::LegacyNodes;
 
@@ -221,6 +221,20 @@ impl Remote {
         let events = self.call(message, None, rpc!(subscribe_to_shard)).await?;
         Ok(Box::pin(events.map(|event| match event {
             Ok(event) => records::from_event(event),
+            Err(status) => Err(error::from_status(&status).unwrap_or_else(|| lost(&status))),
+        })))
+    }
+
+    /// Reads a shard's records, up to a number of bytes.
+    pub async fn fetch(&self, request: &Fetch, deadline: Instant) -> Result<Fetched, CallError> {
+        Ok(fetch::from_fetched(self.call(fetch::to_fetch(request), Some(deadline), rpc!(fetch_records)).await?)?)
+    }
+
+    /// Watches shards. There is no deadline: a watch ends by itself.
+    pub async fn watch(&self, watch: &Watch) -> Result<Tips, CallError> {
+        let events = self.call(fetch::to_watch(watch), None, rpc!(watch_shards)).await?;
+        Ok(Box::pin(events.map(|event| match event {
+            Ok(event) => fetch::from_tips(event),
             Err(status) => Err(error::from_status(&status).unwrap_or_else(|| lost(&status))),
         })))
     }

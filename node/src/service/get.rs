@@ -14,6 +14,8 @@ use braid_stream::iterator::{IteratorKind, IteratorToken, Position};
 use braid_stream::limits::GET_BYTES_MAX;
 use braid_stream::name::StreamName;
 use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::Service;
 use super::leader::{Effect, Leader};
@@ -35,7 +37,7 @@ const CHILDREN: Duration = Duration::from_secs(2);
 pub(super) struct Subject {
     pub routes: Arc<StreamRoutes>,
     pub shard: ShardId,
-    group: GroupId,
+    pub group: GroupId,
 }
 
 impl Service {
@@ -49,7 +51,7 @@ impl Service {
     ) -> Result<Begun, Error> {
         let subject = &self.subject_named(stream, shard).await?;
         let here = || async {
-            let reader = self.reader(subject)?;
+            let reader = self.reader(subject.group)?;
             let position = self.begin(&reader, subject.shard, from).await?;
             let before = reader.number_before(subject.shard, position);
             let before = before.map_err(|error| self.read_failed(subject.group, &error))?;
@@ -114,7 +116,7 @@ impl Service {
         limit: usize,
         who: &str,
     ) -> Result<Read, Error> {
-        let reader = self.reader(subject)?;
+        let reader = self.reader(subject.group)?;
         let failed = |error: ReadError| self.read_failed(subject.group, &error);
         let caught_up = reader.group.has_caught_up();
         let extent = match reader.extent(subject.shard) {
@@ -159,10 +161,7 @@ impl Service {
     /// Pushes a shard's records as they are committed.
     pub async fn subscribe(&self, call: &Call, it: &Subscribe) -> Result<Events, Error> {
         let subject = &self.subject_named(&it.stream, it.shard).await?;
-        let place = self.subscriptions.clone().try_acquire_owned().map_err(|_| {
-            let why = "this node has as many subscriptions as it may";
-            Error::new(Reason::LimitExceeded, why).retry(Duration::from_secs(1))
-        })?;
+        let permit = self.subscription_permits(1)?;
         let here = || self.events_here(call, subject, it);
         let there = |leader: Leader| async move {
             let events = leader.remote.subscribe(it, subject.shard).await?;
@@ -175,20 +174,36 @@ impl Service {
             Ok(Box::pin(events) as Events)
         };
         let events = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
-        let events = self.while_authorized(call, it, events)?;
+        let events = self.while_authorized(call, self.subscribed(&it.stream, &it.who()), events)?;
         self.note_use(call, "SubscribeToShard", &it.stream, None);
+        Ok(self.until_shutdown(events, permit))
+    }
+
+    pub(super) fn subscription_permits(&self, count: u32) -> Result<OwnedSemaphorePermit, Error> {
+        self.subscriptions.clone().try_acquire_many_owned(count).map_err(|_| {
+            let why = "this node has as many subscriptions as it may";
+            Error::new(Reason::LimitExceeded, why).retry(Duration::from_secs(1))
+        })
+    }
+
+    /// Ends `events` when the node stops, and holds `permit` for as long as they last.
+    pub(super) fn until_shutdown<T: 'static>(
+        &self,
+        events: BoxStream<'static, T>,
+        permit: OwnedSemaphorePermit,
+    ) -> BoxStream<'static, T> {
         let mut stopping = self.stopping.subscribe();
         let stopped = async move {
             let _ = stopping.wait_for(|stop| *stop).await;
         };
-        Ok(Box::pin(events.take_until(Box::pin(stopped)).map(move |event| {
-            let _held_until_the_end = &place;
+        Box::pin(events.take_until(Box::pin(stopped)).map(move |event| {
+            let _held_until_the_end = &permit;
             event
-        })))
+        }))
     }
 
     async fn events_here(&self, call: &Call, subject: &Subject, it: &Subscribe) -> Result<Events, Error> {
-        let (reader, group) = (self.reader(subject)?, subject.group);
+        let (reader, group) = (self.reader(subject.group)?, subject.group);
         let seat = match it.consumer.as_str() {
             "" => None,
             consumer => Some(self.seats.take(subject.shard, consumer).ok_or_else(subscribed)?),
@@ -251,9 +266,9 @@ impl Service {
         reader.position(shard, kind).map_err(|error| self.read_failed(reader.group.id(), &error))
     }
 
-    fn reader(&self, subject: &Subject) -> Result<GroupReader, Error> {
+    pub(super) fn reader(&self, group: GroupId) -> Result<GroupReader, Error> {
         Ok(GroupReader {
-            group: self.router.group(subject.group)?,
+            group: self.router.group(group)?,
             index: self.index.clone(),
             sealing: self.sealing.clone(),
             catalog: self.router.catalog()?,
@@ -261,7 +276,7 @@ impl Service {
     }
 
     /// Confirms that this node still leads the group. Its own belief is not enough.
-    async fn confirm(&self, reader: &GroupReader) -> Result<(), Error> {
+    pub(super) async fn confirm(&self, reader: &GroupReader) -> Result<(), Error> {
         let group = reader.group.id();
         if planted(Bug::ReadsOnBelief) {
             return Ok(());
@@ -285,7 +300,7 @@ impl Service {
         Error::of_proposal(group, error, leader)
     }
 
-    fn read_failed(&self, group: GroupId, error: &ReadError) -> Error {
+    pub(super) fn read_failed(&self, group: GroupId, error: &ReadError) -> Error {
         let leader = match error {
             ReadError::NotLeader { leader: Some(node) } => self.router.client_address(*node),
             _ => None,
@@ -307,7 +322,7 @@ impl Service {
 
 /// Converts an event for the subscriber. The last event of a just-closed shard waits until the children are known. If
 /// that takes too long, the subscription is interrupted, and the client resumes it later.
-async fn told(
+pub(super) async fn told(
     event: Result<subscribe::Event, Interrupted>,
     router: &Router,
     group: GroupId,
@@ -331,7 +346,7 @@ async fn told(
 }
 
 /// The memory of records that another node has sent. Until they are here, they count there.
-fn cost(records: &[StoredRecord]) -> u64 {
+pub(super) fn cost(records: &[StoredRecord]) -> u64 {
     records.iter().map(StoredRecord::cost).sum()
 }
 
@@ -369,7 +384,7 @@ fn subject(routes: &Arc<StreamRoutes>, shard: ShardId) -> Result<Subject, Error>
     Ok(Subject { routes: routes.clone(), shard, group })
 }
 
-fn facts<'a>(subject: &'a Subject, extent: &Extent, caught_up: bool) -> ShardFacts<'a> {
+pub(super) fn facts<'a>(subject: &'a Subject, extent: &Extent, caught_up: bool) -> ShardFacts<'a> {
     ShardFacts {
         shard: subject.shard,
         range: subject.routes.shard(subject.shard).expect("the subject is one of them").range,

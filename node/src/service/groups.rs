@@ -14,6 +14,7 @@
 //! would not notice that its stream or group was deleted and created again, and would say of the new shard how far it was in the
 //! old one.
 
+mod commits;
 mod fencing;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -245,7 +246,11 @@ impl Service {
     ) -> Result<GroupReply, Error> {
         let stream = self.router.serving_stream(stream).await?.stream.id;
         let catalog = self.router.catalog()?;
-        let effect = if matches!(asked, GroupCall::Describe) { Effect::Reads } else { Effect::Changes };
+        let effect = if matches!(asked, GroupCall::Describe | GroupCall::DescribeWithMetadata) {
+            Effect::Reads
+        } else {
+            Effect::Changes
+        };
         let there = |leader: Leader| {
             let (catalog, name) = (catalog.clone(), name.clone());
             async move { ask_groups(&catalog, leader.node, &(stream, name, asked), call.deadline).await }
@@ -270,7 +275,7 @@ impl Service {
         asked: &GroupCall,
     ) -> Result<GroupReply, Error> {
         let group = self.router.group(GROUP)?;
-        if !matches!(asked, GroupCall::Describe) {
+        if !matches!(asked, GroupCall::Describe | GroupCall::DescribeWithMetadata) {
             self.needs_level(&group, Level::PRODUCERS).await?;
         }
         let named = || {
@@ -286,6 +291,12 @@ impl Service {
             GroupCall::HeartbeatAs { incarnation, beat } => {
                 self.beat(&group, &named()?, beat, Some(*incarnation)).await.map(GroupReply::Leases)
             }
+            GroupCall::HeartbeatWithMetadata { incarnation, beat, shards } => {
+                let leases = self.beat(&group, &named()?, beat, Some(*incarnation)).await?;
+                Ok(commits::with_metadata(&group, &named()?, leases, shards))
+            }
+            GroupCall::DescribeWithMetadata => self.describe_with_metadata(&group, &named()?).await,
+            GroupCall::Commit(commit) => self.commit(&group, &named()?, commit).await,
             GroupCall::IssueIncarnation(member) => {
                 self.issue_incarnation(&group, named()?, member.clone()).await.map(GroupReply::Incarnation)
             }

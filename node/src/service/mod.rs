@@ -27,6 +27,7 @@ mod authorization;
 mod autoscale;
 mod cluster;
 mod copies;
+mod fetch;
 mod get;
 mod groups;
 mod intent;

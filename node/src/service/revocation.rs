@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use braid_env::time;
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, stream};
 
 use super::Service;
 use super::intent::Target;
 use crate::access::{KeyRefused, Keys, Operation, Principal, Secret, Who};
 use crate::audit::{Event, Parameters};
-use crate::call::{Call, Error, Events, Reason, Subscribe};
+use crate::call::{Call, Error, Reason};
 
 /// How often a subscription without events is checked.
 const IDLE_CHECK: Duration = Duration::from_millis(500);
@@ -31,7 +32,12 @@ struct Grant {
 
 impl Service {
     /// Passes `events` on for as long as the caller could subscribe again. Then ends with the reason.
-    pub(super) fn while_authorized(&self, call: &Call, request: &Subscribe, events: Events) -> Result<Events, Error> {
+    pub(super) fn while_authorized<T: Send + 'static>(
+        &self,
+        call: &Call,
+        target: Target,
+        events: BoxStream<'static, Result<T, Error>>,
+    ) -> Result<BoxStream<'static, Result<T, Error>>, Error> {
         let (Who::User(user), Some(keys)) = (&call.principal.who, &self.keys) else { return Ok(events) };
         let grant = Grant {
             service: self.clone(),
@@ -39,7 +45,7 @@ impl Service {
             principal: call.principal.clone(),
             key_id: user.key().into(),
             secret: keys.current(user.key())?.secret,
-            target: self.subscribed(&request.stream, &request.who()),
+            target,
         };
         Ok(Box::pin(stream::unfold(Some((grant, events)), |state| async move {
             let (grant, mut events) = state?;

@@ -5,6 +5,8 @@
 //!
 //! Deliberately absent: waiting, and any replicated state. The arithmetic is in `braid_stream`.
 
+mod fetches;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -22,6 +24,7 @@ use braid_stream::throttle::{ShardThrottle, Throttled};
 use crate::metrics::NodeMetrics;
 use crate::metrics::shards::ShardSeries;
 use crate::replication::{GroupHandle, Groups};
+use fetches::FetchBuckets;
 
 /// The shards of every group this node leads. Shared.
 pub struct ThrottleTable {
@@ -43,6 +46,7 @@ struct GroupGates {
 struct Gate {
     limits: Limits,
     throttle: ShardThrottle,
+    fetches: FetchBuckets,
     load: ShardLoad,
     series: Arc<ShardSeries>,
 }
@@ -229,6 +233,7 @@ impl Rates<'_> {
                     true => ShardThrottle::unwritten(&facts.limits, now, since),
                     false => ShardThrottle::empty(&facts.limits, since),
                 },
+                fetches: FetchBuckets::default(),
                 load: ShardLoad::new(facts.range, now),
                 series: table.metrics.shards.get(facts.shard, facts.stream),
             })

@@ -8,6 +8,7 @@
 pub mod contents;
 pub mod copies;
 pub mod error;
+pub mod fetch;
 pub mod records;
 pub mod report;
 

@@ -46,7 +46,8 @@ const CONSUMERS_IDLE: u8 = 9;
 const TABLE_SETTINGS: u8 = 10;
 const TABLE_TOKENS: u8 = 11;
 const INCARNATIONS: u8 = 12;
-const TAGS: RangeInclusive<u8> = HEAD..=INCARNATIONS;
+const COMMITS: u8 = 13;
+const TAGS: RangeInclusive<u8> = HEAD..=COMMITS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -91,6 +92,7 @@ impl Group {
         sections::write(&mut out, TABLE_SETTINGS, &tables.settings);
         sections::write(&mut out, TABLE_TOKENS, &tables.tokens);
         sections::write(&mut out, INCARNATIONS, &consumers.incarnations);
+        sections::write(&mut out, COMMITS, &consumers.commits);
         Bytes::from(out)
     }
 
@@ -120,6 +122,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
     let mut consumers: ConsumerGroups = found.read(CONSUMERS)?;
     consumers.idle = found.read(CONSUMERS_IDLE)?;
     consumers.incarnations = found.read(INCARNATIONS)?;
+    consumers.commits = found.read(COMMITS)?;
     if planted(Bug::ProducersNotCopied) {
         producers = Producers::default();
     }

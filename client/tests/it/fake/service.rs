@@ -100,6 +100,14 @@ type Answer<'a, R> = Pin<Box<dyn Future<Output = Result<Response<R>, Status>> + 
 #[tonic::async_trait]
 impl Braid for Node {
     type SubscribeToShardStream = ReceiverStream<Result<v1::SubscribeToShardEvent, Status>>;
+    type WatchShardsStream = tonic::codegen::BoxStream<v1::WatchShardsEvent>;
+
+    async fn watch_shards(
+        &self,
+        _: Request<v1::WatchShardsRequest>,
+    ) -> Result<Response<Self::WatchShardsStream>, Status> {
+        Err(Status::unimplemented("the fake cluster has no watch_shards"))
+    }
 
     async fn put_records(
         &self,
@@ -395,6 +403,8 @@ impl Braid for Node {
         describe_access DescribeAccessRequest DescribeAccessResponse;
         explain_access ExplainAccessRequest ExplainAccessResponse;
         change_attributes ChangeAttributesRequest ChangeAttributesResponse;
+        commit_lease CommitLeaseRequest CommitLeaseResponse;
+        fetch_records FetchRecordsRequest FetchRecordsResponse;
         describe_consumer_groups DescribeConsumerGroupsRequest DescribeConsumerGroupsResponse;
         change_consumer_group ChangeConsumerGroupRequest ChangeConsumerGroupResponse;
         describe_attributes DescribeAttributesRequest DescribeAttributesResponse;

@@ -113,6 +113,7 @@ pub fn of_call(why: &Error, on: &Subject) -> Fault {
         Reason::ResourceExists | Reason::VersionConflict | Reason::StreamInUse => said(FaultKind::ResourceInUse),
         // Only clients that number their records get these.
         Reason::MemberFenced
+        | Reason::LeaseLost
         | Reason::ProducerFenced
         | Reason::ProducerForgotten
         | Reason::NumberPassed

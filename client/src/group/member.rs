@@ -1,0 +1,65 @@
+//! What every member of a consumer group does: builds and sends heartbeats, and decides which failures end its membership.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_proto::v1;
+
+use super::GroupOptions;
+use crate::caller::{Reason, Repeat};
+use crate::client::Client;
+use crate::consumer::Position;
+use crate::error::Error;
+use crate::options::refused;
+use crate::wire;
+
+pub(super) struct Member {
+    pub client: Client,
+    pub stream: Arc<str>,
+    pub group: String,
+    pub options: GroupOptions,
+}
+
+impl Member {
+    pub fn new(client: Client, stream: &str, group: &str, options: GroupOptions) -> Result<Member, Error> {
+        if let Position::AtSequence(_) | Position::AfterSequence(_) = options.start {
+            return Err(refused("start", options.start, "TrimHorizon, Latest or AtTimestamp".to_owned()));
+        }
+        Ok(Member { client, stream: Arc::from(stream), group: group.to_owned(), options })
+    }
+
+    /// A heartbeat that reports nothing.
+    pub fn heartbeat(&self, incarnation: Option<u64>) -> v1::ConsumerGroupHeartbeatRequest {
+        let (kind, sequence_number, timestamp_ms) = wire::position(self.options.start);
+        v1::ConsumerGroupHeartbeatRequest {
+            stream_name: self.stream.to_string(),
+            group_name: self.group.clone(),
+            member: self.options.member.clone(),
+            starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
+            session_ms: u32::try_from(self.options.session.as_millis()).unwrap_or(u32::MAX),
+            incarnation,
+            ..Default::default()
+        }
+    }
+
+    pub async fn send(
+        &self,
+        request: v1::ConsumerGroupHeartbeatRequest,
+    ) -> Result<v1::ConsumerGroupHeartbeatResponse, Error> {
+        // A lost heartbeat is repeated soon, with newer facts. Within this time, another node is asked if one is silent: a member
+        // once stayed with a frozen node until its session was over.
+        let caller = self.client.caller.within(self.options.session / 2);
+        let response = caller.call(Repeat::Idempotent, request, |mut node, request| async move {
+            node.consumer_group_heartbeat(request).await
+        });
+        response.await
+    }
+
+    /// Whether a heartbeat's failure ends the membership. `silence`: the time since the last successful one.
+    pub fn is_fatal(&self, error: &Error, silence: Duration, is_ending: bool) -> bool {
+        // A policy may be fixed within the session. After that, the member has lost its shards anyway.
+        let may_be_fixed =
+            error.reason() == Some(Reason::PermissionDenied) && !is_ending && silence < self.options.session;
+        !error.is_retryable() && error.certainly_not_done() && !may_be_fixed
+    }
+}
