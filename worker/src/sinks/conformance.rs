@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Prepared, Recovered, Sink};
-use crate::batch::{Attempt, Batch};
+use crate::batch::{Attempt, Batch, Rejection};
 use crate::testing;
 
 /// A real destination that is empty at first, and takes records of the form `{"id":7}`.
@@ -72,12 +72,12 @@ pub async fn run<F: Fixture>(fixture: &mut F) {
     expect(fixture, 80, "a bad record among good ones").await;
 }
 
-fn batch(ids: Range<u64>, epoch: u64) -> Batch {
+pub fn batch(ids: Range<u64>, epoch: u64) -> Batch {
     let batch = testing::batch(ids.start, ids.map(|id| format!(r#"{{"id":{id}}}"#)));
     Batch { attempt: Attempt { epoch, number: 1 }, ..batch }
 }
 
-fn receipt(prepared: &Prepared) -> Option<Vec<u8>> {
+pub fn receipt(prepared: &Prepared) -> Option<Vec<u8>> {
     prepared.transaction.as_ref().map(|transaction| transaction.receipt.clone())
 }
 
@@ -98,4 +98,19 @@ async fn expect(fixture: &impl Fixture, count: u64, after: &str) {
     let mut ids = fixture.ids().await;
     ids.sort_unstable();
     assert_eq!(ids, Vec::from_iter(0..count), "after {after}");
+}
+
+/// Prepares and publishes a batch. Returns its rejections.
+pub async fn deliver(sink: &dyn Sink, batch: &Batch) -> Vec<Rejection> {
+    let mut prepared = sink.prepare(batch).await.unwrap();
+    let rejected = std::mem::take(&mut prepared.rejected);
+    publish(prepared).await;
+    rejected
+}
+
+/// Asserts that a good batch has to wait for this `reason`, and returns the whole message.
+pub async fn expect_stall(sink: &dyn Sink, reason: &str) -> String {
+    let Err(stall) = sink.prepare(&batch(0..3, 1)).await else { panic!("no stall for: {reason}") };
+    assert!(stall.0.contains(reason), "{stall:?} lacks {reason:?}");
+    stall.0
 }

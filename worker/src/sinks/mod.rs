@@ -14,6 +14,9 @@ pub mod files;
 pub mod http;
 pub mod opensearch;
 pub mod postgres;
+mod requests;
+#[cfg(test)]
+mod test_servers;
 pub mod trigger;
 
 use async_trait::async_trait;

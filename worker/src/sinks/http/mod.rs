@@ -1,11 +1,10 @@
-//! The http sink.
+//! An endpoint that follows Firehose's HTTP contract. Delivery is at least once: the endpoint recognizes a repeated
+//! request by its id.
 
-use std::sync::Arc;
+mod config;
+mod protocol;
+mod sink;
+#[cfg(test)]
+mod tests;
 
-use super::Sink;
-use crate::context::Context;
-use crate::stall::Stall;
-
-pub fn open(_context: &Context, _spec: &braid_pipeline::Http) -> Result<Arc<dyn Sink>, Stall> {
-    Err(Stall("this destination is not supported".into()))
-}
+pub use sink::open;

@@ -1,11 +1,10 @@
-//! The opensearch sink.
+//! An OpenSearch index. A row's index and document id are the same in every attempt, and documents are only created,
+//! so a repeated write changes nothing.
 
-use std::sync::Arc;
+mod bulk;
+mod config;
+mod sink;
+#[cfg(test)]
+mod tests;
 
-use super::Sink;
-use crate::context::Context;
-use crate::stall::Stall;
-
-pub fn open(_context: &Context, _spec: &braid_pipeline::OpenSearch) -> Result<Arc<dyn Sink>, Stall> {
-    Err(Stall("this destination is not supported".into()))
-}
+pub use sink::open;

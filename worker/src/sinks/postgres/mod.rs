@@ -1,11 +1,25 @@
-//! The postgres sink.
+//! A PostgreSQL table. One transaction holds a batch's rows and the shard's new position, so the database itself knows
+//! what it has.
+//!
+//! ```text
+//! prepare   BEGIN ─▶ lock the shard ─▶ read the columns and the position ─▶ COPY later rows ─▶ store the position
+//! publish   COMMIT
+//! recover   BEGIN ─▶ lock the shard ─▶ read the position ─▶ ROLLBACK
+//! ```
+//! `PREPARE TRANSACTION` is not used: it is off by default, and a forgotten prepared transaction blocks vacuum for good.
 
-use std::sync::Arc;
+mod config;
+mod copy;
+mod encode;
+mod pool;
+mod positions;
+mod sink;
+mod table;
+#[cfg(test)]
+mod tests;
+mod value;
 
-use super::Sink;
-use crate::context::Context;
-use crate::stall::Stall;
+pub use sink::open;
 
-pub fn open(_context: &Context, _spec: &braid_pipeline::Postgres) -> Result<Arc<dyn Sink>, Stall> {
-    Err(Stall("this destination is not supported".into()))
-}
+/// The error output type of rejected rows.
+const STEP: &str = "postgres-failed";

@@ -1,0 +1,162 @@
+//! Sends a batch in bulk requests, and accounts for every item of each response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use braid_pipeline::OpenSearch;
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use reqwest::RequestBuilder;
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use super::bulk::{self, Cause, ErrorResponse, Item, Outcome};
+use super::config::Config;
+use crate::batch::{Batch, Rejection, Row};
+use crate::context::{Context, Worker};
+use crate::egress::read_body;
+use crate::sinks::requests::{chunks, excerpt};
+use crate::sinks::{Prepared, Sink};
+use crate::stall::Stall;
+
+/// With the action lines, a request stays well below the 10 MiB that small hosted clusters take.
+const REQUEST_DATA_BYTES_MAX: usize = 4 << 20;
+const REQUEST_DOCUMENTS_MAX: usize = 5_000;
+/// An item's error may quote a value several times.
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// For all shards of a worker together. More would only fill the server's queues.
+const REQUESTS_MAX: usize = 4;
+/// Longer than the minute after which the server itself reports an unavailable shard.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Before sending again the items that a busy server refused. That costs it far less than the whole batch.
+const RETRY_DELAYS_MS: [u64; 3] = [50, 200, 800];
+
+pub fn open(context: &Context, spec: &OpenSearch) -> Result<Arc<dyn Sink>, Stall> {
+    let config = Arc::new(Config::new(context, spec)?);
+    Ok(Arc::new(OpenSearchSink { worker: context.worker.clone(), config, requests: Semaphore::new(REQUESTS_MAX) }))
+}
+
+struct OpenSearchSink {
+    worker: Arc<Worker>,
+    config: Arc<Config>,
+    requests: Semaphore,
+}
+
+#[async_trait]
+impl Sink for OpenSearchSink {
+    async fn check(&self) -> Result<(), Stall> {
+        let (status, body) = self.call(self.worker.egress.http.get(format!("{}/", self.config.url))).await?;
+        let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+        match status {
+            StatusCode::OK if response["version"].is_object() => Ok(()),
+            StatusCode::OK => Err(Stall(format!("{} is not the root of an OpenSearch API", self.config.url))),
+            // The password is right, and a user who may only write needs no right to this page.
+            StatusCode::FORBIDDEN if response["error"]["type"] == "security_exception" => Ok(()),
+            _ => Err(self.request_failed(status, &body)),
+        }
+    }
+
+    async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
+        let _permit = self.requests.acquire().await.expect("never closed");
+        let mut rejected = Vec::new();
+        for rows in chunks(&batch.rows, REQUEST_DOCUMENTS_MAX, REQUEST_DATA_BYTES_MAX) {
+            let (config, rows) = (self.config.clone(), rows.to_vec());
+            let (documents, malformed) = self.worker.compute(move || separate_malformed(&config, rows)).await;
+            rejected.extend(malformed);
+            if !documents.is_empty() {
+                self.write(documents, &mut rejected).await?;
+            }
+        }
+        rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+        Ok(Prepared { rejected, ..Prepared::default() })
+    }
+}
+
+impl OpenSearchSink {
+    /// Succeeds when each row is stored or rejected.
+    async fn write(&self, rows: Vec<Row>, rejected: &mut Vec<Rejection>) -> Result<(), Stall> {
+        let mut pending = vec![(rows, 0)];
+        while let Some((rows, retries)) = pending.pop() {
+            let Some(items) = self.bulk(&rows).await? else {
+                if let [row] = &rows[..] {
+                    rejected.push(self.config.reject(row, "document_too_large", "OpenSearch responded with 413"));
+                } else {
+                    pending.extend(rows.chunks(rows.len().div_ceil(2)).rev().map(|half| (half.to_vec(), retries)));
+                }
+                continue;
+            };
+            let mut again = Vec::new();
+            for (row, item) in rows.into_iter().zip(items) {
+                match item.outcome() {
+                    Outcome::Stored => {}
+                    Outcome::Rejected(cause) => {
+                        rejected.push(self.config.reject(&row, &cause.kind, &cause.to_string()))
+                    }
+                    Outcome::Busy(_) if retries < RETRY_DELAYS_MS.len() => again.push(row),
+                    Outcome::Busy(cause) | Outcome::Blocked(cause) => return Err(self.item_failed(&row, &cause)),
+                }
+            }
+            if !again.is_empty() {
+                tokio::time::sleep(Duration::from_millis(RETRY_DELAYS_MS[retries])).await;
+                pending.push((again, retries + 1));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns one item for each row, or `None` if the request is too large for the server.
+    async fn bulk(&self, rows: &[Row]) -> Result<Option<Vec<Item>>, Stall> {
+        let (config, documents, url) = (self.config.clone(), rows.to_vec(), &self.config.url);
+        let body = self.worker.compute(move || bulk::request_body(&config, &documents)).await;
+        let request = self.worker.egress.http.post(format!("{url}{}", bulk::PATH));
+        let (status, body) = self.call(request.header(CONTENT_TYPE, "application/x-ndjson").body(body)).await?;
+        match status {
+            StatusCode::OK => match serde_json::from_slice(&body) {
+                Ok(bulk::Response { items }) if items.len() == rows.len() => Ok(Some(items)),
+                _ => Err(Stall(format!("the response of {url} does not have one item for each document"))),
+            },
+            StatusCode::PAYLOAD_TOO_LARGE => Ok(None),
+            _ => Err(self.request_failed(status, &body)),
+        }
+    }
+
+    async fn call(&self, mut request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Stall> {
+        let url = &self.config.url;
+        if let Some((user, password)) = &self.config.credentials {
+            request = request.basic_auth(user, Some(password));
+        }
+        let failed = |error: reqwest::Error| Stall::caused_by(format!("no response from {url}"), &error.without_url());
+        let response = request.timeout(RESPONSE_TIMEOUT).send().await.map_err(failed)?;
+        let status = response.status();
+        let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(failed)?;
+        Ok((status, body.ok_or_else(|| Stall(format!("{url} responded with over {RESPONSE_BYTES_MAX} bytes")))?))
+    }
+
+    fn request_failed(&self, status: StatusCode, body: &[u8]) -> Stall {
+        let detail = match serde_json::from_slice(body) {
+            _ if status == StatusCode::UNAUTHORIZED => ": check the user and the password".into(),
+            Ok(ErrorResponse { error }) => format!(": {}", excerpt(&error.to_string())),
+            Err(_) => String::new(),
+        };
+        Stall(format!("{} responded with {status}{detail}", self.config.url))
+    }
+
+    fn item_failed(&self, row: &Row, cause: &Cause) -> Stall {
+        // The server's description of a failed request, which begins like this, may quote a document.
+        let cause = cause.to_string();
+        let cause = excerpt(cause.split("[BulkShardRequest").next().unwrap_or_default());
+        Stall(format!("{} can't write to the index {}: {cause}", self.config.url, self.config.index(row)))
+    }
+}
+
+fn separate_malformed(config: &Config, rows: Vec<Row>) -> (Vec<Row>, Vec<Rejection>) {
+    let (mut documents, mut malformed) = (Vec::new(), Vec::new());
+    for row in rows {
+        match bulk::check_document(&row.data) {
+            Ok(()) => documents.push(row),
+            Err(message) => malformed.push(config.reject(&row, "malformed_document", &message)),
+        }
+    }
+    (documents, malformed)
+}
