@@ -1,0 +1,171 @@
+//! Infers the columns that a batch adds to a schema.
+//!
+//! A stored type never changes by inference: readers would fail on the older files, or cast the newer ones. A new
+//! column's type stays open until the end of its first batch, so `20` and `20.5` make a double, and `[]` and `["a"]` an
+//! array of strings. Inference only proposes; the [`Shredder`] alone decides whether a row fits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
+use serde_json::value::RawValue;
+
+use super::Plan;
+use super::shred::{Misfit, Shredder, element_path, member_path};
+use crate::sinks::files::Record;
+use crate::sinks::files::json::{self, Kind};
+
+/// The given fields with their given types, followed by the other stored ones, as far as they fit.
+pub fn overlay(given: Schema, mut stored: Schema) -> Schema {
+    loop {
+        let mut schema = given.clone();
+        merge_fields(&mut schema.fields, &stored.fields);
+        if schema.check().is_ok() || stored.fields.pop().is_none() {
+            return schema;
+        }
+    }
+}
+
+fn merge_fields(given: &mut Vec<Field>, stored: &[Field]) {
+    let indexes: BTreeMap<String, usize> = given.iter().map(|field| field.name.to_lowercase()).zip(0..).collect();
+    for field in stored {
+        match indexes.get(&field.name.to_lowercase()) {
+            Some(index) => merge_types(&mut given[*index].data_type, &field.data_type),
+            None => given.push(field.clone()),
+        }
+    }
+}
+
+fn merge_types(given: &mut Type, stored: &Type) {
+    match (given, stored) {
+        (Type::Struct(given), Type::Struct(stored)) => merge_fields(given, stored),
+        (Type::Array(given), Type::Array(stored)) => merge_types(given, stored),
+        _ => {}
+    }
+}
+
+/// A rejected record adds nothing.
+pub fn extend(schema: Schema, records: &[&Record]) -> Plan {
+    let mut draft = Draft { shredder: Shredder::new(&schema), schema, widenable: BTreeSet::new() };
+    let mut rejected: BTreeMap<usize, String> =
+        records.iter().filter_map(|(index, data)| Some((*index, draft.admit(data).err()?))).collect();
+    if draft.schema.fields.is_empty() {
+        for (index, _) in records {
+            let reason = "the record has no value to infer a column from: give a schema, then replay";
+            rejected.entry(*index).or_insert_with(|| reason.into());
+        }
+    }
+    draft.schema.fields.iter_mut().for_each(|field| close(&mut field.data_type));
+    Plan { schema: Arc::new(draft.schema), rejected: Arc::new(rejected) }
+}
+
+/// Where a batch had only `[]` or `{}`, json keeps them, and takes whatever comes later.
+fn close(data_type: &mut Type) {
+    match data_type {
+        Type::Array(element) => close(element),
+        Type::Struct(fields) if !fields.is_empty() => fields.iter_mut().for_each(|field| close(&mut field.data_type)),
+        Type::Struct(_) | Type::Scalar(Scalar::Null) => *data_type = Type::Scalar(Scalar::Json),
+        Type::Scalar(_) => {}
+    }
+}
+
+struct Draft {
+    schema: Schema,
+    shredder: Shredder,
+    /// The paths of the new bigint columns whose values so far would be exact as doubles.
+    widenable: BTreeSet<String>,
+}
+
+impl Draft {
+    fn admit(&mut self, data: &[u8]) -> Result<(), String> {
+        if self.shredder.push(data).is_err() {
+            *self = self.extended_for(data)?;
+        }
+        for column in self.shredder.columns().iter().filter(|column| column.has_large_integer()) {
+            self.widenable.remove(&column.path);
+        }
+        self.shredder.truncate(0);
+        Ok(())
+    }
+
+    fn extended_for(&self, data: &[u8]) -> Result<Draft, String> {
+        let mut schema = self.schema.clone();
+        let mut proposal = Proposal { widenable: self.widenable.clone(), added: Vec::new() };
+        proposal.object(&mut schema.fields, "", json::utf8(data)?, 0)?;
+        schema.check().map_err(|reason| proposal.refusal(&reason))?;
+        let mut shredder = Shredder::new(&schema);
+        match shredder.push(data) {
+            Ok(()) => Ok(Draft { schema, shredder, widenable: proposal.widenable }),
+            Err(Misfit::Invalid(reason)) => Err(reason),
+            Err(Misfit::UnknownField) => unreachable!("the proposal has every field of the record"),
+        }
+    }
+}
+
+/// Changes a schema for one record. It passes over values that conflict with their type.
+struct Proposal {
+    widenable: BTreeSet<String>,
+    /// The paths of the new fields.
+    added: Vec<String>,
+}
+
+impl Proposal {
+    fn object(&mut self, fields: &mut Vec<Field>, path: &str, object: &str, depth: usize) -> Result<(), String> {
+        for (name, value) in json::members(object)?.into_iter().filter(|(_, value)| *value != "null") {
+            let path = member_path(path, &name);
+            let index = fields.iter().position(|field| field.name == name).unwrap_or(fields.len());
+            if index == fields.len() {
+                self.added.push(path.clone());
+                // Stops early, before a huge record costs quadratic time or memory.
+                check_name(&name).map_err(|reason| self.refusal(&reason))?;
+                if index == COLUMNS_MAX || self.added.len() > COLUMNS_MAX * DEPTH_MAX {
+                    return Err(self.refusal(&format!("the limit is {COLUMNS_MAX} columns")));
+                }
+                fields.push(Field { name: name.into(), data_type: Type::Scalar(Scalar::Null) });
+            }
+            self.value(&mut fields[index].data_type, &path, value, depth)?;
+        }
+        Ok(())
+    }
+
+    fn value(&mut self, data_type: &mut Type, path: &str, value: &str, depth: usize) -> Result<(), String> {
+        let kind = json::kind(value);
+        if *data_type == Type::Scalar(Scalar::Null) {
+            *data_type = first_type(kind, depth);
+            self.widenable.extend((kind == Kind::Integer).then(|| path.to_owned()));
+        }
+        match (data_type, kind) {
+            (Type::Scalar(scalar), Kind::Float) if self.widenable.contains(path) => *scalar = Scalar::Double,
+            (Type::Struct(fields), Kind::Object) => self.object(fields, path, value, depth + 1)?,
+            (Type::Array(element), Kind::Array) => {
+                let path = element_path(path);
+                for value in serde_json::from_str::<Vec<&RawValue>>(value).map_err(json::malformed)? {
+                    self.value(element, &path, value.get(), depth + 1)?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn refusal(&self, reason: &str) -> String {
+        let paths: Vec<String> = self.added.iter().rev().take(3).map(|path| format!("{path:.100}")).collect();
+        format!(
+            "can't add the record's new fields, such as {paths:?}: {reason}. \
+             Rename or remove them with jq, or give their object the type json; then replay"
+        )
+    }
+}
+
+fn first_type(kind: Kind, depth: usize) -> Type {
+    Type::Scalar(match kind {
+        Kind::Null => Scalar::Null,
+        Kind::Boolean => Scalar::Boolean,
+        Kind::Integer => Scalar::Bigint,
+        Kind::Float => Scalar::Double,
+        Kind::String => Scalar::String,
+        Kind::Array | Kind::Object if depth == DEPTH_MAX => Scalar::Json,
+        Kind::Array => return Type::Array(Box::new(Type::Scalar(Scalar::Null))),
+        Kind::Object => return Type::Struct(Vec::new()),
+    })
+}

@@ -1,0 +1,275 @@
+//! Record shredding, as in Google's Dremel paper: splits a JSON record into columns while it is parsed.
+//!
+//! Each entry of a column has two levels. The definition level counts the steps of the column's path that are present;
+//! an array has two, for not being null and for not being empty. The repetition level is the depth of the array that
+//! the entry continues, or 0 if it begins a row.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::ops::Range;
+
+use braid_pipeline::schema::{Field, Scalar, Schema, Type, quote};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
+
+use super::column::Column;
+use crate::sinks::files::json::{self, Text};
+
+/// Each element of an array makes an entry in every column below it, so a small record could fill the memory.
+const ARRAY_ENTRIES_MAX: usize = 1_000_000;
+
+pub struct Shredder {
+    root: Node,
+    output: Output,
+    rows: usize,
+}
+
+pub enum Misfit {
+    /// The schema has no column for a value other than null.
+    UnknownField,
+    Invalid(String),
+}
+
+#[derive(Default)]
+struct Output {
+    columns: Vec<Column>,
+    /// Of the current row.
+    array_entries: usize,
+    /// Why the current row failed. serde's errors carry only text.
+    misfit: Option<Misfit>,
+}
+
+struct Node {
+    path: String,
+    /// The definition level if this value is null.
+    null_level: u8,
+    columns: Range<usize>,
+    shape: Shape,
+}
+
+enum Shape {
+    Scalar(Scalar),
+    Array { element: Box<Node>, depth: u8 },
+    Struct { members: Vec<Member>, by_name: HashMap<String, usize> },
+}
+
+struct Member {
+    name: String,
+    node: Node,
+    /// In the object that is being read.
+    seen: bool,
+}
+
+impl Shredder {
+    pub fn new(schema: &Schema) -> Shredder {
+        let mut output = Output::default();
+        let shape = output.add_struct("", &schema.fields, 0, 0);
+        let root = Node { path: String::new(), null_level: 0, columns: 0..output.columns.len(), shape };
+        Shredder { root, output, rows: 0 }
+    }
+
+    /// Adds a row, or changes nothing.
+    pub fn push(&mut self, data: &[u8]) -> Result<(), Misfit> {
+        let mut parser = serde_json::Deserializer::from_str(json::utf8(data)?);
+        self.output.array_entries = 0;
+        let slot = Slot { node: &mut self.root, output: &mut self.output, repetition: 0 };
+        let Err(error) = parser.deserialize_map(slot).and_then(|()| parser.end()) else {
+            self.rows += 1;
+            return Ok(());
+        };
+        self.truncate(self.rows);
+        Err(self.output.misfit.take().unwrap_or_else(|| json::not_an_object(error).into()))
+    }
+
+    pub fn truncate(&mut self, rows: usize) {
+        self.rows = rows;
+        self.output.columns.iter_mut().for_each(|column| column.truncate(rows));
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows == 0
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.columns().iter().map(Column::bytes).sum()
+    }
+
+    pub fn columns(&self) -> &[Column] {
+        &self.output.columns
+    }
+
+    /// In the schema's order. Leaves the shredder empty.
+    pub fn take_columns(&mut self) -> Vec<Column> {
+        self.rows = 0;
+        self.output.columns.iter_mut().map(Column::take).collect()
+    }
+}
+
+pub fn member_path(parent: &str, name: &str) -> String {
+    format!("{parent}{}{}", if parent.is_empty() { "" } else { "." }, quote(name))
+}
+
+pub fn element_path(parent: &str) -> String {
+    format!("{parent}[]")
+}
+
+impl From<String> for Misfit {
+    fn from(reason: String) -> Misfit {
+        Misfit::Invalid(reason)
+    }
+}
+
+impl Output {
+    fn add_struct(&mut self, path: &str, fields: &[Field], level: u8, depth: u8) -> Shape {
+        let member = |Field { name, data_type }: &Field| Member {
+            name: name.clone(),
+            node: self.add_node(member_path(path, name), data_type, level, depth),
+            seen: false,
+        };
+        let by_name = fields.iter().map(|field| field.name.clone()).zip(0..).collect();
+        Shape::Struct { members: fields.iter().map(member).collect(), by_name }
+    }
+
+    fn add_node(&mut self, path: String, data_type: &Type, null_level: u8, depth: u8) -> Node {
+        let first = self.columns.len();
+        let shape = match data_type {
+            Type::Scalar(scalar) => {
+                self.columns.push(Column::new(path.clone(), *scalar, null_level + 1));
+                Shape::Scalar(*scalar)
+            }
+            Type::Array(element) => {
+                let element = self.add_node(element_path(&path), element, null_level + 2, depth + 1);
+                Shape::Array { element: Box::new(element), depth: depth + 1 }
+            }
+            Type::Struct(fields) => self.add_struct(&path, fields, null_level + 1, depth),
+        };
+        Node { path, null_level, columns: first..self.columns.len(), shape }
+    }
+
+    fn push_absent(&mut self, node: &Node, definition: u8, repetition: u8) {
+        self.columns[node.columns.clone()].iter_mut().for_each(|column| column.push_levels(definition, repetition));
+    }
+
+    #[cold]
+    fn fail<E: Error>(&mut self, misfit: impl Into<Misfit>) -> Result<(), E> {
+        self.misfit = Some(misfit.into());
+        Err(E::custom("misfit"))
+    }
+}
+
+/// Where the next JSON value goes.
+struct Slot<'a> {
+    node: &'a mut Node,
+    output: &'a mut Output,
+    repetition: u8,
+}
+
+impl Slot<'_> {
+    #[cold]
+    fn mismatch<E: Error>(self, found: &str) -> Result<(), E> {
+        let expected = match self.node.shape {
+            Shape::Scalar(scalar) => scalar.name(),
+            Shape::Array { .. } => "array",
+            Shape::Struct { .. } => "struct",
+        };
+        self.output.fail(format!(
+            "field {} has the type {expected}, but its value is {found}: \
+             give it another type in the schema (json takes any), or convert it with jq; then replay",
+            self.node.path
+        ))
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Slot<'_> {
+    type Value = ();
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
+        match self.node.shape {
+            Shape::Scalar(Scalar::String) | Shape::Array { .. } | Shape::Struct { .. } => parser.deserialize_any(self),
+            Shape::Scalar(_) => {
+                let value = <&RawValue>::deserialize(parser)?.get();
+                let column = &mut self.output.columns[self.node.columns.start];
+                column.push_json(value, self.repetition).or_else(|found| self.mismatch(found))
+            }
+        }
+    }
+}
+
+impl<'de> Visitor<'de> for Slot<'_> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a value of the schema's type")
+    }
+
+    fn visit_unit<E: Error>(self) -> Result<(), E> {
+        self.output.push_absent(self.node, self.node.null_level, self.repetition);
+        Ok(())
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<(), E> {
+        let Shape::Scalar(Scalar::String) = self.node.shape else { return self.mismatch("a string") };
+        self.output.columns[self.node.columns.start].push_text(text, self.repetition);
+        Ok(())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut array: A) -> Result<(), A::Error> {
+        let Shape::Array { element, depth } = &mut self.node.shape else { return self.mismatch("an array") };
+        let mut repetition = self.repetition;
+        while array.next_element_seed(Slot { node: element, output: self.output, repetition })?.is_some() {
+            repetition = *depth;
+            self.output.array_entries += element.columns.len();
+            if self.output.array_entries > ARRAY_ENTRIES_MAX {
+                let limit = format!("the record's arrays have more than {ARRAY_ENTRIES_MAX} values, counting nulls");
+                return self.output.fail(format!("{limit}: give field {} the type json", self.node.path));
+            }
+        }
+        if repetition != *depth {
+            self.output.push_absent(self.node, self.node.null_level + 1, repetition);
+        }
+        Ok(())
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        let Shape::Struct { members, by_name } = &mut self.node.shape else { return self.mismatch("an object") };
+        members.iter_mut().for_each(|member| member.seen = false);
+        let mut next = 0;
+        while let Some(Text(name)) = object.next_key()? {
+            // Producers mostly keep their fields in one order, which saves the hashing.
+            let in_order = members.get(next).is_some_and(|member| member.name == name);
+            let Some(index) = in_order.then_some(next).or_else(|| by_name.get(&*name).copied()) else {
+                if object.next_value::<Option<IgnoredAny>>()?.is_some() {
+                    return self.output.fail(Misfit::UnknownField);
+                }
+                continue;
+            };
+            let Member { node, seen, .. } = &mut members[index];
+            if std::mem::replace(seen, true) {
+                return self.output.fail(format!("field {} occurs twice: keep one value, as jq does", node.path));
+            }
+            object.next_value_seed(Slot { node, output: self.output, repetition: self.repetition })?;
+            next = index + 1;
+        }
+        for member in members.iter().filter(|member| !member.seen) {
+            self.output.push_absent(&member.node, member.node.null_level, self.repetition);
+        }
+        Ok(())
+    }
+
+    fn visit_bool<E: Error>(self, _: bool) -> Result<(), E> {
+        self.mismatch("a boolean")
+    }
+
+    fn visit_i64<E: Error>(self, _: i64) -> Result<(), E> {
+        self.mismatch("a number")
+    }
+
+    fn visit_u64<E: Error>(self, _: u64) -> Result<(), E> {
+        self.mismatch("a number")
+    }
+
+    fn visit_f64<E: Error>(self, _: f64) -> Result<(), E> {
+        self.mismatch("a number")
+    }
+}
