@@ -136,6 +136,8 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
         Reason::NotLast => Some("Read what came after the record that you know, and try again after the last one."),
         Reason::Throttled => Some("The shard's rate is used up. Write slower, or use a stream with more shards."),
         Reason::Unauthenticated => Some("Give a valid access key: --key-file FILE, or BRAID_KEY=ID:SECRET."),
+        Reason::ResourceExists => Some("Choose another name, or change it with `update`."),
+        Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
         Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
         Reason::Damaged => {
             Some("The node repairs this from another replica: try again. See docs/operations.md, \"Damaged data\".")

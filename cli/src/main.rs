@@ -22,8 +22,8 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, audit, backup, bench, cluster, completions, consumer, debug, dev, doctor, generate, get, group, man,
-    members, node, put, scale, shard, stream, tail,
+    access, audit, backup, bench, cluster, completions, consumer, debug, delivery, dev, doctor, generate, get, group,
+    man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -92,6 +92,14 @@ enum Command {
     Get(get::Args),
     Tail(tail::Args),
     Generate(generate::Args),
+    #[command(subcommand)]
+    Delivery(delivery::Command),
+    #[command(subcommand)]
+    Trigger(trigger::Command),
+    /// Manage the S3 deliveries that Kinesis' CreateChannel has made
+    #[command(subcommand)]
+    Channel(resource::Verb),
+    Worker(worker::Args),
     #[command(subcommand)]
     Access(access::Command),
     #[command(subcommand)]
@@ -213,6 +221,10 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Get(args) => get::run(args, &endpoints, output).await,
         Command::Tail(args) => tail::run(args, &endpoints, output).await,
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
+        Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
+        Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
+        Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,
+        Command::Worker(args) => Err(worker::run(args, &endpoints)),
         Command::Access(command) => access::run(command, &endpoints, output).await,
         Command::Audit(command) => audit::run(command, &endpoints, output).await,
         Command::Cluster(command) => cluster::run(command, &endpoints, output).await,

@@ -59,16 +59,16 @@ pub struct LagArgs {
 /// What a consumer has not read yet, in one shard or in all of them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Lag {
-    reader: Reader,
+    pub reader: Reader,
     /// Number of shards that it reads.
     shards: usize,
     /// Time since it last read; `None` if no shard's leader has seen it.
     silent: Option<Duration>,
-    behind: Duration,
-    unread_records: u64,
+    pub behind: Duration,
+    pub unread_records: u64,
     unread_bytes: u64,
-    lost_in: Option<Duration>,
-    lost_records: u64,
+    pub lost_in: Option<Duration>,
+    pub lost_records: u64,
 }
 
 impl Lag {

@@ -266,7 +266,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         }
         Command::Delete { name, yes, no_wait } => {
             if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
-                confirm(&Details::of(&client, &name).await?).await?;
+                let holds = Details::of(&client, &name).await?.holds();
+                confirm(&format!("{holds}\nDelete it with all its records?")).await?;
             }
             delete(&client, &name, !no_wait, endpoints.patience, format).await
         }
@@ -330,9 +331,9 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
     describe::show(&now, format)
 }
 
-/// Shows what a stream holds, and asks whether to delete it.
-async fn confirm(stream: &Details) -> Result<(), Failure> {
-    eprint!("{}\nDelete it with all its records? [y/N] ", crate::output::terminal::lines(&stream.holds()));
+/// Asks whether to delete something.
+pub async fn confirm(question: &str) -> Result<(), Failure> {
+    eprint!("{} [y/N] ", crate::output::terminal::lines(question));
     io::stderr().flush()?;
     let (send, answer) = tokio::sync::oneshot::channel();
     // Reading blocks. If the user presses Ctrl-C, the process leaves the thread behind.
@@ -372,7 +373,7 @@ fn parse_autoscale(text: &str) -> Result<Autoscale, String> {
     Ok(Autoscale(Some(AutoscaleBounds { min, max })))
 }
 
-fn parse_tag(text: &str) -> Result<(String, String), String> {
+pub fn parse_tag(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_string(), value.to_string())),
         _ => Err("not a tag such as team=web".to_string()),

@@ -11,7 +11,7 @@ use crate::exit::Failure;
 
 /// A graceful stop takes seconds at most. A node that takes longer is killed, which must do no harm
 /// anyway.
-const STOP_MAX: Duration = Duration::from_secs(20);
+pub const STOP_MAX: Duration = Duration::from_secs(20);
 
 pub struct Member {
     pub node: u64,
@@ -37,14 +37,8 @@ impl Member {
             .arg(layout.config(node))
             .stdin(Stdio::piped())
             .stdout(log)
-            .stderr(log_too)
-            // Ctrl-C in a terminal signals a whole process group. Only `braid dev` should get it: it stops
-            // the nodes gracefully, and a second Ctrl-C must not end them at once.
-            .process_group(0);
-        // A variable in the environment would override the file, with one value for all three nodes.
-        for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BRAID_")) {
-            command.env_remove(name);
-        }
+            .stderr(log_too);
+        isolate(&mut command);
         let child = command.spawn().map_err(|e| failed("start a node", e))?;
         let pid = child.id().expect("it was not waited for");
         Ok(Member { node, pid, child, ended: false })
@@ -75,5 +69,16 @@ impl Member {
             eprintln!("node {} did not stop within {} s and is killed", self.node, STOP_MAX.as_secs());
             let _ = self.child.kill().await;
         }
+    }
+}
+
+/// Shields a child from this terminal's signals and variables.
+pub fn isolate(command: &mut Command) {
+    // Ctrl-C in a terminal signals a whole process group. Only `braid dev` should get it: it stops
+    // the nodes gracefully, and a second Ctrl-C must not end them at once.
+    command.process_group(0);
+    // A variable in the environment would override the file, with one value for all three nodes.
+    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BRAID_")) {
+        command.env_remove(name);
     }
 }

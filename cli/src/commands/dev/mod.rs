@@ -8,6 +8,7 @@
 
 mod layout;
 mod member;
+mod worker;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -19,11 +20,14 @@ use crate::exit::{Exit, Failure};
 use crate::units::time::parse_duration;
 use layout::{Layout, NODES};
 use member::Member;
+use worker::{Worker, WorkerArgs};
 
 /// Run a whole cluster on this machine: three nodes in three zones
 ///
 /// Data, configuration and logs of node N are in DATA_DIR/node-N, node-N.toml and node-N.log; they
 /// are kept, so the next `braid dev` goes on where this one stopped. Ctrl-C stops all three.
+///
+/// A worker runs deliveries and triggers. It may reach loopback and write below the working directory.
 ///
 /// Ports, with --port 4570: clients 4570-4572, nodes among themselves 4580-4582, metrics 4590-4592.
 ///
@@ -52,6 +56,9 @@ pub struct Args {
     /// What the nodes write to their logs
     #[arg(long, value_name = "LEVEL", default_value = "info")]
     log_level: String,
+
+    #[command(flatten)]
+    worker: WorkerArgs,
 }
 
 /// Interval between readiness checks: too short for a person to notice.
@@ -60,6 +67,7 @@ const READY_POLL: Duration = Duration::from_millis(100);
 pub async fn run(args: Args) -> Result<(), Failure> {
     let layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
     layout.check_free()?;
+    let mut worker = Worker::prepare(&args.worker, &layout)?;
     layout.write()?;
     let mut interrupts = Interrupts::watch()?;
     let mut members = Vec::new();
@@ -73,15 +81,16 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         () = interrupts.next() => Err(Failure::failed("interrupted before the cluster was ready")),
     };
     if let Err(failure) = up {
-        stop(members).await;
+        stop(members, worker).await;
         return Err(failure);
     }
-    welcome(&layout, &members, started.elapsed());
+    worker.iter_mut().for_each(Worker::start);
+    welcome(&layout, &members, worker.as_ref(), started.elapsed());
 
-    let outcome = watch(&layout, &mut members, &mut interrupts).await;
+    let outcome = watch(&layout, &mut members, &mut worker, &mut interrupts).await;
     eprintln!("\nStopping …");
     tokio::select! {
-        () = stop(members) => eprintln!("Stopped. Data is kept in {}.", layout.dir.display()),
+        () = stop(members, worker) => eprintln!("Stopped. Data is kept in {}.", layout.dir.display()),
         () = interrupts.next() => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
     }
     outcome
@@ -131,7 +140,7 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
     }
 }
 
-fn welcome(layout: &Layout, members: &[Member], took: Duration) {
+fn welcome(layout: &Layout, members: &[Member], worker: Option<&Worker>, took: Duration) {
     println!(
         "Braid is ready ({:.1} s): three nodes, three zones. Every acknowledged record is on two disks.\n",
         took.as_secs_f64()
@@ -146,6 +155,9 @@ fn welcome(layout: &Layout, members: &[Member], took: Duration) {
             member.pid
         );
     }
+    if let Some(line) = worker.and_then(Worker::line) {
+        println!("  {line}");
+    }
     // The user may have started this as target/release/braid. Then the examples must say so too.
     let braid = std::env::args().next().unwrap_or_else(|| "braid".into());
     let default_ports = layout.client(1) == "127.0.0.1:4570";
@@ -156,6 +168,14 @@ fn welcome(layout: &Layout, members: &[Member], took: Duration) {
     println!("  {braid} stream create clicks --shards 4");
     println!("  {braid} put clicks 'hello' --key me");
     println!("  {braid} tail clicks --from trim-horizon");
+    if worker.is_some()
+        && let Ok(here) = std::env::current_dir()
+    {
+        println!(
+            "  {braid} delivery create lake --stream clicks --format lines --to \"file://{}\"",
+            here.join("lake").display()
+        );
+    }
     println!("  {braid} cluster status");
     println!("\nOr with any Kinesis client, such as the AWS CLI (any key will do):\n");
     println!("  export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=us-east-1");
@@ -167,7 +187,12 @@ fn welcome(layout: &Layout, members: &[Member], took: Duration) {
 }
 
 /// Returns when the user wants to stop, or when no node is left. Reports each node that dies.
-async fn watch(layout: &Layout, members: &mut [Member], interrupts: &mut Interrupts) -> Result<(), Failure> {
+async fn watch(
+    layout: &Layout,
+    members: &mut [Member],
+    worker: &mut Option<Worker>,
+    interrupts: &mut Interrupts,
+) -> Result<(), Failure> {
     loop {
         tokio::select! {
             () = interrupts.next() => return Ok(()),
@@ -180,6 +205,7 @@ async fn watch(layout: &Layout, members: &mut [Member], interrupts: &mut Interru
             eprintln!("    its log: {}", layout.log(node).display());
             eprintln!("    start it again: {}", layout.command(node));
         }
+        worker.iter_mut().for_each(Worker::keep_running);
         let left = members.iter().filter(|member| member.runs()).count();
         if left == 0 {
             return Err(Failure::failed("all three nodes have died")
@@ -188,8 +214,12 @@ async fn watch(layout: &Layout, members: &mut [Member], interrupts: &mut Interru
     }
 }
 
-/// Stops all nodes at once. Each hands its leaderships to a node that is still up.
-async fn stop(members: Vec<Member>) {
+/// Stops the worker, then all nodes at once. Each hands its leaderships to a node that is still up.
+async fn stop(members: Vec<Member>, worker: Option<Worker>) {
+    if let Some(worker) = worker {
+        let has_quorum = members.iter().filter(|member| member.runs()).count() > members.len() / 2;
+        worker.stop(has_quorum).await;
+    }
     futures_util::future::join_all(members.into_iter().map(Member::stop)).await;
 }
 

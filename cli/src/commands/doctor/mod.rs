@@ -5,9 +5,11 @@
 mod facts;
 mod health;
 mod replicas;
+mod resources;
 mod rules;
 mod words;
 
+use braid_client::{Client, GroupId};
 use serde_json::{Value, json};
 
 use super::cluster::View;
@@ -23,7 +25,7 @@ use rules::{Finding, Step, Urgency, diagnose};
 /// Asks every node, and prints what is wrong, the most urgent first: the values, what it means for
 /// your records, and the command that mends it.
 ///
-/// `braid cluster health` is the short form, with a verdict in one line.
+/// `braid cluster health` is the short form, with a verdict in one line. It leaves out deliveries and triggers.
 ///
 /// Exit code: 0 if nothing is wrong, 4 if something is, 6 if no node answers.
 ///
@@ -45,12 +47,26 @@ pub struct Examined {
 impl Examined {
     pub fn of(view: &View, endpoints: &Endpoints) -> Examined {
         let facts = Facts::of(view);
-        let mut findings = diagnose(&facts);
+        let findings = diagnose(&facts);
+        Examined { facts, findings: Vec::new() }.with(findings, endpoints)
+    }
+
+    /// Adds deliveries and triggers, if the catalog can say which exist.
+    async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
+        if self.facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
+            return self;
+        }
+        self.with(resources::examine(client).await, endpoints)
+    }
+
+    fn with(mut self, mut findings: Vec<Finding>, endpoints: &Endpoints) -> Examined {
         let flags = endpoints.flags();
         for command in findings.iter_mut().flat_map(|it| &mut it.mend).filter_map(|step| step.command.as_mut()) {
             *command = with_flags(command, &flags);
         }
-        Examined { facts, findings }
+        self.findings.extend(findings);
+        self.findings.sort_by_key(|finding| finding.urgency);
+        self
     }
 
     fn is_well(&self) -> bool {
@@ -79,14 +95,21 @@ impl Examined {
 }
 
 async fn examine(endpoints: &Endpoints) -> Result<Examined, Failure> {
-    let view = async { View::of(&endpoints.connect_now().await?).await };
+    Ok(Examined::of(&connect(endpoints).await?.0, endpoints))
+}
+
+async fn connect(endpoints: &Endpoints) -> Result<(View, Client), Failure> {
+    let view = async {
+        let client = endpoints.connect_now().await?;
+        Ok((View::of(&client).await?, client))
+    };
     let is_silent = |it: &Failure| it.exit == Exit::Unreachable && it.reason.is_none() && !endpoints.given.is_empty();
-    let view = view.await.map_err(|it| if is_silent(&it) { no_node(it) } else { it })?;
-    Ok(Examined::of(&view, endpoints))
+    view.await.map_err(|failure| if is_silent(&failure) { no_node(failure) } else { failure })
 }
 
 pub async fn run(_: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let examined = examine(endpoints).await?;
+    let (view, client) = connect(endpoints).await?;
+    let examined = Examined::of(&view, endpoints).with_resources(&client, endpoints).await;
     let is_well = examined.is_well();
     match format {
         Format::Json => print_json(&examined.json())?,

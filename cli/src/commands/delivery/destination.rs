@@ -1,0 +1,127 @@
+//! `--to`, and the flags of destinations that are servers.
+
+use braid_pipeline::{Delivery, Destination, Files, Http, OpenSearch, Postgres, Rotation};
+
+use super::files::one_of;
+use super::refuse;
+use crate::commands::resource::edit::set;
+use crate::commands::stream::parse_tag;
+use crate::exit::Failure;
+
+const ROTATIONS: [(&str, Rotation); 5] = [
+    ("none", Rotation::None),
+    ("hour", Rotation::Hour),
+    ("day", Rotation::Day),
+    ("week", Rotation::Week),
+    ("month", Rotation::Month),
+];
+
+#[derive(clap::Args)]
+pub struct ServerFlags {
+    /// The table
+    #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
+    table: Option<String>,
+    /// The table's schema [default: by the user's search path]
+    #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
+    table_schema: Option<String>,
+    /// Put each whole record into this column [default: each field into the column of its name]
+    #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
+    column: Option<String>,
+    /// How often to begin a new index [default: none]
+    #[arg(long, value_parser = one_of(&ROTATIONS), help_heading = "OpenSearch")]
+    rotation: Option<i32>,
+    /// The user for basic authentication
+    #[arg(long, value_name = "NAME", help_heading = "OpenSearch")]
+    user: Option<String>,
+    /// Compress requests
+    #[arg(long, help_heading = "HTTP")]
+    gzip: bool,
+    /// Send this in X-Amz-Firehose-Common-Attributes; repeat it for several
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_tag, help_heading = "HTTP")]
+    attribute: Vec<(String, String)>,
+}
+
+impl ServerFlags {
+    pub fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
+        if let Some(postgres) = postgres(spec) {
+            set(&mut postgres.table, &self.table);
+            set(&mut postgres.schema, &self.table_schema);
+            set(&mut postgres.column, &self.column);
+        } else {
+            let flags = [("table", &self.table), ("table-schema", &self.table_schema), ("column", &self.column)];
+            refuse(&flags.map(|(flag, value)| (flag, value.is_some())), "postgres:// destinations")?;
+        }
+        if let Some(search) = search(spec) {
+            set(&mut search.rotation, &self.rotation);
+            set(&mut search.user, &self.user);
+        } else {
+            refuse(&[("rotation", self.rotation.is_some()), ("user", self.user.is_some())], "OpenSearch destinations")?;
+        }
+        if let Some(http) = http(spec) {
+            http.gzip |= self.gzip;
+            http.attributes.extend(self.attribute.iter().cloned());
+        } else {
+            refuse(&[("gzip", self.gzip), ("attribute", !self.attribute.is_empty())], "HTTP destinations")?;
+        }
+        Ok(())
+    }
+}
+
+/// Changes the destination's address, and keeps its other settings.
+pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), Failure> {
+    match (&mut spec.destination, parse(url)?) {
+        (none @ None, new) => *none = Some(new),
+        (Some(Destination::Files(old)), Destination::Files(new)) => old.url = new.url,
+        (Some(Destination::Postgres(old)), Destination::Postgres(new)) => old.url = new.url,
+        (Some(Destination::OpenSearch(old)), Destination::OpenSearch(new)) => {
+            (old.url, old.index) = (new.url, new.index)
+        }
+        (Some(Destination::Http(old)), Destination::Http(new)) => old.url = new.url,
+        _ => return Err(Failure::usage("--to: the type of destination can't be changed: create another delivery")),
+    }
+    Ok(())
+}
+
+/// The errors don't repeat the URL, which may hold a password.
+fn parse(text: &str) -> Result<Destination, Failure> {
+    let url = text.to_owned();
+    Ok(match text.split_once("://").unwrap_or_default() {
+        ("file" | "s3", _) => Destination::Files(Files { url, ..Default::default() }),
+        ("postgres" | "postgresql", _) => Destination::Postgres(Postgres { url, ..Default::default() }),
+        ("http" | "https", _) => Destination::Http(Http { url, ..Default::default() }),
+        (scheme @ ("opensearch+http" | "opensearch+https"), rest) => {
+            let no_index = || Failure::usage(format!("--to: names no index: {scheme}://HOST:PORT/INDEX"));
+            let (server, index) = rest.trim_end_matches('/').rsplit_once('/').ok_or_else(no_index)?;
+            let url = format!("{}://{server}", scheme.trim_start_matches("opensearch+"));
+            Destination::OpenSearch(OpenSearch { url, index: index.to_owned(), ..Default::default() })
+        }
+        _ => {
+            let schemes = "file://, s3://, postgres://, opensearch+http(s):// or http(s)://";
+            return Err(Failure::usage(format!("--to: must begin with {schemes}"))
+                .hint("For a directory here: --to \"file://$PWD/lake\""));
+        }
+    })
+}
+
+pub fn files(spec: &mut Delivery) -> Option<&mut Files> {
+    if let Some(Destination::Files(files)) = &mut spec.destination { Some(files) } else { None }
+}
+
+pub fn postgres(spec: &mut Delivery) -> Option<&mut Postgres> {
+    if let Some(Destination::Postgres(postgres)) = &mut spec.destination { Some(postgres) } else { None }
+}
+
+pub fn search(spec: &mut Delivery) -> Option<&mut OpenSearch> {
+    if let Some(Destination::OpenSearch(search)) = &mut spec.destination { Some(search) } else { None }
+}
+
+pub fn http(spec: &mut Delivery) -> Option<&mut Http> {
+    if let Some(Destination::Http(http)) = &mut spec.destination { Some(http) } else { None }
+}
+
+/// The destination, the backup and the error files, each if it is in S3.
+pub fn buckets(spec: &mut Delivery) -> [Option<&mut Files>; 3] {
+    let destination = if let Some(Destination::Files(files)) = &mut spec.destination { Some(files) } else { None };
+    let outputs = [destination, spec.backup.as_mut(), spec.error_files.as_mut()];
+    outputs.map(|output| output.filter(|files| files.url.starts_with("s3://")))
+}

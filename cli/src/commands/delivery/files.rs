@@ -1,0 +1,119 @@
+//! The flags of an output of files: a destination, the backup, or the error files.
+
+use braid_pipeline::{Compression, Files, Format};
+use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+
+use super::refuse;
+use crate::commands::resource::edit::set;
+use crate::exit::Failure;
+
+const FORMATS: [(&str, Format); 4] =
+    [("jsonl", Format::Jsonl), ("parquet", Format::Parquet), ("lines", Format::Lines), ("raw", Format::Raw)];
+const COMPRESSIONS: [(&str, Compression); 4] = [
+    ("none", Compression::None),
+    ("gzip", Compression::Gzip),
+    ("zstd", Compression::Zstd),
+    ("snappy", Compression::Snappy),
+];
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "Files and S3")]
+pub struct FileFlags {
+    /// jsonl and parquet need JSON; lines ends any record with a newline; raw adds nothing [default: jsonl]
+    #[arg(long, value_parser = one_of(&FORMATS))]
+    format: Option<i32>,
+    /// How to compress [default: snappy for Parquet, otherwise none]
+    #[arg(long, value_parser = one_of(&COMPRESSIONS))]
+    compression: Option<i32>,
+    /// The path below the URL, with Firehose's expressions [default: !{timestamp:yyyy/MM/dd/HH}/]
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Short for --prefix 'FIELD=!{field:FIELD}/'; repeat it for nested folders
+    #[arg(long, value_name = "FIELD", value_delimiter = ',', value_parser = partition, conflicts_with = "prefix")]
+    partition_by: Option<Vec<String>>,
+    /// The time zone of timestamps in paths, such as Europe/Paris [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+    /// The end of file names [default: by format and compression]
+    #[arg(long)]
+    extension: Option<String>,
+    /// Parquet's columns, such as 'id bigint, page string' [default: inferred]
+    #[arg(long, value_name = "COLUMNS")]
+    schema: Option<String>,
+    /// Leave the delivery's name, its version and the time out of file names
+    #[arg(long)]
+    short_names: bool,
+}
+
+impl FileFlags {
+    pub fn apply(&self, files: Option<&mut Files>) -> Result<(), Failure> {
+        let Some(files) = files else {
+            let given = [
+                ("format", self.format.is_some()),
+                ("compression", self.compression.is_some()),
+                ("prefix", self.prefix.is_some()),
+                ("partition-by", self.partition_by.is_some()),
+                ("time-zone", self.time_zone.is_some()),
+                ("extension", self.extension.is_some()),
+                ("schema", self.schema.is_some()),
+                ("short-names", self.short_names),
+            ];
+            return refuse(&given, "file:// and s3:// destinations");
+        };
+        set(&mut files.format, &self.format);
+        set(&mut files.compression, &self.compression);
+        set(&mut files.prefix, &self.prefix);
+        set(&mut files.prefix, &self.partition_by.as_ref().map(|folders| folders.concat()));
+        set(&mut files.time_zone, &self.time_zone);
+        set(&mut files.extension, &self.extension);
+        set(&mut files.schema, &self.schema);
+        files.short_names |= self.short_names;
+        Ok(())
+    }
+}
+
+#[derive(Parser)]
+#[command(no_binary_name = true, disable_help_flag = true)]
+struct Options {
+    #[command(flatten)]
+    flags: FileFlags,
+}
+
+/// Applies `--STEM-to` and `--STEM-option`. An option is one of [`FileFlags`] without its dashes.
+pub fn apply_copy(
+    stem: &str,
+    copy: &mut Option<Files>,
+    url: &Option<String>,
+    options: &[String],
+) -> Result<(), Failure> {
+    if let Some(url) = url {
+        copy.get_or_insert_with(|| Files { format: Format::Lines.into(), ..Default::default() }).url = url.clone();
+    }
+    if copy.is_none() && !options.is_empty() {
+        return Err(Failure::usage(format!("--{stem}-option needs --{stem}-to")));
+    }
+    let parsed = Options::try_parse_from(options.iter().map(|option| format!("--{option}"))).map_err(|error| {
+        let text = error.render().to_string();
+        let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
+        Failure::usage(format!("--{stem}-option: {}", cause.trim_end()))
+    })?;
+    parsed.flags.apply(copy.as_mut())
+}
+
+/// Parses the name of an enum's variant to its number.
+pub fn one_of<E>(variants: &'static [(&'static str, E)]) -> impl TypedValueParser<Value = i32>
+where
+    E: Copy + Into<i32> + Sync,
+{
+    PossibleValuesParser::new(variants.iter().map(|(name, _)| name))
+        .map(|given| variants.iter().find(|(name, _)| *name == given).expect("a possible value").1.into())
+}
+
+fn partition(field: &str) -> Result<String, &'static str> {
+    let field = field.trim();
+    if field.is_empty() || field.contains(['{', '}', '/', '=']) {
+        return Err("not a field's name; for expressions, use --prefix");
+    }
+    Ok(format!("{field}=!{{field:{field}}}/"))
+}

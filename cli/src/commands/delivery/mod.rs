@@ -1,0 +1,115 @@
+//! `braid delivery`: its own verbs. `flags.rs` turns flags into a spec.
+
+mod destination;
+mod files;
+mod flags;
+
+use braid_pipeline::{Delivery, Spec};
+
+use super::get::Start;
+use super::resource::edit::{self, Creation, Settings};
+use super::resource::{self, Change, Verb};
+use crate::connect::Endpoints;
+use crate::exit::Failure;
+use crate::output::Format;
+use flags::Flags;
+
+/// Copy a stream to files, S3, PostgreSQL, OpenSearch or HTTP
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Create a delivery, and say whether a worker runs it
+    ///
+    /// Each record arrives exactly once; over HTTP, at least once. While the destination is unavailable, records wait
+    /// in the stream.
+    ///
+    /// Examples:
+    ///   braid delivery create local --stream clicks --to "file://$PWD/lake"
+    ///   braid delivery create lake --stream clicks --to s3://bucket/clicks/ \
+    ///     --format parquet --every 10s
+    ///   braid delivery create warehouse --stream clicks --table clicks \
+    ///     --to postgres://braid@db.example/shop --password-env PGPASSWORD
+    #[command(verbatim_doc_comment, group = clap::ArgGroup::new("target").arg("to").required(true))]
+    Create {
+        #[command(flatten)]
+        creation: Creation,
+        #[command(flatten)]
+        source: SourceFlags,
+        #[command(flatten)]
+        flags: Box<Flags>,
+    },
+    /// Change the given settings of a delivery
+    ///
+    /// Example:
+    ///   braid delivery update lake --every 1m --unset jq
+    #[command(verbatim_doc_comment)]
+    Update {
+        #[command(flatten)]
+        change: Change,
+        /// Reset these settings to their defaults, before the other flags apply
+        #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = Flags::unset_parser())]
+        unset: Vec<String>,
+        #[command(flatten)]
+        flags: Box<Flags>,
+    },
+    #[command(flatten)]
+    Shared(Verb),
+}
+
+// What can't be changed after creation.
+#[derive(clap::Args)]
+pub struct SourceFlags {
+    /// Begin here: trim-horizon (the oldest record), latest (now) or a time, such as 2026-01-31 or 2h
+    #[arg(long, alias = "since", value_name = "POSITION", value_parser = Start::parse, default_value = "trim-horizon")]
+    from: Start,
+    /// Create the stream too, and delete it with the delivery, as Firehose's DirectPut does
+    #[arg(long)]
+    direct_put: bool,
+    /// Don't unpack the KPL's aggregates
+    #[arg(long)]
+    keep_aggregates: bool,
+    /// Split each record at this text, which may have JSON's escapes, such as \n
+    #[arg(long, value_name = "DELIMITER", value_parser = parse_delimiter, conflicts_with = "split_json")]
+    split: Option<String>,
+    /// Split each record into the JSON values that it holds
+    #[arg(long)]
+    split_json: bool,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Create { creation, source, flags } => {
+            flags.check_jq().await?;
+            let spec = Delivery {
+                stream: creation.stream.clone(),
+                start_ms: edit::start_ms(source.from)?,
+                direct_put: source.direct_put,
+                keep_aggregates: source.keep_aggregates,
+                split: source.split.map(String::into_bytes).or(source.split_json.then(Vec::new)),
+                ..Default::default()
+            };
+            edit::create(creation, spec, &*flags, endpoints, format).await
+        }
+        Command::Update { change, unset, flags } => {
+            flags.check_jq().await?;
+            edit::update(change, &unset, &*flags, endpoints, format).await
+        }
+        Command::Shared(verb) => resource::run(Delivery::KIND, verb, endpoints, format).await,
+    }
+}
+
+fn parse_delimiter(text: &str) -> Result<String, &'static str> {
+    match text {
+        "" => Err("it is empty"),
+        _ if text.contains('\\') => serde_json::from_str(&format!("\"{text}\""))
+            .map_err(|_| r#"the escapes are those of JSON: \n, \r, \t, \\, \" and \u001e"#),
+        _ => Ok(text.to_owned()),
+    }
+}
+
+/// Refuses the first of these flags that was given.
+fn refuse(given: &[(&str, bool)], applies_to: &str) -> Result<(), Failure> {
+    match given.iter().find(|(_, given)| *given) {
+        Some((flag, _)) => Err(Failure::usage(format!("--{flag} applies only to {applies_to}"))),
+        None => Ok(()),
+    }
+}

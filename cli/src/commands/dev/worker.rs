@@ -1,0 +1,119 @@
+//! The worker of a development cluster. Unlike a node, it is restarted when it ends, as a service manager would do.
+
+use std::fs::File;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use tokio::process::{Child, Command};
+
+use super::last_lines;
+use super::layout::Layout;
+use super::member::{STOP_MAX, isolate};
+use crate::commands::worker::program;
+use crate::exit::{Exit, Failure};
+use crate::output::print_stderr;
+
+const RESTART_AFTER: Duration = Duration::from_secs(2);
+
+#[derive(clap::Args)]
+pub struct WorkerArgs {
+    /// The worker's functions, hosts and directories [default: ./worker.toml, whenever it exists]
+    #[arg(long, value_name = "FILE")]
+    worker_config: Option<PathBuf>,
+
+    /// Let deliveries write below this directory, besides the working directory; repeat it for several
+    #[arg(long, value_name = "DIR")]
+    allow_directory: Vec<PathBuf>,
+
+    /// Run no worker for deliveries and triggers
+    #[arg(long, conflicts_with_all = ["worker_config", "allow_directory"])]
+    no_worker: bool,
+}
+
+pub struct Worker {
+    command: Command,
+    config: PathBuf,
+    log: PathBuf,
+    child: Option<Child>,
+    started: Instant,
+    /// The last problem that was printed, so that a broken configuration doesn't flood the terminal.
+    reported: String,
+}
+
+impl Worker {
+    /// Starts nothing yet. `None` if no worker is to run.
+    pub fn prepare(args: &WorkerArgs, layout: &Layout) -> Result<Option<Worker>, Failure> {
+        let program = match program() {
+            _ if args.no_worker => return Ok(None),
+            Err(missing) if args.worker_config.is_none() && args.allow_directory.is_empty() => {
+                print_stderr(&format!("Deliveries and triggers won't run: {missing}"));
+                return Ok(None);
+            }
+            program => program?,
+        };
+        if let Some(file) = args.worker_config.as_ref().filter(|file| !file.exists()) {
+            return Err(Failure::usage(format!("--worker-config: there is no file {}", file.display())));
+        }
+        let config = std::path::absolute(args.worker_config.as_deref().unwrap_or("worker.toml".as_ref()))?;
+        let mut command = Command::new(program);
+        command.args(["--dev", "--exit-with-stdin", "--config"]).arg(&config);
+        for directory in &args.allow_directory {
+            command.arg("--allow-directory").arg(directory);
+        }
+        let log = layout.dir.join("worker.log");
+        let file = File::options().create(true).append(true).open(&log);
+        let file = file.map_err(|error| Failure::failed(format!("can't open {}: {error}", log.display())))?;
+        isolate(&mut command);
+        command.env("BRAID_ENDPOINT", layout.endpoints().join(","));
+        command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
+        Ok(Some(Worker { command, config, log, child: None, started: Instant::now(), reported: String::new() }))
+    }
+
+    pub fn start(&mut self) {
+        self.started = Instant::now();
+        match self.command.spawn() {
+            Ok(child) => self.child = Some(child),
+            Err(error) => self.report(format!("can't start: {error}")),
+        }
+    }
+
+    /// For the list of processes.
+    pub fn line(&self) -> Option<String> {
+        Some(format!("worker  configuration {}  pid {}", self.config.display(), self.child.as_ref()?.id()?))
+    }
+
+    pub fn keep_running(&mut self) {
+        let Some(child) = &mut self.child else {
+            if self.started.elapsed() >= RESTART_AFTER {
+                self.start();
+            }
+            return;
+        };
+        let pid = child.id().unwrap_or_default();
+        let Ok(Some(status)) = child.try_wait() else { return };
+        self.child = None;
+        self.report(if status.code() == Some(Exit::Usage as i32) {
+            let log = last_lines(&self.log);
+            format!("starts once its configuration is fixed: {}", log.lines().last().unwrap_or_default())
+        } else {
+            format!("(pid {pid}) ended and is restarted: {status}. Its log: {}", self.log.display())
+        });
+    }
+
+    fn report(&mut self, problem: String) {
+        if problem != self.reported {
+            print_stderr(&format!("\n*** The worker {problem}"));
+            self.reported = problem;
+        }
+    }
+
+    /// Lets it finish its batches, for which it needs the nodes.
+    pub async fn stop(self, has_quorum: bool) {
+        let Some(mut child) = self.child else { return };
+        drop(child.stdin.take());
+        if !has_quorum || tokio::time::timeout(STOP_MAX, child.wait()).await.is_err() {
+            let _ = child.kill().await;
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Findings about deliveries, triggers and channels.
+//!
+//! `braid cluster health` leaves them out: it gates restarts of nodes, which a destination's outage must not block.
+
+use std::time::Duration;
+
+use braid_client::{Client, Reason, Resource};
+use braid_pipeline::KINDS;
+use futures_util::{StreamExt, stream};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::rules::{Finding, Step, Urgency};
+use super::words::capital;
+use crate::commands::describe::counted;
+use crate::commands::resource::failures;
+use crate::commands::resource::progress::{self, Positions};
+use crate::commands::resource::state::State;
+use crate::output::terminal::escaped;
+use crate::units::time::age_text;
+
+/// For the list, and again for the details. The doctor must answer when the cluster doesn't.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const FETCHED_AT_ONCE: usize = 16;
+/// With less time until retention removes a record, somebody has to act now.
+const LOST_SOON: Duration = Duration::from_secs(3_600);
+
+struct Case {
+    kind: String,
+    name: String,
+    stream: String,
+    state: State,
+    /// `None` if it could not be fetched.
+    backlog: Option<Backlog>,
+    expired: u64,
+    has_failures: bool,
+}
+
+#[derive(Copy, Clone, Default)]
+struct Backlog {
+    records: u64,
+    behind: Duration,
+    lost_in: Option<Duration>,
+    lost: u64,
+}
+
+pub async fn examine(client: &Client) -> Vec<Finding> {
+    let (resources, unlisted) = timeout(FETCH_TIMEOUT, list(client))
+        .await
+        .unwrap_or_else(|_| (Vec::new(), Some("the request timed out".into())));
+    let deadline = Instant::now() + FETCH_TIMEOUT;
+    let cases = stream::iter(&resources).map(|resource| Case::fetch(client, resource, deadline));
+    let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
+    findings.extend(unlisted.map(|why| Finding {
+        urgency: Urgency::Note,
+        what: format!("Deliveries and triggers could not all be examined: {why}."),
+        means: "This report says nothing about those.".into(),
+        mend: Vec::new(),
+    }));
+    findings
+}
+
+/// The resources of all kinds, and why some are missing.
+async fn list(client: &Client) -> (Vec<Resource>, Option<String>) {
+    let (mut resources, mut unlisted) = (Vec::new(), None);
+    for kind in KINDS {
+        match client.resources(kind.name).list().await {
+            Ok(listed) => resources.extend(listed),
+            // Older nodes have none.
+            Err(error) if error.reason() == Some(Reason::Unsupported) => {}
+            Err(error) => unlisted = unlisted.or(Some(error.to_string())),
+        }
+    }
+    let hidden = resources.extract_if(.., |resource| State::new(resource) == State::Hidden).count();
+    (resources, unlisted.or((hidden > 0).then(|| format!("this key may not describe {hidden} of them"))))
+}
+
+fn diagnose(cases: &[Case]) -> Vec<Finding> {
+    let (idle, others): (Vec<&Case>, Vec<&Case>) = cases.iter().partition(|case| case.state == State::NoWorker);
+    // They have one cause, so the most pressing one stands for all.
+    let pressing = idle.iter().min_by_key(|case| case.backlog.and_then(|lag| lag.lost_in).unwrap_or(Duration::MAX));
+    let mut findings = Vec::from_iter(pressing.and_then(|case| case.stall()));
+    if idle.len() > 1 {
+        findings[0].what += &format!(" The same goes for {}.", counted(idle.len() as u64 - 1, "other"));
+    }
+    findings.extend(others.into_iter().filter_map(Case::stall));
+    findings.extend(cases.iter().flat_map(Case::undelivered));
+    findings
+}
+
+impl Case {
+    async fn fetch(client: &Client, resource: &Resource, deadline: Instant) -> Case {
+        let mut case = Case {
+            kind: resource.kind.clone(),
+            name: resource.name.clone(),
+            stream: resource.source.clone(),
+            state: State::new(resource),
+            backlog: None,
+            expired: 0,
+            has_failures: false,
+        };
+        let details = async {
+            case.backlog = progress::lag(client, resource).await.ok().map(|lag| Backlog {
+                records: lag.unread_records,
+                behind: lag.behind,
+                lost_in: lag.lost_in,
+                lost: lag.lost_records,
+            });
+            let totals = Positions::in_source(client, resource).await.unwrap_or_default().totals;
+            case.expired = totals.expired;
+            case.has_failures = totals.failed > 0 && !matches!(failures::count(client, resource, 1).await, Ok(0));
+        };
+        // The state is worth a finding without the details.
+        let _ = timeout_at(deadline, details).await;
+        case
+    }
+
+    fn title(&self) -> String {
+        format!("{} {}", capital(&self.kind), self.name)
+    }
+
+    fn step(&self, say: &str, verb: &str) -> Step {
+        Step::run(say, format!("braid {} {verb} {}", self.kind, self.name))
+    }
+
+    /// Why records pile up, and how long retention leaves.
+    fn stall(&self) -> Option<Finding> {
+        let Backlog { records, behind, lost_in, lost } = self.backlog.unwrap_or_default();
+        // More than half of the retention has passed.
+        let at_risk = lost > 0 || lost_in.is_some_and(|left| left < behind);
+        let (what, step) = self.cause(at_risk.then_some(behind))?;
+        let urgency = match self.state {
+            _ if lost > 0 || at_risk && lost_in.is_some_and(|left| left < LOST_SOON) => Urgency::Now,
+            State::Paused | State::Pausing if !at_risk => Urgency::Note,
+            _ => Urgency::Soon,
+        };
+        let stream = &self.stream;
+        let means = match lost_in {
+            _ if lost > 0 => format!("Retention has removed {} before delivery.", counted(lost, "record")),
+            Some(left) => {
+                let (records, left) = (counted(records, "record"), age_text(left));
+                format!("Stream {stream} holds {records} for it. Retention removes the first in {left}.")
+            }
+            None => format!("Records wait in stream {stream} until retention removes them."),
+        };
+        let more_time = Step::run("To gain time:", format!("braid stream update {stream} --retention DURATION"));
+        Some(Finding { urgency, what: format!("{} {what}.", self.title()), means, mend: vec![step, more_time] })
+    }
+
+    fn cause(&self, far_behind: Option<Duration>) -> Option<(String, Step)> {
+        let start_worker = |say: &str| Step::run(say, "systemctl enable --now braid-worker");
+        Some(match &self.state {
+            State::Waiting { reason, since } => {
+                let age = age_text(since.and_then(|since| since.elapsed().ok()).unwrap_or_default());
+                let step = self.step("Fix that, and it continues by itself. Its settings:", "describe");
+                (format!("has been waiting for {age}: {}", escaped(reason)), step)
+            }
+            State::Denied(reason) => {
+                let step = self.step("Fix that, and it continues by itself. Or become its owner:", "update");
+                (format!("is denied: {}", escaped(reason)), step)
+            }
+            State::Hidden => return None,
+            State::NoWorker => ("has no worker".into(), start_worker("Run `braid worker`, or with the package:")),
+            State::Paused | State::Pausing => ("is paused".into(), self.step("To continue:", "resume")),
+            State::Running | State::Starting => {
+                (format!("is {} behind", age_text(far_behind?)), start_worker("If it isn't catching up, add a worker:"))
+            }
+        })
+    }
+
+    /// Records that the workers have passed without delivering them.
+    fn undelivered(&self) -> impl Iterator<Item = Finding> {
+        let failed = self.has_failures.then(|| Finding {
+            urgency: Urgency::Note,
+            what: format!("{} has failed records that were not replayed.", self.title()),
+            means: "Its error stream keeps them until retention removes them.".into(),
+            mend: vec![self.step("See why they failed:", "errors"), self.step("Fix that, then:", "replay")],
+        });
+        let expired = (self.expired > 0).then(|| Finding {
+            urgency: Urgency::Note,
+            what: format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
+            means: "They expired before a worker could deliver them.".into(),
+            mend: vec![Step::say(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
+        });
+        failed.into_iter().chain(expired)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With a retention of one day.
+    fn case(state: State, hours_behind: f64) -> Case {
+        let [behind, left] = [hours_behind, 24.0 - hours_behind].map(|hours| Duration::from_secs_f64(hours * 3_600.0));
+        let backlog = Some(Backlog { records: 7, behind, lost_in: Some(left), lost: 0 });
+        let [kind, name, stream] = ["delivery", "lake", "clicks"].map(String::from);
+        Case { kind, name, stream, state, backlog, expired: 0, has_failures: false }
+    }
+
+    #[test]
+    fn urgency_grows_as_retention_runs_out() {
+        use Urgency::{Note, Now, Soon};
+        for (state, early) in [
+            (State::Running, None),
+            (State::Paused, Some(Note)),
+            (State::NoWorker, Some(Soon)),
+            (State::Denied("no".into()), Some(Soon)),
+            (State::Waiting { reason: "down".into(), since: None }, Some(Soon)),
+        ] {
+            let urgencies = [1.0, 13.0, 23.5].map(|hours| Some(case(state.clone(), hours).stall()?.urgency));
+            assert_eq!(urgencies, [early, Some(Soon), Some(Now)], "{state}");
+        }
+    }
+
+    #[test]
+    fn a_missing_worker_is_one_finding_with_the_nearest_deadline() {
+        let [finding] = diagnose(&[1.0, 4.0, 2.0].map(|hours| case(State::NoWorker, hours))).try_into().unwrap();
+        assert_eq!(finding.what, "Delivery lake has no worker. The same goes for 2 others.");
+        assert!(finding.means.ends_with("the first in 20h."), "{}", finding.means);
+    }
+
+    #[test]
+    fn expired_records_are_reported_after_it_has_caught_up() {
+        let findings = diagnose(&[Case { expired: 3, ..case(State::Running, 0.0) }]);
+        assert_eq!(findings[0].what, "Delivery lake has lost 3 records to retention.");
+    }
+}

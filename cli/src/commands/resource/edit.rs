@@ -1,0 +1,143 @@
+//! `create` and `update`: applies flags to a spec, checks it here so that errors name flags, and stores it.
+
+use braid_client::{NewResource, ResourceUpdate, Secrets};
+use braid_env::time::wall_ms;
+use braid_pipeline::{Message, Spec, SpecError};
+use clap::builder::PossibleValuesParser;
+
+use super::secrets::{self, Source};
+use super::{Admin, Change, report, too_new, uses};
+use crate::commands::get::Start;
+use crate::commands::stream::parse_tag;
+use crate::connect::Endpoints;
+use crate::exit::Failure;
+use crate::output::{Format, note};
+use crate::units::time::parse_duration;
+
+/// Resets one setting. Returns whether the spec has such a setting.
+pub type Reset<S> = fn(&mut S) -> bool;
+
+/// The flags that both `create` and `update` of one kind take.
+pub trait Settings {
+    type Spec: Spec + Clone + PartialEq + 'static;
+
+    /// The values of `--unset`.
+    const RESETS: &'static [(&'static str, Reset<Self::Spec>)];
+    /// The fields that a [`SpecError`] names, if their flags are named otherwise.
+    const FLAGS: &'static [(&'static str, &'static str)];
+
+    /// Changes only what was given.
+    fn apply(&self, spec: &mut Self::Spec) -> Result<(), Failure>;
+
+    fn secrets(&self) -> Vec<Source<'_>>;
+
+    fn unset_parser() -> PossibleValuesParser {
+        PossibleValuesParser::new(Self::RESETS.iter().map(|(flag, _)| flag))
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Creation {
+    #[command(flatten)]
+    change: Change,
+    /// The stream to read
+    #[arg(long)]
+    pub stream: String,
+    /// Create it paused
+    #[arg(long)]
+    paused: bool,
+    /// A tag; repeat it for several
+    #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
+    tags: Vec<(String, String)>,
+}
+
+pub async fn create<S: Settings>(
+    creation: Creation,
+    mut spec: S::Spec,
+    settings: &S,
+    endpoints: &Endpoints,
+    format: Format,
+) -> Result<(), Failure> {
+    let secrets = edit(&mut spec, settings, &[])?;
+    let admin = Admin::connect(S::Spec::KIND, endpoints, format).await?;
+    let mut new = NewResource::new(spec.encode_to_vec());
+    (new.secrets, new.tags, new.paused) = (secrets, creation.tags.into_iter().collect(), creation.paused);
+    let created = admin.resources.create(&creation.change.name, new).await?;
+    if let Some(uses) = uses(&created) {
+        let earlier = if uses.start_ms > 0 { "; earlier records are skipped" } else { "" };
+        let start = report::start_text(uses.start_ms);
+        note(format, &format!("It reads stream {} from {start}{earlier} (--from).", created.source));
+    }
+    admin.conclude(created, "Created", creation.change.no_wait).await
+}
+
+pub async fn update<S: Settings>(
+    Change { name, no_wait }: Change,
+    unset: &[String],
+    settings: &S,
+    endpoints: &Endpoints,
+    format: Format,
+) -> Result<(), Failure> {
+    let admin = Admin::connect(S::Spec::KIND, endpoints, format).await?;
+    let resource = admin.fetch(&name).await?;
+    let old = S::Spec::from_bytes(&resource.spec).map_err(too_new)?;
+    let mut spec = old.clone();
+    let secrets = edit(&mut spec, settings, unset)?;
+    // Any update makes the caller the owner, which may end a denial.
+    if spec == old && secrets.is_empty() && resource.denied.is_none() {
+        return admin.conclude(resource, "Nothing to change in", no_wait).await;
+    }
+    let mut update = ResourceUpdate::new(resource.version, spec.encode_to_vec());
+    update.secrets = secrets;
+    admin.conclude(admin.resources.update(&name, update).await?, "Updated", no_wait).await
+}
+
+/// Applies `--unset` and then the other flags. Returns the secrets that change.
+pub fn edit<S: Settings>(spec: &mut S::Spec, settings: &S, unset: &[String]) -> Result<Secrets, Failure> {
+    let mut changed = Secrets::new();
+    for (flag, reset) in S::RESETS.iter().filter(|(flag, _)| unset.iter().any(|given| given == flag)) {
+        if !reset(spec) {
+            return Err(Failure::usage(format!("--unset {flag} does not apply to this {}", S::Spec::KIND)));
+        }
+        changed.extend(secrets::names(flag).iter().map(|name| (name.to_string(), String::new())));
+    }
+    settings.apply(spec)?;
+    // A copy, because the cluster's clock decides when "now" is.
+    let uses = spec.clone().complete(wall_ms()).map_err(|SpecError { field, message }| {
+        let renamed = S::FLAGS.iter().find(|(known, _)| *known == field);
+        let flag = renamed.map_or_else(|| field.replace('_', "-"), |(_, flag)| flag.to_string());
+        let unit = if field.ends_with("_ms") { " (in ms)" } else { "" };
+        Failure::usage(format!("--{flag}: {message}{unit}"))
+    })?;
+    for source in settings.secrets() {
+        changed.extend(source.read(&uses.secrets)?);
+    }
+    Ok(changed)
+}
+
+/// Sets a field if its flag was given.
+pub fn set<T: Clone + Into<F>, F>(field: &mut F, flag: &Option<T>) {
+    if let Some(value) = flag {
+        *field = value.clone().into();
+    }
+}
+
+/// The body of a [`Reset`].
+pub fn clear<T: Default>(field: &mut T) -> bool {
+    *field = T::default();
+    true
+}
+
+pub fn parse_ms(text: &str) -> Result<u64, String> {
+    parse_duration(text).map(|duration| duration.as_millis() as u64)
+}
+
+/// A spec's `start_ms` for `--from`.
+pub fn start_ms(from: Start) -> Result<Option<u64>, Failure> {
+    match from {
+        Start::TrimHorizon => Ok(Some(0)),
+        Start::Latest => Ok(None),
+        Start::Time(time) => Ok(Some(time.unix_ms())),
+        Start::Sequence(_) => Err(Failure::usage("--from: give trim-horizon, latest or a time, not a sequence number")),
+    }
+}

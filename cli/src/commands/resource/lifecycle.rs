@@ -1,0 +1,124 @@
+//! Pauses and deletes resources, and waits for the workers' verdict on a change.
+
+use std::io::{self, IsTerminal};
+use std::time::{Duration, Instant};
+
+use braid_client::Resource;
+use serde_json::json;
+
+use super::progress::Positions;
+use super::state::State;
+use super::{Admin, Change, POLL, failures, report, uses};
+use crate::commands::describe::counted;
+use crate::commands::stream::confirm;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, note, print_json, print_line, waiting};
+use crate::units::time::duration_text;
+
+/// A worker needs two heartbeats to report a new resource. This allows for ten.
+const REPORTED_WITHIN: Duration = Duration::from_secs(5);
+/// Longer than a worker's connect timeout, so that an unreachable destination is reported.
+const CHECKED_WITHIN: Duration = Duration::from_secs(15);
+/// Counting reads the failures. Beyond this, the exact number changes nobody's mind.
+const COUNTED_MAX: u64 = 10_000;
+
+impl Admin {
+    /// Prints what was `done` and the state that followed. The change is stored, so no state is a failure.
+    pub(super) async fn conclude(&self, mut resource: Resource, done: &str, no_wait: bool) -> Result<(), Failure> {
+        let verdict = if no_wait || resource.paused {
+            None
+        } else {
+            waiting("waiting for a worker".into(), self.verdict(&mut resource)).await
+        };
+        let state = verdict.unwrap_or_else(|| match State::new(&resource) {
+            State::NoWorker => State::Starting,
+            state => state,
+        });
+        if self.format == Format::Json {
+            return Ok(print_json(&report::to_json(&resource, &state))?);
+        }
+        print_line(&format!("{done} {} {}: {state}", self.kind, resource.name))?;
+        if let Some(advice) = state.advice(&resource) {
+            note(self.format, &advice);
+        }
+        Ok(())
+    }
+
+    /// `None` if the caller can't find out, for example with a key that may create but not describe.
+    async fn verdict(&self, resource: &mut Resource) -> Option<State> {
+        let start = Instant::now();
+        loop {
+            let waited = start.elapsed();
+            *resource = self.fetch(&resource.name).await.ok()?;
+            match State::new(resource) {
+                State::NoWorker if waited < REPORTED_WITHIN => {}
+                State::Starting if waited < CHECKED_WITHIN => {}
+                state => return Some(state),
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    pub(super) async fn pause(&self, Change { name, no_wait }: &Change) -> Result<(), Failure> {
+        let mut resource = self.resources.pause(name).await?;
+        if !no_wait {
+            resource = waiting("waiting for the workers to stop".into(), self.until_stopped(name)).await?;
+        }
+        let state = State::new(&resource);
+        match self.format {
+            Format::Json => Ok(print_json(&report::to_json(&resource, &state))?),
+            Format::Table => Ok(print_line(&format!("{} {name} is {state}", self.kind))?),
+        }
+    }
+
+    async fn until_stopped(&self, name: &str) -> Result<Resource, Failure> {
+        let start = Instant::now();
+        loop {
+            let resource = self.fetch(name).await?;
+            if !resource.paused {
+                return Err(Failure::failed(format!("somebody has resumed {} {name}", self.kind)));
+            }
+            // A worker may hold shards before its first report arrives, or while its reports are lost.
+            let positions = Positions::in_source(&self.client, &resource).await;
+            if resource.workers.is_empty() && positions.unwrap_or_default().members.is_empty() {
+                return Ok(resource);
+            }
+            if start.elapsed() >= self.timeout() {
+                let message =
+                    format!("the pause is stored, but a worker still runs after {}", duration_text(self.timeout()));
+                return Err(Failure::new(Exit::Unknown, message).hint("Repeat the command to keep waiting."));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    pub(super) async fn delete(&self, name: &str, yes: bool) -> Result<(), Failure> {
+        let kind = self.kind;
+        let losses = self.losses(&self.fetch(name).await?).await;
+        let with = if losses.is_empty() { String::new() } else { format!(", with {}", losses.join(" and ")) };
+        if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+            confirm(&format!("Delete {kind} {name}{with}?")).await?;
+        }
+        self.resources.delete(name).await?;
+        match self.format {
+            Format::Json => Ok(print_json(&json!({ "kind": kind, "name": name, "deleted": true, "lost": losses }))?),
+            Format::Table => Ok(print_line(&format!("Deleted {kind} {name}{with}."))?),
+        }
+    }
+
+    /// The records that the cluster deletes together with the resource, in words.
+    async fn losses(&self, resource: &Resource) -> Vec<String> {
+        let Some(uses) = uses(resource) else { return vec!["the streams that it owns".into()] };
+        let mut losses = Vec::from_iter(uses.owns_source.then(|| format!("all records of stream {}", resource.source)));
+        if uses.error_stream.is_none() {
+            let lost = match failures::count(&self.client, resource, COUNTED_MAX).await {
+                Ok(0) => return losses,
+                Ok(COUNTED_MAX) => format!("at least {COUNTED_MAX} failures"),
+                Ok(count) => counted(count, "failure"),
+                Err(_) => "any failures".to_owned(),
+            };
+            losses.push(format!("{lost} never replayed"));
+        }
+        losses
+    }
+}

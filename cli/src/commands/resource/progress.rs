@@ -1,0 +1,65 @@
+//! How far a resource has come: the positions, totals and lag of its consumer groups.
+
+use braid_client::{Client, ConsumerGroupShard, Reader, Reason, Resource, SequenceNumber, ShardId};
+use braid_pipeline::{Counts, Message, Progress};
+
+use crate::commands::consumer::{Lag, lags};
+use crate::exit::Failure;
+
+/// A resource's consumer group on one stream. Empty if the group doesn't exist yet.
+#[derive(Default)]
+pub struct Positions {
+    pub members: Vec<String>,
+    pub totals: Counts,
+    shards: Vec<ConsumerGroupShard>,
+}
+
+impl Positions {
+    pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
+        Positions::fetch(client, &resource.source, &resource.consumer_group).await
+    }
+
+    /// What replays have done.
+    pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
+        Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await
+    }
+
+    async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Failure> {
+        let group = match client.consumer_groups(stream, Some(group)).await {
+            Err(error) if error.reason() == Some(Reason::ConsumerNotFound) => None,
+            groups => groups?.pop(),
+        };
+        let Some(group) = group else { return Ok(Positions::default()) };
+        let mut totals = Counts::default();
+        for shard in &group.shards {
+            let progress = Progress::decode(&shard.metadata[..])
+                .map_err(|error| Failure::failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
+            let counts = progress.counts.unwrap_or_default();
+            totals.delivered += counts.delivered;
+            totals.failed += counts.failed;
+            totals.filtered += counts.filtered;
+            totals.expired += counts.expired;
+        }
+        Ok(Positions { members: group.members, totals, shards: group.shards })
+    }
+
+    pub fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {
+        self.shards.iter().find(|shard| shard.shard == id)
+    }
+
+    pub fn has_passed(&self, record: &SequenceNumber) -> bool {
+        self.shard(ShardId(record.shard_index))
+            .is_some_and(|shard| shard.finished || shard.processed.is_some_and(|last| last.offset >= record.offset))
+    }
+}
+
+/// The error says why the lag is unknown.
+pub async fn lag(client: &Client, resource: &Resource) -> Result<Lag, Failure> {
+    let contents = client.stream_contents(&resource.source, None).await?;
+    if let Some(shard) = contents.missing.first() {
+        return Err(Failure::failed(format!("the leader of {shard} does not respond")));
+    }
+    let reader = Reader::Client(resource.consumer_group.clone());
+    let lag = lags(Some(&contents), &[]).into_iter().find(|lag| lag.reader == reader);
+    lag.ok_or_else(|| Failure::failed("the shards' leaders have not measured it yet"))
+}

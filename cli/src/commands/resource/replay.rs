@@ -1,0 +1,102 @@
+//! `replay`: asks the workers to send the failures again, and follows their progress.
+//!
+//! The request is a time in the spec, so it survives this command, and asking twice sends nothing twice.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use braid_client::{Resource, ResourceUpdate, SequenceNumber};
+use braid_pipeline::{Counts, Delivery, Message, Spec, SpecError, Trigger};
+use serde_json::json;
+
+use super::progress::Positions;
+use super::state::State;
+use super::{Admin, Change, POLL, failures, too_new};
+use crate::commands::describe::counted;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, print_json, print_line, waiting};
+
+impl Admin {
+    pub(super) async fn replay(&self, Change { name, no_wait }: &Change) -> Result<(), Failure> {
+        let kind = self.kind;
+        let resource = self.fetch(name).await?;
+        if resource.paused {
+            let message = format!("{kind} {name} is paused: nothing was replayed");
+            return Err(Failure::new(Exit::Refused, message).hint(format!("First: braid {kind} resume {name}")));
+        }
+        let before = Positions::in_error_stream(&self.client, &resource).await?;
+        let (mut newest_ms, mut last_by_shard) = (0, BTreeMap::new());
+        let count = failures::scan(&self.client, &resource, &before, None, |entry| {
+            newest_ms = entry.arrival_ms.max(newest_ms);
+            last_by_shard.insert(entry.number.shard_index, entry.number);
+            Ok(())
+        })
+        .await?;
+        if count == 0 {
+            return self.print_replay(name, 0, Some(Counts::default()));
+        }
+        let spec = with_replay(&resource, newest_ms).map_err(too_new)?;
+        self.resources.update(name, ResourceUpdate::new(resource.version, spec)).await?;
+        if *no_wait {
+            return self.print_replay(name, count, None);
+        }
+        let done = self.until_passed(name, last_by_shard.into_values().collect());
+        let after = waiting(format!("replaying {}", counted(count, "failure")), done).await?;
+        let outcome = Counts {
+            delivered: after.delivered.saturating_sub(before.totals.delivered),
+            failed: after.failed.saturating_sub(before.totals.failed),
+            filtered: after.filtered.saturating_sub(before.totals.filtered),
+            expired: after.expired.saturating_sub(before.totals.expired),
+        };
+        self.print_replay(name, count, Some(outcome))?;
+        if outcome.failed > 0 {
+            return Err(Failure::failed(format!("{} failed again", counted(outcome.failed, "record")))
+                .hint(format!("`braid {kind} errors {name}` says why.")));
+        }
+        Ok(())
+    }
+
+    /// Waits for as long as the workers run. Returns the totals of all replays.
+    async fn until_passed(&self, name: &str, records: Vec<SequenceNumber>) -> Result<Counts, Failure> {
+        let mut last_running = Instant::now();
+        loop {
+            let resource = self.fetch(name).await?;
+            let positions = Positions::in_error_stream(&self.client, &resource).await?;
+            if records.iter().all(|record| positions.has_passed(record)) {
+                return Ok(positions.totals);
+            }
+            let state = State::new(&resource);
+            if state == State::Running {
+                last_running = Instant::now();
+            } else if last_running.elapsed() >= self.timeout() {
+                return Err(Failure::new(Exit::Unknown, format!("the replay is not finished ({state})"))
+                    .hint("It continues when the workers do. Repeating this command is safe."));
+            }
+            tokio::time::sleep(POLL).await;
+        }
+    }
+
+    fn print_replay(&self, name: &str, count: u64, outcome: Option<Counts>) -> Result<(), Failure> {
+        if self.format == Format::Json {
+            return Ok(print_json(
+                &json!({ "kind": self.kind, "name": name, "failures": count, "replayed": outcome }),
+            )?);
+        }
+        let failures = counted(count, "failure");
+        Ok(print_line(&match outcome {
+            _ if count == 0 => "No failures wait for a replay.".to_owned(),
+            None => format!("Asked the workers to replay {failures}."),
+            Some(outcome) => format!("Replayed {failures}: {}.", super::report::counts_text(outcome, "failed again")),
+        })?)
+    }
+}
+
+fn with_replay(resource: &Resource, until_ms: u64) -> Result<Vec<u8>, SpecError> {
+    if resource.kind == Trigger::KIND {
+        let spec = Trigger::from_bytes(&resource.spec)?;
+        Ok(Trigger { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
+    } else {
+        let spec = Delivery::from_bytes(&resource.spec)?;
+        Ok(Delivery { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
+    }
+}

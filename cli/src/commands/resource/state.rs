@@ -1,0 +1,122 @@
+//! A resource's state, from its workers' reports.
+//!
+//! Invariant: it is running only if every worker has checked the destination of its current version.
+
+use std::fmt;
+use std::time::SystemTime;
+
+use braid_client::{Resource, WorkerReport};
+
+use crate::output::terminal::escaped;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum State {
+    Running,
+    Starting,
+    Waiting {
+        reason: String,
+        since: Option<SystemTime>,
+    },
+    /// Its owner lacks a right, or its secrets can't be decrypted.
+    Denied(String),
+    NoWorker,
+    Pausing,
+    Paused,
+    /// The caller may list it, but not describe it.
+    Hidden,
+}
+
+impl State {
+    pub fn new(resource: &Resource) -> State {
+        match &resource.denied {
+            _ if resource.uid.is_empty() => State::Hidden,
+            _ if resource.paused && resource.workers.is_empty() => State::Paused,
+            _ if resource.paused => State::Pausing,
+            Some(reason) => State::Denied(reason.clone()),
+            None => State::from_reports(&resource.workers, resource.version),
+        }
+    }
+
+    fn from_reports(reports: &[WorkerReport], version: u64) -> State {
+        let current = reports.iter().filter(|report| report.version >= version);
+        let longest_wait = current.filter_map(|report| Some((report.waiting_since, report.waiting.clone()?))).min();
+        match longest_wait {
+            Some((since, reason)) => State::Waiting { reason, since },
+            None if reports.is_empty() => State::NoWorker,
+            None if reports.iter().all(|report| report.ready && report.version >= version) => State::Running,
+            None => State::Starting,
+        }
+    }
+
+    /// For JSON. Scripts rely on these.
+    pub fn name(&self) -> &'static str {
+        match self {
+            State::Running => "running",
+            State::Starting => "starting",
+            State::Waiting { .. } => "waiting",
+            State::Denied(_) => "denied",
+            State::NoWorker => "no_worker",
+            State::Pausing => "pausing",
+            State::Paused => "paused",
+            State::Hidden => "hidden",
+        }
+    }
+
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            State::Waiting { reason, .. } | State::Denied(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    pub fn since(&self) -> Option<SystemTime> {
+        if let State::Waiting { since, .. } = self { *since } else { None }
+    }
+
+    /// The user's next step.
+    pub fn advice(&self, Resource { kind, name, .. }: &Resource) -> Option<String> {
+        Some(match self {
+            State::Running | State::Pausing | State::Hidden => return None,
+            State::Starting => format!("No worker has checked it yet. See: braid {kind} describe {name}"),
+            State::Waiting { .. } => "The workers keep trying. It continues by itself once the cause is fixed.".into(),
+            State::Denied(_) => format!("Fix that, or become its owner: braid {kind} update {name}"),
+            State::NoWorker => "Start one: `braid worker`, or `systemctl enable --now braid-worker`.".into(),
+            State::Paused => format!("To continue: braid {kind} resume {name}"),
+        })
+    }
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self, self.reason()) {
+            (State::NoWorker, _) => f.write_str("no worker runs it"),
+            (_, Some(reason)) => write!(f, "{}: {}", self.name(), escaped(reason)),
+            (_, None) => f.write_str(self.name()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(version: u64, ready: bool, waiting: Option<&str>) -> WorkerReport {
+        let mut report = WorkerReport::default();
+        (report.version, report.ready, report.waiting) = (version, ready, waiting.map(String::from));
+        report
+    }
+
+    #[test]
+    fn only_reports_on_the_current_version_give_a_verdict() {
+        for (reports, expected) in [
+            (vec![], "no worker runs it"),
+            (vec![report(2, true, None)], "running"),
+            (vec![report(2, false, None)], "starting"),
+            (vec![report(2, true, None), report(1, true, None)], "starting"),
+            (vec![report(1, false, Some("wrong password"))], "starting"),
+            (vec![report(2, true, None), report(2, true, Some("disk\nfull"))], r"waiting: disk\nfull"),
+        ] {
+            assert_eq!(State::from_reports(&reports, 2).to_string(), expected);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! `braid worker`: finds the program `braid-worker`, and becomes it.
+
+use std::env;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use tokio::io::AsyncWriteExt;
+
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+
+const PROGRAM: &str = "braid-worker";
+
+/// Run the cluster's deliveries and triggers
+///
+/// A worker keeps no state. Start any number: they share the shards. Its configuration says which directories, hosts
+/// and functions it may use (docs/worker.md). `braid dev` runs one for you.
+///
+/// Examples:
+///   braid worker --config worker.toml --check
+///   braid worker --config worker.toml --endpoint node-1:7070,node-2:7070
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Args {
+    /// The configuration file; it is reloaded when it changes
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Only check the configuration
+    #[arg(long)]
+    check: bool,
+    /// The name that `describe` shows
+    #[arg(long)]
+    name: Option<String>,
+    /// Also let deliveries write below this directory; repeat it for several
+    #[arg(long, value_name = "DIR")]
+    allow_directory: Vec<PathBuf>,
+    /// Also allow loopback and the working directory, as `braid dev` does
+    #[arg(long)]
+    dev: bool,
+    /// Stop when standard input ends
+    #[arg(long)]
+    exit_with_stdin: bool,
+}
+
+/// Returns only if the program can't be started.
+pub fn run(args: Args, endpoints: &Endpoints) -> Failure {
+    let program = match program() {
+        Ok(program) => program,
+        Err(failure) => return failure,
+    };
+    let mut command = Command::new(&program);
+    if let Some(file) = &args.config {
+        command.arg("--config").arg(file);
+    }
+    for directory in &args.allow_directory {
+        command.arg("--allow-directory").arg(directory);
+    }
+    command.args(args.name.map(|name| format!("--name={name}")));
+    let switches = [("--check", args.check), ("--dev", args.dev), ("--exit-with-stdin", args.exit_with_stdin)];
+    command.args(switches.into_iter().filter_map(|(flag, given)| given.then_some(flag)));
+    if !endpoints.given.is_empty() {
+        command.env("BRAID_ENDPOINT", endpoints.given.join(","));
+    }
+    if let Some(file) = &endpoints.ca {
+        command.env("BRAID_CA", file);
+    }
+    if let Some(file) = &endpoints.key_file {
+        command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
+    }
+    Failure::failed(format!("can't run {}: {}", program.display(), command.exec()))
+}
+
+/// Prefers the one beside this program, which has the same version.
+pub fn program() -> Result<PathBuf, Failure> {
+    let beside = env::current_exe().ok().map(|braid| braid.with_file_name(PROGRAM));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let on_path = env::split_paths(&path).filter(|directory| directory.is_absolute());
+    let mut candidates = beside.into_iter().chain(on_path.map(|directory| directory.join(PROGRAM)));
+    candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
+        Failure::failed(format!("the program {PROGRAM} is neither beside braid nor on PATH"))
+            .hint("The package and the tarball have it. From a checkout: cargo install --locked --path worker")
+    })
+}
+
+/// Why a jq program doesn't compile. If this machine can't tell, the worker that runs it will.
+pub async fn jq_error(jq: &str) -> Option<String> {
+    let mut command = tokio::process::Command::new(program().ok()?);
+    command.arg("check-jq").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let mut child = command.kill_on_drop(true).spawn().ok()?;
+    child.stdin.take()?.write_all(jq.as_bytes()).await.ok()?;
+    let output = child.wait_with_output().await.ok()?;
+    let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    (output.status.code() == Some(Exit::Usage as i32)).then_some(reason)
+}
