@@ -1,4 +1,4 @@
-# An image with the braid program on Debian. There are two ways to build it:
+# An image with the programs braid and braid-worker on Debian. There are two ways to build it:
 #
 #   ./scripts/package                 uses the program that this script has just compiled for the other packages
 #   docker build -t braid .           compiles braid in a container: about 20 minutes on two cores
@@ -9,8 +9,8 @@ ARG PROGRAM=compiled
 FROM rust:1-bookworm AS compiled
 WORKDIR /src
 COPY . .
-RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid' && \
-    install -D target/dist/braid /program/usr/bin/braid
+RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker' && \
+    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker
 
 FROM scratch AS packaged
 COPY dist/image /program
@@ -18,7 +18,8 @@ COPY dist/image /program
 FROM ${PROGRAM} AS program
 
 FROM debian:bookworm-slim
-RUN useradd --system --uid 7070 --home-dir /var/lib/braid --create-home braid
+RUN useradd --system --uid 7070 --home-dir /var/lib/braid --create-home braid && \
+    install -d -o braid -g braid /var/lib/braid-worker
 COPY --from=program /program /
 USER braid
 ENV BRAID_DATA_DIR=/var/lib/braid

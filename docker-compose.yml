@@ -1,9 +1,10 @@
-# Three nodes in three zones, each with its own volume.
+# Three nodes in three zones, each with its own volume, and a worker for deliveries and triggers.
 #
 #   ./scripts/package                                   # builds the image; or: docker compose build
 #   docker compose up -d --wait
 #   aws kinesis list-streams --endpoint-url http://localhost:7070
 #   docker compose exec node-1 braid cluster status
+#   docker compose exec node-1 braid delivery create lake --stream STREAM --to file:///var/lib/braid-worker/lake
 #
 # The ports are published only on this machine's loopback address, because the nodes don't authenticate clients
 # (docs/configuration.md). A Kinesis client may use any of the three nodes. Run the `braid` command inside a container:
@@ -54,6 +55,20 @@ services:
     volumes: ["node-3:/var/lib/braid"]
     ports: ["127.0.0.1:7270:7070"]
 
+  worker:
+    <<: *node
+    command: [worker, --config, /etc/braid/worker.toml]
+    environment: { BRAID_ENDPOINT: "node-1:7070,node-2:7070,node-3:7070" }
+    depends_on: [node-1, node-2, node-3] # so it stops first, and can finish its batches
+    mem_limit: 1g
+    healthcheck:
+      test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/7073"]
+      interval: 5s
+    volumes:
+      - ./packaging/compose-worker.toml:/etc/braid/worker.toml:ro
+      - /etc/ssl/certs:/etc/ssl/certs:ro # the image has no CAs of its own
+      - worker:/var/lib/braid-worker
+
   prometheus:
     profiles: [watch]
     image: prom/prometheus:v3.5.0
@@ -82,4 +97,5 @@ volumes:
   node-1:
   node-2:
   node-3:
+  worker:
   prometheus:
