@@ -2,6 +2,8 @@
 
 use std::mem::discriminant;
 
+use braid_stream::limits::TIME_MS_MAX;
+
 use crate::kind::{function_name, require, sized, start, stream_name, unchanged, url, within};
 use crate::prefix::Prefix;
 use crate::schema::Schema;
@@ -46,6 +48,7 @@ impl Spec for Delivery {
         let interval_ms = *self.interval_ms.get_or_insert(limits::INTERVAL_MS_DEFAULT);
         within("interval_ms", interval_ms, 0..=limits::INTERVAL_MS_MAX)?;
         within("retry_ms", self.retry_ms(), 0..=limits::RETRY_MS_MAX)?;
+        within("replay_until_ms", self.replay_until_ms, 0..=TIME_MS_MAX)?;
         sized("split", self.split(), limits::DELIMITER_BYTES_MAX)?;
         sized("jq", &self.jq, limits::JQ_BYTES_MAX)?;
         Ok(uses)

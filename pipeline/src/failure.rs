@@ -38,6 +38,10 @@ pub struct Failure {
 }
 
 impl Failure {
+    pub fn to_json(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("all keys are strings")
+    }
+
     /// The source record, if the failure holds it.
     pub fn data(&self) -> Option<Vec<u8>> {
         BASE64_STANDARD.decode(self.raw_data.as_ref()?).ok()

@@ -9,6 +9,7 @@ mod kind;
 pub mod limits;
 pub mod pattern;
 pub mod prefix;
+mod progress;
 pub mod schema;
 pub mod secret;
 mod trigger;

@@ -1,5 +1,7 @@
 //! The defaults and checks of a trigger.
 
+use braid_stream::limits::TIME_MS_MAX;
+
 use crate::kind::{function_name, require, start, stream_name, unchanged, url, within};
 use crate::pattern::Pattern;
 use crate::{Handler, Spec, SpecError, Trigger, Uses, limits, secret};
@@ -30,6 +32,7 @@ impl Spec for Trigger {
         require("dead_letter_stream", self.dead_letter_stream != self.stream, "must not be the source")?;
         let named = Some(&self.dead_letter_stream).filter(|name| !name.is_empty());
         let error_stream = named.map(|name| stream_name("dead_letter_stream", name)).transpose()?;
+        within("replay_until_ms", self.replay_until_ms, 0..=TIME_MS_MAX)?;
         let start_ms = start(&mut self.start_ms, now_ms)?;
         Ok(Uses { source, owns_source: false, start_ms, error_stream, function, targets, secrets })
     }
@@ -37,6 +40,7 @@ impl Spec for Trigger {
     fn check_update(&self, old: &Trigger) -> Result<(), SpecError> {
         unchanged("stream", &self.stream, &old.stream)?;
         unchanged("start_ms", self.start_ms, old.start_ms)?;
+        unchanged("deaggregate", self.deaggregate, old.deaggregate)?;
         unchanged("dead_letter_stream", &self.dead_letter_stream, &old.dead_letter_stream)
     }
 }

@@ -1,0 +1,93 @@
+//! The checks of specs, and the bytes of what the cluster stores for deliveries and triggers.
+
+use braid_pipeline::*;
+
+fn files(url: &str) -> Files {
+    Files { url: url.into(), ..Files::default() }
+}
+
+fn delivery(destination: Destination) -> Delivery {
+    Delivery { stream: "s".into(), destination: Some(destination), ..Delivery::default() }
+}
+
+fn lake() -> Delivery {
+    delivery(Destination::Files(files("s3://b")))
+}
+
+fn check<S: Spec>(spec: &S, old: Option<&[u8]>) -> Result<Checked, SpecError> {
+    (Kind::named(S::KIND).unwrap().check)(&spec.encode_to_vec(), old, 7)
+}
+
+#[test]
+fn an_option_that_cannot_be_applied_is_refused_by_name() {
+    let to = |files| delivery(Destination::Files(files));
+    let postgres = |url: &str, table: String| {
+        delivery(Destination::Postgres(Postgres { url: url.into(), table, ..Postgres::default() }))
+    };
+    for (field, spec) in [
+        ("url", to(files("file://relative/path"))),
+        ("url", to(files("s3://id:sesame@bucket"))),
+        ("endpoint", to(Files { endpoint: "http://s3.example".into(), ..files("file:///lake") })),
+        ("schema", to(Files { schema: "id bigint".into(), ..files("s3://b") })),
+        ("format", to(Files { format: 99, ..files("s3://b") })),
+        ("compression", to(Files { compression: Some(Compression::Snappy.into()), ..files("s3://b") })),
+        ("extension", to(Files { extension: Some("./../x".into()), ..files("s3://b") })),
+        ("prefix", to(Files { prefix: Some("!{partitionKeyFromLambda:k}/".into()), ..files("s3://b") })),
+        ("partition_query", Delivery { partition_query: "{k}".into(), ..lake() }),
+        ("backup", Delivery { backup: Some(Files { format: Format::Parquet.into(), ..files("s3://b") }), ..lake() }),
+        ("interval_ms", Delivery { interval_ms: Some(limits::INTERVAL_MS_MAX + 1), ..lake() }),
+        ("url", postgres("postgres://u@db.example/d?password=sesame", "t".into())),
+        ("table", postgres("postgres://u@db.example/d", "t".repeat(64))),
+    ] {
+        let error = check(&spec, None).unwrap_err();
+        assert!(error.field == field && !error.message.contains("sesame"), "{field}: {error}");
+    }
+}
+
+#[test]
+fn a_field_of_a_newer_version_is_refused() {
+    let field_99 = b"\x98\x06\x01";
+    assert_eq!(Delivery::from_bytes(&[&lake().encode_to_vec()[..], field_99].concat()).unwrap_err().field, "spec");
+}
+
+#[test]
+fn an_update_keeps_the_source_and_the_destinations_type() {
+    let old = check(&lake(), None).unwrap().spec;
+    let refused = |spec: Delivery| check(&spec, Some(&old)).err().map(|error| error.field);
+    assert_eq!(refused(delivery(Destination::Files(files("file:///lake")))), None);
+    assert_eq!(refused(Delivery { stream: "other".into(), ..lake() }), Some("stream"));
+    let http = Http { url: "https://hook.example".into(), ..Http::default() };
+    assert_eq!(refused(delivery(Destination::Http(http))), Some("destination"));
+}
+
+#[test]
+fn stored_specs_keep_their_bytes() {
+    let golden = b"\n\x01s\x10\x07\"\x25\n\x06s3://b\"\x1b!{timestamp:yyyy/MM/dd/HH}/\x40\x90\x4e\x48\x80\x80\x80\x20";
+    assert_eq!(check(&lake(), None).unwrap().spec, golden);
+    assert_eq!(check(&Delivery::from_bytes(golden).unwrap(), None).unwrap().spec, golden);
+    let trigger = Trigger { stream: "s".into(), handler: Some(Handler::Function("f".into())), ..Trigger::default() };
+    assert_eq!(check(&trigger, None).unwrap().spec, b"\n\x01s\x10\x07\x1a\x01f\x28\x64\x40\x01\x68\xe0\xd4\x03");
+}
+
+#[test]
+fn stored_progress_keeps_its_bytes() {
+    let counts = Counts { delivered: 1, failed: 2, filtered: 3, expired: 4 };
+    let decision = Decision { receipts: [("data".into(), vec![9])].into(), counts: Some(Counts::default()) };
+    let (first, last) = ("1".into(), "2".into());
+    let pending = PendingBatch { first, last, bytes: 5, begun_ms: 6, has_failures: true, decision: Some(decision) };
+    let golden = b"\n\x08\x08\x01\x10\x02\x18\x03\x20\x04\x12\x1b\n\x011\x12\x012\x18\x05\x20\x06\x28\x01\
+                   \x32\x0d\n\x09\n\x04data\x12\x01\x09\x12\x00";
+    assert_eq!(Progress::decode(&golden[..]).unwrap(), Progress { counts: Some(counts), pending: Some(pending) });
+}
+
+#[test]
+fn a_stored_failure_keeps_its_bytes() {
+    let golden = concat!(
+        r#"{"resource":"u","batch":"s0-1-2-3","errorOutputType":"processing-failed","errorCode":"C","errorMessage":"m","#,
+        r#""attemptsMade":1,"arrivalTimestamp":2,"attemptEndingTimestamp":3,"shardId":"shardId-000000000000","#,
+        r#""sequenceNumber":"4","subSequenceNumber":5,"output":6,"partitionKey":"k","rawData":"aGk=","lambdaArn":"a"}"#
+    );
+    let failure: Failure = serde_json::from_str(golden).unwrap();
+    assert_eq!((failure.data().unwrap(), failure.details.len()), (b"hi".to_vec(), 1));
+    assert_eq!(failure.to_json(), golden.as_bytes());
+}
