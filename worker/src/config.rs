@@ -8,11 +8,29 @@ use std::path::{Path, PathBuf};
 use braid_stream::limits::MIB;
 use serde::Deserialize;
 
+use crate::stall::Stall;
+
 /// Below this, the program itself and one large record would not fit.
 const MEMORY_BYTES_MIN: u64 = 128 * MIB;
 
+// The flags that make a configuration. A doc comment would replace the program's help.
+#[derive(clap::Args)]
+pub struct ConfigSource {
+    /// The functions that resources may run, and the directories and hosts that they may reach; reloaded when it changes
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// Also allow loopback and the working directory; the configuration file may be missing
+    #[arg(long)]
+    dev: bool,
+
+    /// Also allow this directory
+    #[arg(long, value_name = "DIR")]
+    allow_directory: Vec<PathBuf>,
+}
+
 /// Relative paths begin at the file's directory.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     pub memory_bytes: u64,
@@ -31,7 +49,7 @@ pub struct Config {
 
 /// Defaults for deliveries that name a bucket without an endpoint, as all of the Firehose API's do. The endpoint needs
 /// no entry in `hosts`. The credentials are used for this endpoint only.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bucket {
     pub endpoint: Option<String>,
@@ -43,7 +61,7 @@ pub struct Bucket {
 }
 
 /// A program that speaks the Lambda Runtime API.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Function {
     pub command: Vec<String>,
@@ -67,8 +85,23 @@ impl Default for Config {
     }
 }
 
+impl ConfigSource {
+    pub fn load(&self) -> Result<Config, Stall> {
+        let file = self.config.as_deref().filter(|file| !self.dev || file.exists());
+        let mut config = file.map(Config::read).transpose().map_err(Stall)?.unwrap_or_default();
+        for directory in self.allow_directory.iter().map(PathBuf::as_path).chain(self.dev.then_some(Path::new("."))) {
+            let absolute = std::path::absolute(directory);
+            config.directories.push(absolute.map_err(|error| Stall::caused_by(format!("{directory:?}"), &error))?);
+        }
+        if self.dev {
+            config.hosts.extend(["127.0.0.0/8", "::1", "localhost"].map(String::from));
+        }
+        Ok(config)
+    }
+}
+
 impl Config {
-    pub fn read(file: &Path) -> Result<Config, String> {
+    fn read(file: &Path) -> Result<Config, String> {
         let read = || {
             let text = braid_env::text::read_blocking(file).map_err(|error| error.to_string())?;
             let file = std::path::absolute(file).map_err(|error| error.to_string())?;
@@ -101,5 +134,31 @@ impl Config {
     pub fn cores(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         cores.min((self.memory_bytes / MEMORY_BYTES_MIN) as usize)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_begin_at_the_files_directory() {
+        let text = "directories = ['lake', '/srv']\n[functions.notify]\ncommand = ['run']";
+        let config = Config::parse(text, Path::new("/etc/braid")).unwrap();
+        assert_eq!(config.directories, ["/etc/braid/lake", "/srv"].map(PathBuf::from));
+        assert_eq!(config.functions["notify"].directory, Path::new("/etc/braid"));
+    }
+
+    #[test]
+    fn an_error_names_its_cause_and_quotes_no_secret() {
+        for (text, cause) in [
+            ("\nhost = []", "line 2: unknown field `host`"),
+            ("memory_bytes = 512", "memory_bytes must be at least"),
+            ("[functions.notify]", "functions.notify has no command"),
+            ("[functions.notify.environment]\nTOKEN = 'sesame", "line 2: "),
+        ] {
+            let error = Config::parse(text, Path::new("/")).unwrap_err();
+            assert!(error.starts_with(cause) && !error.contains("sesame"), "{error}");
+        }
     }
 }

@@ -33,3 +33,19 @@ impl From<braid_pipeline::SpecError> for Stall {
         Stall(error.to_string())
     }
 }
+
+/// Makes a text that a destination or a user has written fit for a log or a report: one line of under 1,000 bytes.
+pub fn printable(text: &str) -> String {
+    let mut line = String::new();
+    for character in text.chars() {
+        if line.len() >= 980 {
+            return line + "…";
+        }
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}

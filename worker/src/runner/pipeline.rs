@@ -1,0 +1,121 @@
+//! Turns a spec into the steps that the runner takes. The only place that tells the kinds of resources apart.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_pipeline::{Delivery, Destination, Spec, Trigger, limits};
+
+use crate::context::Context;
+use crate::sinks::{self, Sink};
+use crate::stall::Stall;
+use crate::transforms::Transforms;
+
+/// The names of the outputs. They are stored with their receipts.
+pub const DATA: &str = "data";
+pub const BACKUP: &str = "backup";
+pub const ERRORS: &str = "errors";
+
+pub struct Pipeline {
+    pub uid: String,
+    pub input: Input,
+    pub transforms: Transforms,
+    pub data: Arc<dyn Sink>,
+    pub backup: Option<Arc<dyn Sink>>,
+    pub errors: Option<Arc<dyn Sink>>,
+    /// Every attempt at a batch has the same bounds. It costs a commit, which a trigger saves.
+    pub stable_bounds: bool,
+    /// After how many ms an unavailable destination fails a batch's records, and the step that their failures name.
+    pub give_up: Option<(u64, &'static str)>,
+}
+
+/// What to read, and where to cut it into batches.
+#[derive(Default)]
+pub struct Input {
+    pub start_ms: u64,
+    pub replay_until_ms: u64,
+    pub deaggregate: bool,
+    pub split: Option<Vec<u8>>,
+    pub interval: Duration,
+    pub batch_bytes: u64,
+    pub batch_records: usize,
+}
+
+impl Pipeline {
+    pub fn open(context: &Context, kind: &str, spec: &[u8]) -> Result<Pipeline, Stall> {
+        match kind {
+            Delivery::KIND | "channel" => Pipeline::delivery(context, &decode(spec)?),
+            Trigger::KIND => Pipeline::trigger(context, &decode(spec)?),
+            _ => Err(Stall(format!("this worker is too old to run a {kind}"))),
+        }
+    }
+
+    fn delivery(context: &Context, spec: &Delivery) -> Result<Pipeline, Stall> {
+        let (data, step) = match spec.destination.as_ref().expect("the spec is checked") {
+            Destination::Files(files) => (sinks::files::open(context, files, DATA)?, "delivery-failed"),
+            Destination::Postgres(postgres) => (sinks::postgres::open(context, postgres)?, "postgres-failed"),
+            Destination::OpenSearch(index) => {
+                (sinks::opensearch::open(context, index)?, "AmazonOpenSearchService-failed")
+            }
+            Destination::Http(http) => (sinks::http::open(context, http)?, "http-endpoint-failed"),
+        };
+        Ok(Pipeline {
+            uid: context.uid.clone(),
+            input: Input {
+                start_ms: spec.start_ms(),
+                replay_until_ms: spec.replay_until_ms,
+                deaggregate: !spec.keep_aggregates,
+                split: spec.split.clone(),
+                interval: Duration::from_millis(spec.interval_ms()),
+                batch_bytes: spec.batch_bytes(),
+                batch_records: usize::MAX,
+            },
+            transforms: Transforms::open(context, spec)?,
+            data,
+            backup: spec.backup.as_ref().map(|files| sinks::files::open(context, files, BACKUP)).transpose()?,
+            errors: spec.error_files.as_ref().map(|files| sinks::files::open(context, files, ERRORS)).transpose()?,
+            stable_bounds: true,
+            give_up: spec.retry_ms.map(|retry_ms| (retry_ms, step)),
+        })
+    }
+
+    fn trigger(context: &Context, spec: &Trigger) -> Result<Pipeline, Stall> {
+        Ok(Pipeline {
+            uid: context.uid.clone(),
+            input: Input {
+                start_ms: spec.start_ms(),
+                replay_until_ms: spec.replay_until_ms,
+                deaggregate: spec.deaggregate,
+                split: None,
+                interval: Duration::from_millis(spec.window_ms),
+                batch_bytes: limits::PAYLOAD_BYTES_MAX * u64::from(spec.parallelism()),
+                batch_records: (spec.batch_size() * spec.parallelism()) as usize,
+            },
+            transforms: Transforms::default(),
+            data: sinks::trigger::open(context, spec)?,
+            backup: None,
+            errors: None,
+            stable_bounds: false,
+            give_up: None,
+        })
+    }
+
+    /// In the order in which they are published.
+    pub fn outputs(&self) -> Vec<(&'static str, &dyn Sink)> {
+        let all = [(DATA, Some(&*self.data)), (BACKUP, self.backup.as_deref()), (ERRORS, self.errors.as_deref())];
+        all.into_iter().filter_map(|(name, sink)| Some((name, sink?))).collect()
+    }
+
+    pub async fn check(&self) -> Result<(), Stall> {
+        for (_, sink) in self.outputs() {
+            sink.check().await?;
+        }
+        self.transforms.check().await
+    }
+}
+
+/// Checks the spec again: a newer node may have accepted values that this worker does not know.
+fn decode<S: Spec>(bytes: &[u8]) -> Result<S, Stall> {
+    let mut spec = S::from_bytes(bytes)?;
+    spec.complete(braid_env::time::wall_ms())?;
+    Ok(spec)
+}

@@ -1,0 +1,105 @@
+//! Makes rows of a stream's records, failures of rejected rows, and rows of failures again.
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use braid_client::{ConsumerOptions, Position, Record, SequenceNumber, ShardId};
+use braid_env::time::{unix_ms, wall_ms};
+use braid_pipeline::Failure;
+use bytes::Bytes;
+
+use super::Runner;
+use super::commit::Cut;
+use super::pipeline::Pipeline;
+use crate::batch::{BatchId, Rejection, Row, RowId};
+use crate::stall::{Stall, printable};
+use crate::transforms::split;
+
+pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
+    let rows = records.into_iter().map(|record| Row {
+        id: RowId { sequence_number: record.sequence_number, sub_sequence: record.place.unwrap_or(0), output: None },
+        offset: record.sequence_number.offset.0,
+        arrival_ms: unix_ms(record.arrival),
+        partition_key: record.partition_key,
+        source: record.data.clone(),
+        data: record.data,
+        partition_values: Vec::new(),
+    });
+    cut.rows = rows.collect();
+    if pipeline.backup.is_some() {
+        cut.backup = cut.rows.clone();
+    }
+    if let Some(delimiter) = &pipeline.input.split {
+        cut.rows = split::apply(&cut.rows, delimiter);
+    }
+}
+
+/// Passes over the records that others have put into a dead-letter stream.
+pub async fn from_failures(runner: &Runner, records: Vec<Record>, cut: &mut Cut) -> Result<(), Stall> {
+    for record in records {
+        let Some((id, failure)) = parse_failure(&runner.resource.uid, &record.data) else { continue };
+        let data = match failure.data() {
+            Some(data) => Some(data.into()),
+            None => read_source(runner, cut.id, id).await?,
+        };
+        match data {
+            Some(data) => cut.rows.push(failed_row(id, &failure, record.sequence_number.offset.0, data)),
+            None => cut.expired += 1,
+        }
+    }
+    Ok(())
+}
+
+/// Reads a record that was too large for the error stream. `None` if it has expired.
+async fn read_source(runner: &Runner, batch: BatchId, id: RowId) -> Result<Option<Bytes>, Stall> {
+    let (source, shard) = (runner.client.stream(&runner.resource.source), ShardId(id.sequence_number.shard_index));
+    if source.shards().await?.iter().all(|listed| listed.id != shard) {
+        return Ok(None);
+    }
+    let options = ConsumerOptions::default().name("").shards([shard]).until_tip(true).max_buffered(1);
+    let options = options.positions([(shard, Position::AtSequence(id.sequence_number))].into());
+    let mut consumer = source.consumer(options.deaggregate(runner.pipeline.input.deaggregate)).await?;
+    let records = consumer.next().await.transpose()?.map(|read| read.records).unwrap_or_default();
+    let mut found = Cut::new(batch, 0);
+    from_source(&runner.pipeline, records, &mut found);
+    Ok(found.rows.into_iter().find(|row| row.id == RowId { output: None, ..id }).map(|row| row.data))
+}
+
+/// `None` if the record is no failure of this resource.
+pub fn parse_failure(uid: &str, record: &[u8]) -> Option<(RowId, Failure)> {
+    let failure = serde_json::from_slice::<Failure>(record).ok().filter(|failure| failure.resource == uid)?;
+    let sequence_number = SequenceNumber::parse(&failure.sequence_number).ok()?;
+    Some((RowId { sequence_number, sub_sequence: failure.sub_sequence_number, output: failure.output }, failure))
+}
+
+pub fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Failure) {
+    let Rejection { row, step, code, message, attempts, details } = rejection;
+    let failure = Failure {
+        resource: uid.to_owned(),
+        batch: batch.to_string(),
+        error_output_type: step.to_owned(),
+        error_code: printable(&code),
+        error_message: printable(&message),
+        attempts_made: attempts,
+        arrival_timestamp: row.arrival_ms,
+        attempt_ending_timestamp: wall_ms(),
+        shard_id: ShardId(row.id.sequence_number.shard_index).to_string(),
+        sequence_number: row.id.sequence_number.to_string(),
+        sub_sequence_number: row.id.sub_sequence,
+        output: row.id.output,
+        partition_key: row.partition_key,
+        raw_data: Some(BASE64_STANDARD.encode(&row.source)),
+        details,
+    };
+    (row.id, failure)
+}
+
+/// A line of an error file.
+pub fn error_line(batch: BatchId, id: RowId, failure: &Failure) -> Row {
+    let row = failed_row(id, failure, batch.last.offset.0, failure.to_json().into());
+    Row { partition_values: vec![("firehose:error-output-type".to_owned(), failure.error_output_type.clone())], ..row }
+}
+
+fn failed_row(id: RowId, failure: &Failure, offset: u64, data: Bytes) -> Row {
+    let (arrival_ms, partition_key) = (failure.arrival_timestamp, failure.partition_key.clone());
+    Row { id, offset, arrival_ms, partition_key, source: data.clone(), data, partition_values: Vec::new() }
+}
