@@ -34,6 +34,9 @@ pub const EVENT_RECORDS_DEFAULT: u32 = 100;
 pub const EVENT_RECORDS_MAX: u32 = 10_000;
 pub const WINDOW_MS_MAX: u64 = 300_000;
 pub const FILTERS_MAX: usize = 5;
+pub const FILTER_BYTES_MAX: usize = 4_096;
+/// Of objects in a filter, and of arrays that a filter looks into.
+pub const FILTER_DEPTH_MAX: usize = 16;
 pub const PARALLELISM_MAX: u32 = 10;
 pub const RETRIES_MAX: u32 = 10_000;
 pub const AGE_MS_MAX: u64 = 168 * HOUR_MS;
