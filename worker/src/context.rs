@@ -67,4 +67,9 @@ impl Context {
     pub fn region(&self) -> &str {
         self.source_arn.split(':').nth(3).unwrap_or_default()
     }
+
+    /// The source's account.
+    pub fn account(&self) -> &str {
+        self.source_arn.split(':').nth(4).unwrap_or_default()
+    }
 }
