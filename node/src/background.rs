@@ -12,7 +12,7 @@ use braid_log::LogOptions;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Settings;
 use braid_stream::ids::{GroupId, NodeId, StreamId};
-use futures_util::future::{Either, join3, select};
+use futures_util::future::{Either, join, join3, select};
 
 use crate::clock::{self, NodeClock};
 use crate::config::NodeConfig;
@@ -177,7 +177,7 @@ impl Background {
             Job::new("set the clock", EveryNode, seconds(10), move |_| clock::correct(clock, links)),
             Job::new("notice leaderships", EveryNode, Every(Duration::from_millis(100)), |_| service.notice_leaderships(groups)),
             Job::new("tell where readers are", GroupLeader, seconds(10), |group| service.tell_readers(catalog, links, GroupId(group))),
-            Job::new("tend consumer groups", GroupLeader, seconds(1), |group| service.tend_consumer_groups(catalog, GroupId(group))),
+            Job::new("tend consumer groups and resources", GroupLeader, seconds(1), |group| self.tend_consumers(catalog, GroupId(group))),
             Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.tell_consumer_groups(catalog, links, GroupId(group))),
             Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.expire_items(GroupId(group))),
             Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
@@ -232,6 +232,10 @@ impl Background {
                 retention_ms_max: c.retention_ceiling_hours * 3_600_000,
             },
         }
+    }
+
+    async fn tend_consumers(&self, catalog: &CatalogHandle, group: GroupId) {
+        join(self.service.tend_consumer_groups(catalog, group), self.service.tend_resources(group)).await;
     }
 
     /// Tells the other nodes how old this data directory is. If it is an older copy, [`Past::is_older_copy`] ends the node.

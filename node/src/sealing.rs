@@ -20,7 +20,7 @@ use aes_gcm_siv::aead::AeadInOut;
 use aes_gcm_siv::{Aes256GcmSiv, KeyInit, Nonce, Tag};
 use braid_env::random;
 use braid_probe::{Mark, reachable};
-use braid_stream::catalog::{ClusterKeyName, StreamKey};
+use braid_stream::catalog::{ClusterKeyName, EncryptedSecret, ResourceUid, StreamKey};
 use braid_stream::ids::{ShardId, StreamId};
 use braid_stream::name::PartitionKey;
 use braid_stream::record::Record;
@@ -132,6 +132,24 @@ impl Sealing {
         cipher.open(shard, rest).ok_or(SealError::Forged)
     }
 
+    /// Encrypts a resource's secret with the newest cluster key. `None`: this node has none.
+    pub fn encrypt_secret(&self, uid: ResourceUid, name: &str, value: &str) -> Option<EncryptedSecret> {
+        let cluster_key = self.0.cluster_keys.as_ref()?.newest();
+        let ciphertext =
+            seal(&self.secrets_cipher(cluster_key)?, &of_secret(uid, name), Vec::new(), &[value.as_bytes()]);
+        Some(EncryptedSecret { ciphertext, cluster_key })
+    }
+
+    /// `None`: this node lacks the cluster key, or it is not this secret of this resource.
+    pub fn decrypt_secret(&self, uid: ResourceUid, name: &str, secret: &EncryptedSecret) -> Option<String> {
+        let value = open(&self.secrets_cipher(secret.cluster_key)?, &of_secret(uid, name), &secret.ciphertext)?;
+        String::from_utf8(value).ok()
+    }
+
+    fn secrets_cipher(&self, cluster_key: ClusterKeyName) -> Option<Aes256GcmSiv> {
+        Some(Aes256GcmSiv::new(&self.0.cluster_keys.as_ref()?.secrets_key(cluster_key)?.into()))
+    }
+
     /// Forgets the keys of streams that no longer exist.
     pub fn retain(&self, exists: impl Fn(StreamId) -> bool) {
         self.0.ciphers.lock().expect("no panic while locked").retain(|(stream, _), _| exists(*stream));
@@ -183,6 +201,10 @@ fn open(cipher: &Aes256GcmSiv, about: &[u8], sealed: &[u8]) -> Option<Vec<u8>> {
 /// What a stream's sealed key is about. A sealed key or record of another kind does not open as this one.
 fn of_stream(stream: StreamId) -> Vec<u8> {
     [&b"stream key"[..], &stream.0.to_le_bytes()].concat()
+}
+
+fn of_secret(uid: ResourceUid, name: &str) -> Vec<u8> {
+    [&b"secret"[..], &uid.0.to_le_bytes(), name.as_bytes()].concat()
 }
 
 fn of_shard(shard: ShardId) -> Vec<u8> {

@@ -64,3 +64,27 @@ groups:
         for: 5m
         annotations:
           summary: "Node {{ $labels.node }} holds almost as many bytes of {{ $labels.part }} as it may"
+      - alert: BraidResourceWithoutWorker
+        expr: max by (kind, name) (braid_resource_workers + braid_resource_paused + braid_resource_denied) == 0
+        for: 2m
+        annotations:
+          summary: "No worker runs {{ $labels.kind }} {{ $labels.name }}"
+      - alert: BraidResourceWaiting
+        expr: max by (kind, name) (braid_resource_waiting) > 0
+        for: 5m
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} makes no progress: `braid doctor` says why"
+      - alert: BraidResourceDenied
+        expr: max by (kind, name) (braid_resource_denied - braid_resource_paused) > 0
+        for: 1m
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.name }} lacks a right or its secrets: `braid doctor` says which"
+      - alert: BraidResourceLosesRecordsSoon
+        expr: |
+          clamp_min(
+            max by (kind, name, stream, reader) (braid_resource_retention_ms)
+              - on (stream, reader) group_left () max by (stream, reader) (braid_reader_age_ms), 0
+          ) / 1000 < max by (kind, name, stream, reader) (braid_resource_retention_ms) / 2000
+        for: 5m
+        annotations:
+          summary: "In {{ $value | humanizeDuration }}, retention removes records that {{ $labels.kind }} {{ $labels.name }} has not processed"

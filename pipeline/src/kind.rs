@@ -7,13 +7,19 @@ use braid_stream::StreamName;
 use braid_stream::limits::TIME_MS_MAX;
 use prost::Message;
 use serde::{Serialize, Serializer};
-use url::Url;
+use url::{Position, Url};
 
+use crate::iam::{self, IamNames};
 use crate::limits::{FUNCTION_NAME_CHARS_MAX, URL_BYTES_MAX};
 use crate::{Delivery, Trigger};
 
-/// To add a kind, implement [`Spec`] and list it here.
-pub const KINDS: &[Kind] = &[Kind::new::<Delivery>(), Kind::new::<Trigger>()];
+/// To add a kind, implement [`Spec`] and list it here. Its actions need rows in the node's table of operations.
+pub const KINDS: &[Kind] = &[
+    Kind::new::<Delivery>(iam::DELIVERY),
+    Kind::new::<Trigger>(iam::TRIGGER),
+    // Kinesis' channels are deliveries with names and actions of their own.
+    Kind { name: "channel", ..Kind::new::<Delivery>(iam::CHANNEL) },
+];
 
 /// Why a spec is refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -33,11 +39,31 @@ pub struct Uses {
     pub start_ms: u64,
     /// `None`: the cluster creates and deletes one together with the resource.
     pub error_stream: Option<StreamName>,
+    /// Whether it reads the error stream, too.
+    pub replays: bool,
     pub function: Option<String>,
     /// The URLs that it writes to.
     pub targets: Vec<String>,
     /// The names of the secrets that it can apply. Others are refused.
     pub secrets: Vec<&'static str>,
+}
+
+impl Uses {
+    /// The scheme, host and port of each target.
+    pub fn origins(&self) -> Vec<String> {
+        let urls = self.targets.iter().filter_map(|target| Url::parse(target).ok());
+        urls.map(|url| format!("{}://{}", url.scheme(), &url[Position::BeforeHost..Position::AfterPort])).collect()
+    }
+
+    /// Whether each secret still goes to the server that it went to. The order counts: two outputs must not swap servers.
+    pub fn keeps_servers_of(&self, old: &Uses) -> bool {
+        let servers = |uses: &Uses| {
+            let mut origins = uses.origins();
+            origins.retain(|origin| !origin.starts_with("s3:") && !origin.starts_with("file:"));
+            origins
+        };
+        servers(old).starts_with(&servers(self))
+    }
 }
 
 /// The definition of one kind of resource.
@@ -47,7 +73,7 @@ pub trait Spec: Message + Default + Serialize {
     /// Fills in the defaults, and checks every field.
     fn complete(&mut self, now_ms: u64) -> Result<Uses, SpecError>;
 
-    /// Checks that this complete spec may replace `old`.
+    /// Checks that this complete spec may replace `old`. It must refuse a change of the streams in [`Uses`].
     fn check_update(&self, old: &Self) -> Result<(), SpecError>;
 
     /// Decodes a spec. Refuses unknown fields, so that an older program never ignores an option.
@@ -71,15 +97,17 @@ type Check = fn(spec: &[u8], old: Option<&[u8]>, now_ms: u64) -> Result<Checked,
 #[derive(Debug)]
 pub struct Kind {
     pub name: &'static str,
+    pub iam: IamNames,
     /// Completes and checks a new spec, or one that replaces `old`. A stored spec comes back unchanged.
     pub check: Check,
     pub to_json: fn(spec: &[u8]) -> Result<serde_json::Value, SpecError>,
 }
 
 impl Kind {
-    const fn new<S: Spec>() -> Kind {
+    const fn new<S: Spec>(iam: IamNames) -> Kind {
         Kind {
             name: S::KIND,
+            iam,
             check: |spec, old, now_ms| {
                 let mut spec = S::from_bytes(spec)?;
                 let uses = spec.complete(now_ms)?;

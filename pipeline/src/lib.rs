@@ -5,6 +5,7 @@
 
 mod delivery;
 mod failure;
+mod iam;
 mod kind;
 pub mod limits;
 pub mod pattern;
@@ -25,5 +26,6 @@ pub use generated::{
     Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, Postgres, Progress,
     Rotation, Transform, Trigger,
 };
+pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
 pub use prost::Message;

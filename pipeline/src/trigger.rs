@@ -34,7 +34,16 @@ impl Spec for Trigger {
         let error_stream = named.map(|name| stream_name("dead_letter_stream", name)).transpose()?;
         within("replay_until_ms", self.replay_until_ms, 0..=TIME_MS_MAX)?;
         let start_ms = start(&mut self.start_ms, now_ms)?;
-        Ok(Uses { source, owns_source: false, start_ms, error_stream, function, targets, secrets })
+        Ok(Uses {
+            source,
+            owns_source: false,
+            start_ms,
+            error_stream,
+            replays: self.replay_until_ms > 0,
+            function,
+            targets,
+            secrets,
+        })
     }
 
     fn check_update(&self, old: &Trigger) -> Result<(), SpecError> {

@@ -437,6 +437,10 @@ bugs! {
         "a stream is created or a shard split, while a node that gets requests hears nothing from the catalog's leader";
     NamesakeKept "namesake-kept" Read "a shard is looked up in the stream that had the name when the call arrived",
         "a stream is deleted and recreated while a node that gets requests hears nothing from the catalog's leader";
+    ResourceUpdateLost "resource-update-lost" Apply "the catalog applies a resource's update whatever version it was for",
+        "two clients update one resource at the same time";
+    ResourceGroupKept "resource-group-kept" Apply "a deleted resource's consumer group stays",
+        "a resource is deleted, and its source is not";
     LevelIgnored "level-ignored" Apply "commands are proposed without checking the feature level",
         "a node of an older version in the cluster, while streams are created with tags";
     GroupToldEarly "group-told-early" Apply "a data group gets a feature level before it is in force",

@@ -173,6 +173,7 @@ marks! {
     MoveBegun "apply.move_begun" Reachable "a move of a replica to another node begins";
     LevelSet "apply.level_set" Reachable "a feature level is in force";
     RecordOpened "read.record_opened" Reachable "a record of an encrypted stream is opened";
+    ResourceCreated "apply.resource_created" Reachable "a delivery, trigger or channel is created";
     AccessChanged "apply.access_changed" Reachable "a user or an access key has changed";
     GroupLevelSet "apply.group_level_set" Reachable "a data group has learned the feature level in force";
     MoveEnded "apply.move_ended" Reachable "a replica has moved to another node, and the old one may be removed";

@@ -24,6 +24,7 @@ mod missing_keys;
 mod moving;
 mod quotas;
 mod replicas;
+mod resources;
 mod restoring;
 mod rollover;
 mod scaling;
@@ -54,6 +55,11 @@ pub use moving::Standing;
 use quotas::Quotas;
 pub use quotas::{Quota, Usage};
 use replicas::Replicas;
+use resources::Resources;
+pub use resources::{
+    ChangeResource, CreateResource, Definition, EncryptedSecret, Owner, RequestDigest, Resource, ResourceChange,
+    ResourceError, ResourceKey, ResourceUid, UpdateResource, UsedStream,
+};
 pub use restoring::{NewCluster, longer_ms};
 pub use rollover::RolloverError;
 pub use scaling::{Progress, Scaling};
@@ -80,6 +86,7 @@ pub struct Catalog {
     stream_keys: StreamKeys,
     quotas: Quotas,
     only_producers: OnlyProducers,
+    resources: Resources,
 }
 
 /// The state that all commands use.
@@ -151,6 +158,7 @@ pub enum CatalogReply {
     AccountSet,
     LevelSet,
     AccessChanged,
+    ResourceChanged,
 }
 
 impl Catalog {
@@ -196,7 +204,10 @@ impl Catalog {
             CatalogCommand::UpdateStream(it) => self.update_stream(it)?,
             CatalogCommand::PatchStream(it) => self.patch_stream(it)?,
             CatalogCommand::StreamOpened(it) => self.stream_opened(it.stream)?,
-            CatalogCommand::DeleteStream(it) => self.delete_stream(&it.name)?,
+            CatalogCommand::DeleteStream(it) => {
+                self.check_unused(&it.name, None)?;
+                self.delete_stream(&it.name)?
+            }
             CatalogCommand::StreamDropped(it) => self.stream_dropped(it.stream)?,
             CatalogCommand::ReplaceNode(it) => self.replace_node(it)?,
             CatalogCommand::SetSettings(it) => self.set_settings(it)?,
@@ -219,6 +230,7 @@ impl Catalog {
             CatalogCommand::ChangeAccess(it) => self.change_access(it)?,
             CatalogCommand::SealStream(it) => self.seal_stream(it)?,
             CatalogCommand::SetQuota(it) => self.set_quota(it)?,
+            CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
         };
         self.head.revision += 1;
         note(&reply);
@@ -258,5 +270,6 @@ fn note(reply: &CatalogReply) {
         CatalogReply::AttributesChanged { .. } | CatalogReply::ConsumersSettled { .. } | CatalogReply::AccountSet => {}
         CatalogReply::LevelSet => reachable!(Mark::LevelSet),
         CatalogReply::AccessChanged => reachable!(Mark::AccessChanged),
+        CatalogReply::ResourceChanged => {}
     }
 }

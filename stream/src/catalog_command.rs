@@ -11,7 +11,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
-use crate::catalog::{Addresses, ClusterKeyName, Quota, Settings, ShardMetric, Standing, StreamMode, TokenKey, UserId};
+use crate::catalog::{
+    Addresses, ChangeResource, ClusterKeyName, Quota, ResourceChange, Settings, ShardMetric, Standing, StreamMode,
+    TokenKey, UserId,
+};
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
 use crate::level::Level;
@@ -55,6 +58,7 @@ const TAG_CHANGE_ACCESS: u8 = 38;
 const TAG_SEAL_STREAM: u8 = 39;
 const TAG_SET_QUOTA: u8 = 40;
 const TAG_PATCH_STREAM: u8 = 45;
+const TAG_CHANGE_RESOURCE: u8 = 50;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -91,6 +95,7 @@ pub enum CatalogCommand {
     SealStream(SealStream),
     SetQuota(SetQuota),
     PatchStream(PatchStream),
+    ChangeResource(ChangeResource),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -462,6 +467,14 @@ impl CatalogCommand {
             | CatalogCommand::SettleConsumers(_)
             | CatalogCommand::SetAccount(_) => Level::FIRST,
             CatalogCommand::PatchStream(_) => Level::FENCING,
+            CatalogCommand::ChangeResource(resource) => match resource.change {
+                ResourceChange::Create(_)
+                | ResourceChange::Update(_)
+                | ResourceChange::Delete
+                | ResourceChange::SetPaused { .. }
+                | ResourceChange::Tags { .. }
+                | ResourceChange::StoreState { .. } => Level::RESOURCES,
+            },
         }
     }
 
@@ -476,6 +489,7 @@ impl CatalogCommand {
             CatalogCommand::SetAccount(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeAccess(it) => it.at_ms = at_ms,
             CatalogCommand::SealStream(it) => it.at_ms = at_ms,
+            CatalogCommand::ChangeResource(it) => it.at_ms = at_ms,
             CatalogCommand::DeleteStream(_)
             | CatalogCommand::SetSettings(_)
             | CatalogCommand::SetAutoscale(_)
@@ -537,6 +551,7 @@ impl CatalogCommand {
             CatalogCommand::SealStream(it) => versioned::encode(&[VERSION, TAG_SEAL_STREAM], it),
             CatalogCommand::SetQuota(it) => versioned::encode(&[VERSION, TAG_SET_QUOTA], it),
             CatalogCommand::PatchStream(it) => versioned::encode(&[VERSION, TAG_PATCH_STREAM], it),
+            CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
         })
     }
 
@@ -579,6 +594,7 @@ impl CatalogCommand {
             TAG_SEAL_STREAM => CatalogCommand::SealStream(versioned::decode_body(body)?),
             TAG_SET_QUOTA => CatalogCommand::SetQuota(versioned::decode_body(body)?),
             TAG_PATCH_STREAM => CatalogCommand::PatchStream(versioned::decode_body(body)?),
+            TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -57,6 +57,16 @@ pub fn table_arn(account: &str, region: &str, name: &str) -> String {
     format!("arn:{}:dynamodb:{region}:{account}:table/{name}", partition(region))
 }
 
+/// `arn:aws:SERVICE:REGION:ACCOUNT:PATH`
+pub fn arn(service: &str, account: &str, region: &str, path: &str) -> String {
+    format!("arn:{}:{service}:{region}:{account}:{path}", partition(region))
+}
+
+/// `arn:aws:iam::ACCOUNT:user/NAME`
+pub fn user_arn(account: &str, name: &str) -> String {
+    format!("arn:aws:iam::{account}:user/{name}")
+}
+
 /// The partition in an ARN, by the region's prefix; `aws` for any other region. As in botocore's `endpoints.json` and
 /// `partitions.json`.
 const PARTITIONS: &[(&str, &str)] = &[

@@ -112,6 +112,11 @@ impl ClusterKeys {
         Some(self.key(sealed_with)?.chain_update("stream keys").finalize().into_bytes().into())
     }
 
+    /// The key that encrypts resources' secrets. `None`: this node does not have this cluster key.
+    pub fn secrets_key(&self, name: ClusterKeyName) -> Option<[u8; 32]> {
+        Some(self.key(name)?.chain_update("resource secrets").finalize().into_bytes().into())
+    }
+
     fn key(&self, name: ClusterKeyName) -> Option<Hmac<Sha256>> {
         self.0.iter().find(|(known, _)| *known == name).map(|(_, key)| key.clone())
     }

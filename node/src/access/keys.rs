@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use braid_env::random;
 use braid_env::time::Instant;
-use braid_stream::access_key::{KeyId, KeyLimits};
-use braid_stream::catalog::{AccessKey, AccessTable, ClusterKeyName, UserId};
+use braid_stream::access_key::{KeyId, KeyLimits, SEPARATOR};
+use braid_stream::catalog::{AccessKey, AccessTable, ClusterKeyName, Owner, UserId};
 use hmac::{Hmac, KeyInit, Mac};
 use serde::Deserialize;
 use sha2::Sha256;
@@ -25,7 +25,7 @@ use super::file::{self, CredentialsError, FileKey};
 use super::follow::follow;
 use super::guesses::Guesses;
 use super::temporary::Temporary;
-use super::{ClusterKeys, Operation, Policy, User};
+use super::{ClusterKeys, Operation, Policy, Principal, User, Who};
 use crate::clock::NodeClock;
 
 /// How often the catalog's leader is asked whether this node knows all changes.
@@ -235,6 +235,23 @@ impl Keys {
         let in_file =
             file.values().map(|key| &key.user).find(|user| user.account == id.account && user.name == id.name);
         in_file.cloned().or_else(|| self.0.catalog.read().expect("no panic while locked").users.get(id).cloned())
+    }
+
+    /// A resource's owner, with the rights of today. The error says why there is none any more.
+    ///
+    /// Users rotate their keys, and temporary ones expire, so a resource outlives the key that defined it. A limited key is
+    /// the exception: it may have been lent to somebody else.
+    pub fn owner(&self, owner: &Owner) -> Result<Principal, &'static str> {
+        // In the credentials file, each key of a user has its own policy.
+        let by_key = self.current(&owner.access_key_id).ok().map(|key| key.user);
+        let user = match by_key.filter(|user| user.account == owner.user.account && user.name == owner.user.name) {
+            Some(user) => user,
+            None if owner.access_key_id.contains(SEPARATOR) => {
+                return Err("its owner's limited key is no longer valid");
+            }
+            None => self.user(&owner.user).ok_or("its owner no longer exists")?,
+        };
+        Ok(Principal { who: Who::User(user), from: owner.address.as_ref().and_then(|address| address.parse().ok()) })
     }
 
     fn certain_user(&self, id: &UserId) -> Result<Arc<User>, KeyRefused> {

@@ -33,8 +33,9 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-pub use arn::{Home, stream_arn, table_arn};
+pub use arn::{Home, arn, stream_arn, table_arn, user_arn};
 use braid_stream::access_key::KeyLimits;
+use braid_stream::catalog::{Owner, UserId};
 pub use cluster_key::{ClusterKeyError, ClusterKeys};
 pub use file::CredentialsError;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -85,6 +86,16 @@ impl Principal {
         matches!(self.who, Who::User(_))
     }
 
+    /// What a resource stores about the user who defines it. [`Keys::owner`] is the way back.
+    pub fn to_owner(&self) -> Option<Owner> {
+        let Who::User(user) = &self.who else { return None };
+        Some(Owner {
+            user: UserId { account: user.account.clone(), name: user.name.clone() },
+            access_key_id: user.key.clone(),
+            address: self.from.map(|address| address.to_string()),
+        })
+    }
+
     /// Whether it is a user of this account whom no policy restricts.
     pub fn owns(&self, account: &str) -> bool {
         matches!(&self.who, Who::User(user) if user.account == account && user.policy.is_none())
@@ -109,7 +120,7 @@ pub struct User {
 impl User {
     /// `arn:aws:iam::ACCOUNT:user/NAME`
     pub fn arn(&self) -> String {
-        format!("arn:aws:iam::{}:user/{}", self.account, self.name)
+        user_arn(&self.account, &self.name)
     }
 
     /// `None`: the user may do everything in the account.
@@ -153,6 +164,9 @@ impl fmt::Display for Denied {
         let why = match because {
             Because::UserDenied => "the user's policy denies it",
             Because::ResourceDenied => "the stream's policy denies it",
+            Because::UserSilent if Operation::actions().any(|row| row.by_name_only && row.id == action) => {
+                "the user's policy must allow it by its full name"
+            }
             Because::UserSilent => "no policy of the user allows it",
             Because::ResourceSilent => "it belongs to another account, and no policy there allows it",
             Because::KeyLimited => "the access key is limited to less",

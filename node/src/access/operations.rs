@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use braid_stream::Level;
 
-use self::Scope::{Account, Cluster, Consumer, Stream, StreamOrConsumer, Table};
+use self::Scope::{Account, Cluster, Consumer, Function, Resource, Stream, StreamOrConsumer, Table};
 
 /// An operation, and the rules for it.
 #[derive(Debug, PartialEq, Eq)]
@@ -30,6 +30,8 @@ pub struct Operation {
     pub alias: Option<Alias>,
     /// Nodes below this level refuse a policy that names it.
     pub since: Level,
+    /// Only a policy that spells it out allows it, so that no broad policy gains it by an upgrade.
+    pub by_name_only: bool,
 }
 
 /// The kind of resource that an operation acts on.
@@ -42,6 +44,9 @@ pub enum Scope {
     Consumer,
     StreamOrConsumer,
     Table,
+    /// A delivery, a trigger or the like, of this kind.
+    Resource(&'static str),
+    Function,
 }
 
 /// Which calls of an operation the audit log records.
@@ -80,35 +85,60 @@ pub const OPERATIONS: &[Operation] = &[
     logged("braid:ChangeAccess", Cluster),
     logged("braid:ChangeAttributes", Stream),
     logged("braid:ChangeConsumerGroup", Stream),
+    per_kind("braid:ChangeResourceTags"),
     quiet("braid:ClusterStatus", Cluster).for_operators(),
     quiet("braid:CommitLease", Stream).needs("kinesis:GetRecords"),
     quiet("braid:ConsumerGroupHeartbeat", Stream).needs("kinesis:GetRecords"),
+    per_kind("braid:CreateResource"),
+    logged("braid:CreateTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:DebugNode", Cluster).for_operators(),
+    per_kind("braid:DeleteResource"),
+    logged("braid:DeleteTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:DescribeAccess", Cluster),
     optional("braid:DescribeAttributes", Stream, "kinesis:DescribeStream").system(),
     quiet("braid:DescribeConsumerGroups", Stream),
+    per_kind("braid:DescribeResource"),
     optional("braid:DescribeShardContents", Stream, "kinesis:DescribeStream").system(),
     optional("braid:DescribeShardLoads", Stream, "kinesis:DescribeStream").system(),
+    quiet("braid:DescribeTrigger", Resource("trigger")).since(Level::RESOURCES),
     logged("braid:DrainNode", Cluster).for_operators(),
     quiet("braid:ExplainAccess", Cluster),
     quiet("braid:FetchRecords", Stream).needs("kinesis:SubscribeToShard"),
     logged("braid:JoinCluster", Cluster),
+    per_kind("braid:ListResources"),
+    quiet("braid:ListTagsForTrigger", Resource("trigger")).since(Level::RESOURCES),
+    quiet("braid:ListTriggers", Resource("trigger")).since(Level::RESOURCES),
     // Every Braid client calls it when it connects, whether it may or not.
     row("braid:NodeStatus", Cluster, Audit::Never).for_operators(),
     logged("braid:OpenProducer", Stream).needs("kinesis:PutRecords"),
+    logged("braid:PauseChannel", Resource("channel")).since(Level::RESOURCES),
+    logged("braid:PauseDelivery", Resource("delivery")).since(Level::RESOURCES),
+    per_kind("braid:PauseResource"),
+    logged("braid:PauseTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:PlanReplacement", Cluster).for_operators(),
     logged("braid:ReadCatalog", Cluster),
     logged("braid:ReadLog", Cluster),
     logged("braid:Rebalance", Cluster).for_operators(),
     logged("braid:RemoveNode", Cluster).for_operators(),
     logged("braid:ReplaceNode", Cluster).for_operators(),
+    logged("braid:ResumeChannel", Resource("channel")).since(Level::RESOURCES),
+    logged("braid:ResumeDelivery", Resource("delivery")).since(Level::RESOURCES),
+    per_kind("braid:ResumeResource"),
+    logged("braid:ResumeTrigger", Resource("trigger")).since(Level::RESOURCES),
+    quiet("braid:RunResources", Cluster).since(Level::RESOURCES).by_name_only(),
     quiet("braid:SafeToStop", Cluster).for_operators(),
     logged("braid:StopNode", Cluster).for_operators(),
+    quiet("braid:StoreResourceState", Cluster).needs("braid:RunResources"),
+    logged("braid:TagTrigger", Resource("trigger")).since(Level::RESOURCES),
     logged("braid:TransferLeader", Cluster).for_operators(),
+    logged("braid:UntagTrigger", Resource("trigger")).since(Level::RESOURCES),
     logged("braid:UpdateAccount", Cluster),
+    per_kind("braid:UpdateResource"),
     logged("braid:UpdateStream", Stream),
+    logged("braid:UpdateTrigger", Resource("trigger")).since(Level::RESOURCES),
     logged("braid:UpgradeCluster", Cluster).for_operators(),
     quiet("braid:WatchShards", Stream).needs("kinesis:SubscribeToShard"),
+    quiet("braid:WorkerHeartbeat", Cluster).needs("braid:RunResources"),
     quiet("dynamodb:BatchGetItem", Table),
     quiet("dynamodb:BatchWriteItem", Table),
     // Only a part of a transaction.
@@ -133,13 +163,28 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("dynamodb:UpdateItem", Table),
     logged("dynamodb:UpdateTable", Table),
     logged("dynamodb:UpdateTimeToLive", Table).since(Level::FENCING),
+    logged("firehose:CreateDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:DeleteDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    quiet("firehose:DescribeDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    quiet("firehose:ListDeliveryStreams", Resource("delivery")).since(Level::RESOURCES),
+    quiet("firehose:ListTagsForDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    quiet("firehose:PutRecord", Resource("delivery")).since(Level::RESOURCES),
+    quiet("firehose:PutRecordBatch", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:StartDeliveryStreamEncryption", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:StopDeliveryStreamEncryption", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:TagDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:UntagDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
+    logged("firehose:UpdateDestination", Resource("delivery")).since(Level::RESOURCES),
     logged("kinesis:AddTagsToStream", Stream).alias(CHANGE),
+    logged("kinesis:CreateChannel", Resource("channel")).since(Level::RESOURCES),
     logged("kinesis:CreateStream", Stream),
     logged("kinesis:DecreaseStreamRetentionPeriod", Stream).alias(UPDATE),
+    logged("kinesis:DeleteChannel", Resource("channel")).since(Level::RESOURCES),
     logged("kinesis:DeleteResourcePolicy", StreamOrConsumer).denied_with(CHANGE),
     logged("kinesis:DeleteStream", Stream),
     logged("kinesis:DeregisterStreamConsumer", Consumer).alias(CHANGE),
     quiet("kinesis:DescribeAccountSettings", Account),
+    quiet("kinesis:DescribeChannel", Resource("channel")).since(Level::RESOURCES),
     quiet("kinesis:DescribeLimits", Account),
     quiet("kinesis:DescribeStream", Stream).shareable().system(),
     quiet("kinesis:DescribeStreamConsumer", Consumer).shareable(),
@@ -150,6 +195,7 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("kinesis:GetResourcePolicy", StreamOrConsumer).alias(DESCRIBE),
     quiet("kinesis:GetShardIterator", Stream).shareable().system(),
     logged("kinesis:IncreaseStreamRetentionPeriod", Stream).alias(UPDATE).system(),
+    quiet("kinesis:ListChannels", Resource("channel")).since(Level::RESOURCES),
     quiet("kinesis:ListShards", Stream).shareable().system(),
     quiet("kinesis:ListStreamConsumers", Stream).alias(DESCRIBE),
     quiet("kinesis:ListStreams", Account),
@@ -168,10 +214,12 @@ pub const OPERATIONS: &[Operation] = &[
     logged("kinesis:TagResource", StreamOrConsumer).alias(CHANGE),
     logged("kinesis:UntagResource", StreamOrConsumer).alias(CHANGE),
     logged("kinesis:UpdateAccountSettings", Account),
+    logged("kinesis:UpdateChannel", Resource("channel")).since(Level::RESOURCES),
     logged("kinesis:UpdateMaxRecordSize", Stream).alias(UPDATE),
     logged("kinesis:UpdateShardCount", Stream),
     logged("kinesis:UpdateStreamMode", Stream).alias(CHANGE),
     logged("kinesis:UpdateStreamWarmThroughput", Stream).alias(CHANGE),
+    quiet("lambda:InvokeFunction", Function).since(Level::RESOURCES),
 ];
 
 const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
@@ -185,6 +233,7 @@ const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
         on_system_streams: false,
         alias: None,
         since: Level::FIRST,
+        by_name_only: false,
     }
 }
 
@@ -198,6 +247,11 @@ const fn quiet(id: &'static str, scope: Scope) -> Operation {
 
 const fn optional(id: &'static str, scope: Scope, fallback: &'static str) -> Operation {
     row(id, scope, Audit::DenialsWithout(fallback))
+}
+
+/// A gRPC call that is authorized and audited as an operation of the kind that it names.
+const fn per_kind(id: &'static str) -> Operation {
+    row(id, Cluster, Audit::Never).needs("braid:*")
 }
 
 impl Operation {
@@ -242,6 +296,10 @@ impl Operation {
         Operation { since, ..self }
     }
 
+    const fn by_name_only(self) -> Operation {
+        Operation { by_name_only: true, ..self }
+    }
+
     const fn for_operators(self) -> Operation {
         Operation { admission: Admission::Operators, ..self }
     }
@@ -277,6 +335,8 @@ mod tests {
                 Consumer => "consumer",
                 StreamOrConsumer => "stream, consumer",
                 Table => "table",
+                Resource(kind) => kind,
+                Function => "function",
             };
             let audit = match row.audit {
                 Audit::Always => "always".into(),
@@ -287,6 +347,7 @@ mod tests {
             let borrowers = OPERATIONS.iter().filter(|other| other.action == row.id && other.id != row.id);
             let mut notes: Vec<String> = borrowers.map(|other| format!("also {}", other.name())).collect();
             notes.extend(row.is_shareable.then(|| "shareable".into()));
+            notes.extend(row.by_name_only.then(|| "no wildcard allows it".into()));
             notes.extend(row.alias.map(|Alias { action, grants }| {
                 format!("{} `{}`", if grants { "alias" } else { "denied with" }, Operation::get(action).id)
             }));

@@ -21,6 +21,9 @@ fn matches_action(pattern: &str, action: &str) -> bool {
 
 /// Whether a pattern that gives rights covers an action, by its name or by its alias.
 pub fn grants(pattern: &str, action: &Operation) -> bool {
+    if action.by_name_only {
+        return pattern.eq_ignore_ascii_case(action.id);
+    }
     matches_action(pattern, action.id)
         || action.alias.is_some_and(|alias| alias.grants && matches_action(pattern, alias.action))
 }
@@ -83,7 +86,8 @@ pub fn check_action(pattern: &str) -> Result<(), String> {
     Err(format!("Action {pattern:?} is none of this API; {hint}"))
 }
 
-/// As [`check_action`], but accepts the actions of services that Braid does not serve, and the rest of DynamoDB's.
+/// As [`check_action`], but accepts the actions of services that Braid does not serve, and the rest of those that it
+/// serves in part.
 pub fn check_user_action(pattern: &str) -> Result<(), String> {
     let is_near = |a: &str, b: &str| strsim::osa_distance(&a.to_lowercase(), &b.to_lowercase()) <= TYPO_EDITS;
     let is_word = |text: &str, more: &[char]| {
@@ -91,7 +95,7 @@ pub fn check_user_action(pattern: &str) -> Result<(), String> {
     };
     let is_foreign = || match pattern.split_once(':') {
         Some((service, name)) if !is_word(service, &['-']) || !is_word(name, &['*', '?']) => false,
-        Some(("dynamodb", _)) => !OPERATIONS.iter().any(|row| is_near(pattern, row.id)),
+        Some(("dynamodb" | "firehose" | "lambda", _)) => !OPERATIONS.iter().any(|row| is_near(pattern, row.id)),
         Some((service, _)) => !["braid", "dynamodb", "kinesis"].iter().any(|ours| is_near(service, ours)),
         None => false,
     };

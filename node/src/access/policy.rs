@@ -277,6 +277,7 @@ impl Statement {
         };
         let principal = self.principals.iter().map(of).max().unwrap_or(Decision::Silent);
         let applies = principal != Decision::Silent
+            && (self.deny || !self.actions.none || !asking.action.by_name_only)
             && self.actions.holds(|pattern| covers(pattern, asking.action))
             && self.resources.holds(|pattern| matches(&variables::substitute(pattern, asking), asking.resource))
             && self.conditions.iter().all(|it| it.holds(asking));

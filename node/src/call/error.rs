@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog::{
-    AccessError, AttributeError, CatalogError, GroupError, NodeError, ReshardError, ShardCountError, StreamError,
-    StreamStatus,
+    AccessError, AttributeError, CatalogError, GroupError, NodeError, ReshardError, ResourceError, ShardCountError,
+    StreamError, StreamStatus,
 };
 use braid_stream::consumer_group::ConsumerGroupRefused;
 use braid_stream::group::Refused;
@@ -426,11 +426,29 @@ impl From<CatalogError> for Error {
             CatalogError::Stream(it) => of_stream(it, text),
             CatalogError::Attribute(it) => Error::new(of_attribute(&it), text),
             CatalogError::Access(it) => Error::new(of_access(&it), text),
+            CatalogError::Resource(refused) => refused.into(),
             CatalogError::Group(GroupError::TooMany) => Error::new(Reason::LimitExceeded, text),
             CatalogError::Node(NodeError::Unknown { .. }) => Error::new(Reason::NodeNotFound, text),
             CatalogError::Node(_) | CatalogError::Level(_) => Error::new(Reason::NotPossible, text),
             CatalogError::Init(_) | CatalogError::Group(_) => Error::new(Reason::Internal, text),
         }
+    }
+}
+
+impl From<ResourceError> for Error {
+    fn from(error: ResourceError) -> Error {
+        let reason = match error {
+            ResourceError::NotFound(_) => Reason::ResourceNotFound,
+            ResourceError::Exists(_) => Reason::ResourceExists,
+            ResourceError::VersionConflict { .. } => Reason::VersionConflict,
+            ResourceError::Name(_) | ResourceError::TooLarge { .. } | ResourceError::OtherNamespace { .. } => {
+                Reason::Invalid
+            }
+            ResourceError::TooMany => Reason::LimitExceeded,
+            ResourceError::StreamExists { .. } => Reason::StreamExists,
+            ResourceError::StreamInUse { .. } => Reason::StreamInUse,
+        };
+        Error::new(reason, error.to_string())
     }
 }
 

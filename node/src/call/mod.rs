@@ -9,6 +9,7 @@ mod fetch;
 mod groups;
 mod records;
 mod report;
+mod resources;
 mod tables;
 
 use braid_env::time::Instant;
@@ -23,6 +24,7 @@ pub use report::{
     FailedReplica, GroupReport, LoadReport, Measured, NodeDetails, NodeReport, ReplicaReport, ShardLoads, SplitAdvice,
 };
 
+pub use resources::{CoordinatorCall, CoordinatorReply, WorkerReport};
 pub use tables::{TableCall, TableReply, TableResult};
 
 use crate::access::Principal;

@@ -16,6 +16,7 @@ mod groups;
 mod identity;
 mod records;
 mod requests;
+mod resources;
 mod streams;
 
 use braid_env::time::Instant;
@@ -82,7 +83,8 @@ impl Api {
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
             self.service.refuse_departed(NodeId(name.node)).map_err(to_status)?;
         }
-        let (service, operation, message) = (&self.service, M::operation(), request.into_inner());
+        let (service, message) = (&self.service, request.into_inner());
+        let operation = message.specific_operation().unwrap_or_else(M::operation);
         let verdict = match call.principal.is_user().then(|| message.intent(service)) {
             None => Ok(()),
             Some(Ok(intent)) => service.authorize(&call, operation, intent).await,
@@ -113,16 +115,6 @@ macro_rules! calls {
         impl Braid for Api {
             type SubscribeToShardStream = Told;
             type WatchShardsStream = records::WatchEvents;
-            async fn create_resource(&self, _: Request<v1::CreateResourceRequest>) -> Result<Response<v1::CreateResourceResponse>, Status> { Err(Status::unimplemented("CreateResource")) }
-            async fn update_resource(&self, _: Request<v1::UpdateResourceRequest>) -> Result<Response<v1::UpdateResourceResponse>, Status> { Err(Status::unimplemented("UpdateResource")) }
-            async fn describe_resource(&self, _: Request<v1::DescribeResourceRequest>) -> Result<Response<v1::DescribeResourceResponse>, Status> { Err(Status::unimplemented("DescribeResource")) }
-            async fn list_resources(&self, _: Request<v1::ListResourcesRequest>) -> Result<Response<v1::ListResourcesResponse>, Status> { Err(Status::unimplemented("ListResources")) }
-            async fn pause_resource(&self, _: Request<v1::PauseResourceRequest>) -> Result<Response<v1::PauseResourceResponse>, Status> { Err(Status::unimplemented("PauseResource")) }
-            async fn resume_resource(&self, _: Request<v1::ResumeResourceRequest>) -> Result<Response<v1::ResumeResourceResponse>, Status> { Err(Status::unimplemented("ResumeResource")) }
-            async fn delete_resource(&self, _: Request<v1::DeleteResourceRequest>) -> Result<Response<v1::DeleteResourceResponse>, Status> { Err(Status::unimplemented("DeleteResource")) }
-            async fn change_resource_tags(&self, _: Request<v1::ChangeResourceTagsRequest>) -> Result<Response<v1::ChangeResourceTagsResponse>, Status> { Err(Status::unimplemented("ChangeResourceTags")) }
-            async fn store_resource_state(&self, _: Request<v1::StoreResourceStateRequest>) -> Result<Response<v1::StoreResourceStateResponse>, Status> { Err(Status::unimplemented("StoreResourceState")) }
-            async fn worker_heartbeat(&self, _: Request<v1::WorkerHeartbeatRequest>) -> Result<Response<v1::WorkerHeartbeatResponse>, Status> { Err(Status::unimplemented("WorkerHeartbeat")) }
 
             $(async fn $name(&self, request: Request<v1::$request>) -> Result<Response<$response>, Status> {
                 let audited = None $(.or(Some($audited as fn(&$response) -> Parameters)))?;
@@ -178,4 +170,14 @@ calls! {
     transfer_leader(TransferLeaderRequest) -> v1::TransferLeaderResponse = cluster::transfer_leader;
     read_catalog(ReadCatalogRequest) -> v1::ReadCatalogResponse = cluster::read_catalog;
     read_log(ReadLogRequest) -> v1::ReadLogResponse = cluster::read_log;
+    create_resource(CreateResourceRequest) -> v1::CreateResourceResponse = resources::create, resources::created;
+    update_resource(UpdateResourceRequest) -> v1::UpdateResourceResponse = resources::update, resources::updated;
+    describe_resource(DescribeResourceRequest) -> v1::DescribeResourceResponse = resources::describe;
+    list_resources(ListResourcesRequest) -> v1::ListResourcesResponse = resources::list;
+    pause_resource(PauseResourceRequest) -> v1::PauseResourceResponse = resources::pause;
+    resume_resource(ResumeResourceRequest) -> v1::ResumeResourceResponse = resources::resume;
+    delete_resource(DeleteResourceRequest) -> v1::DeleteResourceResponse = resources::delete;
+    change_resource_tags(ChangeResourceTagsRequest) -> v1::ChangeResourceTagsResponse = resources::tag;
+    store_resource_state(StoreResourceStateRequest) -> v1::StoreResourceStateResponse = resources::store_state;
+    worker_heartbeat(WorkerHeartbeatRequest) -> v1::WorkerHeartbeatResponse = resources::heartbeat;
 }

@@ -21,6 +21,11 @@ pub trait ApiRequest: Name {
 
     fn parameters(&self) -> Parameters;
 
+    /// The operation to authorize and audit instead of the call's own, if that depends on the message.
+    fn specific_operation(&self) -> Option<&'static Operation> {
+        None
+    }
+
     fn operation() -> &'static Operation {
         Operation::grpc(Self::NAME.trim_end_matches("Request")).expect("a test finds a call without a row")
     }
@@ -101,8 +106,10 @@ on_the_cluster! {
     ReplaceNodeRequest(from_node to_node force)
     SafeToStopRequest(node_ids zone)
     StopNodeRequest(node_id)
+    StoreResourceStateRequest(kind name)
     TransferLeaderRequest(group to_node)
     UpgradeClusterRequest(finalize)
+    WorkerHeartbeatRequest(worker)
 }
 
 impl ApiRequest for v1::CreateStreamRequest {

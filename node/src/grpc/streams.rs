@@ -22,20 +22,20 @@ use crate::wire::error::stream_status;
 use crate::wire::report::to_loads;
 use crate::wire::{shard_index, to_range};
 
-/// Streams per page: the default and the maximum.
-const STREAMS: PageSize = PageSize { default: 100, most: 1_000 };
+/// Streams or resources per page: the default and the maximum.
+pub const STREAMS: PageSize = PageSize { default: 100, most: 1_000 };
 /// Shards per page: the default and the maximum.
 const SHARDS: PageSize = PageSize { default: SHARDS_MAX, most: SHARDS_MAX };
 /// Shards' loads per answer: the default and the maximum.
 const LOADS: PageSize = PageSize { default: 100, most: SHARDS_MAX };
 
-struct PageSize {
+pub struct PageSize {
     default: usize,
     most: usize,
 }
 
 impl PageSize {
-    fn of(&self, field: &'static str, asked: u32) -> Result<usize, Error> {
+    pub fn of(&self, field: &'static str, asked: u32) -> Result<usize, Error> {
         let PageSize { default, most } = self;
         match asked as usize {
             0 => Ok(*default),

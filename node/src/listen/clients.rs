@@ -126,7 +126,12 @@ mod tests {
             .map(|method| method.name())
             .map(|name| Operation::grpc(name).expect(name));
         let kinesis = table().operations().map(|served| Operation::find("kinesis", served.name).expect(served.name));
+        let actions = braid_pipeline::KINDS.iter().flat_map(|kind| kind.iam.actions()).chain(["braid:RunResources"]);
+        let actions = actions.map(Operation::get).filter(|row| row.service() != "firehose");
         let rows = OPERATIONS.iter().filter(|row| ["braid", "kinesis"].contains(&row.service()));
-        assert_eq!(rows.map(|row| row.id).collect::<BTreeSet<_>>(), grpc.chain(kinesis).map(|row| row.id).collect());
+        assert_eq!(
+            rows.map(|row| row.id).collect::<BTreeSet<_>>(),
+            grpc.chain(kinesis).chain(actions).map(|row| row.id).collect()
+        );
     }
 }

@@ -293,6 +293,10 @@ async fn answer(
             Ok(()) => service.on_groups(&frame.body).await,
             Err(refused) => Err(refused),
         })),
+        Kind::Resources => Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
+            Ok(()) => service.on_resources(&frame.body).await,
+            Err(refused) => Err(refused),
+        })),
         _ => receive::answer(replica, frame).await,
     }
 }

@@ -16,6 +16,7 @@ pub mod groups;
 pub mod memory;
 mod names;
 pub mod requests;
+pub mod resources;
 pub mod serve;
 pub mod shards;
 
@@ -32,6 +33,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder
 use groups::GroupTable;
 use names::{DISK_BYTES_WRITTEN, DISK_FSYNCS, DISK_WRITES, FACADE, REQUEST_SECONDS};
 use requests::RequestTable;
+use resources::ResourceTable;
 use shards::ShardTable;
 
 /// From fractions of an fsync to the longest deadline, in seconds.
@@ -47,6 +49,8 @@ pub struct NodeMetrics {
     registry: Registry,
     /// Per shard, for the shards that this node leads.
     pub shards: ShardTable,
+    /// Per resource, on their coordinator.
+    pub resources: ResourceTable,
     /// Per group, for the groups with a replica on this node.
     pub groups: GroupTable,
     /// Per method of the API.
@@ -91,6 +95,7 @@ impl NodeMetrics {
         Arc::new(NodeMetrics {
             node,
             shards: ShardTable::default(),
+            resources: ResourceTable::default(),
             groups: GroupTable::default(),
             requests,
             disk_free: registry.gauge(names::DISK_FREE, &[]),
@@ -140,6 +145,7 @@ impl NodeMetrics {
         self.registry.counter(DISK_FSYNCS, &[]).absolute(disk.fsyncs);
         let mut page = self.registry.0.as_ref().map(|it| it.handle().render()).unwrap_or_default();
         self.shards.render(self.node, &mut page);
+        self.resources.render(self.node, &mut page);
         page
     }
 

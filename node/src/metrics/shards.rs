@@ -155,7 +155,8 @@ const READER_SERIES: &[ReaderSeries] = &[
 #[cfg(test)]
 pub(super) fn described() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let readers = READER_SERIES.iter().map(|(name, text, _)| (*name, "gauge", *text));
-    SERIES.iter().map(|it| (it.name, it.kind, it.text)).chain(readers)
+    let resources = super::resources::GAUGES.iter().map(|(name, text, _)| (*name, "gauge", *text));
+    SERIES.iter().map(|it| (it.name, it.kind, it.text)).chain(readers).chain(resources)
 }
 
 struct Entry {

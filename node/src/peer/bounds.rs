@@ -52,7 +52,7 @@ impl fmt::Display for TooLong {
 pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
     let most = match frame.kind() {
         Kind::Propose => PROPOSAL_BYTES_MAX,
-        Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups => COMMAND_BYTES_MAX,
+        Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups | Kind::Resources => COMMAND_BYTES_MAX,
         Kind::Readers => READERS_BYTES_MAX,
         Kind::Age => AGE_BYTES_MAX,
         _ => NUMBERS_BYTES_MAX,

@@ -26,6 +26,8 @@ use braid_stream::producer::{ProducerRefused, Progress};
 use braid_stream::record::Record;
 use braid_transport::Channel;
 use futures_util::{FutureExt, StreamExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
@@ -344,10 +346,7 @@ pub async fn ask_tables(
     asked: &TableCall,
     deadline: Instant,
 ) -> Result<TableReply, CallError> {
-    let body = postcard::to_stdvec(asked).expect("a call can be encoded");
-    let reply = catalog.ask(leader, Kind::Tables, body.into(), deadline - Instant::now()).await?;
-    let answer = error::from_tables(&reply).map_err(CallError::Refused)?;
-    postcard::from_bytes(&answer).map_err(|e| CallError::Lost(Error::lost(e)))
+    ask_leader(catalog, leader, Kind::Tables, asked, deadline).await
 }
 
 /// Asks the node that leads the consumer groups' group.
@@ -357,8 +356,19 @@ pub async fn ask_groups(
     asked: &(StreamId, Option<ConsumerName>, &GroupCall),
     deadline: Instant,
 ) -> Result<GroupReply, CallError> {
-    let body = postcard::to_stdvec(asked).expect("a call can be encoded");
-    let reply = catalog.ask(leader, Kind::ConsumerGroups, body.into(), deadline - Instant::now()).await?;
+    ask_leader(catalog, leader, Kind::ConsumerGroups, asked, deadline).await
+}
+
+/// Makes a call whose request and reply travel as postcard.
+pub async fn ask_leader<R: DeserializeOwned>(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    kind: Kind,
+    request: &impl Serialize,
+    deadline: Instant,
+) -> Result<R, CallError> {
+    let body = postcard::to_stdvec(request).expect("a call can be encoded");
+    let reply = catalog.ask(leader, kind, body.into(), deadline - Instant::now()).await?;
     let answer = error::from_tables(&reply).map_err(CallError::Refused)?;
     postcard::from_bytes(&answer).map_err(|e| CallError::Lost(Error::lost(e)))
 }

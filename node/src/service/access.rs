@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use braid_env::time::Instant;
-use braid_stream::catalog::{AccessTable, UserId};
+use braid_stream::catalog::{AccessTable, ResourceKey, UserId};
 use braid_stream::catalog_command::{AccessChange, CatalogCommand, ChangeAccess};
 use braid_stream::name::StreamName;
 
@@ -92,7 +92,12 @@ impl Service {
         let principal = |from| Principal { who: Who::User(known.clone()), from };
         self.load_table_tags(call, &principal(from), &mut target).await?;
         let explain = |from| -> Result<String, Denied> {
-            let Resolved { resource, policy } = self.verdict(&principal(from), action, &target)?;
+            let Resolved { resource, policy } = match self.verdict(&principal(from), action, &target) {
+                Err(denied) if self.is_workers_job(&principal(from), action, &target, &denied) => {
+                    return Ok("the user may braid:RunResources, and a resource needs this".into());
+                }
+                verdict => verdict?,
+            };
             Ok(access::allowed_by(&principal(from), action, &resource, policy.as_ref(), self.context()))
         };
         let verdict = explain(from);
@@ -117,8 +122,14 @@ impl Service {
     fn named_target(&self, account: &str, scope: Scope, name: &str) -> Result<Target, Error> {
         let (account, region) = (account.to_string(), self.home.region.clone());
         let stream = |name| StreamName::parse(name).map_err(|e| Error::invalid("stream_name", e));
+        let namespace = self.home.namespace(&account, &region).unwrap_or_default();
         Ok(match (scope, name.split_once("/consumer/")) {
             (Scope::Cluster, _) => Target::Cluster,
+            (Scope::Resource(kind), _) if name.is_empty() => Target::Resources { kind: kind.into(), namespace },
+            (Scope::Resource(kind), _) => Target::Resource(ResourceKey::new(kind, stream(name)?)),
+            (Scope::Function, _) => {
+                Target::Function { namespace, name: if name.is_empty() { "*" } else { name }.into() }
+            }
             (Scope::Table, _) => {
                 let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b)));
                 Target::Table(TableTarget::new(&account, &region, if table.is_empty() { "*" } else { table }, index))

@@ -71,6 +71,13 @@ impl Service {
                 self.catch_up_on(call, &permission.target).await?;
                 self.load_table_tags(call, &call.principal, &mut permission.target).await?;
                 let Err(denied) = self.check_permission(&call.principal, &permission) else { continue };
+                // The resource that gives a worker this right may be newer than this node's catalog.
+                if !denied.is_explicit() && self.is_worker(&call.principal) {
+                    self.current_catalog(call).await?;
+                    if self.check_permission(&call.principal, &permission).is_ok() {
+                        continue;
+                    }
+                }
                 let is_probe = match (operation.audit, permission.target) {
                     (Audit::DenialsWithout(fallback), stream @ Target::Stream(_)) => {
                         !denied.is_explicit() && self.may(call, fallback, stream)
@@ -116,10 +123,10 @@ impl Service {
         shown.unwrap_or_default()
     }
 
-    /// The only namespace whose streams the caller may list; `None`: the whole cluster's.
-    pub(super) fn visible_namespace(&self, call: &Call) -> Option<String> {
+    /// The only namespace that the caller may list with `action`; `None`: the whole cluster's.
+    pub(super) fn visible_namespace(&self, call: &Call, action: &str) -> Option<String> {
         let Who::User(user) = &call.principal.who else { return None };
-        let sees_all = self.may(call, "kinesis:ListStreams", Target::Cluster);
+        let sees_all = self.may(call, action, Target::Cluster);
         (!sees_all).then(|| self.home.namespace(&user.account, &self.home.region).unwrap_or_default())
     }
 
@@ -127,11 +134,12 @@ impl Service {
         self.authorize_action(&call.principal, action, target).is_ok()
     }
 
-    fn check_permission(&self, principal: &Principal, permission: &Permission) -> Result<(), Denied> {
+    pub(super) fn check_permission(&self, principal: &Principal, permission: &Permission) -> Result<(), Denied> {
         if !principal.is_user() {
             return Ok(()); // no policy applies
         }
         match self.verdict(principal, permission.action, &permission.target) {
+            Err(denied) if self.is_workers_job(principal, permission.action, &permission.target, &denied) => Ok(()),
             Err(denied) if !permission.is_implied || denied.is_explicit() => Err(denied),
             _ => Ok(()),
         }
@@ -151,6 +159,7 @@ impl Service {
                 return Err(Denied::new(principal, action, resource, Because::SystemStream));
             }
             access::authorize(principal, action, resource, policy.as_ref(), self.context())?;
+            self.check_error_stream(principal, action, target)?;
             Ok(resolved)
         };
         let Some((whole, inherits)) = self.enclosing(action, target) else { return decide(target) };
@@ -173,6 +182,7 @@ impl Service {
             }
             Target::Account { account, .. } if *account == self.home.account => Some((Target::Cluster, true)),
             Target::Cluster | Target::Account { .. } | Target::Stream(_) | Target::Table(_) => None,
+            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } => None,
         }
     }
 
@@ -197,6 +207,11 @@ impl Service {
                 let index = index.as_ref().map(|index| format!("/index/{index}")).unwrap_or_default();
                 let arn = table_arn(account, region, name) + &index;
                 (Resource { arn, account: account.clone(), tags: tags.clone() }, None)
+            }
+            Target::Resource(key) => (self.resource_in_policies(key), None),
+            Target::Resources { kind, namespace } => (self.kind_in_policies(kind, namespace, "*"), None),
+            Target::Function { namespace, name } => {
+                (self.in_policies("lambda", namespace, &format!("function:{name}")), None)
             }
             Target::Stream(stream) if stream.is_system() => {
                 bare(format!("arn:aws:braid:{region}:{account}:{stream}"), account)
@@ -229,6 +244,8 @@ impl Service {
             Target::Stream(stream) => self.router.stream(stream).is_ok(),
             Target::Consumer { stream, name, created_s } => self.known_consumer(stream, name, *created_s).is_some(),
             Target::Cluster | Target::Account { .. } | Target::Table(_) => true,
+            Target::Resource(key) => self.in_catalog(|catalog| catalog.resources().contains_key(key)),
+            Target::Resources { .. } | Target::Function { .. } => true,
         };
         if !is_known {
             self.current_catalog(call).await?;

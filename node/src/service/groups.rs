@@ -39,6 +39,7 @@ use bytes::Bytes;
 
 use super::Service;
 use super::leader::{Effect, Leader};
+use super::resources::managing_resource;
 use crate::call::{
     Call, Described, Error, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Reader, ReaderAt,
     ReaderPlace, Reason,
@@ -244,6 +245,7 @@ impl Service {
         name: Option<ConsumerName>,
         asked: &GroupCall,
     ) -> Result<GroupReply, Error> {
+        self.check_group_call(call, name.as_ref(), asked)?;
         let stream = self.router.serving_stream(stream).await?.stream.id;
         let catalog = self.router.catalog()?;
         let effect = if matches!(asked, GroupCall::Describe | GroupCall::DescribeWithMetadata) {
@@ -473,7 +475,7 @@ impl Service {
         Ok(())
     }
 
-    async fn change(&self, group: &GroupHandle, name: &GroupName, change: Change) -> Result<(), Error> {
+    pub(super) async fn change(&self, group: &GroupHandle, name: &GroupName, change: Change) -> Result<(), Error> {
         let command = ConsumerGroupCommand { stream: name.stream, name: name.name.clone(), change };
         let failed = |error: ProposeError| self.not_proposed(GROUP, error);
         match group.propose(GroupCommand::ConsumerGroup(command)).await.map_err(failed)? {
@@ -514,7 +516,8 @@ impl Service {
     /// Deletes the group if it had no members for as long as the operator allows. Only hours count in which a leader has seen that: a
     /// cluster that was off, or a clock that jumps, makes no group older.
     async fn expire_consumer_group(&self, group: &GroupHandle, name: &GroupName) {
-        if self.group_expiry_hours == 0 || group.state(|it| it.level()) < Level::ONLY_PRODUCERS {
+        let never = self.group_expiry_hours == 0 || managing_resource(&name.name).is_some();
+        if never || group.state(|it| it.level()) < Level::ONLY_PRODUCERS {
             return;
         }
         let (known, idle) = group.state(|it| {

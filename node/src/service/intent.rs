@@ -8,12 +8,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use braid_stream::catalog::Stream;
+use braid_stream::catalog::{ResourceKey, Stream};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::Limits;
 use braid_stream::name::{ConsumerName, StreamName};
 
-use super::{Freshness, NewStream, Service, StreamChange};
+use super::{Freshness, NewStream, Service, StreamChange, resource_kind};
 use crate::access::{Operation, Who};
 use crate::call::{Call, Error, Reader, Reason};
 
@@ -32,6 +32,21 @@ pub enum Intent {
     Subscribe(StreamName, Reader),
     /// An operator changes the throughput commitment of a namespace's account.
     Commit(String),
+    /// The service itself checks the rights on what the spec uses, as it does while the resource runs.
+    CreateResource {
+        key: ResourceKey,
+        is_tagged: bool,
+    },
+    /// The operation's own action, and the one to untag if it `removes` any.
+    TagResource {
+        key: ResourceKey,
+        removes: bool,
+    },
+    /// As for streams.
+    ListResources {
+        kind: String,
+        namespace: Option<String>,
+    },
 }
 
 /// What a call acts on.
@@ -51,6 +66,18 @@ pub enum Target {
         created_s: Option<u64>,
     },
     Table(TableTarget),
+    /// A delivery, a trigger or the like.
+    Resource(ResourceKey),
+    /// All resources of a kind in a namespace.
+    Resources {
+        kind: String,
+        namespace: String,
+    },
+    /// A function in the workers' configuration, as the resources of a namespace invoke it.
+    Function {
+        namespace: String,
+        name: String,
+    },
 }
 
 /// A lease table, or one of its indexes.
@@ -106,6 +133,7 @@ impl Target {
         match self {
             Target::Stream(stream) | Target::Consumer { stream, .. } => Some(stream),
             Target::Cluster | Target::Account { .. } | Target::Table(_) => None,
+            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } => None,
         }
     }
 }
@@ -141,6 +169,18 @@ impl Service {
                 }
                 vec![own(self.subscribed(&stream, &reader))]
             }
+            Intent::CreateResource { key, is_tagged } => {
+                on_resource(&key, operation, is_tagged.then_some(resource_kind(&key.kind)?.iam.tag))
+            }
+            Intent::TagResource { key, removes } => {
+                on_resource(&key, operation, removes.then_some(resource_kind(&key.kind)?.iam.untag))
+            }
+            Intent::ListResources { kind, namespace } => vec![own(match self.listed(call, namespace.as_deref()) {
+                Target::Account { account, region } => {
+                    Target::Resources { kind, namespace: self.home.namespace(&account, &region).unwrap_or_default() }
+                }
+                cluster => cluster,
+            })],
             Intent::Commit(namespace) => {
                 let account = self.account_target(&namespace);
                 vec![own(Target::Cluster), Permission::implied("kinesis:UpdateAccountSettings", account)]
@@ -185,6 +225,11 @@ const DECREASE: &str = "kinesis:DecreaseStreamRetentionPeriod";
 const RECORD_SIZE: &str = "kinesis:UpdateMaxRecordSize";
 /// For the settings that Kinesis does not have.
 const UPDATE: &str = "braid:UpdateStream";
+
+fn on_resource(key: &ResourceKey, operation: &Operation, further: Option<&str>) -> Vec<Permission> {
+    let actions = [operation.action].into_iter().chain(further);
+    actions.map(|action| Permission::new(action, Target::Resource(key.clone()))).collect()
+}
 
 fn to_create(new: &NewStream, default_retention_ms: u64) -> Vec<Permission> {
     let stream = || Target::Stream(new.name.clone());

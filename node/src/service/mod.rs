@@ -7,6 +7,7 @@
 //!                       ├─ streams, reshard, attributes, moves, upgrade, access: a command to the catalog
 //!                       ├─ on_terms, producers: records that their producer numbers
 //!                       ├─ groups: who reads which shard, for consumer groups
+//!                       ├─ resources: deliveries and triggers, and what workers are to run
 //!                       ├─ intent, authorization, revocation: whether the caller may
 //!                       ├─ admission: what a new machine needs to become a node
 //!                       ├─ tables: leases of consumer applications, at the group that holds them
@@ -41,6 +42,7 @@ mod producers;
 mod put;
 mod readers;
 mod reshard;
+mod resources;
 mod revocation;
 mod seats;
 mod streams;
@@ -88,6 +90,8 @@ pub use load::SHARDS_MAX;
 pub use moves::{Moving, NodeStanding};
 use readers::Readers;
 pub use reshard::Scale;
+use resources::Coordinator;
+pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, resource_kind};
 use seats::Seats;
 pub use streams::{Freshness, NewStream, ShardFrom, ShardPage, StreamChange, StreamFrom};
 
@@ -116,6 +120,7 @@ pub struct Shared {
     /// Held while the shards of a consumer group are spread over its members.
     balancing: tokio::sync::Mutex<()>,
     scalers: Scalers,
+    coordinator: Coordinator,
     home: Home,
     /// `None`: it can't take new nodes in.
     gifts: Option<Gifts>,
@@ -186,6 +191,7 @@ impl Service {
             members: Members::default(),
             balancing: tokio::sync::Mutex::default(),
             scalers: Scalers::default(),
+            coordinator: Coordinator::default(),
             home: Home::of(config),
             gifts: Gifts::of(config),
             audit: config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone())),

@@ -6,7 +6,7 @@
 //! Invariant: a token that decodes was issued by this cluster at most five minutes ago. The same key signs iterators;
 //! the MAC's prefix keeps the two apart.
 
-use braid_stream::catalog::TokenKey;
+use braid_stream::catalog::{ResourceKey, TokenKey};
 use braid_stream::limits::ITERATOR_MS_MAX;
 use data_encoding::HEXLOWER;
 use hmac::{Hmac, KeyInit, Mac};
@@ -45,6 +45,11 @@ pub enum Page {
         stream: String,
         /// The last name on the previous page.
         after: String,
+    },
+    /// In a list of resources.
+    Resources {
+        /// The last one on the previous page.
+        after: ResourceKey,
     },
 }
 

@@ -126,7 +126,7 @@ impl Service {
 
     /// Refuses a stream in another region if its account has a quota that the catalog would not count it against. That is so
     /// below level 7, and for the cluster's own account: the default namespace does not tell the catalog whose it is.
-    async fn check_region(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
+    pub(super) async fn check_region(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
         let home_region = &self.home.region;
         let Some((account, _)) = self.home.owner(name).filter(|(_, region)| region != home_region) else {
             return Ok(());
@@ -233,10 +233,10 @@ impl Service {
             },
             StreamFrom::Token(token) => match self.page(&token)? {
                 Page::Streams { after } => after,
-                Page::Shards { .. } | Page::Consumers { .. } => return Err(Page::invalid()),
+                Page::Shards { .. } | Page::Consumers { .. } | Page::Resources { .. } => return Err(Page::invalid()),
             },
         };
-        let namespace = namespace.map(str::to_owned).or_else(|| self.visible_namespace(call));
+        let namespace = namespace.map(str::to_owned).or_else(|| self.visible_namespace(call, "kinesis:ListStreams"));
         let namespace = namespace.as_deref();
         // Take one more than the page holds, to see whether there is another page.
         let mut names: Vec<_> = self.router.catalog()?.state(|c| {

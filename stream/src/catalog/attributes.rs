@@ -322,7 +322,7 @@ impl Attributes {
     }
 }
 
-fn change_tags(
+pub(super) fn change_tags(
     tags: &mut BTreeMap<String, String>,
     set: &BTreeMap<String, String>,
     remove: &BTreeSet<String>,

@@ -11,6 +11,7 @@ use super::Catalog;
 use super::attributes::Attributes;
 use super::change::{Change, Step};
 use super::moving::Standing;
+use super::resources::ResourceKey;
 use super::stream::{Stream, StreamShard, StreamStatus};
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{GroupId, NodeId, ShardId, StreamId, Zone};
@@ -125,6 +126,8 @@ pub enum Violation {
     },
     /// An access key belongs to no user, or there are too many users.
     WrongAccess,
+    /// A stream that this resource uses is deleted.
+    ResourceWithoutStream(ResourceKey),
     /// The account has more than its quota, and than it had when that was set.
     OverQuota {
         namespace: String,
@@ -166,6 +169,7 @@ impl Catalog {
         self.check_access(&mut found);
         self.check_quotas(&mut found);
         self.check_stream_keys(&mut found);
+        self.check_resources(&mut found);
         found
     }
 
@@ -439,6 +443,7 @@ impl fmt::Display for Violation {
             Violation::WrongStreamKeys { stream } => {
                 write!(f, "stream {stream} has keys and is not there, or lacks the key for new records")
             }
+            Violation::ResourceWithoutStream(key) => write!(f, "{key} uses a stream that is deleted"),
             Violation::WrongAccess => write!(f, "an access key belongs to nobody, or there are too many users"),
             Violation::OverQuota { namespace } => write!(f, "the account {namespace:?} has more than its quota"),
             Violation::WrongStep { stream, parents } => {

@@ -18,6 +18,7 @@ use super::members::{Cluster, Members, Node};
 use super::moving::Standing;
 use super::quotas::Quotas;
 use super::replicas::Replicas;
+use super::resources::Resources;
 use super::scaling::Scaling;
 use super::stream::Stream;
 use super::stream_keys::StreamKeys;
@@ -51,7 +52,8 @@ const ACCESS: u8 = 8;
 const STREAM_KEYS: u8 = 9;
 const QUOTAS: u8 = 10;
 const ONLY_PRODUCERS: u8 = 11;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=ONLY_PRODUCERS;
+const RESOURCES: u8 = 12;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=RESOURCES;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -71,6 +73,7 @@ impl Catalog {
         sections::write(&mut out, STREAM_KEYS, &self.stream_keys);
         sections::write(&mut out, QUOTAS, &self.quotas);
         sections::write(&mut out, ONLY_PRODUCERS, &self.only_producers);
+        sections::write(&mut out, RESOURCES, &self.resources);
         Bytes::from(out)
     }
 
@@ -102,6 +105,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         stream_keys: found.read(STREAM_KEYS)?,
         quotas: found.read(QUOTAS)?,
         only_producers: found.read(ONLY_PRODUCERS)?,
+        resources: found.read(RESOURCES)?,
     })
 }
 
@@ -134,12 +138,13 @@ struct Flat {
 impl Flat {
     fn of(it: Catalog) -> Flat {
         let Catalog { head, members, replicas, streams, changes, attributes, former, access, .. } = it;
-        let Catalog { stream_keys, quotas, only_producers, .. } = it;
+        let Catalog { stream_keys, quotas, only_producers, resources, .. } = it;
         assert!(former == Former::default(), "nothing is kept of former streams before level 2");
         let none = access == AccessTable::default() && stream_keys == StreamKeys::default();
         assert!(none, "there are neither users nor streams' keys before level 3");
         assert!(quotas == Quotas::default(), "there are no quotas before level 4");
         assert!(only_producers == OnlyProducers::default(), "everybody may write before level 6");
+        assert!(resources == Resources::default(), "there are no resources before level 7");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -201,6 +206,7 @@ impl Flat {
             stream_keys: StreamKeys::default(),
             quotas: Quotas::default(),
             only_producers: OnlyProducers::default(),
+            resources: Resources::default(),
         }
     }
 }

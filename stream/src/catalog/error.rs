@@ -9,6 +9,7 @@ use std::fmt;
 use super::access::AccessError;
 use super::attributes::AttributeError;
 use super::moving::Standing;
+use super::resources::ResourceError;
 use super::stream::StreamStatus;
 use crate::autoscale::BoundsError;
 use crate::hash::{HashKey, HashRange};
@@ -40,6 +41,8 @@ pub enum CatalogError {
     Level(LevelError),
     #[error("{0}")]
     Access(AccessError),
+    #[error(transparent)]
+    Resource(#[from] ResourceError),
 }
 
 impl From<InitError> for CatalogError {

@@ -16,6 +16,8 @@ pub struct MissingClusterKey {
     pub formerly_encrypted: Vec<String>,
     /// The ids of access keys that have not expired.
     pub access_keys: Vec<String>,
+    /// Resources with secrets.
+    pub resources: Vec<String>,
 }
 
 impl Catalog {
@@ -35,6 +37,11 @@ impl Catalog {
         }
         let valid = self.access.keys.iter().filter(|(_, key)| key.until_ms.is_none_or(|until_ms| now_ms < until_ms));
         missing.access_keys = valid.filter(|(_, key)| !has(key.made_with)).map(|(id, _)| id.clone()).collect();
+        for (key, resource) in self.resources() {
+            if !resource.definition.secrets.values().all(|secret| has(secret.cluster_key)) {
+                missing.resources.push(key.to_string());
+            }
+        }
         missing
     }
 }
@@ -52,6 +59,7 @@ impl fmt::Display for MissingClusterKey {
             ("encrypted streams", &self.streams),
             ("formerly encrypted streams", &self.formerly_encrypted),
             ("access keys", &self.access_keys),
+            ("secrets", &self.resources),
         ];
         let lists = kinds.into_iter().filter(|(_, names)| !names.is_empty()).map(|(kind, names)| {
             match names.split_at(NAMES_SHOWN.min(names.len())) {

@@ -73,6 +73,7 @@ impl Catalog {
             stream_keys: self.stream_keys,
             quotas: self.quotas,
             only_producers: self.only_producers,
+            resources: self.resources.paused(),
         })
     }
 

@@ -1061,6 +1061,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::WrongAccess => 23,
         Violation::WrongStreamKeys { .. } => 24,
         Violation::OverQuota { .. } => 25,
+        Violation::ResourceWithoutStream(_) => 26,
     }
 }
 

@@ -56,7 +56,9 @@ impl Access {
                 )));
             }
             _ => {
-                return Err(Stall(format!("the secrets {S3_ACCESS_KEY_ID} and {S3_SECRET_ACCESS_KEY} need each other")));
+                return Err(Stall(format!(
+                    "the secrets {S3_ACCESS_KEY_ID} and {S3_SECRET_ACCESS_KEY} need each other"
+                )));
             }
         };
         Ok(Access { endpoint, region, credentials })

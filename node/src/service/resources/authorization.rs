@@ -1,0 +1,210 @@
+//! The rights of a resource's owner, and those of workers.
+//!
+//! Invariant: nobody reads a stream through a resource that they may not read themselves, neither at its destination nor in
+//! its error stream.
+
+use braid_pipeline::{IamNames, Kind, Uses};
+use braid_stream::catalog::{Catalog, Resource, ResourceKey};
+use braid_stream::name::{ConsumerName, StreamName};
+
+use super::managing_resource;
+use crate::access::{self, Denied, Operation, Principal, arn};
+use crate::call::{Call, Error, GroupCall, Reason};
+use crate::service::intent::Permission;
+use crate::service::{Service, Target};
+
+const RUN: &str = "braid:RunResources";
+const GET_RECORDS: &str = "kinesis:GetRecords";
+const SUBSCRIBE: &str = "kinesis:SubscribeToShard";
+const READ: [&str; 2] = [GET_RECORDS, "kinesis:GetShardIterator"];
+const WRITE: &str = "kinesis:PutRecords";
+
+/// What workers may do to sources and error streams, besides [`READ`].
+const FOLLOW: [&str; 4] = [SUBSCRIBE, "kinesis:DescribeStream", "kinesis:ListShards", "braid:DescribeConsumerGroups"];
+
+/// What a resource touches on its owner's behalf.
+struct Reach<'a> {
+    source: &'a StreamName,
+    owns_source: bool,
+    /// An error stream that is not managed.
+    dead_letters: Option<&'a StreamName>,
+    replays: bool,
+    function: Option<&'a String>,
+}
+
+impl Reach<'_> {
+    /// The permission for an action on the source. A managed source under its usual name is a part of the resource, as with
+    /// Firehose's direct puts. Under any other name, it could be a stream that others expect to write to.
+    fn on_source(&self, key: &ResourceKey, action: &str) -> Permission {
+        let is_implied = self.owns_source && *self.source == key.own_source();
+        Permission { is_implied, ..Permission::new(action, Target::Stream(self.source.clone())) }
+    }
+
+    fn permissions(&self, key: &ResourceKey) -> Vec<Permission> {
+        let mut needed = Vec::from(READ.map(|action| self.on_source(key, action)));
+        if let Some(stream) = self.dead_letters {
+            let actions = READ.into_iter().filter(|_| self.replays).chain([WRITE]);
+            needed.extend(actions.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
+        }
+        if let Some(name) = self.function {
+            let function =
+                Target::Function { namespace: key.name.namespace().unwrap_or_default().into(), name: name.clone() };
+            needed.push(Permission::new("lambda:InvokeFunction", function));
+        }
+        needed
+    }
+}
+
+impl Service {
+    /// Checks that the caller may own a resource with these uses.
+    pub(super) fn authorize_owner(
+        &self,
+        call: &Call,
+        key: &ResourceKey,
+        uses: &Uses,
+        is_new: bool,
+    ) -> Result<(), Error> {
+        let reach = Reach {
+            source: &uses.source,
+            owns_source: uses.owns_source,
+            dead_letters: uses.error_stream.as_ref(),
+            replays: uses.replays,
+            function: uses.function.as_ref(),
+        };
+        let mut needed = reach.permissions(key);
+        needed.extend((is_new && uses.owns_source).then(|| reach.on_source(key, "kinesis:CreateStream")));
+        self.check_all(&call.principal, &needed).map_err(|why| Error::new(Reason::Denied, why))
+    }
+
+    /// Checks that a resource's owner still has the rights for it. The error says why not.
+    pub(super) fn check_owner(&self, key: &ResourceKey, resource: &Resource) -> Result<(), String> {
+        let Some(keys) = &self.keys else { return Ok(()) };
+        let Resource { source, errors, definition, .. } = resource;
+        let owner = definition.owner.as_ref().ok_or("it was defined without an access key");
+        let owner =
+            owner.and_then(|owner| keys.owner(owner)).map_err(|why| format!("{why}: update it to become its owner"))?;
+        let reach = Reach {
+            source: &source.name,
+            owns_source: source.is_managed,
+            dead_letters: (!errors.is_managed).then_some(&errors.name),
+            replays: definition.replays,
+            function: definition.function.as_ref(),
+        };
+        self.check_all(&owner, &reach.permissions(key))
+    }
+
+    fn check_all(&self, principal: &Principal, needed: &[Permission]) -> Result<(), String> {
+        let checked = needed.iter().try_for_each(|permission| self.check_permission(principal, permission));
+        checked.map_err(|denied| denied.to_string())
+    }
+
+    /// Whether the caller is a worker, and a resource needs this action on this target. So a worker serves every account,
+    /// but reaches no stream that no resource uses. A Deny still holds.
+    pub(in crate::service) fn is_workers_job(
+        &self,
+        principal: &Principal,
+        action: &Operation,
+        target: &Target,
+        denied: &Denied,
+    ) -> bool {
+        let is_needed = match target {
+            Target::Resource(key) => iam(&key.kind).is_some_and(|names| names.describe == action.id),
+            Target::Stream(stream) => {
+                let reads = READ.contains(&action.id) || FOLLOW.contains(&action.id);
+                let needs = |resource: &Resource| {
+                    (reads && resource.streams().any(|used| used.name == *stream))
+                        || (action.id == WRITE && resource.errors.name == *stream)
+                };
+                self.in_catalog(|catalog| catalog.resources().values().any(needs))
+            }
+            _ => false,
+        };
+        is_needed && !denied.is_explicit() && self.is_worker(principal)
+    }
+
+    pub(in crate::service) fn is_worker(&self, principal: &Principal) -> bool {
+        self.authorize_action(principal, RUN, Target::Cluster).is_ok()
+    }
+
+    /// A managed error stream holds records of its source. To read it takes the right to read those, too.
+    pub(in crate::service) fn check_error_stream(
+        &self,
+        principal: &Principal,
+        action: &Operation,
+        target: &Target,
+    ) -> Result<(), Denied> {
+        let Some(stream) = target.stream().filter(|_| [GET_RECORDS, SUBSCRIBE].contains(&action.id)) else {
+            return Ok(());
+        };
+        let source = self.in_catalog(|catalog| catalog.source_of_errors(stream).cloned());
+        source.map_or(Ok(()), |source| self.authorize_action(principal, GET_RECORDS, Target::Stream(source)))
+    }
+
+    /// Only workers move a resource's consumer group: anybody else would make it skip or repeat records.
+    pub(in crate::service) fn check_group_call(
+        &self,
+        call: &Call,
+        group: Option<&ConsumerName>,
+        request: &GroupCall,
+    ) -> Result<(), Error> {
+        let Some((kind, _)) = group.and_then(managing_resource) else { return Ok(()) };
+        let refused = |reason, why| Error::new(reason, format!("this consumer group belongs to a {kind}: {why}"));
+        match request {
+            GroupCall::Describe | GroupCall::DescribeWithMetadata => Ok(()),
+            GroupCall::Reset { .. } | GroupCall::GoOn { .. } | GroupCall::Delete { .. } => {
+                Err(refused(Reason::NotPossible, format!("delete the {kind}, or create one with another start")))
+            }
+            _ => self
+                .authorize_action(&call.principal, RUN, Target::Cluster)
+                .map_err(|denied| refused(Reason::Denied, denied.to_string())),
+        }
+    }
+
+    /// Checks that the caller may see a resource's description, and returns whether that includes its tags.
+    pub fn resource_visibility(&self, call: &Call, key: &ResourceKey) -> Result<bool, Denied> {
+        let Some(names) = iam(&key.kind) else { return Ok(false) };
+        let target = || Target::Resource(key.clone());
+        self.authorize_action(&call.principal, names.describe, target())?;
+        Ok(self.check_permission(&call.principal, &Permission::implied(names.list_tags, target())).is_ok())
+    }
+
+    /// A resource's name in policies and in the AWS APIs.
+    pub fn resource_arn(&self, key: &ResourceKey) -> String {
+        self.kind_in_policies(&key.kind, key.name.namespace().unwrap_or_default(), key.name.local()).arn
+    }
+
+    /// A resource as policies see it.
+    pub(in crate::service) fn resource_in_policies(&self, key: &ResourceKey) -> access::Resource {
+        let tags = self.in_catalog(|catalog| Some(catalog.resources().get(key)?.tags.clone())).unwrap_or_default();
+        let namespace = key.name.namespace().unwrap_or_default();
+        access::Resource { tags, ..self.kind_in_policies(&key.kind, namespace, key.name.local()) }
+    }
+
+    /// The same without tags. `name` may be `*`.
+    pub(in crate::service) fn kind_in_policies(&self, kind: &str, namespace: &str, name: &str) -> access::Resource {
+        let (service, resource_type) = iam(kind).map_or(("braid", kind), |names| (names.service, names.resource_type));
+        self.in_policies(service, namespace, &format!("{resource_type}/{name}"))
+    }
+
+    /// If the namespace is not that of an account, the result belongs to no user.
+    pub(in crate::service) fn in_policies(&self, service: &str, namespace: &str, path: &str) -> access::Resource {
+        let (account, region, path) = match self.home.namespace_owner(namespace) {
+            Some((account, region)) => (account, region, path.into()),
+            None => ("", "", path.replacen('/', &format!("/{namespace}/"), 1)),
+        };
+        access::Resource {
+            arn: arn(service, account, region, &path),
+            account: account.into(),
+            tags: Default::default(),
+        }
+    }
+
+    /// Reads this node's copy of the catalog, which counts as empty until it is open.
+    pub(in crate::service) fn in_catalog<R: Default>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
+        self.router.catalog().map(|catalog| catalog.state(read)).unwrap_or_default()
+    }
+}
+
+fn iam(kind: &str) -> Option<&'static IamNames> {
+    Kind::named(kind).map(|kind| &kind.iam)
+}

@@ -1,0 +1,191 @@
+//! The resources' coordinator: the node that leads the consumer groups. It keeps workers' reports, and does what one catalog
+//! command can't: it creates and deletes resources' consumer groups, and encrypts their error streams.
+//!
+//! Invariant: it compares with the catalog every second, so a call that ends half-way leaves nothing undone.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_log::Term;
+use braid_pipeline::Kind;
+use braid_probe::{Bug, planted};
+use braid_proto::peer::Kind as FrameKind;
+use braid_stream::Level;
+use braid_stream::catalog::{Catalog, Resource, ResourceKey, ResourceUid};
+use braid_stream::catalog_command::AttributeChange;
+use braid_stream::consumer_group::{Change, Start};
+use braid_stream::ids::GroupId;
+use braid_stream::name::ConsumerName;
+use bytes::Bytes;
+
+use super::reports::Reports;
+use crate::call::{Call, CoordinatorCall, CoordinatorReply, Error, GroupName, Reason};
+use crate::metrics::resources::ResourceSeries;
+use crate::remote::ask_leader;
+use crate::replication::GroupHandle;
+use crate::service::Service;
+use crate::service::leader::{Effect, Leader};
+
+const GROUP: GroupId = GroupId::PLACES;
+
+/// A new coordinator listens for two heartbeats before it says that no worker runs a resource.
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// What this node keeps as the coordinator.
+#[derive(Default)]
+pub struct Coordinator {
+    tenure: Mutex<Option<Tenure>>,
+    /// Keeps a round with an older catalog from undoing or repeating the work of a newer one.
+    reconciling: tokio::sync::Mutex<()>,
+}
+
+struct Tenure {
+    term: Term,
+    since: Instant,
+    reports: Reports,
+}
+
+impl Coordinator {
+    fn during<R>(&self, term: Term, read: impl FnOnce(&mut Tenure) -> R) -> R {
+        let mut tenure = self.tenure.lock().expect("no panic while locked");
+        tenure.take_if(|tenure| tenure.term != term);
+        read(tenure.get_or_insert_with(|| Tenure { term, since: Instant::now(), reports: Reports::default() }))
+    }
+}
+
+impl Service {
+    pub(super) async fn at_coordinator(
+        &self,
+        call: &Call,
+        request: &CoordinatorCall,
+    ) -> Result<CoordinatorReply, Error> {
+        let catalog = &self.router.catalog()?;
+        let there = |leader: Leader| ask_leader(catalog, leader.node, FrameKind::Resources, request, call.deadline);
+        // Each of these calls may be repeated.
+        self.at_leader(GROUP, Effect::Reads, call, || Box::pin(self.coordinate(request)), there).await
+    }
+
+    /// Runs on the coordinator, for a call that came to another node.
+    pub async fn on_resources(&self, request: &[u8]) -> Result<Bytes, Error> {
+        let request = postcard::from_bytes(request)
+            .map_err(|error| Error::new(Reason::Unsupported, format!("this version can't read the call: {error}")))?;
+        Ok(postcard::to_stdvec(&Box::pin(self.coordinate(&request)).await?).expect("a reply can be encoded").into())
+    }
+
+    async fn coordinate(&self, request: &CoordinatorCall) -> Result<CoordinatorReply, Error> {
+        let group = self.router.group(GROUP)?;
+        group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+        match request {
+            CoordinatorCall::Report { worker, reports } => {
+                self.coordinator.during(group.term(), |tenure| tenure.reports.replace(worker, reports.clone()))?;
+            }
+            CoordinatorCall::GetReports(uids) => {
+                let listened = self.coordinator.during(group.term(), |tenure| tenure.since.elapsed());
+                time::sleep(WARM_UP.saturating_sub(listened)).await;
+                let about = |tenure: &mut Tenure| uids.iter().map(|uid| (*uid, tenure.reports.about(*uid))).collect();
+                return Ok(self.coordinator.during(group.term(), about));
+            }
+            CoordinatorCall::Reconcile(key) => self.reconcile(&group, Some(key)).await?,
+        }
+        Ok(CoordinatorReply::new())
+    }
+
+    /// The coordinator's periodic round. Runs on the leader of each Raft group.
+    pub async fn tend_resources(&self, led: GroupId) {
+        let Some(group) = self.router.group(GROUP).ok().filter(|group| led == GROUP && group.has_caught_up()) else {
+            return;
+        };
+        if self.coordinator.during(group.term(), |tenure| tenure.since.elapsed() >= WARM_UP) {
+            self.measure_resources(group.term());
+        }
+        let is_idle = self.in_catalog(|catalog| catalog.resources().is_empty()) && managed_groups(&group).is_empty();
+        if !is_idle && let Err(error) = Box::pin(self.reconcile(&group, None)).await {
+            tracing::debug!("resources are not reconciled yet: {}", error.message);
+        }
+    }
+
+    /// Deletes the consumer groups of deleted resources. Then provisions one resource, or all.
+    async fn reconcile(&self, group: &GroupHandle, only: Option<&ResourceKey>) -> Result<(), Error> {
+        let _one = self.coordinator.reconciling.lock().await;
+        let call = Call::of_node(Instant::now() + self.deadline);
+        // In this order: a catalog that is older than the list could lack the resource of a new consumer group.
+        let groups = managed_groups(group);
+        let resources = self.current_catalog(&call).await?.state(|c| c.resources().clone());
+        self.needs_level(group, Level::RESOURCES).await?;
+        for (name, uid) in groups {
+            if resources.values().all(|resource| resource.uid != uid) && !planted(Bug::ResourceGroupKept) {
+                match self.change(group, &name, Change::Delete).await {
+                    Err(error) if error.reason == Reason::ConsumerNotFound => {}
+                    deleted => deleted?,
+                }
+            }
+        }
+        let mut outcome = Ok(());
+        for (key, resource) in resources.iter().filter(|(key, _)| only.is_none_or(|only| only == *key)) {
+            outcome = outcome.and(self.provision(&call, group, key, resource).await);
+        }
+        outcome
+    }
+
+    async fn provision(
+        &self,
+        call: &Call,
+        group: &GroupHandle,
+        key: &ResourceKey,
+        resource: &Resource,
+    ) -> Result<(), Error> {
+        let name = GroupName { stream: resource.source.id, name: key.consumer_group(resource.uid) };
+        if group.state(|state| state.consumers().get(name.stream, &name.name).is_none()) {
+            let start = if resource.start_ms == 0 { Start::Horizon } else { Start::At(resource.start_ms) };
+            self.change(group, &name, Change::Create { at_ms: self.clock.now_ms(), start }).await?;
+        }
+        if let key @ Some(_) = self.in_catalog(|catalog| missing_encryption(catalog, resource)) {
+            self.change_attributes(call, &resource.errors.name, AttributeChange::Encryption { key }).await?;
+        }
+        Ok(())
+    }
+
+    fn measure_resources(&self, term: Term) {
+        let measure = |(key, resource): (ResourceKey, Resource)| {
+            let workers = self.coordinator.during(term, |tenure| tenure.reports.about(resource.uid));
+            let retention_ms = self.in_catalog(|catalog| Some(catalog.stream_by_id(resource.source.id)?.retention_ms));
+            ResourceSeries {
+                key: key.clone(),
+                source: resource.source.name.clone(),
+                consumer_group: key.consumer_group(resource.uid),
+                workers: workers.len(),
+                paused: resource.paused,
+                waiting: workers.iter().any(|report| report.waiting.is_some()),
+                retention_ms: retention_ms.unwrap_or_default(),
+                denied: self.view(key, resource).denied.is_some(),
+            }
+        };
+        self.metrics
+            .resources
+            .set(self.in_catalog(|catalog| catalog.resources().clone()).into_iter().map(measure).collect());
+    }
+}
+
+/// The kind and uid of the resource that a consumer group belongs to, by its name. The resource may be deleted by now.
+pub fn managing_resource(group: &ConsumerName) -> Option<(&str, ResourceUid)> {
+    ResourceKey::parse_consumer_group(group).filter(|(kind, _)| Kind::named(kind).is_some())
+}
+
+fn managed_groups(group: &GroupHandle) -> Vec<(GroupName, ResourceUid)> {
+    group.state(|state| {
+        let all = state.consumers().all();
+        all.filter_map(|(stream, name, _)| {
+            managing_resource(name).map(|(_, uid)| (GroupName { stream, name: name.clone() }, uid))
+        })
+        .collect()
+    })
+}
+
+/// The key id of the source, if that is encrypted and its managed error stream is not.
+pub(super) fn missing_encryption(catalog: &Catalog, resource: &Resource) -> Option<String> {
+    let Resource { source, errors, .. } = resource;
+    let is_plain = catalog.stream_by_id(errors.id).is_some() && catalog.current_key(errors.id).is_none();
+    catalog.current_key(source.id).filter(|_| errors.is_managed && is_plain)?;
+    catalog.attributes(source.id).encryption_key
+}
