@@ -178,7 +178,7 @@ impl Copy<'_> {
 
     fn too_slow(&self) -> BackupError {
         BackupError::Refused(format!(
-            "group {} deleted records past their retention before they were copied: try again",
+            "Raft group {} deleted records past their retention before they were copied: try again",
             self.group
         ))
     }
@@ -188,7 +188,7 @@ impl Copy<'_> {
 fn checked(mut entries: Bytes, mut next: u64) -> Result<Option<Place>, String> {
     let mut last = None;
     while !entries.is_empty() {
-        let entry = Entry::decode_wire(&mut entries).map_err(|e| format!("the cluster sent a damaged entry: {e}"))?;
+        let entry = Entry::decode_wire(&mut entries).map_err(|e| format!("the cluster sent a corrupt entry: {e}"))?;
         let id = entry.id();
         if id.index.0 != next {
             return Err(format!("the cluster sent entry {} instead of {next}", id.index));

@@ -35,7 +35,7 @@ pub enum BackupError {
     #[error("{}: {error}", path.display())]
     Io { path: PathBuf, error: io::Error },
     /// A file of the backup is not as it was written.
-    #[error("{} is damaged: {why}", path.display())]
+    #[error("{} is corrupt: {why}", path.display())]
     Damaged { path: PathBuf, why: String },
     /// The cluster did not answer.
     #[error("{0}")]

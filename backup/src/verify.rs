@@ -74,7 +74,7 @@ fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) 
     }
     for (id, group) in groups {
         if let Some(violation) = group.check().first() {
-            return broken(format!("group {id} breaks a rule: {violation:?}"));
+            return broken(format!("Raft group {id} breaks a rule: {violation:?}"));
         }
     }
     catalog.streams().find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
@@ -82,7 +82,7 @@ fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) 
 
 /// The group's state after all of its entries.
 async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
-    let broken = |what: String| BackupError::Refused(format!("group {}: {what}", copy.group));
+    let broken = |what: String| BackupError::Refused(format!("Raft group {}: {what}", copy.group));
     let start = store.start(copy).await?;
     let mut next = start.as_ref().map_or(0, |(last, _)| last.index.0 + 1);
     let mut group = start.map_or_else(|| Group::new(GroupId(copy.group)), |(_, state)| state);
@@ -116,6 +116,7 @@ fn missing(stream: &Stream, groups: &BTreeMap<GroupId, Group>) -> Option<String>
     let open = stream.shards.iter().filter(|(_, shard)| shard.is_open() && stream.status == StreamStatus::Active);
     open.map(|(index, shard)| (stream.shard_id(*index), shard.group)).find_map(|(id, group)| {
         let there = groups.get(&group).and_then(|it| it.shard(id)).is_some_and(|it| it.is_open());
-        (!there).then(|| format!("stream {}: group {group} does not have {} open", stream.name.as_str(), id.name()))
+        (!there)
+            .then(|| format!("stream {}: Raft group {group} does not have {} open", stream.name.as_str(), id.name()))
     })
 }

@@ -47,7 +47,8 @@ pub struct Endpoints {
 
     /// How long to retry while no node can serve a request
     #[arg(
-        long,
+        long = "timeout",
+        alias = "patience",
         value_name = "DURATION",
         value_parser = crate::units::time::parse_limit,
         default_value = "30s",
@@ -58,7 +59,7 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Connects, and waits for up to `--patience` for a cluster that is starting.
+    /// Connects, and waits for up to `--timeout` for a cluster that is starting.
     pub async fn connect(&self) -> Result<Client, Failure> {
         let started = Instant::now();
         let attempts = async {
@@ -201,7 +202,7 @@ fn refused(error: Error) -> Failure {
     }
     failure.hint(
         "A node answers, but it waits for the other nodes of its cluster.\n\
-         Start the founding nodes. On each machine: systemctl start braid",
+         Start the initial members. On each machine: systemctl start braid",
     )
 }
 

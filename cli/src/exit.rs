@@ -35,7 +35,7 @@ pub const EXIT_CODES: &[(Exit, &str)] = &[
     (Exit::Ok, "done"),
     (Exit::Failed, "failed"),
     (Exit::Usage, "wrong usage, or the cluster refused an argument as malformed"),
-    (Exit::NotFound, "not found: no such stream, shard, consumer, user, group or node"),
+    (Exit::NotFound, "not found: no such stream, shard, consumer, user, node or other resource"),
     (Exit::Refused, "refused or throttled: certainly not done; or the answer is no"),
     (Exit::Unknown, "unknown outcome: it may or may not have been done"),
     (Exit::Unreachable, "unreachable: no node served the request; nothing was done"),
@@ -140,7 +140,7 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
         Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
         Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
         Reason::Damaged => {
-            Some("The node repairs this from another replica: try again. See docs/operations.md, \"Damaged data\".")
+            Some("The node repairs this from another replica: try again. See docs/operations.md, \"Corrupt data\".")
         }
         _ => None,
     }
@@ -155,7 +155,7 @@ impl From<Error> for Failure {
         let hint = match error.reason() {
             Some(reason) => hint_for(reason),
             None if exit == Exit::Unreachable => {
-                Some("`braid doctor` says what is wrong with the cluster, and how to mend it.")
+                Some("`braid doctor` says what is wrong with the cluster, and how to fix it.")
             }
             None => None,
         };

@@ -43,7 +43,7 @@ Start here:
   braid tail clicks --from trim-horizon
 
 Something is wrong:
-  braid doctor                   what it is, and how to mend it
+  braid doctor                   what it is, and how to fix it
 
 Exit codes:";
 

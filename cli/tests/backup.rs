@@ -114,5 +114,5 @@ fn a_damaged_backup_is_refused_with_the_name_of_its_file() {
     assert!(code == 4 && why.contains("has no backup"), "{code}: {why}");
     std::fs::write(dir.path().join("2026-12-19T010203.456Z.json"), "{").expect("a file");
     let (why, code) = braid(&["backup", "verify", backups]).expect_err("half a list");
-    assert!(code == 1 && why.contains("2026-12-19T010203.456Z.json is damaged"), "{code}: {why}");
+    assert!(code == 1 && why.contains("2026-12-19T010203.456Z.json is corrupt"), "{code}: {why}");
 }

@@ -47,7 +47,7 @@ async fn the_doctor_names_a_node_that_is_down_and_how_to_start_or_replace_it() {
     let start = Instant::now();
     loop {
         let said = String::from_utf8(braid(&cluster, &["doctor"]).stdout).expect("text");
-        if said.starts_with("All is well: 3 nodes and 4 groups") && said.lines().count() == 1 {
+        if said.starts_with("All is well: 3 nodes and 4 Raft groups") && said.lines().count() == 1 {
             break;
         }
         assert!(start.elapsed() < BOUND, "{said}");
@@ -59,7 +59,7 @@ async fn the_doctor_names_a_node_that_is_down_and_how_to_start_or_replace_it() {
     assert_eq!(found[0]["urgency"], "soon");
     let means = found[0]["means"].as_str().expect("text");
     assert!(
-        means.starts_with("Reads and writes go on. The catalog and groups 1 to 3 have 2 good replicas of 3"),
+        means.starts_with("Reads and writes go on. The catalog and Raft groups 1 to 3 have 2 good replicas of 3"),
         "{means}"
     );
     let commands: Vec<&str> =
@@ -69,7 +69,7 @@ async fn the_doctor_names_a_node_that_is_down_and_how_to_start_or_replace_it() {
     let status = braid(&cluster, &["cluster", "status"]);
     let pointer = String::from_utf8_lossy(&status.stderr).into_owned();
     assert!(
-        status.status.success() && pointer.trim_end().ends_with("`braid doctor` says what it is, and how to mend it.")
+        status.status.success() && pointer.trim_end().ends_with("`braid doctor` says what it is, and how to fix it.")
     );
 
     cluster.start_node(2);

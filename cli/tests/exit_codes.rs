@@ -13,7 +13,7 @@ use serde_json::Value;
 
 fn braid(endpoint: &str, patience: &str, args: &[&str]) -> Command {
     let mut command = command(env!("CARGO_BIN_EXE_braid"));
-    command.args(["--endpoint", endpoint, "--patience", patience]).args(args).stdin(Stdio::null());
+    command.args(["--endpoint", endpoint, "--timeout", patience]).args(args).stdin(Stdio::null());
     command
 }
 

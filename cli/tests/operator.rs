@@ -91,7 +91,10 @@ async fn a_node_is_stopped_and_replaced() {
     let (out, _) = expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
     assert!(out.starts_with("HEALTHY"), "{out}");
     let (out, _) = expect(0, &cluster, &["cluster", "status"]);
-    assert!(out.contains("Gone for good: node 1 (replaced)") && !out.contains("DOWN") && !out.contains('?'), "{out}");
+    assert!(
+        out.contains("Permanently removed: node 1 (replaced)") && !out.contains("DOWN") && !out.contains('?'),
+        "{out}"
+    );
     let (_, err) = expect(3, &cluster, &["node", "stop", "9"]);
     assert!(err.contains("there is no node 9"), "{err}");
 

@@ -252,14 +252,9 @@ async fn a_stream_has_one_writer_if_its_operator_says_so() {
     };
     let lines = std::fs::read_to_string("Cargo.toml").expect("a file").lines().count();
     assert_eq!(read(&(lines + 3).to_string()).len(), lines + 3);
-    json_free(&cluster, &["group", "reset", "ledger", "g", "--after", &second]);
+    assert_eq!(json(&cluster, &["group", "reset", "ledger", "g", "--after", &second])["reset"], true);
     assert_eq!(read("1"), ["[package]"]);
     let (code, why) = refused(&cluster, &["group", "reset", "ledger", "g", "--after", "7"]);
     assert!(code == Some(2) && why.contains("--after"), "{code:?}: {why}");
-}
-
-/// Runs a command that must succeed, and prints no document.
-fn json_free(cluster: &Cluster, arguments: &[&str]) {
-    let output = braid(cluster, arguments);
-    assert!(output.status.success(), "{arguments:?}: {output:?}");
+    assert_eq!(json(&cluster, &["group", "delete", "ledger", "g"])["deleted"], true);
 }

@@ -61,7 +61,7 @@ pub(crate) enum Look {
 pub enum CheckpointError {
     #[error("no checkpoint {}", file.display())]
     Missing { file: PathBuf },
-    #[error("{} is damaged: {why}", file.display())]
+    #[error("{} is corrupt: {why}", file.display())]
     Damaged { file: PathBuf, why: String },
     #[error("reading {}: {error}", file.display())]
     Io { file: PathBuf, error: io::Error },

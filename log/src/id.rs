@@ -89,7 +89,7 @@ impl fmt::Display for Identity {
         for byte in self.cluster {
             write!(f, "{byte:02x}")?;
         }
-        write!(f, " node {} group {}", self.node, self.group)
+        write!(f, " node {} Raft group {}", self.node, self.group)
     }
 }
 

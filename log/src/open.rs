@@ -34,7 +34,7 @@ pub enum OpenError {
     #[error("{} is in use by another process", dir.display())]
     Locked { dir: PathBuf },
     /// Durable data is missing or wrong, and no power cut explains it. `byte` counts from the start of the file.
-    #[error("{} is damaged at byte {byte}: {why}", file.display())]
+    #[error("{} is corrupt at byte {byte}: {why}", file.display())]
     Damaged { file: PathBuf, byte: u64, why: String },
     #[error("{} is missing: {why}", file.display())]
     Missing { file: PathBuf, why: String },
@@ -95,7 +95,7 @@ impl fmt::Display for Recovered {
             write!(f, "; removed {}", self.removed.join(", "))?;
         }
         for (name, why) in &self.damaged_checkpoints {
-            write!(f, "; {name} is damaged: {why}")?;
+            write!(f, "; {name} is corrupt: {why}")?;
         }
         Ok(())
     }

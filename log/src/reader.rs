@@ -40,7 +40,7 @@ pub enum ReadError {
     #[error("purged: the log starts at {first_index}")]
     Purged { first_index: LogIndex },
     /// A file does not contain what was written to it.
-    #[error("{} is damaged at byte {byte}: {why}", file.display())]
+    #[error("{} is corrupt at byte {byte}: {why}", file.display())]
     Damaged { segment: SegmentSeq, file: PathBuf, byte: u64, why: FrameError },
     #[error("reading {}: {error}", file.display())]
     Io { segment: SegmentSeq, file: PathBuf, error: io::Error },

@@ -211,7 +211,7 @@ impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Refusal::Damaged { seq, byte, why } => {
-                write!(f, "{} is damaged at byte {byte}: {why}", seq.file_name())
+                write!(f, "{} is corrupt at byte {byte}: {why}", seq.file_name())
             }
             Refusal::Missing { seq, why } => write!(f, "{} is missing: {why}", seq.file_name()),
             Refusal::WrongIdentity { seq, found } => write!(f, "{} belongs to {found}", seq.file_name()),

@@ -11,7 +11,7 @@ groups:
         expr: sum by (group) (braid_group_leader) == 0
         for: 30s
         annotations:
-          summary: "Group {{ $labels.group }} has no leader: its shards accept no records"
+          summary: "Raft group {{ $labels.group }} has no leader: its shards accept no records"
       - alert: BraidReplicaDown
         expr: braid_replicas_down > 0
         for: 2m
@@ -21,16 +21,16 @@ groups:
         expr: braid_group_lag_entries > 10000
         for: 5m
         annotations:
-          summary: "A replica of group {{ $labels.group }} is {{ $value }} entries behind"
+          summary: "A replica of Raft group {{ $labels.group }} is {{ $value }} entries behind"
       - alert: BraidDataDamaged
         expr: braid_group_damaged > 0
         for: 10m
         annotations:
-          summary: "Stored data of group {{ $labels.group }} on node {{ $labels.node }} can't be read, nor repaired"
+          summary: "Stored data of Raft group {{ $labels.group }} on node {{ $labels.node }} can't be read, nor repaired"
       - alert: BraidDataRepaired
         expr: increase(braid_group_repaired_segments_total[1d]) > 0
         annotations:
-          summary: "The disk of node {{ $labels.node }} damaged data of group {{ $labels.group }}, which is repaired"
+          summary: "The disk of node {{ $labels.node }} corrupted data of Raft group {{ $labels.group }}, which is repaired"
       - alert: BraidCertificateExpires
         expr: (braid_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         annotations:

@@ -38,7 +38,7 @@ impl Move {
 
 impl fmt::Display for Move {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "group {}: node {} to node {}", self.group, self.from, self.to)
+        write!(f, "Raft group {}: node {} to node {}", self.group, self.from, self.to)
     }
 }
 
@@ -64,8 +64,8 @@ impl fmt::Display for NoPlace {
         let taken: Vec<&str> = self.taken.iter().map(Zone::as_str).collect();
         write!(
             f,
-            "no node can take group {}'s replica of node {}: it must be in another zone than {}, be without a replica of \
-             the group, and not be drained itself",
+            "no node can take Raft group {}'s replica of node {}: it must be in another zone than {}, be without a replica of \
+             the Raft group, and not be drained itself",
             self.group,
             self.from,
             taken.join(" and ")

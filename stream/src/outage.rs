@@ -100,10 +100,10 @@ fn reason_against(view: &GroupView, nodes: &BTreeSet<NodeId>) -> Option<Unsafe> 
 impl fmt::Display for Unsafe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unsafe::NoLeader { group } => write!(f, "group {group} has no leader that answers"),
-            Unsafe::Moving { group } => write!(f, "a replica of group {group} is being moved"),
+            Unsafe::NoLeader { group } => write!(f, "Raft group {group} has no leader that answers"),
+            Unsafe::Moving { group } => write!(f, "a replica of Raft group {group} is being moved"),
             Unsafe::Majority { group, left, needed, silent, closed, behind } => {
-                write!(f, "group {group} would have {} of the {needed} voters that it needs", left.len())?;
+                write!(f, "Raft group {group} would have {} of the {needed} voters that it needs", left.len())?;
                 for (what, nodes) in [
                     ("does not answer", silent),
                     ("answers, but its replica does not run", closed),
@@ -116,7 +116,7 @@ impl fmt::Display for Unsafe {
                 Ok(())
             }
             Unsafe::NobodyMayLead { group, left } => {
-                write!(f, "group {group}: of the voters that would be left ({}), none may lead", names(left))
+                write!(f, "Raft group {group}: of the voters that would be left ({}), none may lead", names(left))
             }
         }
     }
@@ -152,24 +152,24 @@ mod tests {
         assert_eq!(against(well(), &[1]), None, "a leader hands over");
         assert_eq!(against(well(), &[7]), None, "it has no part in the group");
         for (view, stop, why) in [
-            (well(), vec![1, 2], "group 4 would have 1 of the 2 voters that it needs"),
+            (well(), vec![1, 2], "Raft group 4 would have 1 of the 2 voters that it needs"),
             (
                 view([(1, true, true, 0), (2, true, true, 0), (3, false, true, 0)]),
                 vec![1],
-                "group 4 would have 1 of the 2 voters that it needs; node 3 does not answer",
+                "Raft group 4 would have 1 of the 2 voters that it needs; node 3 does not answer",
             ),
             (
                 view([(1, true, true, 0), (2, true, true, 0), (3, true, true, LAG_MAX + 1)]),
                 vec![2],
-                "group 4 would have 1 of the 2 voters that it needs; node 3 is behind",
+                "Raft group 4 would have 1 of the 2 voters that it needs; node 3 is behind",
             ),
             (
                 view([(1, true, true, 0), (2, true, false, 0), (3, true, false, 0)]),
                 vec![1],
-                "group 4: of the voters that would be left (2, 3), none may lead",
+                "Raft group 4: of the voters that would be left (2, 3), none may lead",
             ),
-            (GroupView { leader: None, ..well() }, vec![1], "group 4 has no leader that answers"),
-            (GroupView { moving: true, ..well() }, vec![1], "a replica of group 4 is being moved"),
+            (GroupView { leader: None, ..well() }, vec![1], "Raft group 4 has no leader that answers"),
+            (GroupView { moving: true, ..well() }, vec![1], "a replica of Raft group 4 is being moved"),
         ] {
             assert_eq!(against(view, &stop).as_deref(), Some(why));
         }

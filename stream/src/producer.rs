@@ -318,12 +318,12 @@ pub enum ProducerRefused {
     /// The shard already has a number that is not smaller.
     #[error(
         "producer {producer} has already stored number {newest} for this key, so {number} was stored before, or \
-         is left out for good"
+         is left out permanently"
     )]
     Repeated { producer: ProducerName, number: u64, newest: u64 },
     /// The group remembers as many producers as it may.
     #[error(
-        "the group already remembers {most} producers and shards: numbers are possible again when others have \
+        "the Raft group already remembers {most} producers and shards: numbers are possible again when others have \
          been silent for 24 hours"
     )]
     TooMany { most: usize },

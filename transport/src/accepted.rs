@@ -116,7 +116,7 @@ impl Place {
     fn check(&self, cx: &Context<'_>) -> io::Result<()> {
         self.taken.reader.register(cx.waker());
         if self.taken.over.load(Relaxed) {
-            let why = "it was silent for longer than all others, and its place was needed";
+            let why = "it was silent for longer than all others, and its slot was needed";
             return Err(io::Error::new(io::ErrorKind::TimedOut, why));
         }
         Ok(())

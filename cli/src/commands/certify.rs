@@ -33,7 +33,7 @@ pub struct Init {
     /// A new directory for the files
     dir: PathBuf,
 
-    /// A founding node: its zone, and the host name or address where clients and other nodes reach it. Give one node, or
+    /// An initial member: its zone, and the host name or address where clients and other nodes reach it. Give one node, or
     /// three and more in three zones. With a PORT, clients use that one, and nodes the next
     #[arg(long = "node", value_name = "ZONE=HOST[:PORT]", value_parser = parse_place, required = true)]
     nodes: Vec<Place>,
@@ -265,7 +265,7 @@ impl Plan {
         zones.dedup();
         if founders.len() != 1 && zones.len() < 3 {
             let (nodes, zones) = (founders.len(), zones.len());
-            return Err(Failure::usage(format!("{nodes} founding nodes in {zones} zones"))
+            return Err(Failure::usage(format!("{nodes} initial members in {zones} zones"))
                 .hint("Give one node to try things out, or three and more in three zones."));
         }
         for (nth, it) in self.nodes.iter().enumerate() {

@@ -31,8 +31,8 @@ use crate::units::time::{duration_text, utc};
 pub enum Command {
     /// Show nodes, zones, leaders and how far replicas lag
     ///
-    /// LAG: the log entries that the slowest replica of a group lacks. `?`: a
-    /// replica does not answer its leader, or the leader has just been elected.
+    /// LAG: the log entries that the slowest replica of a Raft group lacks.
+    /// `?`: a replica does not answer its leader, or the leader was just elected.
     ///
     /// Examples:
     ///   braid cluster status
@@ -72,13 +72,13 @@ pub enum Command {
     ///   braid cluster invite --valid 10m
     #[command(verbatim_doc_comment)]
     Invite(join::Invite),
-    /// Move a group's leadership to another of its replicas
+    /// Move a Raft group's leadership to another of its replicas
     ///
     /// Example:
     ///   braid cluster transfer-leader --group 3 --to 2
     #[command(verbatim_doc_comment)]
     TransferLeader {
-        /// The group
+        /// The Raft group
         #[arg(long)]
         group: u32,
         /// The node that should lead it
@@ -162,7 +162,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let leader = client.transfer_leader(GroupId(group), NodeId(to)).await?;
             match format {
                 Format::Json => print_json(&json!({ "group": group, "leader_node": leader }))?,
-                Format::Table => print_line(&format!("node {leader} leads group {group}"))?,
+                Format::Table => print_line(&format!("node {leader} leads Raft group {group}"))?,
             }
             Ok(())
         }
@@ -387,7 +387,7 @@ impl View {
             }
         }
         if doctor::finds_something_wrong(self) {
-            eprintln!("\nSomething is wrong: `braid doctor` says what it is, and how to mend it.");
+            eprintln!("\nSomething is wrong: `braid doctor` says what it is, and how to fix it.");
         }
         Ok(())
     }
@@ -427,7 +427,7 @@ impl View {
         print_table(&nodes)?;
         if !gone.is_empty() {
             let each = gone.iter().map(|it| format!("node {} ({})", it.id, members::standing_text(it.standing)));
-            print_line(&format!("Gone for good: {}", each.collect::<Vec<_>>().join(", ")))?;
+            print_line(&format!("Permanently removed: {}", each.collect::<Vec<_>>().join(", ")))?;
         }
         Ok(())
     }

@@ -229,7 +229,7 @@ async fn wait_for_group(
     let start = Instant::now();
     while contents.shards.is_empty() || !contents.shards.iter().all(reports) {
         if start.elapsed() >= GROUP_KNOWN_WITHIN {
-            let message = format!("group {name} exists, but the shards' leaders don't know its lag yet");
+            let message = format!("consumer group {name} exists, but the shards' leaders don't know its lag yet");
             return Err(Failure::new(Exit::Unreachable, message).hint("Try again in a minute."));
         }
         tokio::time::sleep(POLL).await;

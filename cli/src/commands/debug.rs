@@ -40,8 +40,8 @@ pub enum Command {
 }
 
 const README: &str = "\
-status.json             the cluster, its nodes and groups: `braid cluster status -o json`
-doctor.json             what is wrong, and how to mend it: `braid doctor -o json`
+status.json             the cluster, its nodes and Raft groups: `braid cluster status -o json`
+doctor.json             what is wrong, and how to fix it: `braid doctor -o json`
 nodes/N/status.json     node N as it sees itself
 nodes/N/settings.json   its settings
 nodes/N/metrics.txt     its metrics, as Prometheus reads them; only those of shards if metrics_listen is off

@@ -23,16 +23,16 @@ pub enum Command {
     Describe {
         /// The stream
         stream: String,
-        /// The group
+        /// The consumer group
         group: String,
     },
-    /// Show what a group has not processed yet, and when it will be lost
+    /// Show what a consumer group has not processed yet, and when it will be lost
     ///
     /// Example:
     ///   braid group lag clicks billing --watch
     #[command(verbatim_doc_comment)]
     Lag(LagArgs),
-    /// Make a group begin anew
+    /// Move a consumer group to another position
     ///
     /// Stop its members first, or use --force: then they lose their shards, and get them again.
     ///
@@ -44,7 +44,7 @@ pub enum Command {
     Reset {
         /// The stream
         stream: String,
-        /// The group
+        /// The consumer group
         group: String,
         /// Begin here: trim-horizon (the oldest record kept), latest (what arrives from now on) or a time
         #[arg(long, value_name = "POSITION", value_parser = Start::parse, required_unless_present_any = ["since", "after"])]
@@ -59,11 +59,11 @@ pub enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Delete a group, and what it knows about its places
+    /// Delete a consumer group and its committed positions
     Delete {
         /// The stream
         stream: String,
-        /// The group
+        /// The consumer group
         group: String,
         /// Also while members are alive
         #[arg(long)]
@@ -90,23 +90,32 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 (.., Some(Start::TrimHorizon) | None) => Position::TrimHorizon,
                 (.., Some(Start::Sequence(_))) => {
                     return Err(Failure::usage(
-                        "--from: a group begins at trim-horizon or latest, or --since a time; --after NUMBER is for one shard",
+                        "--from: a consumer group begins at trim-horizon or latest, or --since a time; --after NUMBER \
+                         is for one shard",
                     ));
                 }
             };
             client.reset_consumer_group(&stream, &group, to, force).await.map_err(|e| refused(e, &stream))?;
+            if format == Format::Json {
+                return Ok(print_json(&json!({ "stream": stream, "group": group, "reset": true }))?);
+            }
             note(
                 format,
                 &match after {
-                    Some(after) => format!("Group {group} goes on after offset {} in its shard.", after.offset),
-                    None => format!("Group {group} begins anew."),
+                    Some(after) => {
+                        format!("Consumer group {group} continues after offset {} in its shard.", after.offset)
+                    }
+                    None => format!("Consumer group {group} is reset."),
                 },
             );
             Ok(())
         }
         Command::Delete { stream, group, force } => {
             client.delete_consumer_group(&stream, &group, force).await.map_err(|e| refused(e, &stream))?;
-            note(format, &format!("Group {group} is deleted."));
+            if format == Format::Json {
+                return Ok(print_json(&json!({ "stream": stream, "group": group, "deleted": true }))?);
+            }
+            note(format, &format!("Consumer group {group} is deleted."));
             Ok(())
         }
     }
@@ -156,7 +165,7 @@ fn refused(error: Error, stream: &str) -> Failure {
     let has_members = error.to_string().ends_with("or force it");
     let failure = Failure::from(error);
     if is_unknown {
-        failure.hint(format!("`braid group list {stream}` shows the groups there are."))
+        failure.hint(format!("`braid group list {stream}` shows its consumer groups."))
     } else if has_members {
         failure.hint("--force does it while they run.")
     } else {

@@ -97,7 +97,7 @@ async fn load_of(client: &Client, stream: &str, shard: ShardId) -> Result<ShardL
     let loads = client.shard_loads(stream, Some(shard), 1).await?;
     loads.shards.into_iter().next().ok_or_else(|| {
         Failure::new(Exit::Unreachable, format!("the leader of {shard} did not answer"))
-            .hint("`braid cluster status` shows which group has none. A new leader counts anew.")
+            .hint("`braid cluster status` shows which Raft group has none. A new leader counts from zero.")
     })
 }
 
@@ -148,7 +148,7 @@ fn text(stream: &str, load: &ShardLoad) -> String {
             load.larger_half_percent
         ),
         SplitAdvice::NotNeeded => "No split is needed: it is far from its limits.".to_string(),
-        _ => "Too little was written to it under its leader to tell more. A new leader counts anew.".to_string(),
+        _ => "Too little was written to it under its leader to tell more. A new leader counts from zero.".to_string(),
     };
     format!("{asked}\n{advice}")
 }

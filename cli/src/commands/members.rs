@@ -89,7 +89,7 @@ pub enum Command {
     ///   braid node ready --endpoint localhost:7070
     #[command(verbatim_doc_comment)]
     Ready,
-    /// Remove a drained node from the cluster for good; its id can't be used again
+    /// Remove a drained node from the cluster permanently; its id can't be used again
     ///
     /// Example:
     ///   braid node drain 3 && braid node remove 3
@@ -161,7 +161,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             client.remove_node(NodeId(node)).await?;
             said(
                 format,
-                &format!("node {node} left the cluster for good"),
+                &format!("node {node} left the cluster permanently"),
                 json!({ "node": node, "standing": "removed" }),
             )
         }
@@ -281,7 +281,8 @@ fn drained(view: &ClusterStatus, node: NodeId) -> bool {
 }
 
 fn move_text(it: &ReplicaMove) -> String {
-    let group = if it.group == GroupId::CATALOG { "the catalog".to_string() } else { format!("group {}", it.group) };
+    let group =
+        if it.group == GroupId::CATALOG { "the catalog".to_string() } else { format!("Raft group {}", it.group) };
     format!("{group}: node {} to node {}", it.from, it.to)
 }
 

@@ -162,7 +162,7 @@ impl NodeFile<'_> {
                 place.peer()
             );
         }
-        text += "\n# The founding nodes: the same on every node.\n";
+        text += "\n# The initial members: the same on every node.\n";
         for Founder { id, zone, peer, client } in self.founders {
             text += &format!("[[cluster]]\nid = {id}\nzone = {zone:?}\npeer = {peer:?}\nclient = {client:?}\n");
         }

@@ -100,7 +100,7 @@ pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<
     }
     findings.refuse()?;
     if silent {
-        let why = "no founding node answers, so it is not known whether this node may take part";
+        let why = "no initial member answers, so it is not known whether this node may take part";
         return Err(Failure::new(Exit::Unreachable, why));
     }
     Ok(())
@@ -217,7 +217,7 @@ async fn ports(config: &NodeConfig, findings: &mut Findings) {
 /// Asks the founding nodes. Returns false if none of them answers.
 async fn cluster(config: &NodeConfig, identity: Option<&Identity>, findings: &mut Findings) -> bool {
     if config.cluster.iter().all(|it| it.id == config.node_id) {
-        findings.notes.push("cluster: this node is the only founding node".into());
+        findings.notes.push("cluster: this node is the only initial member".into());
         return true;
     }
     let found = inquire(config, identity).await;
@@ -225,7 +225,7 @@ async fn cluster(config: &NodeConfig, identity: Option<&Identity>, findings: &mu
     findings.warnings.extend(silent.chain(found.warnings));
     if found.refusals.is_empty() && !found.answered.is_empty() {
         let answered = found.answered.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        findings.notes.push(format!("cluster: no objections from the founding nodes that answer: {answered}"));
+        findings.notes.push(format!("cluster: no objections from the initial members that answer: {answered}"));
     }
     if config.cluster_key.is_some() {
         findings

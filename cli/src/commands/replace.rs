@@ -92,7 +92,7 @@ async fn follow(client: &Client, from: NodeId, to: NodeId, format: Format) -> Re
         let groups: Vec<GroupId> = missing.iter().map(|(group, _)| *group).collect();
         if said.as_ref() != Some(&groups) {
             let name = |group: GroupId| {
-                if group == GroupId::CATALOG { "the catalog".to_string() } else { format!("group {group}") }
+                if group == GroupId::CATALOG { "the catalog".to_string() } else { format!("Raft group {group}") }
             };
             let each = missing.iter().map(|(group, lag)| match lag.filter(|lag| *lag > 0) {
                 Some(lag) => format!("{} ({lag} log entries are missing)", name(*group)),

@@ -147,7 +147,7 @@ async fn follow(client: &Client, stream: &str, shards: u32, patience: Duration) 
         if moved.elapsed() > patience {
             let why = format!("no split or merge of {stream} was finished within {}", duration_text(patience));
             return Err(Failure::failed(why).hint(
-                "It goes on by itself once every group has a leader: `braid cluster status` shows which has none, \
+                "It goes on by itself once every Raft group has a leader: `braid cluster status` shows which has none, \
                  `braid stream describe` how far it is.",
             ));
         }

@@ -12,7 +12,7 @@ use crate::output::{Format, print_json, print_table, table, waiting};
 /// Look at, split or merge the shards of a stream
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// List a stream's shards: their keys, their group, and who leads it
+    /// List a stream's shards: their keys, their Raft group, and who leads it
     ///
     /// Examples:
     ///   braid shard list clicks

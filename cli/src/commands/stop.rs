@@ -27,7 +27,7 @@ pub async fn run(client: &Client, node: NodeId, when_safe: bool, format: Format)
     if let Some(why) = always_needed(&status, node) {
         let failure = Failure::new(Exit::Refused, format!("the cluster can never do without node {node}: {why}"));
         return Err(failure.hint(
-            "While it is stopped, nobody can use these groups. To stop it all the same, on its machine:\n  \
+            "While it is stopped, nobody can use these Raft groups. To stop it all the same, on its machine:\n  \
              systemctl restart braid     # it is back within seconds\n  systemctl stop braid",
         ));
     }
@@ -70,8 +70,8 @@ fn always_needed(status: &ClusterStatus, node: NodeId) -> Option<&'static str> {
     let votes = |group: &&GroupStatus| group.replicas.iter().any(|it| it.voter && it.node == node);
     let voters = |group: &GroupStatus| group.replicas.iter().filter(|it| it.voter).count();
     match status.groups.iter().filter(votes).map(voters).min()? {
-        1 => Some("it has the only replica of some groups"),
-        2 => Some("some groups have only two replicas, and need both"),
+        1 => Some("it has the only replica of some Raft groups"),
+        2 => Some("some Raft groups have only two replicas, and need both"),
         _ => None,
     }
 }

@@ -50,8 +50,8 @@ pub struct Args {
     #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
     until: Option<Moment>,
 
-    /// Read as a member of this consumer group: members share the shards, and the group continues where it was. A new
-    /// group begins at --from or --since. Only printed records are committed
+    /// Read as a member of this consumer group: members share the shards, and continue at its committed positions. A
+    /// new consumer group begins at --from or --since. Only printed records are committed
     #[arg(long, value_name = "NAME", conflicts_with_all = ["until", "shard"])]
     group: Option<String>,
 
@@ -96,7 +96,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     }
     if args.group.is_some() && args.key.is_some() {
         return Err(Failure::usage(
-            "--key can't be used with --group: the group would skip the records of all other keys",
+            "--key can't be used with --group: the consumer group would skip the records of all other keys",
         )
         .hint("Leave out --group to follow one key, or filter the output of -o json."));
     }
@@ -159,7 +159,9 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
 async fn share(client: &Client, group: &str, args: &Args, format: Format) -> Result<(), Failure> {
     let start = match (args.since, args.from) {
         (Some(since), _) => since.position(),
-        (None, Start::Sequence(_)) => return Err(Failure::usage("a group begins at latest, trim-horizon or --since")),
+        (None, Start::Sequence(_)) => {
+            return Err(Failure::usage("a consumer group begins at latest, trim-horizon or --since"));
+        }
         (None, start) => start.in_shard(NO_SHARD),
     };
     let mut options = GroupOptions::default().start(start);

@@ -199,8 +199,8 @@ impl Error {
     pub fn not_leader(group: GroupId, leader: Option<String>) -> Error {
         reachable!(Mark::NotLeaderRefusal);
         let (text, after) = match &leader {
-            Some(address) => (format!("group {group} is led by the node at {address}"), Duration::ZERO),
-            None => (format!("this node does not lead group {group}"), ELECTION_RETRY),
+            Some(address) => (format!("Raft group {group} is led by the node at {address}"), Duration::ZERO),
+            None => (format!("this node does not lead Raft group {group}"), ELECTION_RETRY),
         };
         Error::new(Reason::NotLeader(leader), text).of_group(group).retry(after)
     }
@@ -325,7 +325,7 @@ impl From<RouteError> for Error {
                 Error::new(Reason::ShardNotFound(None), format!("there is no {}", shard.name()))
             }
             RouteError::NoLeader(group) => {
-                let text = format!("group {group} has no leader at the moment");
+                let text = format!("Raft group {group} has no leader at the moment");
                 Error::new(Reason::NoLeader, text).retry(ELECTION_RETRY).of_group(group)
             }
             RouteError::NotHere { group, leader } => Error::not_leader(group, leader),

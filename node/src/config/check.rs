@@ -155,7 +155,7 @@ impl Check {
         let addresses: BTreeSet<_> =
             founders.iter().flat_map(|founder| [&founder.peer_address, &founder.client_address]).collect();
         if ids.len() < founders.len() {
-            self.conflict("cluster", "two founding nodes have the same id".into());
+            self.conflict("cluster", "two initial members have the same id".into());
         }
         if addresses.len() < 2 * founders.len() {
             self.conflict("cluster", "an address is used twice".into());
@@ -164,11 +164,11 @@ impl Check {
             1 => {}
             0 | 2 => self.conflict(
                 "cluster",
-                format!("{} founding nodes; have {ZONES} or more, or 1 to try things out", founders.len()),
+                format!("{} initial members; have {ZONES} or more, or 1 to try things out", founders.len()),
             ),
             _ if zones.len() < ZONES => self.conflict(
                 "cluster",
-                format!("its nodes are in {} zones; a group's {ZONES} replicas need one zone each", zones.len()),
+                format!("its nodes are in {} zones; a Raft group's {ZONES} replicas need one zone each", zones.len()),
             ),
             _ => {}
         }

@@ -93,7 +93,7 @@ pub const SHARES: &[Share] = &[
         // Under overload, this is how long writers wait.
         most: 16 * MIB,
         holds: "records that are proposed and not yet acknowledged; each counts as at least 1 KiB",
-        when_full: "the group refuses writes: OVERLOADED",
+        when_full: "the Raft group refuses writes: OVERLOADED",
         size: |config| config.max_inflight_bytes,
     },
     Share {
@@ -104,7 +104,7 @@ pub const SHARES: &[Share] = &[
         least: MIB,
         most: 32 * MIB,
         holds: "log entries that wait for this node's disk",
-        when_full: "the groups that the node leads refuse writes: OVERLOADED",
+        when_full: "the Raft groups that the node leads refuse writes: OVERLOADED",
         size: |config| config.max_queue_bytes,
     },
     Share {
@@ -126,7 +126,7 @@ pub const SHARES: &[Share] = &[
         percent: 10,
         least: 8 * MIB,
         most: 1024 * MIB,
-        holds: "states of groups that arrive from other nodes",
+        holds: "states of Raft groups that arrive from other nodes",
         when_full: "the other node tries again later",
         size: |config| config.max_snapshot_bytes,
     },
@@ -153,7 +153,7 @@ impl Share {
     pub fn default_size(&self) -> String {
         let each = match self.per {
             Per::Node => "",
-            Per::Group => " for each group",
+            Per::Group => " for each Raft group",
             Per::Log => " for each log",
         };
         match (self.percent, self.most) {
@@ -162,7 +162,9 @@ impl Share {
             (percent, most) if self.per == Per::Node => {
                 format!("{percent}% of memory_bytes, at most {}", in_units(most))
             }
-            (percent, most) => format!("{percent}% of memory_bytes for all groups, at most {}{each}", in_units(most)),
+            (percent, most) => {
+                format!("{percent}% of memory_bytes for all Raft groups, at most {}{each}", in_units(most))
+            }
         }
     }
 

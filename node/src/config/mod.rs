@@ -302,7 +302,7 @@ impl NodeConfig {
             return None;
         }
         Some(format!(
-            "zone = {:?}: the founding nodes are in the zones {}. Correct the zone. If it is right, and this node is the \
+            "zone = {:?}: the initial members are in the zones {}. Correct the zone. If it is right, and this node is the \
              first one there, set new_zone = \"on\"",
             self.zone.as_str(),
             zones.into_iter().collect::<Vec<_>>().join(", ")

@@ -30,7 +30,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("zone", ZONE, Required,
         "The node's availability zone"),
     setting("new_zone", SWITCH, Text("off"),
-        "Whether a new node may join from a zone that has no founding node"),
+        "Whether a new node may join from a zone that has no initial member"),
     setting("data_dir", DIRECTORY, Required,
         "The directory for the node's data"),
     setting("client_listen", LISTEN, Text("0.0.0.0:7070"),
@@ -82,12 +82,12 @@ pub const SETTINGS: &[Setting] = &[
         .note("Whoever reaches them can then pose as a node, or use all streams. `braid cluster status` says so as long as it is \
                so."),
     setting("cluster", FOUNDERS, Required,
-        "The founding nodes, the same list on every node")
+        "The initial members, the same list on every node")
         .rule("one node, or three and more in three zones"),
     setting("data_groups", whole(1, 1_000), Text("6"),
         "Data groups a new cluster starts with")
         .alike(|c| c.data_groups.to_string(),
-            "A node with more adds groups when it leads the catalog, and groups can't be removed"),
+            "A node with more adds Raft groups when it leads the catalog, and Raft groups can't be removed"),
     setting("heartbeat_ms", milliseconds(10, 10_000), Text("250"),
         "Time between a leader's heartbeats")
         .alike(|c| c.heartbeat_ms.to_string(), ELECTIONS),
@@ -100,7 +100,7 @@ pub const SETTINGS: &[Setting] = &[
         .rule("at least 1.5 times election_timeout_min_ms")
         .alike(|c| c.election_timeout_max_ms.to_string(), ELECTIONS),
     setting("read_lease", SWITCH, Text("on"),
-        "Whether a leader answers reads alone for a while after a majority has heard it; off: each read asks a majority")
+        "Whether a leader answers reads alone for a while after a quorum has heard it; off: each read asks a quorum")
         .note("See [clocks](operations.md#start).")
         .alike(|c| on_or_off(c.read_lease), "Whether reads depend on clocks is different on each node"),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
@@ -110,10 +110,10 @@ pub const SETTINGS: &[Setting] = &[
         "Memory for requests, answers, log entries and other nodes' messages, all together")
         .note("See [Memory](#memory)."),
     setting("cache_bytes", Kind::Size { min: MIB, max: 1024 * GIB }, Otherwise("15% of memory_bytes, at most 256MiB"),
-        "Log entries kept in memory, all groups together"),
+        "Log entries kept in memory, all Raft groups together"),
     setting("max_inflight_bytes", Kind::Size { min: 16 * MIB, max: 16 * GIB },
-        Otherwise("15% of memory_bytes for all groups, at most 16MiB for each group"),
-        "Bytes proposed and not yet acknowledged, per group; beyond it the group refuses writes"),
+        Otherwise("15% of memory_bytes for all Raft groups, at most 16MiB for each Raft group"),
+        "Bytes proposed and not yet acknowledged, per Raft group; beyond it the Raft group refuses writes"),
     setting("disk_reserve_bytes", Kind::Size { min: 0, max: 1024 * GIB }, Text("1GiB"),
         "Free disk space that is not for records; with less, the node refuses writes and says DISK_FULL"),
     setting("scrub_hours", hours(0, 8_760), Text("24"),
@@ -145,11 +145,11 @@ pub const SETTINGS: &[Setting] = &[
         "What the node logs"),
     setting("kinesis_account", ACCOUNT, Text("000000000000"),
         "The account whose streams have plain names")
-        .rule("the same on every node, for ever")
+        .rule("the same on every node, permanently")
         .required_alike(|c| c.kinesis_account.clone(), PLAIN_NAMES),
     setting("kinesis_region", REGION, Text("us-east-1"),
         "The region whose streams have plain names")
-        .rule("the same on every node, for ever")
+        .rule("the same on every node, permanently")
         .required_alike(|c| c.kinesis_region.clone(), PLAIN_NAMES),
     setting("credentials", CREDENTIALS, Text("any"),
         "The access keys of clients, for both APIs")

@@ -126,7 +126,7 @@ const REFUSED: &[(&[(&str, &str)], &str)] = &[
     (&[("client_advertise", "other:7070")], "does not fit: cluster says \"one:7070\" of this node"),
     (&[("peer_listen", "0.0.0.0:7070")], "does not fit: client_listen is 0.0.0.0:7070"),
     (&[("metrics_listen", "127.0.0.1:7071")], "does not fit: peer_listen is 0.0.0.0:7071"),
-    (&[("cluster", "")], "0 founding nodes; have 3 or more, or 1 to try things out"),
+    (&[("cluster", "")], "0 initial members; have 3 or more, or 1 to try things out"),
     (&[("cluster", "id=1,zone=a,peer=x:1")], "because node \"id=1,zone=a,peer=x:1\" lacks id, zone, peer or client"),
     (&[("cluster", "id=1,zone=a,peer=x,client=x:2")], "because of \"peer\" in node \"id=1,zone=a,peer=x,client=x:2\""),
     (&[("cluster", "id=1,zone=a,pear=x:1,client=x:2")], "because of \"pear\" in node"),
@@ -136,7 +136,7 @@ const REFUSED: &[(&[(&str, &str)], &str)] = &[
             "cluster",
             "id=1,zone=a,peer=x:1,client=x:2;id=1,zone=b,peer=x:3,client=x:4;id=2,zone=c,peer=x:5,client=x:6",
         )],
-        "two founding nodes have the same id",
+        "two initial members have the same id",
     ),
     (&[("cluster", "id=1,zone=a,peer=x:1,client=x:1")], "an address is used twice"),
     (
@@ -144,7 +144,7 @@ const REFUSED: &[(&[(&str, &str)], &str)] = &[
             "cluster",
             "id=1,zone=a,peer=x:1,client=x:2;id=2,zone=b,peer=x:3,client=x:4;id=3,zone=a,peer=x:5,client=x:6",
         )],
-        "its nodes are in 2 zones; a group's 3 replicas need one zone each",
+        "its nodes are in 2 zones; a Raft group's 3 replicas need one zone each",
     ),
     (
         &[("data_groups", "many")],

@@ -57,7 +57,7 @@ pub struct Controller {
 
 /// A replica that failed, and would fail again, although its disk is not full. A new process may heal it.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("group {group}'s replica failed, {times} times in a row, and can't go on in this process: {why}")]
+#[error("Raft group {group}'s replica failed, {times} times in a row, and can't go on in this process: {why}")]
 pub struct Helpless {
     group: GroupId,
     times: u32,

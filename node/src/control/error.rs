@@ -79,13 +79,13 @@ pub enum StepError {
 impl fmt::Display for StepError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            StepError::Propose { group, error } => write!(f, "group {group}: {error}"),
+            StepError::Propose { group, error } => write!(f, "Raft group {group}: {error}"),
             StepError::NoLeader { group, last: Some((node, error)) } => {
-                write!(f, "group {group}: no leader took the command: node {node}: {error}")
+                write!(f, "Raft group {group}: no leader took the command: node {node}: {error}")
             }
-            StepError::NoLeader { group, last: None } => write!(f, "group {group}: no leader is known"),
+            StepError::NoLeader { group, last: None } => write!(f, "Raft group {group}: no leader is known"),
             StepError::WrongAnswer { group } => {
-                write!(f, "group {group}: the leader's answer does not fit the command")
+                write!(f, "Raft group {group}: the leader's answer does not fit the command")
             }
             StepError::Catalog(error) => error.fmt(f),
             StepError::Open(refused) => write!(f, "shards not opened: {refused}"),

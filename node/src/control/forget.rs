@@ -51,7 +51,7 @@ impl CatalogLeader {
             join_all(parts.into_iter().map(|((stream, group), shards)| self.have_forgotten(stream, group, shards)))
                 .await;
         for refused in told.into_iter().filter_map(Result::err) {
-            tracing::info!("closed shards are not forgotten by their group yet: {refused}");
+            tracing::info!("closed shards are not forgotten by their Raft group yet: {refused}");
         }
     }
 

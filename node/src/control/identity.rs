@@ -123,7 +123,7 @@ pub enum IdentityError {
     Node { stored: NodeId, configured: NodeId },
     /// The node was placed in another zone than the configured one.
     #[error(
-        "node {node} was placed in zone {stored:?} and its groups' replicas rely on it; the configuration says \
+        "node {node} was placed in zone {stored:?} and its Raft groups' replicas rely on it; the configuration says \
          zone = {configured:?}"
     )]
     Zone { node: NodeId, stored: String, configured: String },

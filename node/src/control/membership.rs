@@ -223,7 +223,7 @@ impl Membership {
                     missing.push(e);
                 }
             }
-            Some(_) => missing.push("the founder has not told this node yet".into()),
+            Some(_) => missing.push("the first initial member has not told this node yet".into()),
             None if !is_contact => missing.push("no contact belongs to a cluster yet".into()),
             None if fresh.len() == self.contacts.len() && missing.is_empty() && lowest == Some(self.local.node) => {
                 self.found(fresh).await?;
@@ -347,7 +347,9 @@ impl Membership {
                     async { peer_at(&self.local.dialer, &founder.peer_address).await?.found(request.clone()).await };
                 match in_time(call).await {
                     Ok(FoundReply {}) => break,
-                    Err(status) => tracing::debug!("founder {} not told yet: {}", founder.node, status.message()),
+                    Err(status) => {
+                        tracing::debug!("initial member {} not told yet: {}", founder.node, status.message())
+                    }
                 }
                 time::sleep(ASK_AGAIN).await;
             }
@@ -510,7 +512,7 @@ impl Membership {
         let me = request.members.iter().find(|m| m.node == self.local.node.0);
         if me.is_none_or(|m| m.incarnation != identity.incarnation) {
             return Err(Status::failed_precondition(format!(
-                "node {} with incarnation {:016x} is not among the founders named",
+                "node {} with incarnation {:016x} is not among the initial members named",
                 self.local.node, identity.incarnation
             )));
         }

@@ -120,7 +120,7 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
             _ => Err("the catalog takes no such command from a node".into()),
         };
     }
-    let handle = groups.get(GroupId(group)).ok_or_else(|| format!("group {group} has no replica on this node"))?;
+    let handle = groups.get(GroupId(group)).ok_or_else(|| format!("Raft group {group} has no replica on this node"))?;
     let mut command = GroupCommand::decode(body)?;
     // Seed 48000031: the node that was asked had just started, and its clock was eight hours ahead.
     if let GroupCommand::OpenProducer(open) = &mut command
@@ -134,11 +134,11 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::SetLevel(_)
         | GroupCommand::Tables(_)
         | GroupCommand::ConsumerGroup(_) => {
-            Err("a group takes no such command from a node: its leader proposes it".into())
+            Err("a Raft group takes no such command from a node: its leader proposes it".into())
         }
         // Seed 50043: another node's catalog was behind, and some replicas did not know the command.
         GroupCommand::OpenProducer(_) if handle.state(|it| it.level()) < Level::PRODUCERS => {
-            Err("the group has not heard yet that producers may number their records".into())
+            Err("the Raft group has not heard yet that producers may number their records".into())
         }
         command => Ok(propose_here(&handle, command).await?.encode()),
     }

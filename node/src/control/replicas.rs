@@ -112,7 +112,7 @@ async fn change(
         // A leader that leaves the group lets another one remove it, so that the group always has a leader.
         reachable!(Mark::LeaderLeaves);
         let became = replica.hand_over(|to| wanted.contains(&to), HAND_OVER).await;
-        tracing::info!(group = replica.id().0, ?became, "this node leaves the group: leadership handed over");
+        tracing::info!(group = replica.id().0, ?became, "this node leaves the Raft group: leadership handed over");
         return Ok(false);
     }
     replica.set_voters(wanted).await.map(|()| true).map_err(failed)

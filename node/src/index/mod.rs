@@ -95,7 +95,7 @@ impl Content {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IndexError {
     /// Stored bytes differ from what was written. The index must be rebuilt from the log; the next start removes it.
-    #[error("record index is damaged: {0}")]
+    #[error("record index is corrupt: {0}")]
     Damaged(String),
     /// The storage failed (disk full, I/O error). Entries put since the last flush may be lost.
     #[error("record index storage failed: {0}")]

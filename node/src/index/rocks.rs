@@ -97,7 +97,7 @@ impl RocksIndex {
         if let Opened::Replaced { why } = &opened {
             tracing::error!(
                 path = %path.display(), why,
-                "the record index was unusable and has been removed; every group rebuilds it from its log, \
+                "the record index was unusable and has been removed; every Raft group rebuilds it from its log, \
                  reads of older records wait for that, no record is lost"
             );
         }
@@ -110,7 +110,7 @@ impl RocksIndex {
     async fn open_existing(path: &Path) -> Result<DB, Unusable> {
         let noted = disk::exists(damaged_marker(path)).await;
         if noted.map_err(|e| Unusable::NotNow(IndexError::Storage(e.to_string())))? {
-            return Err(Unusable::Content("it was found damaged while the node ran".into()));
+            return Err(Unusable::Content("it was found corrupt while the node ran".into()));
         }
         let db = DB::open(&options(false), path).map_err(unusable)?;
         match db.get(FORMAT_KEY).map_err(unusable)? {
@@ -250,11 +250,11 @@ impl RocksIndex {
         let marker = damaged_marker(&self.path);
         tracing::error!(
             path = %self.path.display(),
-            "the record index is damaged; it will be removed and rebuilt from the logs at the next start"
+            "the record index is corrupt; it will be removed and rebuilt from the logs at the next start"
         );
         braid_env::task::spawn(async move {
             if let Err(error) = disk::write_file_durably(&marker, Bytes::new()).await {
-                tracing::error!(path = %marker.display(), %error, "could not note that the index is damaged");
+                tracing::error!(path = %marker.display(), %error, "could not note that the index is corrupt");
             }
         });
     }

@@ -158,7 +158,7 @@ impl Peer for PeerService {
         let founders: Vec<u64> = request.members.iter().map(|it| it.node).collect();
         match other_end.node().filter(|name| !founders.contains(&name.node)) {
             Some(name) => {
-                Err(Status::permission_denied(format!("{name} is not among the founding nodes that it names")))
+                Err(Status::permission_denied(format!("{name} is not among the initial members that it names")))
             }
             None => self.membership.on_found(request).await.map(Response::new),
         }
@@ -233,7 +233,7 @@ impl PeerService {
                 continue;
             }
             let Some(replica) = groups.replica(GroupId(frame.group)) else {
-                let why = format!("group {} has no replica on this node", frame.group);
+                let why = format!("Raft group {} has no replica on this node", frame.group);
                 if replies.send(error(&frame, &why)).await.is_err() {
                     return;
                 }

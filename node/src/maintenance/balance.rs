@@ -115,7 +115,7 @@ pub async fn hand_over(groups: &Groups) {
     });
     let kept: Vec<_> = join_all(moves).await.into_iter().filter(|(_, became)| *became != Transfer::Done).collect();
     if !kept.is_empty() {
-        tracing::warn!("no other node took over {} groups: {kept:?}", kept.len());
+        tracing::warn!("no other node took over {} Raft groups: {kept:?}", kept.len());
     }
 }
 

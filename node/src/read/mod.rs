@@ -85,7 +85,7 @@ pub enum ReadError {
 impl fmt::Display for ReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ReadError::NoSuchShard(shard) => write!(f, "shard {shard} is not in this group"),
+            ReadError::NoSuchShard(shard) => write!(f, "shard {shard} is not in this Raft group"),
             ReadError::WrongSequence(why) => write!(f, "{why}"),
             ReadError::Damaged { why, .. } => write!(f, "stored records cannot be read: {why}"),
             ReadError::NoRoom => {
@@ -388,7 +388,7 @@ impl GroupReader {
     fn gap(&self, extent: &Extent, at: Offset) -> ReadError {
         ReadError::Damaged {
             why: format!(
-                "group {}: shard {} has records up to offset {}, but none can be found at {at}",
+                "Raft group {}: shard {} has records up to offset {}, but none can be found at {at}",
                 self.group.id(),
                 extent.shard.id,
                 extent.shard.next

@@ -84,7 +84,7 @@ impl GroupReplica {
         // A new replica may have the whole log and still not vote, while other new replicas of the group catch up.
         if !self.status().replica.voters.contains(&to) && !planted(Bug::OffersToLearners) {
             reachable!(Mark::OfferWithheld);
-            return Transfer::Refused { why: format!("node {to} does not vote in this group"), silent: false };
+            return Transfer::Refused { why: format!("node {to} does not vote in this Raft group"), silent: false };
         }
         let asked = self.links().call(to, Lane::Control, self.id().0, Kind::MayLead, Bytes::new(), MAY_LEAD).await;
         if let Err(why) = asked
@@ -130,7 +130,7 @@ impl GroupReplica {
             Some(why) => Err(why),
             None if !self.clock.is_settled() => Err("its clock is not settled yet".into()),
             None if self.repairs.were_needed_lately() => {
-                Err("its disk had damaged some of its data a moment ago".into())
+                Err("its disk had corrupted some of its data a moment ago".into())
             }
             None if self.gave_way_lately() => Err("its disk was slower than the others' a moment ago".into()),
             None => self.is_caught_up(),
@@ -139,7 +139,7 @@ impl GroupReplica {
 
     /// Why any other replica should lead rather than this one: it can't read all of its data, or can't take records.
     pub fn unfit(&self) -> Option<String> {
-        let damaged = self.repairs.damage().map(|why| format!("its stored data is damaged: {why}"));
+        let damaged = self.repairs.damage().map(|why| format!("its stored data is corrupt: {why}"));
         damaged.or_else(|| self.disk_full.load(Relaxed).then(|| "its disk is full".into()))
     }
 

@@ -142,7 +142,7 @@ impl Machine {
     fn apply_command(&mut self, entry: &LogEntry) -> io::Result<Reply> {
         let (group, index, payload) = (self.replica.group, entry.id().index, entry.payload());
         let refused = |why: &dyn fmt::Display| {
-            self.replica.give_up(format!("group {group}: this version cannot apply log entry {index}: {why}"))
+            self.replica.give_up(format!("Raft group {group}: this version cannot apply log entry {index}: {why}"))
         };
         if group == GroupId::CATALOG {
             let command = CatalogCommand::decode(payload).map_err(|e| refused(&e))?;

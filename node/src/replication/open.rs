@@ -134,7 +134,8 @@ impl fmt::Display for OpenError {
                 dir.display()
             ),
             OpenError::Vanished { dir, end, had } => {
-                let end = end.map_or("is empty".to_owned(), |end| format!("has the group's log up to entry {end}"));
+                let end =
+                    end.map_or("is empty".to_owned(), |end| format!("has the Raft group's log up to entry {end}"));
                 write!(
                     f,
                     "{} {end}, and this node had it up to entry {had}: bring the newest directory back, or replace the \

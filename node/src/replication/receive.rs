@@ -202,7 +202,7 @@ async fn gather_snapshot(
             let raft = groups
                 .replica(GroupId(chunk.group))
                 .map(|replica| replica.raft().clone())
-                .ok_or_else(|| Status::unavailable(format!("group {} has no replica here", chunk.group)))?;
+                .ok_or_else(|| Status::unavailable(format!("Raft group {} has no replica here", chunk.group)))?;
             let invalid = |e: wire::WireError| Status::invalid_argument(e.to_string());
             let (vote, last) = wire::decode_snapshot_head(&chunk.meta).map_err(invalid)?;
             wire::check_term(term(&raft), &vote).map_err(invalid)?;

@@ -118,7 +118,7 @@ impl Repairs {
         };
         if is_new {
             reachable!(Mark::DamageFound);
-            tracing::error!(group = self.group.0, "this replica is damaged, and leads only if no other can: {why}");
+            tracing::error!(group = self.group.0, "this replica is corrupt, and leads only if no other can: {why}");
         }
         is_new
     }
@@ -227,8 +227,8 @@ impl Repairs {
             [node] => format!("from node {node}"),
             _ => format!("from nodes {}", from.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")),
         };
-        let what = format!("repaired segment {segment} of group {} {from}", self.group);
-        tracing::warn!("{what}: this node's disk had damaged it");
+        let what = format!("repaired segment {segment} of Raft group {} {from}", self.group);
+        tracing::warn!("{what}: this node's disk had corrupted it");
         let mut notes = self.notes();
         notes.repaired += 1;
         notes.last = Some((Instant::now(), what));

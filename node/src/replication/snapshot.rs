@@ -107,7 +107,7 @@ pub async fn to_offer(replica: &Replica, asked: Option<SegmentSeq>) -> std::io::
     match replica.log.checkpoints().iter().find(|info| info.last == purged) {
         Some(info) => load_checkpoint(replica, info.seq).await.map(Some),
         None => Err(std::io::Error::other(format!(
-            "group {}: the log is trimmed up to {}-{} and no checkpoint stands there",
+            "Raft group {}: the log is trimmed up to {}-{} and no checkpoint stands there",
             replica.group.0, purged.term, purged.index
         ))),
     }

@@ -105,11 +105,11 @@ impl Service {
         let silent = Duration::from_millis(SILENT_TIMEOUTS * self.election_timeout_ms);
         let reports: Vec<_> =
             groups.all().iter().map(|replica| group_report(replica, me.node, silent, &zones)).collect();
-        let warned = |what: &str, group: GroupId, why: &str| format!("group {group} {what} here: {why}");
+        let warned = |what: &str, group: GroupId, why: &str| format!("Raft group {group} {what} here: {why}");
         let mut warnings = Vec::new();
         for it in &reports {
             warnings.extend(it.stopped.iter().map(|why| warned("has stopped", it.group, why)));
-            warnings.extend(it.damaged.iter().map(|why| warned("is damaged", it.group, why)));
+            warnings.extend(it.damaged.iter().map(|why| warned("is corrupt", it.group, why)));
         }
         let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
         warnings.extend(repairs.map(|what| format!("{what}; check this node's disk")));
@@ -195,7 +195,7 @@ impl Service {
         catalog.state(|c| c.moves_to_replace(from, to)).map_err(CatalogError::from)?;
         if !force && self.answers(from).await {
             let why = format!(
-                "node {from} answers, so it is not lost: drain it to take it out, or stop it for good; with force, it is \
+                "node {from} answers, so it is not lost: drain it to take it out, or stop it permanently; with force, it is \
                  replaced all the same"
             );
             return Err(Error::new(Reason::NotPossible, why));
@@ -271,10 +271,10 @@ impl Service {
             GroupId::CATALOG => Some(c.nodes().keys().copied().collect()),
             _ => c.groups().get(&group).cloned(),
         });
-        let no_group = || Error::new(Reason::GroupNotFound, format!("there is no group {group}"));
+        let no_group = || Error::new(Reason::GroupNotFound, format!("there is no Raft group {group}"));
         let replicas: Vec<NodeId> = replicas.ok_or_else(no_group)?;
         if !replicas.contains(&to) {
-            return Err(Error::new(Reason::NodeNotFound, format!("node {to} has no replica of group {group}")));
+            return Err(Error::new(Reason::NodeNotFound, format!("node {to} has no replica of Raft group {group}")));
         }
         let there = |leader: Leader| async move { leader.remote.transfer_leader(group, to, call.deadline).await };
         self.at_leader(group, Effect::Changes, call, || self.hand_over(group, to), there).await
@@ -288,11 +288,13 @@ impl Service {
             match replica.transfer_leader(to, TRANSFER).await {
                 Transfer::Done => {}
                 Transfer::Refused { why, .. } => {
-                    let why = format!("the leadership of group {group} was not offered: {why}");
+                    let why = format!("the leadership of Raft group {group} was not offered: {why}");
                     return Err(Error::new(Reason::NotPossible, why));
                 }
                 Transfer::NotTaken => {
-                    return Err(Error::lost(format!("node {to} did not take over group {group} in time, and may yet")));
+                    return Err(Error::lost(format!(
+                        "node {to} did not take over Raft group {group} in time, and may yet"
+                    )));
                 }
             }
         }

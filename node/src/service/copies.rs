@@ -87,7 +87,7 @@ impl Service {
 }
 
 fn damaged(group: GroupId, why: &dyn fmt::Display) -> Error {
-    Error::new(Reason::Damaged, format!("group {group} can't be copied: {why}")).of_group(group)
+    Error::new(Reason::Damaged, format!("Raft group {group} can't be copied: {why}")).of_group(group)
 }
 
 /// Reads entries and encodes them for the wire. None if they were trimmed in the meantime.

@@ -145,5 +145,5 @@ impl Service {
 
 /// The error for a change whose outcome only a silent node knows.
 pub(super) fn silent(group: GroupId, node: NodeId) -> Error {
-    Error::lost(format!("node {node} led group {group} and fell silent; another node leads it now"))
+    Error::lost(format!("node {node} led Raft group {group} and fell silent; another node leads it now"))
 }

@@ -83,7 +83,7 @@ impl Service {
         while group.state(|it| it.level()) < needs {
             self.in_force(needs).await?;
             if Instant::now() >= until {
-                let why = format!("group {} has not heard yet that feature level {needs} is in force", group.id());
+                let why = format!("Raft group {} has not heard yet that feature level {needs} is in force", group.id());
                 return Err(Error::new(Reason::NoLeader, why).retry(LOOK_AGAIN));
             }
             time::sleep(LOOK_AGAIN).await;

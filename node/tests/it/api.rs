@@ -422,12 +422,12 @@ async fn what_is_damaged_at_the_leader_is_given_by_another_replica() {
     let status = of_damaged.node_status(v1::NodeStatusRequest {}).await.unwrap().into_inner();
     let told = status.groups.iter().find(|it| it.group == group).unwrap();
     assert!(told.damaged_reason.contains(segment.to_str().unwrap()), "{told:?}");
-    assert!(status.warnings.iter().any(|it| it.contains("is damaged here")), "{:?}", status.warnings);
+    assert!(status.warnings.iter().any(|it| it.contains("is corrupt here")), "{:?}", status.warnings);
     assert_ne!(leads(client.cluster_status(v1::ClusterStatusRequest {}).await.unwrap().into_inner()), led_by);
     let back = v1::TransferLeaderRequest { group, to_node: led_by };
     let status = client.transfer_leader(back).await.unwrap_err();
     assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
-    assert!(status.message().contains("damaged"), "{status:?}");
+    assert!(status.message().contains("corrupt"), "{status:?}");
     cluster.stop_all().await;
 }
 

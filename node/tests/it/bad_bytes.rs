@@ -385,13 +385,13 @@ async fn handshakes_that_do_not_fit() {
             "found: without me",
             first.found(found(&[9; 16], vec![])).await.map(drop),
             precondition,
-            &["not among the founders"],
+            &["not among the initial members"],
         ),
         (
             "found: my second life",
             first.found(found(&[9; 16], vec![stranger])).await.map(drop),
             precondition,
-            &["not among the founders"],
+            &["not among the initial members"],
         ),
         ("join: nobody", catalog.join(JoinRequest { from: None }).await.map(drop), argument, &["from", "missing"]),
         (

@@ -82,7 +82,7 @@ async fn repaired(cluster: &TestCluster, node: usize, (path, good): (PathBuf, Ve
         (status.repaired == 1 && status.damage.is_none()).then_some(status.last_repair)
     };
     let what = eventually("the repair", whole).await.unwrap();
-    assert!(what.starts_with("repaired segment 2 of group 1 from node "), "{what}");
+    assert!(what.starts_with("repaired segment 2 of Raft group 1 from node "), "{what}");
     assert!(fs::read(&path).unwrap() == good, "{} differs", path.display());
 }
 

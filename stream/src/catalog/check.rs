@@ -390,17 +390,17 @@ impl fmt::Display for Violation {
                 write!(f, "stream id {stream} exists but {next} is the next one")
             }
             Violation::GroupIdNotBelowNext { group, next } => {
-                write!(f, "group id {group} exists but {next} is the next one")
+                write!(f, "Raft group id {group} exists but {next} is the next one")
             }
-            Violation::CatalogAsDataGroup => write!(f, "group 0 is among the data groups"),
+            Violation::CatalogAsDataGroup => write!(f, "Raft group 0 is among the data groups"),
             Violation::WrongReplicaCount { group, replicas, wanted } => {
-                write!(f, "group {group} has {replicas} replicas instead of {wanted}")
+                write!(f, "Raft group {group} has {replicas} replicas instead of {wanted}")
             }
             Violation::UnknownReplica { group, node } => {
-                write!(f, "group {group} has a replica on node {node}, which is not registered")
+                write!(f, "Raft group {group} has a replica on node {node}, which is not registered")
             }
             Violation::SharedZone { group, zone } => {
-                write!(f, "group {group} has two replicas in zone {zone}")
+                write!(f, "Raft group {group} has two replicas in zone {zone}")
             }
             Violation::NotTiled { stream, at } => {
                 write!(f, "stream {stream}'s open ranges do not tile: trouble at hash key {at}")
@@ -409,7 +409,7 @@ impl fmt::Display for Violation {
                 write!(f, "shard {shard} exists but index {next} is the next one")
             }
             Violation::UnknownGroup { shard, group } => {
-                write!(f, "shard {shard} is placed on group {group}, which does not exist")
+                write!(f, "shard {shard} is placed on Raft group {group}, which does not exist")
             }
             Violation::NotAfterParent { shard, parent } => {
                 write!(f, "shard {shard} was not created after its parent {parent}")
@@ -431,9 +431,11 @@ impl fmt::Display for Violation {
                 write!(f, "stream {stream} is on its way to a number of shards without a step, or has odd calls")
             }
             Violation::ForgettingMismatch { stream } => {
-                write!(f, "stream {stream} has shards that are forgotten, or none, or they were in no group")
+                write!(f, "stream {stream} has shards that are forgotten, or none, or they were in no Raft group")
             }
-            Violation::MoveMismatch(it) => write!(f, "a replica is on its way ({it}), and the group does not say so"),
+            Violation::MoveMismatch(it) => {
+                write!(f, "a replica is on its way ({it}), and the Raft group does not say so")
+            }
             Violation::NodeMismatch { node } => {
                 write!(f, "node {node} is drained, removed or a voter in a way that does not fit the rest")
             }

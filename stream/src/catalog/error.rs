@@ -174,7 +174,7 @@ impl fmt::Display for NodeError {
                 write!(f, "node {node} can't take its own place: a replacement is another node")
             }
             NodeError::Removed { node } => {
-                write!(f, "node {node} was removed from the cluster for good; a new node takes a new id")
+                write!(f, "node {node} was removed from the cluster permanently; a new node takes a new id")
             }
             NodeError::Leaving { node, standing } => {
                 write!(
@@ -186,7 +186,7 @@ impl fmt::Display for NodeError {
             NodeError::NoPlace(error) => write!(f, "it can't be drained: {error}"),
             NodeError::StillNeeded { node, groups } => {
                 let groups: Vec<String> = groups.iter().map(GroupId::to_string).collect();
-                write!(f, "node {node} is still needed by groups {}: drain it first", groups.join(", "))
+                write!(f, "node {node} is still needed by Raft groups {}: drain it first", groups.join(", "))
             }
         }
     }
@@ -197,20 +197,20 @@ impl std::error::Error for NodeError {}
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum GroupError {
     /// The id exists with other replicas, or it is not the next free one.
-    #[error("group id {given} can't be created: the next one is {next}")]
+    #[error("Raft group id {given} can't be created: the next one is {next}")]
     Id { given: GroupId, next: GroupId },
-    #[error("group with {given} replicas: {wanted} are required")]
+    #[error("Raft group with {given} replicas: {wanted} are required")]
     Replicas { given: usize, wanted: usize },
     #[error("node {node} is not registered")]
     UnknownNode { node: NodeId },
     #[error("node {node} is in zone {zone}, as another replica: each has its own zone")]
     SharedZone { node: NodeId, zone: Zone },
-    #[error("the cluster has its most groups: {GROUPS_MAX}")]
+    #[error("the cluster has the maximum number of Raft groups: {GROUPS_MAX}")]
     TooMany,
-    #[error("group {group} does not exist")]
+    #[error("Raft group {group} does not exist")]
     NoSuchGroup { group: GroupId },
     /// The move does not match the group's replicas.
-    #[error("{0} is not possible: the first must have a replica of the group, and the other none")]
+    #[error("{0} is not possible: the first must have a replica of the Raft group, and the other none")]
     NotPossible(Move),
     /// Another move is in progress, and only one is allowed at a time.
     #[error("a replica is on its way ({0}), and only one is at a time")]

@@ -167,7 +167,7 @@ impl Rollover<'_> {
     }
 
     fn apply(&mut self, id: GroupId, command: GroupCommand) -> Result<Applied, RolloverError> {
-        let group = self.groups.get_mut(&id).ok_or_else(|| RolloverError(format!("group {id} is missing")))?;
+        let group = self.groups.get_mut(&id).ok_or_else(|| RolloverError(format!("Raft group {id} is missing")))?;
         let applied = group.apply(group.applied().map_or(0, |index| index + 1), &command);
         self.commands.entry(id).or_default().push(command);
         Ok(applied)

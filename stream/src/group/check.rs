@@ -103,7 +103,7 @@ impl fmt::Display for Violation {
             }
             Violation::TimeAhead { shard, time_ms, most_ms } => match shard {
                 Some(shard) => write!(f, "shard {shard}'s time {time_ms} is after {most_ms}"),
-                None => write!(f, "the group's time {time_ms} is after {most_ms}"),
+                None => write!(f, "the Raft group's time {time_ms} is after {most_ms}"),
             },
             Violation::CreatedBeyondMax { shard, created_s } => {
                 write!(f, "shard {shard}'s creation second {created_s} is more than {SECOND_MAX}")

@@ -41,7 +41,7 @@ pub enum Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Refused::NoSuchShard { shard } => write!(f, "{} is not in this group", shard.name()),
+            Refused::NoSuchShard { shard } => write!(f, "{} is not in this Raft group", shard.name()),
             Refused::Closed { shard, .. } => {
                 write!(f, "{} is closed: the shards that follow it take its records", shard.name())
             }
@@ -80,7 +80,7 @@ pub enum OpenRefused {
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SealRefused {
-    #[error("shard {shard} is not in this group")]
+    #[error("shard {shard} is not in this Raft group")]
     NoSuchShard { shard: ShardId },
     #[error(
         "shard {shard} can't be sealed with children {children:?}: one or two, ascending, \
@@ -108,6 +108,6 @@ mod tests {
     fn users_read_the_shards_name_only() {
         let shard = ShardId { stream: StreamId(10), index: 1 };
         let text = Refused::NoSuchShard { shard }.to_string();
-        assert_eq!(text, "shardId-000000000001 is not in this group");
+        assert_eq!(text, "shardId-000000000001 is not in this Raft group");
     }
 }

@@ -74,7 +74,7 @@ pub struct Args {
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
     producers: u16,
 
-    /// Concurrent requests per producer and group
+    /// Concurrent requests per producer and Raft group
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1_024))]
     in_flight: u16,
 

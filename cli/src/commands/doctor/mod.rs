@@ -161,7 +161,7 @@ fn all_is_well(examined: &Examined) -> String {
     format!(
         "All is well: {} and {}, their replicas, disks, clocks, settings and versions. {}",
         count(examined.facts.nodes.len(), "node"),
-        count(examined.facts.groups.len(), "group"),
+        count(examined.facts.groups.len(), "Raft group"),
         examined.survives()
     )
 }

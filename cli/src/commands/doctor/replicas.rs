@@ -227,7 +227,7 @@ fn finding(facts: &Facts, id: NodeId, trouble: Trouble, troubled: &[(GroupId, St
             }
             let how = if trouble == Trouble::Lost { "The data" } else { "Some data" };
             let names = groups_text(&groups);
-            (format!("{how} of {names} on node {id} is damaged or lost: {known}."), rebuild(facts, id, &groups))
+            (format!("{how} of {names} on node {id} is corrupt or lost: {known}."), rebuild(facts, id, &groups))
         }
         _ => passing(&facts.nodes[&id], id, trouble, &groups, known),
     };
@@ -306,7 +306,7 @@ fn catalog_first(facts: &Facts) -> Option<Step> {
     let missing: Vec<NodeId> =
         voters(facts, GroupId::CATALOG).into_iter().filter(|voter| !voting.contains(voter)).collect();
     let say = format!(
-        "No node can be replaced before the catalog has a majority again. Start at least {} of {} first. If too many of \
+        "No node can be replaced before the catalog has a quorum again. Start at least {} of {} first. If too many of \
          their disks are lost for that, make a new cluster from the last backup:",
         state.all / 2 + 1 - state.voting,
         nodes_text(&missing)
@@ -357,7 +357,7 @@ fn rebuild(facts: &Facts, id: NodeId, groups: &[GroupId]) -> Vec<Step> {
             capital(&format!("{get_it}move all replicas of node {id} to other nodes, such as node {successor}:")),
             format!("braid node drain {id}"),
         ),
-        Step::run("When that is done, stop the node, and remove it for good:", format!("braid node remove {id}")),
+        Step::run("When that is done, stop the node, and remove it permanently:", format!("braid node remove {id}")),
     ]);
     if !endangered.is_empty() {
         let say = "If records are missing after that, make a new cluster from the last backup:";

@@ -99,10 +99,11 @@ fn unmade(facts: &Facts) -> Vec<Finding> {
     if facts.groups.keys().any(|group| *group != GroupId::CATALOG) {
         return Vec::new();
     }
-    let mend = Step::say("This takes a few seconds after the founding nodes have started. Start those that don't run.");
+    let mend =
+        Step::say("This takes a few seconds after the initial members have started. Start those that don't run.");
     vec![Finding {
         urgency: Urgency::Now,
-        what: "The cluster is being set up: it has no groups for records yet.".into(),
+        what: "The cluster is being set up: it has no data groups yet.".into(),
         means: "No stream can be created yet.".into(),
         mend: vec![mend],
     }]
@@ -174,7 +175,7 @@ fn disks(facts: &Facts) -> Vec<Finding> {
                      for records."
                 );
                 if refused.is_empty() {
-                    let means = "Other nodes lead its groups, and take their records. If the disks of these nodes fill up, \
+                    let means = "Other nodes lead its Raft groups, and take their records. If the disks of these nodes fill up, \
                                  too, writes are refused.";
                     (Urgency::Soon, what, means.to_string())
                 } else {
@@ -241,7 +242,7 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
         findings.push(Finding {
             urgency: Urgency::Soon,
             what: format!("{who} can't agree with the other zones on the time yet."),
-            means: "Before that, such a node leads no group. Others have to.".into(),
+            means: "Before that, such a node leads no Raft group. Others have to.".into(),
             mend: vec![Step::say("The nodes ask each other by themselves. Start those that do not answer.")],
         });
     }

@@ -136,7 +136,7 @@ const REPLICAS: &[Row] = &[
             Soon,
             &[
                 "Node 3 in zone c does not answer at node-3:7070.",
-                "Reads and writes go on. The catalog and groups 1 to 3 have 2 good replicas of 3",
+                "Reads and writes go on. The catalog and Raft groups 1 to 3 have 2 good replicas of 3",
                 "systemctl start braid",
                 "start a new node in zone c, with node_id = 4",
                 "braid cluster replace-node --from 3 --to 4",
@@ -158,7 +158,10 @@ const REPLICAS: &[Row] = &[
             facts.stop(3);
         },
         &[
-            (Now, &["Node 2 in zone b", "groups 1 to 3 have 1 working replica of 3: nothing can be written or read"]),
+            (
+                Now,
+                &["Node 2 in zone b", "Raft groups 1 to 3 have 1 working replica of 3: nothing can be written or read"],
+            ),
             (Now, &["Node 3 in zone c", "Start at least 1 of nodes 2 and 3", "braid restore DIR"]),
         ],
     ),
@@ -194,7 +197,7 @@ const REPLICAS: &[Row] = &[
     (
         "a group elects a leader",
         |facts| facts.groups.get_mut(&GroupId(2)).unwrap().leader = None,
-        &[(Now, &["Group 2 has no leader", "Nothing can be written or read there", "braid doctor"])],
+        &[(Now, &["Raft group 2 has no leader", "Nothing can be written or read there", "braid doctor"])],
     ),
     (
         "a replica ended",
@@ -202,19 +205,19 @@ const REPLICAS: &[Row] = &[
         &[(
             Soon,
             &[
-                "Node 2 can't run its replicas of group 1: no space left",
-                "Group 1 has 2 good replicas",
+                "Node 2 can't run its replicas of Raft group 1: no space left",
+                "Raft group 1 has 2 good replicas",
                 "free some disk",
             ],
         )],
     ),
     (
         "a replica is refused",
-        |facts| facts.fail(2, 1, ReplicaRemedy::Rebuild, "segment-7 is damaged at byte 8"),
+        |facts| facts.fail(2, 1, ReplicaRemedy::Rebuild, "segment-7 is corrupt at byte 8"),
         &[(
             Soon,
             &[
-                "The data of group 1 on node 2 is damaged or lost: segment-7",
+                "The data of Raft group 1 on node 2 is corrupt or lost: segment-7",
                 "dmesg",
                 "node_id = 4",
                 "braid node drain 2",
@@ -224,12 +227,12 @@ const REPLICAS: &[Row] = &[
     (
         "a replica is too old",
         |facts| facts.fail(2, 1, ReplicaRemedy::NewerVersion, "this version knows 1"),
-        &[(Soon, &["The version of node 2 is too old for group 1", "install the version"])],
+        &[(Soon, &["The version of node 2 is too old for Raft group 1", "install the version"])],
     ),
     (
         "a replica is damaged",
         |facts| drop(facts.report(1).running.insert(GroupId(3), Some("segment-2".into()))),
-        &[(Soon, &["Some data of group 3 on node 1", "Reads and writes go on", "braid node drain 1"])],
+        &[(Soon, &["Some data of Raft group 3 on node 1", "Reads and writes go on", "braid node drain 1"])],
     ),
     (
         "two replicas of a group are damaged",
@@ -239,13 +242,16 @@ const REPLICAS: &[Row] = &[
         },
         &[
             (Now, &["on node 1", "First of all, copy the data_dir of nodes 1 to 3 to a safe place", "braid restore"]),
-            (Now, &["on node 2", "at most one replica of group 3 is whole"]),
+            (Now, &["on node 2", "at most one replica of Raft group 3 is whole"]),
         ],
     ),
     (
         "a leader does not hear from a replica",
         |facts| facts.member(1, 3).silent_for = Some(Duration::from_secs(12)),
-        &[(Soon, &["Node 3 answers, but not the leaders of group 1: node 2 has", "for 12s", "nc -zv node-3 7071"])],
+        &[(
+            Soon,
+            &["Node 3 answers, but not the leaders of Raft group 1: node 2 has", "for 12s", "nc -zv node-3 7071"],
+        )],
     ),
     (
         "the same, with settings that allow it",
@@ -258,12 +264,18 @@ const REPLICAS: &[Row] = &[
     (
         "a replica is behind",
         |facts| facts.member(2, 1).lag = 25_000,
-        &[(Soon, &["Node 1 is behind in group 2: 25000 log entries are missing", "Group 2 has 2 good replicas of 3"])],
+        &[(
+            Soon,
+            &[
+                "Node 1 is behind in Raft group 2: 25000 log entries are missing",
+                "Raft group 2 has 2 good replicas of 3",
+            ],
+        )],
     ),
     (
         "a node has just started",
         |facts| drop(facts.report(2).running.remove(&GroupId(3))),
-        &[(Soon, &["Node 2 has not opened its replicas of group 3 yet", "braid doctor"])],
+        &[(Soon, &["Node 2 has not opened its replicas of Raft group 3 yet", "braid doctor"])],
     ),
 ];
 
@@ -287,8 +299,8 @@ const MOVES: &[Row] = &[
             Soon,
             &[
                 "Node 4 in zone a does not answer",
-                "Reads and writes go on. No other replica can move before that of group 2 is there",
-                "Or send the replica of group 2 back to node 1",
+                "Reads and writes go on. No other replica can move before that of Raft group 2 is there",
+                "Or send the replica of Raft group 2 back to node 1",
                 "braid node drain 1 --cancel && braid node drain 4",
             ],
         )],
@@ -301,13 +313,16 @@ const MOVES: &[Row] = &[
             facts.moving = None;
             facts.nodes.remove(&NodeId(3));
         },
-        &[(Soon, &["Node 4 does not have all of group 2 yet: 900 log entries", "Group 2 has 2 good replicas of 3"])],
+        &[(
+            Soon,
+            &["Node 4 does not have all of Raft group 2 yet: 900 log entries", "Raft group 2 has 2 good replicas of 3"],
+        )],
     ),
     (
         "a replica has nowhere to go",
         |facts| {
             facts.node(2).draining = true;
-            facts.stuck = Some("no node can take group 1's replica of node 2".into());
+            facts.stuck = Some("no node can take Raft group 1's replica of node 2".into());
         },
         &[(Soon, &["A node can't be drained: no node can take", "node_id = 4", "braid node drain 2 --cancel"])],
     ),
@@ -317,7 +332,7 @@ const MOVES: &[Row] = &[
         &[(
             Soon,
             &[
-                "The catalog and groups 1 to 3 have 2 replicas in zone b, on nodes 2 and 3.",
+                "The catalog and Raft groups 1 to 3 have 2 replicas in zone b, on nodes 2 and 3.",
                 "start one with node_id = 4",
                 "braid node drain 3 && braid node drain 3 --cancel",
             ],
@@ -352,7 +367,11 @@ const MACHINES: &[Row] = &[
         &[
             (
                 Now,
-                &["node 1 is full: 0 B are free", "Writes to groups 1 to 3 are refused with DISK_FULL", "Reads go on"],
+                &[
+                    "node 1 is full: 0 B are free",
+                    "Writes to Raft groups 1 to 3 are refused with DISK_FULL",
+                    "Reads go on",
+                ],
             ),
             (Now, &["node 2"]),
             (Now, &["node 3"]),
@@ -379,7 +398,7 @@ const MACHINES: &[Row] = &[
     (
         "a node does not know the time",
         |facts| facts.report(3).clock.settled = false,
-        &[(Soon, &["Node 3 can't agree with the other zones on the time yet", "leads no group"])],
+        &[(Soon, &["Node 3 can't agree with the other zones on the time yet", "leads no Raft group"])],
     ),
     (
         "the time of all zones has jumped",

@@ -2,10 +2,10 @@
 
 use braid_client::{GroupId, NodeId};
 
-/// `the catalog`, `group 3`, `the catalog and groups 1 to 6`.
+/// `the catalog`, `Raft group 3`, `the catalog and Raft groups 1 to 6`.
 pub fn groups_text(groups: &[GroupId]) -> String {
     let data: Vec<u64> = groups.iter().filter(|it| **it != GroupId::CATALOG).map(|it| it.0.into()).collect();
-    let data = if data.is_empty() { None } else { Some(counted("group", &data)) };
+    let data = if data.is_empty() { None } else { Some(counted("Raft group", &data)) };
     let catalog = groups.contains(&GroupId::CATALOG).then(|| "the catalog".to_string());
     catalog.into_iter().chain(data).collect::<Vec<_>>().join(" and ")
 }
@@ -52,10 +52,10 @@ mod tests {
     fn lists_are_short() {
         let groups = |ids: &[u32]| groups_text(&ids.iter().copied().map(GroupId).collect::<Vec<_>>());
         assert_eq!(groups(&[0]), "the catalog");
-        assert_eq!(groups(&[3]), "group 3");
-        assert_eq!(groups(&[0, 1, 2, 3, 4, 5, 6]), "the catalog and groups 1 to 6");
-        assert_eq!(groups(&[1, 2, 5, 7, 8, 9]), "groups 1, 2, 5 and 7 to 9");
+        assert_eq!(groups(&[3]), "Raft group 3");
+        assert_eq!(groups(&[0, 1, 2, 3, 4, 5, 6]), "the catalog and Raft groups 1 to 6");
+        assert_eq!(groups(&[1, 2, 5, 7, 8, 9]), "Raft groups 1, 2, 5 and 7 to 9");
         assert_eq!(nodes_text(&[NodeId(1), NodeId(2)]), "nodes 1 and 2");
-        assert_eq!(capital(&groups(&[0, 1])), "The catalog and group 1");
+        assert_eq!(capital(&groups(&[0, 1])), "The catalog and Raft group 1");
     }
 }
