@@ -6,14 +6,17 @@
 
 use std::hint::black_box;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use braid_benches::{records, shards};
 use braid_log::{Entry, EntryKind, Identity, Log, LogId, LogIndex, LogOptions, Term};
 use braid_stream::batch::{BatchBuilder, BatchView};
 use braid_stream::command::{GroupCommand, OpenShards};
 use braid_stream::group::Group;
-use braid_stream::hash::HashKey;
+use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::GroupId;
+use braid_stream::limits::Limits;
+use braid_stream::load::{KEYS, ShardLoad};
 use braid_stream::shard::ShardSpec;
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
@@ -102,6 +105,24 @@ fn applying(c: &mut Criterion) {
     group.finish();
 }
 
+fn load_tracking(c: &mut Criterion) {
+    println!("load tracking: {} bytes per shard, plus the keys' texts", size_of::<ShardLoad>() + KEYS * 64);
+    let mut group = c.benchmark_group("load tracking");
+    for count in [1, 30, 100_000] {
+        let keys = (0..count).map(|key| key.to_string());
+        let keys: Vec<_> = keys.map(|key| (HashKey::of_partition_key(&key), key)).collect();
+        let mut writes = (0..).map(Duration::from_micros).zip(keys.iter().cycle());
+        let mut load = ShardLoad::new(HashRange::FULL, Duration::ZERO);
+        group.bench_function(format!("one record, {count} keys"), |b| {
+            b.iter(|| {
+                let (now, (hash, key)) = writes.next().expect("endless");
+                black_box(&mut load).write(now, &Limits::DEFAULT, *hash, key, RECORD as u64, true);
+            });
+        });
+    }
+    group.finish();
+}
+
 fn logging(c: &mut Criterion) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
@@ -137,5 +158,5 @@ fn logging(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, routing, encoding, applying, logging);
+criterion_group!(benches, routing, load_tracking, encoding, applying, logging);
 criterion_main!(benches);

@@ -56,7 +56,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
-    ("braid-benches", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-proto"], &[]),
+    ("braid-benches", &["braid-client", "braid-jepsen", "braid-log", "braid-stream", "braid-env", "braid-proto"], &[]),
 ];
 
 /// Crates that `stream` must never use, because it is pure and synchronous.

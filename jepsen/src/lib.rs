@@ -2,7 +2,7 @@
 //!
 //! [`cluster`] starts and kills nodes. [`load`] writes, reads and notes every outcome. [`reshard`] splits and merges
 //! shards meanwhile. [`history`] holds what the clients saw, and checks it. [`soak`], [`once`], [`overload`],
-//! [`disks`], [`limits`], [`many`], [`groups`] and [`faces`] are complete runs. The tests are in `cli/tests`, next to the binary that they run.
+//! [`disks`] and [`limits`] are complete runs. The tests are in `cli/tests`, next to the binary that they run.
 //! `cargo run --release -p braid-jepsen` is for the long runs, which measure.
 //!
 //! Invariant: the history contains only what a client really learned. A record whose outcome is *unknown* may be in the
@@ -13,13 +13,10 @@
 
 pub mod cluster;
 pub mod disks;
-pub mod faces;
-pub mod groups;
 pub mod history;
 pub mod hostile;
 pub mod limits;
 pub mod load;
-pub mod many;
 pub mod once;
 pub mod overload;
 pub mod reshard;

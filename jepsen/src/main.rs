@@ -3,12 +3,13 @@
 // This program runs outside the nodes, on the machine's own clock and files.
 #![allow(clippy::disallowed_methods)]
 
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use braid_jepsen::limits::Measured;
-use braid_jepsen::{disks, faces, groups, limits, many, once, overload, soak};
+use braid_jepsen::{disks, limits, once, overload, soak};
 use clap::Parser;
 use comfy_table::{Table, presets};
 
@@ -67,44 +68,20 @@ enum Command {
         #[arg(long, default_value_t = 60)]
         seconds: u64,
     },
-    /// Compare PutRecords by gRPC and by the Kinesis API, in JSON and in CBOR
+    /// Runs the benchmark of this name in braid-benches
+    #[command(hide = true, aliases = ["groups", "many"], disable_help_flag = true)]
     Faces {
-        /// Rounds for each API
-        #[arg(long, default_value_t = 5)]
-        rounds: usize,
-        /// Seconds that each round counts
-        #[arg(long, default_value_t = 8)]
-        seconds: u64,
-    },
-    /// Measure consumer groups with very many shards and members: until all have their share, and the cost of heartbeats
-    Groups {
-        /// Number of shards
-        #[arg(long, default_value_t = 10_000)]
-        shards: u32,
-        /// Number of consumer groups
-        #[arg(long, default_value_t = 3)]
-        groups: usize,
-        /// Members of each group
-        #[arg(long, default_value_t = 100)]
-        members: usize,
-    },
-    /// Compare a stream of very many shards with a stream of ten
-    Many {
-        /// Number of shards
-        #[arg(long, default_value_t = 10_000)]
-        shards: u32,
-        /// Rounds of writes to each stream
-        #[arg(long, default_value_t = 3)]
-        rounds: usize,
-        /// Seconds that each round counts
-        #[arg(long, default_value_t = 10)]
-        seconds: u64,
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<String>,
     },
 }
 
 #[tokio::main]
 async fn main() -> ExitCode {
     let cli = Cli::parse();
+    if matches!(cli.command, Command::Faces { .. }) {
+        return exec_benches();
+    }
     let beside = || std::env::current_exe().ok().map(|it| it.with_file_name("braid"));
     let Some(binary) = cli.braid.or_else(beside).filter(|it| it.is_file()) else {
         eprintln!("no program braid beside this one: cargo build --release --bin braid, or --braid PATH");
@@ -136,19 +113,23 @@ async fn main() -> ExitCode {
             let calm = limits::run(&binary, duration, false).await;
             told_limits(&calm, &limits::run(&binary, duration, true).await)
         }
-        Command::Faces { rounds, seconds } => {
-            tell_faces(&faces::run(&binary, rounds, Duration::from_secs(seconds)).await);
-            true
-        }
-        Command::Groups { shards, groups, members } => {
-            tell_groups(&groups::run(&binary, groups::Plan { shards, groups, members }).await);
-            true
-        }
-        Command::Many { shards, rounds, seconds } => {
-            told_many(shards, &many::run(&binary, shards, rounds, Duration::from_secs(seconds)).await)
-        }
+        Command::Faces { .. } => unreachable!("forwarded above"),
     };
     if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Passes the command line on to `braid-benches`. Returns only if that fails.
+fn exec_benches() -> ExitCode {
+    let program = std::env::current_exe().unwrap_or_default().with_file_name("braid-benches");
+    let mut command = std::process::Command::new(&program);
+    // `cargo run -p braid-jepsen` has not built it.
+    if let Some(cargo) = std::env::var_os("CARGO").filter(|_| !program.is_file()) {
+        command = std::process::Command::new(cargo);
+        command.args(["run", "--release", "-p", "braid-benches", "--"]);
+    }
+    let error = command.args(std::env::args_os().skip(1)).exec();
+    eprintln!("{}: {error}. Build it: cargo build --release --workspace", program.display());
+    ExitCode::FAILURE
 }
 
 fn table(header: &[&str]) -> Table {
@@ -282,83 +263,4 @@ fn told_limits(calm: &[Measured], killed: &[Measured]) -> bool {
         println!("WRONG: a rate is more than {:.0} % off its limit", 100.0 * LIMIT_TOLERANCE);
     }
     accurate
-}
-
-fn tell_faces(measured: &[faces::Measured]) {
-    let median = |mut of: Vec<f64>| {
-        of.sort_unstable_by(f64::total_cmp);
-        of[of.len() / 2]
-    };
-    let mut rows = table(&[
-        "PutRecords of 500 × 1 KiB by",
-        "body, KiB",
-        "records/s in each round",
-        "median",
-        "to gRPC",
-        "median of a call, ms",
-        "nodes' CPU s for 1,000,000 records",
-        "to gRPC",
-    ]);
-    let mut first = None;
-    for face in faces::Face::ALL {
-        let of = |what: fn(&faces::Measured) -> f64| {
-            measured.iter().filter(|it| it.face == face).map(what).collect::<Vec<f64>>()
-        };
-        let rates = of(|it| it.records_per_s);
-        let (rate, cpu) = (median(rates.clone()), median(of(|it| it.node_cpu_s)));
-        let (to_rate, to_cpu) = *first.get_or_insert((rate, cpu));
-        let rates: Vec<String> = rates.iter().map(|it| format!("{it:.0}")).collect();
-        rows.add_row([
-            face.name().to_string(),
-            format!("{:.0}", median(of(|it| it.body_bytes as f64 / 1_024.0))),
-            rates.join(", "),
-            format!("{rate:.0}"),
-            format!("{:.2}", rate / to_rate),
-            format!("{:.1}", median(of(|it| it.call.as_secs_f64() * 1_000.0))),
-            format!("{cpu:.1}"),
-            format!("{:.2}", cpu / to_cpu),
-        ]);
-    }
-    println!("{rows}");
-}
-
-fn tell_groups(report: &groups::Report) {
-    let mut rows = table(&["", "seen"]);
-    for (what, took) in [
-        ("all members have their share after", report.joined),
-        ("after a tenth has left", report.fewer),
-        ("after a tenth has joined", report.more),
-    ] {
-        rows.add_row([what.to_string(), format!("{:.1} s", took.as_secs_f64())]);
-    }
-    let ((idle, beating), (without, with)) = (report.cpu, report.memory);
-    rows.add_row(["all nodes' processor time, without members".into(), format!("{idle:.1} % of a core")]);
-    rows.add_row(["with their heartbeats".into(), format!("{beating:.1} % of a core")]);
-    let mib = |bytes: u64| format!("{:.0} MiB", bytes as f64 / 1_048_576.0);
-    rows.add_row(["memory of a node, without and with members".into(), format!("{}, {}", mib(without), mib(with))]);
-    println!("{rows}");
-}
-
-fn told_many(shards: u32, report: &many::Report) -> bool {
-    let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
-    let per_shard = |bytes: u64| {
-        let more = bytes as f64 - report.memory.few as f64;
-        format!("{:.0} MiB, {:.2} KiB more per shard", bytes as f64 / 1_048_576.0, more / f64::from(shards) / 1_024.0)
-    };
-    let mut rows = table(&["", "seen"]);
-    rows.add_row(["created".into(), seconds(report.creation)]);
-    rows.add_row(["described".into(), seconds(report.describe)]);
-    rows.add_row([format!("{} shards listed", report.listed), seconds(report.list)]);
-    rows.add_row(["memory of a node with ten".into(), format!("{:.0} MiB", report.memory.few as f64 / 1_048_576.0)]);
-    rows.add_row(["with all, none written to".into(), per_shard(report.memory.created)]);
-    rows.add_row(["with all, each written to".into(), per_shard(report.memory.written)]);
-    rows.add_row(["shards that have a record".into(), report.written.to_string()]);
-    for (few, many) in &report.rates {
-        let share = 100.0 * many / few;
-        rows.add_row(["records/s: to ten, to all".into(), format!("{few:.0}, {many:.0} ({share:.0} %)")]);
-    }
-    rows.add_row(["one node restarted".into(), seconds(report.restart_of_one)]);
-    rows.add_row(["all nodes restarted at once".into(), seconds(report.restart_of_all)]);
-    println!("{rows}");
-    report.listed == shards as usize && report.written == shards as usize
 }

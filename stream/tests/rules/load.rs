@@ -1,4 +1,4 @@
-//! A shard's load: what is said of keys against exact counts, where a split divides, how it forgets, what it costs.
+//! A shard's load: what is said of keys against exact counts, where a split divides, how it forgets.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -191,25 +191,4 @@ proptest! {
         let truth = below.max(hashes.len() - below) as f64 * 100.0 / hashes.len() as f64;
         prop_assert!((truth - larger).abs() < 15.0, "{larger} was promised, {truth} is true");
     }
-}
-
-/// Prints what a record costs: `cargo test --release -p braid-stream -- --ignored --nocapture cost_of_a_record`.
-#[test]
-#[ignore = "measures"]
-#[allow(clippy::disallowed_methods)]
-fn cost_of_a_record() {
-    const RECORDS: u64 = 1_000_000;
-    for (name, keys) in [("one key", 1), ("30 keys", 30), ("every record another key", u64::MAX)] {
-        let hashed: Vec<(HashKey, String)> =
-            (0..RECORDS.min(100_000)).map(|nth| (spread(nth % keys), (nth % keys).to_string())).collect();
-        let mut load = load();
-        let start = std::time::Instant::now();
-        for nth in 0..RECORDS {
-            let (hash, text) = &hashed[nth as usize % hashed.len()];
-            load.write(Duration::from_micros(nth), &Limits::DEFAULT, *hash, text, 1024, true);
-        }
-        println!("{name}: {} ns a record", start.elapsed().as_nanos() as u64 / RECORDS);
-        assert!(load.rates(S).records_in > 0.0);
-    }
-    println!("{} bytes a shard, and the keys' texts", size_of::<ShardLoad>() + KEYS * 64);
 }

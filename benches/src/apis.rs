@@ -8,6 +8,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ClientOptions, StreamSettings};
+use braid_jepsen::cluster::{Cluster, NODES};
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 use bytes::Bytes;
@@ -19,9 +20,9 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::cluster::{Cluster, NODES};
+use crate::table;
 
-const STREAM: &str = "faces";
+const STREAM: &str = "apis";
 
 /// Enough shards for the throughput of two cores, and few enough that every call writes to all of them.
 const SHARDS: u32 = 100;
@@ -41,7 +42,7 @@ const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=AKID/20260101/us-east-1/kinesi
 
 /// The API and encoding of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Face {
+pub enum Api {
     /// PutRecords of `braid.proto`.
     Grpc,
     /// `application/x-amz-json-1.1`
@@ -50,25 +51,25 @@ pub enum Face {
     Cbor,
 }
 
-impl Face {
+impl Api {
     /// All of them.
-    pub const ALL: [Face; 3] = [Face::Grpc, Face::Json, Face::Cbor];
+    pub const ALL: [Api; 3] = [Api::Grpc, Api::Json, Api::Cbor];
 
     /// The name for people.
     pub fn name(self) -> &'static str {
         match self {
-            Face::Grpc => "gRPC",
-            Face::Json => "Kinesis, JSON",
-            Face::Cbor => "Kinesis, CBOR",
+            Api::Grpc => "gRPC",
+            Api::Json => "Kinesis, JSON",
+            Api::Cbor => "Kinesis, CBOR",
         }
     }
 }
 
-/// The result of one face in one round.
+/// The result of one API in one round.
 #[derive(Clone, Debug)]
-pub struct Measured {
-    /// Which face was measured.
-    pub face: Face,
+pub struct Round {
+    /// Which API was measured.
+    pub api: Api,
     /// Acknowledged records per second.
     pub records_per_s: f64,
     /// The median duration of a call.
@@ -79,24 +80,24 @@ pub struct Measured {
     pub body_bytes: usize,
 }
 
-/// Starts three nodes of `binary` without throttling. Measures each face in turn for `duration`, `rounds` times.
-pub async fn run(binary: &Path, rounds: usize, duration: Duration) -> Vec<Measured> {
+/// Starts three nodes of `binary` without throttling. Measures each API in turn for `duration`, `rounds` times.
+pub async fn run(binary: &Path, rounds: usize, duration: Duration) -> Vec<Round> {
     let cluster = Cluster::start(binary, "throttle = \"off\"").await;
     let client = cluster.client().await;
     client.create_and_wait_active(STREAM, SHARDS, StreamSettings::default()).await.expect("a stream");
     let mut measured = Vec::new();
     // Warm up: the first calls open connections and files that later calls find open.
-    for face in Face::ALL {
-        put(&cluster, face, Duration::from_secs(1)).await;
+    for api in Api::ALL {
+        put(&cluster, api, Duration::from_secs(1)).await;
     }
     for _ in 0..rounds {
-        for face in Face::ALL {
+        for api in Api::ALL {
             let before = cpu(&cluster);
-            let (mut calls, body_bytes, took) = put(&cluster, face, duration).await;
+            let (mut calls, body_bytes, took) = put(&cluster, api, duration).await;
             let records = (calls.len() * RECORDS) as f64;
             calls.sort_unstable();
-            measured.push(Measured {
-                face,
+            measured.push(Round {
+                api,
                 records_per_s: records / took.as_secs_f64(),
                 call: calls[calls.len() / 2],
                 node_cpu_s: (cpu(&cluster) - before).as_secs_f64() * 1e6 / records,
@@ -112,7 +113,7 @@ fn cpu(cluster: &Cluster) -> Duration {
 }
 
 /// Puts for `duration`. Returns how long each call took, the length of a body, and how long it all took.
-async fn put(cluster: &Cluster, face: Face, duration: Duration) -> (Vec<Duration>, usize, Duration) {
+async fn put(cluster: &Cluster, api: Api, duration: Duration) -> (Vec<Duration>, usize, Duration) {
     let began = Instant::now();
     let until = began + duration;
     let mut connections = JoinSet::new();
@@ -121,16 +122,16 @@ async fn put(cluster: &Cluster, face: Face, duration: Duration) -> (Vec<Duration
         // Random data would make no difference: nothing on the way compresses.
         let records: Vec<(String, Bytes)> =
             (0..RECORDS).map(|i| (format!("key-{nth}-{i}"), Bytes::from(vec![nth as u8; DATA_BYTES]))).collect();
-        match face {
-            Face::Grpc => {
+        match api {
+            Api::Grpc => {
                 let request = grpc(&records);
                 body_bytes = prost::Message::encoded_len(&request);
                 connections.spawn(async move { put_grpc(&address, request, until).await });
             }
-            Face::Json | Face::Cbor => {
-                let body = if face == Face::Json { json(&records) } else { cbor(&records) };
+            Api::Json | Api::Cbor => {
+                let body = if api == Api::Json { json(&records) } else { cbor(&records) };
                 body_bytes = body.len();
-                connections.spawn(async move { put_http(&address, face, body, until).await });
+                connections.spawn(async move { put_http(&address, api, body, until).await });
             }
         }
     }
@@ -179,18 +180,18 @@ async fn put_grpc(address: &str, request: v1::PutRecordsRequest, until: Instant)
     while Instant::now() < until {
         let began = Instant::now();
         let answer = node.put_records(request.clone()).await.expect("a node at rest answers").into_inner();
-        assert!(answer.records.iter().all(|it| it.outcome() == v1::Outcome::Appended), "some were refused");
+        assert!(answer.records.iter().all(|round| round.outcome() == v1::Outcome::Appended), "some were refused");
         calls.push(began.elapsed());
     }
     calls
 }
 
-async fn put_http(address: &str, face: Face, body: Bytes, until: Instant) -> Vec<Duration> {
+async fn put_http(address: &str, api: Api, body: Bytes, until: Instant) -> Vec<Duration> {
     let stream = TcpStream::connect(address).await.expect("a node at rest takes connections");
     stream.set_nodelay(true).expect("a TCP connection");
     let (mut node, connection) = handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
     tokio::spawn(connection);
-    let form = if face == Face::Json { "application/x-amz-json-1.1" } else { "application/x-amz-cbor-1.1" };
+    let form = if api == Api::Json { "application/x-amz-json-1.1" } else { "application/x-amz-cbor-1.1" };
     let mut calls = Vec::new();
     while Instant::now() < until {
         let began = Instant::now();
@@ -216,4 +217,42 @@ async fn call(node: &mut SendRequest<Full<Bytes>>, address: &str, form: &str, bo
     let answer = node.send_request(request).await.expect("a node at rest answers");
     assert!(answer.status().is_success(), "{}", answer.status());
     answer.into_body().collect().await.expect("a whole answer").to_bytes()
+}
+
+/// Prints the medians of all rounds.
+pub fn print(measured: &[Round]) {
+    let median = |mut of: Vec<f64>| {
+        of.sort_unstable_by(f64::total_cmp);
+        of[of.len() / 2]
+    };
+    let mut rows = table(&[
+        "PutRecords of 500 × 1 KiB by",
+        "body, KiB",
+        "records/s in each round",
+        "median",
+        "to gRPC",
+        "median of a call, ms",
+        "nodes' CPU s for 1,000,000 records",
+        "to gRPC",
+    ]);
+    let mut first = None;
+    for api in Api::ALL {
+        let of =
+            |what: fn(&Round) -> f64| measured.iter().filter(|round| round.api == api).map(what).collect::<Vec<f64>>();
+        let rates = of(|round| round.records_per_s);
+        let (rate, cpu) = (median(rates.clone()), median(of(|round| round.node_cpu_s)));
+        let (to_rate, to_cpu) = *first.get_or_insert((rate, cpu));
+        let rates: Vec<String> = rates.iter().map(|rate| format!("{rate:.0}")).collect();
+        rows.add_row([
+            api.name().to_string(),
+            format!("{:.0}", median(of(|round| round.body_bytes as f64 / 1_024.0))),
+            rates.join(", "),
+            format!("{rate:.0}"),
+            format!("{:.2}", rate / to_rate),
+            format!("{:.1}", median(of(|round| round.call.as_secs_f64() * 1_000.0))),
+            format!("{cpu:.1}"),
+            format!("{:.2}", cpu / to_cpu),
+        ]);
+    }
+    println!("{rows}");
 }

@@ -6,10 +6,11 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ClientOptions, StreamSettings};
+use braid_jepsen::cluster::{Cluster, NODES};
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 
-use crate::cluster::{Cluster, NODES};
+use crate::table;
 
 const FEW: &str = "few";
 const MANY: &str = "many";
@@ -26,7 +27,7 @@ pub struct Report {
     /// How many shards those pages contained.
     pub listed: usize,
     /// Resident memory of the node that uses most.
-    pub memory: Bytes,
+    pub memory: Memory,
     /// Acknowledged records per second with ten shards and with many, for each round.
     pub rates: Vec<(f64, f64)>,
     /// How many shards have received a record.
@@ -39,7 +40,7 @@ pub struct Report {
 
 /// A node's memory after each step, in bytes.
 #[derive(Debug)]
-pub struct Bytes {
+pub struct Memory {
     /// With few shards, after some small records to them.
     pub few: u64,
     /// With many shards, before any writes to them.
@@ -64,7 +65,7 @@ pub async fn run(binary: &Path, shards: u32, rounds: usize, duration: Duration) 
     let creation = from.elapsed();
     let created = resident(&cluster);
     touch(binary, &cluster, MANY).await;
-    let memory = Bytes { few, created, written: resident(&cluster) };
+    let memory = Memory { few, created, written: resident(&cluster) };
     let written = written(&client).await;
     let from = Instant::now();
     client.describe_stream(MANY).await.expect("a description");
@@ -134,4 +135,29 @@ async fn bench(binary: &Path, cluster: &Cluster, stream: &str, duration: Duratio
     assert!(output.status.success(), "braid bench: {said}{}", String::from_utf8_lossy(&output.stderr));
     let found: serde_json::Value = serde_json::from_str(&said).expect("JSON");
     found["records_per_second"].as_f64().expect("a rate")
+}
+
+/// Returns whether every shard was listed and written to.
+pub fn print(shards: u32, report: &Report) -> bool {
+    let seconds = |time: Duration| format!("{:.2} s", time.as_secs_f64());
+    let per_shard = |bytes: u64| {
+        let more = bytes as f64 - report.memory.few as f64;
+        format!("{:.0} MiB, {:.2} KiB more per shard", bytes as f64 / 1_048_576.0, more / f64::from(shards) / 1_024.0)
+    };
+    let mut rows = table(&["", "seen"]);
+    rows.add_row(["created".into(), seconds(report.creation)]);
+    rows.add_row(["described".into(), seconds(report.describe)]);
+    rows.add_row([format!("{} shards listed", report.listed), seconds(report.list)]);
+    rows.add_row(["memory of a node with ten".into(), format!("{:.0} MiB", report.memory.few as f64 / 1_048_576.0)]);
+    rows.add_row(["with all, none written to".into(), per_shard(report.memory.created)]);
+    rows.add_row(["with all, each written to".into(), per_shard(report.memory.written)]);
+    rows.add_row(["shards that have a record".into(), report.written.to_string()]);
+    for (few, many) in &report.rates {
+        let share = 100.0 * many / few;
+        rows.add_row(["records/s: to ten, to all".into(), format!("{few:.0}, {many:.0} ({share:.0} %)")]);
+    }
+    rows.add_row(["one node restarted".into(), seconds(report.restart_of_one)]);
+    rows.add_row(["all nodes restarted at once".into(), seconds(report.restart_of_all)]);
+    println!("{rows}");
+    report.listed == shards as usize && report.written == shards as usize
 }

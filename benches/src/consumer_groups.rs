@@ -6,16 +6,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ClientOptions, StreamSettings};
+use braid_jepsen::cluster::{BOUND, Cluster, NODES};
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 use tokio::task::JoinHandle;
 use tonic::transport::Channel;
 
-use crate::cluster::{BOUND, Cluster, NODES};
+use crate::table;
 
 const STREAM: &str = "many";
 
-/// How long processor time is measured.
+/// How long CPU time is measured.
 const MEASURED: Duration = Duration::from_secs(20);
 
 /// How much to start.
@@ -38,7 +39,7 @@ pub struct Report {
     pub fewer: Duration,
     /// The same after as many have joined again.
     pub more: Duration,
-    /// The nodes' processor time per second, in percent of a core: without members, and with their heartbeats.
+    /// The nodes' CPU time per second, in percent of a core: without members, and with their heartbeats.
     pub cpu: (f64, f64),
     /// The resident memory of the node that uses most, in bytes: without members, and with them.
     pub memory: (u64, u64),
@@ -89,7 +90,7 @@ pub async fn run(binary: &Path, plan: Plan) -> Report {
     Report { joined, fewer, more, cpu: (idle, beating), memory: (without, with) }
 }
 
-/// The processor time of all nodes, in percent of a core.
+/// The CPU time of all nodes, in percent of a core.
 async fn busy(cluster: &Cluster) -> f64 {
     let used = || (0..NODES).map(|node| cluster.cpu(node)).sum::<Duration>();
     let (before, from) = (used(), Instant::now());
@@ -168,4 +169,21 @@ impl Shares {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
+}
+
+pub fn print(report: &Report) {
+    let mut rows = table(&["", "seen"]);
+    for (what, took) in [
+        ("all members have their share after", report.joined),
+        ("after a tenth has left", report.fewer),
+        ("after a tenth has joined", report.more),
+    ] {
+        rows.add_row([what.to_string(), format!("{:.1} s", took.as_secs_f64())]);
+    }
+    let ((idle, beating), (without, with)) = (report.cpu, report.memory);
+    rows.add_row(["all nodes' CPU time, without members".into(), format!("{idle:.1} % of a core")]);
+    rows.add_row(["with their heartbeats".into(), format!("{beating:.1} % of a core")]);
+    let mib = |bytes: u64| format!("{:.0} MiB", bytes as f64 / 1_048_576.0);
+    rows.add_row(["memory of a node, without and with members".into(), format!("{}, {}", mib(without), mib(with))]);
+    println!("{rows}");
 }

@@ -1,0 +1,97 @@
+//! Benchmarks of three real nodes. docs/performance.md has their results.
+
+// This program runs outside the nodes, on the machine's own clock and files.
+#![allow(clippy::disallowed_methods)]
+
+mod apis;
+mod consumer_groups;
+mod shards;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use comfy_table::{Table, presets};
+
+/// Starts three nodes on this machine, and measures them
+#[derive(Parser)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    /// The program that runs the nodes [default: the braid next to this program]
+    #[arg(long, global = true)]
+    braid: Option<PathBuf>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Compare PutRecords by gRPC and by the Kinesis API, in JSON and in CBOR
+    #[command(alias = "faces")]
+    Apis {
+        /// Rounds for each API
+        #[arg(long, default_value_t = 5)]
+        rounds: usize,
+        /// Seconds that each round counts
+        #[arg(long, default_value_t = 8)]
+        seconds: u64,
+    },
+    /// Measure consumer groups with very many shards and members: until all have their share, and the cost of heartbeats
+    #[command(alias = "groups")]
+    ConsumerGroups {
+        /// Number of shards
+        #[arg(long, default_value_t = 10_000)]
+        shards: u32,
+        /// Number of consumer groups
+        #[arg(long, default_value_t = 3)]
+        groups: usize,
+        /// Members of each consumer group
+        #[arg(long, default_value_t = 100)]
+        members: usize,
+    },
+    /// Compare a stream of very many shards with a stream of ten
+    #[command(alias = "many")]
+    Shards {
+        /// Number of shards
+        #[arg(long, default_value_t = 10_000)]
+        shards: u32,
+        /// Rounds of writes to each stream
+        #[arg(long, default_value_t = 3)]
+        rounds: usize,
+        /// Seconds that each round counts
+        #[arg(long, default_value_t = 10)]
+        seconds: u64,
+    },
+}
+
+#[tokio::main]
+async fn main() -> ExitCode {
+    let cli = Cli::parse();
+    let sibling = || std::env::current_exe().ok().map(|path| path.with_file_name("braid"));
+    let Some(binary) = cli.braid.or_else(sibling).filter(|path| path.is_file()) else {
+        eprintln!("no program braid beside this one: cargo build --release --bin braid, or --braid PATH");
+        return ExitCode::FAILURE;
+    };
+    match cli.command {
+        Command::Apis { rounds, seconds } => {
+            apis::print(&apis::run(&binary, rounds, Duration::from_secs(seconds)).await)
+        }
+        Command::ConsumerGroups { shards, groups, members } => {
+            let plan = consumer_groups::Plan { shards, groups, members };
+            consumer_groups::print(&consumer_groups::run(&binary, plan).await);
+        }
+        Command::Shards { shards, rounds, seconds } => {
+            let report = shards::run(&binary, shards, rounds, Duration::from_secs(seconds)).await;
+            if !shards::print(shards, &report) {
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    ExitCode::SUCCESS
+}
+
+fn table(header: &[&str]) -> Table {
+    let mut table = Table::new();
+    table.load_style(presets::ASCII_MARKDOWN).set_header(header);
+    table
+}
