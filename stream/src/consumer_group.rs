@@ -12,21 +12,24 @@
 
 mod commits;
 mod incarnations;
+mod refused;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Deref;
 
 use braid_probe::{Bug, Mark, planted, reachable};
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::ids::{ShardId, StreamId};
+use crate::ids::StreamId;
 use crate::level::Level;
-use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX, GROUP_METADATA_BYTES_MAX};
+use crate::limits::{CONSUMER_GROUPS_MAX, GROUP_LEASES_MAX};
 use crate::name::{ConsumerName, MemberName};
 use crate::sequence::SequenceNumber;
 pub use commits::{Commit, Commits};
 pub use incarnations::{Incarnations, Join};
+pub use refused::ConsumerGroupRefused;
 
 /// Where a consumer group begins to read.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -160,76 +163,6 @@ pub struct Given {
     pub epoch: u64,
     pub to: MemberName,
 }
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum ConsumerGroupRefused {
-    NoSuchGroup {
-        name: ConsumerName,
-    },
-    TooMany {
-        most: usize,
-    },
-    /// The group has finished the shard, and has perhaps begun with those that continue it.
-    Finished {
-        shard: u32,
-    },
-    /// A newer process has joined under the member's name.
-    Fenced {
-        group: ConsumerName,
-        member: MemberName,
-    },
-    TooManyMembers {
-        most: usize,
-    },
-    /// The member does not hold the shard under the commit's epoch.
-    LeaseLost {
-        shard: u32,
-    },
-    /// The shard has a later commit or position.
-    StaleCommit {
-        shard: u32,
-    },
-    /// The commit would raise the metadata to these totals.
-    TooMuchMetadata {
-        group_bytes: usize,
-        cluster_bytes: usize,
-    },
-}
-
-impl fmt::Display for ConsumerGroupRefused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConsumerGroupRefused::NoSuchGroup { name } => write!(f, "the stream has no consumer group {name}"),
-            ConsumerGroupRefused::TooMany { most } => {
-                write!(f, "the cluster has {most} consumer groups already: delete some")
-            }
-            ConsumerGroupRefused::Fenced { group, member } => write!(
-                f,
-                "member {member} is fenced: a newer process has joined consumer group {group} under the same name; give \
-                 each process its own member name"
-            ),
-            ConsumerGroupRefused::TooManyMembers { most } => write!(f, "the consumer group has {most} members already"),
-            ConsumerGroupRefused::LeaseLost { shard } => write!(f, "the lease of {} is lost", ShardId::name_of(*shard)),
-            ConsumerGroupRefused::StaleCommit { shard } => {
-                write!(f, "{} already has a later commit or position", ShardId::name_of(*shard))
-            }
-            ConsumerGroupRefused::TooMuchMetadata { group_bytes, cluster_bytes } => write!(
-                f,
-                "too much commit metadata: the consumer group would have {group_bytes} of {GROUP_METADATA_BYTES_MAX} \
-                 bytes, and the cluster {cluster_bytes} of {CLUSTER_METADATA_BYTES_MAX}"
-            ),
-            ConsumerGroupRefused::Finished { shard } => {
-                let name = ShardId::name_of(*shard);
-                write!(
-                    f,
-                    "the group has finished {name}, and goes on with the shards after it: let it begin anew at a time"
-                )
-            }
-        }
-    }
-}
-
-impl std::error::Error for ConsumerGroupRefused {}
 
 impl ConsumerGroups {
     pub fn get(&self, stream: StreamId, name: &ConsumerName) -> Option<&ConsumerGroup> {
@@ -565,160 +498,5 @@ impl ConsumerGroup {
         let began_later = matches!((self.start, facts.closed_ms), (Start::At(ms), Some(closed_ms)) if closed_ms < ms);
         let is_taken_for_it = planted(Bug::ClosedIsFinished) && facts.closed_ms.is_some();
         lease.is_some_and(|lease| lease.place == Place::End) || began_later || is_taken_for_it
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use proptest::collection::vec;
-    use proptest::prelude::*;
-
-    use super::*;
-    use crate::ids::Offset;
-
-    fn member(name: &str) -> MemberName {
-        MemberName::parse(name).unwrap()
-    }
-
-    fn members(names: &[&str]) -> BTreeSet<MemberName> {
-        names.iter().map(|name| member(name)).collect()
-    }
-
-    fn after(shard: u32, offset: u64) -> Place {
-        Place::After(SequenceNumber { created_s: 1, shard_index: shard, offset: Offset(offset), arrival_s: 1 })
-    }
-
-    struct Script {
-        groups: ConsumerGroups,
-        shards: BTreeMap<u32, ShardFacts>,
-    }
-
-    const STREAM: StreamId = StreamId(1);
-
-    impl Script {
-        fn new(shards: u32) -> Script {
-            let open = |shard| (shard, ShardFacts { parents: vec![], closed_ms: None });
-            let mut script = Script { groups: ConsumerGroups::default(), shards: (0..shards).map(open).collect() };
-            script.change(Change::Create { at_ms: 1, start: Start::Horizon });
-            script
-        }
-
-        fn change(&mut self, change: Change) {
-            let name = ConsumerName::parse("g").unwrap();
-            self.groups.apply(&ConsumerGroupCommand { stream: STREAM, name, change }).unwrap();
-            assert_eq!(self.groups.check(), Vec::<String>::new());
-        }
-
-        fn group(&self) -> &ConsumerGroup {
-            self.groups.of(STREAM).next().unwrap().1
-        }
-
-        /// Carries out a plan. Returns what members are asked for.
-        fn plan(&mut self, alive: &BTreeSet<MemberName>, overdue: &BTreeSet<u32>) -> BTreeSet<u32> {
-            let Plan { given, forgotten, asked } = plan(self.group(), &self.shards, alive, overdue);
-            self.change(Change::Assign { given, forgotten });
-            asked
-        }
-
-        fn report(&mut self, name: &str, shard: u32, epoch: u64, place: Place) {
-            let progress = vec![Progress { shard, epoch, place }];
-            self.change(Change::Report { member: member(name), progress, released: vec![] });
-        }
-
-        fn release(&mut self, shards: &BTreeSet<u32>) {
-            for shard in shards {
-                let Lease { epoch, holder, .. } = self.group().leases[shard].clone();
-                let (member, released) = (holder.unwrap(), vec![(*shard, epoch)]);
-                self.change(Change::Report { member, progress: vec![], released });
-            }
-        }
-
-        fn counts(&self) -> Vec<usize> {
-            let mut counts: BTreeMap<&MemberName, usize> = BTreeMap::new();
-            for holder in self.group().leases.values().filter_map(|lease| lease.holder.as_ref()) {
-                *counts.entry(holder).or_default() += 1;
-            }
-            counts.into_values().collect()
-        }
-    }
-
-    #[test]
-    fn a_new_member_gets_its_share_and_nobody_elses_shards_move() {
-        let (mut script, none) = (Script::new(10), BTreeSet::new());
-        assert_eq!(script.plan(&members(&["a", "b"]), &none), none);
-        assert_eq!(script.counts(), [5, 5]);
-        let asked = script.plan(&members(&["a", "b", "c"]), &none);
-        assert_eq!(asked.len(), 3);
-        script.release(&asked);
-        assert_eq!(script.plan(&members(&["a", "b", "c"]), &none), none);
-        let counts = script.counts();
-        assert!(counts.iter().all(|count| [3, 4].contains(count)), "{counts:?}");
-        script.plan(&members(&["a", "c"]), &none);
-        assert_eq!(script.counts(), [5, 5], "the dead member's shards go to the others");
-    }
-
-    #[test]
-    fn a_member_that_lost_its_lease_moves_nothing() {
-        let mut script = Script::new(1);
-        script.plan(&members(&["a"]), &BTreeSet::new());
-        script.report("a", 0, 1, after(0, 7));
-        script.plan(&members(&["b"]), &BTreeSet::new());
-        script.report("a", 0, 1, after(0, 9));
-        assert_eq!(script.group().leases[&0].place, after(0, 7), "an old epoch");
-        script.report("b", 0, 2, after(0, 3));
-        assert_eq!(script.group().leases[&0].place, after(0, 7), "places don't go back");
-        script.report("b", 0, 2, after(0, 8));
-        assert_eq!(script.group().leases[&0].place, after(0, 8));
-        script.change(Change::Reset { start: Start::At(5) });
-        script.report("b", 0, 2, after(0, 9));
-        assert_eq!(script.group().leases[&0].place, Place::Start, "a reset ends all leases");
-    }
-
-    #[test]
-    fn a_merged_shard_waits_for_both_of_its_parents() {
-        let (mut script, all) = (Script::new(2), members(&["a"]));
-        for parent in 0..2 {
-            script.shards.get_mut(&parent).unwrap().closed_ms = Some(9);
-        }
-        script.shards.insert(2, ShardFacts { parents: vec![0, 1], closed_ms: None });
-        let held = |script: &Script| script.group().leases_of(&member("a")).map(|it| it.0).collect::<Vec<_>>();
-        script.plan(&all, &BTreeSet::new());
-        script.report("a", 0, 1, Place::End);
-        script.plan(&all, &BTreeSet::new());
-        assert_eq!(held(&script), [1]);
-        script.report("a", 1, 1, Place::End);
-        script.plan(&all, &BTreeSet::new());
-        assert_eq!(held(&script), [2]);
-        script.shards.remove(&0);
-        script.plan(&all, &BTreeSet::new());
-        assert!(!script.group().leases.contains_key(&0), "what the stream has forgotten is forgotten here");
-    }
-
-    proptest! {
-        /// Members come, go, and ignore what they are asked for. In the end, everything is spread evenly, and nothing moves.
-        #[test]
-        fn any_history_ends_evenly(
-            shards in 1..40u32,
-            steps in vec((vec(0..6u8, 1..6), any::<bool>()), 1..12),
-        ) {
-            let mut script = Script::new(shards);
-            let mut asked = BTreeSet::new();
-            for (alive, obeys) in steps {
-                let alive: BTreeSet<MemberName> = alive.iter().map(|nth| member(&format!("m{nth}"))).collect();
-                let overdue = if obeys { BTreeSet::new() } else { std::mem::take(&mut asked) };
-                if obeys {
-                    script.release(&std::mem::take(&mut asked));
-                }
-                asked = script.plan(&alive, &overdue);
-                for _ in 0..2 {
-                    script.release(&std::mem::take(&mut asked));
-                    asked = script.plan(&alive, &BTreeSet::new());
-                }
-                prop_assert!(asked.is_empty(), "nothing more to move");
-                let counts = script.counts();
-                prop_assert_eq!(counts.iter().sum::<usize>(), shards as usize);
-                prop_assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{:?}", counts);
-            }
-        }
     }
 }

@@ -16,14 +16,12 @@
 
 mod commits;
 mod fencing;
+mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use braid_env::time::Instant;
-use braid_log::Term;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
 use braid_stream::catalog::Stream;
@@ -33,7 +31,7 @@ use braid_stream::consumer_group::{
 };
 use braid_stream::group::Applied;
 use braid_stream::ids::{GroupId, Offset, ShardId, StreamId};
-use braid_stream::name::{ConsumerName, MemberName, StreamName};
+use braid_stream::name::{ConsumerName, StreamName};
 use braid_stream::shard::ShardState;
 use bytes::Bytes;
 
@@ -48,6 +46,8 @@ use crate::peer::Links;
 use crate::remote::{ask_groups, tell_readers};
 use crate::replication::{CatalogHandle, GroupHandle, ProposeError};
 use fencing::Sender;
+pub use members::Members;
+use members::ToTell;
 
 const GROUP: GroupId = GroupId::PLACES;
 
@@ -58,183 +58,13 @@ const HAND_OVER: Duration = Duration::from_secs(30);
 const BEAT_MS: u64 = 2_000;
 const BEAT_BUSY_MS: u64 = 250;
 
-/// A member without records takes a quarter of its session, but at most this: a new leader must hear it within [`UNHEARD`].
+/// A member without records takes a quarter of its session, but at most this: a new leader must hear it within 15 s.
 const BEAT_IDLE_MS: u64 = 5_000;
-
-/// The members that this node has heard as the leader.
-#[derive(Default)]
-pub struct Members(Mutex<Heard>);
-
-#[derive(Default)]
-struct Heard {
-    /// The leader's term. A later one begins without members.
-    term: Option<Term>,
-    groups: BTreeMap<GroupName, OfGroup>,
-}
-
-#[derive(Default)]
-struct OfGroup {
-    sessions: BTreeMap<MemberName, Session>,
-    /// Shards that their holders should give back, and since when.
-    asked: BTreeMap<u32, Instant>,
-    /// Whether shards were on the move when somebody looked last.
-    moving: bool,
-    /// [`digest`] of what somebody looked at last, if there was nothing to do.
-    at_rest: Option<u64>,
-    told: Told,
-    /// Since when it has no members, or since the last full hour of that.
-    empty: Option<Instant>,
-}
-
-/// The places that the shards' replicas have been told.
-#[derive(Default)]
-struct Told {
-    /// When they were told all of them.
-    all: Option<Instant>,
-    /// Each with the time since when it has been the same.
-    places: BTreeMap<u32, (ReaderAt, Instant)>,
-}
-
-/// How far a group is in a shard, and how long nothing has moved there.
-type ToTell = (u32, ReaderAt, Duration);
 
 /// How often replicas are told all places, and not only the new ones: some may have missed what was said.
 pub(super) const TELL_ALL: Duration = Duration::from_secs(60);
 
-struct Session {
-    heard: Instant,
-    length: Duration,
-}
-
 const HOUR: Duration = Duration::from_secs(3_600);
-
-/// The session of a holder that this leader has not heard yet.
-const UNHEARD: Duration = Duration::from_secs(15);
-
-impl Members {
-    fn of(&self, term: Term) -> MutexGuard<'_, Heard> {
-        let mut heard = self.0.lock().expect("no panic while locked");
-        if heard.term != Some(term) {
-            *heard = Heard { term: Some(term), groups: BTreeMap::new() };
-        }
-        heard
-    }
-
-    /// Returns whether the group has a member more or less now.
-    fn hear(&self, term: Term, name: &GroupName, group: &ConsumerGroup, beat: &Heartbeat) -> bool {
-        let mut heard = self.of(term);
-        let it = heard.group(name, group);
-        it.empty = None;
-        let sessions = &mut it.sessions;
-        if beat.leaves {
-            sessions.remove(&beat.member).is_some()
-        } else {
-            let session = Session { heard: Instant::now(), length: Duration::from_millis(beat.session_ms) };
-            sessions.insert(beat.member.clone(), session).is_none()
-        }
-    }
-
-    /// The members that are alive.
-    fn alive(&self, term: Term, name: &GroupName, group: &ConsumerGroup) -> BTreeSet<MemberName> {
-        let mut heard = self.of(term);
-        let sessions = &mut heard.group(name, group).sessions;
-        sessions.retain(|_, session| session.heard.elapsed() < session.length || planted(Bug::DeadMembersHold));
-        sessions.keys().cloned().collect()
-    }
-
-    /// Whether the group has had no members for another hour.
-    fn has_idled(&self, term: Term, name: &GroupName, is_alive: bool, hour: Duration) -> bool {
-        let mut heard = self.of(term);
-        let Some(it) = heard.groups.get_mut(name) else { return false };
-        let since = it.empty.filter(|_| !is_alive);
-        let is_over = since.is_some_and(|since| since.elapsed() >= hour);
-        it.empty = since.filter(|_| !is_over).or_else(|| (!is_alive).then(Instant::now));
-        is_over
-    }
-
-    fn are_moving(&self, term: Term, name: &GroupName) -> bool {
-        self.of(term).groups.get(name).is_some_and(|it| it.moving)
-    }
-
-    /// Notes what holders are asked for. Returns the shards that they did not give back in time.
-    fn ask(&self, term: Term, name: &GroupName, asked: BTreeSet<u32>, moving: bool) {
-        let mut heard = self.of(term);
-        let Some(it) = heard.groups.get_mut(name) else { return };
-        it.moving = moving;
-        it.asked.retain(|shard, _| asked.contains(shard));
-        for shard in asked {
-            it.asked.entry(shard).or_insert_with(Instant::now);
-        }
-    }
-
-    /// Notes what there was to look at when nothing had to be done.
-    fn rest(&self, term: Term, name: &GroupName, digest: u64) {
-        if let Some(it) = self.of(term).groups.get_mut(name) {
-            it.at_rest = Some(digest);
-        }
-    }
-
-    fn are_at_rest(&self, term: Term, name: &GroupName, digest: u64) -> bool {
-        self.of(term).groups.get(name).is_some_and(|it| it.at_rest == Some(digest))
-    }
-
-    /// Leaves out the places that have been told.
-    fn news(&self, term: Term, name: &GroupName, places: Vec<(u32, ReaderAt)>) -> Vec<ToTell> {
-        let mut heard = self.of(term);
-        let Some(OfGroup { told, sessions, .. }) = heard.groups.get_mut(name) else { return Vec::new() };
-        let (now, is_alive) = (Instant::now(), !sessions.is_empty());
-        let tells_all = told.all.is_none_or(|at| at.elapsed() >= TELL_ALL);
-        if tells_all {
-            told.all = Some(now);
-        }
-        let mut news = Vec::new();
-        let mut now_told = BTreeMap::new();
-        for (shard, at) in places {
-            let known = told.places.get(&shard).filter(|it| it.0 == at).map(|it| it.1);
-            let silent = known.filter(|_| !is_alive).map_or(Duration::ZERO, |since| since.elapsed());
-            if tells_all || known.is_none() {
-                news.push((shard, at, silent));
-            }
-            now_told.insert(shard, (at, known.unwrap_or(now)));
-        }
-        told.places = now_told;
-        news
-    }
-
-    /// Forgets the groups that were deleted. Returns the shards whose leaders still have to hear that.
-    fn take_gone(&self, term: Term, known: &BTreeSet<GroupName>) -> Vec<(GroupName, Vec<ToTell>)> {
-        let mut heard = self.of(term);
-        let gone: Vec<GroupName> = heard.groups.keys().filter(|name| !known.contains(name)).cloned().collect();
-        let told =
-            |it: OfGroup| it.told.places.into_keys().map(|shard| (shard, ReaderAt::Gone, Duration::ZERO)).collect();
-        gone.into_iter().filter_map(|name| heard.groups.remove(&name).map(|it| (name, told(it)))).collect()
-    }
-
-    fn asked(&self, term: Term, name: &GroupName, longer_than: Duration) -> BTreeSet<u32> {
-        let heard = self.of(term);
-        let asked = heard.groups.get(name).into_iter().flat_map(|it| &it.asked);
-        asked.filter(|(_, since)| since.elapsed() >= longer_than).map(|(shard, _)| *shard).collect()
-    }
-
-    /// Forgets the members of groups that were deleted.
-    fn retain(&self, known: impl Fn(&GroupName) -> bool) {
-        for (name, it) in &mut self.0.lock().expect("no panic while locked").groups {
-            if !known(name) {
-                *it = OfGroup { told: std::mem::take(&mut it.told), ..OfGroup::default() };
-            }
-        }
-    }
-}
-
-impl Heard {
-    /// What is known about a group. Holders of shards that were not heard yet count as alive for [`UNHEARD`].
-    fn group(&mut self, name: &GroupName, group: &ConsumerGroup) -> &mut OfGroup {
-        self.groups.entry(name.clone()).or_insert_with(|| {
-            let session = |holder: &MemberName| (holder.clone(), Session { heard: Instant::now(), length: UNHEARD });
-            OfGroup { sessions: group.holders().map(session).collect(), ..OfGroup::default() }
-        })
-    }
-}
 
 impl Service {
     /// Asks the leader of the consumer groups, or changes one of them. Only [`GroupCall::Describe`] needs no name.
@@ -652,7 +482,9 @@ fn facts(stream: &Stream) -> BTreeMap<u32, ShardFacts> {
 
 #[cfg(test)]
 mod tests {
+    use braid_log::Term;
     use braid_stream::consumer_group::Lease;
+    use braid_stream::name::MemberName;
     use braid_stream::sequence::SequenceNumber;
 
     use super::*;
