@@ -11,6 +11,7 @@
 //! nothing; `checkers` does.
 
 mod digest;
+mod lease;
 mod shard;
 mod sorted;
 pub mod story;
@@ -21,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub use braid_proto::v1::ErrorReason as Reason;
 pub use braid_stream::{HashKey, HashRange, IteratorKind, SequenceNumber};
+pub use lease::{CommitId, LeaseEvent};
 
 pub use crate::payload::{Corrupt, Payload};
 pub use shard::{Ack, ShardKey, ShardView};
@@ -479,6 +481,8 @@ pub enum Note {
     /// A second process has joined under the name of a live member. `older` and `newer` are their incarnations. `older_served`:
     /// the older one still returned records a whole session later.
     MemberReplaced { stream: Arc<str>, member: String, older: u64, newer: u64, older_served: bool },
+    /// A step of the holder of a shard's lease.
+    Lease { stream: Arc<str>, shard: u32, event: LeaseEvent },
     /// The newest process of a member name was told that it is fenced.
     NewestFenced { stream: Arc<str>, client: ClientId },
     /// A remark for the story.

@@ -13,6 +13,7 @@ pub mod answers;
 mod backups;
 mod begin;
 pub mod behind;
+mod commits;
 pub mod durable;
 mod fencing;
 pub mod final_reads;
@@ -209,6 +210,7 @@ pub const ALL: &[Checker] = &[
     numbered::CHECKER,
     shared::CHECKER,
     fencing::CHECKER,
+    commits::CHECKER,
     only::CHECKER,
 ];
 

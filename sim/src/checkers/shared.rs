@@ -14,7 +14,7 @@ pub const CHECKER: Checker = Checker {
 };
 
 /// With a shorter retention, records may be gone before a member reads them.
-const RETENTION_MS: u64 = 3_600_000;
+pub(super) const RETENTION_MS: u64 = 3_600_000;
 
 /// What a group has processed, by stream and shard: the ends of the ranges by their starts.
 #[derive(Default)]

@@ -215,6 +215,7 @@ impl fmt::Display for Note {
             Note::MemberReplaced { stream, member, older, newer, .. } => {
                 write!(f, "incarnation {newer} of member {member} has replaced {older} in {stream}")
             }
+            Note::Lease { stream, shard, event } => write!(f, "lease of {stream}/{shard}: {event:?}"),
             Note::NewestFenced { stream, client } => write!(f, "{client} is fenced in {stream}"),
             Note::LockedOut { stream, value } => write!(f, "value {value} comes too late for {stream}"),
             Note::NumberTaken { stream, value } => write!(f, "the number of value {value} is taken in {stream}"),

@@ -10,6 +10,7 @@
 
 mod admin;
 mod backups;
+mod committer;
 mod consumer;
 mod dice;
 mod final_read;
@@ -124,9 +125,10 @@ pub async fn run(
     for (it, machine) in spec.members.iter().zip(elsewhere) {
         let _there = machine.enter();
         let actor = Actor::new(&scene, &it.client, 0);
-        tasks.push(match it.transforms {
-            true => task::spawn(transformer::work(actor, it.clone())),
-            false => task::spawn(member::work(actor, it.clone())),
+        tasks.push(match it.role {
+            MemberRole::Committer => task::spawn(committer::work(actor, it.clone())),
+            MemberRole::Transformer => task::spawn(transformer::work(actor, it.clone())),
+            MemberRole::Consumer => task::spawn(member::work(actor, it.clone())),
         });
     }
     for it in &spec.pollers {

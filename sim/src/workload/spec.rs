@@ -160,9 +160,19 @@ pub struct MemberSpec {
     pub poll_max: u32,
     /// The member leaves, or dies, after at most this time, and comes back.
     pub keep_ms: u64,
-    /// Whether it transforms its stream into another one, and does nothing else.
     #[serde(default)]
-    pub transforms: bool,
+    pub role: MemberRole,
+}
+
+/// What a member does. Each role has its own consumer group.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub enum MemberRole {
+    #[default]
+    Consumer,
+    /// Transforms its stream into another one.
+    Transformer,
+    /// Holds leases, and commits with metadata.
+    Committer,
 }
 
 /// Keeps a stream of its own for one producer after the other.
@@ -433,7 +443,18 @@ impl WorkloadSpec {
             let (session_ms, stream) = (5_000, dice.between(0, 11) as u32);
             for _ in 0..dice.between(1, 3) {
                 let it = draw_client(&mut dice, self.next_id());
-                self.members.push(MemberSpec { transforms: true, ..draw_member(&mut dice, it, stream, session_ms) });
+                self.members.push(MemberSpec {
+                    role: MemberRole::Transformer,
+                    ..draw_member(&mut dice, it, stream, session_ms)
+                });
+            }
+        }
+        if dice.percent(15) {
+            let stream = dice.between(0, 11) as u32;
+            for _ in 0..dice.between(1, 3) {
+                let client = draw_client(&mut dice, self.next_id());
+                self.members
+                    .push(MemberSpec { role: MemberRole::Committer, ..draw_member(&mut dice, client, stream, 5_000) });
             }
         }
     }
@@ -541,7 +562,7 @@ fn draw_importer(dice: &mut Dice, client: ClientSpec) -> ImporterSpec {
 fn draw_member(dice: &mut Dice, client: ClientSpec, stream: u32, session_ms: u64) -> MemberSpec {
     let client = ClientSpec { stream, deadline_ms: client.deadline_ms.max(1_000), ..client };
     let (poll_max, keep_ms) = (*dice.one_of(&[3, 100, 10_000]), dice.between(2_000, 60_000));
-    MemberSpec { client, session_ms, poll_max, keep_ms, transforms: false }
+    MemberSpec { client, session_ms, poll_max, keep_ms, role: MemberRole::Consumer }
 }
 
 /// A load above the limit of one shard, by records or by bytes, for as long as the simulation's cost allows.
