@@ -17,6 +17,7 @@ mod groups;
 mod healing;
 mod health;
 mod lease_tables;
+mod leases;
 mod memory;
 mod moves;
 mod producers;

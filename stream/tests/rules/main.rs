@@ -4,6 +4,7 @@
 mod autoscale;
 mod batch;
 mod command;
+mod commits;
 mod hash;
 mod iterator;
 mod listing;
