@@ -5,7 +5,6 @@
 //! under way, because the new cluster repeats these steps. It may not contain groups that know of a change that the
 //! catalog does not. [`Cut::take`] finds such a moment without stopping anybody.
 
-use std::path::Path;
 use std::time::Duration;
 
 use braid_client::{CatalogCopy, Client, GroupId, LogPosition};
@@ -18,7 +17,7 @@ use futures_util::future::try_join_all;
 use crate::BackupError;
 use crate::store::{Backup, GroupCopy, LogPart, Place, Start, Store, Writer, name_of};
 
-/// A log is copied to files of about this size, in bytes. Retention frees whole files.
+/// A log is copied to files of about this size, in bytes, each collected in memory. Retention frees whole files.
 const FILE_BYTES: u64 = 64 << 20;
 
 /// How long to look for a moment at which the catalog does not change.
@@ -33,20 +32,17 @@ pub struct Created {
     pub copied_bytes: u64,
 }
 
-/// Copies the cluster's streams to the directory `dir`. Then deletes all backups there but the newest `keep`, if given.
+/// Copies the cluster's streams to `store`. Then deletes all backups there but the newest `keep`, if given.
 /// `progress` is told of each group that is copied: its number in the order, how many there are, and the bytes copied
 /// so far.
 pub async fn create(
     client: &Client,
-    dir: &Path,
+    store: Store,
     keep: Option<usize>,
     mut progress: impl FnMut(usize, usize, u64),
 ) -> Result<Created, BackupError> {
-    let writer = Store::at(dir).write().await?;
-    let last = match writer.store().names().await?.is_empty() {
-        true => None,
-        false => Some(writer.store().open(None).await?),
-    };
+    let writer = store.write().await?;
+    let last = writer.last().await?;
     // A clock that was set back must not hide the last backup.
     let taken_ms = last.as_ref().map_or(0, |last| last.taken_ms + 1).max(time::wall_ms());
     let name = name_of(taken_ms);
@@ -54,7 +50,7 @@ pub async fn create(
     if let Some(last) = last.as_ref().filter(|it| it.cluster != cut.catalog.cluster_id) {
         return Err(BackupError::Refused(format!(
             "{} has backups of cluster {}, and this is cluster {}: use another directory",
-            dir.display(),
+            writer.store().root().display(),
             last.cluster,
             cut.catalog.cluster_id
         )));
@@ -69,10 +65,10 @@ pub async fn create(
         copied_bytes += copy.copied_bytes;
     }
     copied_bytes += cut.catalog.state.len() as u64;
-    let catalog = writer.whole(format!("{name}-catalog"), cut.catalog.state).await?;
+    let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;
     let backup = writer.complete(Backup::new(cut.catalog.cluster_id, taken_ms, catalog, groups)).await?;
     if let Some(keep) = keep {
-        writer.keep(keep).await?;
+        writer.keep(&backup, keep).await?;
     }
     Ok(Created { backup, copied_bytes })
 }
@@ -153,25 +149,25 @@ impl Copy<'_> {
         let Some(last) = read.trimmed.filter(|it| it.index <= self.end.index) else { return Err(self.too_slow()) };
         self.copied_bytes += read.state.len() as u64;
         let name = format!("{}-group-{}-{:012}.state", self.backup, self.group, last.index);
-        Ok(Start { last: place(last), state: self.writer.whole(name, read.state).await? })
+        Ok(Start { last: place(last), state: self.writer.whole(name, vec![read.state]).await? })
     }
 
     /// Copies what follows the copy's end.
     async fn entries(&mut self, copy: &mut GroupCopy) -> Result<(), BackupError> {
         let mut next = copy.last().map_or(0, |last| last.index + 1);
         while next <= self.end.index {
-            let mut file = self.writer.begin(format!("{}-group-{}-{next:012}.log", self.backup, self.group)).await?;
-            let mut last = None;
-            while next <= self.end.index && file.len() < FILE_BYTES {
+            let name = format!("{}-group-{}-{next:012}.log", self.backup, self.group);
+            let (mut content, mut last, full_at) = (Vec::new(), None, self.copied_bytes + FILE_BYTES);
+            while next <= self.end.index && self.copied_bytes < full_at {
                 let entries = self.client.read_log(self.group, next..self.end.index + 1, false).await?.entries;
                 let end = checked(entries.clone(), next).map_err(BackupError::Refused)?;
                 let Some(end) = end else { return Err(self.too_slow()) };
                 self.copied_bytes += entries.len() as u64;
-                file.add(entries).await?;
+                content.push(entries);
                 (next, last) = (end.index + 1, Some(end));
             }
             let last = last.expect("at least one answer");
-            copy.logs.push(LogPart { last, entries: file.end().await? });
+            copy.logs.push(LogPart { last, entries: self.writer.whole(name, content).await? });
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Backups: copies a cluster's streams to files, checks the copy, and makes a new cluster from it.
 //!
 //! ```text
-//!  cluster ─▶ create ─▶ store: a directory of files ─▶ verify
+//!  cluster ─▶ create ─▶ store: directory or bucket ──▶ verify
 //!                                                  └─▶ restore ─▶ data directories of new nodes
 //! ```
 //! A backup has the catalog's state and each group's log up to one point. Invariant: no stream or shard changed between
@@ -15,6 +15,7 @@
 
 mod create;
 mod restore;
+mod storage;
 mod store;
 mod verify;
 
@@ -25,6 +26,7 @@ use braid_node::restore::RestoreError;
 
 pub use create::{Created, create};
 pub use restore::{Restored, restore};
+pub use storage::Storage;
 pub use store::{Backup, Store};
 pub use verify::{Contents, ShardCopy, verify};
 

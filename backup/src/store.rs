@@ -1,7 +1,7 @@
-//! A directory with backups.
+//! A directory or a bucket with backups.
 //!
 //! ```text
-//!  LOCK                    lets one process write at a time
+//!  LOCK                    lets one process write at a time; only in a directory
 //!  BACKUP.json             one per backup: which files belong to it, with their lengths and checksums
 //!  files/BACKUP-…          copied for this backup:
 //!    …-catalog                       the catalog's state
@@ -11,26 +11,31 @@
 //! BACKUP is the backup's name, such as `2026-12-19T004512.345Z`. Later backups use the files of earlier ones: what was
 //! copied once is never copied again. Invariant: a backup's list is written after all its files are durable, a file
 //! never changes after that, and it is deleted only when no list names it.
+//!
+//! A bucket has no lock, so concurrency control is optimistic: a writer fails if another list has appeared since it
+//! began, because the other writer may be deleting files that it needs.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fmt, io};
 
-use braid_env::disk::{self, DirLock, File, Open};
+use braid_env::disk::DirLock;
 use braid_log::{Entry, LogId, LogIndex, Term};
 use braid_stream::Catalog;
 use braid_stream::group::Group;
 use bytes::Bytes;
-use chrono::DateTime;
+use chrono::{DateTime, NaiveDateTime};
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::BackupError;
+use crate::storage::{Directory, Storage};
 
 const FORMAT: u32 = 1;
-const FILES: &str = "files";
+pub const FILES: &str = "files";
 const LIST: &str = ".json";
+const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
 
 /// A backup: what belongs to it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -129,26 +134,37 @@ struct Sealed {
     backup: Backup,
 }
 
-/// A directory with backups.
+/// A directory or a bucket with backups.
 pub struct Store {
-    dir: PathBuf,
+    storage: Box<dyn Storage>,
 }
 
 /// The right to write to a store.
 pub struct Writer {
     store: Store,
-    _lock: DirLock,
+    /// The names of the backups that existed at the start, oldest first.
+    earlier: Vec<String>,
+    _lock: Option<DirLock>,
 }
 
 impl Store {
     /// The store in `dir`. Nothing is read yet.
     pub fn at(dir: &Path) -> Store {
-        Store { dir: dir.to_owned() }
+        Store::new(Directory(dir.to_owned()))
+    }
+
+    pub fn new(storage: impl Storage + 'static) -> Store {
+        Store { storage: Box::new(storage) }
+    }
+
+    /// The directory or the URL.
+    pub fn root(&self) -> &Path {
+        self.storage.root()
     }
 
     /// The names of all backups, oldest first.
     pub async fn names(&self) -> Result<Vec<String>, BackupError> {
-        let mut names = disk::list_dir(&self.dir).await.map_err(in_file(&self.dir))?;
+        let mut names = self.storage.list("").await.map_err(in_file(self.root()))?;
         names.retain_mut(|name| match name.strip_suffix(LIST) {
             Some(stem) => {
                 *name = stem.to_owned();
@@ -170,10 +186,11 @@ impl Store {
         let Some(found) = found else {
             let which = name.map_or("no backup".into(), |name| format!("no backup {name}"));
             let there = if names.is_empty() { String::new() } else { format!("; there are: {}", names.join(", ")) };
-            return Err(BackupError::Refused(format!("{} has {which}{there}", self.dir.display())));
+            return Err(BackupError::Refused(format!("{} has {which}{there}", self.root().display())));
         };
-        let path = self.dir.join(format!("{found}{LIST}"));
-        let bytes = disk::read_file(&path).await.map_err(in_file(&path))?;
+        let file = format!("{found}{LIST}");
+        let path = self.root().join(&file);
+        let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
         let damaged = |why: String| BackupError::Damaged { path: path.clone(), why };
         let sealed: Sealed = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
         if sealed.backup.format != FORMAT {
@@ -189,8 +206,9 @@ impl Store {
 
     /// Reads a whole file of a backup, and checks it.
     pub async fn read(&self, part: &Part) -> Result<Bytes, BackupError> {
-        let path = self.dir.join(FILES).join(&part.name);
-        let bytes = disk::read_file(&path).await.map_err(in_file(&path))?;
+        let file = format!("{FILES}/{}", part.name);
+        let path = self.root().join(&file);
+        let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
         if bytes.len() as u64 != part.bytes {
             let why = format!("it has {} bytes instead of {}", bytes.len(), part.bytes);
             return Err(BackupError::Damaged { path, why });
@@ -229,33 +247,13 @@ impl Store {
     }
 
     fn malformed(&self, part: &Part, why: &dyn fmt::Display) -> BackupError {
-        BackupError::Damaged { path: self.dir.join(FILES).join(&part.name), why: why.to_string() }
+        BackupError::Damaged { path: self.root().join(FILES).join(&part.name), why: why.to_string() }
     }
 
-    /// Locks the store for writing, and creates its directory if there is none.
-    ///
-    /// # Errors
-    /// The directory that should contain it does not exist. If its disk is not mounted, the backup would fill another one.
+    /// Prepares the store for one new backup.
     pub async fn write(self) -> Result<Writer, BackupError> {
-        let parent = self.dir.parent().filter(|it| !it.as_os_str().is_empty());
-        if let Some(parent) = parent
-            && !disk::exists(parent).await.map_err(in_file(parent))?
-        {
-            let parent = parent.display();
-            let why = format!("there is no directory {parent}: mount its disk, or make it: mkdir -p {parent}");
-            return Err(BackupError::Refused(why));
-        }
-        let files = self.dir.join(FILES);
-        disk::create_dir_all(&files).await.map_err(in_file(&files))?;
-        let path = self.dir.join("LOCK");
-        match disk::lock_exclusive(&path).await {
-            Ok(lock) => Ok(Writer { store: self, _lock: lock }),
-            Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                let why = format!("another process is writing a backup to {}", self.dir.display());
-                Err(BackupError::Refused(why))
-            }
-            Err(error) => Err(BackupError::Io { path, error }),
-        }
+        let lock = self.storage.lock().await?;
+        Ok(Writer { earlier: self.names().await?, store: self, _lock: lock })
     }
 }
 
@@ -264,90 +262,88 @@ impl Writer {
         &self.store
     }
 
-    /// Writes a whole file; durable on return.
-    pub async fn whole(&self, name: String, bytes: Bytes) -> Result<Part, BackupError> {
-        let mut part = self.begin(name).await?;
-        part.add(bytes).await?;
-        part.end().await
+    /// The backup that the new one continues.
+    pub async fn last(&self) -> Result<Option<Backup>, BackupError> {
+        let Some(name) = self.earlier.last() else { return Ok(None) };
+        self.store.open(Some(name)).await.map(Some)
     }
 
-    /// Begins a file.
-    pub async fn begin(&self, name: String) -> Result<PartWriter, BackupError> {
-        let path = self.store.dir.join(FILES).join(&name);
-        let file = File::open(&path, Open::CreateNew).await.map_err(in_file(&path))?;
-        Ok(PartWriter { path, name, file, bytes: 0, hasher: Sha256::new() })
+    /// Writes a whole file; its content is durable on return.
+    pub async fn whole(&self, name: String, content: Vec<Bytes>) -> Result<Part, BackupError> {
+        let bytes = content.iter().map(|piece| piece.len() as u64).sum();
+        let sha256 = HEXLOWER.encode(&content.iter().fold(Sha256::new(), Sha256::chain_update).finalize());
+        let file = format!("{FILES}/{name}");
+        self.store.storage.create(&file, content).await.map_err(self.failed(&file))?;
+        Ok(Part { name, bytes, sha256 })
     }
 
     /// Completes a backup: all its files are durable, and its list is written last.
     pub async fn complete(&self, backup: Backup) -> Result<Backup, BackupError> {
-        let files = self.store.dir.join(FILES);
-        disk::fsync_dir(&files).await.map_err(in_file(&files))?;
-        let path = self.store.dir.join(format!("{}{LIST}", backup.name()));
+        let (storage, name) = (&self.store.storage, backup.name());
+        storage.sync(FILES).await.map_err(self.failed(FILES))?;
+        let files = BTreeSet::from_iter(storage.list(FILES).await.map_err(self.failed(FILES))?);
+        self.check_not_overtaken(&name).await?;
+        // A bucket's lifecycle rule may have deleted a file of an earlier backup.
+        if let Some(missing) = backup.parts().find(|part| !files.contains(&part.name)) {
+            return Err(self.store.malformed(missing, &"it is missing, and the new backup needs it"));
+        }
+        let list = format!("{name}{LIST}");
         let sealed = Sealed { sha256: sha256(&listed(&backup)), backup };
         let bytes = serde_json::to_vec_pretty(&sealed).expect("encoding into memory cannot fail");
-        disk::write_file_durably(&path, bytes.into()).await.map_err(in_file(&path))?;
+        storage.create_atomically(&list, bytes.into()).await.map_err(self.failed(&list))?;
+        // Of two writers that passed the first check together, at least one sees the other now.
+        if let Err(error) = self.check_not_overtaken(&name).await {
+            self.remove(&list).await?;
+            return Err(error);
+        }
         Ok(sealed.backup)
     }
 
-    /// Deletes all backups but the newest `keep`, then all files that no backup names.
-    pub async fn keep(&self, keep: usize) -> Result<(), BackupError> {
+    async fn check_not_overtaken(&self, own: &str) -> Result<(), BackupError> {
         let names = self.store.names().await?;
-        let (old, kept) = names.split_at(names.len().saturating_sub(keep));
-        let mut used = BTreeSet::new();
+        let Some(other) = names.iter().find(|name| *name != own && self.earlier.binary_search(name).is_err()) else {
+            return Ok(());
+        };
+        let root = self.store.root().display();
+        Err(BackupError::Refused(format!("another process wrote the backup {other} to {root} meanwhile: try again")))
+    }
+
+    /// Deletes all backups but the newest `keep`, of which `completed` is one. Then deletes the files that no backup names.
+    pub async fn keep(&self, completed: &Backup, keep: usize) -> Result<(), BackupError> {
+        let (old, kept) = self.earlier.split_at(self.earlier.len().saturating_sub(keep.saturating_sub(1)));
+        let mut used: BTreeSet<_> = completed.parts().map(|part| part.name.clone()).collect();
         for name in kept {
             used.extend(self.store.open(Some(name)).await?.parts().map(|part| part.name.clone()));
         }
         for name in old {
-            let path = self.store.dir.join(format!("{name}{LIST}"));
-            disk::remove_file(&path).await.map_err(in_file(&path))?;
+            self.remove(&format!("{name}{LIST}")).await?;
         }
         // Without this, a power cut could bring a list back whose files are gone.
-        disk::fsync_dir(&self.store.dir).await.map_err(in_file(&self.store.dir))?;
-        let files = self.store.dir.join(FILES);
-        for name in disk::list_dir(&files).await.map_err(in_file(&files))? {
-            if !used.contains(&name) {
-                let path = files.join(name);
-                disk::remove_file(&path).await.map_err(in_file(&path))?;
+        self.store.storage.sync("").await.map_err(self.failed(""))?;
+        let newest = completed.name();
+        for name in self.store.storage.list(FILES).await.map_err(self.failed(FILES))? {
+            // A later name belongs to a backup that may be in progress.
+            let is_earlier = NaiveDateTime::parse_and_remainder(&name, NAME_FORMAT).is_ok() && name < newest;
+            if is_earlier && !used.contains(&name) {
+                self.remove(&format!("{FILES}/{name}")).await?;
             }
         }
         Ok(())
     }
-}
 
-/// A file that is being written.
-pub struct PartWriter {
-    path: PathBuf,
-    name: String,
-    file: File,
-    bytes: u64,
-    hasher: Sha256,
-}
-
-impl PartWriter {
-    pub async fn add(&mut self, bytes: Bytes) -> Result<(), BackupError> {
-        self.hasher.update(&bytes);
-        let (at, len) = (self.bytes, bytes.len() as u64);
-        self.file.write_at(at, vec![bytes]).await.map_err(in_file(&self.path))?;
-        self.bytes += len;
-        Ok(())
+    async fn remove(&self, file: &str) -> Result<(), BackupError> {
+        self.store.storage.remove(file).await.map_err(self.failed(file))
     }
 
-    /// The bytes written so far.
-    pub fn len(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Ends the file; its content is durable on return.
-    pub async fn end(self) -> Result<Part, BackupError> {
-        self.file.fsync().await.map_err(in_file(&self.path))?;
-        Ok(Part { name: self.name, bytes: self.bytes, sha256: HEXLOWER.encode(&self.hasher.finalize()) })
+    fn failed(&self, file: &str) -> impl Fn(io::Error) -> BackupError {
+        move |error| BackupError::Io { path: self.store.root().join(file), error }
     }
 }
 
 /// The name of a backup that was begun at this time, in milliseconds since the Unix epoch.
 pub fn name_of(taken_ms: u64) -> String {
     let time = i64::try_from(taken_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or_default();
-    time.format("%Y-%m-%dT%H%M%S%.3fZ").to_string()
+    time.format(NAME_FORMAT).to_string()
 }
 
 /// What a list's checksum is computed from: not the file's own bytes, which may be formatted anew.
@@ -360,6 +356,6 @@ fn sha256(bytes: &[u8]) -> String {
 }
 
 /// For `map_err`: names the file.
-fn in_file(path: &Path) -> impl Fn(io::Error) -> BackupError {
+pub fn in_file(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::Io { path: path.to_owned(), error }
 }

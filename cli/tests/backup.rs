@@ -4,6 +4,8 @@
 
 #[path = "backup/continuing.rs"]
 mod continuing;
+#[path = "backup/s3.rs"]
+mod s3;
 
 use std::path::Path;
 use std::process::Command;

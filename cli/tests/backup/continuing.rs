@@ -100,7 +100,7 @@ async fn put(client: &Client, texts: &[&'static str]) {
 }
 
 /// Reads to the tip.
-async fn read(client: &Client, stream: &str, from: Option<Checkpoint>) -> Result<(Vec<String>, Checkpoint), Error> {
+pub async fn read(client: &Client, stream: &str, from: Option<Checkpoint>) -> Result<(Vec<String>, Checkpoint), Error> {
     let mut options = ConsumerOptions::default().until_tip(true);
     options.resume = from;
     let (mut consumer, mut texts) = (client.consumer(stream, options).await?, Vec::new());

@@ -39,7 +39,8 @@ async fn one(
     client: &Client,
     until: Instant,
 ) -> Result<Option<BTreeMap<ShardKey, u64>>, BackupError> {
-    let Ok(made) = time::timeout_at(until, create(client, Path::new(DIR), Some(2), |_, _, _| ())).await else {
+    let Ok(made) = time::timeout_at(until, create(client, Store::at(Path::new(DIR)), Some(2), |_, _, _| ())).await
+    else {
         return Ok(None);
     };
     match made {

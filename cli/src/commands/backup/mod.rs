@@ -2,6 +2,9 @@
 //!
 //! `braid_backup` does the work. This file has the arguments, and says what to do next.
 
+mod location;
+mod s3;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,33 +21,35 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line, print_table, progress, table, waiting};
 use crate::units::size::bytes_text;
 use crate::units::time::{duration_text, utc};
+use location::Location;
 
-/// Copy all streams to a directory, and check such copies
+/// Copy all streams to a directory or to S3, and check such copies
 ///
 /// `braid restore` makes a new cluster from them.
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Copy all streams of the cluster to a directory
+    /// Copy all streams of the cluster to a directory or to S3
     ///
     /// Writers and readers go on. Everything that was acknowledged before is copied: records, shards,
     /// settings, tags, policies and consumers. A second backup to the same directory only copies what
-    /// is new.
+    /// is new. The directory is created if there is none; a bucket must exist.
     ///
     /// Examples:
     ///   braid backup create /mnt/backups/braid
     ///   braid backup create /mnt/backups/braid --keep 7
+    ///   braid backup create s3://backups/braid --s3-endpoint "$S3_URL" --s3-key-file s3.key
     #[command(verbatim_doc_comment)]
     Create {
-        /// The directory; it is created if there is none
-        dir: PathBuf,
+        #[command(flatten)]
+        location: Location,
         /// Then delete all but the newest N backups
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         keep: Option<u64>,
     },
-    /// List the backups in a directory
+    /// List the backups in a directory or in S3
     List {
-        /// The directory
-        dir: PathBuf,
+        #[command(flatten)]
+        location: Location,
     },
     /// Read a whole backup and check it, without a cluster
     ///
@@ -52,8 +57,8 @@ pub enum Command {
     ///   braid backup verify /mnt/backups/braid
     #[command(verbatim_doc_comment)]
     Verify {
-        /// The directory
-        dir: PathBuf,
+        #[command(flatten)]
+        location: Location,
         /// The backup's name [default: the newest one]
         name: Option<String>,
     },
@@ -62,7 +67,7 @@ pub enum Command {
 /// Make a new cluster from a backup: run this for each of its nodes, then start them
 ///
 /// The new cluster may have other nodes than the old one, and more or fewer. Each needs its
-/// configuration file, and can read the backup's directory. Records keep their sequence numbers, so
+/// configuration file, and can read the backup's files. Records keep their sequence numbers, so
 /// consumers go on where they were; new records go to new shards. This needs no running node, and
 /// writes only to data_dir. Run it as the user that runs the node, with the same version on all nodes.
 ///
@@ -72,8 +77,8 @@ pub enum Command {
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Restore {
-    /// The directory with the backup
-    dir: PathBuf,
+    #[command(flatten)]
+    location: Location,
 
     /// The backup's name [default: the newest one]
     #[arg(long, value_name = "NAME")]
@@ -97,11 +102,12 @@ pub struct Restore {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { dir, keep } => {
+        Command::Create { location, keep } => {
+            let store = location.open()?;
             let client = endpoints.connect().await?;
             let bar = progress(None);
             let keep = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));
-            let created = create(&client, &dir, keep, |nth, all, bytes| {
+            let created = create(&client, store, keep, |nth, all, bytes| {
                 bar.set_message(format!("group {nth} of {all}"));
                 bar.set_position(bytes);
             });
@@ -116,9 +122,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }
             Ok(())
         }
-        Command::List { dir } => list(&Store::at(&dir), format).await,
-        Command::Verify { dir, name } => {
-            let store = Store::at(&dir);
+        Command::List { location } => list(&location.open()?, format).await,
+        Command::Verify { location, name } => {
+            let store = location.open()?;
             let backup = store.open(name.as_deref()).await?;
             let it = waiting("reading the backup".into(), verify(&store, &backup)).await?;
             let (name, bytes) = (backup.name(), it.bytes);
@@ -158,7 +164,7 @@ async fn list(store: &Store, format: Format) -> Result<(), Failure> {
 
 pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     let config = args.settings.load(args.config.as_deref()).await?;
-    let store = Store::at(&args.dir);
+    let store = args.location.open()?;
     let backup = store.open(args.backup.as_deref()).await?;
     let (node, others) = (config.node_id, config.cluster.len() - 1);
     let catalog = store.catalog(&backup).await?;
@@ -201,7 +207,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         print_line(&format!(
             "Restore the other nodes under the same id, then start them all:\n  \
              braid restore {} --backup {} --cluster {cluster} --config …",
-            args.dir.display(),
+            args.location.arguments(),
             backup.name()
         ))?;
     }
