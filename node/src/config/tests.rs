@@ -78,6 +78,25 @@ fn the_example_files_are_valid_and_leave_no_port_open() {
 }
 
 #[test]
+fn the_snippets_of_other_pages_are_valid() {
+    let base = format!(
+        "node_id = 1\nzone = 'a'\ndata_dir = '/d'\ninsecure = 'on'\ncredentials = '/c'\ncluster_key = '/k'\n\
+         cluster = '{THREE}'\n"
+    );
+    for page in [include_str!("../../../docs/security.md"), include_str!("../../../docs/kinesis.md")] {
+        assert!(page.contains("```toml\n"));
+        for snippet in page.split("```toml\n").skip(1).map(|block| block.split_once("```").unwrap().0) {
+            if snippet.starts_with("[[key]]") {
+                assert!(!crate::access::parse_keys(snippet).expect(snippet).is_empty());
+            } else {
+                let text = format!("{base}{snippet}");
+                NodeConfig::from_sources(Some((Path::new("node.toml"), &text)), [], []).expect(snippet);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_joining_node_says_itself_where_it_is() {
     let joining = |changes: &[(&str, &str)]| {
         let all: Vec<_> = [("node_id", "4")].iter().chain(changes).copied().collect();
