@@ -5,6 +5,8 @@
 //!
 //! Deliberately absent: how records travel. The client and the node own that.
 
+// Nested futures exceed the default in optimized builds first, which the tests would not show.
+#![recursion_limit = "256"]
 // This tool does not run in the simulator: it may use clocks, files and sockets directly.
 #![allow(clippy::disallowed_methods)]
 

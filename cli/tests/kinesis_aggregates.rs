@@ -88,14 +88,13 @@ fn main() {
     let arguments = Arguments::from_args();
     let found = python();
     let there = has(&found, &["js", "aiokpl"], &["node", "java"]);
-    if let Err(why) = &there {
-        eprintln!("SKIPPED: nobody else's aggregated records are tried, since their programs can't be had here: {why}");
-    }
     let python = found.unwrap_or_default();
     let run = move || {
+        there?;
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         runtime.block_on(everybody_reads_what_everybody_aggregates(&python))
     };
-    let trial = Trial::test("everybody_reads_what_everybody_aggregates", run).with_ignored_flag(there.is_err());
+    // `scripts/test-extended clients` runs it.
+    let trial = Trial::test("extended::everybody_reads_what_everybody_aggregates", run).with_ignored_flag(true);
     libtest_mimic::run(&arguments, vec![trial]).exit();
 }

@@ -113,7 +113,7 @@ fn main() {
             has(&found, &[], &[]),
         ),
         (
-            "other_sdks_and_kcl_go_on_while_nodes_are_killed",
+            "extended::other_sdks_and_kcl_go_on_while_nodes_are_killed",
             "the SDKs for JavaScript and Java, and KCL",
             sdks,
             &["java", "javascript", "kcl"],
@@ -121,7 +121,7 @@ fn main() {
             has(&found, &["js"], &["node", "java"]),
         ),
         (
-            "the_rust_sdk_and_the_cli_go_on_while_nodes_are_killed",
+            "extended::the_rust_sdk_and_the_cli_go_on_while_nodes_are_killed",
             "the Rust SDK and the AWS CLI",
             sdks,
             &["rust", "aws_cli"],
@@ -129,7 +129,7 @@ fn main() {
             has(&found, &["rust-sdk/newest/kills"], &[]),
         ),
         (
-            "the_go_sdks_go_on_while_nodes_are_killed",
+            "extended::the_go_sdks_go_on_while_nodes_are_killed",
             "the Go SDKs",
             sdks,
             &["go_v1", "go_v2"],
@@ -138,15 +138,19 @@ fn main() {
         ),
     ];
     let trials = trials.map(|(name, title, script, clients, known, there)| {
-        if let Err(why) = &there {
+        // `scripts/test-extended clients` runs these.
+        let extended = name.starts_with("extended::");
+        let ignored = extended || there.is_err();
+        if !extended && let Err(why) = &there {
             eprintln!("SKIPPED: no node is killed under {title}, since that can't be had here: {why}");
         }
         let python = python.clone();
         let run = move || {
+            there?;
             let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
             runtime.block_on(nodes_are_killed_under(script, clients, &python, known))
         };
-        Trial::test(name, run).with_ignored_flag(there.is_err())
+        Trial::test(name, run).with_ignored_flag(ignored)
     });
     libtest_mimic::run(&arguments, trials.into()).exit();
 }

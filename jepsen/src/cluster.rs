@@ -4,7 +4,7 @@
 //! the [`Cluster`].
 
 use std::ffi::OsStr;
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -75,10 +75,7 @@ impl Cluster {
     /// Writes the configuration of as many nodes as there are `data_dirs`, in three zones, and starts none.
     pub fn configure(binary: &Path, settings: &str, dir: tempfile::TempDir, data_dirs: Vec<PathBuf>) -> Cluster {
         let nodes = data_dirs.len();
-        // The kernel chooses free ports. They are released just before the nodes take them.
-        let held: Vec<TcpListener> =
-            (0..2 * nodes).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port")).collect();
-        let addresses: Vec<String> = held.iter().map(|l| l.local_addr().expect("bound").to_string()).collect();
+        let addresses: Vec<String> = (0..2 * nodes).map(|_| reserve_address().expect("a free port")).collect();
         let (peers, clients) = addresses.split_at(nodes);
         for i in 0..nodes {
             let mut text = format!(
@@ -104,7 +101,6 @@ impl Cluster {
         for dir in &data_dirs {
             std::fs::create_dir_all(dir).expect("a directory for the node's data");
         }
-        drop(held);
         Cluster {
             binary: binary.to_path_buf(),
             dir,
@@ -322,4 +318,13 @@ impl Drop for Cluster {
             let _ = child.wait();
         }
     }
+}
+
+/// A free address whose port is left in TIME_WAIT. For a minute, the kernel gives it to no other test, but a node can
+/// bind it.
+fn reserve_address() -> std::io::Result<String> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let _client = TcpStream::connect(listener.local_addr()?)?;
+    drop(listener.accept()?);
+    Ok(listener.local_addr()?.to_string())
 }

@@ -9,6 +9,9 @@
 //! `maintenance`, `memory` (what is held for others), [`peer`] (node to node), [`index`] (where records lie in the log), [`metrics`], `tls`,
 //! [`authority`] (makes certificates).
 
+// Nested futures exceed the default in optimized builds first, which the tests would not show.
+#![recursion_limit = "256"]
+
 mod access;
 mod audit;
 pub mod authority;

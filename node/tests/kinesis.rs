@@ -38,13 +38,22 @@ const SCENARIOS: &[&str] = &[
 ];
 
 /// Scenarios that need more than Python.
-const JAVA_SCENARIOS: &[&str] = &["java_sdk", "kcl", "kcl_polling", "kcl_workers"];
-const KCL_2_SCENARIOS: &[&str] = &["kcl_2", "kcl_2_polling", "kcl_2_workers"];
+const JAVA_SCENARIOS: &[&str] = &["java_sdk", "kcl"];
 const JAVASCRIPT_SCENARIOS: &[&str] = &["javascript_sdk", "javascript_sdk_over_http_1"];
 const GRPC_SCENARIOS: &[&str] = &["grpc_in_python"];
-const RUST_SCENARIOS: &[&str] = &["rust_sdk"];
-const GO_SCENARIOS: &[&str] = &["go_sdk_v1", "go_sdk_v2"];
-const SUITES: &[&str] = &["moto_suite"];
+
+/// Scenarios that are slow to run or to install, for `scripts/test-extended clients`.
+const EXTENDED_SCENARIOS: &[&str] = &[
+    "kcl_polling",
+    "kcl_workers",
+    "kcl_2",
+    "kcl_2_polling",
+    "kcl_2_workers",
+    "rust_sdk",
+    "go_sdk_v1",
+    "go_sdk_v2",
+    "moto_suite",
+];
 
 /// Access keys of users: one may do anything in its account, one belongs to another account, two may only read.
 const CREDENTIALS: &str = r#"
@@ -147,13 +156,8 @@ fn main() {
         ("boto3, the AWS CLI and HTTP by hand", SCENARIOS, has("")),
         // Needs Java 11 or newer, which can run programs from their source.
         ("the Java SDK and KCL", JAVA_SCENARIOS, has("").and_then(|()| program("java"))),
-        ("KCL 2", KCL_2_SCENARIOS, has("kcl2").and_then(|()| program("java"))),
         ("the JavaScript SDK", JAVASCRIPT_SCENARIOS, has("js").and_then(|()| program("node"))),
         ("Braid's Python package", GRPC_SCENARIOS, has("grpc/newest/braid")),
-        ("the Rust SDK", RUST_SCENARIOS, has("rust-sdk/newest/sdk")),
-        // Either both SDKs are installed, or neither.
-        ("the Go SDKs", GO_SCENARIOS, has("go/sdk_v1").and_then(|()| has("go/sdk_v2"))),
-        ("other projects' tests", SUITES, has("suites")),
     ];
     let mut trials = Vec::new();
     for (client, scenarios, there) in clients {
@@ -165,5 +169,9 @@ fn main() {
             Trial::test(format!("client_{scenario}"), move || run(&python, scenario)).with_ignored_flag(there.is_err())
         }));
     }
+    trials.extend(EXTENDED_SCENARIOS.iter().map(|scenario| {
+        let found = found.clone();
+        Trial::test(format!("extended::client_{scenario}"), move || run(&found?, scenario)).with_ignored_flag(true)
+    }));
     libtest_mimic::run(&arguments, trials).exit();
 }

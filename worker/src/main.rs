@@ -5,6 +5,8 @@
 //! ```
 //! Start with `runner/commit/`, which has the exactly-once protocol.
 
+// Nested futures exceed the default in optimized builds first, which the tests would not show.
+#![recursion_limit = "256"]
 // The worker never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
