@@ -247,7 +247,7 @@ async fn a_new_node_replaces_a_lost_one_and_gets_every_retained_record() {
     let replace = ReplaceNode { from: NodeId(3), to: NodeId(4) };
     catalog.propose(CatalogCommand::ReplaceNode(replace)).await.unwrap().unwrap();
     cluster.node(3).ready(BOUND).await.unwrap();
-    let handle = cluster.node(3).groups().get(group).unwrap();
+    let handle = eventually("node 4 to open its replica", || cluster.node(3).groups().get(group)).await;
     // The trim is the last entry of the log.
     let all = |s: &&Shard| (s.trimmed, s.next) == (Offset(150), Offset(300));
     eventually("node 4 to catch up", || handle.state(|g| g.shard(shard).filter(all).map(|_| ()))).await;
