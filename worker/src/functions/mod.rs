@@ -11,9 +11,9 @@ mod output;
 mod peer;
 mod pool;
 mod process;
-mod runtime_api;
 #[cfg(test)]
-pub mod tests;
+pub mod python_tests;
+mod runtime_api;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

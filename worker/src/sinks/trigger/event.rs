@@ -27,11 +27,13 @@ pub struct Encoder {
 impl Encoder {
     /// `sub_sequences` adds a field that tells an aggregate's rows apart.
     pub fn new(context: &Context, sub_sequences: bool) -> Encoder {
+        // In a cluster without access keys, a trigger has no owner.
+        let root = format!("arn:aws:iam::{}:root", context.account());
         let shared = json!({
             "eventSource": "aws:kinesis",
             "eventVersion": "1.0",
             "eventName": "aws:kinesis:record",
-            "invokeIdentityArn": format!("arn:aws:iam::{}:user/{}", context.account(), context.owner),
+            "invokeIdentityArn": if context.owner.is_empty() { &root } else { &context.owner },
             "awsRegion": context.region(),
             "eventSourceARN": context.source_arn,
         });

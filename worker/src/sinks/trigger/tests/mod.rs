@@ -1,7 +1,7 @@
 //! The retry rules run against a scripted handler on a paused clock. Functions and webhooks are real.
 
-mod function;
 mod property;
+mod python;
 mod rules;
 mod webhook;
 

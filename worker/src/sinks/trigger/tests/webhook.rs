@@ -1,38 +1,19 @@
 //! Webhooks on a real HTTP server.
 
-use http::{Request, Response};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::sync::mpsc;
+use http::Response;
+use tokio::net::TcpSocket;
 
 use super::*;
+use crate::sinks::test_servers::Endpoint;
 
-/// Sends these responses in turn, and then none. Returns its origin and the requests.
-async fn serve(responses: Vec<(u16, String)>) -> (String, mpsc::UnboundedReceiver<Request<Value>>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let origin = format!("http://{}", listener.local_addr().unwrap());
-    let (sender, requests) = mpsc::unbounded_channel();
-    let responses = Arc::new(Mutex::new(responses.into_iter()));
-    let service = service_fn(move |request: Request<Incoming>| {
-        let (sender, response) = (sender.clone(), responses.lock().unwrap().next());
-        async move {
-            let (head, body) = request.into_parts();
-            let event = serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap();
-            sender.send(Request::from_parts(head, event)).unwrap();
-            let Some((status, body)) = response else { return std::future::pending().await };
-            Response::builder().status(status).header("location", "/moved").body(Full::<Bytes>::from(body))
-        }
-    });
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
-        }
-    });
-    (origin, requests)
+const OWNER: &str = "arn:aws:iam::000000000000:user/analytics";
+
+/// Sends these responses in turn, and then none. Also returns its origin.
+async fn serve(responses: Vec<(u16, String)>) -> (String, Endpoint) {
+    let response = |(status, body)| Response::builder().status(status).header("location", "/moved").body(body).unwrap();
+    let mut responses = responses.into_iter().map(response);
+    let endpoint = Endpoint::start(move |_| responses.next()).await;
+    (format!("http://127.0.0.1:{}", endpoint.port), endpoint)
 }
 
 fn webhook(origin: &str) -> Trigger {
@@ -42,19 +23,19 @@ fn webhook(origin: &str) -> Trigger {
 
 fn sink(spec: &Trigger) -> Arc<dyn Sink> {
     let secrets = [(braid_pipeline::secret::TOKEN.into(), "secret-token".into())].into();
-    open(&Context { secrets, ..testing::context(testing::config()) }, spec).unwrap()
+    open(&Context { secrets, owner: OWNER.into(), ..testing::context(testing::config()) }, spec).unwrap()
 }
 
 #[tokio::test]
 async fn a_webhook_gets_lambdas_event_and_the_token() {
-    let (origin, mut requests) = serve(vec![(204, String::new())]).await;
+    let (origin, endpoint) = serve(vec![(204, String::new())]).await;
     let sink = sink(&webhook(&origin));
     sink.check().await.unwrap();
     let mut batch = testing::batch(7, [&b"\xff\x00"[..]]);
     (batch.rows[0].partition_key, batch.rows[0].arrival_ms) = ("\"é\n".into(), 1_772_025_600_025);
     assert_eq!(rejected(&sink.prepare(&batch).await.unwrap()), []);
 
-    let request = requests.recv().await.unwrap();
+    let request = endpoint.requests().remove(0);
     assert_eq!((request.method().as_str(), request.uri().path()), ("POST", "/secret-path"));
     assert_eq!(request.headers()["authorization"], "Bearer secret-token");
     assert_eq!(request.headers()["content-type"], "application/json");
@@ -72,11 +53,11 @@ async fn a_webhook_gets_lambdas_event_and_the_token() {
         "eventVersion": "1.0",
         "eventID": format!("shardId-000000000000:{number}"),
         "eventName": "aws:kinesis:record",
-        "invokeIdentityArn": "arn:aws:iam::000000000000:user/analytics",
+        "invokeIdentityArn": OWNER,
         "awsRegion": "us-east-1",
         "eventSourceARN": "arn:aws:kinesis:us-east-1:000000000000:stream/clicks",
     });
-    assert_eq!(*request.body(), json!({ "Records": [record] }));
+    assert_eq!(serde_json::from_slice::<Value>(request.body()).unwrap(), json!({ "Records": [record] }));
 }
 
 #[tokio::test]
@@ -85,7 +66,7 @@ async fn only_a_response_about_the_records_costs_an_attempt() {
     let partial = json!({ "batchItemFailures": [{ "itemIdentifier": testing::sequence_number(1).to_string() }] });
     let mut responses = stalls.map(|status| (status, "secret-token".into())).to_vec();
     responses.extend([(200, partial.to_string()), (500, String::new()), (200, " ".repeat(7 << 20))]);
-    let (origin, _requests) = serve(responses).await;
+    let (origin, _endpoint) = serve(responses).await;
     let sink = sink(&Trigger { batch_size: Some(3), ..webhook(&origin) });
     for status in stalls {
         let stall = sink.prepare(&batch(0..4)).await.err().unwrap().0;
@@ -97,9 +78,12 @@ async fn only_a_response_about_the_records_costs_an_attempt() {
 
 #[tokio::test]
 async fn a_slow_handler_times_out() {
-    let (origin, mut requests) = serve(Vec::new()).await;
+    let (origin, endpoint) = serve(Vec::new()).await;
     let (sink, batch) = (sink(&webhook(&origin)), batch(0..1));
-    let skip_the_wait = async { requests.recv().await.map(|_| tokio::time::pause()) };
+    let skip_the_wait = async {
+        endpoint.wait_for_requests(1).await;
+        tokio::time::pause();
+    };
     let (prepared, _) = tokio::join!(sink.prepare(&batch), skip_the_wait);
     assert_eq!(rejected(&prepared.unwrap()), [(0, "Sandbox.Timedout", 1)]);
 }

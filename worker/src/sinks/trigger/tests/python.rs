@@ -1,11 +1,9 @@
 //! Handlers as they are written for Lambda, with AWS's runtime and Powertools.
 
 use super::*;
-use crate::functions::tests::python;
+use crate::functions::python_tests::python;
 
 const POWERTOOLS: &str = r#"
-import json
-
 from aws_lambda_powertools import Logger
 from aws_lambda_powertools.utilities.batch import BatchProcessor, EventType, process_partial_response
 from aws_lambda_powertools.utilities.data_classes.kinesis_stream_event import KinesisStreamRecord
@@ -15,7 +13,7 @@ processor = BatchProcessor(event_type=EventType.KinesisDataStreams)
 def alert(record: KinesisStreamRecord):
     city = record.kinesis.data_as_json()["city"]
     with open("alerts", "a") as alerts:
-        print(json.dumps([city, record.kinesis.partition_key, record.kinesis.approximate_arrival_timestamp]), file=alerts)
+        print(city, record.kinesis.partition_key, record.kinesis.approximate_arrival_timestamp, file=alerts)
 
 @Logger().inject_lambda_context
 def handler(event, context):
@@ -44,7 +42,7 @@ async fn the_batch_processor_reports_the_record_that_failed() {
     let records = [r#"{"temp":31,"city":"Lima"}"#, r#"{"temp":30}"#, "text", r#"{"temp":40}"#, r#"{"city":"Oslo"}"#];
     let prepared = finish(&*sink, &testing::batch(0, records)).await;
     assert_eq!((rejected(&prepared), prepared.filtered), (vec![(3, "BatchItemFailure", 2)], 2));
-    let expected = ["Lima", "Oslo", "Oslo", "Oslo"].map(|city| format!("[\"{city}\", \"k\", 1772025600.0]\n"));
+    let expected = ["Lima", "Oslo", "Oslo", "Oslo"].map(|city| format!("{city} k 1772025600.0\n"));
     assert_eq!(std::fs::read_to_string(directory.path().join("alerts")).unwrap(), expected.concat());
 }
 
