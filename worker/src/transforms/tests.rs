@@ -104,7 +104,7 @@ def handler(event, context):
 "#;
 
 #[tokio::test]
-async fn a_firehose_handler_runs_unchanged() {
+async fn a_python_handler_for_firehose_runs_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("app.py"), HANDLER).unwrap();
     let python = testing::tool("python").join("python");
