@@ -433,9 +433,7 @@ impl fmt::Display for Violation {
             Violation::ForgettingMismatch { stream } => {
                 write!(f, "stream {stream} has shards that are forgotten, or none, or they were in no Raft group")
             }
-            Violation::MoveMismatch(it) => {
-                write!(f, "a replica is on its way ({it}), and the Raft group does not say so")
-            }
+            Violation::MoveMismatch(moving) => write!(f, "a replica is moving ({moving}), unknown to its Raft group"),
             Violation::NodeMismatch { node } => {
                 write!(f, "node {node} is drained, removed or a voter in a way that does not fit the rest")
             }
