@@ -163,7 +163,7 @@ async fn found<T>(call: impl Future<Output = object_store::Result<T>>) -> object
 fn explain(error: &object_store::Error) -> String {
     let causes = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
     let cause = causes.last().expect("begins with the error").to_string();
-    let code = cause.split_once("<Code>").and_then(|(_, rest)| rest.split(|c: char| !c.is_ascii_alphanumeric()).next());
+    let code = cause.split_once("<Code>").and_then(|(_, rest)| rest.split(|next: char| !next.is_alphanumeric()).next());
     let Some(code) = code else {
         let first_line = cause.split(|character: char| character == '<' || character.is_control()).next();
         return format!("{:.300}", first_line.unwrap_or_default().trim_end_matches([':', ' ']));
@@ -230,17 +230,22 @@ impl HttpConnector for Transport {
 #[async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let timeout = if request.headers().contains_key("x-amz-copy-source") {
+        let is_copy = request.headers().contains_key("x-amz-copy-source");
+        let timeout = if is_copy {
             // The request is empty, but the server copies a whole file.
             4 * TIMEOUT
         } else {
             TIMEOUT + Duration::from_secs((request.body().content_length() / UPLOAD_BYTES_PER_S) as u64)
         };
         let exchange = async {
-            let (head, body) = self.http.call(request).await?.into_parts();
+            let (mut head, body) = self.http.call(request).await?.into_parts();
             let body = Limited::new(body, self.body_bytes_max).collect().await;
-            let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
-            Ok(HttpResponse::from_parts(head, body.to_bytes().into()))
+            let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?.to_bytes();
+            // A copy can fail after its 200. The library notices only two error codes, and we would delete the source.
+            if is_copy && head.status.is_success() && !String::from_utf8_lossy(&body).contains("CopyObjectResult") {
+                head.status = http::StatusCode::INTERNAL_SERVER_ERROR;
+            }
+            Ok(HttpResponse::from_parts(head, body.into()))
         };
         let late = |_| HttpError::new(HttpErrorKind::Timeout, io::Error::other(format!("no response in {timeout:?}")));
         tokio::time::timeout(timeout, exchange).await.map_err(late)?
