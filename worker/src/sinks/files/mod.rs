@@ -8,6 +8,8 @@ mod layout;
 mod parquet;
 mod staging;
 mod store;
+#[cfg(test)]
+mod tests;
 mod text;
 
 use std::sync::Arc;

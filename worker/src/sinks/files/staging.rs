@@ -28,18 +28,18 @@ const STAGED_KEY_BYTES_MAX: usize = 160;
 
 /// A stored format. A manifest is the same message, always with its keys.
 #[derive(Clone, PartialEq, Message)]
-pub struct Receipt {
+struct Receipt {
     /// The spec may name another by the time of recovery.
     #[prost(message, required, tag = "1")]
-    pub location: Location,
+    location: Location,
     #[prost(string, tag = "2")]
-    pub volume: String,
+    volume: String,
     /// The staged files' names, up to the index.
     #[prost(string, tag = "3")]
-    pub stem: String,
+    stem: String,
     /// The final keys, by index. Empty if there is a manifest.
     #[prost(string, repeated, tag = "4")]
-    pub keys: Vec<String>,
+    keys: Vec<String>,
 }
 
 pub struct Staging {
@@ -108,8 +108,9 @@ impl Staging {
         let same_lease = staged_by(&receipt.stem).is_some_and(|staged| staged.epoch == attempt.epoch);
         let vanished = self.vanished.lock().unwrap().get(&receipt.stem).copied().filter(|_| same_lease);
         let complete = match vanished {
-            Some(Vanished::All) => return Ok(Recovered::Lost),
-            Some(Vanished::Some) => false,
+            // The other outputs are published after the data, so it is too late to repeat their batch.
+            Some(Vanished::All) if self.output == "data" => return Ok(Recovered::Lost),
+            Some(_) => false,
             None => receipt.resume(&*store).await?,
         };
         if !complete && !store.exists(&receipt.waiver()).await? {
@@ -193,7 +194,13 @@ impl Receipt {
         if manifest.is_some() {
             store.delete(&self.manifest()).await?;
         }
-        Ok(same_volume || !names.is_empty() || whole.count_unpublished(store, absent).await? == 0)
+        let gone = whole.count_unpublished(store, absent).await?;
+        let moved_away = gone > 0 && (same_volume || !names.is_empty());
+        if moved_away {
+            let url = &self.location.url;
+            tracing::warn!(url, "{gone} files of a recovered batch are gone; assuming that a reader has moved them");
+        }
+        Ok(gone == 0 || moved_away)
     }
 
     /// Returns the indexes of the files that were no longer staged.
@@ -247,4 +254,21 @@ fn directory(volume: &str) -> String {
 fn staged_by(name: &str) -> Option<Attempt> {
     let mut numbers = name.split('_').skip(1).map(|number| number.parse().ok());
     Some(Attempt { epoch: numbers.next()??, number: numbers.next()?? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_receipt_keeps_its_golden_bytes_and_names() {
+        let golden = b"\x0a\x15\x0a\x06s3://b\x12\x08http://e\x1a\x01r\x12\x01v\x1a\x08s_7_8_n_\x22\x01a\x22\x03b/c";
+        let location = Location { url: "s3://b".into(), endpoint: "http://e".into(), region: "r".into() };
+        let keys = vec!["a".into(), "b/c".into()];
+        let receipt = Receipt { location, volume: "v".into(), stem: "s_7_8_n_".into(), keys };
+        assert_eq!(receipt.encode_to_vec(), golden);
+        assert_eq!(Receipt::read(golden).unwrap(), receipt);
+        assert_eq!([receipt.staged(1), receipt.manifest()], ["_braid/v/s_7_8_n_1", "_braid/v/s_7_8_n_manifest"]);
+        assert_eq!(staged_by(&receipt.stem), Some(Attempt { epoch: 7, number: 8 }));
+    }
 }
