@@ -21,7 +21,7 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub fn new(client: Client, stream: &str, group: &str, options: GroupOptions) -> Result<Member, Error> {
+    pub(super) fn new(client: Client, stream: &str, group: &str, options: GroupOptions) -> Result<Member, Error> {
         if let Position::AtSequence(_) | Position::AfterSequence(_) = options.start {
             return Err(refused("start", options.start, "TrimHorizon, Latest or AtTimestamp".to_owned()));
         }
@@ -29,7 +29,7 @@ impl Member {
     }
 
     /// A heartbeat that reports nothing.
-    pub fn heartbeat(&self, incarnation: Option<u64>) -> v1::ConsumerGroupHeartbeatRequest {
+    pub(super) fn heartbeat(&self, incarnation: Option<u64>) -> v1::ConsumerGroupHeartbeatRequest {
         let (kind, sequence_number, timestamp_ms) = wire::position(self.options.start);
         v1::ConsumerGroupHeartbeatRequest {
             stream_name: self.stream.to_string(),
@@ -42,7 +42,7 @@ impl Member {
         }
     }
 
-    pub async fn send(
+    pub(super) async fn send(
         &self,
         request: v1::ConsumerGroupHeartbeatRequest,
     ) -> Result<v1::ConsumerGroupHeartbeatResponse, Error> {
@@ -56,7 +56,7 @@ impl Member {
     }
 
     /// Whether a heartbeat's failure ends the membership. `silence`: the time since the last successful one.
-    pub fn is_fatal(&self, error: &Error, silence: Duration, is_ending: bool) -> bool {
+    pub(super) fn is_fatal(&self, error: &Error, silence: Duration, is_ending: bool) -> bool {
         // A policy may be fixed within the session. After that, the member has lost its shards anyway.
         let may_be_fixed =
             error.reason() == Some(Reason::PermissionDenied) && !is_ending && silence < self.options.session;
