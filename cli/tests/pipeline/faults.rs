@@ -1,0 +1,122 @@
+//! The faults. Each waits for evidence that it has hit the pipeline.
+
+use braid_client::{GroupId, Shard};
+use rustix::process::Signal;
+
+use crate::destinations::Destination;
+use crate::eventually;
+use crate::pipeline::{Pipeline, STREAM, Worker, progress};
+
+#[derive(Copy, Clone, Debug)]
+pub enum Fault {
+    Split,
+    Merge,
+    FreezeWorker,
+    KillWorker,
+    KillLeader(GroupId),
+    DestinationsDown,
+}
+
+pub const FAULTS: [Fault; 7] = [
+    Fault::Split,
+    Fault::FreezeWorker,
+    Fault::KillLeader(GroupId::PLACES),
+    Fault::KillWorker,
+    Fault::Merge,
+    Fault::DestinationsDown,
+    Fault::KillLeader(GroupId::CATALOG),
+];
+
+impl Pipeline {
+    pub async fn inject(&mut self, fault: Fault) {
+        match fault {
+            Fault::Split | Fault::Merge => self.reshard(matches!(fault, Fault::Split)).await,
+            Fault::FreezeWorker => {
+                let worker = &self.workers[0];
+                self.freeze_in_batch(worker).await;
+                self.wait_for_shards(worker, false).await;
+                self.progress().await;
+                worker.signal(Signal::CONT);
+            }
+            Fault::KillWorker => {
+                let worker = self.workers.pop_front().unwrap();
+                self.freeze_in_batch(&worker).await;
+                worker.signal(Signal::KILL);
+                // Its leases expire during the next faults.
+                self.start_worker();
+            }
+            Fault::KillLeader(group) => self.kill_leader(group).await,
+            Fault::DestinationsDown => {
+                self.destinations.take_down();
+                for &destination in self.groups.keys() {
+                    eventually(&format!("{destination:?} has noticed the outage"), async || match destination {
+                        Destination::Function => self.destinations.take_handler_failure(),
+                        _ => self.describe(destination)["state"] == "waiting",
+                    })
+                    .await;
+                }
+                self.destinations.bring_up();
+            }
+        }
+    }
+
+    /// Splits the widest shard, or merges the last two.
+    async fn reshard(&self, splits: bool) {
+        let stream = self.client.stream(STREAM);
+        let open_shards = async || Vec::from_iter(stream.shards().await.unwrap().into_iter().filter(Shard::is_open));
+        let mut open = open_shards().await;
+        open.sort_by_key(|shard| shard.keys.start());
+        let widest = open.iter().max_by_key(|shard| shard.keys.end().0 - shard.keys.start().0).unwrap().id;
+        let expected = if splits { open.len() + 1 } else { open.len() - 1 };
+        eventually("the shards have changed", async || {
+            let requested = if splits {
+                stream.split(widest, None).await
+            } else {
+                stream.merge(open[expected - 1].id, open[expected].id).await
+            };
+            // After a change of leader, the outcome may be unknown, and a repeated request is refused.
+            requested.unwrap_or_else(|error| println!("{error}"));
+            stream.wait_active().await.is_ok() && open_shards().await.len() == expected
+        })
+        .await;
+    }
+
+    /// Waits until the worker holds shards of every resource, or of none.
+    async fn wait_for_shards(&self, worker: &Worker, holds: bool) {
+        for &destination in self.groups.keys() {
+            let what = format!("a worker has {} shards of {destination:?}", if holds { "got" } else { "lost its" });
+            eventually(&what, async || self.leases(destination).await.iter().any(|lease| worker.holds(lease)) == holds)
+                .await;
+        }
+    }
+
+    /// Stops the worker between the first and the last commit of a batch that no other worker would write in the same way.
+    async fn freeze_in_batch(&self, worker: &Worker) {
+        self.wait_for_shards(worker, true).await;
+        eventually("a worker is caught in the middle of a batch", async || {
+            worker.signal(Signal::STOP);
+            let leases = self.leases(Destination::PartitionedByClock).await;
+            let is_caught = leases.iter().any(|lease| worker.holds(lease) && progress(lease).pending.is_some());
+            if !is_caught {
+                worker.signal(Signal::CONT);
+            }
+            is_caught
+        })
+        .await;
+    }
+
+    async fn kill_leader(&mut self, group: GroupId) {
+        let mut leader = None;
+        eventually("the Raft group has a leader", async || {
+            let groups = self.client.cluster_status().await.unwrap().groups;
+            leader = groups.iter().find(|status| status.id == group).and_then(|status| status.leader);
+            leader.is_some()
+        })
+        .await;
+        let node = leader.unwrap().0 as usize - 1;
+        self.cluster.kill(node);
+        self.progress().await;
+        self.cluster.start_node(node);
+        self.cluster.serving(&[node]).await;
+    }
+}
