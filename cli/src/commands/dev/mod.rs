@@ -85,7 +85,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Err(failure);
     }
     worker.iter_mut().for_each(Worker::start);
-    welcome(&layout, &members, worker.as_ref(), started.elapsed());
+    welcome(&layout, &members, &mut worker, started.elapsed());
 
     let outcome = watch(&layout, &mut members, &mut worker, &mut interrupts).await;
     eprintln!("\nStopping …");
@@ -140,7 +140,7 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
     }
 }
 
-fn welcome(layout: &Layout, members: &[Member], worker: Option<&Worker>, took: Duration) {
+fn welcome(layout: &Layout, members: &[Member], worker: &mut Option<Worker>, took: Duration) {
     println!(
         "Braid is ready ({:.1} s): three nodes, three zones. Every acknowledged record is on two disks.\n",
         took.as_secs_f64()
@@ -155,9 +155,7 @@ fn welcome(layout: &Layout, members: &[Member], worker: Option<&Worker>, took: D
             member.pid
         );
     }
-    if let Some(line) = worker.and_then(Worker::line) {
-        println!("  {line}");
-    }
+    worker.iter_mut().for_each(Worker::announce);
     // The user may have started this as target/release/braid. Then the examples must say so too.
     let braid = std::env::args().next().unwrap_or_else(|| "braid".into());
     let default_ports = layout.client(1) == "127.0.0.1:4570";

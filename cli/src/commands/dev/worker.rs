@@ -12,7 +12,7 @@ use super::layout::Layout;
 use super::member::{STOP_MAX, isolate};
 use crate::commands::worker::program;
 use crate::exit::{Exit, Failure};
-use crate::output::print_stderr;
+use crate::output::{print_line, print_stderr};
 
 const RESTART_AFTER: Duration = Duration::from_secs(2);
 
@@ -37,6 +37,7 @@ pub struct Worker {
     log: PathBuf,
     child: Option<Child>,
     started: Instant,
+    announced: bool,
     /// The last problem that was printed, so that a broken configuration doesn't flood the terminal.
     reported: String,
 }
@@ -67,7 +68,15 @@ impl Worker {
         isolate(&mut command);
         command.env("BRAID_ENDPOINT", layout.endpoints().join(","));
         command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
-        Ok(Some(Worker { command, config, log, child: None, started: Instant::now(), reported: String::new() }))
+        Ok(Some(Worker {
+            command,
+            config,
+            log,
+            child: None,
+            started: Instant::now(),
+            announced: false,
+            reported: String::new(),
+        }))
     }
 
     pub fn start(&mut self) {
@@ -78,20 +87,31 @@ impl Worker {
         }
     }
 
-    /// For the list of processes.
-    pub fn line(&self) -> Option<String> {
-        Some(format!("worker  configuration {}  pid {}", self.config.display(), self.child.as_ref()?.id()?))
+    /// Prints its line in the list of processes.
+    pub fn announce(&mut self) {
+        self.announced = true;
+        if let Some(pid) = self.child.as_ref().and_then(Child::id) {
+            let _ = print_line(&format!("  worker  configuration {}  pid {pid}", self.config.display()));
+        }
     }
 
     pub fn keep_running(&mut self) {
         let Some(child) = &mut self.child else {
             if self.started.elapsed() >= RESTART_AFTER {
                 self.start();
+                self.announced = false;
             }
             return;
         };
         let pid = child.id().unwrap_or_default();
-        let Ok(Some(status)) = child.try_wait() else { return };
+        let Ok(Some(status)) = child.try_wait() else {
+            // Only now is it clear that it accepts its configuration.
+            if !self.announced && self.started.elapsed() >= RESTART_AFTER {
+                self.reported.clear();
+                self.announce();
+            }
+            return;
+        };
         self.child = None;
         self.report(if status.code() == Some(Exit::Usage as i32) {
             let log = last_lines(&self.log);
