@@ -25,7 +25,6 @@ pub enum Command {
     ///   braid trigger create hook --stream clicks --retries 5 --bisect \
     ///     --webhook https://app.example/events --token-file token
     #[command(verbatim_doc_comment)]
-    #[command(group = clap::ArgGroup::new("handler").args(["function", "webhook"]).required(true))]
     Create {
         #[command(flatten)]
         creation: Creation,
@@ -35,6 +34,9 @@ pub enum Command {
         /// An existing stream for failed records [default: a new one, deleted with the trigger]
         #[arg(long, value_name = "STREAM")]
         dead_letter_stream: Option<String>,
+        /// Unpack the KPL's aggregates
+        #[arg(long)]
+        deaggregate: bool,
         #[command(flatten)]
         flags: Box<Flags>,
     },
@@ -82,9 +84,6 @@ pub struct Flags {
     /// Concurrent invocations for each shard; a key's records stay in order [default: 1]
     #[arg(long, value_name = "N")]
     parallelism: Option<u32>,
-    /// Unpack the KPL's aggregates
-    #[arg(long)]
-    deaggregate: bool,
     /// The time limit of one invocation [default: 1m]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     function_timeout: Option<u64>,
@@ -104,11 +103,12 @@ pub struct Flags {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { creation, from, dead_letter_stream, flags } => {
+        Command::Create { creation, from, dead_letter_stream, deaggregate, flags } => {
             let spec = Trigger {
                 stream: creation.stream.clone(),
                 start_ms: edit::start_ms(from)?,
                 dead_letter_stream: dead_letter_stream.unwrap_or_default(),
+                deaggregate,
                 ..Default::default()
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
@@ -127,7 +127,6 @@ impl Settings for Flags {
         ("batch-size", |spec| clear(&mut spec.batch_size)),
         ("window", |spec| clear(&mut spec.window_ms)),
         ("parallelism", |spec| clear(&mut spec.parallelism)),
-        ("deaggregate", |spec| clear(&mut spec.deaggregate)),
         ("function-timeout", |spec| clear(&mut spec.timeout_ms)),
         ("retries", |spec| clear(&mut spec.retries)),
         ("max-age", |spec| clear(&mut spec.max_age_ms)),
@@ -136,6 +135,7 @@ impl Settings for Flags {
     ];
 
     const FLAGS: &'static [(&'static str, &'static str)] = &[
+        ("handler", "function or --webhook"),
         ("filters", "filter"),
         ("window_ms", "window"),
         ("max_age_ms", "max-age"),
@@ -152,7 +152,6 @@ impl Settings for Flags {
         set(&mut spec.timeout_ms, &self.function_timeout);
         set(&mut spec.retries, &self.retries);
         set(&mut spec.max_age_ms, &self.max_age);
-        spec.deaggregate |= self.deaggregate;
         spec.bisect |= self.bisect;
         spec.ignore_item_failures |= self.ignore_item_failures;
         Ok(())

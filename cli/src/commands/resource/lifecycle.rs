@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
-use braid_client::Resource;
+use braid_client::{Reason, Resource};
 use serde_json::json;
 
 use super::progress::Positions;
@@ -21,6 +21,8 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(5);
 const CHECKED_WITHIN: Duration = Duration::from_secs(15);
 /// Counting reads the failures. Beyond this, the exact number changes nobody's mind.
 const COUNTED_MAX: u64 = 10_000;
+/// What a deletion takes along, if nothing more is known.
+const OWN_STREAMS: &str = "the streams that it owns";
 
 impl Admin {
     /// Prints what was `done` and the state that followed. The change is stored, so no state is a failure.
@@ -47,12 +49,14 @@ impl Admin {
     /// `None` if the caller can't find out, for example with a key that may create but not describe.
     async fn verdict(&self, resource: &mut Resource) -> Option<State> {
         let start = Instant::now();
+        // A worker reports nothing between stopping one version and starting the next.
+        let mut last_report = Duration::ZERO;
         loop {
             let waited = start.elapsed();
             *resource = self.fetch(&resource.name).await.ok()?;
             match State::new(resource) {
-                State::NoWorker if waited < REPORTED_WITHIN => {}
-                State::Starting if waited < CHECKED_WITHIN => {}
+                State::NoWorker if waited < last_report + REPORTED_WITHIN => {}
+                State::Starting if waited < CHECKED_WITHIN => last_report = waited,
                 state => return Some(state),
             }
             tokio::time::sleep(POLL).await;
@@ -61,10 +65,11 @@ impl Admin {
 
     pub(super) async fn pause(&self, Change { name, no_wait }: &Change) -> Result<(), Failure> {
         let mut resource = self.resources.pause(name).await?;
-        if !no_wait {
+        let mut state = State::Pausing;
+        if !no_wait && State::new(&resource) != State::Hidden {
             resource = waiting("waiting for the workers to stop".into(), self.until_stopped(name)).await?;
+            state = State::Paused;
         }
-        let state = State::new(&resource);
         match self.format {
             Format::Json => Ok(print_json(&report::to_json(&resource, &state))?),
             Format::Table => Ok(print_line(&format!("{} {name} is {state}", self.kind))?),
@@ -94,7 +99,10 @@ impl Admin {
 
     pub(super) async fn delete(&self, name: &str, yes: bool) -> Result<(), Failure> {
         let kind = self.kind;
-        let losses = self.losses(&self.fetch(name).await?).await;
+        let losses = match self.fetch(name).await {
+            Err(failure) if failure.reason == Some(Reason::PermissionDenied) => vec![OWN_STREAMS.into()],
+            resource => self.losses(&resource?).await,
+        };
         let with = if losses.is_empty() { String::new() } else { format!(", with {}", losses.join(" and ")) };
         if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
             confirm(&format!("Delete {kind} {name}{with}?")).await?;
@@ -108,7 +116,7 @@ impl Admin {
 
     /// The records that the cluster deletes together with the resource, in words.
     async fn losses(&self, resource: &Resource) -> Vec<String> {
-        let Some(uses) = uses(resource) else { return vec!["the streams that it owns".into()] };
+        let Some(uses) = uses(resource) else { return vec![OWN_STREAMS.into()] };
         let mut losses = Vec::from_iter(uses.owns_source.then(|| format!("all records of stream {}", resource.source)));
         if uses.error_stream.is_none() {
             let lost = match failures::count(&self.client, resource, COUNTED_MAX).await {

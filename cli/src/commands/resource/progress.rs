@@ -34,11 +34,7 @@ impl Positions {
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
                 .map_err(|error| Failure::failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
-            let counts = progress.counts.unwrap_or_default();
-            totals.delivered += counts.delivered;
-            totals.failed += counts.failed;
-            totals.filtered += counts.filtered;
-            totals.expired += counts.expired;
+            totals = totals + progress.counts.unwrap_or_default();
         }
         Ok(Positions { members: group.members, totals, shards: group.shards })
     }

@@ -9,6 +9,9 @@ use braid_client::{Resource, WorkerReport};
 
 use crate::output::terminal::escaped;
 
+const CONFIGURATION: &str = "Create or edit worker.toml where `braid dev` runs, or the package's /etc/braid/worker.toml. \
+                             The worker reloads it by itself.";
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
     Running,
@@ -78,6 +81,10 @@ impl State {
         Some(match self {
             State::Running | State::Pausing | State::Hidden => return None,
             State::Starting => format!("No worker has checked it yet. See: braid {kind} describe {name}"),
+            State::Waiting { reason, .. } if reason.contains("`directories`") => {
+                format!("{CONFIGURATION} Its first line could be: directories = [\"/THAT/DIRECTORY\"]")
+            }
+            State::Waiting { reason, .. } if reason.contains("worker's configuration") => CONFIGURATION.into(),
             State::Waiting { .. } => "The workers keep trying. It continues by itself once the cause is fixed.".into(),
             State::Denied(_) => format!("Fix that, or become its owner: braid {kind} update {name}"),
             State::NoWorker => "Start one: `braid worker`, or `systemctl enable --now braid-worker`.".into(),
