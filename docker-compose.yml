@@ -77,6 +77,7 @@ services:
     volumes:
       - ./packaging/watch/prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ./packaging/watch/alerts.yml:/etc/prometheus/alerts.yml:ro
+      - ./packaging/watch/worker-alerts.yml:/etc/prometheus/worker-alerts.yml:ro
       - prometheus:/prometheus
     ports: ["127.0.0.1:9090:9090"]
   grafana:

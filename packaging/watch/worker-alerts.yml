@@ -1,0 +1,17 @@
+# Alerts on the workers' own metrics. docs/worker.md explains them; `braid doctor` says what to do.
+groups:
+  - name: braid-worker
+    rules:
+      - alert: BraidWorkerSilent
+        expr: up{job="braid-worker"} == 0
+        for: 1m
+        annotations:
+          summary: "Worker {{ $labels.instance }} does not respond"
+      - alert: BraidRecordsFailed
+        expr: sum by (kind, name) (increase(braid_worker_records_total{outcome="failed"}[1h])) > 0
+        annotations:
+          summary: "Records failed. For the reasons: braid {{ $labels.kind }} errors {{ $labels.name }}"
+      - alert: BraidRecordsExpired
+        expr: sum by (kind, name) (increase(braid_worker_records_total{outcome="expired"}[1d])) > 0
+        annotations:
+          summary: "Retention removed records before the {{ $labels.kind }} {{ $labels.name }} delivered them"
