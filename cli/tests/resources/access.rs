@@ -1,0 +1,89 @@
+//! A cluster with access keys, and a worker that is set up as docs/worker.md says.
+
+use braid_jepsen::cluster::{Cluster, KEY};
+use braid_node::ClusterKeys;
+
+use crate::manual::Page;
+use crate::shell::{BRAID, Shell, records};
+
+const AS_ANALYST: &str = "braid --key-file analyst.key";
+
+async fn secured_cluster(shell: &mut Shell) -> Cluster {
+    let (id, secret) = KEY.split_once(':').unwrap();
+    let key = format!("[[key]]\nid = {id:?}\nsecret = {secret:?}\naccount = \"000000000000\"\nuser = \"admin\"\n");
+    shell.write("keys.toml", &key);
+    shell.write("cluster.key", &ClusterKeys::create());
+    let (keys, cluster_key) = (shell.path("keys.toml"), shell.path("cluster.key"));
+    let settings =
+        format!("disk_reserve_bytes = 0\ndata_groups = 1\ncredentials = {keys:?}\ncluster_key = {cluster_key:?}");
+    let mut cluster =
+        Cluster::configure(BRAID.as_ref(), &settings, tempfile::tempdir().unwrap(), vec![shell.path("node")]);
+    cluster.start_all().await;
+    shell.variables.extend([("BRAID_ENDPOINT", cluster.endpoints().join(",")), ("BRAID_KEY", KEY.into())]);
+    cluster
+}
+
+/// Lets the analyst manage all deliveries, and use these streams.
+fn allow_streams(shell: &Shell, pattern: &str) {
+    let on_streams = ["kinesis:*", "braid:DescribeConsumerGroups"];
+    let policy = serde_json::json!({ "Version": "2012-10-17", "Statement": [
+        { "Effect": "Allow", "Action": "firehose:*", "Resource": "*" },
+        { "Effect": "Allow", "Action": on_streams, "Resource": format!("arn:aws:kinesis:*:*:stream/{pattern}") },
+    ]});
+    shell.write("analyst.json", &policy.to_string());
+    shell.run("braid access user set analyst --policy analyst.json");
+}
+
+#[tokio::test]
+async fn nobody_reads_through_a_delivery_what_they_may_not_read_themselves() {
+    let mut shell = Shell::new();
+    let _cluster = secured_cluster(&mut shell).await;
+    shell.create_stream("open", &[records(0..5), vec!["not JSON".into()]].concat());
+    shell.create_stream("closed", &records(0..5));
+    allow_streams(&shell, "open*");
+    shell.run("braid access key create analyst > analyst.key");
+    let create =
+        |name| format!("{AS_ANALYST} delivery create {name} --stream {name} --to file://$PWD/{name} --every 0s");
+    shell.expect(&create("closed"), 4, "kinesis:");
+    shell.expect(&create("open"), 0, "no worker runs it");
+    shell.expect("braid doctor", 4, "Delivery open has no worker");
+
+    shell.run("ln -s \"$ROOT/packaging\" .");
+    let page = Page::read("worker.md", &[]);
+    page.write_files(&shell);
+    page.run(&shell);
+    let _worker = shell.spawn("braid worker --key-file worker.key --allow-directory . --exit-with-stdin", "worker.log");
+    shell.until("braid delivery describe open", &[" 5 delivered, 1 failed"]);
+    shell.expect(&format!("{AS_ANALYST} delivery replay open"), 1, "1 failed again");
+
+    an_update_cannot_redirect_somebody_elses_delivery(&shell);
+    revoking_stops_a_running_delivery(&shell);
+    the_doctor_works_with_a_key_that_may_not_list_resources(&shell);
+}
+
+fn an_update_cannot_redirect_somebody_elses_delivery(shell: &Shell) {
+    shell.create_delivery("closed", "--no-wait");
+    shell.expect(&format!("{AS_ANALYST} delivery update closed --to file://$PWD/mine"), 4, "kinesis:");
+    shell.expect(&format!("{AS_ANALYST} delivery errors closed"), 4, "");
+    shell.expect(&format!("{AS_ANALYST} delivery describe closed"), 0, "unknown: ");
+}
+
+fn revoking_stops_a_running_delivery(shell: &Shell) {
+    allow_streams(shell, "none");
+    shell.until("braid delivery describe open -o json", &[r#""state":"denied""#, r#""workers":[]"#]);
+    shell.put("open", &records(5..9));
+    // Once the other delivery has later records, this one has had the time to write its own.
+    shell.put("closed", &records(5..9));
+    shell.assert_delivered("closed", &records(0..9));
+    shell.expect("braid doctor", 4, "Delivery open is denied");
+    shell.assert_files("open", &records(0..5));
+
+    allow_streams(shell, "open*");
+    shell.assert_delivered("open", &records(0..9));
+}
+
+fn the_doctor_works_with_a_key_that_may_not_list_resources(shell: &Shell) {
+    shell
+        .run("braid access user set operator --allow 'braid:*Status'; braid access key create operator > operator.key");
+    shell.until("braid doctor --key-file operator.key", &["Deliveries and triggers could not all be examined"]);
+}

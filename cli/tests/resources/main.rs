@@ -1,0 +1,46 @@
+//! Deliveries and triggers as users meet them: real nodes, real workers, and commands in a shell.
+//!
+//! `braid-worker` must be built beside `braid`, which `cargo test --workspace` does.
+
+// These tests run the programs themselves.
+#![allow(clippy::disallowed_methods)]
+
+mod access;
+mod deliveries;
+mod dev;
+mod endpoint;
+mod manual;
+mod shell;
+mod workers;
+
+use std::thread;
+
+use dev::Dev;
+
+/// Runs scenarios at the same time, each in a thread of its name. They share a cluster, which is slow to start.
+macro_rules! concurrently {
+    ($shell:expr, $($scenario:path),+ $(,)?) => {
+        thread::scope(|scope| {
+            $(thread::Builder::new().name(stringify!($scenario).into()).spawn_scoped(scope, || $scenario($shell)).unwrap();)+
+        })
+    };
+}
+
+#[test]
+fn deliveries_neither_lose_nor_duplicate_records() {
+    let mut dev = Dev::start(shell::Shell::new());
+    concurrently!(
+        &dev.shell,
+        deliveries::a_quiet_shard_flushes_and_records_do_not_run_together,
+        deliveries::a_missing_permission_and_a_broken_connection_lose_nothing,
+        deliveries::a_directory_outside_of_dev_waits_until_it_is_allowed,
+        deliveries::drops_are_counted_exactly_and_the_backup_has_every_source_record,
+        deliveries::failures_are_shown_and_replayed_once,
+        deliveries::kpl_aggregates_are_unpacked,
+        deliveries::it_starts_at_the_given_time,
+        deliveries::nothing_is_written_during_a_pause,
+        deliveries::mistakes_are_refused_with_their_exit_codes,
+    );
+    workers::a_second_worker_and_a_restart_neither_lose_nor_duplicate(&dev);
+    workers::the_worker_stops_with_dev(&mut dev);
+}
