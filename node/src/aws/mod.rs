@@ -3,16 +3,20 @@
 //! ```text
 //!  http ─▶ SERVICES ─┬▶ dynamodb: lease tables ─┐
 //!                    ├▶ sts: identities ────────┼▶ sigv4: who calls ─▶ service::Service
+//!                    ├▶ firehose: deliveries ───┤
 //!                    └▶ kinesis: streams ───────┘
 //! ```
 //! Invariant: a service only translates, and uses no other service. To add one, give it a folder and a row in `SERVICES`.
 
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod decoders;
+mod deliveries;
 mod denial;
 pub mod dynamodb;
+mod firehose;
 mod http;
 mod kinesis;
+mod names;
 mod sigv4;
 mod sts;
 pub mod wire;
@@ -21,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ::http::{Request, Response};
+use braid_env::time::{self, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tonic::body::Body;
@@ -40,6 +45,10 @@ use crate::intake::Intake;
 use crate::metrics::NodeMetrics;
 use crate::service::Service;
 
+/// How long a call waits on a node that has just started and whose catalog is not open yet. Opening takes one to three
+/// seconds, and an SDK makes its three attempts in less.
+const OPENING_WAIT: Duration = Duration::from_secs(5);
+
 /// One of the APIs.
 struct AwsService {
     /// Whether a request is for it, by the request's head.
@@ -54,6 +63,7 @@ const SERVICES: &[AwsService] = &[
         serve: |api, call| dynamodb::endpoint::serve(api, call).boxed(),
     },
     AwsService { accepts: sts::accepts, serve: |api, call| sts::serve(api, call).boxed() },
+    AwsService { accepts: firehose::accepts, serve: |api, call| firehose::serve(api, call).boxed() },
     AwsService { accepts: |_| true, serve: |api, call| kinesis::endpoint::serve(api, call).boxed() },
 ];
 
@@ -76,6 +86,12 @@ struct Shared {
     intake: Intake,
     deadline: Duration,
     metrics: Arc<NodeMetrics>,
+}
+
+impl Shared {
+    async fn wait_until_open(&self, until: Instant) {
+        let _ = time::timeout_at(until.min(Instant::now() + OPENING_WAIT), self.service.opened()).await;
+    }
 }
 
 impl AwsApi {

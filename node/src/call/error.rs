@@ -258,6 +258,11 @@ impl Error {
         Error { field: field.into(), ..self }
     }
 
+    /// The message, for an API that has another name for the argument at fault.
+    pub fn without_field(&self) -> &str {
+        self.message.strip_prefix(&format!("{}: ", self.field)).unwrap_or(&self.message)
+    }
+
     /// Names the group concerned.
     pub fn of_group(self, group: GroupId) -> Error {
         Error { group: Some(group), ..self }

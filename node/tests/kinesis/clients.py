@@ -46,7 +46,7 @@ def table(endpoints):
             kind, name, *rest = line.rstrip("\n").split(" ", 2)
             ours[(kind == "operation", name)] = (kind, rest[0] if rest else "")
     model = botocore.session.get_session().get_service_model("kinesis")
-    newest = ("Channel", "Queue", "DistributionStrategy")
+    newest = ("Queue", "DistributionStrategy")
     left_out = {"RecordDistributionStrategy", "ChannelCount", "QueueCount", "ChannelCountLimit"}
     unsupported = ("RecordDistributionStrategy", "AUTO")
     also_required = {("PutRecordInput", "PartitionKey"), ("PutRecordsRequestEntry", "PartitionKey")}
@@ -578,7 +578,7 @@ def wire(endpoints):
     equal(ask(path=f"/?{query}", Authorization=None)[0], 200)
 
     unknown = (400, json_type, {"__type": "UnknownOperationException"})
-    for target in ["Kinesis_20131202.CreateChannel", "Kinesis_20131202.Nonsense", "SQS_20121105.ListQueues", "x", None]:
+    for target in ["Kinesis_20131202.CreateQueue", "Kinesis_20131202.Nonsense", "SQS_20121105.ListQueues", "x", None]:
         equal(ask(X_Amz_Target=target), unknown)
     equal(ask(body=b"{"), (400, json_type, {"__type": "SerializationException"}))
     equal(ask(body=b'{"Limit":"a"}')[2]["Message"], "class java.lang.String can not be converted to an Integer")

@@ -48,6 +48,7 @@ def log_in(deployment):
 
 def provision(deployment, admin):
     shutil.copy(Path(__file__).with_suffix(".tf"), "main.tf")
+    os.environ.update(TF_VAR_url=deployment.nginx)
     run("tofu init -no-color")
     for size, endpoint in ((1, deployment.haproxy), (2, deployment.nginx)):
         Path("provider.tf").write_text(recipe("kinesis.md", "hcl", {"https://braid.internal:7070": endpoint}))
@@ -55,7 +56,7 @@ def provision(deployment, admin):
         # Exits with 2 unless the plan is empty.
         run(f"tofu plan -no-color -detailed-exitcode -var size={size}")
         equal(admin.summary("orders")["RetentionPeriodHours"], 24 * size)
-    print("OpenTofu created and changed a stream and a table; each following plan was empty", flush=True)
+    print("OpenTofu created and changed all resources; each following plan was empty", flush=True)
 
 
 def assert_rows(records, rows):

@@ -7,6 +7,7 @@ terraform {
 }
 
 variable "size" { type = number }
+variable "url" { type = string }
 
 resource "aws_kinesis_stream" "orders" {
   name             = "orders"
@@ -46,5 +47,83 @@ resource "aws_dynamodb_table" "locks" {
   ttl {
     enabled        = true
     attribute_name = "expires"
+  }
+}
+
+# No worker runs here: these two check that a description matches what the provider has sent.
+locals {
+  role   = "arn:aws:iam::000000000000:role/unused"
+  bucket = "arn:aws:s3:::lake"
+}
+
+resource "aws_kinesis_firehose_delivery_stream" "lake" {
+  name        = "lake"
+  destination = "extended_s3"
+  tags        = { size = var.size }
+
+  server_side_encryption {
+    enabled = var.size == 1
+  }
+
+  extended_s3_configuration {
+    role_arn       = local.role
+    bucket_arn     = local.bucket
+    prefix         = "size-${var.size}/"
+    buffering_size = 64
+
+    processing_configuration {
+      enabled = true
+      processors {
+        type = "Lambda"
+        parameters {
+          parameter_name  = "LambdaArn"
+          parameter_value = "arn:aws:lambda:us-east-1:000000000000:function:clean:$LATEST"
+        }
+      }
+    }
+
+    dynamic "data_format_conversion_configuration" {
+      for_each = var.size == 1 ? [1] : []
+      content {
+        input_format_configuration {
+          deserializer {
+            hive_json_ser_de {}
+          }
+        }
+        output_format_configuration {
+          serializer {
+            parquet_ser_de {}
+          }
+        }
+        schema_configuration {
+          role_arn      = local.role
+          database_name = "shop"
+          table_name    = "orders"
+        }
+      }
+    }
+  }
+}
+
+resource "aws_kinesis_firehose_delivery_stream" "web" {
+  name        = "web"
+  destination = "http_endpoint"
+
+  kinesis_source_configuration {
+    kinesis_stream_arn = aws_kinesis_stream.orders.arn
+    role_arn           = local.role
+  }
+
+  http_endpoint_configuration {
+    url            = var.url
+    name           = "orders"
+    access_key     = "key-${var.size}"
+    role_arn       = local.role
+    s3_backup_mode = var.size == 1 ? "FailedDataOnly" : "AllData"
+
+    s3_configuration {
+      role_arn   = local.role
+      bucket_arn = local.bucket
+    }
   }
 }

@@ -7,6 +7,7 @@
 //! Invariant: every response has a request id.
 
 mod cors;
+mod measure;
 pub(super) mod request;
 
 use std::convert::Infallible;
@@ -29,6 +30,7 @@ use tonic::body::Body;
 use tower::{Layer, Service};
 
 use self::cors::{Page, refuse_grpc};
+pub(super) use self::measure::measured;
 use self::request::{UNWANTED_BYTES_MAX, drain};
 use super::wire::fault::Fault;
 use super::wire::{self, Form};

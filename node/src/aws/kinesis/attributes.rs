@@ -12,7 +12,7 @@ use braid_stream::name::{ConsumerName, StreamName};
 use super::KinesisCall;
 use super::consumers::consumer_name;
 use super::error::{Subject, of_call};
-use super::names::{Consumer, Named, Resource};
+use super::names::{Consumer, Named, Resource, is_tag_text};
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::value::{self, Structure, Value};
 use crate::service::{AccountUse, Changed};
@@ -48,9 +48,9 @@ impl KinesisCall<'_> {
 
     pub(super) async fn change(&self, stream: &Named, change: AttributeChange) -> Result<Changed, Fault> {
         let changed = self.api.service.change_attributes(&self.call, &stream.name, change).await;
-        changed.map_err(|error| match error.message.strip_prefix("policy: ") {
-            Some(why) => Fault::argument(format!("Policy is not valid: {why}.")),
-            None => of_call(&error, &Subject::stream(stream)),
+        changed.map_err(|error| match error.field.as_str() {
+            "policy" => Fault::argument(format!("Policy is not valid: {}.", error.without_field())),
+            _ => of_call(&error, &Subject::stream(stream)),
         })
     }
 
@@ -280,7 +280,7 @@ pub(super) fn tags(input: &Structure) -> Result<BTreeMap<String, String>, Fault>
     Ok(tags.into_iter().collect())
 }
 
-fn tag_keys(input: &Structure) -> Result<BTreeSet<String>, Fault> {
+pub(super) fn tag_keys(input: &Structure) -> Result<BTreeSet<String>, Fault> {
     let keys = input.texts("TagKeys");
     check_tags(&keys)?;
     Ok(keys.into_iter().collect())
@@ -288,9 +288,7 @@ fn tag_keys(input: &Structure) -> Result<BTreeSet<String>, Fault> {
 
 /// Today's API reference allows `:`, though Kinesis' own message, which is repeated here, does not list it.
 fn check_tags<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<(), Fault> {
-    // White space is allowed, but control characters such as tabs and line feeds are not.
-    let allowed = |c: char| c.is_alphanumeric() || (c.is_whitespace() && !c.is_control()) || "_.:/=+-%@".contains(c);
-    match texts.into_iter().all(|it| it.chars().all(allowed)) {
+    match texts.into_iter().all(|text| is_tag_text(text)) {
         true => Ok(()),
         false => Err(Fault::argument(
             "Some tags contain invalid characters. Valid characters: Unicode letters, digits, white space, _ . / = + - % @.",
@@ -298,7 +296,7 @@ fn check_tags<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<(), Fau
     }
 }
 
-fn shown(tags: impl IntoIterator<Item = (String, String)>) -> Vec<Structure> {
+pub(super) fn shown(tags: impl IntoIterator<Item = (String, String)>) -> Vec<Structure> {
     tags.into_iter().map(|(key, value)| Structure::new().with("Key", key).with("Value", value)).collect()
 }
 

@@ -23,6 +23,8 @@ const AUDITED: &[&str] = &[
     "ResourceARN",
     "ConsumerARN",
     "ConsumerName",
+    "ChannelARN",
+    "ChannelName",
     "ShardId",
     "ShardCount",
     "TargetShardCount",
@@ -39,6 +41,8 @@ const AUDITED: &[&str] = &[
     "EncryptionType",
     "ShardLevelMetrics",
     "KeyId",
+    "StreamConfigurationList",
+    "S3DestinationConfiguration",
     "TagKeys",
     "Tags",
     "Policy",
@@ -57,10 +61,11 @@ impl KinesisCall<'_> {
         if !is_user && self.api.rates.is_none() {
             return Ok(());
         }
+        let on_channel = self.channel_intent(operation.name(), input)?;
         // Boxed: otherwise, the type of the caller's future is nested too deeply for the compiler.
-        let resource = self.addressed(operation, input).boxed().await?;
+        let resource = if on_channel.is_some() { None } else { self.addressed(operation, input).boxed().await? };
         if is_user {
-            let intent = self.intent(operation, input, resource.clone())?;
+            let intent = on_channel.map_or_else(|| self.intent(operation, input, resource.clone()), Ok)?;
             self.api.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
                 AuthorizationError::Denied { denied: why, .. } => denied(*why),
                 AuthorizationError::Unresolved(error) => of_call(&error, &Subject::iterator(&self.caller)),

@@ -8,18 +8,18 @@
 //! same. Faults are built in `error.rs`, from the errors of those functions. Only an account's limits are checked here, in
 //! `attributes.rs` and `rates.rs`, because the gRPC API has no accounts.
 //!
-//! Deliberately absent: routing, throttling and anything about the cluster; TLS; channels and queues, whose operations
+//! Deliberately absent: routing, throttling and anything about the cluster; TLS; queues, whose operations
 //! are answered as unknown.
 
 #[cfg(test)]
 mod answers_tests;
 mod attributes;
+mod channels;
 mod consumers;
 pub(super) mod endpoint;
 mod error;
 mod intent;
 pub(super) mod iterator;
-mod names;
 mod numbers;
 pub(super) mod rates;
 mod records;
@@ -37,6 +37,7 @@ use braid_env::time::Instant;
 
 use super::Shared;
 use super::http::Frames;
+use super::names::{self, Named};
 use super::sigv4::{Caller, Identified};
 use super::wire::Form;
 use super::wire::fault::{Fault, FaultKind};
@@ -46,7 +47,6 @@ use crate::access;
 use crate::audit::Event;
 use crate::call::{Call, Origin};
 use crate::memory::Unread;
-use names::Named;
 
 /// One call: its caller and its deadline.
 struct KinesisCall<'a> {
@@ -154,6 +154,13 @@ impl Shared {
             "AddTagsToStream" => nothing(asked.tag_stream(given)),
             "RemoveTagsFromStream" => nothing(asked.untag_stream(given)),
             "ListTagsForStream" => output(asked.list_tags_for_stream(given)),
+            "CreateChannel" => output(asked.create_channel(given)),
+            "DeleteChannel" => nothing(asked.delete_channel(given)),
+            "DescribeChannel" => output(asked.describe_channel(given)),
+            "ListChannels" => output(asked.list_channels(given)),
+            "UpdateChannel" => output(asked.update_channel(given)),
+            "TagResource" | "UntagResource" if channels::arn(given).is_some() => nothing(asked.tag_channel(given)),
+            "ListTagsForResource" if channels::arn(given).is_some() => output(asked.list_channel_tags(given)),
             "TagResource" => nothing(asked.tag_resource(given)),
             "UntagResource" => nothing(asked.untag_resource(given)),
             "ListTagsForResource" => output(asked.list_tags_for_resource(given)),

@@ -28,14 +28,18 @@ enum Of {
 /// Calls per second, from the model's documentation.
 const RATES: &[(&str, u64, Of)] = &[
     ("AddTagsToStream", 5, Of::Account),
+    ("CreateChannel", 5, Of::Account),
     ("CreateStream", 5, Of::Account),
+    ("DeleteChannel", 5, Of::Account),
     ("DeleteStream", 5, Of::Account),
     ("DeregisterStreamConsumer", 5, Of::Stream),
     ("DescribeAccountSettings", 5, Of::Account),
+    ("DescribeChannel", 5, Of::Account),
     ("DescribeLimits", 1, Of::Account),
     ("DescribeStream", 10, Of::Account),
     ("DescribeStreamConsumer", 20, Of::Stream),
     ("DescribeStreamSummary", 20, Of::Account),
+    ("ListChannels", 5, Of::Account),
     ("ListShards", 1_000, Of::Stream),
     ("ListStreamConsumers", 5, Of::Stream),
     ("ListStreams", 5, Of::Account),
@@ -48,6 +52,7 @@ const RATES: &[(&str, u64, Of)] = &[
     ("TagResource", 5, Of::Account),
     ("UntagResource", 5, Of::Account),
     ("UpdateAccountSettings", 5, Of::Account),
+    ("UpdateChannel", 5, Of::Account),
     ("UpdateShardCount", 10, Of::Account),
     ("UpdateStreamWarmThroughput", 5, Of::Account),
 ];

@@ -64,7 +64,7 @@ fn heads() -> impl Strategy<Value = Head> {
         "application/json",
         "Kinesis_20131202.",
         "Kinesis_20131202.putRecord",
-        "Kinesis_20131202.CreateChannel",
+        "Kinesis_20131202.CreateQueue",
         "SQS_20121105.ListQueues",
     ]);
     let value = prop_oneof![

@@ -4,11 +4,12 @@
 
 use super::value::Structure;
 
-/// The exceptions of Kinesis that Braid uses.
+/// The exceptions of Kinesis and Firehose that Braid uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)] // they are Kinesis' names
 pub enum FaultKind {
     AccessDenied,
+    ConcurrentModification,
     DryRunOperation,
     ExpiredIterator,
     ExpiredNextToken,
@@ -16,6 +17,7 @@ pub enum FaultKind {
     IncompleteSignature,
     InternalFailure,
     InvalidArgument,
+    InvalidKmsResource,
     InvalidSignature,
     KmsNotFound,
     LimitExceeded,
@@ -37,6 +39,7 @@ impl FaultKind {
     pub fn name(self) -> &'static str {
         match self {
             FaultKind::AccessDenied => "AccessDeniedException",
+            FaultKind::ConcurrentModification => "ConcurrentModificationException",
             FaultKind::DryRunOperation => "DryRunOperationException",
             FaultKind::ExpiredIterator => "ExpiredIteratorException",
             FaultKind::ExpiredNextToken => "ExpiredNextTokenException",
@@ -44,6 +47,7 @@ impl FaultKind {
             FaultKind::IncompleteSignature => "IncompleteSignatureException",
             FaultKind::InternalFailure => "InternalFailureException",
             FaultKind::InvalidArgument => "InvalidArgumentException",
+            FaultKind::InvalidKmsResource => "InvalidKMSResourceException",
             FaultKind::InvalidSignature => "InvalidSignatureException",
             FaultKind::KmsNotFound => "KMSNotFoundException",
             FaultKind::LimitExceeded => "LimitExceededException",

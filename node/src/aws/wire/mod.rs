@@ -13,6 +13,7 @@
 mod decode;
 mod encode;
 pub mod fault;
+pub(super) mod members;
 #[cfg(test)]
 pub mod model;
 pub(super) mod raw;

@@ -80,6 +80,13 @@ fn pattern_of(name: &str) -> &'static str {
     match name {
         "StreamARN" | "ResourceARN" => "arn:aws:kinesis:eu-west-1:123456789012:stream/[a-z]{1,8}",
         "ConsumerARN" => "arn:aws:kinesis:eu-west-1:123456789012:stream/[a-z]{1,8}/consumer/[a-z]{1,8}:[0-9]{1,9}",
+        "ChannelARN" => "arn:aws:kinesis:eu-west-1:123456789012:channel/[a-z]{1,8}",
+        "RoleARN" => "arn:aws:iam::123456789012:role/[a-z]{1,8}",
+        "BucketARN" => "arn:aws:s3:::[a-z]{3,8}",
+        "TableBucketARN" => "arn:aws:s3tables:eu-west-1:123456789012:bucket/[a-z]{3,8}",
+        "GSRSchemaARN" => "arn:aws:glue:eu-west-1:123456789012:schema/[a-z]{1,8}/[a-z]{1,8}",
+        "ExpectedBucketOwner" => "[0-9]{12}",
+        "S3TablesNamespace" | "S3TablesTableName" | "PartitionSourceName" => "[a-z0-9_]{1,8}",
         "HashKey" | "SequenceNumber" => "[1-9][0-9]{0,38}",
         "StreamId" => "[a-z0-9]{20}-[a-z0-9]{3}",
         _ => "[a-zA-Z0-9_.-]{1,128}",

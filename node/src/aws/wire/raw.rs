@@ -11,7 +11,7 @@ use ciborium::Value as Cbor;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 
-/// No input of the API is deeper than five; the CBOR parser recurses.
+/// No input of the API is deeper than eight; the CBOR parser recurses.
 const DEPTH: usize = 16;
 
 /// The most values in a body. PutRecords has four for each of its 500 records. A parsed value takes up to 60 bytes, and

@@ -179,6 +179,11 @@ impl Home {
     }
 }
 
+/// Whether a tag's key or value has only allowed characters. Spaces are allowed, tabs and line feeds are not.
+pub fn is_tag_text(text: &str) -> bool {
+    text.chars().all(|c| c.is_alphanumeric() || (c.is_whitespace() && !c.is_control()) || "_.:/=+-%@".contains(c))
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
