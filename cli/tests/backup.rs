@@ -6,6 +6,8 @@
 mod continuing;
 #[path = "backup/s3.rs"]
 mod s3;
+#[path = "backup/resources.rs"]
+mod resources;
 
 use std::path::Path;
 use std::process::Command;

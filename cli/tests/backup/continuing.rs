@@ -81,14 +81,14 @@ async fn restore_with_a_wrong_key(cluster: &mut Cluster, backups: &str, access_k
     }
 }
 
-fn one_node(settings: &str) -> Cluster {
+pub fn one_node(settings: &str) -> Cluster {
     let dir = tempfile::tempdir().expect("a directory for the node");
     let data_dir = dir.path().join("data");
     Cluster::configure(Path::new(BINARY), settings, dir, vec![data_dir])
 }
 
 /// Runs `braid`, and checks its exit code. Returns its output, or its errors if it has none.
-fn run(cluster: &Cluster, arguments: &[&str], code: i32) -> String {
+pub fn run(cluster: &Cluster, arguments: &[&str], code: i32) -> String {
     let output = cluster.braid(arguments).output().expect("braid runs");
     assert_eq!(output.status.code(), Some(code), "{arguments:?}: {output:?}");
     String::from_utf8(if output.stdout.is_empty() { output.stderr } else { output.stdout }).expect("text")

@@ -34,7 +34,7 @@ async fn texts(client: &Client) -> Result<Vec<String>, Error> {
 }
 
 /// Whether any file under `dir` contains `text`.
-fn is_stored(dir: &Path, text: &str) -> bool {
+pub fn is_stored(dir: &Path, text: &str) -> bool {
     std::fs::read_dir(dir).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         if path.is_dir() {

@@ -24,6 +24,7 @@ mod producers;
 mod readers;
 mod reads;
 mod replication;
+mod resources;
 mod rights;
 mod shards;
 mod support;

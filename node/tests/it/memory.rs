@@ -27,12 +27,17 @@ fn small(config: &mut NodeConfig) {
     config.metrics_listen = Some("127.0.0.1:0".parse().unwrap());
 }
 
-/// What a part of the node's memory holds, as the metrics say.
-async fn held(cluster: &TestCluster, node: usize, part: &str) -> u64 {
+pub async fn metrics_page(cluster: &TestCluster, node: usize) -> String {
     let mut stream = TcpStream::connect(cluster.node(node).metrics_address().unwrap()).await.unwrap();
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut page = String::new();
     stream.read_to_string(&mut page).await.unwrap();
+page
+}
+
+/// What a part of the node's memory holds, as the metrics say.
+async fn held(cluster: &TestCluster, node: usize, part: &str) -> u64 {
+let page = metrics_page(cluster, node).await;
     let series = format!("braid_memory_held_bytes{{node=\"{}\",part=\"{part}\"}} ", node + 1);
     page.lines().find_map(|line| line.strip_prefix(&series)).expect(&series).parse().unwrap()
 }

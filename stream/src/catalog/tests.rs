@@ -1,5 +1,7 @@
 //! Random commands keep every rule, and a corrupted state breaks each rule.
 
+mod resources;
+
 use std::collections::BTreeSet;
 
 use proptest::collection::{btree_map, btree_set, vec};
@@ -1074,7 +1076,8 @@ fn every_rule_can_be_seen_broken() {
     fn shard(catalog: &mut Catalog, index: u32) -> &mut StreamShard {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
-    let corruptions: [fn(&mut Catalog); 34] = [
+    let corruptions: [fn(&mut Catalog); 35] = [
+|c| c.resources = resources::with_resource().resources,
         |c| c.members.cluster = None,
         |c| {
             c.streams.by_name.insert(name("ghost"), StreamId(1));
@@ -1161,7 +1164,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=25).collect());
+    assert_eq!(seen, (0..=26).collect());
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod parity;
 mod restrictions;
 mod revocation;
 
+use braid_node::config::NodeConfig;
 use braid_proto::v1;
 use braid_proto::v1::change_access_request::{Change, CreateKey, PutUser};
 use serde_json::{Value, json};
@@ -13,39 +14,44 @@ use crate::support::TestCluster;
 use crate::support::sentinel::{Client, client_as, until};
 use crate::support::signed::{SIGNED, ask, request};
 
-const OWNER: &str = "AKIDOWNER:owner";
-const HOME: &str = "000000000000";
+pub const OWNER: &str = "AKIDOWNER:owner";
+pub const HOME: &str = "000000000000";
 const SHARD: &str = "shardId-000000000000";
 
 fn arn(stream: &str) -> String {
     format!("arn:aws:kinesis:us-east-1:{HOME}:stream/{stream}")
 }
 
-fn statement(effect: &str, action: impl Into<Value>, resource: impl Into<Value>) -> Value {
+pub fn statement(effect: &str, action: impl Into<Value>, resource: impl Into<Value>) -> Value {
     json!({ "Effect": effect, "Action": action.into(), "Resource": resource.into() })
 }
 
 /// `object` with one more member.
-fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
+pub fn with(mut object: Value, name: &str, value: impl Into<Value>) -> Value {
     object[name] = value.into();
     object
 }
 
-fn policy(statements: &[Value]) -> String {
+pub fn policy(statements: &[Value]) -> String {
     json!({ "Version": "2012-10-17", "Statement": statements }).to_string()
 }
 
-struct Secured {
-    cluster: TestCluster,
+pub struct Secured {
+    pub cluster: TestCluster,
     _keys: tempfile::NamedTempFile,
 }
 
 impl Secured {
-    async fn start() -> Secured {
+    pub async fn start() -> Secured {
+Secured::start_with(|_| {}).await
+}
+
+pub async fn start_with(change: impl Fn(&mut NodeConfig)) -> Secured {
         let keys = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&keys, crate::doors::CREDENTIALS).unwrap();
         let cluster = TestCluster::start_nodes(1, |config| {
             (config.credentials, config.throttle) = (Some(keys.path().into()), false);
+change(config);
         });
         Secured { cluster: cluster.await, _keys: keys }
     }
@@ -72,13 +78,13 @@ impl Secured {
         Ok(self.grpc(OWNER).change_access(v1::ChangeAccessRequest { change: Some(change) }).await?.into_inner())
     }
 
-    async fn set_user(&self, account: &str, name: &str, statements: &[Value]) -> Result<(), Status> {
+    pub async fn set_user(&self, account: &str, name: &str, statements: &[Value]) -> Result<(), Status> {
         let user = PutUser { account: account.into(), name: name.into(), policy: Some(policy(statements)) };
         self.change_access(Change::PutUser(user)).await.map(drop)
     }
 
     /// Creates a user, and returns a key as `ID:SECRET`.
-    async fn user(&self, account: &str, name: &str, statements: &[Value]) -> String {
+    pub async fn user(&self, account: &str, name: &str, statements: &[Value]) -> String {
         self.set_user(account, name, statements).await.unwrap();
         let key = CreateKey { account: account.into(), user: name.into(), valid_ms: 0 };
         let made = self.change_access(Change::CreateKey(key)).await.unwrap();

@@ -1,0 +1,41 @@
+//! A restore brings resources back paused, and says when it can't decrypt their secrets.
+
+use braid_client::{NewResource, Secrets};
+use braid_node::ClusterKeys;
+use braid_pipeline::{Handler, Message, Trigger, secret};
+
+use crate::braid;
+use crate::continuing::{one_node, run};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn resources_come_back_paused_with_their_secrets() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backups, key_file) = (dir.path().join("backups").display().to_string(), dir.path().join("cluster.key"));
+    let (old_key, new_key) = (ClusterKeys::create(), ClusterKeys::create());
+    std::fs::write(&key_file, &old_key).expect("a file");
+    let settings = format!("disk_reserve_bytes = 0\ndata_groups = 2\ncluster_key = {key_file:?}");
+    let mut old = one_node(&settings);
+    old.start_all().await;
+    run(&old, &["stream", "create", "clicks", "--shards", "1"], 0);
+    let handler = Some(Handler::Webhook("http://127.0.0.1:1/".into()));
+    let spec = Trigger { stream: "clicks".into(), handler, ..Default::default() }.encode_to_vec();
+    let secrets = Secrets::from([(secret::TOKEN.into(), "hush".into())]);
+    let triggers = old.client().await.resources("trigger");
+    let created = triggers.create("alerts", NewResource::new(spec).secrets(secrets.clone())).await.expect("a trigger");
+    run(&old, &["backup", "create", &backups], 0);
+    drop(old);
+
+    let mut new = one_node(&settings);
+    let restore = ["restore", &backups, "--config", &new.config(0).display().to_string()];
+    std::fs::write(&key_file, &new_key).expect("a file");
+    let (why, _) = braid(&restore).expect_err("the key is wrong");
+    assert!(why.contains("secrets (trigger alerts)"), "{why}");
+    std::fs::write(&key_file, format!("{new_key}\n{old_key}")).expect("a file");
+    assert_eq!(braid(&restore).expect("a restore")["paused_resources"][0], "trigger alerts");
+    new.start_all().await;
+    let client = new.client().await;
+    let restored = client.worker_heartbeat("w", Vec::new()).await.expect("assignments").remove(0);
+    assert!(restored.resource.paused && restored.secrets == secrets);
+    client.consumer_groups("clicks", Some(&created.consumer_group)).await.expect("its consumer group");
+    assert_eq!(client.resources("trigger").resume("alerts").await.expect("it resumes"), created);
+}
