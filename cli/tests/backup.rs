@@ -4,10 +4,10 @@
 
 #[path = "backup/continuing.rs"]
 mod continuing;
-#[path = "backup/s3.rs"]
-mod s3;
 #[path = "backup/resources.rs"]
 mod resources;
+#[path = "backup/s3.rs"]
+mod s3;
 
 use std::path::Path;
 use std::process::Command;

@@ -45,6 +45,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         "braid-sim",
         &[
             "braid-backup",
+            "braid-pipeline",
             "braid-client",
             "braid-node",
             "braid-log",

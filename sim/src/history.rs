@@ -463,6 +463,8 @@ pub enum Note {
     LeaseRetryRefused { client: ClientId, counter: u64 },
     /// A client has looked for the tag that it had set on the lease table.
     TableTagSeen { client: ClientId, found: bool },
+    /// A call that began at `began_ns` or later has read or written this.
+    Resource { began_ns: Ns, value: ResourceValue },
     /// The cluster said that it has this value of an exactly-once producer.
     ToldStored { stream: Arc<str>, value: u64 },
     /// An import accepted an edited copy of its input, or refused the unchanged input.
@@ -487,6 +489,16 @@ pub enum Note {
     NewestFenced { stream: Arc<str>, client: ClientId },
     /// A remark for the story.
     Remark(String),
+}
+
+/// One version of a resource's spec or state.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ResourceValue {
+    pub uid: String,
+    /// `spec` or `state`.
+    pub part: &'static str,
+    pub version: u64,
+    pub value: String,
 }
 
 /// Consecutive records of a shard that a member of the stream's consumer group got: `from` to `to - 1`.

@@ -17,7 +17,7 @@ use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::{self, Members};
 use crate::checkers::replicas::{self, Observation};
-use crate::checkers::{kept, rest, settings};
+use crate::checkers::{kept, resources, rest, settings};
 use crate::payload::Payload;
 use crate::world::World;
 
@@ -182,6 +182,17 @@ fn moving_now(world: &World, nodes: &[u64]) -> Option<Violation> {
 /// after two minutes.
 pub async fn settings(world: &World, nodes: &[u64]) -> Vec<Violation> {
     carried_out(|| settings_now(world, nodes)).await
+}
+
+/// Reports what resources still lack or have left behind after two minutes.
+pub async fn resources(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let unreconciled = || {
+        let running = running(world, nodes);
+        let catalog = newest_catalog(&running)?.state(Catalog::clone);
+        let mut replicas = running.iter().filter_map(|(_, node)| node.groups().get(GroupId::PLACES));
+        Some(replicas.find(|replica| replica.is_leader())?.state(|places| resources::unreconciled(&catalog, places)))
+    };
+    carried_out(|| unreconciled().unwrap_or_default()).await
 }
 
 /// Returns no violations as soon as there are none, or those that remain after two minutes.

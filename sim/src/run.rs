@@ -446,6 +446,7 @@ impl Run {
         let (world, director) = (&self.world, &self.director);
         let mut wrong = inspect::members(world, &director.alive()).await;
         wrong.extend(inspect::settings(world, &director.alive()).await);
+        wrong.extend(inspect::resources(world, &director.alive()).await);
         wrong.extend(inspect::logs(world, &director.alive()).await);
         if self.plan.workload.admins.iter().any(|it| it.encrypts) {
             self.recorder.note(Note::InClear { values: inspect::in_clear(world, &director.alive()).await });

@@ -118,8 +118,6 @@ impl ResourceUpdate {
 }
 
 /// The resources of one kind. Cheap to clone.
-///
-/// If a call that changes something is dropped, the change may still be made.
 #[derive(Clone, Debug)]
 pub struct Resources {
     client: Client,
@@ -147,6 +145,8 @@ macro_rules! call {
 impl Resources {
     /// Creates a resource, with its error stream and its consumer group. The caller becomes its owner.
     ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
     /// # Errors
     /// Refused: the name is taken, the spec is invalid, or the caller lacks a right that the resource needs.
     pub async fn create(&self, name: &str, new: NewResource) -> Result<Resource, Error> {
@@ -163,6 +163,8 @@ impl Resources {
 
     /// Replaces the spec. The caller becomes the owner.
     ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
     /// # Errors
     /// Refused: [`VersionConflict`](crate::Reason::VersionConflict), the spec is invalid, or the caller lacks a right.
     pub async fn update(&self, name: &str, update: ResourceUpdate) -> Result<Resource, Error> {
@@ -175,6 +177,8 @@ impl Resources {
 
     /// Describes a resource, with every change that was acknowledged before.
     ///
+    /// Cancel-safe.
+    ///
     /// # Errors
     /// Refused: no such resource.
     pub async fn describe(&self, name: &str) -> Result<Resource, Error> {
@@ -184,6 +188,8 @@ impl Resources {
 
     /// Lists the resources in order of their names. Of one that the caller may not describe, only `kind`, `name` and `arn`
     /// are set, and `denied` says so.
+    ///
+    /// Cancel-safe.
     ///
     /// # Errors
     /// Refused: no such kind.
@@ -199,6 +205,8 @@ impl Resources {
 
     /// Tells the workers to stop running a resource. They have stopped when [`Resource::workers`] is empty.
     ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
     /// # Errors
     /// Refused: no such resource.
     pub async fn pause(&self, name: &str) -> Result<Resource, Error> {
@@ -207,6 +215,8 @@ impl Resources {
     }
 
     /// Lets a paused resource continue from its committed positions.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
     /// Refused: no such resource.
@@ -217,6 +227,8 @@ impl Resources {
 
     /// Deletes a resource, its consumer group, and the streams that were created with it.
     ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
     /// # Errors
     /// Refused: no such resource, or another resource uses one of these streams.
     pub async fn delete(&self, name: &str) -> Result<(), Error> {
@@ -224,6 +236,8 @@ impl Resources {
     }
 
     /// Sets tags, and then removes others.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
     /// Refused: no such resource, or too many tags.
@@ -233,6 +247,8 @@ impl Resources {
     }
 
     /// For workers: replaces the shared state if its version is `if_version`. `false`: another state is stored by now.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
     /// Refused: no resource has this name and uid, or the state has more than 64 KiB.

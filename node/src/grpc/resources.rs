@@ -33,7 +33,9 @@ pub async fn update(
     let v1::UpdateResourceRequest { kind, name, if_version, spec, secrets, token } = message;
     let update = ResourceUpdate { if_version, spec, secrets: from_secrets(secrets), token };
     let view = service.update_resource(call, &key(&kind, &name)?, update).await?;
-    Ok(v1::UpdateResourceResponse { resource: Some(to_visible(service, call, view)) })
+    // The caller has just written the definition, and the audit log takes it from here.
+    let v1::Resource { tags, state, workers, .. } = to_visible(service, call, view.clone());
+    Ok(v1::UpdateResourceResponse { resource: Some(v1::Resource { tags, state, workers, ..to_resource(view) }) })
 }
 
 pub async fn describe(

@@ -32,8 +32,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::call::{
-    Begun, Error, Events, Fetch, Fetched, GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace,
-    Reason, ShardLoads, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
+    Begun, CoordinatorCall, CoordinatorReply, Error, Events, Fetch, Fetched, GroupCall, GroupReply, LogCopy,
+    NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, StreamContents, Subscribe, TableCall, TableReply,
+    Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
@@ -359,8 +360,18 @@ pub async fn ask_groups(
     ask_leader(catalog, leader, Kind::ConsumerGroups, asked, deadline).await
 }
 
+/// Asks the resources' coordinator.
+pub async fn ask_coordinator(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    request: &CoordinatorCall,
+    deadline: Instant,
+) -> Result<CoordinatorReply, CallError> {
+    ask_leader(catalog, leader, Kind::Resources, request, deadline).await
+}
+
 /// Makes a call whose request and reply travel as postcard.
-pub async fn ask_leader<R: DeserializeOwned>(
+async fn ask_leader<R: DeserializeOwned>(
     catalog: &CatalogHandle,
     leader: NodeId,
     kind: Kind,

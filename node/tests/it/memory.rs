@@ -32,12 +32,12 @@ pub async fn metrics_page(cluster: &TestCluster, node: usize) -> String {
     stream.write_all(b"GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").await.unwrap();
     let mut page = String::new();
     stream.read_to_string(&mut page).await.unwrap();
-page
+    page
 }
 
 /// What a part of the node's memory holds, as the metrics say.
 async fn held(cluster: &TestCluster, node: usize, part: &str) -> u64 {
-let page = metrics_page(cluster, node).await;
+    let page = metrics_page(cluster, node).await;
     let series = format!("braid_memory_held_bytes{{node=\"{}\",part=\"{part}\"}} ", node + 1);
     page.lines().find_map(|line| line.strip_prefix(&series)).expect(&series).parse().unwrap()
 }

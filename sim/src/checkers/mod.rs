@@ -31,6 +31,7 @@ pub mod ranges;
 pub mod rates;
 pub mod refused;
 pub mod replicas;
+pub mod resources;
 pub mod rest;
 pub mod retention;
 pub mod routing;
@@ -206,6 +207,7 @@ pub const ALL: &[Checker] = &[
     answers::CHECKER,
     backups::CHECKER,
     sealed::CHECKER,
+    resources::CHECKER,
     leased::CHECKER,
     numbered::CHECKER,
     shared::CHECKER,

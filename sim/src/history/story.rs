@@ -204,6 +204,9 @@ impl fmt::Display for Note {
             Note::Encrypted { stream, on: false } => write!(f, "{stream} may not be encrypted"),
             Note::Kept { stream, on: true } => write!(f, "{stream} takes only its producer's records"),
             Note::Kept { stream, on: false } => write!(f, "{stream} may take everybody's records"),
+            Note::Resource { value: super::ResourceValue { uid, part, version, value }, .. } => {
+                write!(f, "version {version} of the {part} of resource {uid} is {value:?}")
+            }
             Note::InClear { values } => write!(f, "{} values are stored in clear text", values.len()),
             Note::GroupGot(it) => {
                 write!(f, "{} gets {} to {} of {}/{}", it.client, it.from, it.to, it.stream, it.shard)

@@ -101,9 +101,11 @@ impl Probe {
                 Err(told) => return Err(failed(told)),
                 Ok(_) => return Err(format!("{}: {NO_STREAM} is there", self.calls.address(node))),
             }
-            let AdminDone::Streams(found) = self.calls.admin(node, Admin::ListStreams).await.map_err(failed)? else {
+            let AdminDone::Streams(mut found) = self.calls.admin(node, Admin::ListStreams).await.map_err(failed)?
+            else {
                 unreachable!("streams were asked for");
             };
+            found.retain(|stream| *stream.name != *super::ERROR_STREAM);
             if let Some(it) = found.iter().find(|it| it.status != Status::Active) {
                 return Err(format!("{}: stream {} is {:?}", self.calls.address(node), it.name, it.status));
             }

@@ -13,6 +13,7 @@ mod backups;
 mod committer;
 mod consumer;
 mod dice;
+mod editor;
 mod final_read;
 mod importer;
 mod keeper;
@@ -41,6 +42,7 @@ use braid_env::time::{self, Instant};
 
 pub use backups::back_up;
 pub use dice::Dice;
+pub use editor::ERROR_STREAM;
 pub use final_read::final_read;
 pub use liveness::{Answering, liveness};
 pub use moments::open_at;
@@ -149,6 +151,9 @@ pub async fn run(
     }
     for it in &spec.keepers {
         tasks.push(task::spawn(keeper::work(Actor::new(&scene, &it.client, 0), it.clone())));
+    }
+    for editor in &spec.editors {
+        tasks.push(task::spawn(editor::work(Actor::new(&scene, &editor.client, 0), editor.clone())));
     }
     for task in tasks {
         if let Err(died) = task.await {

@@ -29,6 +29,8 @@ pub struct WorkloadSpec {
     pub members: Vec<MemberSpec>,
     #[serde(default)]
     pub keepers: Vec<KeeperSpec>,
+    #[serde(default)]
+    pub editors: Vec<EditorSpec>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -246,6 +248,13 @@ pub struct AdminSpec {
     pub encrypts: bool,
 }
 
+/// Changes a resource while others do.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EditorSpec {
+    pub client: ClientSpec,
+    pub interval_ms: u64,
+}
+
 /// Takes a lease in a table from the others.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LesseeSpec {
@@ -333,6 +342,7 @@ impl WorkloadSpec {
         let admins = self.admins.iter().map(|it| &it.client);
         let own = self.lessees.iter().map(|it| &it.client).chain(self.importers.iter().map(|it| &it.client));
         let own = own.chain(self.members.iter().map(|it| &it.client)).chain(self.keepers.iter().map(|it| &it.client));
+        let own = own.chain(self.editors.iter().map(|editor| &editor.client));
         writers.chain(producers).chain(pollers).chain(subscribers).chain(consumers).chain(admins).chain(own)
     }
 
@@ -350,6 +360,7 @@ impl WorkloadSpec {
         self.importers.retain(|_| kept());
         self.members.retain(|_| kept());
         self.keepers.retain(|_| kept());
+        self.editors.retain(|_| kept());
     }
 
     /// The workload of a run in a swarm. Each seed has other kinds of clients with other settings.
@@ -403,7 +414,18 @@ impl WorkloadSpec {
             spec.admins.push(draw_admin(&mut dice, it));
         }
         spec.draw_more(seed);
+        spec.draw_editors(seed);
         spec
+    }
+
+    /// With dice of their own, so that the seed's other clients stay as they were.
+    fn draw_editors(&mut self, seed: u64) {
+        let mut dice = Dice::of(seed.rotate_left(32));
+        if dice.percent(12) {
+            let (interval_ms, id) = (dice.between(50, 1_000), self.next_id());
+            self.editors =
+                (0..3).map(|nth| EditorSpec { client: draw_client(&mut dice, id + nth), interval_ms }).collect();
+        }
     }
 
     /// Clients that came later. They have their own dice: all other clients of the seed stay as they were.

@@ -1077,7 +1077,7 @@ fn every_rule_can_be_seen_broken() {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
     let corruptions: [fn(&mut Catalog); 35] = [
-|c| c.resources = resources::with_resource().resources,
+        |c| c.resources = resources::with_resource().resources,
         |c| c.members.cluster = None,
         |c| {
             c.streams.by_name.insert(name("ghost"), StreamId(1));

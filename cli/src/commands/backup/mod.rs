@@ -177,6 +177,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     if !missing.is_empty() && !args.allow_missing_cluster_key {
         return Err(wrong_cluster_key(config.cluster_key.as_deref(), &missing));
     }
+    let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
     let access_keys = catalog.access().keys.iter();
     let access_keys: Vec<_> =
         access_keys.filter(|(_, key)| key.until_ms.is_none_or(|until_ms| wall_ms() < until_ms)).collect();
@@ -188,6 +189,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
             "node": node.0, "cluster": cluster.to_string(), "backup": backup.name(), "groups": groups,
             "retention_extended_hours": longer.as_secs() / 3_600,
             "access_keys": access_keys.iter().map(|(id, key)| access_key_json(id, key)).collect::<Vec<_>>(),
+            "paused_resources": paused,
             "missing_cluster_key": (!missing.is_empty()).then(|| missing.to_string()),
         }))?);
     }
@@ -201,6 +203,9 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     }
     if !missing.is_empty() {
         print_line(&format!("Without the old cluster's key, this node can't use {missing}."))?;
+    }
+    if !paused.is_empty() {
+        print_line(&format!("Paused until you resume them: {}.", paused.join(", ")))?;
     }
     print_access_keys(&access_keys)?;
     if args.cluster.is_none() && others > 0 {

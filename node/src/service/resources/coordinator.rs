@@ -10,7 +10,6 @@ use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_pipeline::Kind;
 use braid_probe::{Bug, planted};
-use braid_proto::peer::Kind as FrameKind;
 use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Resource, ResourceKey, ResourceUid};
 use braid_stream::catalog_command::AttributeChange;
@@ -22,7 +21,7 @@ use bytes::Bytes;
 use super::reports::Reports;
 use crate::call::{Call, CoordinatorCall, CoordinatorReply, Error, GroupName, Reason};
 use crate::metrics::resources::ResourceSeries;
-use crate::remote::ask_leader;
+use crate::remote::ask_coordinator;
 use crate::replication::GroupHandle;
 use crate::service::Service;
 use crate::service::leader::{Effect, Leader};
@@ -61,7 +60,7 @@ impl Service {
         request: &CoordinatorCall,
     ) -> Result<CoordinatorReply, Error> {
         let catalog = &self.router.catalog()?;
-        let there = |leader: Leader| ask_leader(catalog, leader.node, FrameKind::Resources, request, call.deadline);
+        let there = |leader: Leader| ask_coordinator(catalog, leader.node, request, call.deadline);
         // Each of these calls may be repeated.
         self.at_leader(GROUP, Effect::Reads, call, || Box::pin(self.coordinate(request)), there).await
     }

@@ -43,15 +43,15 @@ pub struct Secured {
 
 impl Secured {
     pub async fn start() -> Secured {
-Secured::start_with(|_| {}).await
-}
+        Secured::start_with(|_| {}).await
+    }
 
-pub async fn start_with(change: impl Fn(&mut NodeConfig)) -> Secured {
+    pub async fn start_with(change: impl Fn(&mut NodeConfig)) -> Secured {
         let keys = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&keys, crate::doors::CREDENTIALS).unwrap();
         let cluster = TestCluster::start_nodes(1, |config| {
             (config.credentials, config.throttle) = (Some(keys.path().into()), false);
-change(config);
+            change(config);
         });
         Secured { cluster: cluster.await, _keys: keys }
     }

@@ -74,20 +74,33 @@ async fn streams_and_consumer_groups_come_and_go_with_their_resource() {
     deliveries.create("direct", direct()).await.unwrap();
     assert_eq!(client.wait_active("own").await.unwrap().mode, StreamMode::OnDemand);
     client.encrypt_stream("own", true).await.unwrap();
-    until("encryption", || async { client.describe_stream("own.direct.errors").await.unwrap().encrypted.then_some(()) }).await;
+    until("encryption", || async {
+        client.describe_stream("own.direct.errors").await.unwrap().encrypted.then_some(())
+    })
+    .await;
     let alerts = triggers.create("alerts", new(trigger("own", "dead"))).await.unwrap();
     client.stream("dead").group(&alerts.consumer_group, GroupOptions::default()).await.unwrap().leave().await;
-    for (stream, user) in [("clicks", "delivery lake"), ("clicks.lake.errors", "delivery lake"), ("dead", "trigger alerts")] {
+    for (stream, user) in
+        [("clicks", "delivery lake"), ("clicks.lake.errors", "delivery lake"), ("dead", "trigger alerts")]
+    {
         refused(client.delete_stream(stream).await, Reason::StreamInUse, user);
     }
     refused(deliveries.delete("direct").await, Reason::StreamInUse, "trigger alerts");
     let group = &lake.consumer_group;
     refused(client.delete_consumer_group("clicks", group, true).await, Reason::InvalidArgument, "delete the delivery");
-    refused(client.reset_consumer_group("clicks", group, Position::Latest, true).await, Reason::InvalidArgument, "another start");
+    refused(
+        client.reset_consumer_group("clicks", group, Position::Latest, true).await,
+        Reason::InvalidArgument,
+        "another start",
+    );
 
-    let lag = until("lag without a worker", || async { client.stream_contents("clicks", None).await.unwrap().shards.pop()?.readers.pop() }).await;
+    let lag = until("lag without a worker", || async {
+        client.stream_contents("clicks", None).await.unwrap().shards.pop()?.readers.pop()
+    })
+    .await;
     assert_eq!((lag.reader, lag.unread_records), (Reader::Client(group.clone()), 1));
-    let series = format!(r#"braid_resource_workers{{node="1",kind="delivery",name="lake",stream="clicks",reader="{group}"}} 0"#);
+    let series =
+        format!(r#"braid_resource_workers{{node="1",kind="delivery",name="lake",stream="clicks",reader="{group}"}} 0"#);
     until("its metrics", || async { metrics_page(&cluster, 0).await.contains(&series).then_some(()) }).await;
 
     assert_eq!(client.worker_heartbeat("w", Vec::new()).await.unwrap().len(), 3);
@@ -98,7 +111,10 @@ async fn streams_and_consumer_groups_come_and_go_with_their_resource() {
     deliveries.create("direct", direct()).await.expect("the names are free again");
     client.wait_deleted("clicks.lake.errors").await.unwrap();
     for stream in ["clicks", "dead"] {
-        until("no consumer group", || async { client.consumer_groups(stream, None).await.unwrap().is_empty().then_some(()) }).await;
+        until("no consumer group", || async {
+            client.consumer_groups(stream, None).await.unwrap().is_empty().then_some(())
+        })
+        .await;
         client.delete_stream(stream).await.unwrap();
     }
     cluster.stop_all().await;
@@ -111,7 +127,9 @@ async fn only_workers_get_secrets_and_only_for_the_same_server() {
     let deliveries = client.resources("delivery");
     create_streams(&client, &["clicks"]).await;
     let to = |url| delivery("clicks", url);
-    for (secrets, says) in [([("password".into(), TOKEN.into())].into(), "it takes token"), (token(&"x".repeat(4097)), "4096")] {
+    for (secrets, says) in
+        [([("password".into(), TOKEN.into())].into(), "it takes token"), (token(&"x".repeat(4097)), "4096")]
+    {
         refused(deliveries.create("lake", new(to(URL)).secrets(secrets)).await, Reason::InvalidArgument, says);
     }
     assert_eq!(deliveries.create("lake", new(to(URL)).secrets(token(TOKEN))).await.unwrap().secret_names, ["token"]);
@@ -130,7 +148,11 @@ async fn only_workers_get_secrets_and_only_for_the_same_server() {
     cluster.start_at_new_addresses(1, |config| config.cluster_key = None).await;
     let deliveries = connect(&cluster, 0, None).await.resources("delivery");
     assert!(deliveries.describe("lake").await.unwrap().denied.unwrap().contains("can't decrypt its secret token"));
-    refused(deliveries.update("lake", update(3, to(URL)).secrets(token(TOKEN))).await, Reason::InvalidArgument, "no cluster_key");
+    refused(
+        deliveries.update("lake", update(3, to(URL)).secrets(token(TOKEN))).await,
+        Reason::InvalidArgument,
+        "no cluster_key",
+    );
     let without = deliveries.update("lake", update(3, to(URL)).secrets(token(""))).await.unwrap();
     assert!(without.denied.is_none() && without.secret_names.is_empty());
     cluster.stop_all().await;
@@ -153,7 +175,11 @@ async fn bad_requests_are_refused_and_retries_are_recognized() {
     ] {
         refused(client.resources(kind).create(name, resource).await, Reason::InvalidArgument, says);
     }
-    refused(client.resources("trigger").create("a", new(trigger("clicks", "typo"))).await, Reason::StreamNotFound, "typo");
+    refused(
+        client.resources("trigger").create("a", new(trigger("clicks", "typo"))).await,
+        Reason::StreamNotFound,
+        "typo",
+    );
     refused(client.worker_heartbeat("", Vec::new()).await, Reason::InvalidArgument, "worker");
     assert_eq!(client.list_streams().await.unwrap().len(), 1);
 
@@ -210,6 +236,10 @@ async fn there_are_no_resources_until_an_upgrade_is_finalized() {
     let client = connect(&cluster, 0, None).await;
     assert_eq!(client.worker_heartbeat("w", Vec::new()).await.unwrap(), []);
     assert_eq!(client.resources("delivery").list().await.unwrap(), []);
-    refused(client.resources("delivery").create("lake", new(delivery("clicks", URL))).await, Reason::InvalidArgument, "upgrade --finalize");
+    refused(
+        client.resources("delivery").create("lake", new(delivery("clicks", URL))).await,
+        Reason::InvalidArgument,
+        "upgrade --finalize",
+    );
     cluster.stop_all().await;
 }

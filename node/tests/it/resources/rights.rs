@@ -86,7 +86,8 @@ async fn a_resource_shows_nobody_more_than_their_policy_does() {
     let lake = new(delivery("clicks", URL)).tags([("team".into(), "red".into())].into());
     let lake = admin.resources("delivery").create("lake", lake).await.unwrap();
     admin.wait_active(&lake.error_stream).await.unwrap();
-    let ann = as_key(&node, &node.user(HOME, "ann", &[allow("firehose:*", "*"), allow("kinesis:*", "*.errors")]).await).await;
+    let ann =
+        as_key(&node, &node.user(HOME, "ann", &[allow("firehose:*", "*"), allow("kinesis:*", "*.errors")]).await).await;
     let deliveries = ann.resources("delivery");
     denied(deliveries.update("lake", update(1, delivery("clicks", URL))).await, "stream/clicks:");
     denied(read(&ann, &lake.error_stream).await, "stream/clicks:");
@@ -129,7 +130,8 @@ async fn the_packaged_policy_lets_a_worker_serve_a_tenant_and_no_more() {
     create_streams(&admin, &["home", "private"]).await;
     tenant.append(&clicks, vec![PutRecord::new("key", "click")], None).await.unwrap();
     admin.resources("delivery").create("other", new(delivery("home", URL))).await.unwrap();
-    let lake = tenant.resources("delivery").create(&name, new(delivery(&clicks, URL)).secrets(token(TOKEN))).await.unwrap();
+    let lake =
+        tenant.resources("delivery").create(&name, new(delivery(&clicks, URL)).secrets(token(TOKEN))).await.unwrap();
     assert_eq!(tenant.resources("delivery").list().await.unwrap().len(), 1);
 
     admin.put_user("worker", Some(include_str!("../../../../packaging/worker-policy.json"))).await.unwrap();
@@ -159,7 +161,10 @@ async fn the_packaged_policy_lets_a_worker_serve_a_tenant_and_no_more() {
     denied(worker.append(&clicks, vec![PutRecord::new("key", "x")], None).await, "PutRecords");
     denied(deliveries.delete("other").await, "DeleteDeliveryStream");
 
-    let log = until("the audit log", || async { read(&admin, "braid/audit").await.ok().filter(|log| log.contains("DeleteDeliveryStream")) }).await;
+    let log = until("the audit log", || async {
+        read(&admin, "braid/audit").await.ok().filter(|log| log.contains("DeleteDeliveryStream"))
+    })
+    .await;
     assert!(log.contains("CreateDeliveryStream") && log.contains(r#""http://127.0.0.1:1""#), "{log}");
     assert!(!log.contains(TOKEN) && !log.contains("/hook") && log.matches("secretsOf").count() == 1, "{log}");
     node.cluster.stop_all().await;

@@ -1,0 +1,90 @@
+//! Operators who create, update and delete the same trigger at once, and store its workers' state.
+//!
+//! Each value that an editor writes is unique, so the checker sees a lost or repeated write.
+
+use braid_client::{Client, Error, NewResource, Reason, Resource, ResourceUpdate, Resources};
+use braid_pipeline::{Handler, Message, Spec, Trigger};
+
+use super::spec::EditorSpec;
+use super::{Actor, producer};
+use crate::history::{Note, ResourceValue};
+
+const NAME: &str = "edited";
+
+/// The cluster creates and deletes it, so no history explains it.
+pub const ERROR_STREAM: &str = "edited.edited.errors";
+
+pub async fn work(mut actor: Actor, spec: EditorSpec) {
+    if actor.create(NAME.into(), 1).await.is_none() {
+        return;
+    }
+    while !actor.is_over() {
+        // Faults and other editors make steps fail. Only what was acknowledged is noted.
+        let _ = step(&mut actor).await;
+        actor.rest_us(spec.interval_ms * 1_000).await;
+    }
+}
+
+async fn step(actor: &mut Actor) -> Result<(), Error> {
+    let node = actor.node();
+    let endpoints = vec![actor.scene.endpoints[node].clone()];
+    let client = Client::connect(endpoints, producer::options(actor.spec.deadline_ms)).await?;
+    let triggers = client.resources(Trigger::KIND);
+    let value = format!("value-{}", actor.dice.u64());
+    let began_ns = actor.scene.recorder.now_ns();
+    let resource = match triggers.describe(NAME).await {
+        Err(error) if error.reason() == Some(Reason::ResourceNotFound) => {
+            triggers.create(NAME, NewResource::new(spec(&value))).await?
+        }
+        described => described?,
+    };
+    let note = |actor: &Actor, value| actor.scene.recorder.note(Note::Resource { began_ns, value });
+    let assigned = client.worker_heartbeat("worker", Vec::new()).await?;
+    for seen in assigned.iter().map(|assignment| &assignment.resource).chain([&resource]) {
+        values(seen).into_iter().for_each(|value| note(actor, value));
+    }
+    if let Some(written) = write(&triggers, &resource, value, actor.dice.between(0, 19)).await? {
+        note(actor, written);
+    }
+    Ok(())
+}
+
+/// Returns the value, if the cluster acknowledged it.
+async fn write(
+    triggers: &Resources,
+    old: &Resource,
+    value: String,
+    choice: u64,
+) -> Result<Option<ResourceValue>, Error> {
+    Ok(match choice {
+        0 => triggers.delete(NAME).await.map(|()| None)?,
+        1..=5 => {
+            let is_stored = triggers.store_state(NAME, &old.uid, old.state_version, value.clone().into()).await?;
+            is_stored.then(|| ResourceValue {
+                uid: old.uid.clone(),
+                part: "state",
+                version: old.state_version + 1,
+                value,
+            })
+        }
+        _ => {
+            let uid = triggers.update(NAME, ResourceUpdate::new(old.version, spec(&value))).await?.uid;
+            // Otherwise, the update may have gone to either of two namesakes.
+            (uid == old.uid).then_some(ResourceValue { uid, part: "spec", version: old.version + 1, value })
+        }
+    })
+}
+
+fn spec(value: &str) -> Vec<u8> {
+    let handler = Some(Handler::Function(value.into()));
+    Trigger { stream: NAME.into(), handler, start_ms: Some(0), ..Trigger::default() }.encode_to_vec()
+}
+
+fn values(resource: &Resource) -> [ResourceValue; 2] {
+    let Ok(Trigger { handler: Some(Handler::Function(function)), .. }) = Trigger::from_bytes(&resource.spec) else {
+        panic!("no editor wrote the spec of {resource:?}");
+    };
+    let state = String::from_utf8_lossy(&resource.state).into_owned();
+    [("spec", resource.version, function), ("state", resource.state_version, state)]
+        .map(|(part, version, value)| ResourceValue { uid: resource.uid.clone(), part, version, value })
+}
