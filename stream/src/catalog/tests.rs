@@ -726,8 +726,8 @@ fn golden_sections() {
     assert_eq!(hex, GOLDEN_SECTIONS, "a format is for ever: take a new version of the section");
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
     // The output of a newer version.
-    let bytes = [&catalog.encode()[..], &[12, 1, 0, 0, 0, 0]].concat();
-    assert_eq!(Catalog::decode(&bytes), Err(DecodeError::UnknownSection { found: 12 }));
+    let bytes = [&catalog.encode()[..], &[13, 1, 0, 0, 0, 0]].concat();
+    assert_eq!(Catalog::decode(&bytes), Err(DecodeError::UnknownSection { found: 13 }));
 }
 
 const GOLDEN_SECTIONS: &str = "\
