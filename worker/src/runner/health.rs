@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use braid_client::{ShardId, WorkerReport};
 use braid_pipeline::Counts;
@@ -13,12 +13,21 @@ use tracing::{info, warn};
 
 use crate::stall::{Stall, printable};
 
+const COMMIT_STALL: Duration = Duration::from_secs(5);
+
 /// What can stall. A report gives the reason of the first, which is the most general.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Destination,
-    ConsumerGroup { replay: bool },
-    Shard { replay: bool, shard: ShardId },
+    ConsumerGroup {
+        replay: bool,
+    },
+    Shard {
+        replay: bool,
+        shard: ShardId,
+    },
+    /// A failed commit ends its lease and its shard's task, so this one expires by itself.
+    Commit,
 }
 
 pub struct Health {
@@ -68,6 +77,10 @@ impl Health {
         !self.stalls().is_empty()
     }
 
+    pub fn commits_fail(&self) -> bool {
+        self.stalls().contains_key(&Part::Commit)
+    }
+
     pub fn checked(&self, result: Result<(), Stall>) {
         match &result {
             Ok(()) => self.clear(Part::Destination),
@@ -99,7 +112,8 @@ impl Health {
         let mut report = WorkerReport::default();
         report.shards = self.shards.load(Ordering::Relaxed);
         report.ready = *self.check_passed.borrow();
-        let stalls = self.stalls();
+        let mut stalls = self.stalls();
+        stalls.retain(|part, (_, since)| *part != Part::Commit || since.elapsed().is_ok_and(|age| age < COMMIT_STALL));
         report.waiting = stalls.values().next().map(|(reason, _)| reason.clone());
         report.waiting_since = stalls.values().map(|(_, since)| *since).min();
         self.shards_gauge.set(report.shards);

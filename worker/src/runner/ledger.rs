@@ -9,6 +9,7 @@ use braid_pipeline::{Counts, Failure, Message, Progress};
 use braid_stream::limits::MIB;
 
 use super::commit::{Advance, Failures, Ledger};
+use super::health::Part;
 use super::{Runner, rows};
 use crate::batch::BatchId;
 use crate::stall::Stall;
@@ -28,7 +29,8 @@ impl<'a> ClusterLedger<'a> {
     }
 
     async fn commit(&self, after: Option<SequenceNumber>, finished: bool, progress: Progress) -> Result<(), Stall> {
-        Ok(self.lease.commit(after, finished, progress.encode_to_vec().into()).await?)
+        let result = self.lease.commit(after, finished, progress.encode_to_vec().into()).await;
+        result.map_err(Stall::from).inspect_err(|stall| self.runner.health.stall(Part::Commit, stall))
     }
 
     fn unusable(&self, error: impl Into<braid_client::Error>) -> Stall {

@@ -17,7 +17,7 @@ use super::buffer::{Buffer, Next};
 use super::commit::{Committer, Cut};
 use super::health::Part;
 use super::ledger::ClusterLedger;
-use super::{Runner, rows, stopped};
+use super::{RETRY_INTERVAL, Runner, rows, stopped};
 use crate::batch::BatchId;
 use crate::stall::Stall;
 
@@ -63,6 +63,10 @@ async fn recalled(runner: &Runner, lease: &ShardLease) {
 impl Shard<'_> {
     async fn retry(mut self) {
         let Runner { health, pipeline, .. } = self.runner;
+        // A lease that was lost by a failed commit comes back at once.
+        if health.commits_fail() {
+            sleep(RETRY_INTERVAL).await;
+        }
         loop {
             let stall = match AssertUnwindSafe(self.deliver()).catch_unwind().await {
                 Ok(Ok(())) => return,
