@@ -36,15 +36,22 @@ impl From<braid_pipeline::SpecError> for Stall {
 
 /// Makes a text that a destination or a user has written fit for a log or a report: one line of under 1,000 bytes.
 pub fn printable(text: &str) -> String {
+    one_line(text, 990)
+}
+
+/// One line without control characters. An ellipsis replaces what exceeds `bytes_max`.
+pub fn one_line(text: &str, bytes_max: usize) -> String {
     let mut line = String::new();
     for character in text.chars() {
-        if line.len() >= 980 {
-            return line + "…";
-        }
-        if character.is_control() {
+        let end = line.len();
+        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
             line.extend(character.escape_default());
         } else {
             line.push(character);
+        }
+        if line.len() > bytes_max {
+            line.replace_range(end.., "…");
+            break;
         }
     }
     line

@@ -25,7 +25,7 @@ use http::HeaderValue;
 
 use self::pool::Pool;
 use crate::config::Config;
-use crate::stall::Stall;
+use crate::stall::{Stall, one_line};
 
 /// An error is copied into each failed record, and must fit into a worker's report.
 const ERROR_CODE_BYTES_MAX: usize = 100;
@@ -94,10 +94,7 @@ impl Function {
 impl HandlerError {
     /// Escapes and shortens both texts, which may come from the handler.
     pub fn new(code: &str, message: &str) -> HandlerError {
-        HandlerError {
-            code: output::printable(code, ERROR_CODE_BYTES_MAX),
-            message: output::printable(message, ERROR_MESSAGE_BYTES_MAX),
-        }
+        HandlerError { code: one_line(code, ERROR_CODE_BYTES_MAX), message: one_line(message, ERROR_MESSAGE_BYTES_MAX) }
     }
 
     pub fn timed_out(timeout: Duration) -> HandlerError {

@@ -5,6 +5,8 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, BufReader};
 use tokio::time::Instant;
 
+use crate::stall::one_line;
+
 const LINE_BYTES_MAX: usize = 8 * 1024;
 /// For each process. The log drops the rest, because waiting for it would make handlers time out.
 const BYTES_PER_S: usize = 1024 * 1024;
@@ -20,7 +22,7 @@ pub async fn forward(output: impl AsyncRead + Unpin, mut log: impl FnMut(&str)) 
     loop {
         bytes.clear();
         let Ok(1..) = (&mut output).take(2 * LINE_BYTES_MAX as u64).read_until(b'\n', &mut bytes).await else {
-            return last.map(|line: String| printable(&line, super::ERROR_MESSAGE_BYTES_MAX));
+            return last.map(|line: String| one_line(&line, super::ERROR_MESSAGE_BYTES_MAX));
         };
         if second.elapsed() >= Duration::from_secs(1) {
             (second, logged_bytes) = (Instant::now(), 0);
@@ -29,31 +31,13 @@ pub async fn forward(output: impl AsyncRead + Unpin, mut log: impl FnMut(&str)) 
         if !starts_line || logged_bytes >= BYTES_PER_S || bytes.trim_ascii().is_empty() {
             continue;
         }
-        let line = last.insert(printable(&String::from_utf8_lossy(bytes.trim_ascii_end()), LINE_BYTES_MAX));
+        let line = last.insert(one_line(&String::from_utf8_lossy(bytes.trim_ascii_end()), LINE_BYTES_MAX));
         log(line);
         logged_bytes += PREFIX_BYTES + line.len();
         if logged_bytes >= BYTES_PER_S {
             log("too much output: dropping it for the rest of this second");
         }
     }
-}
-
-/// One line without control characters. An ellipsis replaces what exceeds `bytes_max`.
-pub fn printable(text: &str, bytes_max: usize) -> String {
-    let mut line = String::new();
-    for character in text.chars() {
-        let end = line.len();
-        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
-            line.extend(character.escape_default());
-        } else {
-            line.push(character);
-        }
-        if line.len() > bytes_max {
-            line.replace_range(end.., "…");
-            break;
-        }
-    }
-    line
 }
 
 #[cfg(test)]

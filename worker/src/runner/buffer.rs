@@ -4,14 +4,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use braid_client::{Record, SequenceNumber, ShardReader, ShardRecords};
-use braid_stream::limits::MIB;
 use tokio::time::{Instant, sleep_until};
 
-use super::memory::{Reservation, Share};
+use super::memory::{READ_BYTES, Reservation, Share};
 use super::pipeline::Input;
 use crate::stall::Stall;
+use crate::transforms::split;
 
-const READ_BYTES: u64 = MIB;
 /// The structs that hold a record on its way, beside its key and data.
 const RECORD_OVERHEAD_BYTES: u64 = 300;
 /// At the tip, a batch that will wait anyway is read in a few calls, not in one for each record.
@@ -128,8 +127,7 @@ impl<'a> Buffer<'a> {
 
     /// An estimate of the memory that a record needs.
     pub fn cost(&self, record: &Record) -> u64 {
-        // A record that is split becomes many rows: assume 100 bytes each.
-        let rows = if self.input.split.is_some() { 1 + record.data.len() as u64 / 100 } else { 1 };
+        let rows = self.input.split.as_ref().map_or(1, |delimiter| split::parts(&record.data, delimiter).len() as u64);
         record.data.len() as u64 + rows * (RECORD_OVERHEAD_BYTES + record.partition_key.len() as u64)
     }
 

@@ -8,8 +8,10 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use braid_stream::limits::MIB;
 use tokio::sync::{Mutex, Notify, Semaphore};
 
+pub const READ_BYTES: u64 = MIB;
 /// Buffers get a fifth of the memory. Transforms and sinks need up to three more, and the program itself the rest.
 const MEMORY_PER_BUFFERED_BYTE: u64 = 5;
 /// Of one resource. Each reserves more than it may get, so a thousand at once would cause needless early writes.
@@ -77,7 +79,7 @@ impl Share {
         let Buffers { limit, shares, .. } = &*self.buffers;
         // A worker with more memory may have cut a batch that is larger than this one's whole budget.
         self.buffers.used() + bytes.min(limit / 2) <= *limit
-            || self.used.load(Relaxed) + bytes <= limit / 4 / shares.load(Relaxed)
+            || self.used.load(Relaxed) + bytes <= READ_BYTES.max(limit / 4 / shares.load(Relaxed))
     }
 }
 
@@ -127,18 +129,18 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_budget_asks_large_holders_to_write_and_starves_no_other_resource() {
-        let buffers = Arc::new(Buffers::new(1_000 * MEMORY_PER_BUFFERED_BYTE));
+        let buffers = Arc::new(Buffers::new(1_000 * MIB * MEMORY_PER_BUFFERED_BYTE));
         let (slow, other) = (buffers.share(), buffers.share());
-        let (small, large) = (slow.reserve(10).await, slow.reserve(990).await);
+        let (small, large) = (slow.reserve(10 * MIB).await, slow.reserve(990 * MIB).await);
         let (mut small_wanted, mut large_wanted) = (Box::pin(small.wanted()), Box::pin(large.wanted()));
         assert_eq!(((&mut small_wanted).now_or_never(), (&mut large_wanted).now_or_never()), (None, None));
 
-        assert!(slow.reserve(100).now_or_never().is_none());
+        assert!(slow.reserve(100 * MIB).now_or_never().is_none());
         assert_eq!((small_wanted.now_or_never(), large_wanted.now_or_never()), (None, Some(())));
-        assert!(other.reserve(100).now_or_never().is_some());
+        assert!(other.reserve(100 * MIB).now_or_never().is_some());
 
         drop(large);
-        assert!(slow.reserve(5_000).now_or_never().is_some(), "a batch that a larger worker has cut");
-        assert_eq!(buffers.used(), 10);
+        assert!(slow.reserve(5_000 * MIB).now_or_never().is_some(), "a batch that a larger worker has cut");
+        assert_eq!(buffers.used(), 10 * MIB);
     }
 }

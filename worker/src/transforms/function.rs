@@ -56,7 +56,7 @@ struct Metadata<'a> {
 
 impl FunctionTransform {
     pub fn open(context: &Context, spec: &Transform) -> Result<FunctionTransform, Stall> {
-        let account = context.arn.split(':').nth(4).unwrap_or_default();
+        let account = context.account();
         let arn = format!("arn:aws:lambda:{}:{account}:function:{}", context.region(), spec.function);
         let function = context.worker.functions.get(&spec.function)?;
         Ok(FunctionTransform { context: context.clone(), spec: spec.clone(), function, arn })

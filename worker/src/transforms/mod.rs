@@ -109,6 +109,10 @@ impl Transformed {
     }
 
     fn keep_outputs(&mut self, row: &Row, outputs: Vec<Bytes>) {
+        if let Some(index) = row.id.output.filter(|index| !outputs.is_empty() && outputs.len() <= *index as usize) {
+            let message = format!("output {index} of this record had failed, and the jq program no longer makes it");
+            return self.rejected.push(row.reject(STEP, "Jq.MissingOutput", message));
+        }
         if !self.take_room(row, outputs.iter().map(|data| size_of::<Row>() + data.len()).sum()) {
             return;
         }

@@ -18,7 +18,7 @@ pub fn apply(rows: &[Row], delimiter: &[u8]) -> Vec<Row> {
     result
 }
 
-fn parts<'a>(data: &'a [u8], delimiter: &[u8]) -> Vec<&'a [u8]> {
+pub fn parts<'a>(data: &'a [u8], delimiter: &[u8]) -> Vec<&'a [u8]> {
     let (mut parts, mut rest) = (Vec::new(), data);
     if delimiter.is_empty() {
         let mut values = serde_json::Deserializer::from_slice(data).into_iter::<&RawValue>();

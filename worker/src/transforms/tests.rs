@@ -32,6 +32,7 @@ async fn jq_filters_fans_out_and_keeps_numbers() {
     assert_eq!((result.filtered, codes(&result)), (1, vec![(2, "Jq.Failed"), (3, "Jq.Failed")]));
 
     let second = Row { data: result.rows[1].source.clone(), ..result.rows[1].clone() };
+    assert_eq!(codes(&jq(".").apply(vec![second.clone()]).await.unwrap()), [(0, "Jq.MissingOutput")]);
     let replayed = transforms.apply(vec![second]).await.unwrap().rows;
     assert_eq!((texts(&replayed), replayed[0].id), (vec!["1.10"], result.rows[1].id), "a replay repeats one output");
 }

@@ -169,7 +169,8 @@ impl<'a, L: Ledger> Committer<'a, L> {
 
     async fn begin(&self, id: BatchId, bytes: u64) -> Result<PendingBatch, Stall> {
         let (first, last) = (id.first.to_string(), id.last.to_string());
-        if let Some(pending) = self.ledger.progress()?.pending {
+        let progress = self.ledger.progress()?;
+        if let Some(pending) = progress.pending {
             assert!(
                 pending.last == last && pending.decision.is_none(),
                 "the stored batch is recovered and written first"
@@ -177,7 +178,8 @@ impl<'a, L: Ledger> Committer<'a, L> {
             return Ok(pending);
         }
         let pending = PendingBatch { first, last, bytes, begun_ms: wall_ms(), ..PendingBatch::default() };
-        if self.pipeline.stable_bounds {
+        // A shard's first batch has no position before it, so only its bounds can show what retention removes.
+        if self.pipeline.stable_bounds || progress.counts.is_none() {
             self.store(&pending).await?;
         }
         Ok(pending)
