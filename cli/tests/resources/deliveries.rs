@@ -66,7 +66,8 @@ pub fn drops_are_counted_exactly_and_the_backup_has_every_source_record(shell: &
     shell.assert_files("drops", &records(0..60));
     shell.assert_files("raw", &source);
     assert_eq!(shell.run("grep -rh errorMessage bad").lines().count(), 3);
-    shell.expect("braid delivery delete drops", 0, "with 3 failures never replayed");
+    shell.expect("braid delivery delete drops", 2, "add --yes");
+    shell.expect("braid delivery delete drops --yes", 0, "with 3 failures never replayed");
     shell.expect("braid delivery describe drops", 3, "braid delivery list");
 }
 
@@ -139,5 +140,5 @@ pub fn mistakes_are_refused_with_their_exit_codes(shell: &Shell) {
     shell.expect(create, 4, "`update`");
     shell.expect("braid delivery update wrong --format jsonl", 0, "Nothing to change");
     shell.expect("braid delivery update wrong --unset column", 2, "does not apply");
-    shell.expect("braid delivery delete wrong", 0, "with all records of stream wrong");
+    shell.expect("braid delivery delete wrong --yes", 0, "with all records of stream wrong");
 }

@@ -106,6 +106,8 @@ impl Admin {
         let with = if losses.is_empty() { String::new() } else { format!(", with {}", losses.join(" and ")) };
         if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
             confirm(&format!("Delete {kind} {name}{with}?")).await?;
+        } else if !yes && !losses.is_empty() {
+            return Err(Failure::usage(format!("this would delete {kind} {name}{with}")).hint("To do so, add --yes."));
         }
         self.resources.delete(name).await?;
         match self.format {

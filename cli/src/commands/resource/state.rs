@@ -85,6 +85,9 @@ impl State {
                 format!("{CONFIGURATION} Its first line could be: directories = [\"/THAT/DIRECTORY\"]")
             }
             State::Waiting { reason, .. } if reason.contains("worker's configuration") => CONFIGURATION.into(),
+            State::Waiting { .. } if kind == "trigger" => format!(
+                "The workers keep trying. To set failing records aside: braid trigger update {name} --retries 3 --bisect"
+            ),
             State::Waiting { .. } => "The workers keep trying. It continues by itself once the cause is fixed.".into(),
             State::Denied(_) => format!("Fix that, or become its owner: braid {kind} update {name}"),
             State::NoWorker => "Start one: `braid worker`, or `systemctl enable --now braid-worker`.".into(),
