@@ -6,7 +6,8 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use braid_stream::limits::MIB;
-use serde::Deserialize;
+use serde::de::Error;
+use serde::{Deserialize, Deserializer};
 
 use crate::stall::Stall;
 
@@ -33,6 +34,7 @@ pub struct ConfigSource {
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
+    #[serde(deserialize_with = "size")]
     pub memory_bytes: u64,
     /// Where to serve `/metrics`.
     pub metrics_listen: Option<SocketAddr>,
@@ -122,6 +124,11 @@ impl Config {
         if let Some((name, _)) = config.functions.iter().find(|(_, function)| function.command.is_empty()) {
             return Err(format!("functions.{name} has no command"));
         }
+        let is_url = |text: &String| url::Url::parse(text).is_ok_and(|url| ["https", "http"].contains(&url.scheme()));
+        if let Some((name, _)) = config.buckets.iter().find(|(_, bucket)| !bucket.endpoint.as_ref().is_none_or(is_url))
+        {
+            return Err(format!("buckets.{name}: the endpoint must begin with https:// or http://"));
+        }
         let keys = config.buckets.values_mut().flat_map(|bucket| &mut bucket.key_file);
         let functions = config.functions.values_mut().map(|function| &mut function.directory);
         for path in config.directories.iter_mut().chain(&mut config.ca_file).chain(keys).chain(functions) {
@@ -130,11 +137,40 @@ impl Config {
         Ok(config)
     }
 
+    /// For `--check`. A running worker lets only the resources wait that need a missing file.
+    pub fn check_files(&self) -> Result<(), Stall> {
+        for (name, bucket) in &self.buckets {
+            let Some(file) = &bucket.key_file else { continue };
+            std::fs::File::open(file).map_err(|error| Stall(format!("buckets.{name}: key_file {file:?}: {error}")))?;
+        }
+        for (name, Function { command, directory, environment, .. }) in &self.functions {
+            if !directory.is_dir() {
+                return Err(Stall(format!("functions.{name}: there is no directory {directory:?}")));
+            }
+            let program = &command[0];
+            let path = environment.get("PATH").map(Into::into).or_else(|| std::env::var_os("PATH"));
+            let searched = path.filter(|_| !program.contains('/')).unwrap_or_default();
+            if !std::env::split_paths(&searched).any(|entry| directory.join(entry).join(program).is_file()) {
+                return Err(Stall(format!("functions.{name}: there is no program {program:?}")));
+            }
+        }
+        Ok(())
+    }
+
     /// How many jobs compute at once. Each needs memory, so a large machine with a small setting uses fewer cores.
     pub fn cores(&self) -> usize {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         cores.min((self.memory_bytes / MEMORY_BYTES_MIN) as usize)
     }
+}
+
+fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let bytes = match toml::Value::deserialize(deserializer)? {
+        toml::Value::Integer(bytes) => bytes.try_into().ok(),
+        toml::Value::String(text) => text.parse().ok().map(|size: bytesize::ByteSize| size.as_u64()),
+        _ => None,
+    };
+    bytes.ok_or_else(|| D::Error::custom("expected a number of bytes, or a size such as \"1GiB\""))
 }
 
 #[cfg(test)]
@@ -150,10 +186,21 @@ mod tests {
     }
 
     #[test]
+    fn the_check_finds_missing_files() {
+        let check = |text| Config::parse(text, Path::new("/")).unwrap().check_files().map_err(|stall| stall.0);
+        assert_eq!(check("functions.a.command = ['sh']\nfunctions.b.command = ['bin/sh']"), Ok(()));
+        assert_eq!(check("functions.a.command = ['sh -e']").unwrap_err(), "functions.a: there is no program \"sh -e\"");
+        assert!(check("functions.a = { command = ['sh'], directory = 'absent' }").unwrap_err().contains("/absent"));
+        assert!(check("buckets.lake.key_file = 'absent'").unwrap_err().starts_with("buckets.lake: key_file"));
+    }
+
+    #[test]
     fn an_error_names_its_cause_and_quotes_no_secret() {
         for (text, cause) in [
             ("\nhost = []", "line 2: unknown field `host`"),
             ("memory_bytes = 512", "memory_bytes must be at least"),
+            ("memory_bytes = '1MiB'", "memory_bytes must be at least 134217728, not 1048576"),
+            ("buckets.lake.endpoint = 'localhost:8333'", "buckets.lake: the endpoint must begin"),
             ("[functions.notify]", "functions.notify has no command"),
             ("[functions.notify.environment]\nTOKEN = 'sesame", "line 2: "),
         ] {

@@ -96,6 +96,7 @@ fn main() -> ExitCode {
 async fn run(arguments: Arguments) -> Result<(), Stall> {
     let worker = Worker::new(arguments.source.load()?)?;
     if arguments.check {
+        worker.config.check_files()?;
         println!("the configuration is valid");
         return Ok(());
     }

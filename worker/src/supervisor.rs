@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_client::{Assignment, Client, ErrorKind};
+use braid_client::{Assignment, Client, ErrorKind, WorkerReport};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
@@ -44,7 +44,7 @@ impl Supervisor {
         let (mut config_problem, mut cluster_problem, mut heard) = (None, None, Instant::now());
         loop {
             log_change(&mut config_problem, self.reload().err(), "the old configuration stays");
-            let reports = self.runners.values().map(|runner| runner.report(&self.name)).collect();
+            let reports = self.reports(config_problem.as_ref());
             let response = match timeout(ASSIGNMENT_LIFETIME, client.worker_heartbeat(&self.name, reports)).await {
                 Ok(response) => response.map_err(Stall::from),
                 Err(_) => Err(Stall("no node responds".to_owned())),
@@ -71,6 +71,17 @@ impl Supervisor {
             // Withdraws the reports, which would otherwise expire by themselves.
             let _ = timeout(HEARTBEAT_INTERVAL, client.worker_heartbeat(&self.name, Vec::new())).await;
         }
+    }
+
+    /// A resource may wait for a setting that the operator has added to a file with an error.
+    fn reports(&self, config_problem: Option<&Stall>) -> Vec<WorkerReport> {
+        let mut reports = Vec::from_iter(self.runners.values().map(|runner| runner.report(&self.name)));
+        if let Some(problem) = config_problem {
+            for reason in reports.iter_mut().flat_map(|report| &mut report.waiting) {
+                *reason = printable(&format!("the worker can't reload its configuration ({problem}); {reason}"));
+            }
+        }
+        reports
     }
 
     fn reconcile(&mut self, client: &Client, mut assignments: Vec<Assignment>) {

@@ -58,6 +58,8 @@ impl Pipeline {
             }
             Destination::Http(http) => (sinks::http::open(context, http)?, "http-endpoint-failed"),
         };
+        let open =
+            |files, output| sinks::files::open(context, files, output).map_err(|stall| name_output(output, stall));
         Ok(Pipeline {
             uid: context.uid.clone(),
             input: Input {
@@ -71,8 +73,8 @@ impl Pipeline {
             },
             transforms: Transforms::open(context, spec)?,
             data,
-            backup: spec.backup.as_ref().map(|files| sinks::files::open(context, files, BACKUP)).transpose()?,
-            errors: spec.error_files.as_ref().map(|files| sinks::files::open(context, files, ERRORS)).transpose()?,
+            backup: spec.backup.as_ref().map(|files| open(files, BACKUP)).transpose()?,
+            errors: spec.error_files.as_ref().map(|files| open(files, ERRORS)).transpose()?,
             stable_bounds: true,
             give_up: spec.retry_ms.map(|retry_ms| (retry_ms, step)),
         })
@@ -106,11 +108,15 @@ impl Pipeline {
     }
 
     pub async fn check(&self) -> Result<(), Stall> {
-        for (_, sink) in self.outputs() {
-            sink.check().await?;
+        for (output, sink) in self.outputs() {
+            sink.check().await.map_err(|stall| name_output(output, stall))?;
         }
         self.transforms.check().await
     }
+}
+
+fn name_output(output: &str, stall: Stall) -> Stall {
+    if output == DATA { stall } else { Stall(format!("the {output} output (--{output}-to): {stall}")) }
 }
 
 /// Checks the spec again: a newer node may have accepted values that this worker does not know.

@@ -98,6 +98,9 @@ impl<'a, L: Ledger> Committer<'a, L> {
             self.store(&pending).await?;
         }
         for (output, sink) in self.pipeline.outputs() {
+            if output == ERRORS && !pending.has_failures {
+                continue;
+            }
             // Without a decision, this only cleans up. It must not keep a delivery from giving up.
             if let Err(stall) = sink.recover(id, self.attempt, None).await
                 && !(output == DATA && self.gives_up(&pending).is_some())
