@@ -69,7 +69,8 @@ pub enum Verb {
     },
     /// Delete it, with its position and its error stream
     ///
-    /// On a terminal, it shows what would be lost and asks first. Delivered records stay at the destination.
+    /// On a terminal, it shows what would be lost and asks first. Elsewhere, it needs --yes if records would be
+    /// lost. Delivered records stay at the destination.
     Delete {
         /// Its name
         name: String,
