@@ -37,7 +37,7 @@ pub enum Command {
     /// Examples:
     ///   braid backup create /mnt/backups/braid
     ///   braid backup create /mnt/backups/braid --keep 7
-    ///   braid backup create s3://backups/braid --s3-endpoint "$S3_URL" --s3-key-file s3.key
+    ///   braid backup create s3://backups --s3-endpoint "$URL" --s3-key-file s3.key
     #[command(verbatim_doc_comment)]
     Create {
         #[command(flatten)]
