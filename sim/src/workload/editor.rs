@@ -34,7 +34,7 @@ async fn step(actor: &mut Actor) -> Result<(), Error> {
     let began_ns = actor.scene.recorder.now_ns();
     let resource = match triggers.describe(NAME).await {
         Err(error) if error.reason() == Some(Reason::ResourceNotFound) => {
-            triggers.create(NAME, NewResource::new(spec(&value))).await?
+            triggers.create(NAME, NewResource::new(spec(&format!("first-{value}")))).await?
         }
         described => described?,
     };
