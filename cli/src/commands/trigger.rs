@@ -23,7 +23,7 @@ pub enum Command {
     ///   braid trigger create alerts --stream clicks --function notify \
     ///     --filter '{"temp":[{"numeric":[">",30]}]}'
     ///   braid trigger create hook --stream clicks --retries 5 --bisect \
-    ///     --webhook https://app.example/events --token-file token
+    ///     --webhook "$URL" --token-file token
     #[command(verbatim_doc_comment)]
     Create {
         #[command(flatten)]

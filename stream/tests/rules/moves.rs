@@ -121,8 +121,8 @@ fn what_has_no_place_to_go_is_said_before_anything_moves() {
     assert_eq!(stand(&mut catalog, 2, Some(Standing::Draining)), Err(NodeError::NoPlace(stuck.clone()).into()));
     assert_eq!(
         stuck.to_string(),
-        "no node can take group 0's replica of node 2: it must be in another zone than zone-0 and zone-2, be without a \
-         replica of the group, and not be drained itself"
+        "no node can take Raft group 0's replica of node 2: it must be in another zone than zone-0 and zone-2, be without a \
+         replica of the Raft group, and not be drained itself"
     );
     let unknown = Err(NodeError::Unknown { node: NodeId(9) }.into());
     assert_eq!(stand(&mut catalog, 9, Some(Standing::Draining)), unknown);
