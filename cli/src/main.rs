@@ -226,7 +226,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,
-        Command::Worker(args) => Err(worker::run(args, &endpoints)),
+        Command::Worker(args) => worker::run(args, &endpoints, output),
         Command::Access(command) => access::run(command, &endpoints, output).await,
         Command::Audit(command) => audit::run(command, &endpoints, output).await,
         Command::Cluster(command) => cluster::run(command, &endpoints, output).await,

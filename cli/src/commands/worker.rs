@@ -9,6 +9,7 @@ use tokio::io::AsyncWriteExt;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
+use crate::output::{Format, print_json, print_line};
 
 const PROGRAM: &str = "braid-worker";
 
@@ -43,12 +44,9 @@ pub struct Args {
     exit_with_stdin: bool,
 }
 
-/// Returns only if the program can't be started.
-pub fn run(args: Args, endpoints: &Endpoints) -> Failure {
-    let program = match program() {
-        Ok(program) => program,
-        Err(failure) => return failure,
-    };
+/// Returns only after `--check`, or if the program can't be started.
+pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let program = program()?;
     let mut command = Command::new(&program);
     if let Some(file) = &args.config {
         command.arg("--config").arg(file);
@@ -68,7 +66,18 @@ pub fn run(args: Args, endpoints: &Endpoints) -> Failure {
     if let Some(file) = &endpoints.key_file {
         command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
     }
-    Failure::failed(format!("can't run {}: {}", program.display(), command.exec()))
+    let unstarted = |error: std::io::Error| Failure::failed(format!("can't run {}: {error}", program.display()));
+    if !args.check {
+        return Err(unstarted(command.exec()));
+    }
+    let output = command.output().map_err(unstarted)?;
+    if !output.status.success() {
+        return Err(Failure::usage(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    }
+    match format {
+        Format::Json => Ok(print_json(&serde_json::json!({ "valid": true }))?),
+        Format::Table => Ok(print_line(String::from_utf8_lossy(&output.stdout).trim())?),
+    }
 }
 
 /// Prefers the one beside this program, which has the same version.
