@@ -3,6 +3,7 @@
 import base64
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -28,11 +29,11 @@ def key_service(_endpoints):
         open(f"{folder}/cluster.key.kms", "wb").write(sealed)
         for path in ("/etc/braid", "/run/braid"):
             command = command.replace(path, folder)
-        paths = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
-        environment = {**os.environ, **account, "AWS_ENDPOINT_URL": address, "AWS_MAX_ATTEMPTS": "1", "PATH": paths}
+        aws = f'aws() {{ {shlex.quote(sys.executable)} -m awscli "$@"; }}\n'
+        environment = {**os.environ, **account, "AWS_ENDPOINT_URL": address, "AWS_MAX_ATTEMPTS": "1"}
 
         def fetch():
-            shell = ["/bin/sh", "-c", command.replace("$$", "$")]
+            shell = ["/bin/sh", "-c", aws + command.replace("$$", "$")]
             return subprocess.run(shell, env=environment, capture_output=True, timeout=BOUND_S, check=False)
 
         fetched = fetch()
