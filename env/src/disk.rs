@@ -18,6 +18,7 @@
 //! This module does not cache, checksum or lay out anything. The real disk is in `real`, on the threads of `threads`;
 //! the simulated one is [`sim`].
 
+mod direct;
 mod real;
 pub mod sim;
 mod threads;
@@ -67,6 +68,16 @@ impl File {
             None => Backend::Real(real::RealFile::open(path, how).await?),
             Some(sim) => Backend::Sim(sim::SimFile::open(sim, path, how).await?),
         }))
+    }
+
+    /// A handle of this file, whose name is `path`, for filling it from front to back: each write must be followed only by
+    /// zeroes, and no other handle may write meanwhile. Its writes bypass the page cache if the file system allows that. They
+    /// take far less CPU time, and the first read of their bytes comes from the disk. They still need an fsync.
+    pub async fn with_direct_writes(&self, path: impl AsRef<Path>) -> io::Result<File> {
+        match &self.0 {
+            Backend::Real(file) => Ok(File(Backend::Real(file.with_direct_writes(path.as_ref().to_owned()).await?))),
+            Backend::Sim(_) => Ok(self.clone()),
+        }
     }
 
     /// Writes `bufs`, one after the other, starting at byte `offset`. The file grows as needed.

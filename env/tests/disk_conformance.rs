@@ -38,6 +38,7 @@ conformance!(
     open_modes,
     writes_and_reads,
     many_buffers,
+    direct_writes_leave_the_same_bytes,
     concurrent_writes_keep_their_order,
     lengths,
     allocation,
@@ -92,6 +93,28 @@ async fn writes_and_reads(dir: PathBuf) {
     file.write_at(2000, vec![Bytes::new(), Bytes::new()]).await.unwrap();
     assert_eq!(file.len().await.unwrap(), 1033, "nothing was written");
     assert_eq!(disk::read_file(dir.join("f")).await.unwrap().len(), 1033);
+}
+
+async fn direct_writes_leave_the_same_bytes(dir: PathBuf) {
+    // Within a block, up to its end, whole blocks, several system calls, and into a last block that is not whole.
+    let lengths = [1, 7, 4_078, 4_096, 8_192, 0, 5_000, (5 << 20) + 3, 40, 4_000];
+    let size = 10 + lengths.iter().sum::<usize>() + 50;
+    let path = dir.join("f");
+    let file = put(&path, b"0123456789").await;
+    file.allocate(size as u64).await.unwrap();
+    let direct = file.with_direct_writes(&path).await.unwrap();
+    let mut expected = b"0123456789".to_vec();
+    for length in lengths {
+        let data: Bytes = (expected.len()..expected.len() + length).map(|at| (at % 251 + 1) as u8).collect();
+        let bufs = vec![data.slice(..length / 3), data.slice(length / 3..)];
+        direct.write_at_sync(expected.len() as u64, bufs).await.unwrap();
+        expected.extend_from_slice(&data);
+        // Each read puts the last block into the page cache, where the next write has to replace it.
+        let read = file.read_at(0, size + 1).await.unwrap();
+        assert_eq!(read.len(), size, "the file keeps its length");
+        let (written, rest) = read.split_at(expected.len());
+        assert!(written == expected && rest.iter().all(|byte| *byte == 0), "after a write of {length} bytes");
+    }
 }
 
 async fn many_buffers(dir: PathBuf) {

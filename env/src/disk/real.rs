@@ -10,10 +10,11 @@ use std::io::{self, Read};
 use std::mem::MaybeUninit;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
+use super::direct::DirectWriter;
 use super::threads::{self, Lane};
 use super::{Open, Space};
 
@@ -24,6 +25,7 @@ const BUFS_PER_CALL: usize = 1024;
 pub(super) struct RealFile {
     file: Arc<fs::File>,
     lane: Lane,
+    direct: Option<Arc<Mutex<DirectWriter>>>,
 }
 
 impl RealFile {
@@ -39,21 +41,35 @@ impl RealFile {
             Open::Read | Open::ReadWrite => threads::read(open).await?,
             Open::CreateNew | Open::Create => threads::write(open).await?,
         };
-        Ok(RealFile { file: Arc::new(file), lane: Lane::default() })
+        Ok(RealFile { file: Arc::new(file), lane: Lane::default(), direct: None })
+    }
+
+    pub(super) async fn with_direct_writes(&self, path: PathBuf) -> io::Result<RealFile> {
+        let direct = threads::read(move || DirectWriter::open(&path)).await?;
+        Ok(RealFile { direct: direct.map(|direct| Arc::new(Mutex::new(direct))), ..self.clone() })
     }
 
     pub(super) async fn write_at(&self, offset: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        let file = self.file.clone();
-        self.lane.write(move || write_all_at(&file, offset, &bufs)).await
+        let this = self.clone();
+        self.lane.write(move || this.write_now(offset, &bufs)).await
     }
 
     pub(super) async fn write_at_sync(&self, offset: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        let file = self.file.clone();
+        let this = self.clone();
         let write_and_sync = move || {
-            write_all_at(&file, offset, &bufs)?;
-            file.sync_data()
+            this.write_now(offset, &bufs)?;
+            this.file.sync_data()
         };
         self.lane.write(write_and_sync).await
+    }
+
+    fn write_now(&self, offset: u64, bufs: &[Bytes]) -> io::Result<()> {
+        if let Some(direct) = &self.direct
+            && direct.lock().expect("no panic while locked").write(&self.file, offset, bufs)?
+        {
+            return Ok(());
+        }
+        write_all_at(&self.file, offset, bufs)
     }
 
     pub(super) async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {

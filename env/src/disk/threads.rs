@@ -1,11 +1,11 @@
-//! The threads that do blocking disk work: four that write and sync, up to eight that read.
+//! The threads that do blocking disk work: up to eight that write and sync, and eight that read.
 //!
 //! Invariant: the jobs of one [`Lane`] run one at a time, in order. A file has one lane, so its writes and fsyncs never
 //! overtake each other. A slow fsync of one file delays no other file and no read:
 //!
 //! ```text
 //!    lane of file A:  w w s ┐
-//!    lane of file B:  w s   ├─▶ queue of lanes with work ─▶ braid-write-0..3
+//!    lane of file B:  w s   ├─▶ queue of lanes with work ─▶ braid-write-0..7
 //!    lane of file C:  w     ┘
 //!    reads            r r r ──▶ queue                    ─▶ braid-read-0..7
 //! ```
@@ -23,8 +23,8 @@ use tokio::sync::oneshot;
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Enough to fsync the logs of a few groups at the same time.
-static WRITERS: Pool = Pool::new("braid-write", 4);
+/// Enough to fsync the logs of the default six groups and the catalog at the same time.
+static WRITERS: Pool = Pool::new("braid-write", 8);
 /// The page cache serves most reads, so one or two threads are enough then. Consumers that catch up read from disk, and a disk
 /// serves several reads at the same time. A thread starts when it is first needed.
 static READERS: Pool = Pool::new("braid-read", 8);

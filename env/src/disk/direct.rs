@@ -1,0 +1,122 @@
+//! Direct I/O (`O_DIRECT`) for a file that is filled from front to back.
+//!
+//! A buffered write allocates a page for every 4 KiB, copies into it, and has it written back by the fsync. For a log,
+//! that is most of the kernel's work. A direct write takes only whole, aligned blocks:
+//!
+//! ```text
+//!   block          block          block
+//! │ tail │ new bytes …            … │ zeroes │
+//! ```
+//! Invariant: the file ends up with the same bytes as after a buffered write, provided that the rest of the last block
+//! was zero. The *tail*, the earlier bytes of the first block, is written again, as the page cache would do too.
+
+use std::cell::RefCell;
+use std::fs;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use bytes::Bytes;
+
+/// A multiple of the sector size of common disks.
+const BLOCK: usize = 4096;
+
+/// The most bytes in one system call.
+const STAGE_BYTES: usize = 2 << 20;
+
+thread_local! {
+    /// Room for [`STAGE_BYTES`] at an aligned address. Reused, so that its pages are mapped only once.
+    static STAGE: RefCell<Vec<u8>> = RefCell::new(vec![0; STAGE_BYTES + BLOCK]);
+}
+
+pub(super) struct DirectWriter {
+    /// `None` once the file system has refused a direct write.
+    direct: Option<fs::File>,
+    /// Where the last write ended, and its last block up to there. Reading that block would wait for the disk.
+    tail: Option<(u64, Vec<u8>)>,
+}
+
+impl DirectWriter {
+    /// `None` if the file system has no direct I/O.
+    pub(super) fn open(path: &Path) -> io::Result<Option<DirectWriter>> {
+        match open_direct(path) {
+            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None })),
+            Err(error) if is_refusal(&error) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes `bufs` at `offset`. `buffered` is an ordinary handle of the same file. Returns false if the caller has to
+    /// write them through that handle instead.
+    pub(super) fn write(&mut self, buffered: &fs::File, offset: u64, bufs: &[Bytes]) -> io::Result<bool> {
+        let known = self.tail.take().filter(|(end, _)| *end == offset);
+        let Some(direct) = &self.direct else { return Ok(false) };
+        let end = offset + super::bytes_in(bufs);
+        // The zeroes must not make the file longer.
+        if end.next_multiple_of(BLOCK as u64) > buffered.metadata()?.len() {
+            return Ok(false);
+        }
+        let start = offset - offset % BLOCK as u64;
+        let tail = match known {
+            Some((_, tail)) => tail,
+            None => {
+                let mut tail = vec![0; (offset - start) as usize];
+                buffered.read_exact_at(&mut tail, start)?;
+                tail
+            }
+        };
+        let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
+        match STAGE.with_borrow_mut(|stage| write_blocks(direct, start, pieces, aligned(stage))) {
+            Ok(tail) => self.tail = Some((end, tail)),
+            // Its sectors are larger than a block.
+            Err(error) if is_refusal(&error) => self.direct = None,
+            Err(error) => return Err(error),
+        }
+        Ok(self.direct.is_some())
+    }
+}
+
+/// Writes `pieces` at the aligned `offset`, padded with zeroes. Returns the last block without its padding.
+fn write_blocks<'a>(
+    file: &fs::File,
+    mut offset: u64,
+    pieces: impl Iterator<Item = &'a [u8]>,
+    stage: &mut [u8],
+) -> io::Result<Vec<u8>> {
+    let mut filled = 0;
+    for mut piece in pieces {
+        while !piece.is_empty() {
+            let (now, later) = piece.split_at(piece.len().min(stage.len() - filled));
+            stage[filled..filled + now.len()].copy_from_slice(now);
+            (filled, piece) = (filled + now.len(), later);
+            if filled == stage.len() {
+                file.write_all_at(stage, offset)?;
+                (offset, filled) = (offset + filled as u64, 0);
+            }
+        }
+    }
+    let padded = filled.next_multiple_of(BLOCK);
+    stage[filled..padded].fill(0);
+    file.write_all_at(&stage[..padded], offset)?;
+    Ok(stage[filled - filled % BLOCK..filled].to_vec())
+}
+
+fn aligned(stage: &mut [u8]) -> &mut [u8] {
+    let skip = stage.as_ptr().align_offset(BLOCK);
+    &mut stage[skip..skip + STAGE_BYTES]
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported)
+}
+
+#[cfg(target_os = "linux")]
+fn open_direct(path: &Path) -> io::Result<fs::File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn open_direct(_: &Path) -> io::Result<fs::File> {
+    Err(io::ErrorKind::Unsupported.into())
+}
