@@ -13,13 +13,9 @@ use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 use bytes::Bytes;
 use ciborium::Value;
-use http::Request;
-use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
+use crate::kinesis::{CBOR, Connection, JSON};
 use crate::table;
 
 const STREAM: &str = "apis";
@@ -35,10 +31,6 @@ const DATA_BYTES: usize = 1_024;
 
 /// Connections to each node, each with one call in progress.
 const CONNECTIONS: usize = 2;
-
-/// Accepted by a node whose `credentials` are "any", the default.
-const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=AKID/20260101/us-east-1/kinesis/aws4_request, SignedHeaders=host, \
-                      Signature=00";
 
 /// The API and encoding of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,36 +179,18 @@ async fn put_grpc(address: &str, request: v1::PutRecordsRequest, until: Instant)
 }
 
 async fn put_http(address: &str, api: Api, body: Bytes, until: Instant) -> Vec<Duration> {
-    let stream = TcpStream::connect(address).await.expect("a node at rest takes connections");
-    stream.set_nodelay(true).expect("a TCP connection");
-    let (mut node, connection) = handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
-    tokio::spawn(connection);
-    let form = if api == Api::Json { "application/x-amz-json-1.1" } else { "application/x-amz-cbor-1.1" };
+    let mut node = Connection::open(address).await;
+    let content_type = if api == Api::Json { JSON } else { CBOR };
     let mut calls = Vec::new();
     while Instant::now() < until {
         let began = Instant::now();
-        let answer = call(&mut node, address, form, body.clone()).await;
+        let answer = node.call("Kinesis_20131202.PutRecords", content_type, body.clone()).await;
         // In both encodings, a failed record has an "ErrorCode", and a failed call a "__type".
         let failed = |name: &[u8]| answer.windows(name.len()).any(|it| it == name);
         assert!(!failed(b"ErrorCode") && !failed(b"__type"), "{}", String::from_utf8_lossy(&answer));
         calls.push(began.elapsed());
     }
     calls
-}
-
-async fn call(node: &mut SendRequest<Full<Bytes>>, address: &str, form: &str, body: Bytes) -> Bytes {
-    let request = Request::post("/")
-        .header("host", address)
-        .header("content-type", form)
-        .header("x-amz-target", "Kinesis_20131202.PutRecords")
-        .header("x-amz-date", "20260101T000000Z")
-        .header("authorization", SIGNED)
-        .body(Full::new(body))
-        .expect("good headers");
-    node.ready().await.expect("the connection is kept");
-    let answer = node.send_request(request).await.expect("a node at rest answers");
-    assert!(answer.status().is_success(), "{}", answer.status());
-    answer.into_body().collect().await.expect("a whole answer").to_bytes()
 }
 
 /// Prints the medians of all rounds.

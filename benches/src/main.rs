@@ -4,7 +4,9 @@
 #![allow(clippy::disallowed_methods)]
 
 mod apis;
+mod comparison;
 mod consumer_groups;
+mod kinesis;
 mod shards;
 
 use std::path::PathBuf;
@@ -13,6 +15,10 @@ use std::time::Duration;
 
 use clap::Parser;
 use comfy_table::{Table, presets};
+
+/// As in `braid`. The load generator shares the nodes' cores, so its allocator counts too.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Starts three nodes on this machine, and measures them
 #[derive(Parser)]
@@ -26,6 +32,8 @@ struct Cli {
 
 #[derive(clap::Subcommand)]
 enum Command {
+    /// Compare with a release and with NATS JetStream: throughput, latency, CPU time, failover, overload
+    Compare(comparison::Args),
     /// Compare PutRecords by gRPC and by the Kinesis API, in JSON and in CBOR
     #[command(alias = "faces")]
     Apis {
@@ -73,6 +81,12 @@ async fn main() -> ExitCode {
         return ExitCode::FAILURE;
     };
     match cli.command {
+        Command::Compare(args) => {
+            if let Err(error) = comparison::run(&binary, &args).await {
+                eprintln!("error: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
         Command::Apis { rounds, seconds } => {
             apis::print(&apis::run(&binary, rounds, Duration::from_secs(seconds)).await)
         }

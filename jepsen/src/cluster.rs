@@ -31,6 +31,16 @@ pub fn signal(process: u32, signal: Signal) {
     kill_process(id, signal).expect("our own process");
 }
 
+/// The CPU time that the process `id` has used, in user and kernel mode.
+pub fn cpu_time(id: u32) -> Duration {
+    let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).expect("a process of ours");
+    // The second field is the program's name in parentheses. Of the fields after it, the 12th and the 13th are the
+    // user and the kernel time (proc(5)).
+    let fields = stat.rsplit(')').next().expect("a name in brackets").split_whitespace();
+    let ticks: u64 = fields.skip(11).take(2).map(|it| it.parse::<u64>().expect("a number of ticks")).sum();
+    Duration::from_millis(ticks * 1_000 / TICKS_PER_S)
+}
+
 /// Runs `program`, which is `braid` or runs it. The variables of this process's environment set nothing for it.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
@@ -251,13 +261,7 @@ impl Cluster {
 
     /// The processor time that node `i` has used, in user and kernel mode.
     pub fn cpu(&self, i: usize) -> Duration {
-        let id = self.children[i].as_ref().expect("the node runs").id();
-        let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).expect("a process of ours");
-        // The second field is the program's name in parentheses. Of the fields after it, the 12th and the 13th are the
-        // user and the kernel time (proc(5)).
-        let fields = stat.rsplit(')').next().expect("a name in brackets").split_whitespace();
-        let ticks: u64 = fields.skip(11).take(2).map(|it| it.parse::<u64>().expect("a number of ticks")).sum();
-        Duration::from_millis(ticks * 1_000 / TICKS_PER_S)
+        cpu_time(self.process(i))
     }
 
     /// Waits until each of `nodes` reports that it is ready and that every group has a leader.
@@ -322,7 +326,7 @@ impl Drop for Cluster {
 
 /// A free address whose port is left in TIME_WAIT. For a minute, the kernel gives it to no other test, but a node can
 /// bind it.
-fn reserve_address() -> std::io::Result<String> {
+pub fn reserve_address() -> std::io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let _client = TcpStream::connect(listener.local_addr()?)?;
     drop(listener.accept()?);

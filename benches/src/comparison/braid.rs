@@ -1,0 +1,74 @@
+//! Three Braid nodes without throttling, written to by this checkout's client.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use braid_client::{Client, Producer, ProducerOptions, PutRecord, StreamSettings};
+use braid_jepsen::cluster::{BOUND, Cluster, NODES};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::load::Publisher;
+use super::writes::System;
+
+pub const SHARDS: u32 = 100;
+
+pub struct Braid {
+    pub cluster: Cluster,
+    pub client: Client,
+}
+
+impl Braid {
+    /// Returns once the leaders are spread over the nodes: a leader that moves would show in a percentile.
+    pub async fn start(program: &Path, settings: &str) -> Braid {
+        let cluster = Cluster::start(program, &format!("throttle = \"off\"\n{settings}")).await;
+        let client = cluster.client().await;
+        let began = Instant::now();
+        loop {
+            let groups = client.cluster_status().await.expect("a status").groups;
+            let mut led = BTreeMap::new();
+            groups.iter().skip(1).for_each(|group| *led.entry(group.leader).or_insert(0) += 1);
+            if led.len() == NODES && led.values().all(|count| *count == (groups.len() - 1) / NODES) {
+                return Braid { cluster, client };
+            }
+            assert!(began.elapsed() < BOUND, "the leaders are not spread: {led:?}");
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    }
+
+    pub async fn create(&self, stream: &str, shards: u32) {
+        self.client.create_and_wait_active(stream, shards, StreamSettings::default()).await.expect("a stream");
+    }
+
+    /// Creates a stream, and a producer for it.
+    pub async fn producer(&self, stream: &str, shards: u32, options: ProducerOptions) -> Producer {
+        self.create(stream, shards).await;
+        self.client.producer(stream, options).await.expect("a producer")
+    }
+}
+
+impl System for Braid {
+    type Publisher = Producer;
+
+    async fn publisher(&self, name: &str) -> Producer {
+        self.producer(name, SHARDS, ProducerOptions::default()).await
+    }
+
+    async fn eager_publisher(&self, name: &str) -> Producer {
+        self.producer(name, SHARDS, ProducerOptions::default().linger(Duration::ZERO)).await
+    }
+
+    fn cpu(&self) -> Duration {
+        (0..NODES).map(|node| self.cluster.cpu(node)).sum()
+    }
+}
+
+impl Publisher for Producer {
+    async fn publish(&self, nth: u64, data: Bytes) -> BoxFuture<'static, bool> {
+        let record = PutRecord::new(nth.to_string(), data);
+        let permit = self.reserve(&record).await.expect("a valid record");
+        permit.put(record).map(|outcome| outcome.is_ok()).boxed()
+    }
+}

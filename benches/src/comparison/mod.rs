@@ -1,0 +1,197 @@
+//! Compares this checkout with a release and with NATS JetStream, in turns within one run, beside the disk's floor.
+//!
+//! Invariant: every system gets a new cluster of three servers in each round, and the same load generator.
+//! `benches/compare` builds and installs the programs.
+
+mod braid;
+mod disk;
+mod load;
+mod nats;
+mod reads;
+mod results;
+mod single_calls;
+mod stress;
+mod writes;
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use self::braid::{Braid, SHARDS};
+use self::nats::{Nats, STREAMS};
+use self::results::{Column, Results};
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// A braid program to compare with; its file name heads its column
+    #[arg(long, value_name = "PROGRAM")]
+    release: Option<PathBuf>,
+    /// The nats-server program to compare with, 2.10 or newer
+    #[arg(long, value_name = "PROGRAM")]
+    nats: Option<PathBuf>,
+    /// Rounds for each system; failover and overload run only in the first
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Seconds of each measurement
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=60))]
+    seconds: u64,
+    /// Measure only these [default: all]
+    #[arg(long, value_enum, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// A line for the configuration of this checkout's nodes, such as 'batch_delay_ms = 10'; not with the part overload
+    #[arg(long, value_name = "LINE")]
+    setting: Vec<String>,
+    /// Where to write comparison.json, comparison.md and latency.svg
+    #[arg(long, value_name = "DIRECTORY", default_value = "target/comparison")]
+    out: PathBuf,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Part {
+    Lone,
+    Rates,
+    Batched,
+    SingleCalls,
+    Subscriber,
+    CatchUp,
+    Shards,
+    Failover,
+    Overload,
+}
+
+/// What one round measures.
+struct Plan {
+    /// Empty: all.
+    parts: Vec<Part>,
+    is_first: bool,
+    duration: Duration,
+}
+
+impl Plan {
+    fn has(&self, part: Part) -> bool {
+        let is_slow = matches!(part, Part::Failover | Part::Overload);
+        (self.parts.is_empty() || self.parts.contains(&part)) && (self.is_first || !is_slow)
+    }
+}
+
+enum Contender<'a> {
+    Braid { program: &'a Path, settings: String },
+    Nats { program: &'a Path, sync_interval: &'static str },
+    Disk,
+}
+
+pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
+    let mut plan = Plan { parts: args.parts.clone(), is_first: true, duration: Duration::from_secs(args.seconds) };
+    if !args.setting.is_empty() && plan.has(Part::Overload) {
+        return Err("--setting does not reach the cluster of the part overload: name the others with --parts".into());
+    }
+    std::fs::create_dir_all(&args.out).map_err(|error| format!("{}: {error}", args.out.display()))?;
+    let mut results = Results::default();
+    results.setup.insert("machine".into(), machine()?);
+    results.setup.insert("rounds".into(), format!("{} of {} s per measurement", args.rounds, args.seconds));
+    let contenders = contenders(program, args, &plan);
+    for (name, contender) in &contenders {
+        results.setup.insert(name.clone(), contender.describe()?);
+    }
+    for round in 1..=args.rounds {
+        for (name, contender) in &contenders {
+            eprintln!("round {round}: {name}");
+            // What the last contender left in the page cache must not be written in this one's time.
+            rustix::fs::sync();
+            contender.measure(&plan, &mut results.column(name)).await;
+        }
+        plan.is_first = false;
+    }
+    let setup: String = results.setup.iter().map(|(name, text)| format!("- {name}: {text}\n")).collect();
+    let report = format!("{setup}\n{}\n", results.table());
+    print!("{report}");
+    std::fs::write(args.out.join("comparison.md"), report)?;
+    std::fs::write(args.out.join("comparison.json"), serde_json::to_string_pretty(&results)?)?;
+    let chart = if results.draw(&args.out.join("latency.svg"))? { ", and latency.svg" } else { "" };
+    eprintln!("Wrote comparison.md and comparison.json{chart} to {}", args.out.display());
+    Ok(())
+}
+
+fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String, Contender<'a>)> {
+    let mut all = vec![("Braid".to_owned(), Contender::Braid { program, settings: args.setting.join("\n") })];
+    if let Some(program) = &args.release {
+        let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        all.push((name, Contender::Braid { program, settings: String::new() }));
+    }
+    if let Some(program) = &args.nats
+        && [Part::Lone, Part::Rates, Part::Batched].into_iter().any(|part| plan.has(part))
+    {
+        all.push(("NATS, no fsync".into(), Contender::Nats { program, sync_interval: "2m" }));
+        all.push(("NATS, fsync always".into(), Contender::Nats { program, sync_interval: "always" }));
+    }
+    if plan.has(Part::Batched) {
+        all.push(("disk alone".into(), Contender::Disk));
+    }
+    all
+}
+
+impl Contender<'_> {
+    /// Its version and settings. Fails if its program does not run.
+    fn describe(&self) -> Result<String, Box<dyn Error>> {
+        Ok(match self {
+            Contender::Braid { program, settings } => {
+                format!("{}; {SHARDS} shards; throttle = off\n{settings}", version(program)?).trim().replace('\n', "; ")
+            }
+            Contender::Nats { program, sync_interval } => {
+                format!(
+                    "{}; {STREAMS} file streams with 3 replicas; sync_interval = {sync_interval}",
+                    version(program)?
+                )
+            }
+            Contender::Disk => "direct writes with fdatasync; one copy of a lone put, three of batched records".into(),
+        })
+    }
+
+    async fn measure(&self, plan: &Plan, column: &mut Column<'_>) {
+        match self {
+            Contender::Braid { program, settings } => {
+                measure_braid(Braid::start(program, settings).await, plan, column).await;
+                if plan.has(Part::Overload) {
+                    stress::overload(program, column).await;
+                }
+            }
+            Contender::Nats { program, sync_interval } => {
+                writes::measure(&Nats::start(program, sync_interval).await, plan, column).await;
+            }
+            Contender::Disk => disk::measure(plan.duration, column).await,
+        }
+    }
+}
+
+async fn measure_braid(mut braid: Braid, plan: &Plan, column: &mut Column<'_>) {
+    writes::measure(&braid, plan, column).await;
+    if plan.has(Part::SingleCalls) {
+        single_calls::measure(&braid, plan.duration, column).await;
+    }
+    if plan.has(Part::Subscriber) {
+        reads::subscriber(&braid, plan.duration, column).await;
+    }
+    if plan.has(Part::CatchUp) {
+        reads::catch_up(&braid, plan.duration, column).await;
+    }
+    if plan.has(Part::Shards) {
+        stress::shards(&braid, plan.duration, column).await;
+    }
+    if plan.has(Part::Failover) {
+        stress::failover(&mut braid, column).await;
+    }
+}
+
+fn version(program: &Path) -> Result<String, Box<dyn Error>> {
+    let output = Command::new(program).arg("--version").output();
+    let output = output.map_err(|error| format!("{} does not run: {error}", program.display()))?;
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+fn machine() -> Result<String, Box<dyn Error>> {
+    let cpus = std::fs::read_to_string("/proc/cpuinfo")?;
+    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':')).map(|(_, model)| model);
+    let cores = std::thread::available_parallelism()?;
+    Ok(format!("{cores} cores ({}), shared by three servers and the load", model.unwrap_or("unknown model").trim()))
+}

@@ -1,0 +1,56 @@
+//! Braid out of its comfort: very many shards, a killed leader, and more load than it can take.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use braid_client::{ProducerOptions, PutRecord};
+use braid_jepsen::overload;
+
+use super::braid::Braid;
+use super::results::Column;
+use super::writes::{FULL_SPEED, RECORD_BYTES, run};
+
+const KILLS: usize = 5;
+
+/// After 40 s in which the cluster is calm and its capacity is measured.
+const OVERLOAD: Duration = Duration::from_secs(20);
+
+pub async fn shards(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
+    let mut rates = Vec::new();
+    for shards in [10, 10_000] {
+        let producer = braid.producer(&format!("shards-{shards}"), shards, ProducerOptions::default()).await;
+        rates.push(run(braid, &producer, FULL_SPEED, RECORD_BYTES, duration).await.0.per_second());
+    }
+    column.add("10,000 shards: % of the rate of ten", 100.0 * rates[1] / rates[0]);
+}
+
+/// Kills a shard's leader just after an acknowledgement, when its lease has the longest to run.
+pub async fn failover(braid: &mut Braid, column: &mut Column<'_>) {
+    let producer = braid.producer("failover", 1, ProducerOptions::default().retry_unknown(true)).await;
+    let put = async || producer.put(PutRecord::new("key", "data")).await.expect("two nodes take a record");
+    let group = braid.client.list_shards("failover").await.expect("a list")[0].group;
+    for _ in 0..KILLS {
+        let groups = braid.client.cluster_status().await.expect("a status").groups;
+        let leader = groups.iter().find(|status| status.id == group).and_then(|status| status.leader);
+        let node = leader.expect("a serving cluster has leaders").0 as usize - 1;
+        put().await;
+        let killed = Instant::now();
+        braid.cluster.kill(node);
+        put().await;
+        column.add("leader killed, until the next acknowledgement: ms", killed.elapsed().as_secs_f64() * 1_000.0);
+        braid.cluster.start_node(node);
+        braid.cluster.serving(&[0, 1, 2]).await;
+    }
+}
+
+/// The run of `braid-jepsen overload`, on a cluster of its own with `memory_bytes` of 1 GiB.
+pub async fn overload(program: &Path, column: &mut Column<'_>) {
+    let report = overload::run(program, OVERLOAD).await;
+    assert!(report.violations.is_empty(), "{:#?}", report.violations);
+    let during = report.parts.last().expect("the overload is the last part");
+    let p99 = during.waits.quantile(0.99);
+    column.add("twice the capacity: well-behaved writers' p99 ms", p99.as_secs_f64() * 1_000.0);
+    column.add("twice the capacity: % of the capacity taken", 100.0 * report.taken / report.capacity);
+    let resident = report.uses.iter().map(|usage| usage.resident).max().unwrap_or_default();
+    column.add("twice the capacity: peak RSS MiB", (resident >> 20) as f64);
+}
