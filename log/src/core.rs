@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard};
 
 use braid_env::random;
+use braid_env::time::{self, Instant};
 use braid_env::watch;
 use braid_probe::{Bug, Mark, always, planted, reachable};
 use tokio::sync::{Notify, Semaphore};
@@ -203,17 +204,27 @@ impl Core {
 
     /// Called by the writer: waits for work. `None` when the log is closing and the queue is empty.
     pub(crate) async fn next_batch(&self) -> Option<Batch> {
+        let mut mark_due = None;
         loop {
             {
                 let mut shared = self.lock();
-                if let Some(batch) = shared.take_batch() {
+                let is_open = shared.status == Status::Open;
+                let delay = self.options.mark_delay;
+                let mark_waits = is_open
+                    && shared.has_only_mark()
+                    && !delay.is_zero()
+                    && Instant::now() < *mark_due.get_or_insert_with(|| Instant::now() + delay);
+                if !mark_waits && let Some(batch) = shared.take_batch() {
                     return Some(batch);
                 }
-                if shared.status != Status::Open {
+                if !is_open {
                     return None;
                 }
             }
-            self.wake.notified().await;
+            match mark_due {
+                Some(due) => drop(time::timeout_at(due, self.wake.notified()).await),
+                None => self.wake.notified().await,
+            }
         }
     }
 
@@ -430,6 +441,10 @@ impl Shared {
         self.ledger.add_segment(&header);
         self.queue.sync = true;
         self.queue.ops.push(Op::Roll(Box::new(Roll { summary, header })));
+    }
+
+    fn has_only_mark(&self) -> bool {
+        !self.queue.ops.is_empty() && !self.queue.sync
     }
 
     fn take_batch(&mut self) -> Option<Batch> {

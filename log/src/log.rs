@@ -10,6 +10,7 @@ use std::mem;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use braid_env::disk::{self, DirLock};
 use braid_env::task::{self, JoinHandle};
@@ -43,11 +44,22 @@ pub struct LogOptions {
     /// Read and check every byte when the log is opened. Otherwise, a segment with an intact Seal is only checked when
     /// it is read.
     pub check_all: bool,
+    /// Write segments past the page cache: see [`disk::File::with_direct_writes`].
+    pub direct_io: bool,
+    /// How long a new committed id waits for a batch that is written anyway, before it gets a write of its own.
+    pub mark_delay: Duration,
 }
 
 impl Default for LogOptions {
     fn default() -> LogOptions {
-        LogOptions { segment_bytes: 64 << 20, cache_bytes: 32 << 20, queue_bytes: 32 << 20, check_all: false }
+        LogOptions {
+            segment_bytes: 64 << 20,
+            cache_bytes: 32 << 20,
+            queue_bytes: 32 << 20,
+            check_all: false,
+            direct_io: false,
+            mark_delay: Duration::ZERO,
+        }
     }
 }
 
@@ -155,8 +167,8 @@ impl Log {
         Ok(())
     }
 
-    /// Records the committed id, without an fsync: the id is written with the next batch, or alone if the writer is
-    /// idle. After a crash, [`Log::committed`] may return an older id.
+    /// Records the committed id, without an fsync: the id is written with the next batch, or alone after
+    /// [`LogOptions::mark_delay`]. After a crash, [`Log::committed`] may return an older id.
     pub fn save_committed(&self, id: LogId) -> io::Result<()> {
         self.core().enqueue(|log| {
             log.ledger.set_committed(Some(id));

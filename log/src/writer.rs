@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::core::{Batch, Core, Op, Roll};
 use crate::entry::Entry;
 use crate::frame::{ALIGN, FrameHeader, salt_at};
-use crate::id::Position;
+use crate::id::{Position, SegmentSeq};
 use crate::seal;
 use crate::segment::{self, Control, HEADER_BLOCK};
 
@@ -42,6 +42,13 @@ struct Work {
 pub(crate) async fn run(core: Arc<Core>, mut writer: Writer) {
     // If this task panics or is aborted, its callers must not wait for ever.
     let mut guard = FailUnlessDone { core: &core, why: "the writer task was stopped".into() };
+    match for_appends(&core, &writer.file, writer.end.seq).await {
+        Ok(file) => writer.file = file,
+        Err(e) => {
+            guard.why = format!("{e} (segment {})", writer.end.seq);
+            return;
+        }
+    }
     while let Some(batch) = core.next_batch().await {
         let entries = batch.entries;
         match writer.write(&core, batch).await {
@@ -55,6 +62,15 @@ pub(crate) async fn run(core: Arc<Core>, mut writer: Writer) {
     guard.why.clear();
     drop(guard);
     core.durable.send_modify(|d| d.stopped = true);
+}
+
+/// The writer's own handle of the segment that it fills. After its end, a segment has only zeroes.
+async fn for_appends(core: &Core, file: &File, seq: SegmentSeq) -> io::Result<File> {
+    if core.options.direct_io {
+        file.with_direct_writes(core.dir.join(seq.file_name())).await
+    } else {
+        Ok(file.clone())
+    }
 }
 
 struct FailUnlessDone<'a> {
@@ -137,7 +153,7 @@ impl Writer {
         let seal_len = seal::write(&self.file, self.salt, self.end.offset, header.seq, summary.as_ref()).await?;
         let old = self.end.seq;
         core.files.insert(header.seq, new.clone());
-        self.file = new;
+        self.file = for_appends(core, &new, header.seq).await?;
         self.salt = header.salt;
         self.end = Position { seq: header.seq, offset: HEADER_BLOCK };
         self.synced = self.end;

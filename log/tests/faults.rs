@@ -7,8 +7,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use braid_env::disk::sim::Survive;
+use braid_env::disk::sim::{self, SimDisk, Survive};
+use braid_env::time;
 use braid_log::{Identity, Log, LogId, LogIndex, LogOptions, OpenError, ReadError, SegmentSeq, Term, Vote};
 use support::{Crash, NEVER, Step, Trial, entry, id};
 
@@ -379,12 +381,32 @@ fn a_file_that_cannot_be_removed_stays_until_the_next_purge() {
     });
 }
 
-// The real disk: default options, payloads as the node writes them, over several segments.
+#[test]
+fn a_committed_id_waits_for_the_next_batch_but_not_for_ever() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let mark_delay = Duration::from_secs(60);
+    let options = LogOptions { mark_delay, ..support::options() };
+    let _disk = sim::enter(&SimDisk::new(1));
+    runtime.block_on(async {
+        let (log, _) = Log::open(Path::new("/log"), support::identity(), options).await.unwrap();
+        for index in 0..3 {
+            log.append(vec![entry(id(1, index), 10)], Box::new(|result| result.unwrap())).unwrap();
+            log.wait_durable(LogIndex(index)).await.unwrap();
+            log.save_committed(id(1, index)).unwrap();
+            time::sleep(mark_delay / 2).await;
+        }
+        assert_eq!((log.stats().batches, log.stats().fsyncs), (3, 3));
+        time::sleep(mark_delay).await;
+        assert_eq!((log.stats().batches, log.stats().fsyncs), (4, 3));
+    });
+}
+
+// The real disk: direct writes, payloads as the node writes them, over several segments.
 #[test]
 fn on_a_real_disk() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("group-7");
-    let options = LogOptions { cache_bytes: 4 << 20, ..LogOptions::default() };
+    let options = LogOptions { cache_bytes: 4 << 20, direct_io: true, ..LogOptions::default() };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
     let payload = bytes::Bytes::from(vec![7u8; 500 << 10]);
     let make = |index| braid_log::Entry::new(id(1, index), braid_log::EntryKind::Normal, payload.clone());

@@ -25,7 +25,7 @@ pub fn identity() -> Identity {
 
 /// Small segments, and a ring so small that reads go to the files.
 pub fn options() -> LogOptions {
-    LogOptions { segment_bytes: 16 << 10, cache_bytes: 2 << 10, queue_bytes: 64 << 10, check_all: false }
+    LogOptions { segment_bytes: 16 << 10, cache_bytes: 2 << 10, queue_bytes: 64 << 10, ..LogOptions::default() }
 }
 
 pub fn id(term: u64, index: u64) -> LogId {
