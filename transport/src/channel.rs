@@ -17,6 +17,7 @@ use tonic::body::Body;
 use tonic::transport::Endpoint;
 use tower::Service;
 
+use crate::serve::frame_bytes;
 use crate::simulated::Caller;
 use crate::tls::{ClientTls, Wire};
 
@@ -106,6 +107,7 @@ fn endpoint(address: &str, options: ChannelOptions, tls: bool) -> Result<Endpoin
     Ok(endpoint
         .map_err(|_| InvalidAddress(address.to_owned()))?
         .executor(EnvExecutor)
+        .max_frame_size(frame_bytes(options.stream_window))
         .initial_stream_window_size(options.stream_window)
         .initial_connection_window_size(options.connection_window)
         .http2_keep_alive_interval(ASK_EVERY)

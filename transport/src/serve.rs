@@ -28,6 +28,12 @@ pub struct ServeOptions {
     pub http1: bool,
 }
 
+/// The largest HTTP/2 frame to accept with this window. Each frame costs the sender a system call, so the protocol's default
+/// of 16 KiB is slow. But a connection buffers a whole frame, which no budget counts.
+pub(crate) fn frame_bytes(stream_window: u32) -> u32 {
+    (stream_window / 32).clamp(16 << 10, 1 << 20)
+}
+
 /// Why a listener stopped serving.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -59,6 +65,7 @@ where
         .max_concurrent_streams(options.streams_per_connection)
         .http2_keepalive_interval(every)
         .http2_keepalive_timeout(answer)
+        .max_frame_size(frame_bytes(options.stream_window))
         .initial_stream_window_size(options.stream_window)
         .initial_connection_window_size(options.connection_window)
         .serve_with_incoming_shutdown(service, accepted(listener, tls), stop)
