@@ -6,7 +6,7 @@
 //!
 //! Not here: names chosen by users (`name.rs`), sequence numbers (`sequence.rs`).
 
-use std::fmt::{self, Write};
+use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,7 +39,15 @@ impl ShardId {
     /// The name of the shard with this index. It is the same in every stream.
     pub fn name_of(index: u32) -> String {
         let mut name = String::with_capacity(SHARD_PREFIX.len() + SHARD_DIGITS);
-        write!(name, "{SHARD_PREFIX}{index:012}").expect("a string takes everything");
+        name.push_str(SHARD_PREFIX);
+        // Every acknowledged record has a name, and `fmt` pads slowly.
+        let mut digits = [b'0'; SHARD_DIGITS];
+        let mut rest = index;
+        for digit in digits.iter_mut().rev() {
+            *digit += (rest % 10) as u8;
+            rest /= 10;
+        }
+        name.push_str(std::str::from_utf8(&digits).expect("digits are ascii"));
         name
     }
 

@@ -163,10 +163,15 @@ pub fn hex_of_decimal(text: &str) -> Option<String> {
 /// Returns the most significant limb first.
 fn limbs_of_decimal(digits: &[u8]) -> Option<[u32; LIMBS]> {
     let mut limbs = [0u32; LIMBS];
-    for digit in digits {
-        let mut carry = u64::from(digit.checked_sub(b'0').filter(|it| *it < 10)?);
+    // Nine digits at a time: they fit into a limb.
+    for chunk in digits.chunks(9) {
+        let (mut carry, mut scale) = (0u64, 1u64);
+        for digit in chunk {
+            carry = carry * 10 + u64::from(digit.checked_sub(b'0').filter(|it| *it < 10)?);
+            scale *= 10;
+        }
         for limb in limbs.iter_mut().rev() {
-            carry += u64::from(*limb) * 10;
+            carry += u64::from(*limb) * scale;
             *limb = carry as u32;
             carry >>= 32;
         }

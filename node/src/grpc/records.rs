@@ -63,10 +63,9 @@ pub async fn put(
         after: after.map_err(|e| Error::invalid("after_sequence_number", e))?,
         all_or_nothing: message.all_or_nothing,
     };
-    let records =
-        message.records.into_iter().enumerate().map(|(nth, it)| {
-            from_record(&format!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key)
-        });
+    let records = message.records.into_iter().enumerate().map(|(nth, it)| {
+        from_record(format_args!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key)
+    });
     let records = records.collect::<Result<_, _>>()?;
     let verdicts = service.put(call, &name, records, &options).await?;
     let failed = verdicts.iter().filter(|verdict| verdict.outcome.is_err()).count();

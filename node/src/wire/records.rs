@@ -1,5 +1,7 @@
 //! Records, and positions where reading begins.
 
+use std::fmt::Display;
+
 use braid_proto::v1::{self, ErrorDetail, ErrorReason, ShardIteratorType};
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{ShardId, StreamId};
@@ -20,7 +22,12 @@ use crate::read::StoredRecord;
 // ---------------------------------------------------------------- writing
 
 /// Converts a record. `path` is the prefix of its fields' names in the request, such as `records[3].`.
-pub fn from_record(path: &str, data: Bytes, partition_key: String, explicit_hash: &str) -> Result<Record, Error> {
+pub fn from_record(
+    path: impl Display,
+    data: Bytes,
+    partition_key: String,
+    explicit_hash: &str,
+) -> Result<Record, Error> {
     let partition_key =
         PartitionKey::new(Bytes::from(partition_key)).map_err(|e| Error::invalid(format!("{path}partition_key"), e))?;
     let explicit_hash = match explicit_hash {
@@ -199,7 +206,7 @@ fn number(text: &str) -> Result<SequenceNumber, Error> {
 }
 
 /// Another node's answer can't be read. That node may have done the work.
-fn unreadable(why: impl std::fmt::Display) -> Error {
+fn unreadable(why: impl Display) -> Error {
     Error::lost(format!("the leader's node answered what cannot be read: {why}"))
 }
 

@@ -100,19 +100,22 @@ fn cut(number: i128, long: bool) -> i64 {
 }
 
 fn base64(text: &str) -> Result<Vec<u8>, Fault> {
-    let refused =
-        |why: String| Fault::serialization(&format!("'{}' can not be converted to a Blob: {why}", quoted(text)));
+    STANDARD.decode(text).map_err(|_| {
+        Fault::serialization(&format!("'{}' can not be converted to a Blob: {}", quoted(text), not_base64(text)))
+    })
+}
+
+/// Why a text is not base64, in Kinesis' words and spelling.
+fn not_base64(text: &str) -> String {
     if !text.len().is_multiple_of(4) {
-        let why = "Base64 encoded length is expected a multiple of 4 bytes but found";
-        return Err(refused(format!("{why}: {}", text.len())));
+        return format!("Base64 encoded length is expected a multiple of 4 bytes but found: {}", text.len());
     }
     let padded = text.trim_end_matches('=').len().max(text.len().saturating_sub(2));
     let digit = |b: char| b.is_ascii_alphanumeric() || matches!(b, '+' | '/');
-    if let Some(wrong) = text[..padded.min(text.len())].chars().find(|it| !digit(*it)) {
-        return Err(refused(format!("Invalid Base64 character: '{wrong}'")));
+    match text[..padded].chars().find(|it| !digit(*it)) {
+        Some(wrong) => format!("Invalid Base64 character: '{wrong}'"),
+        None => "Invalid last non-pad Base64 character dectected".into(),
     }
-    // Kinesis' own spelling.
-    STANDARD.decode(text).map_err(|_| refused("Invalid last non-pad Base64 character dectected".into()))
 }
 
 fn quoted(text: &str) -> String {
