@@ -70,7 +70,8 @@ const BUFFERED_BYTES_MAX: usize = u32::MAX as usize;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ProducerOptions {
-    /// How long a record may wait for others to join its batch.
+    /// How long a record may wait for others to join its batch: up to five times as long while another batch for the same Raft
+    /// group is in flight.
     pub linger: Duration,
     /// Maximum number of records in a batch: 1 to 500.
     pub max_batch_records: usize,

@@ -37,6 +37,9 @@ use crate::error::Error;
 #[cfg(test)]
 mod tests;
 
+/// A batch that is not full waits at most this many further lingers for the one in flight.
+const BUSY_LINGERS: u32 = 4;
+
 /// The result of settling a batch.
 #[derive(Debug)]
 pub(super) struct Settled<T> {
@@ -114,6 +117,14 @@ struct Lane {
     in_flight: usize,
 }
 
+impl Lane {
+    /// When to send a batch that is not full. As in Nagle's algorithm, it waits for the answer to the batch in flight: the
+    /// leader would not write it any sooner, and every call costs CPU time at both ends.
+    fn send_at(&self, rules: &Rules) -> Option<Instant> {
+        self.due.map(|due| if self.in_flight == 0 { due } else { due + rules.linger * BUSY_LINGERS })
+    }
+}
+
 impl<T> Batch<T> {
     /// The records by shard, according to the routes when the batch was cut.
     pub fn by_shard(&self) -> impl Iterator<Item = (ShardId, &[Pending<T>])> {
@@ -169,8 +180,10 @@ impl<T> Queues<T> {
         loop {
             let rules = &self.rules;
             let group = *self.lanes.iter().find_map(|(group, lane)| {
-                let due =
-                    lane.due? <= now || hurry || lane.records >= rules.records_max || lane.bytes >= rules.bytes_max;
+                let due = lane.send_at(rules)? <= now
+                    || hurry
+                    || lane.records >= rules.records_max
+                    || lane.bytes >= rules.bytes_max;
                 (due && lane.in_flight < rules.in_flight_max).then_some(group)
             })?;
             let batch = self.cut_lane(group, now, given_up);
@@ -191,7 +204,7 @@ impl<T> Queues<T> {
             .lanes
             .values()
             .filter(|lane| lane.in_flight < self.rules.in_flight_max)
-            .filter_map(|lane| lane.due)
+            .filter_map(|lane| lane.send_at(&self.rules))
             .min();
         let pause = self.paused.first().map(|(until, _)| *until);
         due.into_iter().chain(pause).min()

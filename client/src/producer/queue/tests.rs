@@ -251,6 +251,23 @@ fn a_batch_waits_for_its_linger_or_until_it_is_full() {
 }
 
 #[test]
+fn a_partial_batch_waits_for_the_one_in_flight_but_not_for_ever() {
+    let (mut queues, now) = (Queues::new(rules(), Routes::of(&even(2, 1)).unwrap()), Instant::now());
+    let at = |hash, token| Pending {
+        record: PutRecord::new("key", "data").explicit_hash_key(HashKey(hash)),
+        ..pending("", now, token)
+    };
+    let lingered = now + rules().linger;
+    queues.push(at(0, 0));
+    let (id, _) = cut(&mut queues, lingered);
+    queues.push(at(u128::MAX, 1));
+    assert!(queues.cut(lingered, false, &mut Vec::new()).is_none());
+    assert_eq!(queues.next_wake(), Some(now + 5 * rules().linger));
+    queues.settle(id, vec![acked(ShardId(0), 0)], lingered, &mut |_| 0);
+    assert_eq!(cut(&mut queues, lingered).1, vec![1]);
+}
+
+#[test]
 fn an_overtaken_record_is_given_up_and_not_sent_again() {
     let (mut queues, now) = (one_shard(), Instant::now());
     for (key, token) in [("a", 0), ("b", 1), ("a", 2)] {
