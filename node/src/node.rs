@@ -7,12 +7,12 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::{disk, net, task, time, watch};
 use braid_transport::{NodeCertificate, NodeTls, ServerTls, host_of};
+use futures_util::future::BoxFuture;
 
 use crate::access::{ClusterKeyError, ClusterKeys, CredentialsError, Keys, Provider, ProviderError, Secrets};
 use crate::aws::{AwsApi, Home, Identity, Sts};
@@ -129,6 +129,25 @@ impl Node {
 
     /// As [`Node::start_on`], but on a simulated machine.
     pub async fn start_with(
+        config: NodeConfig,
+        listeners: Listeners,
+        machine: Option<SimulatedMachine>,
+    ) -> Result<Node, StartError> {
+        Node::start_boxed(config, listeners, machine).await
+    }
+
+    /// An `async fn` is compiled in each crate that awaits it, with all the futures that it awaits or spawns: here, the whole
+    /// node. A function that boxes it, and is not inlined, keeps that in this crate.
+    #[inline(never)]
+    fn start_boxed(
+        config: NodeConfig,
+        listeners: Listeners,
+        machine: Option<SimulatedMachine>,
+    ) -> BoxFuture<'static, Result<Node, StartError>> {
+        Box::pin(Node::assemble(config, listeners, machine))
+    }
+
+    async fn assemble(
         config: NodeConfig,
         listeners: Listeners,
         machine: Option<SimulatedMachine>,
@@ -294,8 +313,7 @@ impl Node {
     pub async fn shutdown(self) {
         hand_over(&self.groups).await;
         // Among the last events is who stopped the node.
-        let last: Pin<Box<dyn Future<Output = ()> + Send + '_>> = Box::pin(self.service.write_audit());
-        if time::timeout(LAST_EVENTS, last).await.is_err() {
+        if time::timeout(LAST_EVENTS, self.write_last_events()).await.is_err() {
             tracing::warn!("the audit log lacks this node's last events");
         }
         let _ = self.stop.send(true);
@@ -307,6 +325,12 @@ impl Node {
         for replica in self.groups.take_all() {
             replica.shutdown().await;
         }
+    }
+
+    /// Boxed for the same reason as [`Node::start_boxed`].
+    #[inline(never)]
+    fn write_last_events(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.service.write_audit())
     }
 }
 
