@@ -128,6 +128,8 @@ marks! {
     VotersHaveTheLog "raft.voters_have_the_log" Always "new voters have the log up to the entry that added them";
     VotersChanged "raft.voters_changed" Reachable "a group's voters have changed";
     LeaseNotEnough "raft.lease_not_enough" Reachable "a read found no valid lease";
+    LeaseRevoked "raft.lease_revoked" Reachable "a follower stopped promising leases to a leader whose stream had ended";
+    EarlyElection "raft.early_election" Reachable "a follower is about to start a pre-vote before its election timeout";
     LeaseMistaken "raft.lease_mistaken" Reachable "openraft reported a valid lease without answers from a majority";
     PeerRefused "raft.peer_refused" Reachable "a message was refused because of its sender's identity";
     CheckpointTaken "raft.checkpoint_taken" Reachable
@@ -217,6 +219,7 @@ marks! {
         "PutRecord has succeeded, but its response is not sent yet";
     PutRecordsAnswered "api.put_records_answered" Reachable "PutRecords is done, but its response is not sent yet";
     PutRecordsPartial "api.put_records_partial" Sometimes "some records of a call were refused, others were not";
+    PutsCoalesced "api.puts_coalesced" Sometimes "one forwarded call carries the records of several callers";
     PutForwarded "api.put_forwarded" Reachable "records are about to be forwarded to their leader";
     ForwardLost "api.forward_lost" Sometimes "a forwarded call's response was lost";
     LeaderFellSilent "api.leader_fell_silent" Reachable

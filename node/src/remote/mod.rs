@@ -5,6 +5,7 @@
 //! to the port.
 
 mod channels;
+mod coalesce;
 mod legacy;
 mod legacy_catalog;
 
@@ -41,6 +42,7 @@ use crate::replication::CatalogHandle;
 use crate::routing::Router;
 use crate::wire::{FORWARDED, contents, copies, error, fetch, records, report};
 use channels::{Channels, Place, Port, lost};
+use coalesce::Coalescer;
 use legacy::LegacyNodes;
 
 /// The largest message: 10 MiB of records, plus overhead.
@@ -55,7 +57,7 @@ macro_rules! rpc {
 use rpc;
 
 /// Why a call to another node has no result.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum CallError {
     /// The node could not be reached: nothing was sent.
     NotSent,
@@ -92,9 +94,11 @@ struct Connections {
     peer_ports: Channels,
     client_ports: Channels,
     legacy: LegacyNodes,
+    coalescer: Coalescer,
 }
 
 /// One other node.
+#[derive(Clone)]
 pub struct Remote {
     connections: Arc<Connections>,
     place: Place,
@@ -107,6 +111,7 @@ impl Nodes {
             legacy: LegacyNodes::new(router, dialer.name().is_some()),
             peer_ports: Channels::new(dialer.clone(), Port::Peer),
             client_ports: Channels::new(dialer, Port::Client),
+            coalescer: Coalescer::default(),
         }))
     }
 
@@ -132,7 +137,7 @@ impl Remote {
     where
         Made: Future<Output = Result<Response<R>, Status>>,
     {
-        let Connections { peer_ports, client_ports, legacy } = &*self.connections;
+        let Connections { peer_ports, client_ports, legacy, .. } = &*self.connections;
         let node = self.place.0;
         if !legacy.may_exist() {
             return peer_ports.call(&self.place, |client| make(client, request(message, deadline))).await;

@@ -13,6 +13,7 @@ mod bad_start;
 mod certificates;
 mod doors;
 mod encryption;
+mod forwarding;
 mod groups;
 mod healing;
 mod health;
