@@ -55,7 +55,12 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
         "From a request's arrival to its answer's first byte, by method.",
     ),
     (REQUESTS, Kind::Counter, NO_UNIT, "Requests answered, by method and gRPC code."),
-    (REQUESTS_SHED, Kind::Counter, NO_UNIT, "Requests refused because too many were being served."),
+    (
+        REQUESTS_SHED,
+        Kind::Counter,
+        NO_UNIT,
+        "Requests refused because too many were being served, in all or for one stream.",
+    ),
     (REQUESTS_FORWARDED, Kind::Counter, NO_UNIT, "Requests sent on to the leader's node."),
     (REQUESTS_IN_FLIGHT, Kind::Gauge, NO_UNIT, "Requests being served."),
     (GROUP_LEADER, Kind::Gauge, NO_UNIT, "1 where this node leads the Raft group, else 0."),

@@ -45,6 +45,7 @@ mod reshard;
 mod resources;
 mod revocation;
 mod seats;
+mod shedding;
 mod streams;
 mod tables;
 mod upgrade;
@@ -93,6 +94,7 @@ pub use reshard::Scale;
 use resources::Coordinator;
 pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, resource_kind};
 use seats::Seats;
+use shedding::Shedder;
 pub use streams::{Freshness, NewStream, ShardFrom, ShardPage, StreamChange, StreamFrom};
 
 /// The functions of one node. Cheap to clone.
@@ -108,6 +110,7 @@ pub struct Shared {
     /// Ports that other machines can use without protection.
     open_ports: Vec<OpenPort>,
     throttle: ThrottleTable,
+    shedder: Shedder,
     index: Arc<dyn RecordIndex>,
     clock: NodeClock,
     space: DiskSpace,
@@ -177,6 +180,7 @@ impl Service {
             dialer,
             membership,
             throttle: ThrottleTable::new(config.throttle, metrics.clone()),
+            shedder: Shedder::default(),
             index,
             clock,
             space: {

@@ -31,6 +31,7 @@ use futures_util::future::join_all;
 use super::Service;
 use super::leader::silent;
 use super::on_terms::find_repeated;
+use super::shedding::PutPermit;
 use crate::call::{Call, Error, PutOptions, Reason, Verdict};
 use crate::metrics::shards::ShardSeries;
 use crate::remote::CallError;
@@ -100,6 +101,7 @@ impl Service {
         } else if options.has_terms() {
             self.in_force(Level::PRODUCERS).await?;
         }
+        let _permit = self.shed_or_admit(call, &routes, &records)?;
         let mut put = Put { routes, options: Cow::Borrowed(options), call };
         let mut judged: Judged = Vec::with_capacity(records.len());
         let mut held: Vec<usize> = (0..records.len()).collect();
@@ -163,6 +165,23 @@ impl Service {
         }
         self.note_use(call, "PutRecords", name, Some(verdicts.iter().filter(|it| it.outcome.is_ok()).count()));
         Ok(verdicts)
+    }
+
+    /// Refuses the whole call if its stream overloads this node. Another node has already admitted a call that it forwards.
+    fn shed_or_admit(
+        &self,
+        call: &Call,
+        routes: &StreamRoutes,
+        records: &[Record],
+    ) -> Result<Option<PutPermit<'_>>, Error> {
+        if call.is_forwarded() {
+            return Ok(None);
+        }
+        self.shedder.admit(routes.stream.id, records, Instant::now()).map_err(|retry_after| {
+            self.metrics.requests.shed.increment(1);
+            let why = format!("stream {} gets more records than the cluster can write; try again", routes.stream.name);
+            Error::new(Reason::Overloaded, why).retry(retry_after)
+        })
     }
 
     /// The routes to try for records that must belong to one shard, and don't in `old`. Fails with `why` only if that is certain:
@@ -371,7 +390,8 @@ impl Service {
         let records: Vec<(ShardId, &Record)> = items.iter().map(|item| (item.route.shard, item.record)).collect();
         let nth: Vec<usize> = items.iter().map(|item| item.nth).collect();
         let node = self.nodes.at(leader, address);
-        let answer = node.put(&put.routes.stream.name, &records, &nth, &put.options, put.call.deadline);
+        let answer =
+            node.put_coalesced(group, &put.routes.stream.name, &records, &nth, &put.options, put.call.deadline);
         match self.unless_replaced(group, leader, answer).await {
             Ok(verdicts) => items.iter().map(|item| item.nth).zip(verdicts).collect(),
             Err(CallError::NotSent) => all_failed(items, &not_reached(items)),
