@@ -74,6 +74,21 @@ async fn killing_any_node_in_the_middle_of_a_load_loses_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_killed_leader_is_replaced_before_any_election_timeout() {
+    // Without the hint of the closed connections, nobody would stand for election within 50 s.
+    let settings = "election_timeout_min_ms = 20000\nelection_timeout_max_ms = 30000\ndata_groups = 1";
+    let mut cluster = Cluster::start(Path::new(BINARY), settings).await;
+    let client = cluster.client().await;
+    client.create_and_wait_active(STREAM, 1, StreamSettings::default()).await.expect("a stream");
+    let options = ProducerOptions::default().retry_unknown(true).delivery_timeout(Duration::from_secs(30));
+    let producer = client.producer(STREAM, options).await.expect("a producer");
+    producer.put(PutRecord::new("key", "before")).await.expect("three nodes take writes");
+    let leader = client.cluster_status().await.expect("a status").groups[1].leader.expect("it has just acknowledged");
+    cluster.kill(leader.0 as usize - 1);
+    producer.put(PutRecord::new("key", "after")).await.expect("two nodes take writes");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_all_nodes_at_once_loses_nothing() {
     let mut cluster = cluster_with_stream().await;
     let client = cluster.client().await;

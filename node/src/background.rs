@@ -38,6 +38,9 @@ const CHANGED: When = When::Changed(Duration::from_millis(500));
 /// An event is in the audit log after about this time.
 const AUDIT: Duration = Duration::from_millis(200);
 
+/// Longer than the pause between two entries of a busy group, whose log so writes nothing but entries.
+const MARK_DELAY: Duration = Duration::from_millis(25);
+
 /// Everything that a node does only as part of a cluster.
 pub struct Background {
     pub config: NodeConfig,
@@ -202,6 +205,8 @@ impl Background {
                 // The catalog's replica gets a share, too.
                 cache_bytes: (c.cache_bytes / (u64::from(c.data_groups) + 1)) as usize,
                 queue_bytes: c.max_queue_bytes as usize,
+                direct_io: c.direct_io,
+                mark_delay: MARK_DELAY,
                 ..LogOptions::default()
             },
             heartbeat: Duration::from_millis(c.heartbeat_ms),
@@ -211,6 +216,7 @@ impl Background {
             ),
             read_lease: c.read_lease,
             inflight_bytes_max: c.max_inflight_bytes as usize,
+            batch_delay: Duration::from_millis(c.batch_delay_ms),
             disk_full: self.membership.groups().disk_full().clone(),
             repairing: Arc::default(),
             opening: Arc::default(),

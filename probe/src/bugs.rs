@@ -316,6 +316,8 @@ bugs! {
     LeaseByOwnSetting "lease-by-own-setting" Read
         "a leader's lease is as long as its own election timeout, not as its followers'",
         "a leader that is cut off, with followers whose election timeout is shorter";
+    LeaseCutShort "lease-cut-short" Read "when a leader's stream ends, its followers don't wait for the leases they promised",
+        "reads at a leader that is cut off just after its connections were reset";
     ReadBeforeCatchUp "read-before-catch-up" Read
         "a new leader confirms that it leads, but does not wait until it has applied all committed entries",
         "reads just after a leader change, under load";

@@ -90,10 +90,9 @@ pub const SHARES: &[Share] = &[
         per: Per::Group,
         percent: 15,
         least: MIB,
-        // Under overload, this is how long writers wait.
         most: 16 * MIB,
         holds: "records that are proposed and not yet acknowledged; each counts as at least 1 KiB",
-        when_full: "the Raft group refuses writes: OVERLOADED",
+        when_full: "the Raft group refuses writes: OVERLOADED; earlier for a stream that has half of it, or a backlog of 100 ms",
         size: |config| config.max_inflight_bytes,
     },
     Share {
@@ -113,7 +112,7 @@ pub const SHARES: &[Share] = &[
         per: Per::Node,
         percent: 15,
         least: MIB,
-        // The operating system's cache does as well with the rest.
+        // Enough for followers and for consumers at the tip. Those that lag share the page cache.
         most: 256 * MIB,
         holds: "log entries for followers and readers",
         when_full: "the oldest make room; readers get them from the disk",

@@ -136,6 +136,10 @@ pub struct NodeConfig {
     pub read_lease: bool,
     /// Size of a log segment.
     pub segment_bytes: u64,
+    /// Whether log writes bypass the page cache.
+    pub direct_io: bool,
+    /// The longest pause between the log entries of a busy group.
+    pub batch_delay_ms: u64,
     /// Memory for everything that is counted in [`SHARES`].
     pub memory_bytes: u64,
     /// Recent log entries kept in memory, for all groups together.

@@ -105,6 +105,11 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| on_or_off(c.read_lease), "Whether reads depend on clocks is different on each node"),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment"),
+    setting("direct_io", SWITCH, Text("on"),
+        "Whether log writes bypass the page cache where the file system allows it; off takes more CPU time, but consumers \
+         that lag read from memory"),
+    setting("batch_delay_ms", milliseconds(0, 100), Text("5"),
+        "Longest pause between the log entries of a busy Raft group; more saves CPU time and adds latency"),
     setting("memory_bytes", Kind::Size { min: MEMORY_MIN, max: 65_536 * GIB },
         Otherwise("half of the machine's memory, or of the control group's limit if that is less"),
         "Memory for requests, answers, log entries and other nodes' messages, all together")

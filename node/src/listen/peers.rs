@@ -36,7 +36,7 @@ use crate::control::{Membership, Past, on_propose};
 use crate::grpc::{Api, EdgeLayer};
 use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, check_size, error, reply};
 use crate::remote;
-use crate::replication::{GroupReplica, Groups, receive};
+use crate::replication::{GroupReplica, Groups, receive, suspect_leader};
 use crate::service::Service;
 use crate::wire::contents::from_places;
 use crate::wire::error::{to_change, to_tables};
@@ -212,6 +212,7 @@ impl PeerService {
         // An ordered map: when the stream ends, the pipelines are closed in a fixed order.
         let mut pipelines: BTreeMap<u32, receive::Pipeline> = BTreeMap::new();
         let room = Room::default();
+        let mut sender = None;
         while let Some(Ok(frame)) = frames.next().await {
             let from = (NodeId(frame.from_node), frame.from_incarnation);
             let to = (NodeId(frame.to_node), frame.to_incarnation);
@@ -226,6 +227,7 @@ impl PeerService {
                 }
                 continue;
             }
+            sender = Some(from.0);
             if let Some(answer) = self.answer_at_once(&frame) {
                 if replies.send(answer).await.is_err() {
                     return;
@@ -259,6 +261,9 @@ impl PeerService {
                     let _ = replies.send(answer).await;
                 });
             }
+        }
+        if let Some(node) = sender {
+            suspect_leader(&groups, node);
         }
     }
 }

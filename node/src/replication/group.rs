@@ -27,6 +27,7 @@ use openraft::raft::{ClientWriteResponse, ClientWriteResult};
 use tokio::sync::{Mutex, mpsc};
 
 use super::RaftHandle;
+use super::failover::LeaseGrants;
 use super::leadership;
 use super::lease::Answered;
 use super::machine::TrimTarget;
@@ -131,6 +132,8 @@ pub struct GroupReplica {
     /// When each follower last answered.
     pub(super) answered: Arc<Answered>,
     pub(super) read_lease: bool,
+    /// As a follower: the leases that it has promised.
+    pub(super) lease_grants: Arc<LeaseGrants>,
     pub(super) clock: NodeClock,
     /// The last log entry that this group's previous replica on this node had before it was moved away.
     pub(super) floor: Option<BraidLogId>,
@@ -205,8 +208,7 @@ impl GroupReplica {
         options: &GroupOptions,
     ) -> Arc<GroupReplica> {
         let SharedWithRaft { trim, answered, repairs, reclaim, idle } = shared;
-        let proposer =
-            Proposer::start(replica.clone(), raft.clone(), options.clock.clone(), options.inflight_bytes_max);
+        let proposer = Proposer::start(replica.clone(), raft.clone(), options);
         leadership::wake_readers(&raft, replica.waiters.clone());
         let (links, clock) = (options.links.clone(), options.clock.clone());
         let (disk_full, idle) = (options.disk_full.clone(), Mutex::new(idle));
@@ -218,6 +220,7 @@ impl GroupReplica {
             links,
             answered,
             read_lease: options.read_lease,
+            lease_grants: Arc::new(LeaseGrants::new(options.heartbeat)),
             clock,
             floor,
             repairs,

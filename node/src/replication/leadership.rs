@@ -25,7 +25,7 @@ use braid_stream::ids::NodeId;
 use crate::peer::{Lane, LinkError};
 
 /// A node id that no node has.
-const NOBODY: NodeId = NodeId(0);
+pub(super) const NOBODY: NodeId = NodeId(0);
 
 /// For so long, a replica whose disk was too slow is offered no leadership.
 const SLOW_FOR: Duration = Duration::from_secs(300);

@@ -12,7 +12,9 @@
 //!
 //! Invariant: no type of openraft leaves this module.
 
+mod backlog;
 mod catalog;
+mod failover;
 mod group;
 mod groups;
 mod leadership;
@@ -22,6 +24,7 @@ mod machine;
 mod membership;
 mod network;
 mod open;
+mod pacing;
 mod promise;
 mod proposer;
 mod raft;
@@ -38,6 +41,7 @@ mod wire;
 use bytes::Bytes;
 
 pub use catalog::CatalogHandle;
+pub use failover::suspect_leader;
 pub use group::{GroupHandle, GroupReplica, GroupStatus, ProposeError, ReplicaStatus};
 pub use groups::{Failure, Groups, Remedy};
 pub use leadership::Transfer;

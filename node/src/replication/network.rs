@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_env::time;
+use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_proto::peer::peer_client::PeerClient;
 use braid_proto::peer::{Kind, SnapshotChunk};
 use bytes::Bytes;
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, OptionFuture, select};
 use futures_util::stream::{self, FuturesOrdered, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::entry::RaftEntry;
@@ -25,15 +25,19 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RPCTypes};
 
 use super::lease::{Answered, Grant, Moment};
-use super::raft::{CommittedLeaderId, Member, TypeConfig, Vote, to_log_vote};
+use super::raft::{CommittedLeaderId, LogId, Member, TypeConfig, Vote, to_log_vote};
 use super::wire;
-use braid_stream::ids::NodeId;
+use braid_stream::ids::{GroupId, NodeId};
 
 use crate::peer::{Lane, LinkError, Links};
 
 /// Unanswered appends to one follower. With at most 2 MiB each, this limits how much of this node's memory a slow
 /// follower can occupy.
 const APPENDS_IN_FLIGHT: usize = 16;
+
+/// How long a data group's new commit index waits for an entry to travel with. Its followers serve no reads, so nobody waits
+/// for them to apply. In a busy group, this halves the number of requests.
+const COMMIT_DELAY: Duration = Duration::from_millis(25);
 
 /// A follower answers an append after its fsync; one that takes longer than this counts as unreachable.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
@@ -185,7 +189,14 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let pipeline = Pipeline { client: self, input: Some(input), in_flight: FuturesOrdered::new(), ended: false };
+        let pipeline = Pipeline {
+            client: self,
+            input: Some(input),
+            in_flight: FuturesOrdered::new(),
+            sent_up_to: None,
+            held: None,
+            ended: false,
+        };
         let boxed: BoxStream<'s, _> = Box::pin(stream::unfold(pipeline, |mut p| async move {
             let answer = p.next().await?;
             Some((answer, p))
@@ -247,6 +258,10 @@ struct Pipeline<'s, S> {
     /// `None` once openraft has no more requests.
     input: Option<S>,
     in_flight: FuturesOrdered<BoxFuture<'s, Answer>>,
+    /// The last entry of the requests sent so far.
+    sent_up_to: Option<LogId>,
+    /// A request with nothing but a new commit index, and when to send it. Any later request replaces it.
+    held: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
     /// The first failure, conflict or partial success ends the stream: the later requests assumed that this one
     /// succeeded.
     ended: bool,
@@ -263,25 +278,34 @@ where
         if self.ended {
             return None;
         }
-        loop {
+        while self.input.is_some() || self.held.is_some() || !self.in_flight.is_empty() {
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT;
-            match self.input.as_mut().filter(|_| room) {
-                None if self.in_flight.is_empty() => return None,
-                None => break,
-                Some(input) if self.in_flight.is_empty() => match input.next().await {
-                    Some(rpc) => self.send(rpc).await,
+            let request = self.input.as_mut().filter(|_| room).map(StreamExt::next);
+            let due = self.held.as_ref().filter(|_| room).map(|(_, due)| time::sleep_until(*due));
+            tokio::select! {
+                biased;
+                Some(request) = OptionFuture::from(request) => match request {
+                    Some(rpc) => self.send_or_hold(rpc).await,
                     None => self.input = None,
                 },
-                // Wait for either another request or the oldest one's answer.
-                Some(input) => match select(input.next(), self.in_flight.next()).await {
-                    Either::Left((Some(rpc), _)) => self.send(rpc).await,
-                    Either::Left((None, _)) => self.input = None,
-                    Either::Right((answer, _)) => return answer.map(|a| self.settle(a)),
-                },
+                Some(answer) = self.in_flight.next() => return Some(self.settle(answer)),
+                Some(()) = OptionFuture::from(due) => {
+                    let (rpc, _) = self.held.take().expect("it is due");
+                    self.send(rpc).await;
+                }
             }
         }
-        let answer = self.in_flight.next().await;
-        answer.map(|a| self.settle(a))
+        None
+    }
+
+    async fn send_or_hold(&mut self, rpc: AppendEntriesRequest<TypeConfig>) {
+        let replaced = self.held.take();
+        let only_commits = rpc.entries.is_empty() && self.sent_up_to.is_some() && rpc.prev_log_id == self.sent_up_to;
+        if only_commits && self.client.group != GroupId::CATALOG.0 {
+            self.held = Some((rpc, replaced.map_or_else(|| Instant::now() + COMMIT_DELAY, |(_, due)| due)));
+        } else {
+            self.send(rpc).await;
+        }
     }
 
     fn settle(&mut self, answer: Answer) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
@@ -301,6 +325,7 @@ where
         let client = self.client;
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|e| e.log_id()).or(prev);
+        self.sent_up_to = last;
         let (term, began) = (to_log_vote(&rpc.vote).term, Moment::now());
         let (body, entries) = wire::encode_append(&rpc);
         // While the queue of a silent node is full, nobody looks at the answers that are late.

@@ -66,6 +66,8 @@ pub struct GroupOptions {
     pub read_lease: bool,
     /// Bytes of records that may be proposed and not yet applied, per group.
     pub inflight_bytes_max: usize,
+    /// The longest pause between the entries of a busy group.
+    pub batch_delay: Duration,
     /// See [`Groups::disk_full`].
     ///
     /// [`Groups::disk_full`]: super::Groups::disk_full

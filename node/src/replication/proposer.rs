@@ -1,33 +1,31 @@
-//! Appends records: combines all waiting records into one Raft entry, a batch for many shards.
+//! Appends records: combines waiting records into one Raft entry, a batch for many shards.
 //!
-//! Invariant: records enter the log in the order of the calls to [`Proposer::append`], and each caller learns the
-//! outcome of each of its records. Batches grow with the number of waiting records and need no timer, so a single
-//! record does not wait for others.
+//! Invariant: a stream's records enter the log in the order of the calls to [`Proposer::append`], and each caller learns
+//! the outcome of each of its records. `backlog.rs` decides which records are next, and `pacing.rs` when.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use braid_env::task;
+use braid_env::time::{self, Instant};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::batch::{BatchBuilder, Place, Terms};
 use braid_stream::group::{Applied, Refused};
 use braid_stream::ids::{Offset, ShardId};
 use braid_stream::record::Stored;
+use futures_util::future::OptionFuture;
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::RaftHandle;
+use super::backlog::Backlog;
 use super::group::ProposeError;
+use super::open::GroupOptions;
+use super::pacing::Pacing;
 use super::raft::{Proposal, Reply, TypeConfig};
 use super::replica::{Replica, State};
 use crate::clock::NodeClock;
-
-/// A batch is closed once it has this many bytes. A single request has at most 5 MiB (10 MiB if the stream allows
-/// larger records), and larger entries would only delay a follower's answer.
-const BATCH_BYTES: usize = 4 << 20;
-
-/// Batches that are proposed and not yet applied. This is enough for one in this node's fsync, one on its way to the
-/// followers and one being applied. More would only split the same records into smaller batches.
-const BATCHES_IN_FLIGHT: usize = 4;
 
 /// The least that a record counts towards the bytes in flight. Small records take time too: if only their size counted, a
 /// group could accept more of them than it can write in a minute.
@@ -35,6 +33,10 @@ const RECORD_BYTES: usize = 1 << 10;
 
 /// Callers that may wait in the queue; the limit on bytes is checked first.
 const QUEUE: usize = 4096;
+
+/// Bounds of the time after which a refused caller should try again.
+const RETRY_MIN: Duration = Duration::from_millis(20);
+const RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// The outcome of one record.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,10 +73,12 @@ pub struct Proposer {
 
 impl Proposer {
     /// Starts the group's proposer. Its task ends when the last `Proposer` is dropped.
-    pub fn start(replica: Arc<Replica>, raft: RaftHandle, clock: NodeClock, inflight_bytes_max: usize) -> Proposer {
-        let (queue, rx) = mpsc::channel(QUEUE);
-        let capacity = inflight_bytes_max.min(Semaphore::MAX_PERMITS).min(u32::MAX as usize);
-        task::spawn_vital(run(rx, replica.clone(), raft, clock));
+    pub fn start(replica: Arc<Replica>, raft: RaftHandle, options: &GroupOptions) -> Proposer {
+        let (queue, arrivals) = mpsc::channel(QUEUE);
+        let capacity = options.inflight_bytes_max.min(Semaphore::MAX_PERMITS).min(u32::MAX as usize);
+        let (backlog, pacing) = (Backlog::new(capacity / 2), Pacing::new(options.batch_delay, Instant::now()));
+        let batcher = Batcher { replica: replica.clone(), raft, clock: options.clock.clone(), backlog, pacing };
+        task::spawn_vital(batcher.run(arrivals));
         Proposer { replica, queue, admission: Arc::new(Semaphore::new(capacity)), capacity }
     }
 
@@ -83,7 +87,7 @@ impl Proposer {
         self.capacity - self.admission.available_permits()
     }
 
-    /// Appends records in order. Returns one outcome per record, in the same order. `terms`: the terms of the first
+    /// Appends records of one stream in order. Returns one outcome per record, in the same order. `terms`: the terms of the first
     /// records' slices, each with the number of its records.
     pub async fn append(
         &self,
@@ -101,18 +105,22 @@ impl Proposer {
         let admitted =
             self.admission.clone().try_acquire_many_owned(bytes).ok().filter(|_| self.replica.log.has_room());
         let Some(admitted) = admitted else {
-            reachable!(Mark::Overloaded);
-            return Err(ProposeError::Overloaded { retry_after_ms: 20 });
+            return Err(overloaded(RETRY_MIN));
         };
         let (answer, outcome) = oneshot::channel();
         let waiting = Waiting { records, terms, admitted, answer };
         if self.queue.try_send(waiting).is_err() {
-            return Err(ProposeError::Overloaded { retry_after_ms: 20 });
+            return Err(overloaded(RETRY_MIN));
         }
         outcome.await.unwrap_or_else(|_| {
             Err(ProposeError::Unknown { why: "the replica stopped while the records were under way".into() })
         })
     }
+}
+
+fn overloaded(retry_after: Duration) -> ProposeError {
+    reachable!(Mark::Overloaded);
+    ProposeError::Overloaded { retry_after_ms: retry_after.clamp(RETRY_MIN, RETRY_MAX).as_millis() as u64 }
 }
 
 /// The records of one Raft entry, with their callers.
@@ -128,13 +136,50 @@ struct Caller {
     _admitted: OwnedSemaphorePermit,
 }
 
-async fn run(mut queue: mpsc::Receiver<Waiting>, replica: Arc<Replica>, raft: RaftHandle, clock: NodeClock) {
-    let in_flight = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT));
-    while let Some(first) = queue.recv().await {
-        // Wait for a free slot before draining the queue: the longer the wait, the larger the batch.
-        let place = in_flight.clone().acquire_owned().await.expect("never closed");
-        let batch = drain(first, &mut queue, stamp(&replica, &clock));
-        propose(replica.group.0, &raft, batch, place).await;
+/// The group's one task that makes entries of records.
+struct Batcher {
+    replica: Arc<Replica>,
+    raft: RaftHandle,
+    clock: NodeClock,
+    backlog: Backlog<Waiting>,
+    pacing: Pacing,
+}
+
+impl Batcher {
+    async fn run(mut self, mut arrivals: mpsc::Receiver<Waiting>) {
+        let mut in_flight = FuturesUnordered::new();
+        let mut arrived = Vec::new();
+        loop {
+            let due = self.pacing.due(in_flight.len(), self.backlog.has_full_batch());
+            let due = due.filter(|_| !self.backlog.is_empty());
+            if due.is_some_and(|due| due <= Instant::now()) {
+                let batch = build(self.backlog.take_batch(), stamp(&self.replica, &self.clock));
+                self.pacing.proposed(batch.callers.iter().map(|caller| caller.places.len()).sum(), Instant::now());
+                in_flight.extend(propose(self.replica.group.0, &self.raft, batch).await);
+                continue;
+            }
+            tokio::select! {
+                biased;
+                Some(()) = in_flight.next() => {}
+                count = arrivals.recv_many(&mut arrived, QUEUE) => {
+                    // Every caller holds a sender: nobody waits any more.
+                    if count == 0 {
+                        return;
+                    }
+                    let now = Instant::now();
+                    arrived.drain(..).for_each(|waiting| self.admit(waiting, now));
+                }
+                Some(()) = OptionFuture::from(due.map(time::sleep_until)) => {}
+            }
+        }
+    }
+
+    fn admit(&mut self, waiting: Waiting, now: Instant) {
+        let (stream, bytes) = (waiting.records[0].0.stream, waiting.admitted.num_permits());
+        match self.backlog.congestion(stream, now) {
+            Some(age) => drop(waiting.answer.send(Err(overloaded(age)))),
+            None => self.backlog.push(stream, waiting, bytes, now),
+        }
     }
 }
 
@@ -150,40 +195,29 @@ fn stamp(replica: &Replica, clock: &NodeClock) -> u64 {
     clock.now_ms().max(applied)
 }
 
-fn drain(first: Waiting, queue: &mut mpsc::Receiver<Waiting>, time_ms: u64) -> Batch {
+fn build(mut waiting: Vec<Waiting>, time_ms: u64) -> Batch {
     let mut builder = BatchBuilder::new(time_ms);
-    let mut waiting = vec![first];
-    loop {
-        let newest = waiting.last().expect("there is a first");
-        let mut rest = &newest.records[..];
-        for (count, terms) in &newest.terms {
-            let (slice, others) = rest.split_at(*count);
-            builder.push_slice(slice[0].0, terms, slice.iter().map(|(_, record)| record.clone()));
-            rest = others;
+    let counts: Vec<usize> = waiting.iter().map(|append| append.records.len()).collect();
+    for append in &mut waiting {
+        let mut records = append.records.drain(..).peekable();
+        for (count, terms) in &append.terms {
+            let shard = records.peek().expect("a slice has records").0;
+            builder.push_slice(shard, terms, records.by_ref().take(*count).map(|(_, record)| record));
         }
-        rest.iter().for_each(|(shard, record)| builder.push(*shard, record.clone()));
-        if builder.bytes() >= BATCH_BYTES {
-            break;
-        }
-        match queue.try_recv() {
-            Ok(next) => waiting.push(next),
-            Err(_) => break,
-        }
+        records.for_each(|(shard, record)| builder.push(shard, record));
     }
     let batch = builder.finish();
     let mut places = batch.places.into_iter();
-    let callers = waiting
-        .into_iter()
-        .map(|w| Caller {
-            places: places.by_ref().take(w.records.len()).collect(),
-            answer: w.answer,
-            _admitted: w.admitted,
-        })
-        .collect();
-    Batch { payload: batch.payload, callers }
+    let caller = |(append, count): (Waiting, usize)| Caller {
+        places: places.by_ref().take(count).collect(),
+        answer: append.answer,
+        _admitted: append.admitted,
+    };
+    Batch { payload: batch.payload, callers: waiting.into_iter().zip(counts).map(caller).collect() }
 }
 
-async fn propose(group: u32, raft: &RaftHandle, batch: Batch, place: OwnedSemaphorePermit) {
+/// Hands the batch to Raft. Returns the future that answers its callers, unless they have their answer already.
+async fn propose(group: u32, raft: &RaftHandle, batch: Batch) -> Option<impl Future<Output = ()> + use<>> {
     let (responder, result) = openraft::impls::ProgressResponder::complete_only();
     let Batch { payload, mut callers } = batch;
     sometimes!(callers.len() > 1, Mark::BatchOfManyCallers);
@@ -194,14 +228,14 @@ async fn propose(group: u32, raft: &RaftHandle, batch: Batch, place: OwnedSemaph
     reachable!(Mark::BatchBeforePropose);
     if let Err(fatal) = raft.client_write_ff(Proposal(payload), Some(responder)).await {
         let e = ProposeError::stopped(&fatal);
-        return callers.into_iter().for_each(|c| drop(c.answer.send(Err(e.clone()))));
+        callers.into_iter().for_each(|c| drop(c.answer.send(Err(e.clone()))));
+        return None;
     }
-    task::spawn(async move {
+    Some(async move {
         let result: Result<ClientWriteResult<TypeConfig>, _> = result.await;
-        drop(place);
         reachable!(Mark::BatchBeforeAnswer);
         answer(group, callers, result.ok());
-    });
+    })
 }
 
 fn answer(group: u32, callers: Vec<Caller>, result: Option<ClientWriteResult<TypeConfig>>) {

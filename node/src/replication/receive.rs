@@ -5,9 +5,9 @@
 //! Not here: the stream itself, and the check of a message's sender (`listen/peers.rs`).
 
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
-use braid_env::{task, time};
+use braid_env::task;
+use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_probe::{Mark, reachable};
 use braid_proto::peer::{Kind, PeerFrame, SnapshotChunk};
@@ -21,6 +21,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
+use super::failover::LeaseGrants;
 use super::network::SNAPSHOT_DEADLINE;
 use super::raft::to_log_vote;
 use super::{GroupReplica, Groups, LogId, RaftHandle, Vote, install_snapshot, repair, wire};
@@ -43,7 +44,7 @@ impl Pipeline {
     /// Starts a pipeline whose answers go to `replies`.
     pub fn start(replica: &Arc<GroupReplica>, replies: &mpsc::Sender<PeerFrame>) -> Pipeline {
         let (frames, rx) = mpsc::channel(APPENDS_IN_FLIGHT);
-        task::spawn_vital(run_appends(rx, replica.raft().clone(), replies.clone()));
+        task::spawn_vital(run_appends(rx, replica.raft().clone(), replica.lease_grants.clone(), replies.clone()));
         Pipeline { replica: Arc::downgrade(replica), frames }
     }
 
@@ -62,6 +63,7 @@ impl Pipeline {
 async fn run_appends(
     mut rx: mpsc::Receiver<(PeerFrame, Unanswered)>,
     raft: RaftHandle,
+    grants: Arc<LeaseGrants>,
     replies: mpsc::Sender<PeerFrame>,
 ) {
     let mut in_flight = FuturesOrdered::new();
@@ -89,8 +91,7 @@ async fn run_appends(
         };
         let Some((mut frame, unanswered)) = frame else { break };
         let entries = std::mem::take(&mut frame.entries);
-        let raft = raft.clone();
-        let lease = Duration::from_millis(raft.config().election_timeout_max);
+        let (raft, grants) = (raft.clone(), grants.clone());
         let mut work = Box::pin(async move {
             let _unanswered = unanswered;
             let decoded = wire::decode_append(&frame.body, entries);
@@ -98,8 +99,11 @@ async fn run_appends(
                 Ok(rpc) => rpc,
                 Err(e) => return error(&frame, &e),
             };
+            let leader_term = to_log_vote(&rpc.vote).term;
             match raft.append_entries(rpc).await {
-                Ok(response) => reply(&frame, wire::encode_append_reply(&response, lease)),
+                Ok(response) => {
+                    reply(&frame, wire::encode_append_reply(&response, grants.grant(leader_term, Instant::now())))
+                }
                 Err(e) => error(&frame, &e),
             }
         });

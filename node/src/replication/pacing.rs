@@ -1,0 +1,85 @@
+//! Decides when a group's proposer makes its next Raft entry.
+//!
+//! An entry costs three fsyncs and a dozen wake-ups, however few records it has. A proposer that never waited would
+//! spend every free CPU cycle on more and smaller entries. So it waits for the entry in flight, and a busy group also
+//! keeps a pause between entries.
+//!
+//! Invariant: a full batch never waits for time to pass, and neither does a record in an idle group or the next record
+//! of a lone writer.
+//!
+//! Pure: the caller passes in the time.
+
+use std::time::Duration;
+
+use braid_env::time::Instant;
+
+/// Entries that are proposed and not yet applied: one in this node's fsync, one on its way to the followers, one being
+/// applied. More would only be a queue in which no stream can overtake a flooding one.
+const IN_FLIGHT_MAX: usize = 3;
+
+/// The pause that each further record of an entry earns. So the pauses grow to their limit in a group that gets more
+/// than 1,000 records/s, and vanish in one that gets far fewer.
+const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
+
+/// After this many of the longest pauses, the next entry stops waiting for the one in flight. So distant zones and slow
+/// disks add no second round to a write's latency.
+const SLOW_ROUND: u32 = 4;
+
+pub(super) struct Pacing {
+    pause_max: Duration,
+    proposed_at: Instant,
+    pause: Duration,
+}
+
+impl Pacing {
+    pub fn new(pause_max: Duration, now: Instant) -> Pacing {
+        Pacing { pause_max, proposed_at: now, pause: Duration::ZERO }
+    }
+
+    /// When to propose what waits; `None`: not before an entry in flight is done.
+    pub fn due(&self, in_flight: usize, is_full: bool) -> Option<Instant> {
+        let wait = match in_flight {
+            IN_FLIGHT_MAX.. => return None,
+            _ if is_full => Duration::ZERO,
+            0 => self.pause,
+            _ => self.pause_max * SLOW_ROUND,
+        };
+        Some(self.proposed_at + wait)
+    }
+
+    /// Notes that an entry with this many records is proposed now.
+    pub fn proposed(&mut self, records: usize, now: Instant) {
+        let others = u32::try_from(records.saturating_sub(1)).unwrap_or(u32::MAX);
+        (self.proposed_at, self.pause) = (now, (PAUSE_PER_RECORD * others).min(self.pause_max));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The wait in milliseconds after an entry with `records`.
+    fn wait(pause_max_ms: u64, records: usize, in_flight: usize, is_full: bool) -> Option<u128> {
+        let now = Instant::now();
+        let mut pacing = Pacing::new(Duration::from_millis(pause_max_ms), now);
+        pacing.proposed(records, now);
+        pacing.due(in_flight, is_full).map(|due| (due - now).as_millis())
+    }
+
+    #[test]
+    fn only_a_busy_group_pauses() {
+        assert_eq!([1, 3, 500].map(|records| wait(5, records, 0, false)), [Some(0), Some(2), Some(5)]);
+    }
+
+    #[test]
+    fn a_partial_batch_waits_for_the_entry_in_flight_unless_that_is_slow() {
+        assert_eq!(wait(5, 1, 1, false), Some(20));
+        assert_eq!(wait(0, 500, 1, false), Some(0));
+    }
+
+    #[test]
+    fn a_full_batch_waits_only_for_room_in_the_pipeline() {
+        assert_eq!(wait(5, 500, IN_FLIGHT_MAX - 1, true), Some(0));
+        assert_eq!(wait(5, 500, IN_FLIGHT_MAX, true), None);
+    }
+}
