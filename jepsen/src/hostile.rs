@@ -153,11 +153,8 @@ async fn trickle(address: &str) -> io::Result<u64> {
 
 async fn send_zeros(address: &str) -> io::Result<u64> {
     let mut stream = TcpStream::connect(address).await?;
-    let mut body = b"{\"a\":[0".to_vec();
-    while body.len() < BODY_BYTES - 2 {
-        body.extend_from_slice(b",0");
-    }
-    body.extend_from_slice(b"]}");
+    // Built at once: a slow loop would hold up the well-behaved writers, which share this runtime.
+    let body = [&b"{\"a\":[0"[..], &b",0".repeat(BODY_BYTES / 2 - 4), b"]}"].concat();
     stream.write_all(head(body.len()).as_bytes()).await?;
     let _ = stream.write_all(&body).await;
     let mut answer = [0; 1_024];

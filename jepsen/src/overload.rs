@@ -47,7 +47,7 @@ const OPEN_MAX: usize = 2_000;
 /// After this time, the load moves to a new stream, and the old one is deleted.
 const STREAM_LIFE: Duration = Duration::from_secs(30);
 
-/// How long each measurement before the overload takes.
+/// How long each measurement before the hostile clients takes.
 const BEFORE: Duration = Duration::from_secs(20);
 
 /// How often the run looks at the nodes' memory and disks.
@@ -56,7 +56,7 @@ const LOOK: Duration = Duration::from_secs(2);
 /// What the nodes used at one moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Use {
-    /// Since the overload began.
+    /// Since the hostile clients began.
     pub at: Duration,
     /// Resident memory of the node that has most, in bytes.
     pub resident: u64,
@@ -92,7 +92,7 @@ pub struct Report {
     pub violations: Vec<String>,
 }
 
-/// Starts three nodes of `binary` without limits for shards. Overloads them for `duration`.
+/// Starts three nodes of `binary` without limits for shards. Overloads them, with hostile clients for `duration`.
 pub async fn run(binary: &Path, duration: Duration) -> Report {
     let cluster = Cluster::start(binary, "throttle = \"off\"").await;
     let client = cluster.client().await;
@@ -102,10 +102,12 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
     tokio::time::sleep(BEFORE).await;
     let full = Instant::now();
     let capacity = capacity(&client, &cluster).await;
-    let began = Instant::now();
+    let flooded = Instant::now();
     let flood = Arc::new(Flood::default());
     let mut others = JoinSet::new();
     others.spawn(flood.clone().run(client.clone(), cluster.endpoints(), 2.0 * capacity));
+    tokio::time::sleep(BEFORE).await;
+    let began = Instant::now();
     let hostility = hostile::start(&mut others, &cluster.endpoints(), &cluster.peers(), STREAM);
     let mut uses = Vec::new();
     while began.elapsed() < duration {
@@ -118,7 +120,7 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
     others.shutdown().await;
     let writes = load.stop().await;
     let reads = read_all(&client, STREAM).await;
-    let per_second = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64 / (ended - began).as_secs_f64();
+    let per_second = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64 / (ended - flooded).as_secs_f64();
     Report {
         capacity,
         sent: per_second(&flood.sent),
@@ -127,7 +129,8 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
         uses,
         parts: vec![
             Part::between("no other load", &writes, calm, full),
-            Part::between("as much load as the cluster takes", &writes, full, began),
+            Part::between("as much load as the cluster takes", &writes, full, flooded),
+            Part::between("twice that", &writes, flooded, began),
             Part::between("twice that, and hostile clients", &writes, began, ended),
         ],
         violations: violations(&writes, &reads),

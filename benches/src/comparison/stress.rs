@@ -12,8 +12,8 @@ use super::writes::{FULL_SPEED, RECORD_BYTES, run};
 
 const KILLS: usize = 5;
 
-/// After 40 s in which the cluster is calm and its capacity is measured.
-const OVERLOAD: Duration = Duration::from_secs(20);
+/// With hostile clients, after 20 s each of calm, of full load and of twice that.
+const OVERLOAD: Duration = Duration::from_secs(10);
 
 pub async fn shards(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
     let mut rates = Vec::new();
@@ -47,9 +47,11 @@ pub async fn failover(braid: &mut Braid, column: &mut Column<'_>) {
 pub async fn overload(program: &Path, column: &mut Column<'_>) {
     let report = overload::run(program, OVERLOAD).await;
     assert!(report.violations.is_empty(), "{:#?}", report.violations);
-    let during = report.parts.last().expect("the overload is the last part");
-    let p99 = during.waits.quantile(0.99);
-    column.add("twice the capacity: well-behaved writers' p99 ms", p99.as_secs_f64() * 1_000.0);
+    let [.., flood, hostile] = &report.parts[..] else { unreachable!("the overload has the last two parts") };
+    for (name, part) in [("twice the capacity", flood), ("also hostile clients", hostile)] {
+        assert!(part.waits.events() > 0, "{name}: no well-behaved writer's record was acknowledged");
+        column.add(&format!("{name}: well-behaved writers' p99 ms"), part.waits.quantile(0.99).as_secs_f64() * 1_000.0);
+    }
     column.add("twice the capacity: % of the capacity taken", 100.0 * report.taken / report.capacity);
     let resident = report.uses.iter().map(|usage| usage.resident).max().unwrap_or_default();
     column.add("twice the capacity: peak RSS MiB", (resident >> 20) as f64);
