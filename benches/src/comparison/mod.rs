@@ -30,10 +30,10 @@ pub struct Args {
     /// The nats-server program to compare with, 2.10 or newer
     #[arg(long, value_name = "PROGRAM")]
     nats: Option<PathBuf>,
-    /// Rounds for each system; failover and overload run only in the first
+    /// Rounds for each system, 1 to 100; failover and overload run only in the first
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Seconds of each measurement
+    /// Seconds of each measurement, 1 to 60
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
     /// Measure only these [default: all]
@@ -49,14 +49,23 @@ pub struct Args {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// One put after the other
     Lone,
+    /// Latency at fixed rates from 1,000 to 120,000 records/s
     Rates,
+    /// Full speed with records of 1 KiB and of 100 bytes, and the disk alone
     Batched,
+    /// One record per call, by the Kinesis API and by gRPC
     SingleCalls,
+    /// From put to subscriber
     Subscriber,
+    /// Reading a backlog during writes
     CatchUp,
+    /// 10,000 shards against ten
     Shards,
+    /// From a leader's kill to the next acknowledgement
     Failover,
+    /// Twice the load that the cluster can take
     Overload,
 }
 
@@ -86,7 +95,6 @@ pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
     if !args.setting.is_empty() && plan.has(Part::Overload) {
         return Err("--setting does not reach the cluster of the part overload: name the others with --parts".into());
     }
-    std::fs::create_dir_all(&args.out).map_err(|error| format!("{}: {error}", args.out.display()))?;
     let mut results = Results::default();
     results.setup.insert("machine".into(), machine()?);
     results.setup.insert("rounds".into(), format!("{} of {} s per measurement", args.rounds, args.seconds));
@@ -94,6 +102,7 @@ pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
     for (name, contender) in &contenders {
         results.setup.insert(name.clone(), contender.describe()?);
     }
+    std::fs::create_dir_all(&args.out).map_err(|error| format!("{}: {error}", args.out.display()))?;
     for round in 1..=args.rounds {
         for (name, contender) in &contenders {
             eprintln!("round {round}: {name}");
