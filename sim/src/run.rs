@@ -43,8 +43,11 @@ pub const LIVENESS: Duration = Duration::from_secs(30);
 /// The stack size of a run's thread. openraft's futures are deep.
 const STACK: usize = 64 << 20;
 
-/// How much real time one poll, or the checkers, may take: thousands of times what they need.
+/// How much CPU time one poll, or the checkers, may take. Real time would fail a long check on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
+
+/// How much real time they may take: a deadlock uses no CPU time.
+const DEADLOCK: Duration = Duration::from_secs(1_200);
 
 /// What to run.
 #[derive(Clone, Debug, Default)]
@@ -94,14 +97,16 @@ pub fn run(options: Options) -> Report {
     let watched = executor.clone();
     let running = thread.spawn(move || run_here(options, executor)).expect("a thread can be started");
     let (mut waited, mut seen, mut still) = (Duration::ZERO, 0, Duration::ZERO);
+    let mut cpu_at_seen = Duration::ZERO;
     while !running.is_finished() {
-        if still > PATIENCE {
+        let cpu = cpu_time(&running).unwrap_or(cpu_at_seen);
+        if cpu - cpu_at_seen > PATIENCE || still > DEADLOCK {
             // The thread can't be stopped. It runs until the program ends.
             return Report::without_end(seed, Plan::draw(seed, profile));
         }
         let (_, polls) = watched.fingerprint();
         if polls != seen {
-            (seen, still) = (polls, Duration::ZERO);
+            (seen, still, cpu_at_seen) = (polls, Duration::ZERO, cpu);
         }
         let pause =
             if waited < Duration::from_millis(50) { Duration::from_micros(500) } else { Duration::from_millis(5) };
@@ -112,10 +117,25 @@ pub fn run(options: Options) -> Report {
     running.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// The CPU time that a thread has used; `None` once it has ended.
+fn cpu_time<T>(thread: &std::thread::JoinHandle<T>) -> Option<Duration> {
+    use std::os::unix::thread::JoinHandleExt;
+    let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+    // SAFETY: the thread is not joined while its handle is borrowed, and both calls write only to the two locals.
+    let is_read = unsafe {
+        libc::pthread_getcpuclockid(thread.as_pthread_t(), &mut clock) == 0
+            && libc::clock_gettime(clock, &mut time) == 0
+    };
+    is_read.then(|| Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
+}
+
 impl Report {
     /// The report of a run in which a poll never returned.
     fn without_end(seed: u64, plan: Plan) -> Report {
-        let what = format!("a task was not done with one step within {} real seconds: it loops", PATIENCE.as_secs());
+        let what = format!(
+            "a task was not done with one step within {} s of CPU time: it loops or is blocked",
+            PATIENCE.as_secs()
+        );
         Report {
             seed,
             plan,
