@@ -15,7 +15,7 @@ pub const FULL_SPEED: Pace = Pace::Window(16_384);
 /// Records per second of an ordinary load: a fraction of what any of the systems takes.
 pub const ORDINARY_RATE: u32 = 15_000;
 
-/// The points of the latency curve. It ends with the first one that a system does not keep up with.
+/// The rates of the latency curve, which stops at the first rate that a system cannot sustain.
 const RATES: [u32; 5] = [1_000, ORDINARY_RATE, 30_000, 60_000, 120_000];
 
 /// Opens connections and files, and fills the allocator's pools.

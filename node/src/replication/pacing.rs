@@ -17,8 +17,8 @@ use braid_env::time::Instant;
 /// applied. More would only be a queue in which no stream can overtake a flooding one.
 const IN_FLIGHT_MAX: usize = 3;
 
-/// The pause that each further record of an entry earns. So the pauses grow to their limit in a group that gets more
-/// than 1,000 records/s, and vanish in one that gets far fewer.
+/// Each record of an entry after the first adds this much to the next pause. Pauses therefore reach their limit above
+/// 1,000 records/s per group, and drop to zero at much lower rates.
 const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
 
 /// After this many of the longest pauses, the next entry stops waiting for the one in flight. So distant zones and slow
