@@ -47,7 +47,7 @@ mod wire;
 pub use access_key::{AccessKey, KeyLimits};
 pub use admin::access::{AccessExplained, AccountUsage, Quota, User, UserKey};
 pub use admin::cluster::{
-    ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, NewNode, NodeDebug,
+    ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
     NodeDetails, NodeLevel, NodeStanding, NodeStatus, Replacement, Replica, ReplicaMove, ReplicaRemedy, StopCheck,
 };
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};

@@ -19,7 +19,7 @@ use braid_stream::{GroupId, HashKey, HashRange, NodeId, SequenceNumber};
 pub(crate) use self::resources::{assignment, resource, secrets, to_worker_report};
 use crate::admin::access::{User, UserKey};
 use crate::admin::cluster::{
-    ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, NewNode, NodeDebug,
+    ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
     NodeDetails, NodeLevel, NodeStanding, NodeStatus, Replacement, Replica, ReplicaMove, ReplicaRemedy, StopCheck,
 };
 use crate::admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
@@ -483,7 +483,17 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         client_port_open: wire.client_port_open,
         data_dir_bytes: wire.data_dir_bytes,
         missing_cluster_key: wire.missing_cluster_key.clone(),
+        faulty_links: wire.faulty_links.iter().map(|link| (NodeId(link.node_id), link_fault(link.fault()))).collect(),
     })
+}
+
+fn link_fault(wire: v1::LinkFault) -> LinkFault {
+    match wire {
+        v1::LinkFault::Unspecified => LinkFault::Unspecified,
+        v1::LinkFault::Lossy => LinkFault::Lossy,
+        v1::LinkFault::SmallOnly => LinkFault::SmallOnly,
+        v1::LinkFault::Down => LinkFault::Down,
+    }
 }
 
 fn failed_replica(wire: v1::FailedReplica) -> FailedReplica {

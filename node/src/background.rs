@@ -12,7 +12,7 @@ use braid_log::LogOptions;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Settings;
 use braid_stream::ids::{GroupId, NodeId, StreamId};
-use futures_util::future::{Either, join, join3, select};
+use futures_util::future::{Either, join, join3, join4, select};
 
 use crate::clock::{self, NodeClock};
 use crate::config::NodeConfig;
@@ -20,9 +20,10 @@ use crate::control::{CatalogLeader, Controller, Helpless, Membership, NewCluster
 use crate::index::RecordIndex;
 use crate::jobs::{self, Job, Scope, When};
 use crate::maintenance::balance::{self, GiveWay};
+use crate::maintenance::relocate::{self, Relocate};
 use crate::maintenance::scrub::{self, Scrub};
 use crate::maintenance::trim;
-use crate::peer::Links;
+use crate::peer::{Links, probe_peers};
 use crate::replication::{CatalogHandle, GroupOptions, Groups};
 use crate::service::Service;
 
@@ -128,9 +129,10 @@ impl Background {
         let settled = clock::settle(&self.clock, links, Duration::MAX);
         let ready = self.watch_ready(catalog, groups, links.directory().me().node);
         let scrub = Scrub::new(Duration::from_secs(self.config.scrub_hours * 3_600));
-        let give_way = GiveWay::default();
-        let jobs = self.jobs(control, leader, &scrub, &give_way);
-        let work = join3(jobs::run(jobs, catalog, groups), settled, ready);
+        let (give_way, relocate) = (GiveWay::default(), Relocate::default());
+        let jobs = self.jobs(control, leader, &scrub, &give_way, &relocate);
+        let probes = probe_peers(links, Duration::from_millis(self.config.heartbeat_ms));
+        let work = join4(jobs::run(jobs, catalog, groups), probes, settled, ready);
         select(pin!(work), pin!(ended)).await;
     }
 
@@ -142,12 +144,13 @@ impl Background {
         leader: &'a CatalogLeader,
         scrub: &'a Scrub,
         give_way: &'a GiveWay,
+        relocate: &'a Relocate,
     ) -> Vec<Job<'a>> {
         use Scope::{EveryNode, EveryReplica, GroupLeader};
         use When::Every;
         let CatalogLeader { catalog, groups, links, .. } = leader;
         let (clock, index, service) = (&self.clock, self.index.as_ref(), &self.service);
-        let me = links.directory().me().node;
+        let (me, health) = (links.directory().me().node, links.directory().health());
         let seconds = |n| Every(Duration::from_secs(n));
         // A record outlives its retention by this much at most. Disk space is freed by whole segments anyway.
         let trims = Every(Duration::from_millis(self.config.trim_every_ms));
@@ -163,7 +166,8 @@ impl Background {
                 .for_each(|| leader.streams_under_way()),
             Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| control.change_replicas(catalog, GroupId(group))),
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
-            Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, me)),
+            Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
+            Job::new("move leaderships off faulty links", EveryReplica, Every(relocate::EVERY), |group| relocate.run(groups, health, GroupId(group))),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
             Job::new("trim old records", GroupLeader, trims, move |group| trim::trim(groups, GroupId(group), index, clock)),
             Job::new("purge the log", EveryReplica, trims, |group| trim::purge(groups, GroupId(group))),

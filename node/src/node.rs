@@ -30,7 +30,7 @@ use crate::listen::{self, PeerService};
 use crate::maintenance::balance::hand_over;
 use crate::metrics::NodeMetrics;
 use crate::metrics::serve::MetricsServer;
-use crate::peer::Dialer;
+use crate::peer::{Dialer, Health};
 use crate::replication::Groups;
 use crate::service::Service;
 use crate::tls::{TlsFileError, open_client_ca, open_clients, open_peers};
@@ -174,12 +174,7 @@ impl Node {
         let groups = membership.groups();
         let (readiness, ready) = watch::channel(Readiness::NotYet);
 
-        let metrics = match config.metrics_listen {
-            Some(_) => NodeMetrics::new(config.node_id),
-            None => NodeMetrics::disabled(config.node_id),
-        };
-        crate::metrics::groups::follow(&metrics, groups.clone());
-        show_node(&metrics, &config, &dialer, &clock);
+        let metrics = open_metrics(&config, &membership, &dialer, &clock);
         let secrets = tasks.open_secrets(&config, simulated_keys, &clock).await?;
         let (members, known) = (membership.clone(), secrets.clone());
         let service = Service::new(&config, members, index.clone(), clock.clone(), metrics.clone(), dialer, known);
@@ -355,15 +350,27 @@ fn in_dir(dir: &Path, why: String) -> StartError {
     StartError::DataDir { dir: dir.to_path_buf(), why }
 }
 
-/// Shows what concerns the whole node.
-fn show_node(metrics: &NodeMetrics, config: &NodeConfig, dialer: &Dialer, clock: &NodeClock) {
-    let (dialer, clock) = (dialer.clone(), clock.clone());
+/// The metrics, with the series that concern the whole node and its Raft groups.
+fn open_metrics(
+    config: &NodeConfig,
+    membership: &Arc<Membership>,
+    dialer: &Dialer,
+    clock: &NodeClock,
+) -> Arc<NodeMetrics> {
+    let metrics = match config.metrics_listen {
+        Some(_) => NodeMetrics::new(config.node_id),
+        None => NodeMetrics::disabled(config.node_id),
+    };
+    let (membership, dialer, clock) = (membership.clone(), dialer.clone(), clock.clone());
+    crate::metrics::groups::follow(&metrics, membership.groups());
+    crate::metrics::links::follow(&metrics, move || membership.health().map(Health::states).unwrap_or_default());
     metrics.follow_certificate(move || dialer.certificate_expires());
     metrics.follow_clock(move || {
         let status = clock.status();
         (status.wall_ahead_ms, status.deletes_late_ms)
     });
     metrics.show_open_ports(config.open_ports().len());
+    metrics
 }
 
 async fn open_index(config: &NodeConfig) -> Result<Arc<dyn RecordIndex>, StartError> {

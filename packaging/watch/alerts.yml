@@ -22,6 +22,11 @@ groups:
         for: 5m
         annotations:
           summary: "A replica of Raft group {{ $labels.group }} is {{ $value }} entries behind"
+      - alert: BraidLinkFaulty
+        expr: braid_peer_link_fault > 0
+        for: 5m
+        annotations:
+          summary: "The link from node {{ $labels.node }} to node {{ $labels.peer }} is {{ $labels.fault }}"
       - alert: BraidDataDamaged
         expr: braid_group_damaged > 0
         for: 10m

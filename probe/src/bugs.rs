@@ -493,4 +493,8 @@ bugs! {
         "somebody with a certificate of another cluster";
     SealedOnBelief "sealed-on-belief" Apply "a leader stores records as its own copy of the catalog says, however old that is",
         "a node whose catalog is behind leads a group of a stream that was just encrypted";
+    LeadsOverBrokenLink "leads-over-broken-link" Raft "a leader stays for as long as its heartbeats reach a majority",
+        "the link between two nodes is down, or drops large packets";
+    LeadershipFlaps "leadership-flaps" Raft "a leadership is given back to a node whose link is still faulty",
+        "a fault of a link that lasts for several rounds of balancing";
 }

@@ -286,5 +286,11 @@ marks! {
     ConsumerShardForgotten "client.consumer_shard_forgotten" Reachable
         "a shard was forgotten before the consumer reached its end";
     ConsumerMissed "client.consumer_missed" Sometimes "records were trimmed before the consumer read them";
+    LeaderRelocated "raft.leader_relocated" Sometimes "a leadership moved to a better-connected node";
+    TransferWithoutEntries "raft.transfer_without_entries" Reachable
+        "a successor stands for election without entries that its link to the leader does not carry";
+    ElectionDeferred "raft.election_deferred" Reachable "a replica lets a better-connected one go first in an election";
+    RefusedWithoutQuorum "routing.refused_without_quorum" Reachable "a node that is cut off refuses a call at once";
+    SubscriptionLinkLost "routing.subscription_link_lost" Reachable "a forwarded subscription ends with its link";
     CutRepeated "backup.cut_repeated" Reachable "the catalog changed while a backup looked for the ends of the logs";
 }

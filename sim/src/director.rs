@@ -11,6 +11,7 @@
 mod combined;
 mod disks;
 mod forgetful;
+mod gray;
 mod links;
 mod members;
 mod moves;
@@ -31,6 +32,7 @@ use braid_stream::ids::GroupId;
 use self::links::Change;
 use self::triggers::Armed;
 use crate::checkers::Violation;
+use crate::checkers::availability::Outage;
 use crate::checkers::terms::Terms;
 use crate::executor::Pid;
 use crate::fault::{Effect, Fault, Kind, Left};
@@ -97,6 +99,8 @@ struct State {
     reading: BTreeSet<(Pid, GroupId)>,
     /// When groups elected a leader.
     elections: Vec<At>,
+    /// The gray failures that have struck.
+    outages: Vec<Outage>,
 }
 
 /// A byte that a fault changed.
@@ -183,6 +187,7 @@ impl Director {
             only_monotonic: BTreeMap::new(),
             reading: BTreeSet::new(),
             elections: Vec::new(),
+            outages: Vec::new(),
         };
         Director { world, story, plan, state: Arc::new(Mutex::new(state)) }
     }
@@ -367,6 +372,7 @@ impl Director {
             Kind::Suspend => self.suspend(a, for_ms),
             Kind::GroupLost => self.lose_directory(&fault),
             Kind::Stranger => self.intrude(&fault),
+            Kind::Gray => self.fail_gray(a, b, &fault),
             Kind::LeaderStalls
             | Kind::VoterForgets
             | Kind::MoveStranded
@@ -375,17 +381,14 @@ impl Director {
             | Kind::ArrivalUnheard
             | Kind::LeaderUnaware
             | Kind::SuccessorUnheard
-            | Kind::OlderCopy => {
-                self.await_moment(&fault);
-                false // counted when it takes place
-            }
+            | Kind::OlderCopy => return self.await_moment(&fault),
         };
         if done {
             self.count(fault.kind);
         }
     }
 
-    /// Starts faults that wait for an event before they strike.
+    /// Starts faults that wait for an event before they strike, and are counted then.
     fn await_moment(&self, fault: &Fault) {
         match fault.kind {
             Kind::LeaderStalls => self.stall_leader(fault),

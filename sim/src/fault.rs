@@ -87,6 +87,7 @@ kinds! {
     GroupLost "directory of a group lost",
     ZonesAhead "wall clocks of two zones jumped forward",
     Stranger "stranger called a peer port",
+    Gray "gray failure",
 }
 
 impl Kind {
@@ -132,9 +133,9 @@ impl Kind {
     }
 
     /// Whether runs with this fault have no other. A node that restarts while two zones are wrong sets its clock by them,
-    /// and nobody can know better.
+    /// and nobody can know better. And during a gray failure, the cluster has to serve.
     pub fn is_alone(self) -> bool {
-        self == Kind::ZonesAhead
+        matches!(self, Kind::ZonesAhead | Kind::Gray)
     }
 
     /// Whether the fault continues once a node has deleted a replica that was moved away.
@@ -214,6 +215,7 @@ impl Fault {
             | Kind::ClusterPowerLoss => rng.skewed(50..=8_000),
             Kind::Pause | Kind::Suspend | Kind::StuckDisk => rng.skewed(100..=6_000),
             Kind::DiskFull => rng.skewed(500..=5_000),
+            Kind::Gray => rng.within(25_000..=35_000),
             _ => rng.skewed(200..=10_000),
         };
         let amount = match kind {

@@ -41,6 +41,8 @@ const RETRANSMIT: Nanos = 200_000_000;
 pub struct Link {
     /// No packet gets through.
     pub cut: bool,
+    /// No larger packet gets through. The later data of its connection waits for it.
+    pub bytes_max: usize,
     /// The minimum delay of a packet.
     pub delay: Duration,
     /// The maximum random delay on top.
@@ -60,6 +62,7 @@ impl Link {
     pub fn healthy(delay: Duration) -> Link {
         Link {
             cut: false,
+            bytes_max: usize::MAX,
             delay,
             jitter: delay / 4,
             loss_per_mille: 0,
@@ -67,6 +70,11 @@ impl Link {
             duplicate_per_mille: 0,
             bandwidth: 0,
         }
+    }
+
+    /// Whether some packets never get through.
+    fn holds_packets(&self) -> bool {
+        self.cut || self.bytes_max < usize::MAX
     }
 }
 
@@ -242,8 +250,8 @@ impl Network {
 
     /// Changes a link. If it is no longer cut, the held packets are sent.
     pub fn set_link(&self, from: HostId, to: HostId, link: Link) {
-        let was_cut = self.net().links.insert((from, to), link).is_some_and(|before| before.cut);
-        if was_cut && !link.cut {
+        let held = self.net().links.insert((from, to), link).is_some_and(|before| before.holds_packets());
+        if held && !link.holds_packets() {
             self.mend(from, to);
         }
     }
@@ -380,7 +388,8 @@ impl Network {
         let Some(conn) = net.connections.get(&id) else { return };
         let (from, to) = (conn.ends[other(side)].host, conn.ends[side].host);
         let black_hole = conn.black_hole;
-        let blocked = net.link(from, to).cut || !net.hosts[&to].powered || black_hole;
+        let link = net.link(from, to);
+        let blocked = link.cut || event.bytes() > link.bytes_max || !net.hosts[&to].powered || black_hole;
         let conn = net.connections.get_mut(&id).expect("looked at above");
         let way = &mut conn.ways[side];
         if blocked || !way.held.is_empty() {
@@ -451,7 +460,7 @@ impl Network {
             let mut net = self.net();
             let Some(conn) = net.connections.get(&id) else { return };
             let (from, to) = (conn.ends[other(side)].host, conn.ends[side].host);
-            if net.link(from, to).cut || !net.hosts[&to].powered || conn.black_hole {
+            if net.link(from, to).holds_packets() || !net.hosts[&to].powered || conn.black_hole {
                 return;
             }
             let given_up = conn.ends[other(side)].state != EndState::Open;

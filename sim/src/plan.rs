@@ -164,6 +164,9 @@ impl Plan {
         if profile == Profile::Swarm && Rng::of(self.seed, "zones ahead").chance(15) {
             return self.draw_faults_of(Kind::ZonesAhead, rng);
         }
+        if profile == Profile::Only(Kind::Gray) || profile == Profile::Swarm && Rng::of(self.seed, "gray").chance(40) {
+            return self.draw_gray_failure(rng);
+        }
         let alone = match profile {
             Profile::Only(kind) => Some(kind),
             Profile::Swarm if rng.chance(350) => {
@@ -214,6 +217,16 @@ impl Plan {
             self.strike_at(at_ms, kind, rng);
             at_ms += rng.within(between_ms.clone());
         }
+    }
+
+    /// One long fault, in a cluster that has no other reason to keep a client waiting.
+    fn draw_gray_failure(&mut self, rng: &mut Rng) {
+        self.topology.upgraded = false;
+        self.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
+        // They move leaders and replicas, also to the broken node.
+        self.workload.admins.clear();
+        self.strike_at(rng.within(8_000..=14_000), Kind::Gray, rng);
+        self.duration_ms = self.faults[0].at_ms + self.faults[0].fault.for_ms + 1_000;
     }
 
     /// Faults of many kinds, or of few: a run with few kinds goes deeper.

@@ -22,6 +22,7 @@ use braid_stream::limits::RETENTION_MS_DEFAULT;
 use tracing::Level;
 use tracing_subscriber::layer::SubscriberExt;
 
+use crate::checkers::availability::{self, RoundTrips};
 use crate::checkers::{self, Bounds, Violation};
 use crate::director::Director;
 use crate::executor::{Executor, Nanos, Pid, Stuck};
@@ -354,6 +355,7 @@ impl Run {
             self.start_upgrade(duration);
         }
         let backups = self.start_backups(duration);
+        let round_trips = self.start_round_trips(duration);
         director.clone().run().await;
         director.heal(match self.plan.ending {
             Ending::Healed => None,
@@ -366,6 +368,10 @@ impl Run {
         if let Some(backups) = backups {
             let ended = backups.await;
             assert!(ended.is_ok_and(|()| true), "the task that makes backups ended");
+        }
+        if let Some(round_trips) = round_trips {
+            let made = round_trips.await.expect("the task that makes round trips does not panic");
+            self.found().extend(director.outages().iter().filter_map(|outage| availability::check(outage, &made)));
         }
         self.read_everything().await;
         self.inspect().await;
@@ -385,6 +391,15 @@ impl Run {
             let elsewhere: Vec<Seams> = machines.into_iter().map(|it| it.seams).collect();
             workload::run(&spec, &recorder, endpoints, until, &elsewhere).await;
         })
+    }
+
+    /// In a run with a gray failure, a client shows all the time which node serves which shard.
+    fn start_round_trips(&self, duration: Duration) -> Option<task::JoinHandle<RoundTrips>> {
+        self.plan.faults.iter().find(|scheduled| scheduled.fault.kind == Kind::Gray)?;
+        let (recorder, endpoints, shards) = (self.recorder.clone(), self.world.endpoints(), self.plan.topology.groups);
+        Some(self.clients.spawn(|| async move {
+            workload::round_trips(&recorder, endpoints, shards, Instant::now() + duration).await
+        }))
     }
 
     /// An operator upgrades the nodes while clients work and faults strike.

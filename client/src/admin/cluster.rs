@@ -259,6 +259,22 @@ pub struct NodeDetails {
     pub missing_cluster_key: Option<String>,
     /// The size of its files in bytes, with preallocated space. Measured only while its disk is full, or will be soon.
     pub data_dir_bytes: Option<u64>,
+    /// Its links that have a fault now, by peer. The link to a node that does not run is down.
+    pub faulty_links: BTreeMap<NodeId, LinkFault>,
+}
+
+/// What is wrong with the link between two nodes, from the mildest fault to the worst.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[non_exhaustive]
+pub enum LinkFault {
+    /// Unset, or a fault newer than this client.
+    Unspecified,
+    /// Many answers are late: packets are lost or delayed.
+    Lossy,
+    /// Small messages pass and large ones don't, as with a wrong MTU.
+    SmallOnly,
+    /// Nothing is answered.
+    Down,
 }
 
 /// A replica that ended or could not be opened.

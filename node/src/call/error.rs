@@ -333,6 +333,12 @@ impl From<RouteError> for Error {
                 let text = format!("Raft group {group} has no leader at the moment");
                 Error::new(Reason::NoLeader, text).retry(ELECTION_RETRY).of_group(group)
             }
+            RouteError::NoQuorum(group) => {
+                let text = format!(
+                    "this node reaches no quorum of Raft group {group}: the other nodes are down, or cut off from it"
+                );
+                Error::new(Reason::NoLeader, text).retry(ELECTION_RETRY).of_group(group)
+            }
             RouteError::NotHere { group, leader } => Error::not_leader(group, leader),
         }
     }

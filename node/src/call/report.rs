@@ -11,6 +11,7 @@ use braid_stream::load::{HotKey, Rates};
 
 use crate::clock::ClockStatus;
 use crate::config::AlikeValues;
+use crate::peer::LinkStates;
 use crate::replication::Remedy;
 
 /// A node as it sees itself. Its wall clock is in milliseconds since the Unix epoch.
@@ -66,6 +67,8 @@ pub struct NodeDetails {
     pub missing_cluster_key: Option<String>,
     /// The size of its files in bytes, with preallocated space. Measured only while its disk is full, or will be soon.
     pub data_dir_bytes: Option<u64>,
+    /// Its links to the other nodes.
+    pub links: LinkStates,
 }
 
 /// A replica that ended or could not be opened.

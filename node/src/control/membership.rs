@@ -41,7 +41,7 @@ use super::identity::{self, Identity, LocalNode, Member};
 use braid_stream::ids::NodeId;
 
 use crate::config::AlikeValues;
-use crate::peer::{Dialer, Directory, LocalIdentity, PeerEntry, hex};
+use crate::peer::{Dialer, Directory, Health, LocalIdentity, PeerEntry, hex};
 use crate::replication::Groups;
 
 /// How often a node without a cluster asks its contacts again.
@@ -117,6 +117,11 @@ impl Membership {
     /// The directory and the groups, once this node belongs to a cluster.
     pub fn joined(&self) -> Option<(Directory, Arc<Groups>)> {
         self.directory.get().map(|d| (d.clone(), self.groups.clone()))
+    }
+
+    /// How well the links to the other nodes work, once this node belongs to a cluster.
+    pub fn health(&self) -> Option<&Health> {
+        self.directory.get().map(Directory::health)
     }
 
     /// The groups with a replica on this node; empty before it belongs to a cluster.

@@ -90,6 +90,9 @@ impl Readiness {
         if self.service.is_shutting_down() {
             return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node is stopping\n");
         }
+        if self.service.is_cut_off() {
+            return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node is cut off from the others\n");
+        }
         let mut contact = self.contact.lock().await;
         if contact.tried.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
             contact.tried = Some(Instant::now());

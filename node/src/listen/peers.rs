@@ -34,7 +34,7 @@ use super::REQUEST_BYTES_MAX;
 use crate::clock::{self, NodeClock};
 use crate::control::{Membership, Past, on_propose};
 use crate::grpc::{Api, EdgeLayer};
-use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, check_size, error, reply};
+use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, answer_probe, check_size, error, reply};
 use crate::remote;
 use crate::replication::{GroupReplica, Groups, receive, suspect_leader};
 use crate::service::Service;
@@ -44,7 +44,7 @@ use crate::wire::error::{to_change, to_tables};
 /// Replies that may wait for a slow peer. When the queue is full, the node stops reading the stream.
 const REPLIES: usize = 256;
 
-/// Other nodes' entries travel in large messages. Two streams carry them; all others are forwarded calls.
+/// Other nodes' entries travel in large messages. The lanes take a stream each; all others are forwarded calls.
 const OPTIONS: ServeOptions = ServeOptions {
     stream_window: 8 << 20,
     connection_window: 32 << 20,
@@ -186,12 +186,13 @@ fn other_end<T>(request: &Request<T>) -> OtherEnd {
 impl PeerService {
     /// The answer to a request that concerns no group, or that is too long. Every node answers, even before it opens its
     /// replicas.
-    fn answer_at_once(&self, frame: &PeerFrame) -> Option<PeerFrame> {
+    fn answer_at_once(&self, frame: &PeerFrame, directory: &Directory) -> Option<PeerFrame> {
         if let Err(why) = check_size(frame) {
             return Some(error(frame, &why));
         }
         match frame.kind() {
             Kind::Clock => Some(reply(frame, clock::answer(&self.clock))),
+            Kind::Probe => Some(reply(frame, answer_probe(directory.health()))),
             Kind::Age => Some(match self.past.on_age(NodeId(frame.from_node), &frame.body) {
                 Ok(body) => reply(frame, body),
                 Err(why) => error(frame, &why),
@@ -228,7 +229,7 @@ impl PeerService {
                 continue;
             }
             sender = Some(from.0);
-            if let Some(answer) = self.answer_at_once(&frame) {
+            if let Some(answer) = self.answer_at_once(&frame, &directory) {
                 if replies.send(answer).await.is_err() {
                     return;
                 }

@@ -7,23 +7,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use braid_env::time;
+use braid_env::time::{self, Instant};
 use braid_log::LogIndex;
-use braid_probe::{Mark, sometimes};
+use braid_probe::{Bug, Mark, planted, sometimes};
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::placement::place_leaders;
 use futures_util::future::join_all;
 
-use crate::replication::{CatalogHandle, GroupReplica, Groups, Transfer};
+use crate::peer::Health;
+use crate::replication::{CatalogHandle, GroupReplica, Groups, ReplicaStatus, Transfer};
 
 /// How many entries a successor may be behind; it receives them while the leadership moves.
 const LAG_MAX: u64 = 64;
 
 /// How long a leadership transfer may take before it counts as failed.
-const MOVE: Duration = Duration::from_secs(2);
+pub(super) const MOVE: Duration = Duration::from_secs(2);
 
-/// Hands over one group that another node should lead, if that node is ready.
-pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, me: NodeId) {
+/// Hands over one group that another node should lead, if that node is ready and as well connected as this one.
+pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, health: &Health, me: NodeId) {
+    let connectivity = health.connectivity(Instant::now());
     let wanted = place_leaders(&catalog.state(|c| c.groups().clone()));
     // An offer to a node that is down takes a second, so make only one per round.
     let mut silent = BTreeSet::new();
@@ -33,10 +35,8 @@ pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, me: NodeId) {
             continue;
         }
         let status = replica.status().replica;
-        let last = status.last_log.unwrap_or_default();
-        let lag = |matched: Option<LogIndex>| last.entries_since(matched.unwrap_or_default());
-        let caught_up = status.matched.iter().any(|(node, matched)| *node == to && lag(*matched) <= LAG_MAX);
-        if caught_up {
+        let is_connected = connectivity.allows(to) || planted(Bug::LeadershipFlaps);
+        if is_connected && has_caught_up(&status, to, status.last_log) {
             let became = replica.transfer_leader(to, MOVE).await;
             tracing::info!(group = replica.id().0, to = to.0, ?became, "leadership offered to where it belongs");
             match became {
@@ -49,6 +49,12 @@ pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, me: NodeId) {
             }
         }
     }
+}
+
+/// Whether the leader knows that `node` has its log up to `index`, or nearly.
+pub(super) fn has_caught_up(status: &ReplicaStatus, node: NodeId, index: Option<LogIndex>) -> bool {
+    let lag = |matched: Option<LogIndex>| index.unwrap_or_default().entries_since(matched.unwrap_or_default());
+    status.matched.iter().any(|(known, matched)| *known == node && lag(*matched) <= LAG_MAX)
 }
 
 /// How many times in a row a disk must be too slow before its node hands over. Any disk is, now and then.

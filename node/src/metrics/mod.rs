@@ -13,6 +13,7 @@
 //! Deliberately absent: decisions. Nothing in the node reads a metric.
 
 pub mod groups;
+pub mod links;
 pub mod memory;
 mod names;
 pub mod requests;

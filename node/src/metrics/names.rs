@@ -38,6 +38,7 @@ pub const DISK_BYTES_WRITTEN: &str = "braid_disk_written_bytes_total";
 pub const DISK_FSYNCS: &str = "braid_disk_fsyncs_total";
 pub const CERTIFICATE_EXPIRES: &str = "braid_peer_certificate_expiry_timestamp_seconds";
 pub const OPEN_PORTS: &str = "braid_open_ports";
+pub const LINK_FAULT: &str = "braid_peer_link_fault";
 pub const CLOCK_OFFSET: &str = "braid_clock_offset_seconds";
 pub const DELETION_DELAY: &str = "braid_deletion_delay_seconds";
 pub const DISK_FREE: &str = "braid_disk_free_bytes";
@@ -92,6 +93,12 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
         Kind::Gauge,
         NO_UNIT,
         "Ports that other machines can reach, and that lack certificates, access keys or encryption.",
+    ),
+    (
+        LINK_FAULT,
+        Kind::Gauge,
+        NO_UNIT,
+        "1 if the link to node `peer` has this `fault`, else 0: lossy, small_only (a wrong MTU) or down.",
     ),
     (
         CLOCK_OFFSET,

@@ -9,6 +9,7 @@ use braid_proto::peer::{Kind, PeerFrame};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::MESSAGE_BYTES_MAX;
+use super::probe::PROBE_BYTES_MAX;
 
 const KIB: usize = 1 << 10;
 
@@ -55,6 +56,7 @@ pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
         Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups | Kind::Resources => COMMAND_BYTES_MAX,
         Kind::Readers => READERS_BYTES_MAX,
         Kind::Age => AGE_BYTES_MAX,
+        Kind::Probe => PROBE_BYTES_MAX,
         _ => NUMBERS_BYTES_MAX,
     };
     let bytes = frame.body.len();

@@ -12,6 +12,7 @@ use braid_transport::OtherEnd;
 use data_encoding::HEXLOWER;
 
 use super::dial::Dialer;
+use super::health::Health;
 
 /// This node's identity; fixed for the life of the process.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,12 +64,19 @@ pub struct Directory {
     peers: Arc<Mutex<BTreeMap<NodeId, PeerEntry>>>,
     /// Nodes that were removed or replaced.
     departed: Arc<Mutex<BTreeSet<NodeId>>>,
+    health: Arc<Health>,
 }
 
 impl Directory {
     /// A directory that knows only this node's own identity.
     pub fn new(me: LocalIdentity, dialer: Dialer) -> Directory {
-        Directory { me: Arc::new(me), dialer, peers: Arc::default(), departed: Arc::default() }
+        let health = Arc::new(Health::new(me.node));
+        Directory { me: Arc::new(me), dialer, peers: Arc::default(), departed: Arc::default(), health }
+    }
+
+    /// How well the links to the other nodes work.
+    pub fn health(&self) -> &Health {
+        &self.health
     }
 
     /// Connects to a node's peer port.
@@ -103,6 +111,11 @@ impl Directory {
     /// replaced node votes until its successor does.
     pub fn note_departed(&self, nodes: BTreeSet<NodeId>) {
         *self.departed.lock().expect("no panic while locked") = nodes;
+    }
+
+    /// Whether `node` has left the cluster.
+    pub fn has_departed(&self, node: NodeId) -> bool {
+        self.departed.lock().expect("no panic while locked").contains(&node)
     }
 
     /// Every node that belongs to the cluster, as far as it is known, in order of id.

@@ -1,7 +1,7 @@
 //! Streams to peers: sends requests and matches the replies by id.
 //!
-//! A node reaches a peer over one connection with two streams. The *bulk* lane carries entries; the *control* lane
-//! carries heartbeats and votes. So a heartbeat never waits behind megabytes of records.
+//! A node has one stream to a peer for each *lane*, each on its own connection. The *bulk* lane carries entries; the
+//! *control* lane carries heartbeats and votes. So a heartbeat never waits behind megabytes of records.
 //!
 //! Invariant: requests leave in the order of [`Links::send`]. Each request is answered, or fails when its stream
 //! breaks. Nothing is sent again: the caller (openraft) has to find out whether a broken stream's requests took effect.
@@ -49,6 +49,8 @@ pub enum Lane {
     Bulk,
     /// Heartbeats, votes, leadership transfers.
     Control,
+    /// Probes of the link.
+    Probe,
 }
 
 /// Why a request to a peer has no answer.
@@ -320,7 +322,7 @@ async fn open_and_pump(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let mut answers = client.connect(ReceiverStream::new(rx)).await?.into_inner();
-    // One line in the log is enough for both lanes.
+    // One line in the log is enough for all lanes.
     if lane == Lane::Control {
         tracing::info!("connected to node {node} at {address}");
         is_up.store(true, Ordering::Relaxed);

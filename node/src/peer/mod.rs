@@ -9,11 +9,15 @@ mod bounds;
 mod dial;
 mod directory;
 mod frame;
+mod health;
 mod link;
+mod probe;
 
 pub use bounds::{Room, Unanswered, check_size};
 pub use dial::Dialer;
 pub(crate) use directory::hex;
 pub use directory::{Directory, LocalIdentity, NotHeard, PeerEntry};
 pub use frame::{Refusal, error, reply};
+pub use health::{Health, LinkState, LinkStates};
 pub use link::{Lane, LinkError, Links, MESSAGE_BYTES_MAX, PendingReply};
+pub use probe::{answer_probe, probe_peers};

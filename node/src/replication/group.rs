@@ -271,6 +271,11 @@ impl GroupReplica {
         self.raft.is_leader()
     }
 
+    /// The group's voters, as far as this replica knows.
+    pub fn voters(&self) -> Vec<NodeId> {
+        self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
+    }
+
     /// Calls `f` with the applied state.
     pub fn with_state<R>(&self, f: impl FnOnce(&State) -> R) -> R {
         self.replica.with_state(f)

@@ -14,7 +14,8 @@ use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_proto::peer::Kind;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{VoteRequest, VoteResponse};
+use openraft::errors::Fatal;
+use openraft::raft::{TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse};
 
 use super::RaftHandle;
 use super::group::GroupReplica;
@@ -124,6 +125,22 @@ impl GroupReplica {
         }
     }
 
+    /// Acts on a leader's transfer. The successor first waits for the leader's last entries. If their link is faulty, these
+    /// may never arrive, and it stands for election without them: they are not committed, or it gets no votes.
+    pub(super) async fn accept_transfer(
+        &self,
+        request: TransferLeaderRequest<TypeConfig>,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, Fatal<TypeConfig>> {
+        let (vote, to) = (*request.from_leader(), *request.to_node_id());
+        let response = self.raft().handle_transfer_leader(request).await?;
+        let link = self.links().directory().health().connectivity(Instant::now()).link_to(vote.leader_id.voted_for);
+        if link.is_faulty() && matches!(response, Err(TransferLeaderError::LogNotFlushed { .. })) {
+            reachable!(Mark::TransferWithoutEntries);
+            return self.raft().handle_transfer_leader(TransferLeaderRequest::new(vote, to, None)).await;
+        }
+        Ok(response)
+    }
+
     /// Whether this replica may take over the group's leadership; the error says why not.
     pub fn may_lead(&self) -> Result<(), String> {
         match self.unfit() {
@@ -210,8 +227,8 @@ impl GroupReplica {
         }
     }
 
-    /// Hands the leadership to another voter that `fits` and may lead; tries the ones with the longest logs first. If it
-    /// stays here, the refusal says why for each of them.
+    /// Hands the leadership to another voter that `fits` and may lead. If it stays here, the refusal says why for each of
+    /// them.
     pub async fn hand_over(self: &Arc<Self>, fits: impl Fn(NodeId) -> bool, wait: Duration) -> Transfer {
         let (mut reasons, mut all_silent) = (Vec::new(), true);
         for to in self.successors().into_iter().filter(|to| fits(*to)) {
@@ -247,13 +264,15 @@ impl GroupReplica {
         }
     }
 
-    /// As the leader: the other voters as possible successors, the ones with the longest logs first.
+    /// As the leader: the other voters as possible successors, the best-connected ones first, and among these the ones
+    /// with the longest logs.
     fn successors(&self) -> Vec<NodeId> {
         let status = self.status().replica;
         let me = *self.raft().node_id();
         let mut others: Vec<(NodeId, Option<LogIndex>)> = status.matched;
         others.retain(|(node, _)| *node != me && status.voters.contains(node));
-        others.sort_by_key(|(node, matched)| (std::cmp::Reverse(*matched), *node));
+        let connectivity = self.links().directory().health().connectivity(Instant::now());
+        others.sort_by_key(|(node, matched)| (connectivity.penalty(*node), std::cmp::Reverse(*matched), *node));
         others.into_iter().map(|(node, _)| node).collect()
     }
 }

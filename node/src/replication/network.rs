@@ -3,7 +3,7 @@
 //! Invariant: appends to one follower are pipelined and answered in order; every wait has a hard deadline; pre-votes
 //! are really sent (a network that omits them would grant each one).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
@@ -48,6 +48,13 @@ pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);
 /// Bytes of state per message of a snapshot.
 const SNAPSHOT_CHUNK: usize = 1 << 20;
 
+/// How long a replica with a faulty link lets better-connected ones go first in an election. Not for ever: it may be the only
+/// one whose log can win.
+const DEFER: Duration = Duration::from_secs(4);
+
+/// The term in which a replica last let others go first, and since when.
+type Deferring = Arc<Mutex<Option<(Term, Instant)>>>;
+
 type RaftSnapshot = openraft::Snapshot<CommittedLeaderId, NodeId, Member, Bytes>;
 
 /// Creates the clients of one group.
@@ -56,16 +63,18 @@ pub struct Network {
     links: Arc<Links>,
     group: u32,
     answered: Arc<Answered>,
+    deferring: Deferring,
 }
 
 impl Network {
     /// The network of `group`'s replica on this node. It records the followers' answers in `answered`.
     pub fn new(links: Arc<Links>, group: u32, answered: Arc<Answered>) -> Network {
-        Network { links, group, answered }
+        Network { links, group, answered, deferring: Deferring::default() }
     }
 
     fn client(&self, target: NodeId, lane: Lane) -> Client {
-        Client { links: self.links.clone(), group: self.group, answered: self.answered.clone(), target, lane }
+        let Network { links, group, answered, deferring } = self.clone();
+        Client { links, group, answered, deferring, target, lane }
     }
 }
 
@@ -86,6 +95,7 @@ pub struct Client {
     links: Arc<Links>,
     group: u32,
     answered: Arc<Answered>,
+    deferring: Deferring,
     target: NodeId,
     lane: Lane,
 }
@@ -124,6 +134,20 @@ impl Client {
             self.answered.note(self.target, Grant { term, sent, lease });
         }
         Ok(response)
+    }
+
+    /// Whether not to ask the target for a pre-vote in `term`. A deposed leader whose entries never left has the longest
+    /// log, and votes are small enough for its link: it would win again.
+    fn defers(&self, term: Term) -> bool {
+        let now = Instant::now();
+        let connectivity = self.links.directory().health().connectivity(now);
+        if !connectivity.link_to(self.target).is_faulty() || !connectivity.prefers(self.target) {
+            return false;
+        }
+        let mut deferring = self.deferring.lock().expect("no panic while locked");
+        let since = deferring.filter(|(earlier, _)| *earlier == term).map_or(now, |(_, since)| since);
+        *deferring = Some((term, since));
+        now - since < DEFER
     }
 
     async fn ask_for_vote(
@@ -217,6 +241,10 @@ impl RaftNetworkV2<TypeConfig> for Client {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.defers(to_log_vote(&rpc.vote).term) {
+            reachable!(Mark::ElectionDeferred);
+            return Err(RPCError::Unreachable(Unreachable::from_string("a better-connected node goes first")));
+        }
         self.ask_for_vote(Kind::PreVote, &rpc, &option).await
     }
 

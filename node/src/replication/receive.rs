@@ -161,7 +161,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
             let req = wire::decode_transfer(&frame.body)?;
             replica.is_caught_up()?;
             reachable!(Mark::LeadershipOffered);
-            let r = raft.handle_transfer_leader(req).await?;
+            let r = replica.accept_transfer(req).await?;
             Ok(wire::encode_transfer_reply(&r))
         }
         Kind::MayLead => {

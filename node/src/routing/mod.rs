@@ -49,6 +49,9 @@ const SILENCE: Duration = Duration::from_secs(1);
 /// Pause between two such looks.
 const LOOK_FOR_ANOTHER: Duration = Duration::from_millis(200);
 
+/// Pause between two looks at a subscription's link. A node may forward thousands.
+const LOOK_FOR_LOSS: Duration = Duration::from_millis(500);
+
 /// Pause between two looks at an open replica, which rarely ends.
 const STILL_OPEN: Duration = Duration::from_millis(500);
 
@@ -106,6 +109,8 @@ pub enum RouteError {
     NoShard(ShardId),
     /// No leader of the group is known.
     NoLeader(GroupId),
+    /// None of the group's other voters answers this node.
+    NoQuorum(GroupId),
     /// Another node leads the group, and this request was already forwarded once.
     NotHere {
         /// The group.
@@ -392,6 +397,10 @@ impl Router {
             GroupId::CATALOG => (groups.catalog().is_some_and(|it| it.is_leader()), groups.catalog().is_some()),
             _ => groups.get(group).map_or((false, false), |it| (it.is_leader(), true)),
         };
+        if self.is_cut_off(group, &groups) {
+            reachable!(Mark::RefusedWithoutQuorum);
+            return Err(RouteError::NoQuorum(group));
+        }
         if leads {
             return Ok(Target::Here);
         }
@@ -401,18 +410,37 @@ impl Router {
             let leader = leader.and_then(|node| self.client_address(node));
             return Err(RouteError::NotHere { group, leader });
         }
-        if let Some(there) = leader.and_then(|node| self.there(node)) {
+        // A call into a dead link ends with an unknown outcome. It is better to wait for the leadership to move.
+        if let Some(there) = leader.filter(|node| !self.is_down(*node)).and_then(|node| self.there(node)) {
             return Ok(there);
         }
         if !has_replica {
             // This node has no better information: ask the replicas in turn, one per call.
-            let replicas = self.catalog()?.state(|c| c.groups().get(&group).cloned().unwrap_or_default());
+            let mut replicas = self.placement(group);
+            replicas.retain(|node| !self.is_down(*node));
             if let Some(there) = self.hints.guess(group, &replicas).and_then(|node| self.there(node)) {
                 reachable!(Mark::LeaderGuessed);
                 return Ok(there);
             }
         }
         Err(RouteError::NoLeader(group))
+    }
+
+    /// The nodes on which the catalog places a data group's replicas.
+    fn placement(&self, group: GroupId) -> Vec<NodeId> {
+        self.catalog().ok().and_then(|catalog| catalog.state(|c| c.groups().get(&group).cloned())).unwrap_or_default()
+    }
+
+    fn is_down(&self, node: NodeId) -> bool {
+        self.membership.health().is_some_and(|health| health.is_down(node))
+    }
+
+    /// Whether the group has voters on other nodes, and this node reaches none of them.
+    pub fn is_cut_off(&self, group: GroupId, groups: &Groups) -> bool {
+        let Some(health) = self.membership.health().filter(|health| health.has_link_down()) else { return false };
+        let mut others = groups.replica(group).map_or_else(|| self.placement(group), |replica| replica.voters());
+        others.retain(|node| Some(*node) != self.me().ok());
+        !others.is_empty() && others.iter().all(|node| health.is_down(*node))
     }
 
     fn there(&self, node: NodeId) -> Option<Target> {
@@ -436,9 +464,25 @@ impl Router {
     /// far as this node knows. The process there may be stopped while its connections stay open.
     pub async fn replaced(&self, group: GroupId, node: NodeId) {
         time::sleep(SILENCE).await;
-        while self.leader(group).is_none_or(|leader| leader == node) {
+        while !self.is_replaced(group, node) {
             time::sleep(LOOK_FOR_ANOTHER).await;
         }
+    }
+
+    /// Returns once `node`, which serves a subscription for the group, can't be relied on to end it.
+    pub async fn lost(&self, group: GroupId, node: NodeId) {
+        let is_faulty = || self.membership.health().is_some_and(|health| health.state(node).is_faulty());
+        while !(is_faulty() && self.is_replaced(group, node)) {
+            time::sleep(LOOK_FOR_LOSS).await;
+        }
+    }
+
+    /// A node hears of a new leader only through its own replica, and only if that reaches the others. If it can't, a dead
+    /// link is all that it will learn.
+    fn is_replaced(&self, group: GroupId, node: NodeId) -> bool {
+        let would_hear =
+            || self.groups().is_ok_and(|all| all.replica(group).is_some() && !self.is_cut_off(group, &all));
+        self.leader(group).is_some_and(|leader| leader != node) || self.is_down(node) && !would_hear()
     }
 
     /// Pauses briefly before a request is routed again because its target did not lead. `leader`: the leader that the

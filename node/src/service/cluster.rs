@@ -150,6 +150,7 @@ impl Service {
                 client_port_open: self.open_ports.iter().any(|it| it.name != PEER_PORT),
                 data_dir_bytes: self.space.data_dir_bytes(),
                 missing_cluster_key,
+                links: directory.health().states(),
             }),
         })
     }

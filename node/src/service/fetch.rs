@@ -82,7 +82,9 @@ impl Service {
             self.confirm(&reader).await?;
             Ok(watch_here(reader.group, watch.shards.iter().map(|index| routes.stream.shard_id(*index)).collect()))
         };
-        let there = |leader: Leader| async move { leader.remote.watch(watch).await };
+        let there = |leader: Leader| async move {
+            Ok(self.unless_lost(watch.group, leader.node, leader.remote.watch(watch).await?))
+        };
         let tips = self.at_leader(watch.group, Effect::Reads, call, here, there).await?;
         let tips = self.while_authorized(call, Target::Stream(watch.stream.clone()), tips)?;
         Ok(self.until_shutdown(tips, permits))

@@ -165,6 +165,7 @@ impl Service {
         let here = || self.events_here(call, subject, it);
         let there = |leader: Leader| async move {
             let events = leader.remote.subscribe(it, subject.shard).await?;
+            let events = self.unless_lost(subject.group, leader.node, events);
             let (service, unread) = (self.clone(), call.unread.clone());
             let events = events.map(move |event| {
                 let event = event?;

@@ -11,6 +11,7 @@ use braid_probe::{Mark, reachable};
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::ids::{GroupId, NodeId};
 use futures_util::future::{Either, select};
+use futures_util::stream::{self, BoxStream, StreamExt};
 
 use super::Service;
 use crate::access::{Principal, Who};
@@ -103,6 +104,28 @@ impl Service {
         }
     }
 
+    /// Passes on the events that `node` sends for `group`. If their link fails, ends them as that node would once it stops
+    /// leading. Otherwise, the subscriber would wait for HTTP/2's keepalive.
+    pub(super) fn unless_lost<T: Send + 'static>(
+        &self,
+        group: GroupId,
+        node: NodeId,
+        events: BoxStream<'static, Result<T, Error>>,
+    ) -> BoxStream<'static, Result<T, Error>> {
+        let router = self.router.clone();
+        let lost = Box::pin(async move { router.lost(group, node).await });
+        Box::pin(stream::unfold(Some((events, lost)), move |state| async move {
+            let (mut events, mut lost) = state?;
+            match select(events.next(), &mut lost).await {
+                Either::Left((event, _)) => Some((event?, Some((events, lost)))),
+                Either::Right(_) => {
+                    reachable!(Mark::SubscriptionLinkLost);
+                    Some((Err(Error::not_leader(group, None)), None))
+                }
+            }
+        }))
+    }
+
     /// Sends `command` to the catalog's leader. On return, this node has applied it too, unless it lags by more than
     /// [`HEARD`].
     pub(super) async fn at_catalog(&self, call: &Call, command: CatalogCommand) -> Result<(), Error> {
@@ -145,5 +168,5 @@ impl Service {
 
 /// The error for a change whose outcome only a silent node knows.
 pub(super) fn silent(group: GroupId, node: NodeId) -> Error {
-    Error::lost(format!("node {node} led Raft group {group} and fell silent; another node leads it now"))
+    Error::lost(format!("node {node} led Raft group {group} and fell silent before it answered"))
 }

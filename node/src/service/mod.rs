@@ -60,7 +60,7 @@ use braid_env::time::Instant;
 use braid_env::watch;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Stream;
-use braid_stream::ids::StreamId;
+use braid_stream::ids::{GroupId, StreamId};
 use tokio::sync::Semaphore;
 
 use crate::access::{Home, Keys, Secrets};
@@ -73,7 +73,7 @@ use crate::index::RecordIndex;
 use crate::maintenance::space::{Ballast, DiskSpace};
 use crate::memory::{Memory, Unread};
 use crate::metrics::NodeMetrics;
-use crate::peer::Dialer;
+use crate::peer::{Dialer, LinkState};
 use crate::remote::Nodes;
 use crate::replication::{CatalogHandle, Groups};
 use crate::routing::Router;
@@ -236,6 +236,16 @@ impl Service {
     pub async fn reaches_quorum(&self) -> bool {
         let Ok(catalog) = self.router.catalog() else { return false };
         catalog.is_current().await
+    }
+
+    /// Whether probes show that this node can serve nothing that others could: no voter of the catalog answers it, or no
+    /// record gets through to any peer while the peers reach each other.
+    pub fn is_cut_off(&self) -> bool {
+        let Some((directory, groups)) = self.membership.joined() else { return false };
+        let (states, connectivity) = (directory.health().states(), directory.health().connectivity(Instant::now()));
+        let carries_records = states.values().any(|state| *state < LinkState::SmallOnly);
+        let has_better_peer = states.keys().any(|peer| connectivity.prefers(*peer));
+        self.router.is_cut_off(GroupId::CATALOG, &groups) || !carries_records && has_better_peer
     }
 
     /// Whether the node has begun to stop.

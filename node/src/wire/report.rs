@@ -16,6 +16,7 @@ use crate::call::{
     FailedReplica, GroupReport, LoadReport, Measured, NodeDetails, NodeReport, ReplicaReport, ShardLoads, SplitAdvice,
 };
 use crate::clock::ClockStatus;
+use crate::peer::LinkState;
 use crate::replication::Remedy;
 
 fn millis(it: Duration) -> u64 {
@@ -66,8 +67,19 @@ fn to_details(it: NodeDetails) -> v1::NodeStatusResponse {
         client_port_open: it.client_port_open,
         data_dir_bytes: it.data_dir_bytes,
         missing_cluster_key: it.missing_cluster_key,
+        faulty_links: it.links.into_iter().filter_map(to_faulty_link).collect(),
         ..v1::NodeStatusResponse::default()
     }
+}
+
+fn to_faulty_link((peer, state): (NodeId, LinkState)) -> Option<v1::FaultyLink> {
+    let fault = match state {
+        LinkState::Healthy | LinkState::Recovering => return None,
+        LinkState::Lossy => v1::LinkFault::Lossy,
+        LinkState::SmallOnly => v1::LinkFault::SmallOnly,
+        LinkState::Down => v1::LinkFault::Down,
+    };
+    Some(v1::FaultyLink { node_id: peer.0, fault: fault.into() })
 }
 
 fn to_failed(it: FailedReplica) -> v1::FailedReplica {

@@ -10,6 +10,7 @@
 pub mod acked;
 pub mod agreement;
 pub mod answers;
+pub mod availability;
 mod backups;
 mod begin;
 pub mod behind;
@@ -228,6 +229,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (settings::NAME, settings::PROMISE),
     (levels::NAME, levels::PROMISE),
     (rest::NAME, rest::PROMISE),
+    (availability::NAME, availability::PROMISE),
 ];
 
 /// Runs [`ALL`]. Keeps a limited number of violations of each checker; the last one says how many more there are.

@@ -17,6 +17,8 @@ pub(super) enum Change {
     Duplicate(u64),
     Delay(u64),
     Trickle(u64),
+    /// Packets of more bytes vanish.
+    Mtu(usize),
 }
 
 impl Director {
@@ -96,6 +98,7 @@ impl Director {
             for (_, change) in self.state().links.get(&(*from, *to)).into_iter().flatten() {
                 match *change {
                     Change::Cut => link.cut = true,
+                    Change::Mtu(bytes) => link.bytes_max = link.bytes_max.min(bytes),
                     Change::Loss(per_mille) => link.loss_per_mille = link.loss_per_mille.max(per_mille),
                     Change::Reorder(per_mille) => link.reorder_per_mille = link.reorder_per_mille.max(per_mille),
                     Change::Duplicate(per_mille) => link.duplicate_per_mille = link.duplicate_per_mille.max(per_mille),

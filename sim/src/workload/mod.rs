@@ -27,6 +27,7 @@ mod outage;
 mod poller;
 mod producer;
 mod records;
+mod round_trips;
 mod spec;
 mod subscriber;
 mod transformer;
@@ -47,6 +48,7 @@ pub use final_read::final_read;
 pub use liveness::{Answering, liveness};
 pub use moments::open_at;
 pub use outage::may_stop;
+pub use round_trips::round_trips;
 pub use spec::*;
 pub use upgrade::{Restart, upgrade};
 
@@ -61,6 +63,7 @@ pub(crate) const LIVENESS: ClientId = ClientId(OWN + 1);
 pub(crate) const FINAL_READER: ClientId = ClientId(OWN + 2);
 /// Whoever transforms a record, its result is from this one.
 const MAKER: ClientId = ClientId(OWN + 3);
+const ROUND_TRIPS: ClientId = ClientId(OWN + 4);
 
 /// The delay before an operation that must succeed in the end is tried again.
 const RETRY: Duration = Duration::from_millis(200);

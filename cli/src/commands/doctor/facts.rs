@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use braid_client::{ClusterNode, GroupId, NodeId, NodeStanding, NodeStatus, ReplicaRemedy};
+use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy};
 
 use crate::commands::cluster::{GroupView, View, wall_ahead_ms};
 
@@ -72,6 +72,8 @@ pub struct Report {
     pub client_port_open: bool,
     /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
     pub missing_cluster_key: Option<String>,
+    /// Its links that have a fault, by peer.
+    pub faulty_links: BTreeMap<NodeId, LinkFault>,
     /// What an older version warns of. Newer versions report it above.
     pub warnings: Vec<String>,
 }
@@ -185,6 +187,7 @@ impl Report {
             peer_port_open: details.is_some_and(|it| it.peer_port_open),
             client_port_open: details.is_some_and(|it| it.client_port_open),
             missing_cluster_key: details.and_then(|details| details.missing_cluster_key.clone()),
+            faulty_links: details.map(|details| details.faulty_links.clone()).unwrap_or_default(),
             warnings: if details.is_some() { Vec::new() } else { own.warnings.clone() },
         }
     }

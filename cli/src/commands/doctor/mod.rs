@@ -4,6 +4,7 @@
 
 mod facts;
 mod health;
+mod links;
 mod replicas;
 mod resources;
 mod rules;

@@ -10,8 +10,8 @@ use braid_client::{GroupId, NodeId};
 use braid_node::config;
 
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
-use super::replicas;
 use super::words::{capital, groups_text, nodes_text};
+use super::{links, replicas};
 use crate::units::size::bytes_text;
 use crate::units::time::duration_text;
 
@@ -69,12 +69,13 @@ const NOT_STOPPED: &str = "This alone stops neither reads nor writes.";
 
 /// Everything that is wrong, the most urgent first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let rules: [fn(&Facts) -> Vec<Finding>; 13] = [
+    let rules: [fn(&Facts) -> Vec<Finding>; 14] = [
         unmade,
         replicas::diagnose,
         zones,
         disks,
         clocks,
+        links::diagnose,
         connections,
         certificates,
         cluster_keys,
@@ -304,6 +305,7 @@ fn connections(facts: &Facts) -> Vec<Finding> {
                 format!("{NOT_STOPPED} But nobody has looked at its disk, its clock and its replicas."),
                 "From this machine".to_string(),
             ),
+            (Some(_), false) if links::is_reported(facts, *id, facts.told_by) => continue,
             (Some(_), false) => (
                 format!("Node {id} answers here, but does not answer node {}, at {address}.", facts.told_by),
                 format!("Requests that node {} forwards to node {id} fail.", facts.told_by),

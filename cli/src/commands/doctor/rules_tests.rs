@@ -57,6 +57,7 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             peer_port_open: false,
             client_port_open: false,
             missing_cluster_key: None,
+            faulty_links: BTreeMap::new(),
             warnings: Vec::new(),
         }),
     }

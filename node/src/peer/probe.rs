@@ -1,0 +1,161 @@
+//! Probes every peer, several times a second, with a message of more than one packet.
+//!
+//! Raft's heartbeats are too small to judge a link by: they pass where a wrong MTU drops every record, and a leader that
+//! commits nothing keeps its followers. They also say nothing about the link between two followers.
+//!
+//! Invariant: one probe per peer is in flight, on a connection of its own. So a probe never waits behind entries, and a
+//! stuck probe delays no heartbeat.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_proto::peer::{self, Kind, ProbeReply};
+use braid_stream::ids::NodeId;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::{join, pending};
+use futures_util::stream::FuturesUnordered;
+use prost::Message;
+
+use super::health::{Health, LinkState, LinkStates, Probed};
+use super::link::{Lane, LinkError, Links};
+
+/// More than a jumbo frame.
+pub(super) const PROBE_BYTES_MAX: usize = 10 << 10;
+
+/// More than an Ethernet frame.
+const PROBE_BYTES: usize = 2 << 10;
+
+/// On a healthy link, one probe in so many has the largest size.
+const LARGEST_EVERY: usize = 4;
+
+static PADDING: [u8; PROBE_BYTES_MAX] = [0; PROBE_BYTES_MAX];
+
+/// The pause between two probes, unless heartbeats are rarer.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+
+/// After so many intervals without an answer, a small message follows the probe. Both then have as long again.
+const PATIENT_INTERVALS: u32 = 3;
+
+/// See [`running_time`].
+const STEP: Duration = Duration::from_millis(50);
+
+/// Probes the cluster's nodes as they come and go.
+pub async fn probe_peers(links: &Links, heartbeat: Duration) -> Infallible {
+    let (directory, interval) = (links.directory(), heartbeat.max(INTERVAL_MIN));
+    let (mut probed, mut probing) = (BTreeSet::from([directory.me().node]), FuturesUnordered::new());
+    loop {
+        let new = directory.all().into_iter().filter(|(node, _)| probed.insert(*node));
+        probing.extend(new.map(|(node, _)| probe_peer(links, node, interval)));
+        let carry_on = async {
+            while probing.next().await.is_some() {}
+            pending::<()>().await
+        };
+        let _ = time::timeout(4 * interval, carry_on).await;
+    }
+}
+
+/// The answer to a peer's probe: how this node's own links are.
+pub fn answer_probe(health: &Health) -> Bytes {
+    let unhealthy = health.states().into_iter().filter(|(_, state)| *state != LinkState::Healthy);
+    let links = unhealthy.map(|(node, state)| peer::Link { node: node.0, state: encode(state).into() }).collect();
+    ProbeReply { links }.encode_to_vec().into()
+}
+
+/// Ends when the peer has left the cluster.
+async fn probe_peer(links: &Links, peer: NodeId, interval: Duration) {
+    let (directory, health) = (links.directory(), links.directory().health());
+    for round in (1..).take_while(|_| !directory.has_departed(peer)) {
+        // On a suspect link, a smaller probe that passes would hide the fault.
+        let largest = round % LARGEST_EVERY == 0 || health.state(peer) != LinkState::Healthy;
+        let (bytes, next) = (if largest { PROBE_BYTES_MAX } else { PROBE_BYTES }, Instant::now() + interval);
+        if let Some(probed) = probe(links, peer, bytes, interval * PATIENT_INTERVALS).await {
+            let (before, now) = health.record(peer, probed, Instant::now());
+            if now != before && now.is_faulty() {
+                tracing::warn!("the link to node {peer} is {}", now.name());
+            } else if now != before {
+                tracing::info!("the link to node {peer} is {}", now.name());
+            }
+        }
+        time::sleep_until(next).await;
+    }
+    health.forget(peer);
+}
+
+/// `None`: only the probes' own connection has failed, which says nothing about the link.
+async fn probe(links: &Links, peer: NodeId, bytes: usize, wait: Duration) -> Option<Probed> {
+    let sent = Instant::now();
+    let mut large = pin!(ask(links, peer, Lane::Probe, bytes));
+    let early = running_time(large.as_mut(), wait).await;
+    if let Some((true, round_trip)) = early {
+        return Some(Probed::Answered(round_trip));
+    }
+    let mut small = pin!(ask(links, peer, Lane::Control, 0));
+    let rest = async {
+        match early {
+            Some(failed) => Some(failed),
+            None => running_time(large, wait).await,
+        }
+    };
+    match join(rest, running_time(small.as_mut(), wait)).await {
+        (Some((true, took)), _) => Some(Probed::Answered(wait + took)),
+        (Some((false, _)), Some((true, _))) => None,
+        (None, Some((true, _))) => Some(Probed::SmallOnly),
+        (_, Some((false, _)) | None) => Some(Probed::Unanswered(sent)),
+    }
+}
+
+/// Returns whether the peer answered.
+async fn ask(links: &Links, peer: NodeId, lane: Lane, bytes: usize) -> bool {
+    let padding = Bytes::from_static(&PADDING[..bytes]);
+    let answer = async { links.send(peer, lane, 0, Kind::Probe, padding, Vec::new()).await?.await };
+    match answer.await {
+        Ok(body) => {
+            if let Ok(reply) = ProbeReply::decode(body) {
+                links.directory().health().learn(peer, decode(&reply), Instant::now());
+            }
+            true
+        }
+        // An older version does not know probes, but it has received this one whole.
+        Err(LinkError::Refused(_)) => true,
+        Err(_) => false,
+    }
+}
+
+/// Waits for `future`, and returns how long that took. Time counts only while this process runs: otherwise, a node that
+/// is short of CPU time would blame the network.
+async fn running_time<T>(mut future: Pin<&mut impl Future<Output = T>>, most: Duration) -> Option<(T, Duration)> {
+    let mut waited = Duration::ZERO;
+    while waited < most {
+        let began = Instant::now();
+        if let Ok(output) = time::timeout(STEP, future.as_mut()).await {
+            return Some((output, waited + began.elapsed().min(STEP)));
+        }
+        waited += STEP;
+    }
+    None
+}
+
+fn encode(state: LinkState) -> peer::LinkState {
+    match state {
+        LinkState::Healthy => peer::LinkState::Unspecified,
+        LinkState::Recovering => peer::LinkState::Recovering,
+        LinkState::Lossy => peer::LinkState::Lossy,
+        LinkState::SmallOnly => peer::LinkState::SmallOnly,
+        LinkState::Down => peer::LinkState::Down,
+    }
+}
+
+fn decode(reply: &ProbeReply) -> LinkStates {
+    let state = |link: &peer::Link| match link.state() {
+        peer::LinkState::Unspecified => LinkState::Healthy,
+        peer::LinkState::Recovering => LinkState::Recovering,
+        peer::LinkState::Lossy => LinkState::Lossy,
+        peer::LinkState::SmallOnly => LinkState::SmallOnly,
+        peer::LinkState::Down => LinkState::Down,
+    };
+    reply.links.iter().map(|link| (NodeId(link.node), state(link))).collect()
+}
