@@ -80,6 +80,14 @@ impl File {
         }
     }
 
+    /// For a handle from [`File::with_direct_writes`]: whether the file system allowed them. A simulated disk does.
+    pub fn writes_directly(&self) -> bool {
+        match &self.0 {
+            Backend::Real(file) => file.writes_directly(),
+            Backend::Sim(_) => true,
+        }
+    }
+
     /// Writes `bufs`, one after the other, starting at byte `offset`. The file grows as needed.
     ///
     /// # Errors

@@ -30,7 +30,7 @@
 //!
 //! * No trait per seam: disk and network have two implementations each, and an enum selects one.
 //! * No `spawn_blocking` and no thread API: blocking work exists only in `disk`, on its own few threads.
-//! * No memory mapping and no direct I/O: the page cache is the read cache, and mapped I/O errors arrive as signals.
+//! * No memory mapping: its I/O errors arrive as signals.
 //! * No retry of a failed write or fsync. After a failed fsync, nobody knows what is on the disk; the caller has to
 //!   stop.
 //! * No metrics or logging; other crates can export [`disk::counters`].

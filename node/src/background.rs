@@ -15,7 +15,7 @@ use braid_stream::ids::{GroupId, NodeId, StreamId};
 use futures_util::future::{Either, join, join3, join4, select};
 
 use crate::clock::{self, NodeClock};
-use crate::config::NodeConfig;
+use crate::config::{DirectIo, NodeConfig};
 use crate::control::{CatalogLeader, Controller, Helpless, Membership, NewCluster, Past};
 use crate::index::RecordIndex;
 use crate::jobs::{self, Job, Scope, When};
@@ -209,7 +209,7 @@ impl Background {
                 // The catalog's replica gets a share, too.
                 cache_bytes: (c.cache_bytes / (u64::from(c.data_groups) + 1)) as usize,
                 queue_bytes: c.max_queue_bytes as usize,
-                direct_io: c.direct_io,
+                direct_io: c.direct_io != DirectIo::Off,
                 mark_delay: MARK_DELAY,
                 ..LogOptions::default()
             },

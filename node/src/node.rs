@@ -18,7 +18,7 @@ use crate::access::{ClusterKeyError, ClusterKeys, CredentialsError, Keys, Provid
 use crate::aws::{AwsApi, Home, Identity, Sts};
 use crate::background::{Background, GaveUp, Readiness};
 use crate::clock::NodeClock;
-use crate::config::{IndexKind, NodeConfig};
+use crate::config::{DirectIo, IndexKind, NodeConfig};
 use crate::control::{Contact, JoinError, LocalNode, Membership, Past};
 use crate::grpc::{Callers, EdgeLayer};
 use crate::index::RecordIndex;
@@ -153,6 +153,7 @@ impl Node {
         machine: Option<SimulatedMachine>,
     ) -> Result<Node, StartError> {
         let lock = lock_data_dir(&config.data_dir).await?;
+        check_direct_io(&config).await?;
         let (index, certificate, simulated_keys) = match machine {
             Some(it) => (it.index, it.certificate, it.cluster_keys),
             None => (open_index(&config).await?, None, None),
@@ -344,6 +345,23 @@ async fn lock_data_dir(dir: &Path) -> Result<disk::DirLock, StartError> {
         std::io::ErrorKind::WouldBlock => in_dir(dir, "in use by another process".into()),
         _ => in_dir(dir, e.to_string()),
     })
+}
+
+/// Tries direct I/O on the lock file, which exists even if the disk is full.
+async fn check_direct_io(config: &NodeConfig) -> Result<(), StartError> {
+    if config.direct_io == DirectIo::Off || net::simulated().is_some() {
+        return Ok(());
+    }
+    let path = config.data_dir.join("LOCK");
+    let direct = async { disk::File::open(&path, disk::Open::Read).await?.with_direct_writes(&path).await };
+    if direct.await.map_err(|e| in_dir(&config.data_dir, e.to_string()))?.writes_directly() {
+        return Ok(());
+    }
+    if config.direct_io == DirectIo::On {
+        return Err(in_dir(&config.data_dir, "its file system has no direct I/O; set direct_io = \"auto\"".into()));
+    }
+    tracing::warn!("the file system of data_dir has no direct I/O, so log writes use the page cache");
+    Ok(())
 }
 
 fn in_dir(dir: &Path, why: String) -> StartError {

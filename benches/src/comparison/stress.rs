@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use braid_client::{ProducerOptions, PutRecord};
+use braid_client::{NodeId, ProducerOptions, PutRecord};
+use braid_jepsen::cluster::{BOUND, NODES};
 use braid_jepsen::overload;
 
 use super::braid::Braid;
@@ -30,6 +31,9 @@ pub async fn failover(braid: &mut Braid, column: &mut Column<'_>) {
     let put = async || producer.put(PutRecord::new("key", "data")).await.expect("two nodes take a record");
     let group = braid.client.list_shards("failover").await.expect("a list")[0].group;
     for _ in 0..KILLS {
+        for node in 1..=NODES {
+            until_safe_to_stop(braid, NodeId(node as u64)).await;
+        }
         let groups = braid.client.cluster_status().await.expect("a status").groups;
         let leader = groups.iter().find(|status| status.id == group).and_then(|status| status.leader);
         let node = leader.expect("a serving cluster has leaders").0 as usize - 1;
@@ -40,6 +44,15 @@ pub async fn failover(braid: &mut Braid, column: &mut Column<'_>) {
         column.add("leader killed, until the next acknowledgement: ms", killed.elapsed().as_secs_f64() * 1_000.0);
         braid.cluster.start_node(node);
         braid.cluster.serving(&[0, 1, 2]).await;
+    }
+}
+
+/// Otherwise, the kill may cost the quorum, and the time would be that of the last victim's recovery.
+async fn until_safe_to_stop(braid: &Braid, node: NodeId) {
+    let began = Instant::now();
+    while !braid.client.safe_to_stop(&[node], None).await.is_ok_and(|check| check.safe) {
+        assert!(began.elapsed() < BOUND, "node {node} never became safe to stop");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 

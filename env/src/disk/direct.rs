@@ -9,10 +9,14 @@
 //! ```
 //! Invariant: the file ends up with the same bytes as after a buffered write, provided that the rest of the last block
 //! was zero. The *tail*, the earlier bytes of the first block, is written again, as the page cache would do too.
+//!
+//! The first write to a preallocated block also changes the file's extents, so its fsync has to commit the file system's
+//! journal. Small writes therefore write zeroes ahead, once for many of them.
 
 use std::cell::RefCell;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -24,6 +28,12 @@ const BLOCK: usize = 4096;
 /// The most bytes in one system call.
 const STAGE_BYTES: usize = 2 << 20;
 
+/// A larger write is not worth writing its blocks twice.
+const SMALL_BYTES: u64 = 64 << 10;
+
+/// How far a small write zeroes ahead.
+static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
+
 thread_local! {
     /// Room for [`STAGE_BYTES`] at an aligned address. Reused, so that its pages are mapped only once.
     static STAGE: RefCell<Vec<u8>> = RefCell::new(vec![0; STAGE_BYTES + BLOCK]);
@@ -34,13 +44,17 @@ pub(super) struct DirectWriter {
     direct: Option<fs::File>,
     /// Where the last write ended, and its last block up to there. Reading that block would wait for the disk.
     tail: Option<(u64, Vec<u8>)>,
+    /// The file's length when it was last looked up, in whole blocks. The zeroes must not make the file longer.
+    room: u64,
+    /// This writer has written the blocks up to here.
+    zeroed: u64,
 }
 
 impl DirectWriter {
     /// `None` if the file system has no direct I/O.
     pub(super) fn open(path: &Path) -> io::Result<Option<DirectWriter>> {
         match open_direct(path) {
-            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None })),
+            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None, room: 0, zeroed: 0 })),
             Err(error) if is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
         }
@@ -52,9 +66,11 @@ impl DirectWriter {
         let known = self.tail.take().filter(|(end, _)| *end == offset);
         let Some(direct) = &self.direct else { return Ok(false) };
         let end = offset + super::bytes_in(bufs);
-        // The zeroes must not make the file longer.
-        if end.next_multiple_of(BLOCK as u64) > buffered.metadata()?.len() {
-            return Ok(false);
+        if end > self.room {
+            self.room = buffered.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
+            if end > self.room {
+                return Ok(false);
+            }
         }
         let start = offset - offset % BLOCK as u64;
         let tail = match known {
@@ -66,14 +82,27 @@ impl DirectWriter {
             }
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
-        match STAGE.with_borrow_mut(|stage| write_blocks(direct, start, pieces, aligned(stage))) {
-            Ok(tail) => self.tail = Some((end, tail)),
+        let ahead = zeroes_ahead(offset..end, self.zeroed, self.room);
+        let written = STAGE.with_borrow_mut(|stage| {
+            let tail = write_blocks(direct, start, pieces, aligned(stage))?;
+            let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
+            write_blocks(direct, ahead.start, std::iter::once(zeroes), aligned(stage)).map(|_| tail)
+        });
+        match written {
+            Ok(tail) => (self.tail, self.zeroed) = (Some((end, tail)), self.zeroed.max(ahead.end)),
             // Its sectors are larger than a block.
             Err(error) if is_refusal(&error) => self.direct = None,
             Err(error) => return Err(error),
         }
         Ok(self.direct.is_some())
     }
+}
+
+/// The blocks to zero after writing these bytes; mostly none.
+fn zeroes_ahead(write: Range<u64>, zeroed: u64, room: u64) -> Range<u64> {
+    let start = write.end.next_multiple_of(BLOCK as u64);
+    let is_due = write.end - write.start < SMALL_BYTES && start > zeroed;
+    start..if is_due { room.min(start + ZEROES.len() as u64) } else { start }
 }
 
 /// Writes `pieces` at the aligned `offset`, padded with zeroes. Returns the last block without its padding.
@@ -119,4 +148,19 @@ fn open_direct(path: &Path) -> io::Result<fs::File> {
 #[cfg(not(target_os = "linux"))]
 fn open_direct(_: &Path) -> io::Result<fs::File> {
     Err(io::ErrorKind::Unsupported.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn only_a_small_write_into_new_blocks_zeroes_ahead_and_never_beyond_the_file() {
+        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB), 4_096..4_096 + MIB);
+        assert_eq!(zeroes_ahead(0..100, 0, 8_192), 4_096..8_192);
+        assert!(zeroes_ahead(100..MIB / 32, MIB, 64 * MIB).is_empty());
+        assert!(zeroes_ahead(0..SMALL_BYTES, 0, 64 * MIB).is_empty());
+    }
 }

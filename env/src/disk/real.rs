@@ -49,6 +49,10 @@ impl RealFile {
         Ok(RealFile { direct: direct.map(|direct| Arc::new(Mutex::new(direct))), ..self.clone() })
     }
 
+    pub(super) fn writes_directly(&self) -> bool {
+        self.direct.is_some()
+    }
+
     pub(super) async fn write_at(&self, offset: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let this = self.clone();
         self.lane.write(move || this.write_now(offset, &bufs)).await

@@ -60,6 +60,18 @@ pub enum IndexKind {
     Memory,
 }
 
+/// Whether log writes bypass the page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DirectIo {
+    /// If the file system allows it.
+    Auto,
+    /// Yes, or the node does not start.
+    On,
+    /// No.
+    Off,
+}
+
 /// The PEM files for TLS on the client port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TlsFiles {
@@ -137,7 +149,7 @@ pub struct NodeConfig {
     /// Size of a log segment.
     pub segment_bytes: u64,
     /// Whether log writes bypass the page cache.
-    pub direct_io: bool,
+    pub direct_io: DirectIo,
     /// The longest pause between the log entries of a busy group.
     pub batch_delay_ms: u64,
     /// Memory for everything that is counted in [`SHARES`].

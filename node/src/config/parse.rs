@@ -49,6 +49,10 @@ pub fn switch(text: &str) -> Parsed {
     }
 }
 
+pub fn direct_io(text: &str) -> Parsed {
+    text_if(["auto", "on", "off"].contains(&text), text)
+}
+
 pub fn index(text: &str) -> Parsed {
     text_if(["rocksdb", "memory"].contains(&text), text)
 }

@@ -105,9 +105,9 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| on_or_off(c.read_lease), "Whether reads depend on clocks is different on each node"),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment"),
-    setting("direct_io", SWITCH, Text("on"),
-        "Whether log writes bypass the page cache where the file system allows it; off takes more CPU time, but consumers \
-         that lag read from memory"),
+    setting("direct_io", DIRECT_IO, Text("auto"),
+        "Whether log writes bypass the page cache; off takes more CPU time, but consumers that lag read from memory")
+        .note("On a file system without direct I/O, `auto` logs that it is off, and with `on` the node does not start."),
     setting("batch_delay_ms", milliseconds(0, 100), Text("5"),
         "Longest pause between the log entries of a busy Raft group; more saves CPU time and adds latency"),
     setting("memory_bytes", Kind::Size { min: MEMORY_MIN, max: 65_536 * GIB },
@@ -245,6 +245,7 @@ const FOUNDERS: Kind = Kind::Text {
     parse: parse::founders,
 };
 const INDEX: Kind = Kind::Text { placeholder: "KIND", allowed: "rocksdb or memory", parse: parse::index };
+const DIRECT_IO: Kind = Kind::Text { placeholder: "MODE", allowed: "auto, on or off", parse: parse::direct_io };
 const SWITCH: Kind = Kind::Text { placeholder: "SWITCH", allowed: "on or off", parse: parse::switch };
 const LOG_LEVEL: Kind = Kind::Text {
     placeholder: "LEVEL",

@@ -119,6 +119,9 @@ impl Service {
         let failed = |(group, it): (GroupId, Failure)| FailedReplica { group, why: it.why, remedy: it.remedy };
         let failed: Vec<FailedReplica> = groups.failures().into_iter().map(failed).collect();
         warnings.extend(failed.iter().map(|it| warned("does not run", it.group, &it.why)));
+        // A node that restarts opens the catalog first, and takes seconds for the rest.
+        let is_tried = |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|it| it.group == *group);
+        let is_open = catalog.state(|c| c.groups_on(me.node)).iter().all(is_tried);
         let now_ms = self.clock.now_ms();
         let mut missing = catalog.state(|c| c.missing_cluster_key(|name| self.sealing.has_cluster_key(name), now_ms));
         missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
@@ -133,7 +136,7 @@ impl Service {
             uptime: self.started.elapsed(),
             wall_ms: time::wall_ms(),
             warnings,
-            ready: reports.iter().all(|it| it.leader.is_some() && it.stopped.is_none()),
+            ready: is_open && reports.iter().all(|it| it.leader.is_some() && it.stopped.is_none()),
             stopping: false,
             groups: reports,
             space: self.space.now(),
