@@ -3,7 +3,10 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use braid_proto::v1;
+
 use crate::doors::browse_at;
+use crate::support::sentinel::{client, create, detail, put, until};
 use crate::support::{BOUND, TestCluster};
 
 async fn wait_for_status(ports: [SocketAddr; 2], request: &str, status: u16) {
@@ -21,14 +24,28 @@ async fn wait_for_status(ports: [SocketAddr; 2], request: &str, status: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_without_a_quorum_is_live_but_not_ready() {
+async fn a_node_without_a_quorum_is_live_but_not_ready_and_says_why() {
     let mut cluster = TestCluster::start_with(|config| config.kinesis_listen = "127.0.0.1:0".parse().ok()).await;
     let ports = [cluster.node(0).client_address(), cluster.node(0).kinesis_address()];
     wait_for_status(ports, "GET /readyz", 200).await;
+    create(&mut client(&cluster, 0), "clicks", 1).await;
     cluster.stop(1).await;
     cluster.stop(2).await;
     wait_for_status(ports, "GET /readyz", 503).await;
     wait_for_status(ports, "GET /livez", 200).await;
+    let mut alone = client(&cluster, 0);
+    let own = until("both links are down", || {
+        let mut alone = alone.clone();
+        async move {
+            let own = alone.node_status(v1::NodeStatusRequest {}).await.unwrap().into_inner();
+            (own.faulty_links.len() == 2).then_some(own)
+        }
+    });
+    let faulty: Vec<_> = own.await.faulty_links.iter().map(|link| (link.node_id, link.fault())).collect();
+    assert_eq!(faulty, [(2, v1::LinkFault::Down), (3, v1::LinkFault::Down)]);
+    let refused = alone.put_record(put("clicks", "key", "data")).await.unwrap_err();
+    assert!(refused.message().contains("reaches no quorum"), "{refused:?}");
+    assert_eq!(detail(&refused).unwrap().outcome(), v1::Outcome::Refused);
     cluster.restart(1).await;
     wait_for_status(ports, "HEAD /readyz", 200).await;
     cluster.stop_all().await;

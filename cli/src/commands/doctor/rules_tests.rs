@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use Urgency::{Note, Now, Soon};
-use braid_client::ReplicaRemedy;
+use braid_client::{LinkFault, ReplicaRemedy};
 
 use super::super::facts::{Group, Member};
 use super::*;
@@ -341,6 +341,39 @@ const MOVES: &[Row] = &[
     ),
 ];
 
+const LINKS: &[Row] = &[
+    (
+        "the link to the node that describes the cluster is down",
+        |facts| {
+            facts.report(1).faulty_links.insert(NodeId(3), LinkFault::Down);
+            facts.report(3).faulty_links.insert(NodeId(1), LinkFault::Down);
+            facts.node(3).answers_peers = false;
+        },
+        &[(Soon, &["link between node 1 and node 3 is down", "machine of node 1", "nc -zv node-3 7071"])],
+    ),
+    (
+        "the ends of a link disagree",
+        |facts| {
+            facts.report(2).faulty_links.insert(NodeId(3), LinkFault::Lossy);
+            facts.report(3).faulty_links.insert(NodeId(2), LinkFault::SmallOnly);
+        },
+        &[(Soon, &["node 2 and node 3 drops large packets", "machine of node 3", "MTU", "tracepath node-2"])],
+    ),
+    (
+        "a link loses packets",
+        |facts| facts.report(2).faulty_links = [(NodeId(1), LinkFault::Lossy)].into(),
+        &[(Soon, &["node 1 and node 2 loses or delays packets", "ping -c 50 -i 0.2 node-1"])],
+    ),
+    (
+        "the links to a node that does not run are down",
+        |facts| {
+            facts.stop(3);
+            facts.report(1).faulty_links.insert(NodeId(3), LinkFault::Down);
+        },
+        &[(Soon, &["Node 3 in zone c does not answer"])],
+    ),
+];
+
 const MACHINES: &[Row] = &[
     (
         "a disk is full",
@@ -501,7 +534,7 @@ fn text(finding: &Finding) -> String {
 
 #[test]
 fn each_trouble_has_its_finding() {
-    for (name, change, expected) in [REPLICAS, MOVES, MACHINES, SETTINGS].into_iter().flatten() {
+    for (name, change, expected) in [REPLICAS, MOVES, LINKS, MACHINES, SETTINGS].into_iter().flatten() {
         let mut facts = well();
         change(&mut facts);
         let findings = diagnose(&facts);
