@@ -465,8 +465,9 @@ pub enum Note {
     TableTagSeen { client: ClientId, found: bool },
     /// A call that began at `began_ns` or later has read or written this.
     Resource { began_ns: Ns, value: ResourceValue },
-    /// The cluster said that it has this value of an exactly-once producer.
-    ToldStored { stream: Arc<str>, value: u64 },
+    /// The cluster said that it has this value of an exactly-once producer. Or that the record of the stream `made_from`
+    /// is processed, whose result it is.
+    ToldStored { stream: Arc<str>, value: u64, made_from: Option<Arc<str>> },
     /// An import accepted an edited copy of its input, or refused the unchanged input.
     InputMisjudged { stream: Arc<str>, why: String },
     /// An exactly-once producer was told that the number of this value was used for something else.

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 
 use braid_sim::plan::Profile;
+use braid_sim::run::Options;
 
 /// A run makes millions of small, short-lived allocations. docs/simulator.md compares this allocator with the system's.
 #[global_allocator]
@@ -56,41 +57,68 @@ struct RunArgs {
     /// What to leave out, by its name in the plan: f3 (a fault), t0 (a trigger), c2 (a client).
     #[arg(long, value_delimiter = ',')]
     without: Vec<String>,
+    #[command(flatten)]
+    subject: Subject,
+}
+
+/// What a seed runs.
+#[derive(Args, Clone)]
+struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
     /// What to run: swarm, reference, idle, or the name of one kind of fault to run alone.
     #[arg(long, default_value_t)]
     profile: Profile,
+    /// Run the corpus's plan for this bug, which is planted only with `--bug`.
+    #[arg(long, conflicts_with = "profile")]
+    scenario: Option<String>,
+}
+
+impl Subject {
+    fn options(&self) -> Result<Options, String> {
+        let scenario = self.scenario.as_deref().map(command::corpus::named).transpose()?;
+        Ok(Options { bug: self.bug.clone(), profile: self.profile, scenario, ..Options::default() })
+    }
+}
+
+/// Which planted bugs to hunt, and how.
+#[derive(Args)]
+struct MutantsArgs {
+    /// Only list the bugs.
+    #[arg(long)]
+    list: bool,
+    /// Plant only these bugs.
+    #[arg(long, value_delimiter = ',')]
+    bug: Vec<String>,
+    /// Core-minutes to spend on each bug that the corpus does not find.
+    #[arg(long, default_value_t = 10.0)]
+    minutes: f64,
+    /// What to run: swarm, or the name of one kind of fault to run alone.
+    #[arg(long, default_value_t)]
+    profile: Profile,
+    /// The first seed [default: another one for each bug].
+    #[arg(long)]
+    from: Option<u64>,
+    /// Hunt on until a plan exposes the bug with many seeds, and store that plan in the corpus.
+    #[arg(long)]
+    store: bool,
+    #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
+    jobs: usize,
 }
 
 #[derive(Subcommand)]
 enum Command {
     /// Plant each bug in turn, and print which checker catches it and how soon.
-    Mutants {
-        /// Only list the bugs.
-        #[arg(long)]
-        list: bool,
-        /// Plant only these bugs.
-        #[arg(long, value_delimiter = ',')]
-        bug: Vec<String>,
-        /// Core-minutes to spend on each bug.
-        #[arg(long, default_value_t = 10.0)]
-        minutes: f64,
-        #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
-        jobs: usize,
-    },
+    Mutants(MutantsArgs),
     /// Leave out faults and clients for as long as the run still fails in the same way.
     Shrink {
         #[arg(long)]
         seed: u64,
-        #[arg(long)]
-        bug: Option<String>,
-        /// The profile of the failed run.
-        #[arg(long, default_value_t)]
-        profile: Profile,
+        #[command(flatten)]
+        subject: Subject,
     },
-    /// Run every seed of the corpus: seeds that once found a bug.
+    /// Run every scenario of the corpus, and fail if one no longer finds its planted bug.
     Corpus {
         #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
         jobs: usize,
@@ -132,17 +160,27 @@ fn keep_memory() {
 
 fn main() -> ExitCode {
     keep_memory();
-    let cli = Cli::parse();
-    let fine = match cli.command {
-        None => command::run::run(cli.run),
-        Some(Command::Mutants { list: true, .. }) => command::mutants::list(),
-        Some(Command::Mutants { bug, minutes, jobs, .. }) => command::mutants::run(&bug, minutes, jobs),
-        Some(Command::Shrink { seed, bug, profile }) => command::shrink::run(seed, bug, profile),
-        Some(Command::Corpus { jobs }) => command::corpus::run(jobs),
+    match run(Cli::parse()) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(why) => {
+            eprintln!("{why}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Returns whether all was well.
+fn run(cli: Cli) -> Result<bool, String> {
+    Ok(match cli.command {
+        None => command::run::run(cli.run)?,
+        Some(Command::Mutants(MutantsArgs { list: true, .. })) => command::mutants::list(),
+        Some(Command::Mutants(args)) => command::mutants::run(&args)?,
+        Some(Command::Shrink { seed, subject }) => command::shrink::run(Options { seed, ..subject.options()? }),
+        Some(Command::Corpus { jobs }) => command::corpus::run(jobs)?,
         Some(Command::Determinism { seeds, from }) => command::determinism::run(command::run::number(&from), seeds),
         Some(Command::Week { seed }) => command::week::run(seed),
-        Some(Command::Canary) => command::mutants::canary(),
+        Some(Command::Canary) => command::mutants::canary()?,
         Some(Command::Fingerprints { seeds, from }) => command::determinism::print(from, seeds),
-    };
-    if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    })
 }

@@ -61,12 +61,24 @@ pub struct Options {
     pub drops: Drops,
     /// The name of a bug to plant.
     pub bug: Option<String>,
+    /// A stored plan to carry out instead of the seed's own, and the bug that it is named after.
+    pub scenario: Option<(Bug, Plan)>,
+}
+
+impl Options {
+    /// The whole plan, before anything is left out.
+    pub fn plan(&self) -> Plan {
+        match &self.scenario {
+            Some((_, plan)) => Plan { seed: self.seed, ..plan.clone() },
+            None => Plan::draw(self.seed, self.profile),
+        }
+    }
 }
 
 /// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    pub seed: u64,
+    pub options: Options,
     pub plan: Plan,
     pub violations: Vec<Violation>,
     /// The hash of every poll, packet and disk operation, and the number of polls.
@@ -92,9 +104,9 @@ pub struct Report {
 /// Carries out a run in its own thread.
 #[allow(clippy::disallowed_methods)] // outside all simulations
 pub fn run(options: Options) -> Report {
-    let (seed, profile) = (options.seed, options.profile);
+    let asked = options.clone();
     let thread = std::thread::Builder::new().name("simulation".into()).stack_size(STACK);
-    let executor = Executor::new(Rng::of(seed, "executor").u64());
+    let executor = Executor::new(Rng::of(options.seed, "executor").u64());
     let watched = executor.clone();
     let running = thread.spawn(move || run_here(options, executor)).expect("a thread can be started");
     let (mut waited, mut seen, mut still) = (Duration::ZERO, 0, Duration::ZERO);
@@ -103,7 +115,7 @@ pub fn run(options: Options) -> Report {
         let cpu = cpu_time(&running).unwrap_or(cpu_at_seen);
         if cpu - cpu_at_seen > PATIENCE || still > DEADLOCK {
             // The thread can't be stopped. It runs until the program ends.
-            return Report::without_end(seed, Plan::draw(seed, profile));
+            return Report::without_end(asked);
         }
         let (_, polls) = watched.fingerprint();
         if polls != seen {
@@ -132,14 +144,14 @@ fn cpu_time<T>(thread: &std::thread::JoinHandle<T>) -> Option<Duration> {
 
 impl Report {
     /// The report of a run in which a poll never returned.
-    fn without_end(seed: u64, plan: Plan) -> Report {
+    fn without_end(options: Options) -> Report {
         let what = format!(
             "a task was not done with one step within {} s of CPU time: it loops or is blocked",
             PATIENCE.as_secs()
         );
         Report {
-            seed,
-            plan,
+            plan: options.plan(),
+            options,
             violations: vec![Violation::new("liveness", what)],
             fingerprint: (0, 0),
             took: 0,
@@ -156,7 +168,7 @@ impl Report {
 }
 
 fn run_here(options: Options, executor: Executor) -> Report {
-    let plan = Arc::new(Plan::draw(options.seed, options.profile).without(&options.drops));
+    let plan = Arc::new(options.plan().without(&options.drops));
     leaks::begin(options.seed);
     let story = Story::new(options.trace.is_some());
     let listener = Listener { story: story.clone(), level: options.trace.unwrap_or(Level::INFO) };
@@ -176,7 +188,7 @@ fn run_here(options: Options, executor: Executor) -> Report {
     let mut violations = run.violations_inside(ended.err());
     violations.extend(run.violations_to_clients());
     let report = Report {
-        seed: options.seed,
+        options,
         violations,
         fingerprint: fingerprint(&executor, &run.world),
         took: executor.now(),

@@ -2,6 +2,7 @@
 //! run of the producer can't write any more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::{Bounds, Checker, Violation};
 use crate::history::{Attempt, Delivery, History, Note, Order, Put, SequenceNumber};
@@ -123,8 +124,10 @@ fn missing(history: &History, bounds: &Bounds) -> Vec<Violation> {
     }
     let mut wrong = Vec::new();
     for (at, note) in history.notes() {
-        let Note::ToldStored { stream, value } = note else { continue };
-        let kept = bounds.retention_of(history, stream) >= RETENTION_MS && history.deletions(stream).next().is_none();
+        let Note::ToldStored { stream, value, made_from } = note else { continue };
+        // An input that is trimmed before its interrupted batch is read again counts as processed, without a result.
+        let lasts = |stream: &Arc<str>| bounds.retention_of(history, stream) >= RETENTION_MS;
+        let kept = lasts(stream) && made_from.iter().all(lasts) && history.deletions(stream).next().is_none();
         let read = complete.contains(&**stream) && !partial.contains(&**stream);
         if kept && read && history.values[value].places.is_empty() {
             let what = format!("the cluster said that it has value {value} in {stream}, and it is nowhere");
@@ -173,7 +176,11 @@ mod tests {
         let script = Script::new(1);
         let open = script.send_numbered(None);
         script.put_returned(&open, vec![Outcome::Unknown { why: "late".into() }]);
-        script.recorder.note(Note::ToldStored { stream: script.stream.clone(), value: open.sent[0].value });
+        script.recorder.note(Note::ToldStored {
+            stream: script.stream.clone(),
+            value: open.sent[0].value,
+            made_from: None,
+        });
         only(&["numbered"], script.finish(&[]));
     }
 

@@ -12,7 +12,7 @@ pub fn print(from: u64, seeds: u64) -> bool {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
     let make = |nth| (nth < seeds).then(|| Options { seed: from + nth, ..Options::default() });
     many(jobs, make, |report| {
-        found.push((report.seed, report.fingerprint, report.took, report.events, report.leaks));
+        found.push((report.options.seed, report.fingerprint, report.took, report.events, report.leaks));
         true
     });
     found.sort_unstable();
@@ -53,7 +53,7 @@ pub fn run(from: u64, seeds: u64) -> bool {
     // This process has another state of its allocator and threads, and another order of runs.
     for (nth, line) in first.iter().take(3).enumerate() {
         let report = simulate(Options { seed: from + nth as u64, ..Options::default() });
-        let expected = format!("{} {:016x} {} ", report.seed, report.fingerprint.0, report.fingerprint.1);
+        let expected = format!("{} {:016x} {} ", report.options.seed, report.fingerprint.0, report.fingerprint.1);
         if !line.starts_with(&expected) {
             mismatches += 1;
             println!("differs:\n  {line}\n  {expected}");

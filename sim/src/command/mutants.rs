@@ -1,11 +1,13 @@
 //! Hunts planted bugs: do the checkers find each one, and how soon?
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use braid_probe::Bug;
-use braid_sim::run::Options;
+use braid_sim::run::{Options, Report};
 
-use super::{core_seconds, many};
+use super::{core_seconds, corpus, many};
+use crate::MutantsArgs;
 
 /// A bug that about every tenth run must show.
 const CANARY: Bug = Bug::AckBeforeFsync;
@@ -21,87 +23,99 @@ pub fn list() -> bool {
     true
 }
 
-/// The result of a hunt for one bug.
-struct Catch {
-    checkers: Vec<&'static str>,
-    seed: u64,
-    seeds: u64,
-    seconds: f64,
-    /// How often the code reached the place of the planted bug.
-    reached: u64,
+/// Fails in a build that has no planted bugs.
+pub fn need_probe() -> Result<(), String> {
+    if cfg!(feature = "probe") {
+        return Ok(());
+    }
+    Err("this build has no bugs to plant: use cargo sim, which is built with the feature `probe`".into())
 }
 
-/// Hunts a bug for up to `budget_s` core-seconds.
-fn hunt(bug: Bug, budget_s: f64, jobs: usize) -> (Option<Catch>, Catch) {
-    let started = core_seconds();
-    let mut all = Catch { checkers: Vec::new(), seed: 0, seeds: 0, seconds: 0.0, reached: 0 };
-    let mut caught = None;
-    // Every bug has its own seeds, so that one lucky seed does not catch several bugs.
-    let from = 1_000_000 * (1 + bug as u64);
-    let make = |nth| {
-        let over = core_seconds() - started >= budget_s;
-        (!over).then(|| Options { seed: from + nth, bug: Some(bug.name().into()), ..Options::default() })
-    };
-    many(jobs, make, |report| {
-        all.seeds += 1;
-        all.reached += report.planted;
-        if report.violations.is_empty() {
-            return true;
+/// The hunt for one bug.
+#[derive(Default)]
+struct Hunt {
+    seeds: u64,
+    /// How often the code reached the place of the planted bug.
+    reached: u64,
+    /// The last run that exposed it.
+    catch: Option<Report>,
+    /// Whether the corpus has a scenario that exposes it.
+    is_stored: bool,
+}
+
+impl Hunt {
+    fn run(bug: Bug, args: &MutantsArgs) -> Result<Hunt, String> {
+        let mut hunt = Hunt::default();
+        if let Some(plan) = corpus::load(bug)? {
+            hunt.is_stored = hunt.until_caught(args.jobs, corpus::replays(bug, &plan));
         }
-        let mut checkers: Vec<&'static str> = report.violations.iter().map(|v| v.checker).collect();
+        let until = core_seconds() + args.minutes * 60.0;
+        // Every bug has its own seeds, so that one lucky seed does not catch several bugs.
+        let next = AtomicU64::new(args.from.unwrap_or(1_000_000 * (1 + bug as u64)));
+        let make = |_| {
+            let (seed, bug) = (next.fetch_add(1, Ordering::Relaxed), Some(bug.name().into()));
+            (core_seconds() < until).then(|| Options { seed, bug, profile: args.profile, ..Options::default() })
+        };
+        while !hunt.is_stored && hunt.until_caught(args.jobs, make) && args.store {
+            hunt.is_stored = corpus::store(bug, &hunt.catch.as_ref().expect("it was caught").plan, args.jobs)?;
+        }
+        Ok(hunt)
+    }
+
+    /// Returns whether one of the runs exposed the bug.
+    fn until_caught(&mut self, jobs: usize, make: impl Fn(u64) -> Option<Options> + Sync) -> bool {
+        let mut is_caught = false;
+        many(jobs, make, |report| {
+            self.seeds += 1;
+            self.reached += report.planted;
+            is_caught = !report.violations.is_empty();
+            if is_caught {
+                self.catch = Some(report);
+            }
+            !is_caught
+        });
+        is_caught
+    }
+
+    /// The last columns of its line in the table.
+    fn outcome(&self) -> String {
+        let Some(catch) = &self.catch else {
+            return format!("{:>10}  NOT CAUGHT (its code was reached {} times)", "-", self.reached);
+        };
+        let mut checkers: Vec<&str> = catch.violations.iter().map(|violation| violation.checker).collect();
         checkers.dedup();
-        let seconds = core_seconds() - started;
-        caught = Some(Catch { checkers, seed: report.seed, seeds: all.seeds, seconds, reached: all.reached });
-        false
-    });
-    all.seconds = core_seconds() - started;
-    (caught, all)
+        let stored = if self.is_stored { " (in the corpus)" } else { "" };
+        format!("{:>10}  {}{stored}", catch.options.seed, checkers.join(", "))
+    }
 }
 
 /// Hunts all bugs, or only some, and prints the table.
-pub fn run(only: &[String], minutes: f64, jobs: usize) -> bool {
-    if !cfg!(feature = "probe") {
-        println!("this build has no bugs to plant: use cargo sim, which is built with the feature `probe`");
-        return false;
-    }
-    if let Some(unknown) = only.iter().find(|name| Bug::named(name).is_none()) {
-        println!("no bug is called {unknown:?}; see --list");
-        return false;
-    }
-    let bugs: Vec<Bug> =
-        Bug::ALL.iter().copied().filter(|bug| only.is_empty() || only.iter().any(|name| name == bug.name())).collect();
+pub fn run(args: &MutantsArgs) -> Result<bool, String> {
+    need_probe()?;
+    let named = |name: &String| Bug::named(name).ok_or_else(|| format!("no bug is called {name:?}; see --list"));
+    let bugs =
+        if args.bug.is_empty() { Bug::ALL.to_vec() } else { args.bug.iter().map(named).collect::<Result<_, _>>()? };
     println!("{:<26} {:<9} {:>6} {:>9} {:>10}  caught by", "bug", "layer", "seeds", "core-s", "seed");
     let mut by_layer: BTreeMap<_, (u32, u32)> = BTreeMap::new();
     for bug in &bugs {
-        let (caught, all) = hunt(*bug, minutes * 60.0, jobs);
-        let layer = by_layer.entry(bug.layer()).or_default();
-        layer.1 += 1;
-        let name = format!("{:<26} {:<9}", bug.name(), format!("{:?}", bug.layer()));
-        match caught {
-            Some(c) => {
-                layer.0 += 1;
-                println!("{name} {:>6} {:>9.1} {:>10}  {}", c.seeds, c.seconds, c.seed, c.checkers.join(", "));
-            }
-            None => println!(
-                "{name} {:>6} {:>9.1} {:>10}  NOT CAUGHT (its code was reached {} times)",
-                all.seeds, all.seconds, "-", all.reached
-            ),
-        }
+        let started = core_seconds();
+        let hunt = Hunt::run(*bug, args)?;
+        let (layer, seconds) = (format!("{:?}", bug.layer()), core_seconds() - started);
+        println!("{:<26} {layer:<9} {:>6} {seconds:>9.1} {}", bug.name(), hunt.seeds, hunt.outcome());
+        let (caught, of) = by_layer.entry(bug.layer()).or_default();
+        (*caught, *of) = (*caught + u32::from(hunt.catch.is_some()), *of + 1);
     }
     let caught: u32 = by_layer.values().map(|(caught, _)| caught).sum();
     for (layer, (caught, of)) in &by_layer {
         println!("{layer:?}: {caught} of {of}");
     }
     println!("{caught} of {} caught", bugs.len());
-    caught as usize == bugs.len()
+    Ok(caught as usize == bugs.len())
 }
 
 /// Fails unless a planted bug is found: a simulator that finds nothing proves nothing.
-pub fn canary() -> bool {
-    if !cfg!(feature = "probe") {
-        println!("this build has no bugs to plant: use cargo sim, which is built with the feature `probe`");
-        return false;
-    }
+pub fn canary() -> Result<bool, String> {
+    need_probe()?;
     let mut found = None;
     let mut seeds = 0;
     let make = |nth| {
@@ -113,12 +127,12 @@ pub fn canary() -> bool {
     };
     many(std::thread::available_parallelism().map_or(1, usize::from), make, |report| {
         seeds += 1;
-        found = report.violations.first().map(|v| (report.seed, v.checker));
+        found = report.violations.first().map(|v| (report.options.seed, v.checker));
         found.is_none()
     });
     match &found {
         Some((seed, checker)) => println!("the canary ({}) is found by [{checker}], seed {seed}", CANARY.name()),
         None => println!("the canary ({}) was NOT found in {seeds} seeds: the simulator is blind", CANARY.name()),
     }
-    found.is_some()
+    Ok(found.is_some())
 }

@@ -16,25 +16,16 @@ const PROGRESS: Duration = Duration::from_secs(10);
 const FAILURES_MAX: usize = 10;
 
 /// Replays or explores.
-pub fn run(args: RunArgs) -> bool {
-    let drops = match drops(&args.without) {
-        Ok(drops) => drops,
-        Err(why) => {
-            eprintln!("--without: {why}");
-            return false;
-        }
-    };
-    let options =
-        |seed| Options { seed, profile: args.profile, trace: args.trace, drops: drops.clone(), bug: args.bug.clone() };
-    match (args.seed, args.seeds, args.minutes) {
+pub fn run(args: RunArgs) -> Result<bool, String> {
+    let drops = drops(&args.without).map_err(|why| format!("--without: {why}"))?;
+    let common = Options { trace: args.trace, drops, ..args.subject.options()? };
+    let options = |seed| Options { seed, ..common.clone() };
+    Ok(match (args.seed, args.seeds, args.minutes) {
         (Some(seed), ..) => replay(options(seed)),
         (None, Some(seeds), _) => explore(&args, options, Some(seeds), None),
         (None, None, Some(minutes)) => explore(&args, options, None, Some(Duration::from_secs_f64(minutes * 60.0))),
-        (None, None, None) => {
-            eprintln!("say what to run: --seed S, --seeds N or --minutes N; or see --help");
-            false
-        }
-    }
+        (None, None, None) => return Err("say what to run: --seed S, --seeds N or --minutes N; or see --help".into()),
+    })
 }
 
 /// Parses a number, or derives one from any other text.
@@ -80,7 +71,7 @@ fn replay(options: Options) -> bool {
         println!("nothing was violated");
         return true;
     }
-    tell_failure(&report, &options);
+    tell_failure(&report);
     false
 }
 
@@ -104,7 +95,7 @@ fn explore(
         tally.add(&report);
         if !report.violations.is_empty() {
             failures += 1;
-            tell_failure(&report, &options(report.seed));
+            tell_failure(&report);
         }
         if said.elapsed() >= PROGRESS {
             said = Instant::now();
@@ -118,8 +109,9 @@ fn explore(
 }
 
 /// Prints a failure: the violations, the story, and the commands to replay and shrink it.
-pub fn tell_failure(report: &Report, options: &Options) {
-    println!("\n=== seed {} FAILED: {} violations", report.seed, report.violations.len());
+pub fn tell_failure(report: &Report) {
+    let options = &report.options;
+    println!("\n=== seed {} FAILED: {} violations", options.seed, report.violations.len());
     for violation in &report.violations {
         println!("  {violation}");
     }
@@ -132,9 +124,10 @@ pub fn tell_failure(report: &Report, options: &Options) {
 }
 
 fn profile(options: &Options) -> String {
-    match options.profile {
-        Profile::Swarm => String::new(),
-        other => format!(" --profile \"{other}\""),
+    match (&options.scenario, options.profile) {
+        (Some((bug, _)), _) => format!(" --scenario {}", bug.name()),
+        (None, Profile::Swarm) => String::new(),
+        (None, other) => format!(" --profile \"{other}\""),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Leaves out everything that a failure does not need.
 
-use braid_sim::plan::{Drops, Plan, Profile};
+use braid_sim::plan::Drops;
 use braid_sim::run::{Options, run as simulate};
 
 use super::run::{command, tell_failure};
@@ -9,14 +9,14 @@ use super::run::{command, tell_failure};
 type Part = fn(&mut Drops) -> &mut Vec<usize>;
 
 /// Shrinks the failure of a seed, and prints what is left.
-pub fn run(seed: u64, bug: Option<String>, profile: Profile) -> bool {
-    let mut options = Options { seed, bug, profile, ..Options::default() };
+pub fn run(mut options: Options) -> bool {
+    let seed = options.seed;
     let mut report = simulate(options.clone());
     let Some(first) = report.violations.first().cloned() else {
         println!("seed {seed} does not fail");
         return true;
     };
-    let whole = Plan::draw(seed, options.profile);
+    let whole = options.plan();
     let parts: [(&str, usize, Part); 3] = [
         ("faults", whole.faults.len(), |d| &mut d.faults),
         ("triggers", whole.triggers.len(), |d| &mut d.triggers),
@@ -49,7 +49,7 @@ pub fn run(seed: u64, bug: Option<String>, profile: Profile) -> bool {
         }
         println!("{} of {count} {name} are left after {runs} runs", count - part(&mut options.drops.clone()).len());
     }
-    tell_failure(&report, &options);
+    tell_failure(&report);
     println!("{}\n{}", report.plan, command(&options));
     false
 }

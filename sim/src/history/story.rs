@@ -222,7 +222,9 @@ impl fmt::Display for Note {
             Note::NewestFenced { stream, client } => write!(f, "{client} is fenced in {stream}"),
             Note::LockedOut { stream, value } => write!(f, "value {value} comes too late for {stream}"),
             Note::NumberTaken { stream, value } => write!(f, "the number of value {value} is taken in {stream}"),
-            Note::ToldStored { stream, value } => write!(f, "value {value} is stored in {stream}, the cluster says"),
+            Note::ToldStored { stream, value, .. } => {
+                write!(f, "value {value} is stored in {stream}, the cluster says")
+            }
             Note::LeaseRetryRefused { client, counter } => {
                 write!(f, "{client} repeats its transaction from counter {counter}, and is refused")
             }

@@ -160,7 +160,7 @@ async fn import(
         if import.skipped() == skipped {
             missing.push(sent);
         } else if source.told.insert(sent.value) {
-            actor.scene.recorder.note(Note::ToldStored { stream: stream.clone(), value: sent.value });
+            actor.scene.recorder.note(Note::ToldStored { stream: stream.clone(), value: sent.value, made_from: None });
         }
         if released.is_empty() {
             continue;

@@ -135,7 +135,7 @@ async fn note_stored(actor: &Actor, client: &Client, (input, output): (&Arc<str>
         for (_, made) in results.by_input.range_mut((input.clone(), first)..=(input.clone(), last)) {
             if !std::mem::replace(&mut made.told, true) {
                 let (stream, value) = (output.clone(), made.sent.value);
-                actor.scene.recorder.note(Note::ToldStored { stream, value });
+                actor.scene.recorder.note(Note::ToldStored { stream, value, made_from: Some(input.clone()) });
             }
         }
     }
