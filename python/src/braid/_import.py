@@ -1,0 +1,112 @@
+"""Resumable imports: which records of an input the stream lacks. Pure.
+
+A record's number is its position in the input, and its bookmark has a hash chain of the input so far. The format is that
+of client/src/producer/import.rs, so this client and `braid put --producer` can resume each other's imports.
+Invariant: no record is released before the input has matched the newest stored checksum.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from bisect import bisect_right
+from typing import NamedTuple
+
+from braid._errors import BraidError
+from braid._options import check_count
+from braid._producer import Entry
+from braid._sender import Session
+
+# The input's number, the highest record number of earlier inputs, and the hash chain.
+_BOOKMARK = struct.Struct(">QQ16s")
+# A crash loses no more than the producer's buffer. These are held until the input is verified.
+_HELD_BYTES_MAX = 256 << 20
+_ENTRY_OVERHEAD_BYTES = 400
+
+
+class ImportSummary(NamedTuple):
+    """How many records this run stored, and how many it skipped because an earlier run had stored them."""
+
+    stored: int
+    skipped: int
+
+
+class Import:
+    """Numbers the records of one input, and compares them with what earlier runs have stored."""
+
+    def __init__(self, session: Session | None, input_number: int) -> None:
+        if session is None:
+            raise TypeError("an import needs the name of a producer")
+        check_count("input_number", input_number, 0, (1 << 64) - 1)
+        opened = session.opened
+        if not opened.keeps_bookmarks:
+            needs = "an import needs feature level 7: `braid cluster upgrade --finalize` raises it"
+            raise BraidError(needs, reason="UNSUPPORTED")
+        self._stored = sorted(
+            (
+                _hash_key(stored.hash_key_range.starting_hash_key),
+                _hash_key(stored.hash_key_range.ending_hash_key),
+                stored.number,
+            )
+            for stored in opened.stored
+        )
+        self._starts = [start for start, _, _ in self._stored]
+        self._newest = max((stored.number for stored in opened.stored), default=0)
+        bookmarks = [receipt.bookmark for receipt in opened.receipts if receipt.last_number == self._newest]
+        self._expected = max(bookmarks, default=b"")
+        current, base, _ = _BOOKMARK.unpack(self._expected or bytes(_BOOKMARK.size))
+        if input_number < current:
+            raise _conflict(f"the producer has moved on to input number {current}, and this is {input_number}")
+        if input_number == current and self._newest and not self._expected:
+            raise _conflict("the producer has stored records without a checksum: use another name or input number")
+        self._input_number = input_number
+        self._base = base if input_number == current else self._newest
+        self._position = self._skipped = self._held_bytes = 0
+        self._checksum = bytes(16)
+        self._held: list[Entry] = []
+
+    def push(self, entry: Entry) -> list[Entry]:
+        """Takes the input's next record, and returns the records to send now."""
+        self._position += 1
+        position, key_bytes = self._position.to_bytes(8, "big"), len(entry.key).to_bytes(8, "big")
+        chained = b"".join((self._checksum, position, entry.hash_key, key_bytes, entry.key, entry.data))
+        self._checksum = hashlib.sha256(chained).digest()[:16]
+        entry.number = self._base + self._position
+        entry.bookmark = _BOOKMARK.pack(self._input_number, self._base, self._checksum)
+        if entry.number > self._newest:
+            return [entry]
+        if entry.number <= self._stored_number(entry.hash_key):
+            self._skipped += 1
+        else:
+            self._held.append(entry)
+            self._held_bytes += entry.size + _ENTRY_OVERHEAD_BYTES
+        if self._held_bytes > _HELD_BYTES_MAX:
+            raise self._mismatch(f"has over {_HELD_BYTES_MAX >> 20} MiB before there that the stream lacks")
+        if entry.number < self._newest:
+            return []
+        if entry.bookmark != self._expected:
+            raise self._mismatch("differs from it in data, keys or order")
+        held, self._held = self._held, []
+        return held
+
+    def finish(self) -> ImportSummary:
+        """Call this at the end of the input."""
+        if self._base + self._position < self._newest:
+            raise self._mismatch(f"ends at {self._position}")
+        return ImportSummary(self._position - self._skipped, self._skipped)
+
+    def _stored_number(self, hash_key: bytes) -> int:
+        index = bisect_right(self._starts, hash_key) - 1
+        return self._stored[index][2] if index >= 0 and hash_key <= self._stored[index][1] else 0
+
+    def _mismatch(self, how: str) -> BraidError:
+        stored = self._newest - self._base
+        return _conflict(f"the producer has stored other input, up to record {stored}: this input {how}")
+
+
+def _hash_key(decimal: str) -> bytes:
+    return int(decimal).to_bytes(16, "big")
+
+
+def _conflict(message: str) -> BraidError:
+    return BraidError(message, reason="NUMBER_PASSED")

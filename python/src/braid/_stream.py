@@ -1,0 +1,343 @@
+"""Everything that an application does with one stream. `_blocking` derives the blocking API from these methods."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import secrets
+import time
+from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping
+from datetime import timedelta
+from typing import TYPE_CHECKING, Union
+
+from google.protobuf.message import Message
+
+from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
+from braid._errors import AlreadyExistsError, NotFoundError, OutcomeUnknownError, UnavailableError
+from braid._group import AsyncGroupConsumer
+from braid._handle import opens
+from braid._import import Import, ImportSummary
+from braid._options import check_count, check_name, check_range
+from braid._positions import Start, beginnings, list_shards, resolve, starting_position
+from braid._producer import AsyncProducer, Data, Entry, ProducerOptions
+from braid._ranges import plan_time_range
+from braid._reader import AsyncReader
+from braid._sender import Session
+from braid._transport import Effect, Transport
+from braid.v1 import braid_pb2 as v1
+
+if TYPE_CHECKING:
+    import pandas
+    import pyarrow
+
+Input = Union[Iterable[tuple[str, Data]], AsyncIterable[tuple[str, Data]]]
+
+_SHARDS_MAX = 10_000
+_BATCH_RECORDS_MAX = 10_000
+_STATUS_POLL_INTERVAL = 0.05
+
+
+class AsyncStream:
+    """A stream, which need not exist yet. Get one from `AsyncClient.stream`.
+
+    A method that changes the stream returns when the stream is ACTIVE again. If that takes longer than the client's
+    `timeout`, it raises `OutcomeUnknownError`, and the change continues.
+    """
+
+    def __init__(self, transport: Transport, name: str) -> None:
+        self._transport = transport
+        self.name = name
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self.name}>"
+
+    @opens
+    async def producer(
+        self,
+        *,
+        exactly_once: str | None = None,
+        retry_unknown: bool = False,
+        linger: float = ProducerOptions.linger,
+        delivery_timeout: float = ProducerOptions.delivery_timeout,
+        max_in_flight: int = ProducerOptions.max_in_flight,
+        max_buffered_bytes: int = ProducerOptions.max_buffered_bytes,
+    ) -> AsyncProducer:
+        """Opens a producer. By default, a record whose response is lost fails with `OutcomeUnknownError`.
+
+        Args:
+            exactly_once: The producer's name. It then resends such records, and the cluster stores each one once.
+                Opening the name again fences this producer.
+            retry_unknown: Resend such records without a name, so they may be stored twice.
+            linger: Seconds that a record waits for others to join its batch.
+            delivery_timeout: Seconds without progress after which a record is no longer retried.
+            max_in_flight: Concurrent calls, each for its own share of the shards.
+            max_buffered_bytes: The size of unacknowledged records at which `put` waits.
+        """
+        if exactly_once is not None and retry_unknown:
+            raise ValueError("give exactly_once or retry_unknown, not both")
+        options = ProducerOptions(retry_unknown, linger, delivery_timeout, max_in_flight, max_buffered_bytes)
+        stream, shards = await self._describe(), await self.shards()
+        session = None if exactly_once is None else await Session.open(self._transport, self.name, exactly_once)
+        return AsyncProducer(self._transport, stream, shards, session, options)
+
+    async def import_records(
+        self,
+        records: Input,
+        *,
+        producer: str,
+        input_number: int = 0,
+        delivery_timeout: float = ProducerOptions.delivery_timeout,
+    ) -> ImportSummary:
+        """Stores each (partition key, data) pair once, however often the program is killed and run again.
+
+        A rerun must yield the same records in the same order, and may add more. It skips those that are stored.
+
+        Args:
+            producer: The producer's name. Opening it fences earlier runs.
+            input_number: Tells successive inputs of one producer apart. A higher number starts a new input.
+            delivery_timeout: Seconds without progress after which the import stops.
+
+        Raises:
+            BraidError: With the reason "NUMBER_PASSED" if the input differs from the stored one. Nothing is stored.
+            DeliveryError: Some records failed. Run the import again.
+        """
+        async with self.producer(exactly_once=producer, delivery_timeout=delivery_timeout) as writer:
+            resumed = Import(writer._session, input_number)
+            async for partition_key, data in _iterate(records):
+                for entry in resumed.push(Entry(partition_key, data, writer.max_record_bytes)):
+                    await writer._enqueue(entry)
+            return resumed.finish()
+
+    @opens
+    async def reader(
+        self, start: Start | Mapping[str, str] = "earliest", *, name: str | None = None, max_batch_records: int = 1_000
+    ) -> AsyncReader:
+        """Opens a reader of all shards.
+
+        Args:
+            start: "earliest", "latest", a datetime, a timedelta for that long ago, or a reader's `checkpoint()`.
+                A time in the future acts as "latest".
+            name: The reader's name in the lag metrics. Readers with the same name share a read rate.
+            max_batch_records: The most records in a batch.
+        """
+        check_count("max_batch_records", max_batch_records, 1, _BATCH_RECORDS_MAX)
+        if name is not None:
+            check_name("name", name)
+        if isinstance(start, Mapping):
+            _check_checkpoint(start)
+            shards, positions = await self.shards(), start
+        else:
+            position, shards = starting_position(start), await self.shards()
+            positions = await resolve(self._transport, self.name, beginnings(shards), position)
+        return AsyncReader(
+            self._transport, self.name, shards, positions, name=name, max_batch_records=max_batch_records
+        )
+
+    @opens
+    async def group(
+        self,
+        name: str,
+        *,
+        start: Start = "earliest",
+        member: str | None = None,
+        session_timeout: float = 15,
+        max_batch_records: int = 1_000,
+    ) -> AsyncGroupConsumer:
+        """Joins a consumer group, and creates it if there is none.
+
+        Args:
+            start: Where a new group begins, as for `reader`. An existing group continues at its committed offsets.
+            member: A name that is unique in the group; random by default. It fences an older member of this name.
+            session_timeout: Seconds without a heartbeat after which other members take the shards: 5 to 600.
+            max_batch_records: The most records in a batch.
+        """
+        check_range("session_timeout", session_timeout, 5, 600)
+        check_count("max_batch_records", max_batch_records, 1, _BATCH_RECORDS_MAX)
+        request = v1.ConsumerGroupHeartbeatRequest(
+            stream_name=self.name,
+            group_name=name,
+            member=f"member-{secrets.token_hex(8)}" if member is None else member,
+            starting_position=starting_position(start),
+            session_ms=round(session_timeout * 1000),
+            incarnation=0,
+        )
+        return await AsyncGroupConsumer.join(self._transport, request, max_batch_records)
+
+    async def to_arrow(
+        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30
+    ) -> pyarrow.Table:
+        """Returns the records that arrived at or after `since` and before `until`, each partition key's in order.
+
+        Raises:
+            BraidError: With the reason "LIMIT_EXCEEDED" if the table would be larger than `max_bytes`.
+            DataLossError: Retention overtook the read.
+        """
+        from braid._arrow import read_table
+
+        check_count("max_bytes", max_bytes, 1, 1 << 62)
+        bounds = starting_position(since, "since"), starting_position(until, "until")
+        ranges = await plan_time_range(self._transport, self.name, *bounds)
+        return await read_table(self._transport, self.name, ranges, max_bytes)
+
+    async def to_pandas(
+        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30
+    ) -> pandas.DataFrame:
+        """Returns the table of `to_arrow` as a DataFrame."""
+        return (await self.to_arrow(since, until, max_bytes=max_bytes)).to_pandas()
+
+    async def create(
+        self,
+        shards: int = 1,
+        *,
+        retention: timedelta | None = None,
+        limits: Limits | None = None,
+        tags: Mapping[str, str] | None = None,
+        exist_ok: bool = False,
+    ) -> None:
+        """Creates the stream. With `exist_ok`, an existing stream is no error, and keeps its settings."""
+        check_count("shards", shards, 1, _SHARDS_MAX)
+        request = v1.CreateStreamRequest(
+            stream_name=self.name,
+            shard_count=shards,
+            retention_ms=_retention_ms(retention),
+            limits=None if limits is None else _limits(limits),
+            tags=_tags(tags or {}),
+        )
+        try:
+            await self._transport.call(request, v1.CreateStreamResponse, Effect.ONCE)
+        except AlreadyExistsError:
+            if not exist_ok:
+                raise
+        await self._wait_for("ACTIVE")
+
+    async def delete(self, *, missing_ok: bool = False) -> None:
+        """Deletes the stream with all its records, and waits until its name is free."""
+        try:
+            await self._transport.call(
+                v1.DeleteStreamRequest(stream_name=self.name), v1.DeleteStreamResponse, Effect.ONCE
+            )
+        except NotFoundError:
+            if not missing_ok:
+                raise
+        await self._wait_for("deleted")
+
+    async def describe(self) -> StreamDescription:
+        """Returns the stream's status and settings."""
+        return StreamDescription.from_message(await self._describe())
+
+    async def update(self, *, retention: timedelta | None = None, limits: Limits | None = None) -> None:
+        """Changes the given settings."""
+        request = v1.UpdateStreamRequest(stream_name=self.name, retention_ms=_retention_ms(retention))
+        if limits is not None:
+            request.changed_limits.CopyFrom(_limits(limits))
+            # An older node reads only this field, which has all limits.
+            request.limits.CopyFrom((await self._describe()).limits)
+            request.limits.MergeFrom(request.changed_limits)
+        await self._change(request, v1.UpdateStreamResponse)
+
+    async def tag(self, tags: Mapping[str, str] | None = None, *, remove: Iterable[str] = ()) -> None:
+        """Sets `tags`, and removes the tags with the keys in `remove`."""
+        change = v1.TagsChange(set=_tags(tags or {}), remove=[remove] if isinstance(remove, str) else remove)
+        request = v1.ChangeAttributesRequest(stream_name=self.name, tags=change)
+        await self._transport.call(request, v1.ChangeAttributesResponse, Effect.IDEMPOTENT)
+
+    async def shards(self) -> list[Shard]:
+        """Returns the open shards and the closed ones within retention, parents before children."""
+        return await list_shards(self._transport, self.name)
+
+    async def split(self, shard_id: str, *, at: int | None = None) -> None:
+        """Splits a shard in the middle, or so that `at` is the upper child's first hash key."""
+        request = v1.SplitShardRequest(
+            stream_name=self.name, shard_to_split=shard_id, new_starting_hash_key="" if at is None else str(at)
+        )
+        await self._change(request, v1.SplitShardResponse)
+
+    async def merge(self, shard_id: str, adjacent_shard_id: str) -> None:
+        """Merges two shards with adjacent hash ranges."""
+        request = v1.MergeShardsRequest(
+            stream_name=self.name, shard_to_merge=shard_id, adjacent_shard_to_merge=adjacent_shard_id
+        )
+        await self._change(request, v1.MergeShardsResponse)
+
+    async def scale(self, shards: int) -> None:
+        """Changes the number of open shards, to between half and twice the current number."""
+        check_count("shards", shards, 1, _SHARDS_MAX)
+        request = v1.UpdateShardCountRequest(stream_name=self.name, target_shard_count=shards)
+        await self._change(request, v1.UpdateShardCountResponse)
+
+    async def groups(self) -> dict[str, GroupDescription]:
+        """Returns the stream's consumer groups by name."""
+        request = v1.DescribeConsumerGroupsRequest(stream_name=self.name)
+        response = await self._transport.call(request, v1.DescribeConsumerGroupsResponse)
+        return {group.group_name: GroupDescription.from_message(group) for group in response.groups}
+
+    async def reset_group(self, name: str, start: Start, *, force: bool = False) -> None:
+        """Makes a consumer group start again at `start`. It needs `force` while members are alive."""
+        request = v1.ChangeConsumerGroupRequest(
+            stream_name=self.name, group_name=name, reset_to=starting_position(start), force=force
+        )
+        await self._transport.call(request, v1.ChangeConsumerGroupResponse, Effect.ONCE)
+
+    async def delete_group(self, name: str, *, force: bool = False) -> None:
+        """Deletes a consumer group and its committed offsets. It needs `force` while members are alive."""
+        request = v1.ChangeConsumerGroupRequest(stream_name=self.name, group_name=name, delete=True, force=force)
+        await self._transport.call(request, v1.ChangeConsumerGroupResponse, Effect.ONCE)
+
+    async def _describe(self) -> v1.StreamDescription:
+        request = v1.DescribeStreamRequest(stream_name=self.name)
+        return (await self._transport.call(request, v1.DescribeStreamResponse)).stream
+
+    async def _change(self, request: Message, response: type[Message]) -> None:
+        await self._transport.call(request, response, Effect.ONCE)
+        await self._wait_for("ACTIVE")
+
+    async def _wait_for(self, wanted: str) -> None:
+        deadline = time.monotonic() + self._transport.settings.timeout
+        while True:
+            try:
+                status = (await self.describe()).status
+            except NotFoundError:
+                if wanted != "deleted":
+                    raise
+                return
+            except UnavailableError as error:
+                raise OutcomeUnknownError(f"the change of stream {self.name} was accepted, but then: {error}") from None
+            if status == wanted:
+                return
+            if time.monotonic() >= deadline:
+                raise OutcomeUnknownError(f"the change of stream {self.name} was accepted, but it is still {status}")
+            await asyncio.sleep(_STATUS_POLL_INTERVAL)
+
+
+async def _iterate(records: Input) -> AsyncIterator[tuple[str, Data]]:
+    if isinstance(records, AsyncIterable):
+        async for record in records:
+            yield record
+    else:
+        for record in records:
+            yield record
+
+
+def _check_checkpoint(checkpoint: Mapping[str, str]) -> None:
+    entries = (f"{shard_id!r} {position!r}" for shard_id, position in checkpoint.items())
+    if not checkpoint or not all(re.fullmatch(r"'shardId-\d{12}' '\d{56}'", entry, re.ASCII) for entry in entries):
+        raise ValueError("start is no checkpoint: it must map shard ids to sequence numbers")
+
+
+def _retention_ms(retention: timedelta | None) -> int:
+    if retention is None:
+        return 0
+    if not isinstance(retention, timedelta) or retention < timedelta(milliseconds=1):
+        raise ValueError(f"retention must be a positive timedelta, not {retention!r}")
+    return retention // timedelta(milliseconds=1)
+
+
+def _limits(limits: Limits) -> v1.StreamLimits:
+    given = {name: value for name, value in vars(limits).items() if value is not None}
+    for name, value in given.items():
+        check_count(name, value, 1, 1 << 62)
+    return v1.StreamLimits(**given)
+
+
+def _tags(tags: Mapping[str, str]) -> list[v1.Tag]:
+    return [v1.Tag(key=key, value=value) for key, value in tags.items()]

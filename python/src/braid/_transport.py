@@ -1,0 +1,195 @@
+"""How a call is made: at which node, with which timeout, and whether it is retried.
+
+Any node serves any call, so the client stays with one endpoint until it fails, and never dials another address.
+Invariant: a request that may have been carried out is repeated only if it is idempotent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import enum
+import itertools
+import logging
+import random
+import time
+from collections.abc import AsyncGenerator
+from typing import TYPE_CHECKING, TypeVar
+
+import grpc
+from google.protobuf.message import Message
+
+from braid._errors import BraidError, OutcomeUnknownError, UnavailableError, after_unknown_outcome, call_error
+from braid._settings import Settings
+from braid._tasks import wait_for
+from braid.v1 import braid_pb2 as v1
+
+if TYPE_CHECKING:
+    from braid._handle import Handle
+
+Response = TypeVar("Response", bound=Message)
+
+log = logging.getLogger("braid")
+
+_CONNECT_TIMEOUT = 3.0
+# A subscription has an event at least every 5 s.
+_SILENCE_MAX = 12.0
+_CHANNEL_OPTIONS = (
+    # A response has up to 10 MiB of records.
+    ("grpc.max_receive_message_length", 32 << 20),
+    # By default, gRPC waits up to two minutes before it dials a restarted node again.
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    # TCP takes minutes to notice a half-open connection.
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.use_local_subchannel_pool", 1),
+)
+
+
+class Effect(enum.Enum):
+    """What a call changes, and so whether it may be repeated while its outcome is unknown."""
+
+    NONE = enum.auto()
+    IDEMPOTENT = enum.auto()
+    ONCE = enum.auto()
+
+
+def backoff(attempt: int, retry_after: float) -> float:
+    """Seconds to wait before retry number `attempt`: the node's request, plus 5 ms to 1 s with jitter."""
+    grown = min(0.01 * 2.0 ** min(attempt - 1, 10), 1.0)
+    return retry_after + (grown + random.uniform(0, max(grown, retry_after / 4))) / 2
+
+
+class Transport:
+    """The connections to one cluster. They belong to the event loop of the first call."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.handles: set[Handle] = set()
+        self._channels: dict[str, grpc.aio.Channel] = {}
+        self._current = random.randrange(len(settings.addresses))
+        self._metadata: tuple[tuple[str, str], ...] = ()
+        if settings.key:
+            self._metadata = (("authorization", f"Basic {base64.b64encode(settings.key.encode()).decode()}"),)
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._closed = False
+
+    async def call(
+        self, request: Message, response: type[Response], effect: Effect = Effect.NONE, timeout: float | None = None
+    ) -> Response:
+        """Tries one node after another until the call succeeds, fails for good, or `timeout` has passed."""
+        deadline = time.monotonic() + (timeout or self.settings.timeout)
+        # If a node is silent, half of the time must be left for another one.
+        share = 2 if effect is not Effect.ONCE and len(self.settings.addresses) > 1 else 1
+        attempts, in_doubt = itertools.count(1), False
+        while True:
+            try:
+                return await self.attempt(request, response, effect, (deadline - time.monotonic()) / share)
+            except BraidError as error:
+                in_doubt |= isinstance(error, OutcomeUnknownError)
+                wait = backoff(next(attempts), error.retry_after)
+                if not error.retryable or (in_doubt and effect is Effect.ONCE) or time.monotonic() + wait >= deadline:
+                    raise (after_unknown_outcome(error) if in_doubt else error) from None
+            await asyncio.sleep(wait)
+
+    async def attempt(self, request: Message, response: type[Response], effect: Effect, timeout: float) -> Response:
+        """Sends the request at most once, and waits at most `timeout` and `request_timeout`."""
+        deadline = time.monotonic() + min(timeout, self.settings.request_timeout)
+        address = self.settings.addresses[self._current]
+        channel = await self._connect(address, min(timeout, _CONNECT_TIMEOUT))
+        method: grpc.aio.UnaryUnaryMultiCallable[Message, Response]
+        method = channel.unary_unary(_path(request), type(request).SerializeToString, response.FromString)
+        try:
+            return await method(request, timeout=deadline - time.monotonic(), metadata=self._metadata)
+        except grpc.aio.AioRpcError as error:
+            raise self._failed(address, call_error(error, address, is_write=effect is not Effect.NONE)) from None
+
+    async def subscribe(self, request: v1.SubscribeToShardRequest) -> AsyncGenerator[v1.SubscribeToShardEvent, None]:
+        """Yields the events of one subscription, without retries."""
+        address = self.settings.addresses[self._current]
+        channel = await self._connect(address, _CONNECT_TIMEOUT)
+        method: grpc.aio.UnaryStreamMultiCallable[Message, v1.SubscribeToShardEvent]
+        method = channel.unary_stream(
+            _path(request), v1.SubscribeToShardRequest.SerializeToString, v1.SubscribeToShardEvent.FromString
+        )
+        call = method(request, metadata=self._metadata)
+        try:
+            while isinstance(event := await wait_for(call.read(), _SILENCE_MAX), v1.SubscribeToShardEvent):
+                yield event
+        except grpc.aio.AioRpcError as error:
+            raise self._failed(address, call_error(error, address, is_write=False)) from None
+        except asyncio.TimeoutError:
+            silent = UnavailableError(f"no response from {address} within {_SILENCE_MAX:g} s", retryable=True)
+            raise self._failed(address, silent) from None
+        finally:
+            call.cancel()
+
+    async def close(self) -> None:
+        """Closes the producers and consumers, then the connections. Raises the first error of any of them."""
+        try:
+            closed = await asyncio.gather(*(handle.close() for handle in self.handles), return_exceptions=True)
+        finally:
+            self._closed = True
+            while self._channels:
+                await self._channels.popitem()[1].close(None)
+        for error in closed:
+            if error is not None:
+                raise error
+
+    async def _connect(self, address: str, timeout: float) -> grpc.aio.Channel:
+        """Returns a connected channel. gRPC's errors do not say whether a request was sent; before this, none is."""
+        channel = self._channel(address)
+        if channel.get_state() is grpc.ChannelConnectivity.READY:
+            return channel
+        try:
+            cause = await wait_for(_connection_failure(channel), timeout)
+        except asyncio.TimeoutError:
+            cause = "timed out"
+        if cause is not None:
+            raise self._failed(address, UnavailableError(f"cannot connect to {address}: {cause}", retryable=True))
+        return channel
+
+    def _channel(self, address: str) -> grpc.aio.Channel:
+        if self._closed:
+            raise RuntimeError("the client is closed")
+        self._loop = self._loop or asyncio.get_running_loop()
+        if self._loop is not asyncio.get_running_loop():
+            raise RuntimeError("the client belongs to another event loop: create one for each loop")
+        if address not in self._channels:
+            if self.settings.ca_pem is None:
+                channel = grpc.aio.insecure_channel(f"dns:///{address}", _CHANNEL_OPTIONS)
+            else:
+                credentials = grpc.ssl_channel_credentials(self.settings.ca_pem)
+                channel = grpc.aio.secure_channel(f"dns:///{address}", credentials, _CHANNEL_OPTIONS)
+            self._channels[address] = channel
+        return self._channels[address]
+
+    def _failed(self, address: str, error: BraidError) -> BraidError:
+        """Moves on to the next endpoint if another node may do better."""
+        log.debug("a call to %s failed: %s", address, error)
+        if error.retryable and error.reason != "THROTTLED" and self.settings.addresses[self._current] == address:
+            self._current = (self._current + 1) % len(self.settings.addresses)
+        return error
+
+
+def _path(request: Message) -> str:
+    return f"/braid.v1.Braid/{request.DESCRIPTOR.name.removesuffix('Request')}"
+
+
+async def _connection_failure(channel: grpc.aio.Channel) -> str | None:
+    """Waits until the channel is connected, or returns why it cannot connect."""
+    while (state := channel.get_state(try_to_connect=True)) is not grpc.ChannelConnectivity.READY:
+        if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
+            # Only a failed call reveals the cause, such as an untrusted certificate. This one changes nothing.
+            probe: grpc.aio.UnaryUnaryMultiCallable[bytes, bytes] = channel.unary_unary(_path(v1.NodeStatusRequest()))
+            try:
+                await probe(b"")
+            except grpc.aio.AioRpcError as error:
+                if error.code() is grpc.StatusCode.UNAVAILABLE:
+                    return (error.details() or "unavailable").rpartition("last error: ")[2]
+            return None
+        await channel.wait_for_state_change(state)
+    return None
