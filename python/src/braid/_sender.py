@@ -90,9 +90,9 @@ class Sender:
             await asyncio.sleep(wait)
 
     async def _attempt(self, request: v1.PutRecordsRequest) -> tuple[Sequence[Outcome], bool]:
-        count, timeout = len(request.records), self._transport.settings.request_timeout
+        count = len(request.records)
         try:
-            response = await self._transport.attempt(request, v1.PutRecordsResponse, Effect.ONCE, timeout)
+            response = await self._transport.attempt(request, v1.PutRecordsResponse, Effect.ONCE)
         except BraidError as error:
             return [error] * count, False
         if len(response.records) != count:

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from braid._errors import BraidError
 from braid._sequence import next_offset, position_after
-from braid._transport import Transport, backoff, log
+from braid._transport import Effect, Transport, backoff, log
 from braid.v1 import braid_pb2 as v1
 
 # A consumer holds one fetch for each shard. A subscription's events have this size, too.
@@ -22,7 +22,7 @@ _FETCH_BYTES = 1 << 20
 # A subscriber that is further behind returns to fetches.
 _BEHIND_MS_MAX = 2_000
 # About five seconds of backoff: more than an election takes.
-_ATTEMPTS_BEFORE_WARNING = 12
+_FAILURES_BEFORE_WARNING = 12
 
 
 @dataclass(frozen=True)
@@ -64,6 +64,8 @@ class ShardReader:
         if start.type == v1.SHARD_ITERATOR_TYPE_AFTER_SEQUENCE_NUMBER:
             self._next_offset = next_offset(start.sequence_number)
         self._can_fetch = True
+        # An empty fetch does not reset this: a reader whose subscriptions are refused must not poll in a tight loop.
+        self._failures = 0
         self._call: AsyncGenerator[v1.SubscribeToShardEvent, None] | None = None
 
     async def read(self, timeout: float = math.inf) -> Chunk:
@@ -72,7 +74,7 @@ class ShardReader:
         Raises:
             NotFoundError: With the reason "SHARD_FORGOTTEN" if retention has removed the whole shard.
         """
-        deadline, attempt = time.monotonic() + timeout, 0
+        deadline = time.monotonic() + timeout
         while True:
             self._call = self._call or self._events()
             try:
@@ -80,15 +82,18 @@ class ShardReader:
             except StopAsyncIteration:
                 self._call = None
             except BraidError as error:
-                self._call, attempt = None, attempt + 1
+                self._call = None
                 if error.reason == "UNSUPPORTED" and self._can_fetch:  # an older node
                     self._can_fetch = False
                     continue
+                if error.reason == "THROTTLED":  # no outage: another reader of this name has used the rate
+                    deadline, self._failures = time.monotonic() + timeout, 0
                 if not error.retryable or time.monotonic() >= deadline:
                     raise
-                if attempt == _ATTEMPTS_BEFORE_WARNING:
+                self._failures += 1
+                if self._failures == _FAILURES_BEFORE_WARNING:
                     log.warning("cannot read %s of %s, and retrying: %s", self.shard_id, self._stream, error)
-                await asyncio.sleep(backoff(attempt, error.retry_after))
+                await asyncio.sleep(backoff(self._failures, error.retry_after))
 
     async def close(self) -> None:
         if self._call is not None:
@@ -104,7 +109,9 @@ class ShardReader:
                 max_bytes=_FETCH_BYTES,
                 reader=self._name,
             )
-            fetched = await self._transport.call(fetch, v1.FetchRecordsResponse)
+            fetched = await self._transport.attempt(fetch, v1.FetchRecordsResponse, Effect.NONE)
+            if fetched.event.records:
+                self._failures = 0
             is_behind, throttled_until = fetched.has_more, time.monotonic() + fetched.throttle_ms / 1000
             yield fetched.event
             await asyncio.sleep(throttled_until - time.monotonic())
@@ -115,6 +122,7 @@ class ShardReader:
         )
         try:
             async for event in subscription:
+                self._failures = 0
                 yield event
                 if self._can_fetch and event.millis_behind_latest > _BEHIND_MS_MAX:
                     return

@@ -11,6 +11,7 @@ import base64
 import enum
 import itertools
 import logging
+import math
 import random
 import time
 from collections.abc import AsyncGenerator
@@ -95,7 +96,9 @@ class Transport:
                     raise (after_unknown_outcome(error) if in_doubt else error) from None
             await asyncio.sleep(wait)
 
-    async def attempt(self, request: Message, response: type[Response], effect: Effect, timeout: float) -> Response:
+    async def attempt(
+        self, request: Message, response: type[Response], effect: Effect, timeout: float = math.inf
+    ) -> Response:
         """Sends the request at most once, and waits at most `timeout` and `request_timeout`."""
         deadline = time.monotonic() + min(timeout, self.settings.request_timeout)
         address = self.settings.addresses[self._current]
