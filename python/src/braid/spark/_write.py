@@ -1,0 +1,101 @@
+"""Batch and streaming writes. Each task succeeds only when all its records are acknowledged.
+
+With a producer name, each partition of a batch is an import: a repeated task skips what is stored, and fails if its
+rows differ from those of the earlier attempt.
+"""
+
+from __future__ import annotations
+
+import abc
+from collections.abc import Iterator
+
+import pyarrow as pa
+from pyspark import TaskContext
+from pyspark.sql.datasource import DataSourceArrowWriter, DataSourceStreamArrowWriter, WriterCommitMessage
+from pyspark.sql.types import BinaryType, StringType, StructType
+
+from braid._blocking import Stream
+from braid._options import check_count, check_name
+from braid._producer import Data
+from braid._stream import AsyncStream
+from braid.spark._options import Options
+
+# Leaves room for the partition's number in a producer's 128 characters.
+_PRODUCER_CHARACTERS = 100
+
+
+class _PartitionWriter(abc.ABC):
+    """What both kinds of write do in a task. Spark pickles it."""
+
+    def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
+        if overwrite:
+            raise ValueError('a stream cannot be overwritten: use the mode "append" or "update"')
+        types = {field.name: field.dataType for field in schema}
+        has_key = isinstance(types.get("partition_key"), StringType)
+        if not has_key or not isinstance(types.get("data"), (StringType, BinaryType)):
+            needed = "partition_key (string) and data (string or binary)"
+            raise ValueError(f"a write needs the columns {needed}, but has {schema.simpleString()}")
+        self._target = options.target()
+        self._producer = options.text("producer")
+        if self._producer is not None:
+            check_name("producer", self._producer)
+            check_count("the length of producer", len(self._producer), 1, _PRODUCER_CHARACTERS)
+
+    def write(self, iterator: Iterator[pa.RecordBatch]) -> WriterCommitMessage:
+        task, timeout = TaskContext.get(), self._target.settings.timeout
+        assert task is not None
+        with self._target.connect() as transport:
+            stream = Stream(AsyncStream(transport, self._target.stream))
+            if self._producer is None:
+                with stream.producer(retry_unknown=True, delivery_timeout=timeout) as producer:
+                    for partition_key, data in _rows(iterator):
+                        producer.put(partition_key, data)
+            else:
+                stream.import_records(
+                    _rows(iterator),
+                    producer=f"{self._producer}.{task.partitionId()}",
+                    input_number=self._input_number(task),
+                    delivery_timeout=timeout,
+                )
+        return WriterCommitMessage()
+
+    @abc.abstractmethod
+    def _input_number(self, task: TaskContext) -> int: ...
+
+
+class BatchWriter(_PartitionWriter, DataSourceArrowWriter):
+    """Appends a DataFrame."""
+
+    def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
+        super().__init__(options, schema, overwrite)
+        self._number = options.count("inputNumber", least=0)
+        if self._number is not None and self._producer is None:
+            raise ValueError("inputNumber needs the option producer")
+        options.refuse_others("a batch write")
+
+    def _input_number(self, task: TaskContext) -> int:
+        return self._number or 0
+
+
+class StreamWriter(_PartitionWriter, DataSourceStreamArrowWriter):
+    """Appends each micro-batch."""
+
+    def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
+        super().__init__(options, schema, overwrite)
+        for applied_by_spark in ("checkpointLocation", "queryName"):
+            options.text(applied_by_spark)
+        options.refuse_others("a streaming write")
+
+    def _input_number(self, task: TaskContext) -> int:
+        batch_id = task.getLocalProperty("streaming.sql.batchId")
+        if batch_id is None:
+            raise ValueError("the option producer needs a micro-batch query")
+        return int(batch_id)
+
+
+def _rows(batches: Iterator[pa.RecordBatch]) -> Iterator[tuple[str, Data]]:
+    for batch in batches:
+        for name in ("partition_key", "data"):
+            if batch.column(name).null_count:
+                raise ValueError(f"{name} is null in {batch.column(name).null_count} rows: a record needs both columns")
+        yield from zip(batch.column("partition_key").to_pylist(), batch.column("data").to_pylist())
