@@ -8,7 +8,6 @@ import base64
 import datetime
 import hashlib
 import http.client
-import itertools
 import json
 import os
 import re
@@ -215,22 +214,17 @@ def records(endpoints):
 
 
 def numbered_records(endpoints):
-    """The program in docs/producers.md. Each call is repeated, as if its answer had been lost. Then the program starts anew."""
-    page = open(os.path.join(os.path.dirname(__file__), "../../../docs/producers.md")).read()
-    (program,) = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
-    assert "http://127.0.0.1:4570" in program
+    """The header of docs/producers.md. Each call is repeated, as if its answer had been lost. Then a new run begins."""
     others = Kinesis(endpoints)
     others.create("clicks", 4)
-    environment = {"AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_DEFAULT_REGION": REGION}
+    headers = {}
     for start in range(2):
-        with mock.patch.dict(os.environ, environment):
-            known = {}
-            exec(program.replace("http://127.0.0.1:4570", endpoints[start]), known)
+        kinesis, epoch = Kinesis([endpoints[start]]), int(time.time() * 1000)
+        kinesis.meta.events.register("before-call.kinesis", lambda params, **_: params["headers"].update(headers))
         for n in range(start * 40, start * 40 + 40):
+            headers["x-braid-producer"] = f"billing/{epoch}/{n + 1}"
             put = dict(StreamName="clicks", PartitionKey=f"k{n % 7}", Data=f"{n}".encode())
-            first = next(known["numbers"])
-            known["numbers"] = itertools.chain([first, first], known["numbers"])
-            equal(*(known["kinesis"].put_record(**put)["SequenceNumber"] for _ in range(2)))
+            equal(*(kinesis.put_record(**put)["SequenceNumber"] for _ in range(2)))
     stored = [it for n in range(4) for it in others.read("clicks", f"shardId-{n:012}")[0]]
     equal(sorted(int(it["Data"]) for it in stored), list(range(80)))
 

@@ -1,0 +1,53 @@
+import contextlib
+import itertools
+import os
+
+import pytest
+from cluster import UNLIMITED, Cluster, Proxy
+
+_names = (f"stream-{number}" for number in itertools.count())
+
+for name in [name for name in os.environ if name.startswith(("BRAID_", "AWS_"))]:
+    del os.environ[name]
+os.environ.update(AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
+os.environ.update(no_proxy="127.0.0.1", no_grpc_proxy="127.0.0.1")
+
+
+@pytest.fixture(scope="session")
+def nodes(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster")) as started:
+        yield started
+
+
+@pytest.fixture
+def cluster(nodes):
+    """Three running nodes, whatever the previous test has killed."""
+    nodes.start_all()
+    return nodes
+
+
+@pytest.fixture
+def client(cluster):
+    with cluster.client() as connected:
+        yield connected
+
+
+@pytest.fixture
+def new_stream(client):
+    def create(shards=2, limits=UNLIMITED):
+        stream = client.stream(next(_names))
+        stream.create(shards, limits=limits)
+        return stream
+
+    return create
+
+
+@pytest.fixture
+def stream(new_stream):
+    return new_stream()
+
+
+@pytest.fixture
+def proxy(cluster):
+    with contextlib.closing(Proxy(cluster.ports[0])) as started:
+        yield started

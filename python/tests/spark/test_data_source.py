@@ -1,0 +1,89 @@
+import json
+import os
+import re
+
+import pytest
+from braid.spark import BraidDataSource
+from counting import assert_once_and_in_order, reshard, stored, write
+from manual import examples
+from pyspark.sql.types import StructType
+
+
+def options(cluster, stream, **more):
+    return {"endpoint": ",".join(cluster.endpoints), "stream": stream.name, **more}
+
+
+def test_a_batch_read_has_a_partition_for_each_range(spark, cluster, stream):
+    for first in range(0, 300, 100):
+        write(stream, range(first, first + 100))
+        reshard(stream)
+    table = stream.to_arrow()
+    frame = spark.read.format("braid").options(**options(cluster, stream, maxRecordsPerPartition=30)).load()
+    assert frame.toArrow().to_pylist() == table.to_pylist()
+    sizes = [count["counts"] for count in table["shard_id"].value_counts().to_pylist()]
+    assert frame.rdd.getNumPartitions() == sum(-(-size // 30) for size in sizes)
+    times = {int(row["data"]): row["arrival_time"] for row in table.to_pylist()}
+    since, until = (min(times[number] for number in range(first, first + 100)).isoformat() for first in (100, 200))
+    for bounds, expected in [({"since": since, "until": until}, range(100, 200)), ({"since": "latest"}, [])]:
+        rows = spark.read.format("braid").options(**options(cluster, stream, **bounds)).load().collect()
+        assert_once_and_in_order([int(row.data) for row in rows], expected)
+
+
+def test_a_repeated_batch_write_stores_nothing_twice_under_a_name(spark, cluster, stream):
+    frame = spark.range(0, 1000, numPartitions=2).selectExpr("string(id % 50) partition_key", "string(id) data")
+    writer = frame.write.format("braid").mode("append").options(**options(cluster, stream))
+    writer.save()
+    assert sorted(stored(stream)) == list(range(1000))
+    for _ in range(2):
+        writer.option("producer", "job").save()
+    assert sorted(stored(stream)) == sorted(2 * list(range(1000)))
+    nulls = spark.sql("SELECT 'key' partition_key, string(NULL) data")
+    with pytest.raises(Exception, match="data is null in 1 rows"):
+        nulls.write.format("braid").mode("append").options(**options(cluster, stream)).save()
+
+
+def test_the_examples_run_and_a_repeated_micro_batch_stores_nothing_twice(spark, cluster, client, tmp_path):
+    sensors, alerts = client.stream("sensors"), client.stream("alerts")
+    sensors.create(2)
+    alerts.create(2)
+    readings = [json.dumps({"device": f"d{temp % 5}", "temp": temp}) for temp in range(50)]
+    sensors.import_records(((json.loads(reading)["device"], reading) for reading in readings), producer="sensors")
+    code = examples("spark.md", cluster).replace("checkpoints/", f"{tmp_path}/")
+    code = code.replace('.format("braid")', f'.format("braid").option("endpoint", "{cluster.endpoints[0]}")')
+    for _ in range(2):
+        exec(code, {})  # noqa: S102
+        assert sorted(data.decode() for data in alerts.to_arrow()["data"].to_pylist()) == sorted(readings[31:])
+        # As if the driver had died after the write. Spark then repeats the batch.
+        for name in ("0", ".0.crc"):
+            os.remove(tmp_path / "hot/commits" / name)
+
+
+@pytest.mark.parametrize(
+    ("operation", "given", "message"),
+    [
+        ("reader", {"stream": ""}, "name one stream"),
+        ("reader", {"path": "other"}, "name one stream"),
+        ("reader", {"since": "2026-01-31"}, "a time with a zone"),
+        ("reader", {"maxRecordsPerBatch": "5"}, "a batch read has no option maxrecordsperbatch"),
+        ("streamReader", {"until": "1h"}, "a streaming read has no option until"),
+        ("streamReader", {"maxRecordsPerBatch": "0"}, "maxRecordsPerBatch must be between 1"),
+        ("streamReader", {"failOnDataLoss": "no"}, "true or false"),
+        ("writer", {"inputNumber": "1"}, "needs the option producer"),
+        ("streamWriter", {"producer": "a/b"}, "producer must have"),
+    ],
+)
+def test_bad_options_are_refused(operation, given, message):
+    source = BraidDataSource({"stream": "s", **given})
+    arguments = [False] if operation.lower().endswith("writer") else []
+    with pytest.raises(ValueError, match=re.escape(message)):
+        getattr(source, operation)(source.schema(), *arguments)
+
+
+def test_bad_schemas_and_overwriting_are_refused():
+    source = BraidDataSource({"stream": "s"})
+    with pytest.raises(ValueError, match="fixed schema"):
+        source.reader(StructType())
+    with pytest.raises(ValueError, match="needs the columns"):
+        source.writer(StructType(), False)
+    with pytest.raises(ValueError, match="cannot be overwritten"):
+        source.writer(source.schema(), True)

@@ -1,0 +1,150 @@
+"""Connections, credentials, failover and admin calls."""
+
+import asyncio
+import pickle
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import timedelta
+
+import braid
+import pytest
+from braid.v1 import braid_pb2 as v1
+from cluster import BOUND_S, Cluster, free_port, wait_for
+from counting import open_shards, stored, take, write
+
+
+def test_a_stream_is_created_changed_and_deleted(client):
+    stream = client.stream("lifecycle")
+    stream.create(2, retention=timedelta(hours=2), tags={"a": "1", "b": "2"}, limits=braid.Limits(read_calls_per_s=9))
+    with pytest.raises(braid.AlreadyExistsError):
+        stream.create()
+    stream.create(7, exist_ok=True)
+    stream.update(retention=timedelta(hours=3), limits=braid.Limits(write_records_per_s=5))
+    stream.tag({"c": "3"}, remove=["a"])
+    stream.split(open_shards(stream)[0], at=1000)
+    assert [shard.starting_hash_key for shard in stream.shards() if shard.parents] == [0, 1000]
+    stream.scale(4)
+    found = stream.describe()
+    assert (found.status, found.open_shards, found.retention) == ("ACTIVE", 4, timedelta(hours=3))
+    assert (found.tags, found.limits.read_calls_per_s, found.limits.write_records_per_s) == ({"b": "2", "c": "3"}, 9, 5)
+    assert "lifecycle" in [listed.name for listed in client.streams()]
+    stream.delete()
+    stream.delete(missing_ok=True)
+    with pytest.raises(braid.NotFoundError, match="lifecycle") as raised:
+        stream.describe()
+    assert pickle.loads(pickle.dumps(raised.value)).reason == "STREAM_NOT_FOUND"
+
+
+def test_any_unary_call_can_be_made(client):
+    assert len(client.call(v1.ClusterStatusRequest(), v1.ClusterStatusResponse, idempotent=True).nodes) == 3
+    with pytest.raises(TypeError, match="no unary call"):
+        client.call(v1.ClusterStatusRequest(), v1.NodeStatusResponse)
+
+
+def test_a_change_whose_response_is_lost_is_unknown(client, proxy):
+    with braid.Client(proxy.endpoint) as unlucky, ThreadPoolExecutor() as pool:
+        unlucky.streams()
+        with proxy.losing("responses"):
+            creating = pool.submit(unlucky.stream("unconfirmed").create)
+            wait_for("it exists", lambda: "unconfirmed" in [stream.name for stream in client.streams()])
+        assert isinstance(creating.exception(BOUND_S), braid.OutcomeUnknownError)
+
+
+def test_a_change_that_reaches_no_node_is_not_unknown():
+    endpoint = f"127.0.0.1:{free_port()}"
+    with braid.Client(endpoint, timeout=0.5) as client, pytest.raises(braid.UnavailableError, match=endpoint):
+        client.stream("nowhere").create()
+
+
+def test_calls_pass_over_dead_and_frozen_nodes(cluster, stream):
+    endpoints = [f"127.0.0.1:{free_port()}", *cluster.endpoints]
+    with braid.Client(endpoints, timeout=BOUND_S, request_timeout=2) as client:
+        write(client.stream(stream.name), range(100))
+        frozen = cluster.processes[client._inner._transport._current - 1]
+        frozen.send_signal(signal.SIGSTOP)
+        try:
+            write(client.stream(stream.name), range(100, 200))
+        finally:
+            frozen.send_signal(signal.SIGCONT)
+    assert sorted(stored(stream)) == list(range(200))
+
+
+def test_tls_and_keys(tmp_path, monkeypatch):
+    (tmp_path / "other").mkdir()
+    other_ca = Cluster(tmp_path / "other", 1, secured=True).credentials["ca"]
+    with Cluster(tmp_path, 1, secured=True) as cluster:
+        with cluster.client(key_file=None) as client, pytest.raises(braid.AccessDeniedError):
+            client.streams()
+        with cluster.client(key_file=None, key="AKID:wrong") as client, pytest.raises(braid.AccessDeniedError):
+            client.streams()
+        with (
+            cluster.client(ca=other_ca, timeout=2) as client,
+            pytest.raises(braid.UnavailableError, match="(?i)certif"),
+        ):
+            client.streams()
+        monkeypatch.setenv("BRAID_ENDPOINT", cluster.endpoints[0])
+        monkeypatch.setenv("BRAID_CA", str(cluster.credentials["ca"]))
+        monkeypatch.setenv("BRAID_KEY_FILE", str(cluster.credentials["key_file"]))
+        with braid.Client() as client:
+            stream = client.stream("secret")
+            stream.create()
+            with stream.group("readers") as member:
+                write(stream, range(3))
+                assert take(member, 3) == [0, 1, 2]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ({"endpoints": []}, "is empty"),
+        ({"endpoints": "127.0.0.1"}, "not host:port"),
+        ({"endpoints": "127.0.0.1:70000"}, "not host:port"),
+        ({"endpoints": "https://127.0.0.1:1, 127.0.0.1:2"}, "either all"),
+        ({"endpoints": "https://127.0.0.1:1"}, "no CA"),
+        ({"endpoints": "https://127.0.0.1:1", "ca": __file__.replace("test_client", "cluster")}, "no PEM"),
+        ({"endpoints": "127.0.0.1:1", "ca": "ca.pem"}, "ca needs"),
+        ({"endpoints": "node.invalid:1", "key": "a:b"}, "clear text"),
+        ({"key": "no-secret"}, "ID:SECRET"),
+        ({"key": "a:b", "key_file": "key"}, "not both"),
+        ({"timeout": 0}, "timeout must be"),
+    ],
+)
+def test_bad_settings_are_refused_before_any_call(arguments, message):
+    with pytest.raises(ValueError, match=message):
+        braid.Client(**arguments)
+
+
+def test_blocking_and_asyncio_clients_run_side_by_side(cluster, stream, caplog):
+    async def main():
+        async with braid.AsyncClient(cluster.endpoints) as client, client.stream(stream.name).reader() as reader:
+            writing = asyncio.create_task(asyncio.to_thread(lambda: [write(stream, [n]) for n in range(20)]))
+            numbers = []
+            async for batch in reader:
+                await client.streams()
+                numbers += [int(record.data) for record in batch]
+                if len(numbers) == 20:
+                    break
+            await writing
+        return numbers
+
+    assert sorted(asyncio.run(main())) == list(range(20))
+    assert [record.getMessage() for record in caplog.records] == []
+
+
+def test_a_forked_process_gets_an_error_instead_of_a_hang(cluster):
+    program = f"""
+import os, braid
+client = braid.Client({cluster.endpoints})
+client.streams()
+if os.fork() == 0:
+    try:
+        client.streams()
+    except RuntimeError as error:
+        print(error, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=BOUND_S, check=True)
+    assert "spawn" in ended.stdout

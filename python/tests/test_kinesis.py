@@ -1,0 +1,72 @@
+"""`braid.kinesis` with the real boto3."""
+
+from concurrent.futures import ThreadPoolExecutor
+
+import boto3
+import braid
+import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
+from braid.kinesis import exactly_once
+from cluster import BOUND_S, wait_for
+from counting import assert_once_and_in_order, records, stored
+
+
+def connect(endpoint):
+    return boto3.client(
+        "kinesis",
+        "us-east-1",
+        endpoint_url=f"http://{endpoint}",
+        aws_access_key_id="test",
+        aws_secret_access_key="test",
+        config=Config(retries={"mode": "standard", "max_attempts": 8}),
+    )
+
+
+def put_records(kinesis, stream, numbers):
+    entries = [{"PartitionKey": key, "Data": data} for key, data in records(numbers)]
+    return kinesis.put_records(StreamName=stream.name, Records=entries)
+
+
+def put_record(kinesis, stream, numbers):
+    return kinesis.put_record(StreamName=stream.name, PartitionKey="key", Data=str(numbers[0]))
+
+
+@pytest.mark.parametrize(("put", "numbers"), [(put_record, [0]), (put_records, list(range(20)))])
+@pytest.mark.parametrize("is_hooked", [False, True])
+def test_a_retried_call_is_stored_twice_only_without_the_hook(stream, proxy, put, numbers, is_hooked):
+    kinesis = exactly_once(connect(proxy.endpoint), "p") if is_hooked else connect(proxy.endpoint)
+    with ThreadPoolExecutor() as pool:
+        with proxy.losing("responses"):
+            putting = pool.submit(put, kinesis, stream, numbers)
+            wait_for("the records are stored", lambda: len(stored(stream)) == len(numbers))
+        assert putting.result(BOUND_S)["ResponseMetadata"]["RetryAttempts"] > 0
+    assert sorted(stored(stream)) == sorted(numbers * (1 if is_hooked else 2))
+
+
+def test_throttled_calls_of_several_threads_are_repeated(cluster, new_stream):
+    stream = new_stream(2, braid.Limits(write_records_per_s=250))
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p")
+    with ThreadPoolExecutor() as pool:
+        responses = list(pool.map(lambda first: put_records(kinesis, stream, range(first, 1500, 5)), range(5)))
+    assert [response["FailedRecordCount"] for response in responses] == [0] * 5
+    assert_once_and_in_order(stored(stream), range(1500))
+
+
+def test_records_that_stay_throttled_are_reported(cluster, new_stream):
+    stream = new_stream(1, braid.Limits(write_records_per_s=1))
+    kinesis = exactly_once(connect(cluster.endpoints[0]), "p", retry_for=0.1)
+    failed = [put_records(kinesis, stream, range(100))["FailedRecordCount"] for _ in range(2)]
+    assert sum(failed) == 200 - len(stored(stream)) > 0
+
+
+def test_a_restart_continues_and_fences_its_predecessor(cluster, new_stream):
+    stream = new_stream(1)
+    old = exactly_once(connect(cluster.endpoints[0]), "p")
+    put_records(old, stream, range(5))
+    put_records(exactly_once(connect(cluster.endpoints[1]), "p"), stream, range(5, 10))
+    with pytest.raises(ClientError, match="InvalidArgumentException"):
+        put_records(old, stream, range(10, 15))
+    assert stored(stream) == list(range(10))
+    with pytest.raises(ValueError, match="already has"):
+        exactly_once(old, "other")

@@ -1,0 +1,175 @@
+import asyncio
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import braid
+import pytest
+from cluster import BOUND_S, wait_for
+from counting import assert_once_and_in_order, records, reshard, stored, write
+
+
+def test_an_ack_names_the_stored_record(stream):
+    with stream.producer() as producer:
+        acks = [producer.put("é", data).result(BOUND_S) for data in (b"a", "ü", bytearray(b"c"), b"")]
+    rows = stream.to_arrow().to_pylist()
+    assert [(row["shard_id"], row["sequence_number"]) for row in rows] == acks
+    assert [row["data"] for row in rows] == [b"a", "ü".encode(), b"c", b""]
+
+
+def test_bad_records_are_refused_and_the_others_stored(stream):
+    with stream.producer() as producer:
+        producer.put("key", "1")
+        for key, data, error in [("", "", ValueError), ("k" * 257, "", ValueError), (7, "", TypeError)]:
+            with pytest.raises(error, match="partition_key"):
+                producer.put(key, data)
+        with pytest.raises(TypeError, match="not dict"):
+            producer.put("key", {})
+        with pytest.raises(ValueError, match="at most 1,048,576"):
+            producer.put("key", bytes(1 << 20))
+        producer.put("key", "2")
+    assert stored(stream) == [1, 2]
+    with pytest.raises(RuntimeError, match="closed"):
+        producer.put("key", "3")
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"linger": -1}, {"max_in_flight": 0}, {"delivery_timeout": 0}, {"exactly_once": "a", "retry_unknown": True}],
+)
+def test_bad_options_are_refused(stream, options):
+    with pytest.raises(ValueError, match=next(iter(options))):
+        stream.producer(**options)
+
+
+def test_large_records_pass_a_small_buffer(stream):
+    with stream.producer(max_buffered_bytes=1000) as producer:
+        first = producer.put("key", bytes(900_000))
+        producer.put("key", bytes(900_000))
+        assert first.done(), "the second put has waited for room"
+    with stream.producer(linger=1) as producer:
+        for _ in range(7):  # more than a call takes
+            producer.put("key", bytes(900_000))
+    assert stream.to_arrow().num_rows == 9
+
+
+@pytest.mark.parametrize("name", [None, "throttled"])
+def test_throttled_records_are_retried_in_order(new_stream, name):
+    stream = new_stream(2, braid.Limits(write_records_per_s=500))
+    with stream.producer(exactly_once=name, max_in_flight=1) as producer:
+        for key, data in records(range(2500)):
+            producer.put(key, data)
+    assert_once_and_in_order(stored(stream), range(2500))
+
+
+def test_a_refused_record_fails_the_flush(new_stream):
+    stream = new_stream(1, braid.Limits(write_records_per_s=1))
+    with stream.producer(delivery_timeout=0.5, linger=0.25) as producer:
+        deliveries = [producer.put(key, data) for key, data in records(range(100))]
+        with pytest.raises(braid.DeliveryError) as raised:
+            producer.flush()
+    assert (raised.value.reason, raised.value.unknown) == ("THROTTLED", 0)
+    assert raised.value.refused == 100 - len(stored(stream)) > 0
+    with pytest.raises(braid.BraidError):
+        deliveries[-1].result()
+
+
+@pytest.mark.parametrize(("options", "copies"), [({}, 1), ({"retry_unknown": True}, 2), ({"exactly_once": "p"}, 1)])
+def test_a_lost_response(stream, proxy, options, copies):
+    with braid.Client(proxy.endpoint) as client, client.stream(stream.name).producer(**options) as producer:
+        with proxy.losing("responses"):
+            delivery = producer.put("key", "7")
+            wait_for("the record is stored", lambda: stored(stream))
+        if options:
+            assert delivery.result(BOUND_S).sequence_number == stream.to_arrow()["sequence_number"][-1].as_py()
+        else:
+            with pytest.raises(braid.OutcomeUnknownError):
+                delivery.result(BOUND_S)
+            with pytest.raises(braid.DeliveryError, match="0 records were refused, and 1 may"):
+                producer.flush()
+    assert stored(stream) == [7] * copies
+
+
+def test_a_record_in_doubt_stays_unknown_when_time_runs_out(stream, proxy):
+    with braid.Client(proxy.endpoint, request_timeout=2) as client:
+        producer = client.stream(stream.name).producer(exactly_once="p", delivery_timeout=3)
+        with proxy.losing("responses"):
+            producer.put("key", "7")
+            wait_for("the record is stored", lambda: stored(stream))
+            proxy.close()
+        with pytest.raises(braid.DeliveryError) as raised:
+            producer.close()
+    assert (raised.value.refused, raised.value.unknown) == (0, 1)
+
+
+def test_a_newer_producer_fences_the_older(stream):
+    with stream.producer(exactly_once="p") as old, stream.producer(exactly_once="p") as new:
+        with pytest.raises(braid.FencedError):
+            old.put("key", "1").result(BOUND_S)
+        with pytest.raises(braid.FencedError):
+            old.put("key", "2")
+        with pytest.raises(braid.DeliveryError):
+            old.flush()
+        new.put("key", "3")
+    assert stored(stream) == [3]
+
+
+def test_a_forgotten_producer_opens_itself_again(stream):
+    with stream.producer(exactly_once="p") as producer:
+        # What a day without puts leaves: an old epoch, under a name that the cluster does not know.
+        session = producer._inner._session
+        session.name = session._request.producer = "idle"
+        session.epoch -= 25 * 3_600_000
+        for key, data in records(range(100)):
+            producer.put(key, data)
+    assert_once_and_in_order(stored(stream), range(100))
+
+
+def test_threads_share_a_producer(stream):
+    with stream.producer(max_buffered_bytes=2000) as producer, ThreadPoolExecutor() as pool:
+        parts = pool.map(lambda first: [producer.put(*record) for record in records(range(first, 2000, 5))], range(5))
+        assert sum(map(len, parts)) == 2000
+    assert_once_and_in_order(stored(stream), range(2000))
+
+
+def test_asyncio_puts_keep_their_order_and_survive_a_cancelled_waiter(cluster, stream):
+    async def main():
+        async with braid.AsyncClient(cluster.endpoints) as client:
+            producer = await client.stream(stream.name).producer(max_buffered_bytes=1000)
+            deliveries = await asyncio.gather(*(producer.put(*record) for record in records(range(500))))
+            waiter = asyncio.ensure_future(deliveries[-1])
+            await asyncio.sleep(0)
+            waiter.cancel()
+            assert len({await delivery for delivery in deliveries}) == 500
+            await producer.put("key-0", "500")  # closing the client flushes it
+
+    asyncio.run(main())
+    assert_once_and_in_order(stored(stream), range(501))
+
+
+def test_a_program_that_never_closes_its_producer_loses_nothing(cluster, stream):
+    program = (
+        f"import braid; braid.Client({cluster.endpoints}).stream('{stream.name}').producer(linger=20).put('k', '1')"
+    )
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=BOUND_S, check=True)
+    assert (stored(stream), ended.stderr) == ([1], "")
+
+
+def test_exactly_once_through_killed_nodes_and_resharding(cluster, new_stream):
+    stream, count = new_stream(4), 0
+
+    def disturb():
+        for node in range(3):
+            cluster.kill(node)
+            cluster.start_all()
+        reshard(stream)
+
+    with ThreadPoolExecutor() as pool, stream.producer(exactly_once="p", max_in_flight=3) as producer:
+        disturbing = pool.submit(disturb)
+        while not disturbing.done():
+            deliveries = [producer.put(*record) for record in records(range(count, count + 50))]
+            deliveries[0].result(BOUND_S)
+            count += 50
+        disturbing.result()
+    write(stream, range(count, count + 100))
+    assert_once_and_in_order(stored(stream), range(count + 100))
