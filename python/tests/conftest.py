@@ -11,6 +11,8 @@ for name in [name for name in os.environ if name.startswith(("BRAID_", "AWS_"))]
     del os.environ[name]
 os.environ.update(AWS_EC2_METADATA_DISABLED="true", AWS_CONFIG_FILE=os.devnull, AWS_SHARED_CREDENTIALS_FILE=os.devnull)
 os.environ.update(no_proxy="127.0.0.1", no_grpc_proxy="127.0.0.1")
+# Before Python 3.10, `subprocess` forks, and the fork handlers of gRPC can crash the child.
+os.environ.update(GRPC_ENABLE_FORK_SUPPORT="0")
 
 
 @pytest.fixture(scope="session")

@@ -11,10 +11,11 @@ from pyspark.sql import SparkSession
 def spark(tmp_path_factory):
     """A standalone Spark with two executor processes, all on loopback."""
     directory = tmp_path_factory.mktemp("spark")
-    # Spark's workers write below its home, which must not be the installed package.
+    # Spark's workers write below its home, which must not be the installed package. It lacks pyspark.zip, which
+    # has no bytecode: on a busy machine, compiling it takes longer than the 10 s that Spark waits for a Python worker.
     home = directory / "home"
     home.mkdir()
-    for part in ("bin", "jars", "python"):
+    for part in ("bin", "jars"):
         (home / part).symlink_to(os.path.join(pyspark.__path__[0], part))
     os.environ.update(SPARK_HOME=str(home), SPARK_SCALA_VERSION="2.13", PYSPARK_PYTHON=sys.executable)
     os.environ.update(SPARK_LOCAL_IP="127.0.0.1", SPARK_LOCAL_HOSTNAME="127.0.0.1", SPARK_LOCAL_DIRS=str(directory))

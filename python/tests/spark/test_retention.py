@@ -1,7 +1,8 @@
 """Retention removes records that a Spark query and the client's consumers have not read."""
 
-import os
+import subprocess
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 from cluster import BOUND_S, Cluster, wait_for
@@ -32,8 +33,11 @@ def test_a_loss_is_reported(spark, tmp_path):
         for _ in range(2):
             resharded.split(open_shards(resharded)[0])
 
+        # Retention is at least an hour, so the node restarts with its clock set forward.
+        library = tmp_path / "later.so"
+        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("later.c")], check=True)
         cluster.kill(0)
-        cluster.start_all({"LD_PRELOAD": os.environ["FAKETIME_LIBRARY"], "FAKETIME": "+3h", "DONT_FAKE_MONOTONIC": "1"})
+        cluster.start_all({"LD_PRELOAD": str(library)})
         wait_for("retention has run", lambda: not stored(trimmed) and len(resharded.shards()) == 3, 300)
 
         for stream, checkpoint in zip(streams, checkpoints):
