@@ -88,16 +88,13 @@ class Producer(_Handle[AsyncProducer]):
 
         Call `result` on the return value for this record's outcome, or `flush` for that of all records.
         """
-        entry = Entry(partition_key, data, self._inner.max_record_bytes)
-        self._enqueue(entry)
-        return entry.delivery
+        return self._enqueue(Entry(partition_key, data, self._inner.max_record_bytes))
 
     flush = _blocking(AsyncProducer.flush)
 
-    def _enqueue(self, entry: Entry) -> None:
+    def _enqueue(self, entry: Entry) -> Delivery:
         _portal.check_not_forked()
-        if not self._inner._offer(entry):
-            _portal.run(self._inner._enqueue(entry))
+        return self._inner._offer(entry) or _portal.run(self._inner._enqueue(entry))
 
 
 class _Consumer(_Handle[InnerConsumer_co]):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Generator, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple, Union
@@ -12,9 +11,6 @@ from braid._errors import BraidError
 from braid.v1 import braid_pb2 as v1
 
 Outcome = Union[v1.PutRecordsResultEntry, BraidError]
-
-# Guards the hand-over between `settle` and a thread that starts to wait.
-_lock = threading.Lock()
 
 
 class Ack(NamedTuple):
@@ -25,20 +21,18 @@ class Ack(NamedTuple):
 
 
 class Delivery:
-    """The outcome of one `put`. Await it, or call `result`.
+    """The outcome of one `put`. Await it, or call `result`."""
 
-    Most callers never look at it, so it creates a `Future` only when one waits: that costs more than the whole put.
-    """
+    # The records of a batch share one future: one for each would cost more than the rest of the put.
+    __slots__ = ("_batch", "_index")
 
-    __slots__ = ("_future", "_outcome")
-
-    def __init__(self) -> None:
-        self._outcome: Outcome | None = None
-        self._future: Future[None] | None = None
+    def __init__(self, batch: Future[Sequence[Outcome]], index: int) -> None:
+        self._batch = batch
+        self._index = index
 
     def done(self) -> bool:
         """Whether `result` would return or raise at once."""
-        return self._outcome is not None
+        return self._batch.done()
 
     def result(self, timeout: float | None = None) -> Ack:
         """Blocks until the record is on disk in two zones.
@@ -48,37 +42,12 @@ class Delivery:
             BraidError: The record is not stored.
             concurrent.futures.TimeoutError: The record is still on its way after `timeout` seconds.
         """
-        if future := self._pending():
-            future.result(timeout)
-        assert self._outcome is not None
-        if isinstance(self._outcome, BraidError):
-            raise self._outcome.with_traceback(None)  # the records of a batch share it
-        return Ack(self._outcome.shard_id, self._outcome.sequence_number)
+        outcome = self._batch.result(timeout)[self._index]
+        if isinstance(outcome, BraidError):
+            raise outcome.with_traceback(None)  # the records of a batch may share it
+        return Ack(outcome.shard_id, outcome.sequence_number)
 
     def __await__(self) -> Generator[Any, None, Ack]:
-        yield from settled(self).__await__()
+        if not self.done():
+            yield from asyncio.wrap_future(self._batch).__await__()
         return self.result()
-
-    def _pending(self) -> Future[None] | None:
-        with _lock:
-            if self._outcome is not None:
-                return None
-            if self._future is None:
-                self._future = Future()
-                self._future.set_running_or_notify_cancel()  # a cancelled waiter must not cancel the others
-            return self._future
-
-
-async def settled(delivery: Delivery) -> None:
-    """Waits for the outcome, whatever it is."""
-    if future := delivery._pending():
-        await asyncio.wrap_future(future)
-
-
-def settle(deliveries: Sequence[Delivery], outcomes: Sequence[Outcome]) -> None:
-    with _lock:
-        for delivery, outcome in zip(deliveries, outcomes):
-            delivery._outcome = outcome
-    for delivery in deliveries:
-        if delivery._future is not None:
-            delivery._future.set_result(None)

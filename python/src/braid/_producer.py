@@ -1,6 +1,6 @@
 """A batching producer.
 
-    put ─▶ MD5 of the key ─▶ lane: a hash range and its queue ─▶ one call at a time ─▶ Delivery
+    put ─▶ MD5 of the key ─▶ lane: a hash range and its batches ─▶ one call at a time ─▶ Delivery
 
 Invariant: a lane has one call in flight, so each key's records keep their order, however shards are split or merged.
 `_offer` is thread-safe, so the blocking client queues records without switching to the event loop's thread.
@@ -13,11 +13,13 @@ import hashlib
 import threading
 import time
 from bisect import bisect_right
+from collections import deque
 from collections.abc import Awaitable, Sequence
+from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Union
 
-from braid._delivery import Ack, Delivery, Outcome, settle, settled
+from braid._delivery import Ack, Delivery, Outcome
 from braid._descriptions import Shard
 from braid._errors import BraidError, DeliveryError, OutcomeUnknownError
 from braid._handle import Handle
@@ -34,7 +36,9 @@ _BATCH_RECORDS = 500
 _BATCH_BYTES = 5 << 20
 _KEY_CHARACTERS = 256
 # A longer queue behind a throttled shard would only add latency.
-_LANE_RECORDS = 4 * _BATCH_RECORDS
+_LANE_BATCHES = 4
+# Copying it takes half the time of creating one.
+_MD5 = hashlib.md5(usedforsecurity=False)
 
 
 @dataclass(frozen=True)
@@ -57,7 +61,7 @@ class ProducerOptions:
 class Entry:
     """A checked record. An import also sets `number` and `bookmark`."""
 
-    __slots__ = ("bookmark", "data", "delivery", "hash_key", "key", "number", "queued_at", "size")
+    __slots__ = ("bookmark", "data", "hash_key", "key", "number", "size")
 
     def __init__(self, key: str, data: Data, max_bytes: int) -> None:
         if not isinstance(key, str):
@@ -73,18 +77,31 @@ class Entry:
         self.size = len(self.key) + len(data)
         if self.size > max_bytes:
             raise ValueError(f"the record has {self.size:,} bytes with its key; the stream takes at most {max_bytes:,}")
-        self.hash_key = hashlib.md5(self.key, usedforsecurity=False).digest()
+        md5 = _MD5.copy()
+        md5.update(self.key)
+        self.hash_key = md5.digest()
         self.number = 0
         self.bookmark = b""
-        self.queued_at = 0.0
-        self.delivery = Delivery()
+
+
+class _Batch:
+    """One call. `put` adds to its request directly, so the event loop does no work for each record."""
+
+    def __init__(self, request: v1.PutRecordsRequest) -> None:
+        self.request = request
+        self.add = request.records.add
+        self.count = self.size = 0
+        self.is_sealed = False
+        self.created_at = time.monotonic()
+        self.outcomes: Future[Sequence[Outcome]] = Future()
+        self.outcomes.set_running_or_notify_cancel()  # a cancelled waiter must not cancel it for the others
 
 
 @dataclass
 class _Lane:
     hash_range: v1.HashKeyRange
-    # Includes the batch in flight. Entries settle in this order.
-    queue: list[Entry] = field(default_factory=list)
+    # The first may be in flight. Only the last takes records, unless it is sealed.
+    batches: deque[_Batch] = field(default_factory=deque)
     has_records: asyncio.Event = field(default_factory=asyncio.Event)
     is_due: asyncio.Event = field(default_factory=asyncio.Event)
     last_success: float = 0
@@ -114,7 +131,7 @@ class AsyncProducer(Handle):
             for start, end in zip(starts, [*starts[1:], 1 << 128])
         ]
         self._loop = asyncio.get_running_loop()
-        # Guards the lanes' queues, `_buffered_bytes` and `_fatal`.
+        # Guards the lanes' batches, the records' numbers, `_buffered_bytes` and `_fatal`.
         self._lock = threading.Lock()
         self._buffered_bytes = 0
         self._fatal: BraidError | None = None
@@ -130,9 +147,7 @@ class AsyncProducer(Handle):
 
         Await the result for this record's outcome, or call `flush` for that of all records.
         """
-        entry = Entry(partition_key, data, self.max_record_bytes)
-        await self._enqueue(entry)
-        return entry.delivery
+        return await self._enqueue(Entry(partition_key, data, self.max_record_bytes))
 
     async def flush(self) -> None:
         """Waits until all records put so far have an outcome.
@@ -141,13 +156,13 @@ class AsyncProducer(Handle):
             DeliveryError: Some records have failed since the last flush.
         """
         with self._lock:
-            newest = [lane.queue[-1].delivery for lane in self._lanes if lane.queue]
+            newest = [lane.batches[-1].outcomes for lane in self._lanes if lane.batches]
         self._flushes += 1
         try:
             for lane in self._lanes:
                 lane.is_due.set()
-            for delivery in newest:
-                await settled(delivery)
+            for outcomes in newest:
+                await asyncio.wrap_future(outcomes)
         finally:
             self._flushes -= 1
         first, refused, unknown = self._first_failure, self._refused, self._unknown
@@ -156,38 +171,60 @@ class AsyncProducer(Handle):
             message = f"{refused} records were refused, and {unknown} may or may not be stored; the first: {first}"
             raise DeliveryError(message, reason=first.reason, refused=refused, unknown=unknown) from first
 
-    def _offer(self, entry: Entry) -> bool:
+    def _offer(self, entry: Entry) -> Delivery | None:
         """Queues the entry if there is room."""
-        lane = self._lanes[bisect_right(self._boundaries, entry.hash_key)]
+        lane, session = self._lanes[bisect_right(self._boundaries, entry.hash_key)], self._session
         with self._lock:
             if self._closed:
                 raise RuntimeError("the producer is closed")
             if self._fatal is not None:
                 raise self._fatal.with_traceback(None)
-            queued, buffered = len(lane.queue), self._buffered_bytes
-            if queued >= _LANE_RECORDS or (buffered and buffered + entry.size > self._options.max_buffered_bytes):
-                return False
-            entry.queued_at = time.monotonic()
-            lane.queue.append(entry)
+            if self._buffered_bytes and self._buffered_bytes + entry.size > self._options.max_buffered_bytes:
+                return None
+            batch = lane.batches[-1] if lane.batches else None
+            if (
+                batch is None
+                or batch.is_sealed
+                or batch.count == _BATCH_RECORDS
+                or batch.size + entry.size > _BATCH_BYTES
+            ):
+                if len(lane.batches) == _LANE_BATCHES:
+                    return None
+                batch = self._begin_batch(lane)
+            if session is None:
+                batch.add(partition_key=entry.key, data=entry.data)
+            elif entry.number:
+                batch.add(partition_key=entry.key, data=entry.data, number=entry.number, bookmark=entry.bookmark)
+            else:
+                batch.add(partition_key=entry.key, data=entry.data, number=session.next_number)
+                session.next_number += 1
+            batch.count += 1
+            batch.size += entry.size
             self._buffered_bytes += entry.size
-        if queued == 0:
-            self._loop.call_soon_threadsafe(lane.has_records.set)
-        elif queued == _BATCH_RECORDS - 1:
-            self._loop.call_soon_threadsafe(lane.is_due.set)
-        return True
+            return Delivery(batch.outcomes, batch.count - 1)
 
-    async def _enqueue(self, entry: Entry) -> None:
+    def _begin_batch(self, lane: _Lane) -> _Batch:
+        request = v1.PutRecordsRequest(stream_name=self._stream, keep_order=True)
+        if self._session is not None:
+            request.producer.name = self._session.name
+            request.producer.hash_key_ranges.append(lane.hash_range)
+        lane.batches.append(_Batch(request))
+        self._loop.call_soon_threadsafe(lane.has_records.set if len(lane.batches) == 1 else lane.is_due.set)
+        return lane.batches[-1]
+
+    async def _enqueue(self, entry: Entry) -> Delivery:
         """Waits for room. Callers take turns, so concurrent puts keep their order."""
-        if not self._waiting_puts and self._offer(entry):
-            return
+        if not self._waiting_puts and (delivery := self._offer(entry)):
+            return delivery
         self._waiting_puts += 1
         try:
             async with self._admission:
-                while not self._offer(entry):
+                while not (delivery := self._offer(entry)):
                     for lane in self._lanes:
                         lane.is_due.set()
                     self._has_room.clear()
                     await self._has_room.wait()
+                return delivery
         finally:
             self._waiting_puts -= 1
 
@@ -200,71 +237,64 @@ class AsyncProducer(Handle):
     async def _run(self, lane: _Lane) -> None:
         try:
             while True:
-                await self._wait_for_batch(lane)
-                batch = _next_batch(lane.queue)
+                batch = await self._next_batch(lane)
                 if self._fatal is None:
                     await self._send(lane, batch)
                 else:
-                    self._settle(lane, batch, [self._fatal] * len(batch))
+                    self._fail(lane, self._fatal)
         finally:
             with self._lock:
                 self._fatal = self._fatal or BraidError("the producer stopped before the record was sent")
-            self._settle(lane, lane.queue[:], [self._fatal] * len(lane.queue))
+            while lane.batches:
+                self._fail(lane, self._fatal)
 
-    async def _wait_for_batch(self, lane: _Lane) -> None:
-        while not lane.queue:
+    async def _next_batch(self, lane: _Lane) -> _Batch:
+        while not lane.batches:
             lane.has_records.clear()
             await lane.has_records.wait()
-        linger = lane.queue[0].queued_at + self._options.linger - time.monotonic()
-        if linger > 0 and len(lane.queue) < _BATCH_RECORDS and not (self._flushes or self._waiting_puts):
+        batch = lane.batches[0]
+        linger = batch.created_at + self._options.linger - time.monotonic()
+        if linger > 0 and len(lane.batches) == 1 and not (self._flushes or self._waiting_puts):
             lane.is_due.clear()
             await wait_for_event(lane.is_due, linger)
+        with self._lock:
+            batch.is_sealed = True
+        return batch
 
-    async def _send(self, lane: _Lane, batch: list[Entry]) -> None:
+    async def _send(self, lane: _Lane, batch: _Batch) -> None:
         # A record that waits behind a throttled shard does not expire while the shard makes progress.
-        deadline = max(batch[0].queued_at, lane.last_success) + self._options.delivery_timeout
+        deadline = max(batch.created_at, lane.last_success) + self._options.delivery_timeout
         try:
-            outcomes = await self._sender.send(self._request(lane, batch), deadline)
+            outcomes, errors = await self._sender.send(batch.request, deadline)
         except BaseException:
-            self._settle(
-                lane, batch, [OutcomeUnknownError("the producer stopped before a node responded")] * len(batch)
-            )
+            self._fail(lane, OutcomeUnknownError("the producer stopped before a node responded"))
             raise
-        errors = [outcome for outcome in outcomes if isinstance(outcome, BraidError)]
-        if len(errors) < len(batch):
+        if len(errors) < batch.count:
             lane.last_success = time.monotonic()
         # After an import's failed record, a higher number would make the next run skip it as stored.
-        fatal = next((error for error in errors if batch[0].number or error.reason == "PRODUCER_FENCED"), None)
+        is_import = batch.request.records[0].bookmark
+        fatal = next((error for error in errors if is_import or error.reason == "PRODUCER_FENCED"), None)
         if fatal is not None and self._fatal is None:
             kind = BraidError if isinstance(fatal, OutcomeUnknownError) else type(fatal)
             self._fatal = kind(f"the producer stopped after a record failed: {fatal}", reason=fatal.reason)
-        self._settle(lane, batch, outcomes)
+        self._settle(lane, outcomes, errors)
 
-    def _request(self, lane: _Lane, batch: list[Entry]) -> v1.PutRecordsRequest:
-        request = v1.PutRecordsRequest(stream_name=self._stream, keep_order=True)
-        add = request.records.add
-        if self._session is None:
-            for entry in batch:
-                add(partition_key=entry.key, data=entry.data)
-            return request
-        request.producer.name = self._session.name
-        request.producer.hash_key_ranges.append(lane.hash_range)
-        for number, entry in enumerate(batch, self._session.next_number):
-            add(partition_key=entry.key, data=entry.data, number=entry.number or number, bookmark=entry.bookmark)
-        self._session.next_number += len(batch)
-        return request
+    def _fail(self, lane: _Lane, error: BraidError) -> None:
+        errors = [error] * lane.batches[0].count
+        self._settle(lane, errors, errors)
 
-    def _settle(self, lane: _Lane, batch: list[Entry], outcomes: Sequence[Outcome]) -> None:
+    def _settle(self, lane: _Lane, outcomes: Sequence[Outcome], errors: Sequence[BraidError]) -> None:
+        """Gives the lane's first batch its outcomes."""
         with self._lock:
-            del lane.queue[: len(batch)]
-            self._buffered_bytes -= sum([entry.size for entry in batch])
-        for error in [outcome for outcome in outcomes if isinstance(outcome, BraidError)]:
+            batch = lane.batches.popleft()
+            self._buffered_bytes -= batch.size
+        for error in errors:
             self._first_failure = self._first_failure or error
             if isinstance(error, OutcomeUnknownError):
                 self._unknown += 1
             else:
                 self._refused += 1
-        settle([entry.delivery for entry in batch], outcomes)
+        batch.outcomes.set_result(outcomes)
         self._has_room.set()
 
 
@@ -273,12 +303,3 @@ def _lane_starts(shards: Sequence[Shard], lanes: int) -> list[int]:
     starts = sorted({0} | {shard.starting_hash_key for shard in shards if shard.is_open})
     lanes = min(lanes, len(starts))
     return [starts[lane * len(starts) // lanes] for lane in range(lanes)]
-
-
-def _next_batch(queue: list[Entry]) -> list[Entry]:
-    batch, size = queue[:_BATCH_RECORDS], 0
-    for count, entry in enumerate(batch):
-        size += entry.size
-        if count and size > _BATCH_BYTES:
-            return batch[:count]
-    return batch

@@ -54,8 +54,8 @@ class Sender:
         self._session = session
         self._retry_unknown = retry_unknown or session is not None
 
-    async def send(self, request: v1.PutRecordsRequest, deadline: float) -> Sequence[Outcome]:
-        """Returns each record's outcome. Starts no retry after `deadline`."""
+    async def send(self, request: v1.PutRecordsRequest, deadline: float) -> tuple[Sequence[Outcome], list[BraidError]]:
+        """Returns each record's outcome, and the errors among them. Starts no retry after `deadline`."""
         outcomes: dict[int, Outcome] = {}
         in_doubt: set[int] = set()
         sent, attempt = list(range(len(request.records))), 0
@@ -64,7 +64,7 @@ class Sender:
                 request.producer.epoch = self._session.epoch
             results, all_stored = await self._attempt(request)
             if all_stored and not outcomes:
-                return results
+                return results, []
             errors: dict[int, BraidError] = {}
             for index, result in zip(sent, results):
                 if not isinstance(result, BraidError):
@@ -82,7 +82,8 @@ class Sender:
             attempt = 1 if any(error.reason == "THROTTLED" for error in errors.values()) else attempt + 1
             wait = backoff(attempt, max((error.retry_after for error in errors.values()), default=0))
             if not again or time.monotonic() + wait >= deadline:
-                return [outcomes[index] for index in range(len(outcomes))]
+                final = [outcomes[index] for index in range(len(outcomes))]
+                return final, [outcome for outcome in final if isinstance(outcome, BraidError)]
             if again != sent:
                 entries = dict(zip(sent, request.records))
                 records, sent = [entries[index] for index in again], again
@@ -98,7 +99,7 @@ class Sender:
         if len(response.records) != count:
             return [OutcomeUnknownError(f"got {len(response.records)} results for {count} records")] * count, False
         if not response.failed_record_count:
-            return list(response.records), True
+            return response.records, True
         return [record_error(result) or result for result in response.records], False
 
     async def _may_repeat(self, session: Session, request: v1.PutRecordsRequest, errors: list[BraidError]) -> bool:
