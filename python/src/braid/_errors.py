@@ -132,6 +132,8 @@ def call_error(error: grpc.aio.AioRpcError, address: str, *, is_write: bool) -> 
     else:
         in_doubt = detail.outcome != v1.OUTCOME_REFUSED
     kind = _CLASSES.get(reason, UnavailableError if reason == "OUTCOME_UNKNOWN" else BraidError)
+    if detail.stream_status == v1.STREAM_STATUS_DELETING:
+        kind = NotFoundError
     if is_write and in_doubt:
         kind = OutcomeUnknownError
     return kind(message, reason=reason, retryable=detail.retryable, retry_after=detail.retry_after_ms / 1000)

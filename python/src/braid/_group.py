@@ -14,7 +14,7 @@ import time
 from dataclasses import dataclass
 
 from braid._consumer import Consumer, Offer
-from braid._errors import BraidError, FencedError, OutcomeUnknownError
+from braid._errors import BraidError, FencedError, NotFoundError, OutcomeUnknownError
 from braid._shard_reader import ShardReader
 from braid._tasks import cancel, wait_for_event
 from braid._transport import Effect, Transport, backoff, log
@@ -109,7 +109,7 @@ class AsyncGroupConsumer(Consumer):
     async def _shut_down(self) -> None:
         await cancel(self._heartbeats)
         await super()._shut_down()
-        if isinstance(self._error, BraidError) and self._error.reason in ("MEMBER_FENCED", "STREAM_NOT_FOUND"):
+        if isinstance(self._error, (FencedError, NotFoundError)):
             return
         try:
             await self._send_heartbeat(self._session)
