@@ -13,6 +13,7 @@
 
 pub mod cluster;
 pub mod disks;
+pub mod harness;
 pub mod history;
 pub mod hostile;
 pub mod limits;

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use braid_jepsen::harness::nemesis::Fault;
 use braid_jepsen::limits::Measured;
-use braid_jepsen::{disks, limits, once, overload, soak};
-use clap::Parser;
+use braid_jepsen::{disks, harness, limits, once, overload, soak};
+use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 
 /// Runs three real nodes for a while, and reports what happened; fails if anything is wrong
@@ -29,6 +30,18 @@ struct Cli {
 
 #[derive(clap::Subcommand)]
 enum Command {
+    /// Run workloads under faults, check their history, and write a report
+    Run(Box<harness::plan::Options>),
+    /// List the faults of `run`
+    Faults,
+    /// Check the history of a failed run again
+    Check {
+        /// The run's history.json
+        history: PathBuf,
+    },
+    /// Serves a node's drive for `run`
+    #[command(hide = true)]
+    Drive { image: PathBuf, device: PathBuf },
     /// Run steady writers and a reader, with a split or merge every few seconds, and kill -9
     Soak {
         /// Length of the run
@@ -76,18 +89,48 @@ enum Command {
     },
 }
 
-#[tokio::main]
-async fn main() -> ExitCode {
+fn main() -> ExitCode {
     let cli = Cli::parse();
-    if matches!(cli.command, Command::Faces { .. }) {
-        return exec_benches();
-    }
-    let beside = || std::env::current_exe().ok().map(|it| it.with_file_name("braid"));
-    let Some(binary) = cli.braid.or_else(beside).filter(|it| it.is_file()) else {
-        eprintln!("no program braid beside this one: cargo build --release --bin braid, or --braid PATH");
-        return ExitCode::FAILURE;
+    let passed = match cli.command {
+        Command::Faces { .. } => return exec_benches(),
+        Command::Faults => {
+            list_faults();
+            Ok(true)
+        }
+        Command::Check { history } => harness::run::check(&history),
+        Command::Drive { image, device } => harness::testbed::drive::serve(&image, &device).map(|()| true),
+        command => run(command, cli.braid),
     };
-    let fine = match cli.command {
+    match passed {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::FAILURE,
+        Err(error) => {
+            eprintln!("error: {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn list_faults() {
+    let mut faults = table(&["fault", "layer", "what happens"]);
+    for fault in Fault::value_variants() {
+        let help = fault.to_possible_value().and_then(|value| value.get_help().cloned()).unwrap_or_default();
+        faults.add_row([fault.to_string(), format!("{:?}", fault.layer()).to_lowercase(), help.to_string()]);
+    }
+    println!("{faults}");
+}
+
+/// Runs a command that needs nodes. Returns whether it passed.
+#[tokio::main]
+async fn run(command: Command, braid: Option<PathBuf>) -> anyhow::Result<bool> {
+    let binary = braid.unwrap_or(std::env::current_exe()?.with_file_name("braid"));
+    anyhow::ensure!(
+        binary.is_file(),
+        "there is no program {}: cargo build --release --bin braid, or --braid PATH",
+        binary.display()
+    );
+    Ok(match command {
+        Command::Run(options) => harness::run::run(&options, &binary).await?,
         Command::Soak { minutes, kill_every } => {
             let duration = Duration::from_secs_f64(minutes * 60.0);
             told_soak(
@@ -101,21 +144,16 @@ async fn main() -> ExitCode {
         Command::Overload { minutes } => {
             told_overload(&overload::run(&binary, Duration::from_secs_f64(minutes * 60.0)).await)
         }
-        Command::Disks { only } => match disks::run(&binary, &only).await {
-            Ok(report) => told_disks(&report),
-            Err(why) => {
-                eprintln!("{why}");
-                false
-            }
-        },
+        Command::Disks { only } => told_disks(&disks::run(&binary, &only).await?),
         Command::Limits { seconds } => {
             let duration = Duration::from_secs(seconds);
             let calm = limits::run(&binary, duration, false).await;
             told_limits(&calm, &limits::run(&binary, duration, true).await)
         }
-        Command::Faces { .. } => unreachable!("forwarded above"),
-    };
-    if fine { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+        Command::Faces { .. } | Command::Faults | Command::Check { .. } | Command::Drive { .. } => {
+            unreachable!("it needs no nodes")
+        }
+    })
 }
 
 /// Passes the command line on to `braid-benches`. Returns only if that fails.

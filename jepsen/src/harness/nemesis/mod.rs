@@ -1,0 +1,242 @@
+//! The nemesis: plays episodes of one or several faults, and lets the cluster recover after each.
+//!
+//! Invariant: a fault repairs what it broke, and reports a measured effect. It never repairs the node's own state.
+
+mod corruption;
+mod membership;
+mod network;
+mod process;
+mod schedule;
+mod storage;
+
+use std::fmt;
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use braid_stream::{GroupId, NodeId};
+use futures_util::future::join_all;
+use rand::seq::SliceRandom;
+use rand::{Rng, SeedableRng};
+use rand_chacha::ChaCha8Rng;
+use serde::{Deserialize, Serialize};
+
+pub use self::schedule::{Episode, Schedule};
+use super::history::{Effect, Injection, Promise, Time};
+use super::testbed::Testbed;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
+pub enum Fault {
+    /// One node can't reach the others, nor they it
+    Isolate,
+    /// One node receives nothing from the others
+    Deaf,
+    /// The others receive nothing from one node
+    Mute,
+    /// The link between two nodes is down
+    Link,
+    /// A minority is cut off from the majority
+    Halves,
+    /// Two halves reach only one node between them
+    Bridge,
+    /// Each of five nodes reaches only its two neighbours
+    Ring,
+    /// Packets over 1,200 bytes to and from one node vanish
+    Mtu,
+    /// One node loses 20 % of its packets
+    Loss,
+    /// One node's packets take 100 to 400 ms
+    Delay,
+    /// SIGKILL of one node
+    Kill,
+    /// SIGKILL of all nodes at once
+    KillAll,
+    /// SIGSTOP of one node
+    Pause,
+    /// One node loses power, and its unsynced writes
+    PowerLoss,
+    /// All nodes lose power at once
+    PowerLossAll,
+    /// A zone that was paused and one that lost power must form the majority, as broke NATS
+    StaleMajority,
+    /// One bit flips in a log segment, a checkpoint or the index
+    BitFlip,
+    /// One block of such a file is copied over another
+    MisdirectedWrite,
+    /// One node's index is deleted
+    LostIndex,
+    /// One node's disk is full
+    DiskFull,
+    /// All disks are full
+    DiskFullAll,
+    /// One node's fsyncs hang
+    DiskHang,
+    /// One node's fsyncs fail, until its machine restarts
+    DiskFailure,
+    /// One node's wall clock is off by 10 s, an hour or a day
+    ClockStep,
+    /// One node's wall clock jumps back and forth
+    ClockStrobe,
+    /// A new node joins, takes over a node's replicas, is killed meanwhile, and is removed again
+    Membership,
+    /// One node runs the program of --released
+    Rollback,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&super::name(self))
+    }
+}
+
+/// What a fault takes control of. Faults of different layers can overlap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Layer {
+    Network,
+    /// The nodes' processes and disks.
+    Machine,
+    Clock,
+    Membership,
+}
+
+impl Fault {
+    pub fn layer(self) -> Layer {
+        use Fault::*;
+        match self {
+            Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
+            ClockStep | ClockStrobe => Layer::Clock,
+            Membership => Layer::Membership,
+            Kill | KillAll | Pause | PowerLoss | PowerLossAll | StaleMajority | BitFlip | MisdirectedWrite
+            | LostIndex | DiskFull | DiskFullAll | DiskHang | DiskFailure | Rollback => Layer::Machine,
+        }
+    }
+
+    /// Whether it needs a disk of its own for each node.
+    pub fn needs_disks(self) -> bool {
+        use Fault::*;
+        matches!(self, PowerLoss | PowerLossAll | StaleMajority | DiskFull | DiskFullAll | DiskHang | DiskFailure)
+    }
+
+    async fn inject(self, turn: &mut Turn<'_>) -> Result<Effect> {
+        use Fault::*;
+        match self {
+            Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss => {
+                network::drop_packets(self, turn).await
+            }
+            Delay => network::delay(turn).await,
+            Kill | KillAll => process::kill(turn, self == KillAll).await,
+            Pause => process::pause(turn).await,
+            Rollback => process::roll_back(turn).await,
+            ClockStep | ClockStrobe => process::move_clock(turn, self == ClockStrobe).await,
+            PowerLoss | PowerLossAll => storage::lose_power(turn, self == PowerLossAll).await,
+            StaleMajority => storage::stale_majority(turn).await,
+            DiskFull | DiskFullAll => storage::fill(turn, self == DiskFullAll).await,
+            DiskHang | DiskFailure => storage::disturb_flushes(turn, self == DiskFailure).await,
+            BitFlip | MisdirectedWrite | LostIndex => corruption::corrupt(self, turn).await,
+            Membership => membership::replace_and_restore(turn).await,
+        }
+    }
+}
+
+/// Plays the plan's schedule. Adds each episode to `played` as it begins.
+pub async fn run(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
+    let plan = &testbed.plan;
+    let mut rng = ChaCha8Rng::seed_from_u64(plan.seed);
+    let start = testbed.recorder.now();
+    while let Some(episode) = plan.schedule.next(played.len(), testbed.recorder.now() - start, &mut rng) {
+        played.push(episode.clone());
+        let results =
+            join_all(episode.faults().iter().map(|&fault| play(testbed, fault, played.len(), &episode))).await;
+        let recovered = if results.iter().all(Result::is_ok) { testbed.healthy().await } else { Ok(()) };
+        tokio::time::sleep(plan.calm).await;
+        for result in results {
+            let injection = Injection { settled: testbed.recorder.now(), ..result? };
+            eprintln!(
+                "{:>6.1} s  {}: {}; {}",
+                injection.began.as_secs_f64(),
+                injection.fault,
+                injection.target,
+                injection.effect
+            );
+            testbed.recorder.history().faults.push(injection);
+        }
+        recovered.with_context(|| format!("the cluster did not recover from {episode}"))?;
+    }
+    Ok(())
+}
+
+async fn play(testbed: &Testbed, fault: Fault, nth: usize, episode: &Episode) -> Result<Injection> {
+    // Each fault has its own random stream, so it chooses the same again when the episodes are given as a list.
+    let mut rng = ChaCha8Rng::seed_from_u64(testbed.plan.seed);
+    rng.set_stream((nth as u64) << 8 | fault as u64);
+    let alone = episode.faults().len() == 1;
+    if !alone {
+        tokio::time::sleep(testbed.plan.fault_time.mul_f64(rng.random_range(0.0..0.5))).await;
+    }
+    let now = testbed.recorder.now();
+    let mut turn = Turn { testbed, rng, target: String::new(), promise: None, began: now, healed: None };
+    let effect = fault.inject(&mut turn).await.with_context(|| format!("fault {fault}"))?;
+    let healed = turn.healed.unwrap_or_else(|| testbed.recorder.now());
+    let promise = turn.promise.filter(|_| alone);
+    Ok(Injection { fault, target: turn.target, began: turn.began, healed, settled: healed, effect, promise })
+}
+
+/// One fault in progress.
+struct Turn<'a> {
+    testbed: &'a Testbed,
+    rng: ChaCha8Rng,
+    target: String,
+    promise: Option<Promise>,
+    began: Time,
+    healed: Option<Time>,
+}
+
+impl Turn<'_> {
+    /// All nodes in random order, but those first that lead a data group: a fault hurts most there.
+    fn shuffled(&mut self) -> Vec<NodeId> {
+        let mut leaders = self.testbed.leaders();
+        leaders.remove(&GroupId::CATALOG);
+        let mut nodes = self.testbed.ids();
+        nodes.shuffle(&mut self.rng);
+        nodes.sort_by_key(|node| !leaders.values().any(|leader| leader == node));
+        nodes
+    }
+
+    /// Chooses the node that the fault hits.
+    fn victim(&mut self) -> NodeId {
+        let victim = self.shuffled()[0];
+        self.target = format!("node {victim}");
+        victim
+    }
+
+    /// Chooses one node, or takes all.
+    fn victims(&mut self, all: bool) -> Vec<NodeId> {
+        self.target = "all nodes".into();
+        if all { self.testbed.ids() } else { vec![self.victim()] }
+    }
+
+    /// Demands that all nodes but `victim` serve every shard within `seconds`, times the plan's slack.
+    fn promise(&mut self, seconds: u64, victim: Option<NodeId>, cut_off: bool) {
+        let within = Duration::from_secs(seconds).mul_f64(self.testbed.plan.slack);
+        self.promise = Some(Promise { within, victim, cut_off });
+    }
+
+    /// Lets the fault last. Call it once the fault is in force.
+    async fn hold(&mut self) {
+        self.began = self.testbed.recorder.now();
+        tokio::time::sleep(self.testbed.plan.fault_time).await;
+        self.healed = Some(self.testbed.recorder.now());
+    }
+
+    /// Keeps killed nodes down. If they are all down, waiting would test nothing.
+    async fn stay_down(&mut self, killed: Time, all: bool) {
+        if !all {
+            self.hold().await;
+        }
+        self.began = killed;
+    }
+}
+
+/// The nodes' ids, separated by spaces.
+fn list(nodes: &[NodeId]) -> String {
+    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ")
+}

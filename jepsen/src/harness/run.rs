@@ -1,0 +1,117 @@
+//! A run from start to end: for each round, a cluster, workloads beside the nemesis, final reads, checks and a report.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Write};
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use futures_util::future::try_join_all;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use super::history::{History, Recorder};
+use super::nemesis::{self, Episode};
+use super::plan::{Options, Plan};
+use super::report::{self, Totals};
+use super::testbed::shim::Word;
+use super::testbed::{Testbed, sandbox};
+use super::{checker, workload};
+
+/// Runs all rounds, and prints their results. Returns whether all were valid.
+///
+/// As root, this starts the program again in a [`sandbox`], so it must be called from `braid-jepsen run`.
+pub async fn run(options: &Options, braid: &Path) -> Result<bool> {
+    let plans = options.plans(braid)?;
+    if sandbox::is_inside() {
+        return rounds(&plans, &sandbox::enter().await?, &options.out).await;
+    }
+    let scratch = tempfile::Builder::new().prefix("braid-jepsen-").tempdir()?;
+    let run = async {
+        if plans[0].rootless {
+            rounds(&plans, scratch.path(), &options.out).await
+        } else {
+            sandbox::run(scratch.path()).await
+        }
+    };
+    let mut terminated = signal(SignalKind::terminate())?;
+    tokio::select! {
+        valid = run => valid,
+        _ = tokio::signal::ctrl_c() => bail!("interrupted"),
+        _ = terminated.recv() => bail!("terminated"),
+    }
+}
+
+/// Checks a stored history again, and prints the result. Returns whether it is valid.
+pub fn check(path: &Path) -> Result<bool> {
+    let file = File::open(path).with_context(|| format!("can't open {}", path.display()))?;
+    let history: History = serde_json::from_reader(BufReader::new(file))
+        .with_context(|| format!("{} is not a history", path.display()))?;
+    let verdict = checker::check(&history);
+    print!("{}", report::text(&history, &verdict));
+    Ok(verdict.is_valid())
+}
+
+async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
+    let mut totals = Totals::default();
+    for (nth, plan) in plans.iter().enumerate() {
+        let out = out.join(format!("{}-{}", super::name(&plan.preset), plan.seed));
+        if out.exists() {
+            std::fs::remove_dir_all(&out)?;
+        }
+        std::fs::create_dir_all(&out).with_context(|| format!("can't create {}", out.display()))?;
+        let network = if plan.rootless { "behind loopback proxies" } else { "in network namespaces" };
+        println!("Round {} of {}: {} nodes {network}, seed {}", nth + 1, plans.len(), plan.nodes, plan.seed);
+        for (fault, need) in &plan.left_out {
+            println!("Left out: {fault}, which needs {need}");
+        }
+        let mut played = Vec::new();
+        let history = round(plan, tempfile::tempdir_in(scratch)?.path(), &out, &mut played).await?;
+        let verdict = checker::check(&history);
+        let (command, page) = (plan.command(&played), out.join("report.html"));
+        std::fs::write(&page, report::html(plan, &command, &history, &verdict))?;
+        if !verdict.is_valid() {
+            let mut file = BufWriter::new(File::create(out.join("history.json"))?);
+            serde_json::to_writer(&mut file, &history)?;
+            file.flush()?;
+        }
+        println!("{}Report: {}\nRepeat: {command}\n", report::text(&history, &verdict), page.display());
+        totals.add(&history, &verdict);
+    }
+    println!("{totals}");
+    Ok(totals.invalid_rounds == 0)
+}
+
+async fn round(plan: &Plan, scratch: &Path, out: &Path, played: &mut Vec<Episode>) -> Result<History> {
+    let recorder = Recorder::start();
+    let logs = || format!("can't start the cluster; its logs are in {}", out.display());
+    let testbed = Testbed::start(plan, scratch, out, &recorder).await.with_context(logs)?;
+    let exercised = tokio::select! {
+        exercised = exercise(&testbed, played) => exercised,
+        () = testbed.watch_leaders() => unreachable!("it never returns"),
+    };
+    testbed.stop().await?;
+    let mut history = std::mem::take(&mut *recorder.history());
+    (history.nodes, history.workloads) = (testbed.ids(), plan.workloads.clone());
+    history.aborted = exercised.err().map(|error| format!("{error:#}"));
+    Ok(history)
+}
+
+async fn exercise(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
+    let plan = &testbed.plan;
+    testbed.prepare().await?;
+    try_join_all(plan.workloads.iter().map(|workload| workload.prepare(testbed))).await?;
+    if plan.skip_fsync {
+        testbed.nodes.iter().try_for_each(|node| anyhow::Ok(node.shim()?.set(Word::SkipFsync, 1)?))?;
+    }
+    let stop = CancellationToken::new();
+    let faults = async {
+        tokio::time::sleep(plan.calm.min(std::time::Duration::from_secs(5))).await;
+        let _stop_workloads = stop.drop_guard_ref();
+        nemesis::run(testbed, played).await
+    };
+    // Both run to their end, so that no fault is left half repaired.
+    let (faults, workloads) =
+        tokio::join!(faults, try_join_all(plan.workloads.iter().map(|workload| workload.run(testbed, &stop))));
+    faults.and(workloads)?;
+    workload::read_every_replica(testbed).await
+}

@@ -1,0 +1,46 @@
+// Preloaded into a node: moves its wall clock, and can make it skip fsync. See shim.rs.
+//
+// It resolves libc's functions in a constructor and allocates nothing, because the node's allocator reads the clock.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <stdatomic.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <time.h>
+#include <unistd.h>
+
+// Shared with the harness. `Word` in shim.rs has the same order.
+static struct {
+    _Atomic int64_t clock_offset_s, shifted_readings, skip_fsync;
+} *control;
+
+static int (*libc_clock_gettime)(clockid_t, struct timespec *);
+
+__attribute__((constructor)) static void load(void) {
+    libc_clock_gettime = dlsym(RTLD_NEXT, "clock_gettime");
+    const char *path = getenv("JEPSEN_SHIM");
+    int file = path ? open(path, O_RDWR | O_CLOEXEC) : -1;
+    void *mapped = mmap(NULL, sizeof *control, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (mapped == MAP_FAILED) abort();
+    close(file);
+    control = mapped;
+}
+
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    if (!control) return syscall(SYS_clock_gettime, clock, time);
+    int result = libc_clock_gettime(clock, time);
+    int64_t offset_s = control->clock_offset_s;
+    if (result == 0 && offset_s != 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) {
+        time->tv_sec += offset_s;
+        control->shifted_readings++;
+    }
+    return result;
+}
+
+int fsync(int file) { return control && control->skip_fsync ? 0 : syscall(SYS_fsync, file); }
+
+int fdatasync(int file) { return control && control->skip_fsync ? 0 : syscall(SYS_fdatasync, file); }
