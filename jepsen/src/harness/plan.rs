@@ -278,3 +278,67 @@ fn program(path: &Path, option: &str) -> Result<PathBuf> {
     let found = path.canonicalize().ok().filter(|path| path.is_file());
     found.with_context(|| format!("there is no program {}: build it, or name another with {option}", path.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        options: Options,
+        #[arg(long)]
+        braid: Option<PathBuf>,
+    }
+
+    /// Any file can stand for the programs.
+    fn plans(line: &str) -> Result<Vec<Plan>> {
+        let line = Line::try_parse_from(shlex::split(&format!("run {line}")).unwrap())?;
+        line.options.plans(&line.braid.unwrap_or(std::env::current_exe()?))
+    }
+
+    #[test]
+    fn an_option_that_would_have_no_effect_is_refused() {
+        for (line, cause) in [
+            ("partitions --rate 5", "--rate needs the workload bulk"),
+            ("partitions --worker x", "--worker needs the workload delivery"),
+            ("partitions --skip-fsync", "--skip-fsync needs a disk fault, such as power-loss-all"),
+            ("partitions --slack 0.5", "--slack must be from 1 to 100, not 0.5"),
+            ("partitions --faults ring --nodes 3", "the fault ring needs --nodes 5"),
+            ("partitions --faults rollback", "the fault rollback needs --released"),
+            ("partitions --faults kill+mtu --rootless", "the fault mtu needs root, for nftables"),
+        ] {
+            assert_eq!(plans(line).unwrap_err().to_string(), cause, "{line}");
+        }
+    }
+
+    #[test]
+    fn without_root_a_preset_says_what_it_leaves_out() {
+        let plan = plans("partitions --rootless").unwrap().remove(0);
+        assert_eq!(plan.schedule.faults().collect::<Vec<_>>(), [Fault::Isolate, Fault::Deaf, Fault::Link]);
+        assert_eq!(plan.left_out.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), [Fault::Mtu, Fault::Loss]);
+    }
+
+    #[test]
+    fn every_preset_has_a_plan() {
+        for preset in Preset::value_variants() {
+            let plans = plans(&format!("{} --workloads probe", crate::harness::name(preset))).unwrap();
+            assert!(!plans[0].schedule.episodes.is_empty(), "{preset:?}");
+        }
+    }
+
+    #[test]
+    fn a_round_of_a_long_run_is_repeated_by_its_command() {
+        let rounds = plans("long --random-for 10m --workloads bulk,probe --rate 7 --seed 40 --rootless").unwrap();
+        assert_eq!(rounds.iter().map(|plan| (plan.nodes, plan.seed)).collect::<Vec<_>>(), [(3, 40), (5, 41), (3, 42)]);
+        let played = ["kill+ring".parse().unwrap(), "pause".parse().unwrap()];
+        let command = rounds[1].command(&played);
+        let [again] = &plans(command.strip_prefix("braid-jepsen run ").unwrap()).unwrap()[..] else {
+            panic!("{command} has several rounds");
+        };
+        assert_eq!((again.nodes, again.seed, again.rate, again.rootless), (5, 41, 7, true));
+        assert_eq!((&again.schedule.episodes[..], again.schedule.random_for), (&played[..], None));
+    }
+}

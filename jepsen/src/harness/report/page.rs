@@ -67,3 +67,14 @@ fn table(table: &Table, text_columns: usize) -> Markup {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_from_a_node_stays_text() {
+        let rows = vec![vec!["<script>".to_owned()]];
+        assert!(table(&Table { header: vec!["errors"], rows }, 1).into_string().contains("&lt;script&gt;"));
+    }
+}
