@@ -180,16 +180,6 @@ impl Cluster {
         self.children[i].as_ref().expect("the node runs").id()
     }
 
-    /// Starts node `i` again if its process has ended by itself, as a service manager would. Returns whether it had.
-    pub fn start_if_ended(&mut self, i: usize) -> bool {
-        let ended = self.children[i].as_mut().is_some_and(|it| it.try_wait().expect("our own child").is_some());
-        if ended {
-            self.children[i] = None;
-            self.start_node(i);
-        }
-        ended
-    }
-
     /// Waits until the process of node `i` ends by itself. Returns the end of its log.
     pub async fn ended(&mut self, i: usize) -> String {
         self.exit_code(i).await;
@@ -300,11 +290,6 @@ impl Cluster {
 
     fn log(&self, i: usize) -> PathBuf {
         self.dir.path().join(format!("node-{}.log", i + 1))
-    }
-
-    /// How many lines of node `i`'s log contain `text`.
-    pub fn logged(&self, i: usize, text: &str) -> usize {
-        std::fs::read_to_string(self.log(i)).unwrap_or_default().lines().filter(|line| line.contains(text)).count()
     }
 
     /// The end of node `i`'s log, for a failing test.

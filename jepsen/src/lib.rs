@@ -1,18 +1,18 @@
-//! Real `braid` processes that are killed while clients use them; and a check of what the clients saw.
+//! Real `braid` processes under faults, and checks of what their clients saw.
 //!
-//! [`cluster`] starts and kills nodes. [`load`] writes, reads and notes every outcome. [`reshard`] splits and merges
-//! shards meanwhile. [`history`] holds what the clients saw, and checks it. [`soak`], [`once`], [`overload`],
-//! [`disks`] and [`limits`] are complete runs. The tests are in `cli/tests`, next to the binary that they run.
-//! `cargo run --release -p braid-jepsen` is for the long runs, which measure.
+//! [`harness`] is the fault harness behind `braid-jepsen run`: workloads, a nemesis, one history, checkers and a report.
 //!
-//! Invariant: the history contains only what a client really learned. A record whose outcome is *unknown* may be in the
-//! stream or not, and the checker accepts both.
+//! The other modules run plain clusters on loopback, for the tests in `cli/tests`, for `benches/` and for measurements.
+//! [`cluster`] starts and kills nodes. [`load`] writes, reads and notes every outcome, and [`history`] checks that.
+//! [`reshard`] splits and merges shards meanwhile. [`soak`], [`once`], [`overload`] and [`limits`] are complete runs.
+//!
+//! Invariant: a history contains only what a client really learned. A record whose outcome is *unknown* may be in the
+//! stream or not, and the checkers accept both.
 
 // This crate runs outside the nodes, on the machine's own clock, files and processes.
 #![allow(clippy::disallowed_methods)]
 
 pub mod cluster;
-pub mod disks;
 pub mod harness;
 pub mod history;
 pub mod hostile;

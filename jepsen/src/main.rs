@@ -1,4 +1,4 @@
-//! The long runs on real processes. docs/performance.md has their results.
+//! Runs on real processes. docs/testing.md and docs/performance.md have their results.
 
 // This program runs outside the nodes, on the machine's own clock and files.
 #![allow(clippy::disallowed_methods)]
@@ -9,15 +9,16 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use braid_jepsen::harness::nemesis::Fault;
+use braid_jepsen::harness::plan::Options;
 use braid_jepsen::limits::Measured;
-use braid_jepsen::{disks, harness, limits, once, overload, soak};
+use braid_jepsen::{harness, limits, once, overload, soak};
 use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 
-/// Runs three real nodes for a while, and reports what happened; fails if anything is wrong
+/// Runs real nodes for a while, and reports what happened; fails if anything is wrong
 ///
 ///   cargo build --release --bin braid
-///   cargo run --release -p braid-jepsen -- soak --minutes 30
+///   cargo run --release -p braid-jepsen -- run partitions
 #[derive(Parser)]
 #[command(verbatim_doc_comment)]
 struct Cli {
@@ -31,7 +32,7 @@ struct Cli {
 #[derive(clap::Subcommand)]
 enum Command {
     /// Run workloads under faults, check their history, and write a report
-    Run(Box<harness::plan::Options>),
+    Run(Box<Options>),
     /// List the faults of `run`
     Faults,
     /// Check the history of a failed run again
@@ -69,9 +70,9 @@ enum Command {
         #[arg(long, default_value_t = 60.0)]
         minutes: f64,
     },
-    /// Fill up, slow down and break the nodes' disks, and stop their processes, under load (Linux, as root)
+    /// Fill up, slow down and break the nodes' disks, and stop their processes: the preset `disks` of `run` (as root)
     Disks {
-        /// Only the troubles whose name contains this text
+        /// Only the faults whose name contains this text
         #[arg(long, default_value = "")]
         only: String,
     },
@@ -112,10 +113,15 @@ fn main() -> ExitCode {
 }
 
 fn list_faults() {
-    let mut faults = table(&["fault", "layer", "what happens"]);
+    let mut faults = table(&["fault", "layer", "also", "what happens"]);
     for fault in Fault::value_variants() {
         let help = fault.to_possible_value().and_then(|value| value.get_help().cloned()).unwrap_or_default();
-        faults.add_row([fault.to_string(), format!("{:?}", fault.layer()).to_lowercase(), help.to_string()]);
+        faults.add_row([
+            fault.to_string(),
+            fault.layer().to_string(),
+            if fault.has_extent() { ":2 :all" } else { "" }.into(),
+            help.to_string(),
+        ]);
     }
     println!("{faults}");
 }
@@ -144,7 +150,7 @@ async fn run(command: Command, braid: Option<PathBuf>) -> anyhow::Result<bool> {
         Command::Overload { minutes } => {
             told_overload(&overload::run(&binary, Duration::from_secs_f64(minutes * 60.0)).await)
         }
-        Command::Disks { only } => told_disks(&disks::run(&binary, &only).await?),
+        Command::Disks { only } => harness::run::run(&Options::disks(&only)?, &binary).await?,
         Command::Limits { seconds } => {
             let duration = Duration::from_secs(seconds);
             let calm = limits::run(&binary, duration, false).await;
@@ -248,19 +254,6 @@ fn told_overload(report: &overload::Report) -> bool {
         println!("WRONG: {wrong}");
     }
     println!("{} violations", report.violations.len());
-    report.violations.is_empty()
-}
-
-fn told_disks(report: &disks::Report) -> bool {
-    let mut rows = table(&["trouble", "nodes", "seen", "longest silence of a shard, ms", "all well again after, ms"]);
-    for it in &report.troubles {
-        rows.add_row([it.name.to_string(), it.nodes.to_string(), it.effect.clone(), ms(it.silence), ms(it.back)]);
-    }
-    println!("{rows}");
-    for wrong in report.violations.iter().take(20) {
-        println!("WRONG: {wrong}");
-    }
-    println!("{} records acknowledged, {} violations", report.acked, report.violations.len());
     report.violations.is_empty()
 }
 

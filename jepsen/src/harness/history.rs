@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use braid_stream::{GroupId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::nemesis::Fault;
+use super::nemesis::Step;
 use super::record::RecordId;
 use super::workload::Workload;
 
@@ -181,7 +181,7 @@ pub enum RegisterCall {
 /// One fault, from its start to its repair.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Injection {
-    pub fault: Fault,
+    pub step: Step,
     /// The nodes that it hit, and how.
     pub target: String,
     pub began: Time,
@@ -195,7 +195,7 @@ pub struct Injection {
 
 impl fmt::Display for Injection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}) at {:.1?}", self.fault, self.target, self.began)
+        write!(f, "{} ({}) at {:.1?}", self.step, self.target, self.began)
     }
 }
 

@@ -14,12 +14,24 @@ use super::workload::Workload;
 /// A longer run is split into rounds, each with a new cluster and its own history. That bounds memory and disk space.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(240);
 
+/// The faults of the preset `disks`, and the names by which `braid-jepsen disks --only` selects them.
+const DISK_FAULTS: [(Fault, &str); 6] = [
+    (Fault::DiskFull, "disk full"),
+    (Fault::FsyncError, "one in ten fsyncs fails"),
+    (Fault::DiskHang, "each fsync takes 10 s"),
+    (Fault::Pause, "process stopped (SIGSTOP)"),
+    (Fault::NoDescriptors, "no file descriptor left"),
+    (Fault::NoMemory, "no memory left"),
+];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Preset {
     /// Five ways to half-break a network, 30 s each, and the availability through each node
     Partitions,
     /// All workloads under one fault of each family, in about three minutes
     Ci,
+    /// Six faults of disks and processes, each on one, two and three nodes
+    Disks,
     /// Every fault once, alone
     Each,
     /// Two hours of random mixes of all faults, on three and five nodes
@@ -43,7 +55,7 @@ impl Preset {
         let all: Vec<String> = Fault::value_variants().iter().map(Fault::to_string).collect();
         let each = Defaults {
             workloads: Workload::value_variants(),
-            faults: all.join(","),
+            faults: all.join(",") + ",kill:all,power-loss:all",
             fault_seconds: 12,
             calm_seconds: 3,
             rate: 2_000,
@@ -52,6 +64,12 @@ impl Preset {
         };
         match self {
             Preset::Each => each,
+            Preset::Disks => Defaults {
+                workloads: &[Workload::Probe, Workload::Bulk],
+                faults: disk_faults(""),
+                fault_seconds: 15,
+                ..each
+            },
             Preset::Partitions => Defaults {
                 workloads: &[Workload::Probe],
                 faults: "isolate,deaf,link,mtu,loss".into(),
@@ -60,7 +78,7 @@ impl Preset {
                 ..each
             },
             Preset::Ci => Defaults {
-                faults: "isolate,link,mtu,power-loss-all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay"
+                faults: "isolate,link,mtu,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay"
                     .into(),
                 calm_seconds: 2,
                 rate: 500,
@@ -68,8 +86,10 @@ impl Preset {
                 ..each
             },
             Preset::Long => Defaults {
-                // Listing a fault several times makes it more likely.
-                faults: each.faults.clone() + &",power-loss-all".repeat(12),
+                // Listing a fault several times makes it more likely. An interrupted no-memory leaves an empty control group.
+                faults: each.faults.replace(",no-memory", "")
+                    + ",kill:2,pause:2,power-loss:2,disk-full:all"
+                    + &",power-loss:all".repeat(24),
                 fault_seconds: 7,
                 calm_seconds: 2,
                 rate: 25_000,
@@ -80,14 +100,20 @@ impl Preset {
     }
 }
 
-#[derive(Clone, Debug, clap::Args)]
+/// Each of the [`DISK_FAULTS`] whose name contains `only`, on one, two and all nodes.
+fn disk_faults(only: &str) -> String {
+    let selected = DISK_FAULTS.iter().filter(|(_, name)| name.contains(only));
+    selected.map(|(fault, _)| format!("{fault},{fault}:2,{fault}:all")).collect::<Vec<_>>().join(",")
+}
+
+#[derive(Clone, Debug, clap::Parser)]
 pub struct Options {
     /// The defaults of the other options
     preset: Preset,
     /// The workloads, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     workloads: Vec<Workload>,
-    /// The episodes, separated by commas; + joins faults that overlap: isolate,kill+loss. `braid-jepsen faults` lists them
+    /// The episodes, separated by commas; + joins faults that overlap: isolate,kill:all+loss. `braid-jepsen faults` lists them
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     faults: Vec<Episode>,
     /// Draw and mix the episodes at random for this long, such as 30m, instead of playing each once
@@ -148,6 +174,17 @@ pub struct Plan {
 }
 
 impl Options {
+    /// The options of `braid-jepsen disks --only TEXT`.
+    pub fn disks(only: &str) -> Result<Options> {
+        let faults = disk_faults(only);
+        ensure!(
+            !faults.is_empty(),
+            "--only {only:?} matches none of the faults {:?}",
+            DISK_FAULTS.map(|(_, name)| name)
+        );
+        Ok(clap::Parser::try_parse_from(["run", "disks", "--faults", &faults])?)
+    }
+
     /// The rounds of the run.
     ///
     /// # Errors
@@ -159,7 +196,8 @@ impl Options {
         let rounds = random_for.map_or(1, |time| time.div_duration_f64(ROUND_TIME_MAX).ceil() as u32);
         let seed = self.seed.unwrap_or_else(|| braid_env::random::below(1 << 32));
         let plan = |round: u32| {
-            let five = self.faults.iter().any(|episode| episode.faults().contains(&Fault::Ring)) || round % 2 == 1;
+            let five =
+                self.faults.iter().any(|episode| episode.faults().any(|fault| fault == Fault::Ring)) || round % 2 == 1;
             let nodes = self.nodes.unwrap_or(if five { 5 } else { 3 });
             self.plan(braid, nodes, seed.wrapping_add(round.into()), random_for.map(|time| time / rounds))
         };
@@ -203,7 +241,7 @@ impl Options {
             plan.schedule_what_is_possible(&defaults.faults);
         }
         let loses_power = plan.schedule.faults().any(Fault::needs_disks);
-        ensure!(!plan.skip_fsync || loses_power, "--skip-fsync needs a disk fault, such as power-loss-all");
+        ensure!(!plan.skip_fsync || loses_power, "--skip-fsync needs a disk fault, such as power-loss:all");
         Ok(plan)
     }
 }
@@ -214,7 +252,8 @@ impl Plan {
     }
 
     pub fn needs_shim(&self) -> bool {
-        self.skip_fsync || self.schedule.faults().any(|fault| fault.layer() == Layer::Clock)
+        self.skip_fsync
+            || self.schedule.faults().any(|fault| fault.layer() == Layer::Clock || fault == Fault::FsyncError)
     }
 
     /// The program that creates the cluster.
@@ -256,6 +295,7 @@ impl Plan {
             Fault::Ring if self.nodes < 5 => Some("--nodes 5"),
             Fault::Rollback if self.released.is_none() => Some("--released"),
             Fault::Mtu | Fault::Loss if self.rootless => Some("root, for nftables"),
+            Fault::NoMemory if self.rootless => Some("root, for control groups"),
             _ if fault.needs_disks() && self.rootless => Some("root, for loop devices"),
             _ => None,
         }
@@ -264,10 +304,9 @@ impl Plan {
     fn schedule_what_is_possible(&mut self, faults: &str) {
         for episode in faults.split(',') {
             let episode: Episode = episode.parse().expect("a preset is valid");
-            let lacking: Vec<_> =
-                episode.faults().iter().filter_map(|&fault| Some((fault, self.lacks(fault)?))).collect();
+            let lacking: Vec<_> = episode.faults().filter_map(|fault| Some((fault, self.lacks(fault)?))).collect();
             self.left_out.extend(lacking);
-            let possible = episode.filter(|&fault| self.lacks(fault).is_none());
+            let possible = episode.filter(|fault| self.lacks(fault).is_none());
             self.schedule.episodes.extend(possible);
         }
     }
@@ -304,7 +343,7 @@ mod tests {
         for (line, cause) in [
             ("partitions --rate 5", "--rate needs the workload bulk"),
             ("partitions --worker x", "--worker needs the workload delivery"),
-            ("partitions --skip-fsync", "--skip-fsync needs a disk fault, such as power-loss-all"),
+            ("partitions --skip-fsync", "--skip-fsync needs a disk fault, such as power-loss:all"),
             ("partitions --slack 0.5", "--slack must be from 1 to 100, not 0.5"),
             ("partitions --faults ring --nodes 3", "the fault ring needs --nodes 5"),
             ("partitions --faults rollback", "the fault rollback needs --released"),
@@ -319,6 +358,13 @@ mod tests {
         let plan = plans("partitions --rootless").unwrap().remove(0);
         assert_eq!(plan.schedule.faults().collect::<Vec<_>>(), [Fault::Isolate, Fault::Deaf, Fault::Link]);
         assert_eq!(plan.left_out.iter().map(|(fault, _)| *fault).collect::<Vec<_>>(), [Fault::Mtu, Fault::Loss]);
+    }
+
+    #[test]
+    fn the_disks_command_selects_faults_by_name() {
+        let faults: Vec<String> = Options::disks("SIGSTOP").unwrap().faults.iter().map(Episode::to_string).collect();
+        assert_eq!(faults, ["pause", "pause:2", "pause:all"]);
+        assert!(Options::disks("flood").unwrap_err().to_string().contains("matches none of the faults"));
     }
 
     #[test]

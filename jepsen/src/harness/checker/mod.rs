@@ -131,8 +131,7 @@ pub fn check(history: &History) -> Verdict {
         findings.add(Anomaly::Crash, format_args!("{crash}"));
     }
     for injection in history.faults.iter().filter(|injection| injection.effect.count == 0) {
-        let (fault, began, effect) = (injection.fault, injection.began, &injection.effect);
-        findings.add(Anomaly::Inconclusive, format_args!("{fault} at {began:.1?} had no effect: {effect}"));
+        findings.add(Anomaly::Inconclusive, format_args!("{injection} had no effect: {}", injection.effect));
     }
     let availability = availability::check(history, &mut findings);
     Verdict { findings, availability }

@@ -10,7 +10,6 @@ use crate::harness::history::{
     Action, Api, Effect, History, Injection, Leadership, Op, Outcome, Position, Promise, RegisterCall, Seen, Shard,
     Start, Stored, Writer,
 };
-use crate::harness::nemesis::Fault;
 use crate::harness::record::RecordId;
 use crate::harness::workload::{PROBE_SHARDS, Workload};
 
@@ -284,7 +283,7 @@ fn partition(serves: impl Fn(u64, u32, u64) -> bool) -> History {
     let lead = |at, node| Leadership { at: second(at), group: GroupId(1), node: NodeId(node), term: at };
     history.leaders = vec![lead(0, 1), lead(12, 2)];
     history.faults.push(Injection {
-        fault: Fault::Isolate,
+        step: "isolate".parse().unwrap(),
         target: "node 1".into(),
         began: second(10),
         healed: second(30),

@@ -6,6 +6,7 @@ mod corruption;
 mod membership;
 mod network;
 mod process;
+mod resources;
 mod schedule;
 mod storage;
 
@@ -20,7 +21,7 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
-pub use self::schedule::{Episode, Schedule};
+pub use self::schedule::{Episode, Extent, Schedule, Step};
 use super::history::{Effect, Injection, Promise, Time};
 use super::testbed::Testbed;
 
@@ -48,14 +49,10 @@ pub enum Fault {
     Delay,
     /// SIGKILL of one node
     Kill,
-    /// SIGKILL of all nodes at once
-    KillAll,
     /// SIGSTOP of one node
     Pause,
     /// One node loses power, and its unsynced writes
     PowerLoss,
-    /// All nodes lose power at once
-    PowerLossAll,
     /// A zone that was paused and one that lost power must form the majority, as broke NATS
     StaleMajority,
     /// One bit flips in a log segment, a checkpoint or the index
@@ -66,12 +63,16 @@ pub enum Fault {
     LostIndex,
     /// One node's disk is full
     DiskFull,
-    /// All disks are full
-    DiskFullAll,
     /// One node's fsyncs hang
     DiskHang,
     /// One node's fsyncs fail, until its machine restarts
     DiskFailure,
+    /// One in ten fdatasyncs of one node returns EIO
+    FsyncError,
+    /// One node can open no file and accept no connection
+    NoDescriptors,
+    /// One node's control group has almost no memory left
+    NoMemory,
     /// One node's wall clock is off by 10 s, an hour or a day
     ClockStep,
     /// One node's wall clock jumps back and forth
@@ -98,6 +99,12 @@ pub enum Layer {
     Membership,
 }
 
+impl fmt::Display for Layer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["network", "machine", "clock", "membership"][*self as usize])
+    }
+}
+
 impl Fault {
     pub fn layer(self) -> Layer {
         use Fault::*;
@@ -105,15 +112,24 @@ impl Fault {
             Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
             ClockStep | ClockStrobe => Layer::Clock,
             Membership => Layer::Membership,
-            Kill | KillAll | Pause | PowerLoss | PowerLossAll | StaleMajority | BitFlip | MisdirectedWrite
-            | LostIndex | DiskFull | DiskFullAll | DiskHang | DiskFailure | Rollback => Layer::Machine,
+            Kill | Pause | PowerLoss | StaleMajority | BitFlip | MisdirectedWrite | LostIndex | DiskFull | DiskHang
+            | DiskFailure | FsyncError | NoDescriptors | NoMemory | Rollback => Layer::Machine,
         }
     }
 
     /// Whether it needs a disk of its own for each node.
     pub fn needs_disks(self) -> bool {
         use Fault::*;
-        matches!(self, PowerLoss | PowerLossAll | StaleMajority | DiskFull | DiskFullAll | DiskHang | DiskFailure)
+        matches!(self, PowerLoss | StaleMajority | DiskFull | DiskHang | DiskFailure)
+    }
+
+    /// Whether it can hit two or all nodes at once.
+    pub fn has_extent(self) -> bool {
+        use Fault::*;
+        matches!(
+            self,
+            Kill | Pause | PowerLoss | DiskFull | DiskHang | DiskFailure | FsyncError | NoDescriptors | NoMemory
+        )
     }
 
     async fn inject(self, turn: &mut Turn<'_>) -> Result<Effect> {
@@ -123,13 +139,16 @@ impl Fault {
                 network::drop_packets(self, turn).await
             }
             Delay => network::delay(turn).await,
-            Kill | KillAll => process::kill(turn, self == KillAll).await,
+            Kill => process::kill(turn).await,
             Pause => process::pause(turn).await,
             Rollback => process::roll_back(turn).await,
             ClockStep | ClockStrobe => process::move_clock(turn, self == ClockStrobe).await,
-            PowerLoss | PowerLossAll => storage::lose_power(turn, self == PowerLossAll).await,
+            PowerLoss => storage::lose_power(turn).await,
             StaleMajority => storage::stale_majority(turn).await,
-            DiskFull | DiskFullAll => storage::fill(turn, self == DiskFullAll).await,
+            DiskFull => storage::fill(turn).await,
+            FsyncError => storage::fail_some_syncs(turn).await,
+            NoDescriptors => resources::exhaust_descriptors(turn).await,
+            NoMemory => resources::exhaust_memory(turn).await,
             DiskHang | DiskFailure => storage::disturb_flushes(turn, self == DiskFailure).await,
             BitFlip | MisdirectedWrite | LostIndex => corruption::corrupt(self, turn).await,
             Membership => membership::replace_and_restore(turn).await,
@@ -144,19 +163,12 @@ pub async fn run(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
     let start = testbed.recorder.now();
     while let Some(episode) = plan.schedule.next(played.len(), testbed.recorder.now() - start, &mut rng) {
         played.push(episode.clone());
-        let results =
-            join_all(episode.faults().iter().map(|&fault| play(testbed, fault, played.len(), &episode))).await;
+        let results = join_all(episode.steps().iter().map(|&step| play(testbed, step, played.len(), &episode))).await;
         let recovered = if results.iter().all(Result::is_ok) { testbed.healthy().await } else { Ok(()) };
         tokio::time::sleep(plan.calm).await;
         for result in results {
             let injection = Injection { settled: testbed.recorder.now(), ..result? };
-            eprintln!(
-                "{:>6.1} s  {}: {}; {}",
-                injection.began.as_secs_f64(),
-                injection.fault,
-                injection.target,
-                injection.effect
-            );
+            eprintln!("{injection}: {}", injection.effect);
             testbed.recorder.history().faults.push(injection);
         }
         recovered.with_context(|| format!("the cluster did not recover from {episode}"))?;
@@ -164,26 +176,28 @@ pub async fn run(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
     Ok(())
 }
 
-async fn play(testbed: &Testbed, fault: Fault, nth: usize, episode: &Episode) -> Result<Injection> {
+async fn play(testbed: &Testbed, step: Step, nth: usize, episode: &Episode) -> Result<Injection> {
+    let Step { fault, extent } = step;
     // Each fault has its own random stream, so it chooses the same again when the episodes are given as a list.
     let mut rng = ChaCha8Rng::seed_from_u64(testbed.plan.seed);
     rng.set_stream((nth as u64) << 8 | fault as u64);
-    let alone = episode.faults().len() == 1;
+    let alone = episode.steps().len() == 1;
     if !alone {
         tokio::time::sleep(testbed.plan.fault_time.mul_f64(rng.random_range(0.0..0.5))).await;
     }
     let now = testbed.recorder.now();
-    let mut turn = Turn { testbed, rng, target: String::new(), promise: None, began: now, healed: None };
-    let effect = fault.inject(&mut turn).await.with_context(|| format!("fault {fault}"))?;
+    let mut turn = Turn { testbed, rng, extent, target: String::new(), promise: None, began: now, healed: None };
+    let effect = fault.inject(&mut turn).await.with_context(|| format!("fault {step}"))?;
     let healed = turn.healed.unwrap_or_else(|| testbed.recorder.now());
     let promise = turn.promise.filter(|_| alone);
-    Ok(Injection { fault, target: turn.target, began: turn.began, healed, settled: healed, effect, promise })
+    Ok(Injection { step, target: turn.target, began: turn.began, healed, settled: healed, effect, promise })
 }
 
 /// One fault in progress.
 struct Turn<'a> {
     testbed: &'a Testbed,
     rng: ChaCha8Rng,
+    extent: Extent,
     target: String,
     promise: Option<Promise>,
     began: Time,
@@ -208,10 +222,23 @@ impl Turn<'_> {
         victim
     }
 
-    /// Chooses one node, or takes all.
-    fn victims(&mut self, all: bool) -> Vec<NodeId> {
-        self.target = "all nodes".into();
-        if all { self.testbed.ids() } else { vec![self.victim()] }
+    /// Chooses as many nodes as the fault's extent says.
+    fn victims(&mut self) -> Vec<NodeId> {
+        let mut victims = self.shuffled();
+        match self.extent {
+            Extent::One => victims.truncate(1),
+            Extent::Two => victims.truncate(2),
+            Extent::All => victims.sort(),
+        }
+        self.target = format!("node{} {}", if victims.len() == 1 { "" } else { "s" }, list(&victims));
+        victims
+    }
+
+    /// Demands that the others take over within 5 s, if only one node goes down.
+    fn promise_failover(&mut self, victims: &[NodeId]) {
+        if let [victim] = *victims {
+            self.promise(5, Some(victim), false);
+        }
     }
 
     /// Demands that all nodes but `victim` serve every shard within `seconds`, times the plan's slack.
@@ -228,8 +255,8 @@ impl Turn<'_> {
     }
 
     /// Keeps killed nodes down. If they are all down, waiting would test nothing.
-    async fn stay_down(&mut self, killed: Time, all: bool) {
-        if !all {
+    async fn stay_down(&mut self, killed: Time) {
+        if self.extent != Extent::All {
             self.hold().await;
         }
         self.began = killed;

@@ -13,14 +13,12 @@ use crate::harness::history::Effect;
 use crate::harness::testbed::shim::Word;
 use crate::harness::testbed::{Testbed, retry};
 
-pub(super) async fn kill(turn: &mut Turn<'_>, all: bool) -> Result<Effect> {
-    let victims = turn.victims(all);
-    if !all {
-        turn.promise(5, Some(victims[0]), false);
-    }
+pub(super) async fn kill(turn: &mut Turn<'_>) -> Result<Effect> {
+    let victims = turn.victims();
+    turn.promise_failover(&victims);
     let killed = turn.testbed.recorder.now();
     let count = kill_together(turn.testbed, &victims).await;
-    turn.stay_down(killed, all).await;
+    turn.stay_down(killed).await;
     start(turn.testbed, &victims).await;
     Ok(Effect { count, unit: "processes killed".into() })
 }
@@ -34,13 +32,17 @@ pub(super) async fn start(testbed: &Testbed, nodes: &[NodeId]) {
     join_all(nodes.iter().map(|&id| testbed.node(id).start(&testbed.plan.braid))).await;
 }
 
+pub(super) async fn signal(testbed: &Testbed, nodes: &[NodeId], signal: Signal) {
+    join_all(nodes.iter().map(|&id| testbed.node(id).signal(signal))).await;
+}
+
 pub(super) async fn pause(turn: &mut Turn<'_>) -> Result<Effect> {
-    let node = turn.testbed.node(turn.victim());
-    turn.promise(5, Some(node.id), false);
-    node.signal(Signal::STOP).await;
+    let (testbed, victims) = (turn.testbed, turn.victims());
+    turn.promise_failover(&victims);
+    signal(testbed, &victims, Signal::STOP).await;
     turn.hold().await;
-    let count = node.is_paused().into();
-    node.signal(Signal::CONT).await;
+    let count = victims.iter().filter(|&&id| testbed.node(id).is_paused()).count() as u64;
+    signal(testbed, &victims, Signal::CONT).await;
     Ok(Effect { count, unit: "processes stopped".into() })
 }
 

@@ -4,25 +4,24 @@ use std::time::Duration;
 
 use anyhow::Result;
 use braid_stream::NodeId;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use rand::Rng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rustix::process::Signal;
 
-use super::process::{kill_together, start};
+use super::process::{kill_together, signal, start};
 use super::{Turn, list};
 use crate::harness::history::Effect;
 use crate::harness::testbed::drive::{Health, Order};
+use crate::harness::testbed::shim::Word;
 use crate::harness::testbed::{Testbed, zone};
 
-pub(super) async fn lose_power(turn: &mut Turn<'_>, all: bool) -> Result<Effect> {
-    let victims = turn.victims(all);
-    if !all {
-        turn.promise(5, Some(victims[0]), false);
-    }
+pub(super) async fn lose_power(turn: &mut Turn<'_>) -> Result<Effect> {
+    let victims = turn.victims();
+    turn.promise_failover(&victims);
     let killed = turn.testbed.recorder.now();
     let effect = power_off(turn, &victims).await?;
-    turn.stay_down(killed, all).await;
+    turn.stay_down(killed).await;
     power_on(turn.testbed, &victims).await?;
     Ok(effect)
 }
@@ -40,18 +39,15 @@ pub(super) async fn stale_majority(turn: &mut Turn<'_>) -> Result<Effect> {
     let [stale, crashed, witness] =
         zones.map(|name| testbed.ids().into_iter().filter(|&id| zone(id) == name).collect::<Vec<_>>());
     turn.target = format!("stale {}, crashed {}, witness {}", list(&stale), list(&crashed), list(&witness));
-    let signal = async |nodes: &[NodeId], signal| {
-        join_all(nodes.iter().map(|&id| testbed.node(id).signal(signal))).await;
-    };
-    signal(&stale, Signal::STOP).await;
+    signal(testbed, &stale, Signal::STOP).await;
     turn.hold().await;
-    signal(&witness, Signal::STOP).await;
+    signal(testbed, &witness, Signal::STOP).await;
     let effect = power_off(turn, &crashed).await?;
     power_on(testbed, &crashed).await?;
-    signal(&stale, Signal::CONT).await;
+    signal(testbed, &stale, Signal::CONT).await;
     // Long enough for a restart and an election.
     tokio::time::sleep(Duration::from_secs(6)).await;
-    signal(&witness, Signal::CONT).await;
+    signal(testbed, &witness, Signal::CONT).await;
     turn.healed = None;
     Ok(effect)
 }
@@ -76,8 +72,8 @@ async fn power_on(testbed: &Testbed, nodes: &[NodeId]) -> Result<()> {
     Ok(())
 }
 
-pub(super) async fn fill(turn: &mut Turn<'_>, all: bool) -> Result<Effect> {
-    let (testbed, victims) = (turn.testbed, turn.victims(all));
+pub(super) async fn fill(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (testbed, victims) = (turn.testbed, turn.victims());
     let fillers = victims.iter().map(|&id| testbed.node(id).disk()?.fill()).collect::<Result<Vec<_>>>()?;
     turn.hold().await;
     let mut count = 0;
@@ -88,15 +84,35 @@ pub(super) async fn fill(turn: &mut Turn<'_>, all: bool) -> Result<Effect> {
 }
 
 pub(super) async fn disturb_flushes(turn: &mut Turn<'_>, fail: bool) -> Result<Effect> {
-    let victim = turn.victim();
-    let disk = turn.testbed.node(victim).disk()?;
-    disk.order(Order::SetHealth(if fail { Health::Failing } else { Health::Hanging })).await?;
+    let (testbed, victims) = (turn.testbed, turn.victims());
+    let set = async |health| {
+        try_join_all(victims.iter().map(async |&id| testbed.node(id).disk()?.order(Order::SetHealth(health)).await))
+            .await
+    };
+    set(if fail { Health::Failing } else { Health::Hanging }).await?;
     turn.hold().await;
-    let count = disk.order(Order::SetHealth(Health::Working)).await?;
+    let count = set(Health::Working).await?.iter().sum();
     if fail {
         // ext4 stays read-only after it has failed to commit its journal.
-        power_off(turn, &[victim]).await?;
-        power_on(turn.testbed, &[victim]).await?;
+        power_off(turn, &victims).await?;
+        power_on(testbed, &victims).await?;
     }
     Ok(Effect { count, unit: if fail { "flushes failed" } else { "flushes hung" }.into() })
+}
+
+/// The file system stays intact, so the node must recover without a restart of its machine.
+pub(super) async fn fail_some_syncs(turn: &mut Turn<'_>) -> Result<Effect> {
+    let testbed = turn.testbed;
+    let shims = turn.victims().into_iter().map(|id| testbed.node(id).shim()).collect::<Result<Vec<_>>>()?;
+    for shim in &shims {
+        shim.set(Word::FailedSyncs, 0)?;
+        shim.set(Word::FailOneSyncIn, 10)?;
+    }
+    turn.hold().await;
+    let mut count = 0;
+    for shim in &shims {
+        shim.set(Word::FailOneSyncIn, 0)?;
+        count += shim.get(Word::FailedSyncs)? as u64;
+    }
+    Ok(Effect { count, unit: "fdatasyncs failed".into() })
 }

@@ -12,8 +12,8 @@ use comfy_table::presets;
 pub use self::page::html;
 use super::checker::Verdict;
 use super::checker::availability::Service;
-use super::history::{Action, History, Op, Outcome};
-use super::nemesis::Fault;
+use super::history::{Action, History, Injection, Op, Outcome};
+use super::nemesis::Step;
 
 /// A table, for both formats.
 struct Table {
@@ -34,10 +34,10 @@ const OUTAGES: &str = "Outages in seconds: the longest time in which a shard ser
 
 /// The result of a round, for the terminal.
 pub fn text(history: &History, verdict: &Verdict) -> String {
-    let mut text = String::new();
+    let mut text = format!("\n{}\n", faults(history, verdict));
     let outages = outages(history, verdict);
     if !outages.rows.is_empty() {
-        text += &format!("\n{OUTAGES}\n{outages}\n");
+        text += &format!("{OUTAGES}\n{outages}\n");
     }
     for (anomaly, finding) in &verdict.findings.0 {
         text += &format!("VIOLATION {anomaly}: {}\n", finding.count);
@@ -83,12 +83,12 @@ fn outages(history: &History, verdict: &Verdict) -> Table {
 }
 
 fn faults(history: &History, verdict: &Verdict) -> Table {
-    let row = |(nth, injection): (usize, &super::history::Injection)| {
+    let row = |(nth, injection): (usize, &Injection)| {
         let availability = verdict.availability.get(nth);
         let best_node =
             availability.and_then(|all| all.nodes.values().map(|node| node.during[Service::Write as usize]).min());
         vec![
-            injection.fault.to_string(),
+            injection.step.to_string(),
             injection.target.clone(),
             injection.effect.to_string(),
             seconds(injection.began),
@@ -155,7 +155,7 @@ pub struct Totals {
     time: Duration,
     operations: usize,
     acknowledged: usize,
-    faults: BTreeMap<Fault, usize>,
+    faults: BTreeMap<Step, usize>,
 }
 
 impl Totals {
@@ -165,7 +165,7 @@ impl Totals {
         self.time += history.end();
         self.operations += history.ops.len();
         self.acknowledged += history.acknowledged();
-        history.faults.iter().for_each(|injection| *self.faults.entry(injection.fault).or_default() += 1);
+        history.faults.iter().for_each(|injection| *self.faults.entry(injection.step).or_default() += 1);
     }
 }
 

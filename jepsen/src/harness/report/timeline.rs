@@ -83,16 +83,16 @@ impl Canvas<'_> {
     /// One row for each layer. Neighbours' names alternate between two lines, so that they don't overlap.
     fn faults(&mut self) -> Markup {
         let faults = &self.history.faults;
-        let layers: BTreeSet<Layer> = faults.iter().map(|injection| injection.fault.layer()).collect();
+        let layers: BTreeSet<Layer> = faults.iter().map(|injection| injection.step.fault.layer()).collect();
         html! {
             @for layer in layers {
                 @let y = self.advance(2.0 * ROW + 4.0);
-                text.label x=(LEFT - 6.0) y=(y + ROW + 3.0) { (format!("{layer:?}").to_lowercase()) }
-                @for (nth, injection) in faults.iter().filter(|injection| injection.fault.layer() == layer).enumerate() {
+                text.label x=(LEFT - 6.0) y=(y + ROW + 3.0) { (layer) }
+                @for (nth, injection) in faults.iter().filter(|injection| injection.step.fault.layer() == layer).enumerate() {
                     @let y = y + (nth % 2) as f64 * ROW;
                     @let tooltip = format!("{injection}: {}", injection.effect);
                     (self.bar(injection.began, injection.healed, y, ROW - 2.0, "#f3b9a0", &tooltip))
-                    text x=(self.x(injection.began) + 3.0) y=(y + 11.0) { (injection.fault) title { (tooltip) } }
+                    text x=(self.x(injection.began) + 3.0) y=(y + 11.0) { (injection.step) title { (tooltip) } }
                 }
             }
         }

@@ -4,10 +4,11 @@
 //! after the exit codes that ask for an operator.
 
 use std::fs::File;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -50,6 +51,8 @@ pub struct Node {
     /// The address for clients.
     pub address: String,
     pub data_dir: PathBuf,
+    /// While this is set, a SIGKILL by the kernel is no crash.
+    pub short_of_memory: Arc<AtomicBool>,
     disk: Option<Disk>,
     shim: Option<Shim>,
     /// The command that puts the node on its host.
@@ -57,7 +60,7 @@ pub struct Node {
     config: PathBuf,
     log: PathBuf,
     recorder: Recorder,
-    /// The id of the running process, or 0.
+    /// The id of the last process that was started.
     process: Arc<AtomicU32>,
     supervisor: Mutex<Option<Supervisor>>,
 }
@@ -88,6 +91,7 @@ impl Node {
             id,
             address: host.client.to_string(),
             data_dir,
+            short_of_memory: Arc::default(),
             disk,
             shim,
             launcher: host.launcher.clone(),
@@ -109,10 +113,13 @@ impl Node {
         }
         let (signals, received) = mpsc::unbounded_channel();
         let (id, log, recorder, process) = (self.id, self.log.clone(), self.recorder.clone(), self.process.clone());
+        let short_of_memory = self.short_of_memory.clone();
         let task = tokio::spawn(async move {
             let ended = supervise(command, &log, received, &process, |status| {
-                let crash = format!("node {id} ended with {status} at {:.1?}", recorder.now());
-                recorder.history().crashes.push(crash);
+                if status.signal() != Some(Signal::KILL.as_raw()) || !short_of_memory.load(Ordering::Relaxed) {
+                    let crash = format!("node {id} ended with {status} at {:.1?}", recorder.now());
+                    recorder.history().crashes.push(crash);
+                }
             });
             ended.await.unwrap_or_else(|error| {
                 recorder.history().crashes.push(format!("node {id} could not be started: {error}"));
@@ -137,9 +144,19 @@ impl Node {
         }
     }
 
+    pub fn process(&self) -> u32 {
+        self.process.load(Ordering::Relaxed)
+    }
+
+    /// The lines of the node's log that contain `text`.
+    pub fn logged(&self, text: &str) -> Result<Vec<String>> {
+        let log = std::fs::read(&self.log)?;
+        Ok(String::from_utf8_lossy(&log).lines().filter(|line| line.contains(text)).map(str::to_owned).collect())
+    }
+
     /// Whether the kernel reports the process as stopped by a signal.
     pub fn is_paused(&self) -> bool {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process.load(Ordering::Relaxed)));
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.process()));
         status.is_ok_and(|status| status.contains("State:\tT"))
     }
 
@@ -154,8 +171,7 @@ impl Node {
     /// Kills the node, records the panics in its log, and unmounts its disk.
     pub async fn remove(&self) -> Result<()> {
         self.kill().await;
-        let log = String::from_utf8_lossy(&std::fs::read(&self.log)?).into_owned();
-        let panics = log.lines().filter(|line| line.contains("panicked at"));
+        let panics = self.logged("panicked at")?.into_iter();
         self.recorder.history().crashes.extend(panics.map(|line| format!("node {}: {line}", self.id)));
         match &self.disk {
             Some(disk) => disk.remove().await,

@@ -1,9 +1,10 @@
-// Preloaded into a node: moves its wall clock, and can make it skip fsync. See shim.rs.
+// Preloaded into a node: moves its wall clock, and makes its fsyncs fail or do nothing. See shim.rs.
 //
 // It resolves libc's functions in a constructor and allocates nothing, because the node's allocator reads the clock.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <stdatomic.h>
 #include <stdint.h>
@@ -15,7 +16,7 @@
 
 // Shared with the harness. `Word` in shim.rs has the same order.
 static struct {
-    _Atomic int64_t clock_offset_s, shifted_readings, skip_fsync;
+    _Atomic int64_t clock_offset_s, shifted_readings, skip_fsync, fail_one_sync_in, failed_syncs;
 } *control;
 
 static int (*libc_clock_gettime)(clockid_t, struct timespec *);
@@ -43,4 +44,13 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 int fsync(int file) { return control && control->skip_fsync ? 0 : syscall(SYS_fsync, file); }
 
-int fdatasync(int file) { return control && control->skip_fsync ? 0 : syscall(SYS_fdatasync, file); }
+int fdatasync(int file) {
+    static _Atomic int64_t calls;
+    int64_t one_in = control ? control->fail_one_sync_in : 0;
+    if (one_in != 0 && ++calls % one_in == 0) {
+        control->failed_syncs++;
+        errno = EIO;
+        return -1;
+    }
+    return control && control->skip_fsync ? 0 : syscall(SYS_fdatasync, file);
+}

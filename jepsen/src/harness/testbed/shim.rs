@@ -1,4 +1,4 @@
-//! A library that is preloaded into a node (`shim.c`), to step its wall clock or make it skip fsync.
+//! A library that is preloaded into a node (`shim.c`), to step its wall clock, or to make its fsyncs fail or do nothing.
 //!
 //! The machine's clock never changes, and the node's program is the one that users run.
 
@@ -19,6 +19,9 @@ pub enum Word {
     /// How often the node has read a shifted clock.
     ShiftedReadings,
     SkipFsync,
+    /// If not 0, one in this many fdatasyncs fails.
+    FailOneSyncIn,
+    FailedSyncs,
 }
 
 pub struct Shim {
