@@ -253,6 +253,7 @@ impl Plan {
 
     pub fn needs_shim(&self) -> bool {
         self.skip_fsync
+            || self.rootless
             || self.schedule.faults().any(|fault| fault.layer() == Layer::Clock || fault == Fault::FsyncError)
     }
 

@@ -3,10 +3,13 @@
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Write};
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures_util::future::try_join_all;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::history::{History, Recorder};
@@ -16,6 +19,9 @@ use super::report::{self, Totals};
 use super::testbed::shim::Word;
 use super::testbed::{Testbed, sandbox};
 use super::{checker, workload};
+
+/// The workloads run for this time before the first fault.
+const WARM_UP: Duration = Duration::from_secs(4);
 
 /// Runs all rounds, and prints their results. Returns whether all were valid.
 ///
@@ -84,7 +90,7 @@ async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
 async fn round(plan: &Plan, scratch: &Path, out: &Path, played: &mut Vec<Episode>) -> Result<History> {
     let recorder = Recorder::start();
     let logs = || format!("can't start the cluster; its logs are in {}", out.display());
-    let testbed = Testbed::start(plan, scratch, out, &recorder).await.with_context(logs)?;
+    let testbed = Arc::new(Testbed::start(plan, scratch, out, &recorder).await.with_context(logs)?);
     let exercised = tokio::select! {
         exercised = exercise(&testbed, played) => exercised,
         () = testbed.watch_leaders() => unreachable!("it never returns"),
@@ -96,7 +102,7 @@ async fn round(plan: &Plan, scratch: &Path, out: &Path, played: &mut Vec<Episode
     Ok(history)
 }
 
-async fn exercise(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
+async fn exercise(testbed: &Arc<Testbed>, played: &mut Vec<Episode>) -> Result<()> {
     let plan = &testbed.plan;
     testbed.prepare().await?;
     try_join_all(plan.workloads.iter().map(|workload| workload.prepare(testbed))).await?;
@@ -104,14 +110,14 @@ async fn exercise(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
         testbed.nodes.iter().try_for_each(|node| anyhow::Ok(node.shim()?.set(Word::SkipFsync, 1)?))?;
     }
     let stop = CancellationToken::new();
-    let faults = async {
-        tokio::time::sleep(plan.calm.min(std::time::Duration::from_secs(5))).await;
-        let _stop_workloads = stop.drop_guard_ref();
-        nemesis::run(testbed, played).await
-    };
-    // Both run to their end, so that no fault is left half repaired.
-    let (faults, workloads) =
-        tokio::join!(faults, try_join_all(plan.workloads.iter().map(|workload| workload.run(testbed, &stop))));
-    faults.and(workloads)?;
+    let mut workloads = JoinSet::new();
+    for &workload in &plan.workloads {
+        let (testbed, stop) = (testbed.clone(), stop.clone());
+        workloads.spawn(async move { workload.run(&testbed, &stop).await });
+    }
+    tokio::time::sleep(WARM_UP).await;
+    nemesis::run(testbed, played).await?;
+    stop.cancel();
+    workloads.join_all().await.into_iter().collect::<Result<()>>()?;
     workload::read_every_replica(testbed).await
 }

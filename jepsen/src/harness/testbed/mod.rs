@@ -57,7 +57,7 @@ impl Testbed {
         let ids = || (1..=plan.nodes as u64).map(NodeId);
         let folder = scratch.join("cluster");
         let mut init = Command::from(command(plan.first_program()));
-        init.args(["cluster", "init", "--metrics", "off", "--installed-in", INSTALLED_IN]).arg(&folder);
+        init.args(["cluster", "init", "--installed-in", INSTALLED_IN]).arg(&folder);
         for id in ids() {
             init.arg("--node").arg(format!("{}={}", zone(id), network.host(id).client));
         }
@@ -138,7 +138,7 @@ impl Testbed {
         let invitation = invitation.context("`braid cluster invite` printed no invitation")?.trim_matches('\'');
         let folder = tempfile::tempdir_in(&self.scratch)?.keep();
         let mut join = Command::from(command(&self.plan.braid));
-        join.args(["node", "join", "--metrics", "off", invitation])
+        join.args(["node", "join", invitation])
             .arg(format!("{zone}={}", self.network.host(host).client))
             .arg("--installed-in")
             .arg(&folder)

@@ -68,13 +68,7 @@ impl Namespaces {
             ))
             .await?;
             let (client, peer) = (SocketAddr::from((address, 7070)), SocketAddr::from((address, 7071)));
-            hosts.push(Host {
-                client,
-                peer,
-                peer_listen: peer,
-                launcher: launcher(host).into(),
-                process: <_>::default(),
-            });
+            hosts.push(Host { client, peer, peer_listen: peer, launcher: launcher(host).into(), source: None });
         }
         Ok((Namespaces { hosts: count as u64 }, hosts))
     }

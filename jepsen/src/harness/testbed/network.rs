@@ -2,10 +2,8 @@
 //!
 //! Rules apply only between nodes. Clients still reach a node that is cut off, which is what exposes stale reads.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -23,8 +21,8 @@ pub struct Host {
     pub peer_listen: SocketAddr,
     /// The command that runs a program on this host; empty on loopback.
     pub launcher: Vec<String>,
-    /// The id of the node's process.
-    pub process: Arc<AtomicU32>,
+    /// On loopback, the address from which the node must connect, so that a proxy can tell it from the others.
+    pub source: Option<Ipv4Addr>,
 }
 
 /// Drops packets in one direction.

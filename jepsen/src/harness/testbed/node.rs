@@ -22,7 +22,7 @@ use toml::{Table, Value};
 use super::INSTALLED_IN;
 use super::disk::Disk;
 use super::network::Network;
-use super::shim::Shim;
+use super::shim::{Shim, Word};
 use crate::cluster::signal;
 use crate::harness::history::Recorder;
 use crate::harness::plan::Plan;
@@ -33,6 +33,7 @@ const SETTINGS: &str = r#"
     segment_bytes = "32MiB"
     disk_reserve_bytes = "128MiB"
     throttle = false
+    metrics_listen = "off"
 "#;
 
 /// Where a node is installed.
@@ -87,6 +88,9 @@ impl Node {
         let settings = adapt(std::fs::read_to_string(&config)?.parse()?, folder, &data_dir, &site)?;
         std::fs::write(&config, settings.to_string())?;
         let host = site.network.host(site.host);
+        if let (Some(shim), Some(source)) = (&shim, host.source) {
+            shim.set(Word::SourceAddress, source.to_bits().into())?;
+        }
         Ok(Node {
             id,
             address: host.client.to_string(),
@@ -98,7 +102,7 @@ impl Node {
             config,
             log: site.out.join(format!("node-{id}.log")),
             recorder: site.recorder.clone(),
-            process: host.process.clone(),
+            process: Arc::default(),
             supervisor: Mutex::new(None),
         })
     }

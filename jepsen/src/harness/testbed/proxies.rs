@@ -4,9 +4,9 @@
 //! so it can't lose some of them, and the kernel still acknowledges what it holds back.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -28,12 +28,11 @@ pub(super) struct Proxies {
     _tasks: JoinSet<()>,
 }
 
+#[derive(Default)]
 struct Shared {
     faults: watch::Sender<Faults>,
     /// Reads that the current fault has held back or delayed.
     affected: AtomicU64,
-    /// The process on each host.
-    processes: Vec<Arc<AtomicU32>>,
 }
 
 #[derive(Default)]
@@ -45,14 +44,19 @@ struct Faults {
 
 impl Proxies {
     pub(super) async fn start(count: usize) -> Result<(Proxies, Vec<Host>)> {
-        let processes = (0..count).map(|_| Arc::default()).collect();
-        let shared = Arc::new(Shared { faults: watch::Sender::default(), affected: AtomicU64::new(0), processes });
+        let shared = Arc::<Shared>::default();
         let (mut tasks, mut hosts) = (JoinSet::new(), Vec::new());
-        for (id, process) in (1..).map(NodeId).zip(&shared.processes) {
+        for id in (1..=count as u64).map(NodeId) {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let (client, peer_listen) = (reserve_address()?.parse()?, reserve_address()?.parse()?);
             let peer = listener.local_addr()?;
-            hosts.push(Host { client, peer, peer_listen, launcher: Vec::new(), process: process.clone() });
+            hosts.push(Host {
+                client,
+                peer,
+                peer_listen,
+                launcher: Vec::new(),
+                source: Some(Ipv4Addr::new(127, 0, 1, id.0 as u8)),
+            });
             tasks.spawn(shared.clone().serve(listener, id, peer_listen));
         }
         Ok((Proxies { shared, _tasks: tasks }, hosts))
@@ -93,7 +97,8 @@ impl Shared {
     }
 
     async fn connect(self: Arc<Self>, inbound: TcpStream, to: NodeId, target: SocketAddr) -> io::Result<()> {
-        let from = self.owner(inbound.peer_addr()?, inbound.local_addr()?).ok_or(io::ErrorKind::NotFound)?;
+        let IpAddr::V4(source) = inbound.peer_addr()?.ip() else { unreachable!("the listener has an IPv4 address") };
+        let from = NodeId(source.octets()[3].into());
         let outbound = TcpStream::connect(target).await?;
         inbound.set_nodelay(true)?;
         outbound.set_nodelay(true)?;
@@ -133,20 +138,5 @@ impl Shared {
             output.shutdown().await
         };
         tokio::try_join!(receive, send).map(|_| ())
-    }
-
-    /// The host whose process has the socket from `local` to `remote`. All nodes connect from the same address and
-    /// encrypt what they send, so only /proc tells them apart.
-    fn owner(&self, local: SocketAddr, remote: SocketAddr) -> Option<NodeId> {
-        let has_port = |field: &str, address: SocketAddr| field.ends_with(&format!(":{:04X}", address.port()));
-        let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
-        let mut rows = sockets.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-        let row = rows.find(|row| row.len() > 9 && has_port(row[1], local) && has_port(row[2], remote))?;
-        let socket = std::path::PathBuf::from(format!("socket:[{}]", row[9]));
-        let host = self.processes.iter().position(|process| {
-            let files = std::fs::read_dir(format!("/proc/{}/fd", process.load(Ordering::Relaxed)));
-            files.into_iter().flatten().flatten().any(|file| file.path().read_link().is_ok_and(|link| link == socket))
-        })?;
-        Some(NodeId(host as u64 + 1))
     }
 }

@@ -1,4 +1,4 @@
-// Preloaded into a node: moves its wall clock, and makes its fsyncs fail or do nothing. See shim.rs.
+// Preloaded into a node, to change what some of libc's functions do. See shim.rs.
 //
 // It resolves libc's functions in a constructor and allocates nothing, because the node's allocator reads the clock.
 
@@ -6,17 +6,19 @@
 #include <dlfcn.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <netinet/in.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/socket.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
 
 // Shared with the harness. `Word` in shim.rs has the same order.
 static struct {
-    _Atomic int64_t clock_offset_s, shifted_readings, skip_fsync, fail_one_sync_in, failed_syncs;
+    _Atomic int64_t clock_offset_s, shifted_readings, skip_fsync, fail_one_sync_in, failed_syncs, source_address;
 } *control;
 
 static int (*libc_clock_gettime)(clockid_t, struct timespec *);
@@ -53,4 +55,13 @@ int fdatasync(int file) {
         return -1;
     }
     return control && control->skip_fsync ? 0 : syscall(SYS_fdatasync, file);
+}
+
+int connect(int socket, __CONST_SOCKADDR_ARG address, socklen_t length) {
+    const struct sockaddr *target = address.__sockaddr__;
+    if (control && control->source_address != 0 && target->sa_family == AF_INET) {
+        struct sockaddr_in source = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(control->source_address)};
+        if (bind(socket, (struct sockaddr *)&source, sizeof source) != 0) return -1;
+    }
+    return syscall(SYS_connect, socket, target, length);
 }

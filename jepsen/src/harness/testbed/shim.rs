@@ -1,4 +1,5 @@
-//! A library that is preloaded into a node (`shim.c`), to step its wall clock, or to make its fsyncs fail or do nothing.
+//! A library that is preloaded into a node (`shim.c`). It steps the wall clock, makes fsyncs fail or do nothing, and
+//! gives the node its own address on loopback.
 //!
 //! The machine's clock never changes, and the node's program is the one that users run.
 
@@ -22,6 +23,8 @@ pub enum Word {
     /// If not 0, one in this many fdatasyncs fails.
     FailOneSyncIn,
     FailedSyncs,
+    /// If not 0, the IPv4 address from which the node connects.
+    SourceAddress,
 }
 
 pub struct Shim {
