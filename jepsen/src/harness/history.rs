@@ -189,6 +189,8 @@ pub struct Injection {
     /// The end of the quiet time that follows it.
     pub settled: Time,
     pub effect: Effect,
+    /// Whether it was part of a random mix, where another fault may leave it nothing to break.
+    pub may_be_masked: bool,
     /// `None` if the fault may leave no quorum, or overlapped with another.
     pub promise: Option<Promise>,
 }
@@ -208,7 +210,7 @@ pub struct Effect {
 
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.count, self.unit)
+        write!(f, "{}: {}", self.unit, self.count)
     }
 }
 

@@ -21,7 +21,7 @@ use super::testbed::{Testbed, sandbox};
 use super::{checker, workload};
 
 /// The workloads run for this time before the first fault.
-const WARM_UP: Duration = Duration::from_secs(4);
+const WARM_UP: Duration = Duration::from_secs(3);
 
 /// Runs all rounds, and prints their results. Returns whether all were valid.
 ///
@@ -115,6 +115,7 @@ async fn exercise(testbed: &Arc<Testbed>, played: &mut Vec<Episode>) -> Result<(
         let (testbed, stop) = (testbed.clone(), stop.clone());
         workloads.spawn(async move { workload.run(&testbed, &stop).await });
     }
+    workload::wait_until_served(testbed).await?;
     tokio::time::sleep(WARM_UP).await;
     nemesis::run(testbed, played).await?;
     stop.cancel();

@@ -54,7 +54,9 @@ impl Service {
 #[derive(Debug)]
 pub struct Availability {
     pub nodes: BTreeMap<NodeId, NodeAvailability>,
-    /// New terms with a leader, of all Raft groups together, while the fault lasted.
+    /// The write outage of the node that fared best, from the fault's start until the cluster had settled.
+    pub write_outage: Duration,
+    /// New terms with a leader, of all Raft groups together, in the same time.
     pub leader_changes: usize,
 }
 
@@ -78,11 +80,16 @@ pub(super) fn check(history: &History, findings: &mut Findings) -> Vec<Availabil
     }
     let probes = Probes::new(history);
     let measure = |injection: &Injection| {
-        let terms = history.leaders.iter().filter(|term| (injection.began..injection.healed).contains(&term.at));
+        let Injection { began, healed, settled, .. } = *injection;
+        let terms = |until| history.leaders.iter().filter(move |term| (began..until).contains(&term.at));
         let node =
-            |&id: &NodeId| (id, probes.measure(id, injection, terms.clone().filter(|term| term.node == id).count()));
-        let availability =
-            Availability { nodes: history.nodes.iter().map(node).collect(), leader_changes: terms.count() };
+            |&id: &NodeId| (id, probes.measure(id, injection, terms(healed).filter(|term| term.node == id).count()));
+        let write_outages = history.nodes.iter().map(|&id| probes.outage(id, Service::Write, began, settled));
+        let availability = Availability {
+            nodes: history.nodes.iter().map(node).collect(),
+            write_outage: write_outages.min().unwrap_or_default(),
+            leader_changes: terms(settled).count(),
+        };
         if let Some(promise) = injection.promise {
             judge_nodes(injection, promise, &availability, findings);
             judge_leaders(history, injection, promise, findings);

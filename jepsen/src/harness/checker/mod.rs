@@ -130,8 +130,8 @@ pub fn check(history: &History) -> Verdict {
     for crash in &history.crashes {
         findings.add(Anomaly::Crash, format_args!("{crash}"));
     }
-    for injection in history.faults.iter().filter(|injection| injection.effect.count == 0) {
-        findings.add(Anomaly::Inconclusive, format_args!("{injection} had no effect: {}", injection.effect));
+    for injection in history.faults.iter().filter(|injection| injection.effect.count == 0 && !injection.may_be_masked) {
+        findings.add(Anomaly::Inconclusive, format_args!("{injection} had no effect ({})", injection.effect));
     }
     let availability = availability::check(history, &mut findings);
     Verdict { findings, availability }

@@ -289,6 +289,7 @@ fn partition(serves: impl Fn(u64, u32, u64) -> bool) -> History {
         healed: second(30),
         settled: second(40),
         effect: Effect { count: 1, unit: "packets dropped".into() },
+        may_be_masked: false,
         promise: Some(Promise { within: second(3), victim: Some(NodeId(1)), cut_off: true }),
     });
     let builder = Builder { history, stream: Workload::Probe, shard: 0 };

@@ -1,42 +1,95 @@
-//! Corrupts a file of one node while the node is down. The node must repair it from its peers, and never serve it.
+//! Corrupts a file of one node while the node is down. The node must never serve the corrupt data.
+//!
+//! It may repair the file, or refuse to open the replica. The manual then has the operator replace the node. The nemesis
+//! puts the old bytes back instead, so that the run can go on with the same members.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
+use braid_client::ReplicaRemedy;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
-use super::{Fault, Turn};
+use super::Turn;
 use crate::harness::history::Effect;
+use crate::harness::testbed::node::Node;
+use crate::harness::testbed::{Testbed, retry};
 
 const BLOCK: usize = 4096;
 
-pub(super) async fn corrupt(fault: Fault, turn: &mut Turn<'_>) -> Result<Effect> {
-    let node = turn.testbed.node(turn.victim());
+/// Bytes of a file, before and after their corruption.
+struct Patch {
+    path: PathBuf,
+    offset: u64,
+    old: Vec<u8>,
+    new: Vec<u8>,
+}
+
+impl Patch {
+    fn write(&self, bytes: &[u8]) -> std::io::Result<()> {
+        let file = File::options().write(true).open(&self.path)?;
+        file.write_all_at(bytes, self.offset)?;
+        file.sync_all()
+    }
+
+    fn changed_bytes(&self) -> u64 {
+        self.old.iter().zip(&self.new).filter(|(old, new)| old != new).count() as u64
+    }
+}
+
+/// Flips a bit, or copies a block over another one.
+pub(super) async fn overwrite(turn: &mut Turn<'_>, flip: bool) -> Result<Effect> {
+    let testbed = turn.testbed;
+    let node = testbed.node(turn.victim());
     node.kill().await;
     let (data_dir, mut rng) = (node.data_dir.clone(), ChaCha8Rng::from_rng(&mut turn.rng));
-    let (place, count) = tokio::task::spawn_blocking(move || match fault {
-        Fault::LostIndex => delete_index(&data_dir),
-        _ => overwrite(&data_dir, fault == Fault::BitFlip, &mut rng),
-    })
-    .await??;
-    turn.target += &format!(", {place}");
-    node.start(&turn.testbed.plan.braid).await;
-    Ok(Effect { count, unit: if fault == Fault::LostIndex { "files deleted" } else { "bytes changed" }.into() })
+    let patch = tokio::task::spawn_blocking(move || choose(&data_dir, flip, &mut rng)).await??;
+    patch.write(&patch.new)?;
+    turn.target += &format!(", {} at byte {}", patch.path.strip_prefix(&node.data_dir)?.display(), patch.offset);
+    let exits = node.exits();
+    node.expect_exits(true);
+    node.start(&testbed.plan.braid).await;
+    if retry("the node to accept or refuse the file", || refuses(testbed, node, &patch.path, exits)).await? {
+        turn.target += ", refused";
+        turn.hold().await;
+        node.kill().await;
+        patch.write(&patch.old)?;
+        node.start(&testbed.plan.braid).await;
+    }
+    node.expect_exits(false);
+    Ok(Effect { count: patch.changed_bytes(), unit: "bytes changed".into() })
 }
 
-fn delete_index(data_dir: &Path) -> Result<(String, u64)> {
-    let index = data_dir.join("index");
+/// Whether the node has refused to open the replica with the file `path`. Fails while that is not clear yet.
+async fn refuses(testbed: &Testbed, node: &Node, path: &Path, exits_before: u32) -> Result<bool> {
+    let directory = path.parent().context("the file has no directory")?;
+    // A node can't run without its catalog.
+    if directory.ends_with("groups/0") && node.exits() > exits_before {
+        return Ok(true);
+    }
+    let details = testbed.client.node_status(&node.address).await?.details;
+    let mut failed = details.iter().flat_map(|details| &details.failed_replicas);
+    if failed.any(|replica| replica.remedy == ReplicaRemedy::Rebuild && directory.ends_with(replica.group.to_string()))
+    {
+        return Ok(true);
+    }
+    testbed.check_node(node).await.map(|()| false)
+}
+
+pub(super) async fn delete_index(turn: &mut Turn<'_>) -> Result<Effect> {
+    let node = turn.testbed.node(turn.victim());
+    node.kill().await;
+    let index = node.data_dir.join("index");
     let count = files(&index)?.len() as u64;
     std::fs::remove_dir_all(index)?;
-    Ok(("index/".into(), count))
+    node.start(&turn.testbed.plan.braid).await;
+    Ok(Effect { count, unit: "files deleted".into() })
 }
 
-/// Flips a bit, or copies a block over another one. Returns the place, and the number of bytes that changed.
-fn overwrite(data_dir: &Path, flip: bool, rng: &mut impl Rng) -> Result<(String, u64)> {
+fn choose(data_dir: &Path, flip: bool, rng: &mut impl Rng) -> Result<Patch> {
     let mut candidates = files(data_dir)?;
     candidates.retain(|path| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -60,15 +113,12 @@ fn overwrite(data_dir: &Path, flip: bool, rng: &mut impl Rng) -> Result<(String,
             }
             _ => continue,
         };
-        let changed = new.iter().zip(&used[offset..]).filter(|(new, old)| new != old).count();
-        if changed > 0 {
-            let file = File::options().write(true).open(path)?;
-            file.write_all_at(&new, offset as u64)?;
-            file.sync_all()?;
-            return Ok((format!("{} at byte {offset}", path.strip_prefix(data_dir)?.display()), changed as u64));
+        let old = used[offset..offset + new.len()].to_vec();
+        if old != new {
+            return Ok(Patch { path: path.clone(), offset: offset as u64, old, new });
         }
     }
-    Ok(("no file is large enough".into(), 0))
+    bail!("the node has no file that is large enough")
 }
 
 /// All files below `directory`, sorted.

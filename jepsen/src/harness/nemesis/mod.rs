@@ -1,6 +1,6 @@
 //! The nemesis: plays episodes of one or several faults, and lets the cluster recover after each.
 //!
-//! Invariant: a fault repairs what it broke, and reports a measured effect. It never repairs the node's own state.
+//! Invariant: a fault repairs what it broke, and reports a measured effect. It leaves recovery to the nodes.
 
 mod corruption;
 mod membership;
@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use self::schedule::{Episode, Extent, Schedule, Step};
 use super::history::{Effect, Injection, Promise, Time};
 use super::testbed::Testbed;
+use super::workload;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Fault {
@@ -150,7 +151,8 @@ impl Fault {
             NoDescriptors => resources::exhaust_descriptors(turn).await,
             NoMemory => resources::exhaust_memory(turn).await,
             DiskHang | DiskFailure => storage::disturb_flushes(turn, self == DiskFailure).await,
-            BitFlip | MisdirectedWrite | LostIndex => corruption::corrupt(self, turn).await,
+            BitFlip | MisdirectedWrite => corruption::overwrite(turn, self == BitFlip).await,
+            LostIndex => corruption::delete_index(turn).await,
             Membership => membership::replace_and_restore(turn).await,
         }
     }
@@ -164,16 +166,21 @@ pub async fn run(testbed: &Testbed, played: &mut Vec<Episode>) -> Result<()> {
     while let Some(episode) = plan.schedule.next(played.len(), testbed.recorder.now() - start, &mut rng) {
         played.push(episode.clone());
         let results = join_all(episode.steps().iter().map(|&step| play(testbed, step, played.len(), &episode))).await;
-        let recovered = if results.iter().all(Result::is_ok) { testbed.healthy().await } else { Ok(()) };
+        let recovered = if results.iter().all(Result::is_ok) { recover(testbed).await } else { Ok(()) };
         tokio::time::sleep(plan.calm).await;
         for result in results {
             let injection = Injection { settled: testbed.recorder.now(), ..result? };
-            eprintln!("{injection}: {}", injection.effect);
+            eprintln!("{injection}, {}", injection.effect);
             testbed.recorder.history().faults.push(injection);
         }
         recovered.with_context(|| format!("the cluster did not recover from {episode}"))?;
     }
     Ok(())
+}
+
+async fn recover(testbed: &Testbed) -> Result<()> {
+    testbed.healthy().await?;
+    workload::wait_until_served(testbed).await
 }
 
 async fn play(testbed: &Testbed, step: Step, nth: usize, episode: &Episode) -> Result<Injection> {
@@ -182,15 +189,26 @@ async fn play(testbed: &Testbed, step: Step, nth: usize, episode: &Episode) -> R
     let mut rng = ChaCha8Rng::seed_from_u64(testbed.plan.seed);
     rng.set_stream((nth as u64) << 8 | fault as u64);
     let alone = episode.steps().len() == 1;
-    if !alone {
-        tokio::time::sleep(testbed.plan.fault_time.mul_f64(rng.random_range(0.0..0.5))).await;
+    // A machine's fault starts last, because a dead node sends no packets and reads no clock.
+    if !alone && fault.layer() == Layer::Machine {
+        tokio::time::sleep(testbed.plan.fault_time.mul_f64(rng.random_range(0.3..0.7))).await;
     }
     let now = testbed.recorder.now();
     let mut turn = Turn { testbed, rng, extent, target: String::new(), promise: None, began: now, healed: None };
     let effect = fault.inject(&mut turn).await.with_context(|| format!("fault {step}"))?;
     let healed = turn.healed.unwrap_or_else(|| testbed.recorder.now());
     let promise = turn.promise.filter(|_| alone);
-    Ok(Injection { step, target: turn.target, began: turn.began, healed, settled: healed, effect, promise })
+    let may_be_masked = !alone && testbed.plan.schedule.random_for.is_some();
+    Ok(Injection {
+        step,
+        target: turn.target,
+        began: turn.began,
+        healed,
+        settled: healed,
+        effect,
+        may_be_masked,
+        promise,
+    })
 }
 
 /// One fault in progress.

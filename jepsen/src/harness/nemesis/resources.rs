@@ -1,7 +1,6 @@
 //! Takes file descriptors or memory away from running nodes.
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
@@ -35,8 +34,7 @@ pub(super) async fn exhaust_descriptors(turn: &mut Turn<'_>) -> Result<Effect> {
 
 pub(super) async fn exhaust_memory(turn: &mut Turn<'_>) -> Result<Effect> {
     let (testbed, victims) = (turn.testbed, turn.victims());
-    let expect_kills =
-        |on| victims.iter().for_each(|&id| testbed.node(id).short_of_memory.store(on, Ordering::Relaxed));
+    let expect_kills = |on| victims.iter().for_each(|&id| testbed.node(id).expect_exits(on));
     expect_kills(true);
     let groups =
         victims.iter().map(|&id| MemoryGroup::around(testbed.node(id).process())).collect::<Result<Vec<_>>>()?;

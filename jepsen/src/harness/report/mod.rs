@@ -29,12 +29,15 @@ impl fmt::Display for Table {
     }
 }
 
+const FAULTS: &str =
+    "Faults, with times in seconds. The write outage is that of the worst shard through the best node.";
+
 const OUTAGES: &str = "Outages in seconds: the longest time in which a shard served no such call through a node. \
                        A star marks a node that need not serve.";
 
 /// The result of a round, for the terminal.
 pub fn text(history: &History, verdict: &Verdict) -> String {
-    let mut text = format!("\n{}\n", faults(history, verdict));
+    let mut text = format!("\n{FAULTS}\n{}\n", faults(history, verdict));
     let outages = outages(history, verdict);
     if !outages.rows.is_empty() {
         text += &format!("{OUTAGES}\n{outages}\n");
@@ -48,11 +51,10 @@ pub fn text(history: &History, verdict: &Verdict) -> String {
 
 fn summary(history: &History, verdict: &Verdict) -> String {
     format!(
-        "{}: {} operations, {} acknowledged records and {} faults in {:.0} s",
+        "{}: {} operations and {} acknowledged records in {:.0} s",
         if verdict.is_valid() { "Valid" } else { "INVALID" },
         history.ops.len(),
         history.acknowledged(),
-        history.faults.len(),
         history.end().as_secs_f64(),
     )
 }
@@ -85,28 +87,18 @@ fn outages(history: &History, verdict: &Verdict) -> Table {
 fn faults(history: &History, verdict: &Verdict) -> Table {
     let row = |(nth, injection): (usize, &Injection)| {
         let availability = verdict.availability.get(nth);
-        let best_node =
-            availability.and_then(|all| all.nodes.values().map(|node| node.during[Service::Write as usize]).min());
         vec![
             injection.step.to_string(),
             injection.target.clone(),
             injection.effect.to_string(),
             seconds(injection.began),
             seconds(injection.healed - injection.began),
-            best_node.map(seconds).unwrap_or_default(),
+            availability.map(|all| seconds(all.write_outage)).unwrap_or_default(),
             availability.map(|all| all.leader_changes.to_string()).unwrap_or_default(),
         ]
     };
     Table {
-        header: vec![
-            "fault",
-            "target",
-            "effect",
-            "start, s",
-            "length, s",
-            "write outage at the best node, s",
-            "new leaders",
-        ],
+        header: vec!["fault", "target", "effect", "start", "length", "write outage", "new leaders"],
         rows: history.faults.iter().enumerate().map(row).collect(),
     }
 }
@@ -165,7 +157,11 @@ impl Totals {
         self.time += history.end();
         self.operations += history.ops.len();
         self.acknowledged += history.acknowledged();
-        history.faults.iter().for_each(|injection| *self.faults.entry(injection.step).or_default() += 1);
+        history
+            .faults
+            .iter()
+            .filter(|injection| injection.effect.count > 0)
+            .for_each(|injection| *self.faults.entry(injection.step).or_default() += 1);
     }
 }
 
@@ -173,7 +169,7 @@ impl fmt::Display for Totals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Totals { rounds, invalid_rounds, operations, acknowledged, .. } = self;
         let faults: Vec<String> = self.faults.iter().map(|(fault, count)| format!("{fault} {count}")).collect();
-        writeln!(f, "Faults: {}", faults.join(", "))?;
+        writeln!(f, "Faults that had an effect: {}", faults.join(", "))?;
         write!(
             f,
             "Total: {} of {rounds} rounds valid; {operations} operations and {acknowledged} acknowledged records in {:.0} s",

@@ -2,7 +2,7 @@
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
-use super::{OUTAGES, Table, faults, operations, outages, summary, timeline};
+use super::{FAULTS, OUTAGES, Table, faults, operations, outages, summary, timeline};
 use crate::harness::checker::Verdict;
 use crate::harness::history::History;
 use crate::harness::plan::Plan;
@@ -37,6 +37,7 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
                 h2 { "Timeline" }
                 (timeline::figure(history))
                 h2 { "Faults" }
+                p { (FAULTS) }
                 (table(&faults(history, verdict), 3))
                 @if !outages.rows.is_empty() {
                     h2 { "Availability" }

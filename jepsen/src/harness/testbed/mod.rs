@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use braid_client::{AccessKey, Client, ClientOptions, ClientTls};
 use braid_stream::{GroupId, NodeId};
 use futures_util::future::{join_all, try_join_all};
@@ -158,18 +158,27 @@ impl Testbed {
     pub async fn healthy(&self) -> Result<()> {
         retry("a healthy cluster", || async {
             for node in &self.nodes {
-                let status =
-                    self.client.node_status(&node.address).await.with_context(|| format!("node {}", node.id))?;
-                if let Some(failed) = status.details.iter().flat_map(|details| &details.failed_replicas).next() {
-                    return Err(anyhow!("node {} does not run group {}: {}", node.id, failed.group, failed.reason));
-                }
-                ensure!(status.ready, "node {} is not ready", node.id);
+                self.check_node(node).await.with_context(|| format!("node {}", node.id))?;
             }
             let groups = self.client.cluster_status().await?.groups;
             ensure!(groups.len() > 1 && groups.iter().all(|group| group.leader.is_some()), "a group has no leader");
             Ok(())
         })
         .await
+    }
+
+    /// Succeeds if the node is ready and runs all its replicas.
+    pub async fn check_node(&self, node: &Node) -> Result<()> {
+        let status = self.client.node_status(&node.address).await?;
+        if let Some(failed) = status.details.iter().flat_map(|details| &details.failed_replicas).next() {
+            bail!("it does not run group {}: {}", failed.group, failed.reason);
+        }
+        ensure!(status.ready, "it is not ready");
+        let members = self.client.cluster_status().await?.nodes;
+        for group in members.iter().filter(|member| member.id == node.id).flat_map(|member| &member.groups) {
+            ensure!(status.groups.iter().any(|running| running.id == *group), "it has not opened group {group}");
+        }
+        Ok(())
     }
 
     /// The last known leader of each Raft group.

@@ -4,7 +4,6 @@
 //! after the exit codes that ask for an operator.
 
 use std::fs::File;
-use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
@@ -52,8 +51,6 @@ pub struct Node {
     /// The address for clients.
     pub address: String,
     pub data_dir: PathBuf,
-    /// While this is set, a SIGKILL by the kernel is no crash.
-    pub short_of_memory: Arc<AtomicBool>,
     disk: Option<Disk>,
     shim: Option<Shim>,
     /// The command that puts the node on its host.
@@ -61,9 +58,18 @@ pub struct Node {
     config: PathBuf,
     log: PathBuf,
     recorder: Recorder,
-    /// The id of the last process that was started.
-    process: Arc<AtomicU32>,
+    process: Arc<Process>,
     supervisor: Mutex<Option<Supervisor>>,
+}
+
+/// What the supervisor shares with the node.
+#[derive(Default)]
+struct Process {
+    /// The id of the last process that was started.
+    id: AtomicU32,
+    /// How often a process has ended by itself.
+    exits: AtomicU32,
+    exits_expected: AtomicBool,
 }
 
 struct Supervisor {
@@ -95,7 +101,6 @@ impl Node {
             id,
             address: host.client.to_string(),
             data_dir,
-            short_of_memory: Arc::default(),
             disk,
             shim,
             launcher: host.launcher.clone(),
@@ -117,10 +122,9 @@ impl Node {
         }
         let (signals, received) = mpsc::unbounded_channel();
         let (id, log, recorder, process) = (self.id, self.log.clone(), self.recorder.clone(), self.process.clone());
-        let short_of_memory = self.short_of_memory.clone();
         let task = tokio::spawn(async move {
             let ended = supervise(command, &log, received, &process, |status| {
-                if status.signal() != Some(Signal::KILL.as_raw()) || !short_of_memory.load(Ordering::Relaxed) {
+                if !process.exits_expected.load(Ordering::Relaxed) {
                     let crash = format!("node {id} ended with {status} at {:.1?}", recorder.now());
                     recorder.history().crashes.push(crash);
                 }
@@ -149,7 +153,17 @@ impl Node {
     }
 
     pub fn process(&self) -> u32 {
-        self.process.load(Ordering::Relaxed)
+        self.process.id.load(Ordering::Relaxed)
+    }
+
+    /// How often the node has ended by itself.
+    pub fn exits(&self) -> u32 {
+        self.process.exits.load(Ordering::Relaxed)
+    }
+
+    /// While exits are expected, only a panic counts as a crash.
+    pub fn expect_exits(&self, expected: bool) {
+        self.process.exits_expected.store(expected, Ordering::Relaxed);
     }
 
     /// The lines of the node's log that contain `text`.
@@ -212,7 +226,7 @@ async fn supervise(
     mut command: Command,
     log: &Path,
     mut signals: mpsc::UnboundedReceiver<Signal>,
-    process: &AtomicU32,
+    process: &Process,
     crashed: impl Fn(ExitStatus),
 ) -> std::io::Result<bool> {
     let log = File::options().create(true).append(true).open(log)?;
@@ -220,7 +234,7 @@ async fn supervise(
     while !signals.is_closed() {
         let mut child = command.spawn()?;
         let id = child.id().expect("nobody has waited for it yet");
-        process.store(id, Ordering::Relaxed);
+        process.id.store(id, Ordering::Relaxed);
         let status = loop {
             tokio::select! {
                 status = child.wait() => break status?,
@@ -230,6 +244,7 @@ async fn supervise(
                 },
             }
         };
+        process.exits.fetch_add(1, Ordering::Relaxed);
         // docs/cli.md has the exit codes.
         match status.code() {
             Some(1 | 7) => {}

@@ -49,7 +49,7 @@ int fsync(int file) { return control && control->skip_fsync ? 0 : syscall(SYS_fs
 int fdatasync(int file) {
     static _Atomic int64_t calls;
     int64_t one_in = control ? control->fail_one_sync_in : 0;
-    if (one_in != 0 && ++calls % one_in == 0) {
+    if (one_in != 0 && (calls++ % one_in == 0 || control->failed_syncs == 0)) {
         control->failed_syncs++;
         errno = EIO;
         return -1;

@@ -8,17 +8,20 @@ mod idempotent;
 mod probe;
 mod registers;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use braid_client::{Reason, StreamSettings};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 pub use self::final_read::read_every_replica;
 pub use self::probe::{INTERVAL as PROBE_INTERVAL, SHARDS as PROBE_SHARDS};
+use super::checker::availability::Service;
 use super::client::Session;
+use super::history::{Action, Outcome, RegisterCall};
 use super::testbed::{Testbed, retry};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -91,6 +94,29 @@ impl Workload {
         }
         .with_context(|| format!("workload {self}"))
     }
+}
+
+/// Waits until writes that start from now on succeed: to every shard through every node if the probe runs, otherwise any
+/// one. So each fault meets a working cluster, with fresh records to lose.
+pub async fn wait_until_served(testbed: &Testbed) -> Result<()> {
+    let since = testbed.recorder.now();
+    retry("successful writes", || async {
+        let history = testbed.recorder.history();
+        let recent = history.ops.iter().rev().take_while(|op| op.completed >= since);
+        let mut successes = recent.filter(|op| op.invoked >= since && op.outcome == Outcome::Ok);
+        if testbed.plan.workloads.contains(&Workload::Probe) {
+            let probes = successes.filter_map(|op| Some((op.node, Service::probed_by(op)?)));
+            let served: BTreeSet<_> = probes.filter(|(_, (service, _))| *service == Service::Write).collect();
+            ensure!(served.len() == testbed.nodes.len() * PROBE_SHARDS as usize, "a node does not serve every shard");
+        } else {
+            let writes = |action: &Action| {
+                matches!(action, Action::Append { .. } | Action::Register { call: RegisterCall::Swap { .. }, .. })
+            };
+            ensure!(successes.any(|op| writes(&op.action)), "there was none");
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// What the clients of one workload share.

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use tokio::time::MissedTickBehavior;
 
 use super::{Clients, up_to};
-use crate::harness::client::{Batch, Cursor, PAGE_RECORDS_MAX, Seek, Session};
+use crate::harness::client::{Batch, Cursor, Seek, Session};
 use crate::harness::history::{Action, Api, Shard, Start, Writer};
 
 /// One for each data group.
@@ -25,6 +25,9 @@ pub const INTERVAL: Duration = Duration::from_millis(200);
 
 /// More than one packet, so that a wrong MTU stops records but not heartbeats.
 const RECORD_BYTES: usize = 2_000;
+
+/// Overlapping reads fetch the same records. Without a limit, they would multiply an outage's backlog and prolong it.
+const READ_RECORDS_MAX: u32 = 12;
 
 pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
     let shards = clients.testbed.client.list_shards(&clients.stream.to_string()).await?;
@@ -60,7 +63,7 @@ async fn read(clients: Clients<'_>, session: &Session, shard: Shard) {
     let offset = |cursor: &Cursor| if let Start::Offset(offset) = cursor.start() { offset } else { 0 };
     open_loop(clients, |_| async {
         let mut cursor = furthest.lock().expect("no holder panics").clone();
-        let _ = session.read(&mut cursor, PAGE_RECORDS_MAX).await;
+        let _ = session.read(&mut cursor, READ_RECORDS_MAX).await;
         let mut furthest = furthest.lock().expect("no holder panics");
         if offset(&cursor) >= offset(&furthest) {
             *furthest = cursor;
