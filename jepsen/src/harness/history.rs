@@ -24,6 +24,8 @@ pub struct History {
     pub nodes: Vec<NodeId>,
     /// The workloads that ran.
     pub workloads: Vec<Workload>,
+    /// The time between two calls of a client.
+    pub pace: Duration,
     /// Indexed by [`RecordId::writer`].
     pub writers: Vec<Writer>,
     /// In the order of their completion.
@@ -221,8 +223,8 @@ pub struct Promise {
     pub within: Duration,
     /// The node that need not serve. It must lose its leaderships, and not regain one.
     pub victim: Option<NodeId>,
-    /// Whether the victim must fail its readiness check, and refuse requests at once.
-    pub cut_off: bool,
+    /// If set, the victim must fail its readiness check, and then refuse a call in this time, as a median.
+    pub refuses_within: Option<Duration>,
 }
 
 /// A node reported that it leads a Raft group in a new term.

@@ -45,6 +45,7 @@ struct Defaults {
     faults: String,
     fault_seconds: u64,
     calm_seconds: u64,
+    pace_ms: u64,
     rate: u64,
     slack: f64,
     random_for: Option<Duration>,
@@ -58,6 +59,7 @@ impl Preset {
             faults: all.join(",") + ",kill:all,power-loss:all",
             fault_seconds: 12,
             calm_seconds: 3,
+            pace_ms: 200,
             rate: 2_000,
             slack: 1.0,
             random_for: None,
@@ -81,7 +83,8 @@ impl Preset {
                 faults: "isolate,link,mtu,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay"
                     .into(),
                 calm_seconds: 2,
-                rate: 500,
+                pace_ms: 800,
+                rate: 300,
                 slack: 2.0,
                 ..each
             },
@@ -92,7 +95,8 @@ impl Preset {
                     + &",power-loss:all".repeat(24),
                 fault_seconds: 7,
                 calm_seconds: 2,
-                rate: 25_000,
+                pace_ms: 400,
+                rate: 40_000,
                 random_for: Some(Duration::from_secs(2 * 3600)),
                 ..each
             },
@@ -125,6 +129,9 @@ pub struct Options {
     /// The cluster's size [default: 3; with --random-for, 3 and 5 in turn]
     #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
     nodes: Option<usize>,
+    /// The time between two calls of a client, and so the resolution of outages, such as 200ms
+    #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
+    pace: Option<Duration>,
     /// The most records per second of the bulk workload
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
@@ -168,6 +175,7 @@ pub struct Plan {
     pub fault_time: Duration,
     /// The quiet time after the cluster has recovered from an episode.
     pub calm: Duration,
+    pub pace: Duration,
     pub rate: u64,
     pub slack: f64,
     pub seed: u64,
@@ -221,6 +229,7 @@ impl Options {
             left_out: BTreeSet::new(),
             fault_time: self.fault_time.unwrap_or(Duration::from_secs(defaults.fault_seconds)),
             calm: Duration::from_secs(defaults.calm_seconds),
+            pace: self.pace.unwrap_or(Duration::from_millis(defaults.pace_ms)),
             rate: self.rate.unwrap_or(defaults.rate),
             slack: self.slack.unwrap_or(defaults.slack),
             seed,
@@ -233,6 +242,7 @@ impl Options {
         ensure!(self.rate.is_none() || plan.workloads.contains(&Workload::Bulk), "--rate needs the workload bulk");
         ensure!(self.slack.is_none() || plan.workloads.contains(&Workload::Probe), "--slack needs the workload probe");
         ensure!((1.0..=100.0).contains(&plan.slack), "--slack must be from 1 to 100, not {}", plan.slack);
+        ensure!((10..=2_000).contains(&plan.pace.as_millis()), "--pace must be from 10ms to 2s");
         ensure!(plan.fault_time >= Duration::from_secs(1), "--fault-time must be at least 1 s");
         if let Some((fault, need)) = plan.schedule.faults().find_map(|fault| Some((fault, plan.lacks(fault)?))) {
             bail!("the fault {fault} needs {need}");
@@ -279,6 +289,7 @@ impl Plan {
             ("nodes", Some(self.nodes.to_string())),
             ("seed", Some(self.seed.to_string())),
             ("fault-time", Some(format!("{}ms", self.fault_time.as_millis()))),
+            ("pace", Some(format!("{}ms", self.pace.as_millis()))),
             ("rate", has(Workload::Bulk).then(|| self.rate.to_string())),
             ("slack", has(Workload::Probe).then(|| self.slack.to_string())),
             ("workloads", Some(list(&self.workloads))),

@@ -1,7 +1,7 @@
 //! A run from start to end: for each round, a cluster, workloads beside the nemesis, final reads, checks and a report.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Write};
+use std::io::{BufReader, BufWriter, IntoInnerError};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -50,7 +50,7 @@ pub async fn run(options: &Options, braid: &Path) -> Result<bool> {
 /// Checks a stored history again, and prints the result. Returns whether it is valid.
 pub fn check(path: &Path) -> Result<bool> {
     let file = File::open(path).with_context(|| format!("can't open {}", path.display()))?;
-    let history: History = serde_json::from_reader(BufReader::new(file))
+    let history: History = serde_json::from_reader(BufReader::new(zstd::Decoder::new(file)?))
         .with_context(|| format!("{} is not a history", path.display()))?;
     let verdict = checker::check(&history);
     print!("{}", report::text(&history, &verdict));
@@ -76,9 +76,9 @@ async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
         let (command, page) = (plan.command(&played), out.join("report.html"));
         std::fs::write(&page, report::html(plan, &command, &history, &verdict))?;
         if !verdict.is_valid() {
-            let mut file = BufWriter::new(File::create(out.join("history.json"))?);
+            let mut file = BufWriter::new(zstd::Encoder::new(File::create(out.join("history.json.zst"))?, 1)?);
             serde_json::to_writer(&mut file, &history)?;
-            file.flush()?;
+            file.into_inner().map_err(IntoInnerError::into_error)?.finish()?;
         }
         println!("{}Report: {}\nRepeat: {command}\n", report::text(&history, &verdict), page.display());
         totals.add(&history, &verdict);
@@ -97,7 +97,7 @@ async fn round(plan: &Plan, scratch: &Path, out: &Path, played: &mut Vec<Episode
     };
     testbed.stop().await?;
     let mut history = std::mem::take(&mut *recorder.history());
-    (history.nodes, history.workloads) = (testbed.ids(), plan.workloads.clone());
+    (history.nodes, history.workloads, history.pace) = (testbed.ids(), plan.workloads.clone(), plan.pace);
     history.aborted = exercised.err().map(|error| format!("{error:#}"));
     Ok(history)
 }

@@ -10,13 +10,10 @@ use braid_stream::{GroupId, NodeId};
 
 use super::{Anomaly, Findings};
 use crate::harness::history::{Action, Api, History, Injection, Op, Outcome, Promise, Stored, Time};
-use crate::harness::workload::{PROBE_INTERVAL, PROBE_SHARDS, Workload};
+use crate::harness::workload::{PROBE_SHARDS, Workload};
 
-/// A cut-off node is ready for up to 6 s after its last contact (docs/load-balancers.md). The rest is for the probe.
-const UNREADY_WITHIN: Duration = Duration::from_secs(8);
-
-/// The median time in which a node that is not ready must refuse a call.
-const REFUSES_WITHIN: Duration = Duration::from_secs(1);
+/// A cut-off node stays ready for this time after its last contact (docs/load-balancers.md).
+const READY_FOR: Duration = Duration::from_secs(6);
 
 /// A kind of call that the probe makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +88,7 @@ pub(super) fn check(history: &History, findings: &mut Findings) -> Vec<Availabil
             leader_changes: terms(settled).count(),
         };
         if let Some(promise) = injection.promise {
-            judge_nodes(injection, promise, &availability, findings);
+            judge_nodes(injection, promise, history.pace, &availability, findings);
             judge_leaders(history, injection, promise, findings);
         }
         availability
@@ -99,11 +96,17 @@ pub(super) fn check(history: &History, findings: &mut Findings) -> Vec<Availabil
     history.faults.iter().map(measure).collect()
 }
 
-fn judge_nodes(injection: &Injection, promise: Promise, availability: &Availability, findings: &mut Findings) {
+fn judge_nodes(
+    injection: &Injection,
+    promise: Promise,
+    pace: Duration,
+    availability: &Availability,
+    findings: &mut Findings,
+) {
     let mut report = |node: NodeId, what: String| {
         findings.add(Anomaly::Unavailable, format_args!("{injection}: node {node} {what}"));
     };
-    let (within, allowed) = (promise.within, promise.within + PROBE_INTERVAL);
+    let (within, allowed) = (promise.within, promise.within + pace);
     for (&id, node) in &availability.nodes {
         if promise.victim != Some(id) {
             let late = Service::ALL.iter().zip(node.during).filter(|(_, outage)| *outage > allowed);
@@ -115,11 +118,12 @@ fn judge_nodes(injection: &Injection, promise: Promise, availability: &Availabil
             if node.after > allowed {
                 report(id, format!("had an outage of {:.1?} after the repair; the limit is {within:.1?}", node.after));
             }
-        } else if promise.cut_off && injection.healed - injection.began > UNREADY_WITHIN {
-            if node.unready_after.is_none_or(|after| after > UNREADY_WITHIN) {
-                report(id, format!("was cut off, but passed its readiness check for over {UNREADY_WITHIN:?}"));
+        } else if let Some(refuses_within) = promise.refuses_within {
+            let ready_max = READY_FOR + pace + refuses_within;
+            if node.unready_after.unwrap_or(injection.healed - injection.began) > ready_max {
+                report(id, format!("was cut off, but passed its readiness check for over {ready_max:.1?}"));
             }
-            if let Some(slow) = node.refuses_in.filter(|time| *time > REFUSES_WITHIN) {
+            if let Some(slow) = node.refuses_in.filter(|time| *time > refuses_within) {
                 report(id, format!("was not ready, but took {slow:.1?} to refuse a call"));
             }
         }

@@ -290,7 +290,7 @@ fn partition(serves: impl Fn(u64, u32, u64) -> bool) -> History {
         settled: second(40),
         effect: Effect { count: 1, unit: "packets dropped".into() },
         may_be_masked: false,
-        promise: Some(Promise { within: second(3), victim: Some(NodeId(1)), cut_off: true }),
+        promise: Some(Promise { within: second(3), victim: Some(NodeId(1)), refuses_within: Some(second(1)) }),
     });
     let builder = Builder { history, stream: Workload::Probe, shard: 0 };
     (0..).zip(logs).fold(builder, |builder, (id, log)| builder.in_shard(id).replica(log)).history

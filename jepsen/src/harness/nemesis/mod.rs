@@ -260,9 +260,9 @@ impl Turn<'_> {
     }
 
     /// Demands that all nodes but `victim` serve every shard within `seconds`, times the plan's slack.
-    fn promise(&mut self, seconds: u64, victim: Option<NodeId>, cut_off: bool) {
-        let within = Duration::from_secs(seconds).mul_f64(self.testbed.plan.slack);
-        self.promise = Some(Promise { within, victim, cut_off });
+    fn promise(&mut self, seconds: u32, victim: Option<NodeId>, cut_off: bool) {
+        let second = Duration::from_secs_f64(self.testbed.plan.slack);
+        self.promise = Some(Promise { within: seconds * second, victim, refuses_within: cut_off.then_some(second) });
     }
 
     /// Lets the fault last. Call it once the fault is in force.

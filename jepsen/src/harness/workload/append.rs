@@ -12,9 +12,6 @@ use crate::harness::client::{Batch, Cursor, Failure, PAGE_RECORDS_MAX, Seek};
 use crate::harness::history::{Action, Api, Outcome, Shard, Stored, Writer};
 use crate::harness::record::{BYTES_MIN, RecordId};
 
-/// The time between two calls of a writer or a reader.
-pub(super) const PACE: Duration = Duration::from_millis(100);
-
 /// Splits stop at this number of open shards.
 const OPEN_SHARDS_MAX: usize = 6;
 
@@ -33,13 +30,13 @@ pub(super) async fn bulk(clients: Clients<'_>) -> Result<()> {
         let hash_key = Some(keys.middle());
         let mut batch = Batch { stream: clients.stream, first, count: COUNT, record_bytes: BYTES_MIN, hash_key };
         let mut session = clients.any_session().alternate(0);
-        let mut pause = up_to(period.max(PACE));
+        let mut pause = up_to(period.max(clients.pace()));
         while clients.pause(pause).await {
             let start = Instant::now();
             let appended = session.append(batch, None).await;
             pause = period.saturating_sub(start.elapsed());
             if appended.is_err() {
-                (session, pause) = (clients.any_session().alternate(0), pause.max(PACE));
+                (session, pause) = (clients.any_session().alternate(0), pause.max(clients.pace()));
             }
             batch.first = batch.first.plus(COUNT);
         }
@@ -52,7 +49,7 @@ pub(super) async fn timestamps(clients: Clients<'_>) -> Result<()> {
     let seek = async {
         let shard = Shard { stream: clients.stream, id: 0 };
         let mut arrival_ms = None;
-        while clients.pause(PACE).await {
+        while clients.next_call().await {
             // Every other read starts within 1 ms of a record's arrival, where a search is most likely off by one.
             let near_a_record = arrival_ms.take().map(|ms: u64| ms + below(3) as u64 - 1);
             let timestamp = near_a_record.unwrap_or_else(|| braid_env::time::wall_ms() - below(30_000) as u64);
@@ -71,7 +68,7 @@ pub(super) async fn writers(clients: Clients<'_>, count: usize) -> Vec<RecordId>
     let write = async |_| {
         let mut first = clients.testbed.recorder.new_writer(Writer { sequential: true });
         let mut acknowledged = Vec::new();
-        while clients.pause(PACE).await {
+        while clients.next_call().await {
             let (count, record_bytes) = (1 + below(8), BYTES_MIN + below(200));
             let batch = Batch { stream: clients.stream, first, count, record_bytes, hash_key: None };
             let results = clients.any_session().append(batch, None).await.unwrap_or_default();
@@ -88,7 +85,7 @@ pub(super) async fn writers(clients: Clients<'_>, count: usize) -> Vec<RecordId>
 async fn tail(clients: Clients<'_>) {
     let mut cursors = BTreeMap::new();
     let stream = clients.stream.to_string();
-    while clients.pause(PACE).await {
+    while clients.next_call().await {
         for listed in clients.testbed.client.list_shards(&stream).await.unwrap_or_default() {
             let shard = Shard { stream: clients.stream, id: listed.id.0 };
             cursors.entry(shard).or_insert_with(|| Cursor::new(shard, Seek::Oldest));

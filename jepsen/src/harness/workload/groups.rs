@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use braid_client::{GroupConsumer, GroupOptions, Position, Record};
 use futures_util::future::join_all;
 
-use super::append::{PACE, reshard, writers};
+use super::append::{reshard, writers};
 use super::{Clients, below, up_to};
 use crate::harness::history::{Action, Api, Outcome, Seen, Shard};
 use crate::harness::record::RecordId;
@@ -42,7 +42,7 @@ pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
 async fn members(clients: Clients<'_>, slot: usize, processed: &Mutex<HashSet<RecordId>>) {
     let stream = clients.testbed.client.stream(&clients.stream.to_string());
     for generation in 0u64.. {
-        tokio::time::sleep(PACE).await;
+        tokio::time::sleep(clients.pace()).await;
         let options = GroupOptions::default().start(Position::TrimHorizon).session(SESSION);
         let Ok(mut member) = stream.group("readers", options.member(format!("m{slot}-{generation}"))).await else {
             continue;

@@ -9,7 +9,7 @@ use anyhow::Result;
 use braid_client::{Producer, ProducerOptions, PutRecord};
 use futures_util::future::join_all;
 
-use super::append::{PACE, reshard};
+use super::append::reshard;
 use super::{Clients, below, up_to};
 use crate::harness::client::{Failure, within};
 use crate::harness::history::{Action, Api, Outcome, Stored, Writer};
@@ -19,7 +19,7 @@ const PRODUCERS: usize = 3;
 const BATCH_RECORDS: usize = 10;
 
 /// A producer crashes during one in this many batches.
-const BATCHES_PER_CRASH: usize = 20;
+const BATCHES_PER_CRASH: usize = 10;
 
 pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
     tokio::join!(join_all((0..PRODUCERS).map(|_| produce(clients))), reshard(clients));
@@ -29,10 +29,10 @@ pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
 async fn produce(clients: Clients<'_>) {
     let mut next = clients.testbed.recorder.new_writer(Writer { sequential: true });
     let options = ProducerOptions::default().exactly_once(next.key());
-    while clients.pause(PACE).await {
+    while clients.next_call().await {
         let opened = clients.testbed.client.producer(&clients.stream.to_string(), options.clone()).await;
         let Ok(producer) = opened else { continue };
-        while send(clients, &producer, next).await && clients.pause(PACE).await {
+        while send(clients, &producer, next).await && clients.next_call().await {
             next = next.plus(BATCH_RECORDS);
         }
         next.n = next.n.saturating_sub(below(3 * BATCH_RECORDS) as u32);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 pub use self::final_read::read_every_replica;
-pub use self::probe::{INTERVAL as PROBE_INTERVAL, SHARDS as PROBE_SHARDS};
+pub use self::probe::SHARDS as PROBE_SHARDS;
 use super::checker::availability::Service;
 use super::client::Session;
 use super::history::{Action, Outcome, RegisterCall};
@@ -128,6 +128,16 @@ struct Clients<'a> {
 }
 
 impl Clients<'_> {
+    /// The time between two calls of a client.
+    fn pace(&self) -> Duration {
+        self.testbed.plan.pace
+    }
+
+    /// Waits until a client's next call is due. Returns whether the workload goes on.
+    async fn next_call(&self) -> bool {
+        self.pause(self.pace()).await
+    }
+
     /// Waits for `pause`. Returns whether the workload goes on.
     async fn pause(&self, pause: Duration) -> bool {
         self.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_some()

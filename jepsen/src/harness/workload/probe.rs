@@ -5,7 +5,6 @@
 //! an outage nor make it look longer.
 
 use std::sync::Mutex;
-use std::time::Duration;
 
 use anyhow::Result;
 use braid_client::HashKey;
@@ -19,9 +18,6 @@ use crate::harness::history::{Action, Api, Shard, Start, Writer};
 
 /// One for each data group.
 pub const SHARDS: u32 = 6;
-
-/// The time between two calls of one kind to one shard through one node: the resolution of the measurement.
-pub const INTERVAL: Duration = Duration::from_millis(200);
 
 /// More than one packet, so that a wrong MTU stops records but not heartbeats.
 const RECORD_BYTES: usize = 2_000;
@@ -38,7 +34,7 @@ pub(super) async fn run(clients: Clients<'_>) -> Result<()> {
             tokio::join!(
                 write(clients, &session, listed.keys.start()),
                 read(clients, &session, shard),
-                clients.stop.run_until_cancelled(subscribe(&session, shard)),
+                clients.stop.run_until_cancelled(subscribe(clients, &session, shard)),
             );
         };
         let heartbeat = || session.grpc.heartbeat(clients.stream, format!("through-{}", session.node));
@@ -72,17 +68,17 @@ async fn read(clients: Clients<'_>, session: &Session, shard: Shard) {
     .await;
 }
 
-async fn subscribe(session: &Session, shard: Shard) {
+async fn subscribe(clients: Clients<'_>, session: &Session, shard: Shard) {
     let mut cursor = Cursor::new(shard, Seek::Oldest);
     loop {
         session.subscribe(&mut cursor).await;
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(clients.pace()).await;
     }
 }
 
-/// Starts `call` with 0, 1, 2… every [`INTERVAL`] until the workload stops, and waits for all calls.
+/// Starts `call` with 0, 1, 2… at the plan's pace until the workload stops, and waits for all calls.
 async fn open_loop<Call: Future>(clients: Clients<'_>, call: impl Fn(usize) -> Call) {
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + up_to(INTERVAL), INTERVAL);
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + up_to(clients.pace()), clients.pace());
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     futures_util::stream::poll_fn(|context| ticks.poll_tick(context).map(Some))
         .take_until(clients.stop.cancelled())

@@ -10,7 +10,6 @@ use braid_client::SequenceNumber;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::append::PACE;
 use super::{Clients, Workload, below, up_to};
 use crate::harness::client::aws::DYNAMODB;
 use crate::harness::client::grpc::NOT_LAST;
@@ -34,7 +33,7 @@ pub(super) async fn conditional_appends(clients: Clients<'_>) -> Result<()> {
 async fn race_to_append(clients: Clients<'_>, nth: usize, beginning: SequenceNumber) -> Result<()> {
     let mut next = clients.testbed.recorder.new_writer(Writer { sequential: true });
     let mut tip = Tip { cursor: Cursor::new(Shard { stream: clients.stream, id: 0 }, Seek::Oldest), value: 0 };
-    while clients.pause(PACE).await {
+    while clients.next_call().await {
         let Ok(from) = tip.read(clients, clients.any_session().alternate(nth)).await else { continue };
         tokio::time::sleep(up_to(THINK)).await;
         let after = if let Seek::After(last) = tip.cursor.seek { last } else { beginning };
@@ -119,7 +118,7 @@ pub(super) async fn leases(clients: Clients<'_>) -> Result<()> {
 
 async fn race_for_leases(clients: Clients<'_>) -> Result<()> {
     let mut next = clients.testbed.recorder.new_writer(Writer { sequential: true });
-    while clients.pause(PACE).await {
+    while clients.next_call().await {
         let key = below(LEASES as usize) as u32;
         let Ok(from) = read_lease(clients, key).await else { continue };
         tokio::time::sleep(up_to(THINK)).await;
