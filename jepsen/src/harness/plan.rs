@@ -1,4 +1,4 @@
-//! The command line of a run: a preset, the options that change it, and the [`Plan`] of each round that follows from them.
+//! The command line of a run: a preset, the options that change it, and the resulting [`Plan`] of each round.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
-use clap::builder::TypedValueParser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 
 use super::nemesis::{Episode, Fault, Layer, Schedule};
 use super::workload::Workload;
@@ -89,7 +89,8 @@ impl Preset {
                 ..each
             },
             Preset::Long => Defaults {
-                // Listing a fault several times makes it more likely. An interrupted no-memory leaves an empty control group.
+                // Listing a fault several times makes it more likely. An interrupted no-memory leaves an empty control
+                // group.
                 faults: each.faults.replace(",no-memory", "")
                     + ",kill:2,pause:2,power-loss:2,disk-full:all"
                     + &",power-loss:all".repeat(24),
@@ -117,7 +118,8 @@ pub struct Options {
     /// The workloads, separated by commas
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     workloads: Vec<Workload>,
-    /// The episodes, separated by commas; + joins faults that overlap: isolate,kill:all+loss. `braid-jepsen faults` lists them
+    /// The episodes, separated by commas; + joins faults that overlap: isolate,kill:all+loss. `braid-jepsen faults`
+    /// lists them
     #[arg(long, value_delimiter = ',', value_name = "LIST")]
     faults: Vec<Episode>,
     /// Draw and mix the episodes at random for this long, such as 30m, instead of playing each once
@@ -127,7 +129,7 @@ pub struct Options {
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     fault_time: Option<Duration>,
     /// The cluster's size [default: 3; with --random-for, 3 and 5 in turn]
-    #[arg(long, value_parser = clap::builder::PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
+    #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
     nodes: Option<usize>,
     /// The time between two calls of a client, and so the resolution of outages, such as 200ms
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]

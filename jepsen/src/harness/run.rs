@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, IntoInnerError};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -60,11 +60,7 @@ pub fn check(path: &Path) -> Result<bool> {
 async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
     let mut totals = Totals::default();
     for (nth, plan) in plans.iter().enumerate() {
-        let out = out.join(format!("{}-{}", super::name(&plan.preset), plan.seed));
-        if out.exists() {
-            std::fs::remove_dir_all(&out)?;
-        }
-        std::fs::create_dir_all(&out).with_context(|| format!("can't create {}", out.display()))?;
+        let out = new_directory(out, plan)?;
         let network = if plan.rootless { "behind loopback proxies" } else { "in network namespaces" };
         println!("Round {} of {}: {} nodes {network}, seed {}", nth + 1, plans.len(), plan.nodes, plan.seed);
         for (fault, need) in &plan.left_out {
@@ -85,6 +81,15 @@ async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
     }
     println!("{totals}");
     Ok(totals.invalid_rounds == 0)
+}
+
+/// Creates `PRESET-SEED` in `out`. A repeated run gets a suffix, so that it keeps the evidence of the first.
+fn new_directory(out: &Path, plan: &Plan) -> Result<PathBuf> {
+    let name = format!("{}-{}", super::name(&plan.preset), plan.seed);
+    let names = std::iter::once(name.clone()).chain((2..).map(|nth| format!("{name}.{nth}")));
+    let directory = names.map(|name| out.join(name)).find(|path| !path.exists()).expect("the suffixes never end");
+    std::fs::create_dir_all(&directory).with_context(|| format!("can't create {}", directory.display()))?;
+    Ok(directory)
 }
 
 async fn round(plan: &Plan, scratch: &Path, out: &Path, played: &mut Vec<Episode>) -> Result<History> {

@@ -1,7 +1,7 @@
 //! The checkers: pure functions from a [`History`] to the anomalies in it.
 //!
-//! Records are unique, and the final reads give each shard's order. So all checks but linearizability need no search, and
-//! take linear time.
+//! Records are unique, and the final reads give each shard's order. So all checks but linearizability need no search,
+//! and take linear time.
 
 pub mod availability;
 mod ledger;

@@ -1,7 +1,7 @@
 //! Corrupts a file of one node while the node is down. The node must never serve the corrupt data.
 //!
-//! It may repair the file, or refuse to open the replica. The manual then has the operator replace the node. The nemesis
-//! puts the old bytes back instead, so that the run can go on with the same members.
+//! It may repair the file, or refuse to open the replica. The manual then has the operator replace the node. The
+//! nemesis puts the old bytes back instead, so that the run can go on with the same members.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;

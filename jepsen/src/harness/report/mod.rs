@@ -172,7 +172,8 @@ impl fmt::Display for Totals {
         writeln!(f, "Faults that had an effect: {}", faults.join(", "))?;
         write!(
             f,
-            "Total: {} of {rounds} rounds valid; {operations} operations and {acknowledged} acknowledged records in {:.0} s",
+            "Total: {} of {rounds} rounds valid; {operations} operations \
+             and {acknowledged} acknowledged records in {:.0} s",
             rounds - invalid_rounds,
             self.time.as_secs_f64()
         )

@@ -88,7 +88,8 @@ impl Canvas<'_> {
             @for layer in layers {
                 @let y = self.advance(2.0 * ROW + 4.0);
                 text.label x=(LEFT - 6.0) y=(y + ROW + 3.0) { (layer) }
-                @for (nth, injection) in faults.iter().filter(|injection| injection.step.fault.layer() == layer).enumerate() {
+                @let in_layer = faults.iter().filter(|injection| injection.step.fault.layer() == layer);
+                @for (nth, injection) in in_layer.enumerate() {
                     @let y = y + (nth % 2) as f64 * ROW;
                     @let tooltip = format!("{injection}: {}", injection.effect);
                     (self.bar(injection.began, injection.healed, y, ROW - 2.0, "#f3b9a0", &tooltip))

@@ -26,7 +26,8 @@ use crate::cluster::signal;
 use crate::harness::history::Recorder;
 use crate::harness::plan::Plan;
 
-/// Short segments, so that logs roll over during a run. No throttling, because the readers poll more than Kinesis allows.
+/// Short segments, so that logs roll over during a run. No throttling, because the readers poll more than Kinesis
+/// allows.
 const SETTINGS: &str = r#"
     memory_bytes = "1GiB"
     segment_bytes = "32MiB"

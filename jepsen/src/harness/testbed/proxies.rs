@@ -1,7 +1,7 @@
 //! A TCP proxy on loopback in front of each node's peer port, for runs without root.
 //!
-//! A blocked direction holds its bytes back and keeps the connection open, as a partition does. A proxy sees no packets,
-//! so it can't lose some of them, and the kernel still acknowledges what it holds back.
+//! A blocked direction holds its bytes back and keeps the connection open, as a partition does. A proxy sees no
+//! packets, so it can't lose some of them, and the kernel still acknowledges what it holds back.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -1,7 +1,7 @@
 //! After the last fault, reads every shard from each of its replicas.
 //!
-//! A follower forwards reads to its leader, so reading through every node would compare the leader with itself. Instead,
-//! each replica is made the leader in turn.
+//! A follower forwards reads to its leader, so reading through every node would compare the leader with itself.
+//! Instead, each replica is made the leader in turn.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! A consumer group of `braid-client`, on a stream whose shards split and merge. Each member lives for some seconds, then
-//! leaves or crashes, and a new one joins.
+//! A consumer group of `braid-client`, on a stream whose shards split and merge. Each member lives for some seconds,
+//! then leaves or crashes, and a new one joins.
 
 use std::collections::HashSet;
 use std::sync::Mutex;

@@ -1,7 +1,7 @@
 //! Idempotent producers of `braid-client`, on a stream whose shards split and merge.
 //!
-//! A producer often crashes with records in flight. Its successor knows only a checkpoint that lags, so it sends records
-//! again that may have been stored. The stream must hold each of them once, in order.
+//! A producer often crashes with records in flight. Its successor knows only a checkpoint that lags, so it sends
+//! records again that may have been stored. The stream must hold each of them once, in order.
 
 use std::time::Duration;
 

@@ -96,8 +96,8 @@ impl Workload {
     }
 }
 
-/// Waits until writes that start from now on succeed: to every shard through every node if the probe runs, otherwise any
-/// one. So each fault meets a working cluster, with fresh records to lose.
+/// Waits until writes that start from now on succeed: to every shard through every node if the probe runs, otherwise
+/// any one. So each fault meets a working cluster, with fresh records to lose.
 pub async fn wait_until_served(testbed: &Testbed) -> Result<()> {
     let since = testbed.recorder.now();
     retry("successful writes", || async {

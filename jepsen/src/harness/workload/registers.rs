@@ -1,7 +1,7 @@
 //! Two compare-and-set registers, for the linearizability checker: a shard's last record, and a lease in a table.
 //!
-//! Each client reads, then tries to swap the value that it read for a unique one. It ends with a successful read, so the
-//! history shows whether a swap of unknown outcome took effect.
+//! Each client reads, then tries to swap the value that it read for a unique one. It ends with a successful read, so
+//! the history shows whether a swap of unknown outcome took effect.
 
 use std::time::Duration;
 
