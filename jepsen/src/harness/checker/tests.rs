@@ -255,7 +255,7 @@ fn a_register_is_linearizable() {
 /// probe. Node 1 is not ready from second 15 to the repair, and node 2 leads from second 12.
 fn partition(serves: impl Fn(u64, u32, u64) -> bool) -> History {
     let (nodes, second) = (vec![NodeId(1), NodeId(2)], Duration::from_secs);
-    let mut history = History { nodes, workloads: vec![Workload::Probe], ..History::default() };
+    let mut history = History { nodes, workloads: vec![Workload::Probe], pace: second(1), ..History::default() };
     history.writers.push(Writer { sequential: false });
     let mut logs = vec![Vec::new(); PROBE_SHARDS as usize];
     let mut first = A0;
