@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use braid_stream::{GroupId, NodeId};
 use futures_util::future::try_join_all;
 
-use crate::harness::client::{Cursor, PAGE_RECORDS_MAX, Seek, within};
-use crate::harness::history::{Action, Api, Outcome, Shard};
+use crate::harness::client::{Cursor, PAGE_RECORDS_MAX, Seek, Session, within};
+use crate::harness::history::{Action, Api, Outcome, Seen, Shard};
 use crate::harness::testbed::{Testbed, retry};
 
 /// Records one [`Action::FinalRead`] for each replica of each shard.
@@ -31,8 +31,7 @@ pub async fn read_every_replica(testbed: &Testbed) -> Result<()> {
     try_join_all(groups.iter().map(async |group| {
         for replica in &group.replicas {
             for &shard in shards.get(&group.id).into_iter().flatten() {
-                let what = format!("node {} to lead group {} and serve {shard}", replica.node, group.id);
-                retry(&what, || read_replica(testbed, group.id, replica.node, shard)).await?;
+                read_replica(testbed, group.id, replica.node, shard).await?;
             }
         }
         anyhow::Ok(())
@@ -43,7 +42,31 @@ pub async fn read_every_replica(testbed: &Testbed) -> Result<()> {
 
 async fn read_replica(testbed: &Testbed, group: GroupId, node: NodeId, shard: Shard) -> Result<()> {
     let session = testbed.sessions.iter().find(|session| session.node == node);
-    let session = session.ok_or_else(|| anyhow!("it is not an initial member"))?;
+    let session = session.with_context(|| format!("node {node} has a replica, but is not an initial member"))?;
+    let what = format!("node {node} to lead group {group} and serve {shard}");
+    let invoked = testbed.recorder.now();
+    let (mut cursor, mut records) = (Cursor::new(shard, Seek::Oldest), Vec::new());
+    while !cursor.finished {
+        let (page, advanced) = retry(&what, || read_page(testbed, session, group, cursor.clone())).await?;
+        if page.is_empty() {
+            break;
+        }
+        records.extend(page);
+        cursor = advanced;
+    }
+    records.shrink_to_fit();
+    testbed.recorder.complete(Some(node), Api::Grpc, invoked, Outcome::Ok, Action::FinalRead { shard, records });
+    Ok(())
+}
+
+/// The cluster moves leaderships back to balance them, also in the middle of a long shard. So each page checks again.
+async fn read_page(
+    testbed: &Testbed,
+    session: &Session,
+    group: GroupId,
+    mut cursor: Cursor,
+) -> Result<(Vec<Seen>, Cursor)> {
+    let node = session.node;
     let leads = async || {
         let status = testbed.client.node_status(&testbed.node(node).address).await?;
         anyhow::Ok(status.groups.iter().any(|status| status.id == group && status.leader == Some(node)))
@@ -51,18 +74,8 @@ async fn read_replica(testbed: &Testbed, group: GroupId, node: NodeId, shard: Sh
     if !leads().await? {
         testbed.client.transfer_leader(group, node).await?;
     }
-    let invoked = testbed.recorder.now();
-    let (mut cursor, mut records) = (Cursor::new(shard, Seek::Oldest), Vec::new());
-    while !cursor.finished {
-        let page = within(Duration::from_secs(30), session.fetch(&mut cursor, PAGE_RECORDS_MAX)).await;
-        let page = page.map_err(|failure| anyhow!(failure.code))?;
-        if page.is_empty() {
-            break;
-        }
-        records.extend(page);
-    }
+    let page = within(Duration::from_secs(30), session.fetch(&mut cursor, PAGE_RECORDS_MAX)).await;
+    let page = page.map_err(|failure| anyhow!(failure.code))?;
     ensure!(leads().await?, "it lost the leadership during the read");
-    records.shrink_to_fit();
-    testbed.recorder.complete(Some(node), Api::Grpc, invoked, Outcome::Ok, Action::FinalRead { shard, records });
-    Ok(())
+    Ok((page, cursor))
 }
