@@ -28,7 +28,7 @@ const DISK_FAULTS: [(Fault, &str); 6] = [
 pub enum Preset {
     /// Five ways to half-break a network, 30 s each, and the availability through each node
     Partitions,
-    /// All workloads under one fault of each family, in about three minutes
+    /// Safety of all workloads under one fault of each family, in about two minutes
     Ci,
     /// Six faults of disks and processes, each on one, two and three nodes
     Disks,
@@ -47,12 +47,12 @@ struct Defaults {
     calm_seconds: u64,
     pace_ms: u64,
     rate: u64,
-    slack: f64,
     random_for: Option<Duration>,
 }
 
 impl Preset {
     fn defaults(self) -> Defaults {
+        use Workload::*;
         let all: Vec<String> = Fault::value_variants().iter().map(Fault::to_string).collect();
         let each = Defaults {
             workloads: Workload::value_variants(),
@@ -61,31 +61,27 @@ impl Preset {
             calm_seconds: 3,
             pace_ms: 200,
             rate: 2_000,
-            slack: 1.0,
             random_for: None,
         };
         match self {
             Preset::Each => each,
-            Preset::Disks => Defaults {
-                workloads: &[Workload::Probe, Workload::Bulk],
-                faults: disk_faults(""),
-                fault_seconds: 15,
-                ..each
-            },
+            Preset::Disks => Defaults { workloads: &[Probe, Bulk], faults: disk_faults(""), fault_seconds: 15, ..each },
             Preset::Partitions => Defaults {
-                workloads: &[Workload::Probe],
+                workloads: &[Probe],
                 faults: "isolate,deaf,link,mtu,loss".into(),
                 fault_seconds: 30,
                 calm_seconds: 12,
                 ..each
             },
+            // Without the probe, every client waits for its last call. So a slow machine slows the run, but can't
+            // overload it.
             Preset::Ci => Defaults {
-                faults: "isolate,link,mtu,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay"
-                    .into(),
+                workloads: &[Append, Bulk, Idempotent, Conditional, Groups, Timestamps, Leases, Delivery],
+                faults: "halves,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay".into(),
+                fault_seconds: 6,
                 calm_seconds: 2,
                 pace_ms: 800,
                 rate: 300,
-                slack: 2.0,
                 ..each
             },
             Preset::Long => Defaults {
@@ -137,7 +133,7 @@ pub struct Options {
     /// The most records per second of the bulk workload
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
-    /// Multiply the allowed outages by this, for a slow machine
+    /// Multiply the allowed outages by this, for a slow machine [default: 1]
     #[arg(long, value_name = "FACTOR")]
     slack: Option<f64>,
     /// The seed of the nemesis's choices [default: random]
@@ -233,7 +229,7 @@ impl Options {
             calm: Duration::from_secs(defaults.calm_seconds),
             pace: self.pace.unwrap_or(Duration::from_millis(defaults.pace_ms)),
             rate: self.rate.unwrap_or(defaults.rate),
-            slack: self.slack.unwrap_or(defaults.slack),
+            slack: self.slack.unwrap_or(1.0),
             seed,
         };
         if plan.workloads.contains(&Workload::Delivery) {

@@ -186,7 +186,7 @@ impl Testbed {
         self.recorder.history().leaders.iter().map(|leadership| (leadership.group, leadership.node)).collect()
     }
 
-    /// Asks every node four times a second which groups it leads, and records each new term. Never returns.
+    /// Asks every node, at the plan's pace, which groups it leads, and records each new term. Never returns.
     pub async fn watch_leaders(&self) {
         let watch = async |node: &Node| {
             loop {
@@ -199,7 +199,7 @@ impl Testbed {
                         leaders.push(Leadership { at, group: group.id, node: node.id, term: group.term });
                     }
                 }
-                tokio::time::sleep(Duration::from_millis(250)).await;
+                tokio::time::sleep(self.plan.pace).await;
             }
         };
         join_all(self.nodes.iter().map(watch)).await;
