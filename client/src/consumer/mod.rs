@@ -435,8 +435,8 @@ pub(crate) async fn read_shard(
 }
 
 impl Record {
-    /// Returns the record itself or, if it is an aggregate, the records in it.
-    pub(crate) fn apart(self) -> Vec<Record> {
+    /// Returns the record itself or, if it is a KPL aggregate, the records in it.
+    pub fn unpack(self) -> Vec<Record> {
         // An empty aggregate, which no library writes, is returned as it is.
         let Some(parts) = aggregate::unpack(&self.data).filter(|it| !it.is_empty()) else { return vec![self] };
         let numbered = parts.into_iter().zip(0..);

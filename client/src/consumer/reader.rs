@@ -331,7 +331,7 @@ impl Reader {
         self.is_positioned(first.unwrap_or(self.cursor.position()));
         self.report(false).await;
         let records = match self.options.deaggregate {
-            true => accepted.records.into_iter().flat_map(Record::apart).collect(),
+            true => accepted.records.into_iter().flat_map(Record::unpack).collect(),
             false => accepted.records,
         };
         let records = ShardRecords {

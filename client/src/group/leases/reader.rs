@@ -5,22 +5,18 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use braid_env::task::{self, JoinHandle};
 use braid_env::time::{self, Instant};
 use braid_env::watch;
-use braid_proto::v1;
+use braid_stream::Offset;
 use braid_stream::limits::GET_BYTES_MAX;
-use braid_stream::{Offset, SequenceNumber};
-use bytes::Bytes;
 
 use super::tips::{Tip, Tips};
 use crate::admin::shards::ShardId;
-use crate::caller::{Reason, Repeat};
 use crate::consumer::{Cursor, Position, Record, ShardRecords};
 use crate::error::{Error, ErrorKind};
-use crate::wire::{self, Unreadable};
+use crate::fetch::Fetched;
 
 /// Reads a shard without reading ahead: wait with [`ready`](ShardReader::ready), find memory, then [`read`](ShardReader::read).
 ///
@@ -47,17 +43,6 @@ enum State {
     Readable,
     /// `read` has returned the shard's end.
     Ended,
-}
-
-#[derive(Default)]
-struct Fetched {
-    records: Vec<Record>,
-    continuation: Option<SequenceNumber>,
-    behind_latest: Duration,
-    has_more: bool,
-    end_of_shard: bool,
-    children: Vec<ShardId>,
-    throttle: Duration,
 }
 
 impl ShardReader {
@@ -117,7 +102,7 @@ impl ShardReader {
             missed += if had_ended { 0 } else { self.cursor.missed_at_the_end() };
         }
         if self.tips.member.options.deaggregate {
-            records = records.into_iter().flat_map(Record::apart).collect();
+            records = records.into_iter().flat_map(Record::unpack).collect();
         }
         Ok(ShardRecords { shard: self.shard, records, behind_latest, missed, end_of_shard, children, reading: 0 })
     }
@@ -167,43 +152,9 @@ impl fmt::Debug for ShardReader {
 }
 
 async fn fetch(tips: Arc<Tips>, shard: ShardId, from: Position, max_bytes: u64) -> Result<Fetched, Error> {
-    let (kind, sequence_number, timestamp_ms) = wire::position(from);
-    let request = v1::FetchRecordsRequest {
-        stream_name: tips.member.stream.to_string(),
-        shard_id: shard.to_string(),
-        starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
-        max_bytes,
-        reader: tips.member.group.clone(),
-    };
-    let caller = tips.member.client.caller.bounded().routed_to(tips.group);
+    let member = &tips.member;
+    let client = member.client.bounded();
     let _permit = tips.fetches.acquire().await.expect("never closed");
     // Boxed, so that the future of a reader that only waits stays small.
-    let call = Box::pin(
-        caller.call(Repeat::Read, request, |mut node, request| async move { node.fetch_records(request).await }),
-    );
-    match call.await {
-        Ok(response) => {
-            caller.nodes().learn_leader(tips.group, &response.leader_address);
-            decode(response).map_err(|error| error.in_answer_to("FetchRecords"))
-        }
-        Err(error) if error.reason() == Some(Reason::ShardForgotten) => {
-            Ok(Fetched { end_of_shard: true, ..Fetched::default() })
-        }
-        Err(error) => Err(error.of_shard(shard).context(format!("{shard} can't be read"))),
-    }
-}
-
-fn decode(response: v1::FetchRecordsResponse) -> Result<Fetched, Unreadable> {
-    let event = response.event.unwrap_or_default();
-    // Copied: a slice would keep the response's whole buffer alive, which is 8 KiB even for one small record.
-    let record = |record: v1::Record| wire::record(v1::Record { data: Bytes::copy_from_slice(&record.data), ..record });
-    Ok(Fetched {
-        records: event.records.into_iter().map(record).collect::<Result<_, _>>()?,
-        continuation: wire::sequence_number(&event.continuation_sequence_number)?,
-        behind_latest: Duration::from_millis(event.millis_behind_latest),
-        has_more: response.has_more,
-        end_of_shard: event.end_of_shard,
-        children: event.child_shards.iter().map(|child| wire::shard_id(&child.shard_id)).collect::<Result<_, _>>()?,
-        throttle: Duration::from_millis(response.throttle_ms.into()),
-    })
+    Box::pin(client.fetch_in_group(&member.stream, (shard, tips.group), from, max_bytes, &member.group)).await
 }
