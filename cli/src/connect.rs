@@ -102,7 +102,7 @@ impl Endpoints {
     }
 
     /// The endpoints that the user has given, or the nodes of `braid dev`.
-    fn addresses(&self) -> Vec<String> {
+    pub fn addresses(&self) -> Vec<String> {
         if self.given.is_empty() { DEV.map(String::from).into() } else { self.given.clone() }
     }
 
@@ -177,7 +177,8 @@ impl Endpoints {
         text.parse().map(Some).map_err(|e: Error| Failure::usage(format!("{name}: {e}")))
     }
 
-    async fn believed(&self) -> Result<Option<ClientTls>, Failure> {
+    /// The trusted CA.
+    pub async fn believed(&self) -> Result<Option<ClientTls>, Failure> {
         let Some(path) = &self.ca else {
             let secure = !self.given.is_empty() && self.given.iter().all(|address| address.starts_with("https://"));
             return match secure {

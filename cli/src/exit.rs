@@ -85,6 +85,11 @@ impl Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
+    /// What happened, without the hint.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
     /// Prints the failure, and returns the process's exit code.
     pub fn report(self, format: Format) -> ExitCode {
         match format {

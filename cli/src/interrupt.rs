@@ -1,7 +1,7 @@
 //! Ctrl-C: every command that it interrupts ends with [`Exit::Interrupted`].
 //!
 //! Most commands just stop: [`unless_interrupted`]. Commands that have something to clean up wait for [`interrupted`]
-//! themselves. `braid node` and `braid dev` do too: Ctrl-C is how they are stopped, so they end with 0.
+//! themselves. `braid node`, `dev` and `console` do too: Ctrl-C is how they are stopped, so they end with 0.
 
 use std::future::Future;
 

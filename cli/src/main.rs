@@ -24,8 +24,8 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, audit, backup, bench, cluster, completions, consumer, debug, delivery, dev, doctor, generate, get, group,
-    man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
+    access, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, generate, get,
+    group, man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -39,7 +39,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 const START_HERE: &str = "\
 Start here:
-  braid dev                      three nodes, data in ./braid-data
+  braid dev                      three nodes and a web console
   braid stream create clicks --shards 4
   braid put clicks 'hello' --key me
   braid tail clicks --from trim-horizon
@@ -81,6 +81,7 @@ struct Cli {
 enum Command {
     Node(Box<node::Args>),
     Dev(dev::Args),
+    Console(console::Args),
     #[command(subcommand)]
     Stream(stream::Command),
     #[command(subcommand)]
@@ -200,7 +201,7 @@ impl Command {
         match self {
             Command::Node(args) => args.command.is_none(),
             Command::Tail(args) => args.is_member(),
-            Command::Dev(_) | Command::Put(_) | Command::Generate(_) | Command::Bench(_) => true,
+            Command::Dev(_) | Command::Console(_) | Command::Put(_) | Command::Generate(_) | Command::Bench(_) => true,
             _ => false,
         }
     }
@@ -214,6 +215,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             None => node::run(*args, output).await,
         },
         Command::Dev(args) => dev::run(args).await,
+        Command::Console(args) => console::run(args, &endpoints, output).await,
         Command::Stream(command) => stream::run(command, &endpoints, output).await,
         Command::Shard(command) => shard::run(command, &endpoints, output).await,
         Command::Consumer(command) => consumer::run(command, &endpoints, output).await,

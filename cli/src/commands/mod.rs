@@ -7,6 +7,7 @@ pub mod bench;
 pub mod certify;
 pub mod cluster;
 pub mod completions;
+pub mod console;
 pub mod consumer;
 pub mod debug;
 pub mod delivery;

@@ -19,6 +19,9 @@ pub const NODES: u64 = 3;
 /// Peer ports are this far above client ports, metrics ports twice as far.
 const STEP: u16 = 10;
 
+/// The console's port is the last one between the client ports and the peer ports.
+const CONSOLE_OFFSET: u16 = STEP - 1;
+
 pub struct Layout {
     /// An absolute path.
     pub dir: PathBuf,
@@ -49,6 +52,15 @@ impl Layout {
 
     pub fn metrics(&self, node: u64) -> String {
         self.address(node, 2)
+    }
+
+    pub fn console_port(&self) -> u16 {
+        self.port + CONSOLE_OFFSET
+    }
+
+    /// Whether commands find this cluster without `--endpoint`.
+    pub fn has_default_ports(&self) -> bool {
+        self.client(1) == "127.0.0.1:4570"
     }
 
     pub fn zone(&self, node: u64) -> &'static str {

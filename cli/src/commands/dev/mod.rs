@@ -6,6 +6,7 @@
 //! Invariant: no node is restarted automatically. When a node dies, `braid dev` says so and prints the
 //! command that starts it again; otherwise `kill -9` would teach nobody anything.
 
+mod console;
 mod layout;
 mod member;
 mod worker;
@@ -18,6 +19,7 @@ use braid_client::{Client, ClientOptions, NodeId};
 use super::cluster::View;
 use crate::exit::{Exit, Failure};
 use crate::units::time::parse_duration;
+use console::ConsoleArgs;
 use layout::{Layout, NODES};
 use member::Member;
 use worker::{Worker, WorkerArgs};
@@ -29,7 +31,8 @@ use worker::{Worker, WorkerArgs};
 ///
 /// A worker runs deliveries and triggers. It may reach loopback and write below the working directory.
 ///
-/// Ports, with --port 4570: clients 4570-4572, nodes among themselves 4580-4582, metrics 4590-4592.
+/// Ports, with --port 4570: clients 4570-4572, the web console 4579, nodes among themselves 4580-4582,
+/// metrics 4590-4592.
 ///
 /// Examples:
 ///   braid dev
@@ -59,6 +62,9 @@ pub struct Args {
 
     #[command(flatten)]
     worker: WorkerArgs,
+
+    #[command(flatten)]
+    console: ConsoleArgs,
 }
 
 /// Interval between readiness checks: too short for a person to notice.
@@ -68,6 +74,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     let layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
     layout.check_free()?;
     let mut worker = Worker::prepare(&args.worker, &layout)?;
+    let console = console::prepare(&args.console, &layout).await?;
     layout.write()?;
     let mut interrupts = Interrupts::watch()?;
     let mut members = Vec::new();
@@ -85,7 +92,12 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         return Err(failure);
     }
     worker.iter_mut().for_each(Worker::start);
-    welcome(&layout, &members, &mut worker, started.elapsed());
+    let console_url = console.map(|console| {
+        let url = console.url();
+        tokio::spawn(console.serve());
+        url
+    });
+    welcome(&layout, &members, &mut worker, console_url.as_deref(), started.elapsed());
 
     let outcome = watch(&layout, &mut members, &mut worker, &mut interrupts).await;
     eprintln!("\nStopping …");
@@ -140,7 +152,13 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
     }
 }
 
-fn welcome(layout: &Layout, members: &[Member], worker: &mut Option<Worker>, took: Duration) {
+fn welcome(
+    layout: &Layout,
+    members: &[Member],
+    worker: &mut Option<Worker>,
+    console_url: Option<&str>,
+    took: Duration,
+) {
     println!(
         "Braid is ready ({:.1} s): three nodes, three zones. Every acknowledged record is on two disks.\n",
         took.as_secs_f64()
@@ -156,11 +174,13 @@ fn welcome(layout: &Layout, members: &[Member], worker: &mut Option<Worker>, too
         );
     }
     worker.iter_mut().for_each(Worker::announce);
+    if let Some(url) = console_url {
+        println!("\nIn a browser:\n\n  {url}");
+    }
     // The user may have started this as target/release/braid. Then the examples must say so too.
     let braid = std::env::args().next().unwrap_or_else(|| "braid".into());
-    let default_ports = layout.client(1) == "127.0.0.1:4570";
     println!("\nIn another terminal:\n");
-    if !default_ports {
+    if !layout.has_default_ports() {
         println!("  export BRAID_ENDPOINT={}", layout.endpoints().join(","));
     }
     println!("  {braid} stream create clicks --shards 4");

@@ -52,7 +52,7 @@ impl Examined {
     }
 
     /// Adds deliveries and triggers, if the catalog can say which exist.
-    async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
+    pub async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
         if self.facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
             return self;
         }

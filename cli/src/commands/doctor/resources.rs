@@ -48,7 +48,8 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
         .await
         .unwrap_or_else(|_| (Vec::new(), Some("the request timed out".into())));
     let deadline = Instant::now() + FETCH_TIMEOUT;
-    let cases = stream::iter(&resources).map(|resource| Case::fetch(client, resource, deadline));
+    // Collected, because a stream that holds this closure could not be sent between threads.
+    let cases = stream::iter(Vec::from_iter(resources.iter().map(|resource| Case::fetch(client, resource, deadline))));
     let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
     findings.extend(unlisted.map(|why| Finding {
         urgency: Urgency::Note,

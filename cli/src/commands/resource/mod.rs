@@ -4,8 +4,8 @@ pub mod edit;
 pub mod failures;
 mod lifecycle;
 pub mod progress;
-mod replay;
-mod report;
+pub mod replay;
+pub mod report;
 pub mod secrets;
 pub mod state;
 

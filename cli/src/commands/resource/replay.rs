@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use braid_client::{Resource, ResourceUpdate, SequenceNumber};
+use braid_client::{Client, Resource, ResourceUpdate, SequenceNumber};
 use braid_pipeline::{Counts, Delivery, Message, Spec, SpecError, Trigger};
 use serde_json::json;
 
@@ -16,37 +16,55 @@ use crate::commands::describe::counted;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line, waiting};
 
+/// A replay that the workers were asked for.
+pub struct Requested {
+    pub failures: u64,
+    /// The totals of earlier replays.
+    before: Counts,
+    /// The last failure in each shard of the error stream.
+    last_records: Vec<SequenceNumber>,
+}
+
+/// Asks the workers to replay the failures that wait now. Changes nothing if there are none.
+pub async fn request(client: &Client, resource: &Resource) -> Result<Requested, Failure> {
+    let Resource { kind, name, .. } = resource;
+    if resource.paused {
+        let message = format!("{kind} {name} is paused: nothing was replayed");
+        return Err(Failure::new(Exit::Refused, message).hint(format!("First: braid {kind} resume {name}")));
+    }
+    let before = Positions::in_error_stream(client, resource).await?;
+    let (mut newest_ms, mut last_by_shard) = (0, BTreeMap::new());
+    let failures = failures::scan(client, resource, &before, None, |entry| {
+        newest_ms = entry.arrival_ms.max(newest_ms);
+        last_by_shard.insert(entry.number.shard_index, entry.number);
+        Ok(())
+    })
+    .await?;
+    if failures > 0 {
+        let spec = with_replay(resource, newest_ms).map_err(too_new)?;
+        client.resources(kind).update(name, ResourceUpdate::new(resource.version, spec)).await?;
+    }
+    Ok(Requested { failures, before: before.totals, last_records: last_by_shard.into_values().collect() })
+}
+
 impl Admin {
     pub(super) async fn replay(&self, Change { name, no_wait }: &Change) -> Result<(), Failure> {
         let kind = self.kind;
-        let resource = self.fetch(name).await?;
-        if resource.paused {
-            let message = format!("{kind} {name} is paused: nothing was replayed");
-            return Err(Failure::new(Exit::Refused, message).hint(format!("First: braid {kind} resume {name}")));
-        }
-        let before = Positions::in_error_stream(&self.client, &resource).await?;
-        let (mut newest_ms, mut last_by_shard) = (0, BTreeMap::new());
-        let count = failures::scan(&self.client, &resource, &before, None, |entry| {
-            newest_ms = entry.arrival_ms.max(newest_ms);
-            last_by_shard.insert(entry.number.shard_index, entry.number);
-            Ok(())
-        })
-        .await?;
+        let Requested { failures: count, before, last_records } =
+            request(&self.client, &self.fetch(name).await?).await?;
         if count == 0 {
             return self.print_replay(name, 0, Some(Counts::default()));
         }
-        let spec = with_replay(&resource, newest_ms).map_err(too_new)?;
-        self.resources.update(name, ResourceUpdate::new(resource.version, spec)).await?;
         if *no_wait {
             return self.print_replay(name, count, None);
         }
-        let done = self.until_passed(name, last_by_shard.into_values().collect());
+        let done = self.until_passed(name, last_records);
         let after = waiting(format!("replaying {}", counted(count, "failure")), done).await?;
         let outcome = Counts {
-            delivered: after.delivered.saturating_sub(before.totals.delivered),
-            failed: after.failed.saturating_sub(before.totals.failed),
-            filtered: after.filtered.saturating_sub(before.totals.filtered),
-            expired: after.expired.saturating_sub(before.totals.expired),
+            delivered: after.delivered.saturating_sub(before.delivered),
+            failed: after.failed.saturating_sub(before.failed),
+            filtered: after.filtered.saturating_sub(before.filtered),
+            expired: after.expired.saturating_sub(before.expired),
         };
         self.print_replay(name, count, Some(outcome))?;
         if outcome.failed > 0 {

@@ -1,6 +1,6 @@
 //! `list` and `describe`. A part that can't be fetched is shown as unknown, with the reason.
 
-use braid_client::{Resource, WorkerReport};
+use braid_client::{Client, Resource, WorkerReport};
 use braid_env::time::unix_ms;
 use braid_pipeline::{Counts, Kind};
 use serde_json::{Value, json};
@@ -19,7 +19,7 @@ use crate::units::time::{age_text, duration_text, utc};
 
 type Rows = Vec<(String, String)>;
 
-struct Description {
+pub struct Description {
     resource: Resource,
     state: State,
     lag: Result<Lag, Failure>,
@@ -50,14 +50,7 @@ impl Admin {
     }
 
     pub(super) async fn describe(&self, name: &str, watch: Option<Watch>) -> Result<(), Failure> {
-        let resource = self.fetch(name).await?;
-        let (lag, source, errors) = tokio::join!(
-            progress::lag(&self.client, &resource),
-            Positions::in_source(&self.client, &resource),
-            Positions::in_error_stream(&self.client, &resource),
-        );
-        let [totals, replayed] = [source, errors].map(|positions| Ok(positions?.totals));
-        let description = Description { state: State::new(&resource), resource, lag, totals, replayed };
+        let description = Description::fetch(&self.client, self.fetch(name).await?).await;
         if let Some(watch) = watch {
             watch.clear(self.format)?;
         }
@@ -69,7 +62,17 @@ impl Admin {
 }
 
 impl Description {
-    fn to_json(&self) -> Value {
+    pub async fn fetch(client: &Client, resource: Resource) -> Description {
+        let (lag, source, errors) = tokio::join!(
+            progress::lag(client, &resource),
+            Positions::in_source(client, &resource),
+            Positions::in_error_stream(client, &resource),
+        );
+        let [totals, replayed] = [source, errors].map(|positions| Ok(positions?.totals));
+        Description { state: State::new(&resource), resource, lag, totals, replayed }
+    }
+
+    pub fn to_json(&self) -> Value {
         let mut value = to_json(&self.resource, &self.state);
         value["lag"] = json!(self.lag.as_ref().ok().map(Lag::to_json));
         value["totals"] = json!(self.totals.as_ref().ok());

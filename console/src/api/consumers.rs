@@ -1,0 +1,158 @@
+//! Who reads a stream, and how far behind they are; resetting a consumer group.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use axum::extract::State;
+use braid_client::{Client, ConsumerGroup, Position, Reader, ReaderLag, Reason, ShardId, StreamContents};
+use braid_env::time::{from_unix_ms, wall_ms};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::extract::{Query, User};
+use super::streams::Several;
+use super::{App, Json, Reply, Shared, done};
+use crate::error::{ApiError, Cause};
+
+/// A consumer's page lists the shards in which it is furthest behind.
+const SHARDS_MAX: usize = 100;
+
+/// A browser's clock may be ahead of this machine's.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Consumer {
+    stream: String,
+    #[serde(default)]
+    name: String,
+    kind: Kind,
+}
+
+/// As in `braid consumer list`, where a consumer group is a `program`.
+#[derive(Copy, Clone, PartialEq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Kind {
+    Group,
+    Registered,
+    Program,
+    Unnamed,
+    Unknown,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Reset {
+    stream: String,
+    group: String,
+    to: Target,
+    force: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Target {
+    Oldest,
+    Latest,
+    TimeMs(u64),
+}
+
+pub async fn list(State(app): App, User(client): User, Query(streams): Query<Several>) -> Reply {
+    streams.report(|stream| consumers_of(&app, &client, stream)).await
+}
+
+async fn consumers_of(app: &Shared, client: &Client, stream: &str) -> Result<Value, ApiError> {
+    let readers = Readers::fetch(client, stream).await?;
+    Ok(json!({ "consumers": readers.summaries(app), "missing_shards": readers.contents.missing.len() }))
+}
+
+pub async fn describe(State(app): App, User(client): User, Query(wanted): Query<Consumer>) -> Reply {
+    let Consumer { stream, name, kind } = wanted;
+    let readers = Readers::fetch(&client, &stream).await?;
+    let is_wanted =
+        |summary: &Value| summary["consumer"] == name && Kind::deserialize(&summary["kind"]).ok() == Some(kind);
+    let Some(mut summary) = readers.summaries(&app).into_iter().find(is_wanted) else {
+        return Err(ApiError::new(Cause::NotFound, format!("no consumer {name:?} reads stream {stream}")));
+    };
+    let group = readers.groups.iter().find(|group| kind == Kind::Group && group.name == name);
+    let holders: BTreeMap<ShardId, &Option<String>> =
+        group.iter().flat_map(|group| &group.shards).map(|held| (held.shard, &held.member)).collect();
+    let reader = match kind {
+        Kind::Group | Kind::Program => Reader::Client(name),
+        Kind::Registered => Reader::Consumer(name),
+        Kind::Unnamed => Reader::Unnamed,
+        Kind::Unknown => Reader::Other(name),
+    };
+    let row = |(shard, lag): (ShardId, &ReaderLag)| {
+        json!({
+            "id": shard.0,
+            "member": holders.get(&shard),
+            "unread_records": lag.unread_records,
+            "behind_ms": lag.behind.as_millis(),
+            "lost_in_ms": lag.lost_in.map(|left| left.as_millis()),
+            "lost_records": lag.lost_records,
+        })
+    };
+    summary["by_shard"] = readers.furthest_behind(&reader).into_iter().map(row).collect();
+    summary["missing_shards"] = json!(readers.contents.missing.len());
+    Ok(Json(summary))
+}
+
+pub async fn reset(User(client): User, Json(Reset { stream, group, to, force }): Json<Reset>) -> Reply {
+    let to = match to {
+        Target::Oldest => Position::TrimHorizon,
+        Target::Latest => Position::Latest,
+        Target::TimeMs(ms) if ms > wall_ms() + CLOCK_SKEW_MS => {
+            return Err(ApiError::invalid("this time is in the future: the group would skip all records until then"));
+        }
+        Target::TimeMs(ms) => Position::AtTimestamp(from_unix_ms(ms)),
+    };
+    client.reset_consumer_group(&stream, &group, to, force).await?;
+    done()
+}
+
+/// What the cluster knows about the readers of one stream.
+struct Readers {
+    contents: StreamContents,
+    registered: Vec<braid_client::RegisteredConsumer>,
+    groups: Vec<ConsumerGroup>,
+}
+
+impl Readers {
+    async fn fetch(client: &Client, stream: &str) -> Result<Readers, ApiError> {
+        let (contents, registered, groups) = tokio::join!(
+            client.stream_contents(stream, None),
+            client.registered_consumers(stream),
+            client.consumer_groups(stream, None),
+        );
+        let groups = match groups {
+            // Older nodes have none.
+            Err(error) if error.reason() == Some(Reason::Unsupported) => Ok(Vec::new()),
+            groups => groups,
+        };
+        Ok(Readers { contents: contents?, registered: registered?, groups: groups? })
+    }
+
+    /// One for each reader. Consumer groups also have their members, and no lag until the shards' leaders have measured it.
+    fn summaries(&self, app: &Shared) -> Vec<Value> {
+        let mut summaries = app.reports.consumers(&self.contents, &self.registered);
+        for group in &self.groups {
+            let is_group = |summary: &Value| summary["kind"] == "program" && summary["consumer"] == group.name;
+            let measured = summaries.iter().position(is_group).map(|index| summaries.remove(index));
+            let mut summary = measured.unwrap_or_else(|| json!({ "consumer": group.name, "shards": 0 }));
+            summary["kind"] = json!("group");
+            summary["members"] = json!(group.members);
+            summaries.push(summary);
+        }
+        summaries
+    }
+
+    fn furthest_behind(&self, reader: &Reader) -> Vec<(ShardId, &ReaderLag)> {
+        let shards = self.contents.shards.iter();
+        let lags = shards.flat_map(|shard| shard.readers.iter().map(move |lag| (shard.shard, lag)));
+        let mut lags: Vec<_> = lags.filter(|(_, lag)| lag.reader == *reader).collect();
+        lags.sort_by_key(|(shard, lag)| (Reverse(lag.behind), *shard));
+        lags.truncate(SHARDS_MAX);
+        lags
+    }
+}

@@ -1,0 +1,143 @@
+//! Streams: list, describe, create, delete, retention.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use braid_client::{StreamDescription, StreamMode, StreamSettings};
+use braid_env::time::unix_ms;
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::extract::{Query, User};
+use super::{CALLS_AT_ONCE, Json, Reply, done};
+use crate::error::ApiError;
+
+/// One page of a list of streams.
+const SEVERAL_MAX: usize = 50;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Several {
+    /// Separated by commas, which no name has.
+    streams: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Named {
+    pub stream: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Create {
+    stream: String,
+    shards: u32,
+    on_demand: bool,
+    retention_hours: Hours,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Retention {
+    stream: String,
+    retention_hours: Hours,
+}
+
+/// Not zero, which the cluster would take for "unchanged".
+type Hours = std::num::NonZeroU32;
+
+#[derive(Serialize)]
+pub struct Summary {
+    name: String,
+    status: String,
+    on_demand: bool,
+    open_shards: u32,
+    retention_ms: u128,
+    tags: BTreeMap<String, String>,
+}
+
+impl From<StreamDescription> for Summary {
+    fn from(stream: StreamDescription) -> Summary {
+        Summary {
+            name: stream.name,
+            status: stream.status.to_string(),
+            on_demand: stream.mode == StreamMode::OnDemand,
+            open_shards: stream.open_shards,
+            retention_ms: stream.retention.as_millis(),
+            tags: stream.tags,
+        }
+    }
+}
+
+impl Several {
+    /// A report for each stream, by name. If one fails, the others still count, and it has its `error` instead.
+    pub async fn report<'a, F>(&'a self, examine: impl Fn(&'a str) -> F) -> Reply
+    where
+        F: Future<Output = Result<Value, ApiError>>,
+    {
+        let names: Vec<&str> = self.streams.split(',').collect();
+        if names.len() > SEVERAL_MAX {
+            return Err(ApiError::invalid(format!("ask for at most {SEVERAL_MAX} streams at a time")));
+        }
+        let calls: Vec<F> = names.iter().copied().map(examine).collect();
+        let results: Vec<_> = stream::iter(calls).buffered(CALLS_AT_ONCE).collect().await;
+        let reports = results.into_iter().map(|result| result.unwrap_or_else(|error| json!({ "error": error })));
+        Ok(Json(names.into_iter().zip(reports).collect()))
+    }
+}
+
+pub async fn list(User(client): User) -> Reply<Vec<Summary>> {
+    Ok(Json(client.list_streams().await?.into_iter().map(Summary::from).collect()))
+}
+
+pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>) -> Reply {
+    let found = client.describe_stream(&stream).await?;
+    let mut value = json!(Summary::from(found.clone()));
+    value["arn"] = json!(found.arn);
+    value["created_ms"] = json!(unix_ms(found.created));
+    value["shards"] = json!(found.shards);
+    value["encrypted"] = json!(found.encrypted);
+    value["write_bytes_per_s"] = json!(found.limits.write_bytes_per_s);
+    value["write_records_per_s"] = json!(found.limits.write_records_per_s);
+    value["autoscale"] = json!(found.autoscale.map(|bounds| [bounds.min, bounds.max]));
+    value["scaling"] =
+        json!(found.scaling.map(
+            |scaling| json!({ "target": scaling.target, "steps": scaling.steps, "steps_left": scaling.steps_left })
+        ));
+    Ok(Json(value))
+}
+
+/// What a deletion or a shorter retention would remove.
+pub async fn contents(User(client): User, Query(Named { stream }): Query<Named>) -> Reply {
+    let contents = client.stream_contents(&stream, None).await?;
+    let shards = contents.shards.iter();
+    Ok(Json(json!({
+        "records": shards.clone().map(|shard| shard.records).sum::<u64>(),
+        "bytes": shards.clone().map(|shard| shard.bytes).sum::<u64>(),
+        "oldest_ms": shards.filter_map(|shard| shard.oldest).min().map(unix_ms),
+        "missing_shards": contents.missing.len(),
+    })))
+}
+
+pub async fn create(User(client): User, Json(request): Json<Create>) -> Reply {
+    let mut settings = retention(request.retention_hours);
+    settings.mode = request.on_demand.then_some(StreamMode::OnDemand);
+    client.create_stream(&request.stream, request.shards, settings).await?;
+    done()
+}
+
+pub async fn delete(User(client): User, Json(Named { stream }): Json<Named>) -> Reply {
+    client.delete_stream(&stream).await?;
+    done()
+}
+
+pub async fn set_retention(User(client): User, Json(request): Json<Retention>) -> Reply {
+    client.update_stream(&request.stream, retention(request.retention_hours)).await?;
+    done()
+}
+
+fn retention(hours: Hours) -> StreamSettings {
+    StreamSettings::of_retention(Duration::from_secs(u64::from(hours.get()) * 3_600))
+}

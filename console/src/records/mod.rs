@@ -1,0 +1,186 @@
+//! Reads records for the browser: which shards, which records, and how much of each.
+//!
+//! Invariant: the console only fetches, under one reader name. That name has its own rate in each shard, so any number of
+//! tabs take nothing from consumers. The browser holds the cursor, so a closed tab leaves nothing behind.
+
+mod cursor;
+mod search;
+mod tail;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use braid_client::{Client, Fetched, HashKey, Position, Record, Shard, ShardId};
+use braid_env::time::unix_ms;
+use braid_stream::limits::PARTITION_KEY_CHARS_MAX;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{ApiError, Cause};
+pub use cursor::{Cursor, Mark};
+pub use search::{Page, search};
+pub use tail::{Tail, newest, tail};
+
+const READER: &str = "braid-console";
+
+/// Every request fetches from each of its shards at least once.
+const SHARDS_MAX: usize = 100;
+
+/// The most records in one response.
+const ROWS_MAX: usize = 100;
+
+/// A list has only the start of each record.
+const PREVIEW_BYTES: usize = 512;
+
+const TEXT_CHARS_MAX: usize = 256;
+
+/// Which records to show. An empty field matches all.
+#[derive(Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Filter {
+    /// The whole partition key.
+    key: String,
+    /// A part of the data, with the same case.
+    text: String,
+}
+
+/// A record for the browser.
+#[derive(Serialize)]
+pub struct Row {
+    id: Mark,
+    shard: u32,
+    /// A string, as JavaScript's numbers have only 53 bits.
+    offset: String,
+    arrival_ms: u64,
+    key: String,
+    bytes: usize,
+    /// Base64. In a list, only the start.
+    data: String,
+}
+
+/// How many of the shards that may hold matches were read.
+#[derive(Copy, Clone, Serialize)]
+pub struct Coverage {
+    read: usize,
+    of: usize,
+}
+
+/// The shards that a request reads, and its filter.
+pub struct Source {
+    client: Client,
+    stream: String,
+    filter: Filter,
+    shards: Vec<Shard>,
+    coverage: Coverage,
+}
+
+impl Source {
+    pub async fn select(
+        client: Client,
+        stream: String,
+        only: Option<u32>,
+        filter: Filter,
+        from: Position,
+    ) -> Result<Source, ApiError> {
+        filter.check()?;
+        let mut shards = client.list_shards(&stream).await?;
+        if let Some(only) = only.map(ShardId) {
+            shards.retain(|shard| shard.id == only);
+            if shards.is_empty() {
+                return Err(ApiError::new(Cause::NotFound, format!("stream {stream} has no {only}")));
+            }
+        }
+        if let Position::AtTimestamp(time) = from {
+            shards.retain(|shard| shard.ending_number.is_none_or(|end| end.arrival_s >= unix_ms(time) / 1_000));
+        }
+        // Only if necessary: a record with an explicit hash key is in another shard than its key says.
+        if shards.len() > SHARDS_MAX && !filter.key.is_empty() {
+            let hash = HashKey::of_partition_key(&filter.key);
+            shards.retain(|shard| shard.keys.contains(hash));
+        }
+        if from == Position::Latest {
+            shards.sort_by_key(|shard| !shard.is_open());
+        }
+        let coverage = Coverage { read: shards.len().min(SHARDS_MAX), of: shards.len() };
+        shards.truncate(SHARDS_MAX);
+        Ok(Source { client, stream, filter, shards, coverage })
+    }
+
+    pub async fn record(&self, id: Mark) -> Result<Option<Record>, ApiError> {
+        let Some(shard) = self.shards.iter().find(|shard| shard.id == id.shard()) else { return Ok(None) };
+        let fetched = self.fetch(shard, Position::AtSequence(id.number), 1).await?;
+        let mut records = fetched.records.into_iter().flat_map(Record::unpack);
+        Ok(records.find(|record| Mark::from(record) == id))
+    }
+
+    async fn fetch(&self, shard: &Shard, from: Position, max_bytes: u64) -> Result<Fetched, ApiError> {
+        Ok(self.client.fetch(&self.stream, shard, from, max_bytes, READER).await?)
+    }
+
+    /// The bytes to fetch from each shard, so that all together have about `total`.
+    fn share(&self, total: u64) -> u64 {
+        total / self.shards.len().max(1) as u64
+    }
+}
+
+impl Filter {
+    pub fn text(text: String) -> Filter {
+        Filter { key: String::new(), text }
+    }
+
+    fn check(&self) -> Result<(), ApiError> {
+        for (name, value, most) in [("key", &self.key, PARTITION_KEY_CHARS_MAX), ("text", &self.text, TEXT_CHARS_MAX)] {
+            if value.chars().count() > most {
+                return Err(ApiError::invalid(format!("the {name} to search for has more than {most} characters")));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_empty(&self) -> bool {
+        self.key.is_empty() && self.text.is_empty()
+    }
+
+    fn matches(&self, key: &str, data: &[u8]) -> bool {
+        // Valid UTF-8 never spans an invalid byte, so this also finds text inside binary data.
+        let has_text = || data.utf8_chunks().any(|chunk| chunk.valid().contains(&self.text));
+        (self.key.is_empty() || self.key == key) && (self.text.is_empty() || has_text())
+    }
+}
+
+impl Row {
+    pub fn new(record: &Record, bytes_max: usize) -> Row {
+        Row {
+            id: Mark::from(record),
+            shard: record.sequence_number.shard_index,
+            offset: record.sequence_number.offset.to_string(),
+            arrival_ms: unix_ms(record.arrival),
+            key: record.partition_key.clone(),
+            bytes: record.data.len(),
+            data: BASE64_STANDARD.encode(&record.data[..record.data.len().min(bytes_max)]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn filter(key: &str, text: &str) -> Filter {
+        Filter { key: key.into(), text: text.into() }
+    }
+
+    #[test]
+    fn a_key_matches_whole_and_text_anywhere() {
+        assert!(filter("", "").matches("ann", b""));
+        assert!(filter("ann", "größe").matches("ann", &[b"\xff\x00", "die größe".as_bytes(), b"\xc3"].concat()));
+        assert!(!filter("an", "").matches("ann", b"an"));
+        assert!(!filter("ann", "Paid").matches("ann", b"paid"));
+        assert!(!filter("", "\u{fffd}").matches("ann", b"\xff"));
+    }
+
+    #[test]
+    fn a_filter_has_limits() {
+        assert!(filter(&"ä".repeat(256), &"ä".repeat(256)).check().is_ok());
+        assert!(filter(&"a".repeat(257), "").check().is_err());
+        assert!(filter("", &"a".repeat(257)).check().is_err());
+    }
+}

@@ -1,0 +1,118 @@
+// One delivery or trigger: its state, lag and failures; pause and resume.
+
+import { useState } from "preact/hooks";
+import { change, type Pipeline } from "../../api";
+import { counted, dateTime, duration, number, sentence, visible } from "../../format";
+import { usePoll } from "../../poll";
+import { links, param } from "../../router";
+import { braid } from "../../shell";
+import { ActionDialog, type Closable } from "../../ui/Dialog";
+import { Loaded } from "../../ui/Loaded";
+import { Facts, Notice, Page, Panel, Stat } from "../../ui/Page";
+import { LagCharts, LagStats } from "../consumers/lag";
+import { Failures } from "./Failures";
+import { PipelineState } from "./PipelinesPage";
+
+type Verb = "pause" | "resume";
+
+export function PipelinePage() {
+  const [kind, name] = [param("kind"), param("name")];
+  const pipeline = usePoll("pipeline", { kind, name }, 2_000);
+  const [verb, setVerb] = useState<Verb>();
+  const isPaused = pipeline.data?.state === "paused" || pipeline.data?.state === "pausing";
+  return (
+    <Page
+      title={name || "Pipeline"}
+      parent={{ name: "Pipelines", href: "/pipelines" }}
+      badge={pipeline.data && <PipelineState state={pipeline.data.state} />}
+      actions={
+        pipeline.data && (
+          <button onClick={() => setVerb(isPaused ? "resume" : "pause")}>{isPaused ? "Resume" : "Pause"}</button>
+        )
+      }
+    >
+      <Loaded from={pipeline}>{(found) => <Details pipeline={found} at={pipeline.at} />}</Loaded>
+      {verb && pipeline.data && <PauseDialog pipeline={pipeline.data} verb={verb} onClose={() => setVerb(undefined)} />}
+    </Page>
+  );
+}
+
+function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
+  const { kind, name, reason, advice, totals, replayed, waiting_since_ms: since } = pipeline;
+  const lag = { name: [kind, name], at, lag: pipeline.lag ?? undefined };
+  return (
+    <>
+      {(reason || pipeline.state === "no_worker") && (
+        <Notice tone="bad">
+          <strong>{sentence(reason ?? "no worker runs it")}</strong> {since !== null && `Since ${dateTime(since)}.`}{" "}
+          {advice}
+        </Notice>
+      )}
+      {totals && totals.expired > 0 && (
+        <Notice tone="bad">Retention removed {counted(totals.expired, "record")} before delivery.</Notice>
+      )}
+      <div class="stats">
+        <LagStats {...lag} />
+        <Stat
+          label="Delivered"
+          value={totals ? number(totals.delivered) : "Unknown"}
+          detail={totals && `${number(totals.failed)} failed, ${number(totals.filtered)} filtered`}
+        />
+      </div>
+      <LagCharts {...lag} />
+      <Failures pipeline={pipeline} />
+      <Panel title="Settings">
+        <Facts
+          rows={{
+            Kind: kind,
+            Source: <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
+            "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
+            Workers: pipeline.workers
+              .map((worker) => `${visible(worker.name)} (${counted(worker.shards, "shard")})`)
+              .join(", "),
+            Replays:
+              replayed &&
+              replayed.delivered + replayed.failed > 0 &&
+              `${number(replayed.delivered)} delivered, ${number(replayed.failed)} failed again`,
+            ...Object.fromEntries(
+              settings("", pipeline.spec).map(([path, value]) => [path, <code key={path}>{value}</code>]),
+            ),
+          }}
+        />
+      </Panel>
+    </>
+  );
+}
+
+/** The values of a spec that are set, by their paths. */
+function settings(path: string, value: unknown): [string, string][] {
+  if (!value || (Array.isArray(value) && value.length === 0)) return [];
+  if (typeof value !== "object" || Array.isArray(value)) {
+    return [[visible(path), visible(typeof value === "string" ? value : JSON.stringify(value))]];
+  }
+  return Object.entries(value).flatMap(([name, field]) => settings(path ? `${path}.${name}` : name, field));
+}
+
+function PauseDialog({ pipeline: { kind, name, lag }, verb, onClose }: Closable & { pipeline: Pipeline; verb: Verb }) {
+  const label = verb === "pause" ? "Pause" : "Resume";
+  const run = async () => {
+    await change(`pipeline/${verb}`, { kind, name });
+    return `The workers are asked to ${verb} ${name}.`;
+  };
+  const command = braid(`${kind} ${verb}`, [name]);
+  return (
+    <ActionDialog title={`${label} ${kind} ${name}`} verb={label} {...{ command, run, onClose }}>
+      <p>
+        {verb === "pause"
+          ? "The workers stop reading, and its position is kept. Records wait in the stream until retention removes them."
+          : "The workers continue where it was paused."}
+      </p>
+      {lag && lag.lost_in_ms !== null && (
+        <Notice tone="neutral">
+          It has {counted(lag.unread_records, "unread record")}. Retention removes the first in{" "}
+          {duration(lag.lost_in_ms)}.
+        </Notice>
+      )}
+    </ActionDialog>
+  );
+}

@@ -1,0 +1,110 @@
+// Deliveries, triggers and channels: all of them, or those of one stream.
+
+import type { Pipeline, Stream } from "../../api";
+import { dateTime, number, visible } from "../../format";
+import { ON_CHANGE, usePoll } from "../../poll";
+import { links } from "../../router";
+import { braid } from "../../shell";
+import { Empty, Loaded } from "../../ui/Loaded";
+import { Badge, Notice, Page, type Tone } from "../../ui/Page";
+import { FilterBox, matchesFilter, Table } from "../../ui/Table";
+import { LAG_COLUMNS, LagCells } from "../consumers/lag";
+
+const STATES: Record<Pipeline["state"], [Tone, string]> = {
+  running: ["good", "Running"],
+  starting: ["neutral", "Starting"],
+  waiting: ["bad", "Waiting"],
+  denied: ["bad", "Denied"],
+  no_worker: ["bad", "No worker"],
+  pausing: ["warn", "Pausing"],
+  paused: ["warn", "Paused"],
+  hidden: ["neutral", "Hidden from you"],
+};
+
+export function PipelineState({ state }: { state: Pipeline["state"] }) {
+  return <Badge tone={STATES[state][0]}>{STATES[state][1]}</Badge>;
+}
+
+export function PipelinesPage() {
+  return (
+    <Page title="Pipelines" actions={<FilterBox label="Filter by name or stream" />}>
+      <Pipelines />
+    </Page>
+  );
+}
+
+export function StreamPipelines({ stream }: { stream: Stream }) {
+  return <Pipelines stream={stream.name} />;
+}
+
+function Pipelines({ stream }: { stream?: string }) {
+  const list = usePoll("pipelines", {}, 4_000);
+  const example = `${braid("delivery create", ["lake"], { stream: stream ?? "clicks" })} --to "file://$PWD/lake"`;
+  return (
+    <Loaded from={list}>
+      {({ pipelines, denied_kinds: denied }) => {
+        const all = pipelines.filter((pipeline) => stream === undefined || pipeline.stream === stream);
+        const shown = all.filter((pipeline) => matchesFilter(pipeline.name, pipeline.stream));
+        return (
+          <>
+            {denied.length > 0 && (
+              <Notice tone="neutral">Your key may not list these kinds: {denied.join(", ")}.</Notice>
+            )}
+            {shown.length > 0 && <PipelineTable pipelines={shown} at={list.at} />}
+            {shown.length === 0 && all.length > 0 && <Empty title="No pipeline matches the filter" />}
+            {all.length === 0 && (
+              <Empty title="No deliveries or triggers yet" command={example}>
+                A delivery copies a stream to files, S3, PostgreSQL, OpenSearch or HTTP. A trigger runs a function.
+              </Empty>
+            )}
+          </>
+        );
+      }}
+    </Loaded>
+  );
+}
+
+function PipelineTable({ pipelines, at }: { pipelines: Pipeline[]; at: number }) {
+  return (
+    <div class="panel">
+      <Table
+        label="Pipelines"
+        columns={["Pipeline", "Kind", "Stream", "State", ...LAG_COLUMNS, "#Failed", "Last error"]}
+      >
+        {pipelines.map(({ kind, name, stream, state, lag, totals, reason }) => (
+          <tr key={`${kind} ${name}`}>
+            <td>
+              <a href={links.pipeline(kind, name)}>{name}</a>
+            </td>
+            <td>{kind}</td>
+            <td>{stream && <a href={links.stream(stream)}>{stream}</a>}</td>
+            <td>
+              <PipelineState state={state} />
+            </td>
+            <LagCells name={[kind, name]} at={at} lag={lag ?? undefined} />
+            <td class={totals?.failed ? "number warn" : "number"}>{totals ? number(totals.failed) : "–"}</td>
+            <td class="wraps">
+              {reason ? visible(reason) : <LastFailure {...{ kind, name, failed: totals?.failed ?? 0 }} />}
+            </td>
+          </tr>
+        ))}
+      </Table>
+    </div>
+  );
+}
+
+/** For a pipeline that is not stuck: the newest record that it has set aside. */
+function LastFailure({ kind, name, failed }: { kind: string; name: string; failed: number }) {
+  const { data, problem } = usePoll(
+    "pipeline/last-failure",
+    failed > 0 ? { kind, name } : null,
+    ON_CHANGE,
+    String(failed),
+  );
+  if (!data) return <span class="muted">{problem && visible(problem.message)}</span>;
+  return (
+    <>
+      {visible(data.message)} <span class="muted">({dateTime(data.at_ms)})</span>
+    </>
+  );
+}
