@@ -38,7 +38,13 @@ impl Reports for CommandReports {
         // The page adds the flags to each command.
         let endpoints = Endpoints { given: Vec::new(), ca: None, key_file: None, patience: Duration::ZERO };
         let view = View::of(client).await?;
-        Ok(Examined::of(&view, &endpoints).with_resources(client, &endpoints).await.json())
+        let examined = Examined::of(&view, &endpoints);
+        let without_pipelines = examined.json();
+        // Without a quorum, listing the pipelines takes until its timeout, and the page would have no current verdict.
+        if without_pipelines["findings"][0]["urgency"] == "now" {
+            return Ok(without_pipelines);
+        }
+        Ok(examined.with_resources(client, &endpoints).await.json())
     }
 
     fn consumers(&self, contents: &StreamContents, registered: &[RegisteredConsumer]) -> Vec<Value> {

@@ -28,7 +28,7 @@ export function ClusterPage() {
             <Summary cluster={status} diagnosis={doctor.isOld || cluster.isOld ? undefined : doctor.data} />
             {!cluster.isOld && <Loaded from={doctor}>{(diagnosis) => <Findings diagnosis={diagnosis} />}</Loaded>}
             <Zones cluster={status} checks={cluster.isOld ? { at: 0, isOld: true } : checks} />
-            <Groups groups={status.groups} />
+            <Groups cluster={status} />
           </>
         )}
       </Loaded>
@@ -39,7 +39,7 @@ export function ClusterPage() {
 function Summary({ cluster, diagnosis }: { cluster: Cluster; diagnosis?: Diagnosis }) {
   const nodes = cluster.nodes.filter(isPresent);
   const up = nodes.filter((node) => node.live).length;
-  const led = cluster.groups.filter((group) => group.leader_node !== 0).length;
+  const working = cluster.groups.filter((group) => !trouble(group, cluster)).length;
   const problems = diagnosis?.findings.filter((finding) => finding.urgency !== "note") ?? [];
   const worst = URGENCY[problems[0]?.urgency ?? "note"];
   return (
@@ -57,9 +57,9 @@ function Summary({ cluster, diagnosis }: { cluster: Cluster; diagnosis?: Diagnos
         detail={`in ${counted(new Set(nodes.map((node) => node.zone)).size, "zone")}`}
       />
       <Stat
-        label="Raft groups led"
-        value={`${led} of ${cluster.groups.length}`}
-        tone={led < cluster.groups.length ? "bad" : undefined}
+        label="Raft groups working"
+        value={`${working} of ${cluster.groups.length}`}
+        tone={working < cluster.groups.length ? "bad" : undefined}
         detail={`${bytes(cluster.groups.reduce((sum, group) => sum + group.log_bytes, 0))} of logs per copy`}
       />
       <Stat
@@ -104,16 +104,27 @@ function Findings({ diagnosis }: { diagnosis: Diagnosis }) {
   );
 }
 
-function Groups({ groups }: { groups: RaftGroup[] }) {
-  const leaderlessFirst = groups.toSorted((a, b) => Math.sign(a.leader_node) - Math.sign(b.leader_node));
-  const [shown, pager] = paged(leaderlessFirst, 25);
+/** Why a Raft group can't serve. A leader keeps its title after it has lost its followers. */
+function trouble({ leader_node, replicas }: RaftGroup, { nodes }: Cluster): string | undefined {
+  const voters = replicas.filter(({ voter }) => voter);
+  const isUp = (id: number) => nodes.some((node) => node.node === id && (node.live || node.live_to_peers));
+  if (2 * voters.filter(({ node }) => isUp(node)).length <= voters.length) return "no quorum";
+  return leader_node === 0 ? "no leader" : undefined;
+}
+
+function Groups({ cluster }: { cluster: Cluster }) {
+  const groups = cluster.groups.map((group) => ({ ...group, trouble: trouble(group, cluster) }));
+  const [shown, pager] = paged(
+    groups.sort((a, b) => Number(!a.trouble) - Number(!b.trouble)),
+    25,
+  );
   return (
     <Panel title="Raft groups">
       <Table label="Raft groups" columns={["Group", "Leader", "Followers", "#Term", "#Shards", "#Log"]}>
         {shown.map((group) => (
           <tr key={group.group}>
             <td>{group.group === 0 ? "0 (catalog)" : group.group}</td>
-            <td>{group.leader_node ? `node ${group.leader_node}` : <Badge tone="bad">none</Badge>}</td>
+            <td>{group.trouble ? <Badge tone="bad">{group.trouble}</Badge> : `node ${group.leader_node}`}</td>
             <td>
               <Followers group={group} />
             </td>

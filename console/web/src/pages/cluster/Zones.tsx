@@ -99,7 +99,7 @@ function Links({ links }: { links: Cluster["links"] }) {
 /** An old "safe" could make somebody stop the last majority, so only a current check is shown. */
 function Stoppable({ checks, is }: { checks: Checks; is: (check: StopCheck) => boolean }) {
   const check = checks.isOld ? undefined : checks.data?.find(is);
-  if (!check) return <span class="muted">{checks.problem ? sentence(checks.problem.message) : "unknown"}</span>;
+  if (!check) return <span class="muted">Unknown. {checks.problem && sentence(checks.problem.message)}</span>;
   if (check.safe) return <Badge tone="good">Safe to stop</Badge>;
   return (
     <details>

@@ -8,7 +8,7 @@ import { heat } from "./heat";
 
 /** With more open shards, the braid shows the selected one and its neighbors. */
 const STRANDS_MAX = 64;
-const NEIGHBORS = 24;
+const NEIGHBORS = 16;
 
 /** A narrower strand has no room for its id. */
 const LABELED_WIDTH_MIN = 0.02;
@@ -21,7 +21,9 @@ export function Lineage({ shards, open, selected, loadOf, select }: ShardView & 
   const color = (shard: Shard) => (shard.closed_s === undefined ? heat(loadOf(shard)) : "heat-closed");
   const caption = [
     part !== open && `Zoomed in on ${NEIGHBORS} neighboring shards.`,
-    crossings.length === 0 ? "No splits or merges within the retention." : "Time runs upward; gray shards are closed.",
+    crossings.length === 0
+      ? "None of these shards was split or merged within the retention."
+      : "Time runs upward; gray shards are closed.",
     omitted > 0 && `${counted(omitted, "older change")} not shown.`,
   ];
   return (

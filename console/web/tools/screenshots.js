@@ -1,0 +1,42 @@
+// Takes the README's screenshot. With a directory as its argument, it takes every view instead: wide and narrow, light
+// and dark.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import { launch, newPage, shows } from "../tests/support/browser.js";
+import { Cluster } from "../tests/support/cluster.js";
+import { populate, TOUR, visit } from "../tests/support/scene.js";
+
+/** The charts show a minute. */
+const FILL_CHARTS_MS = 60_000;
+
+const directory = process.argv[2];
+const [browser, cluster] = [await launch(), await Cluster.dev()];
+try {
+  await populate(cluster, 1);
+  await (directory ? everyView() : readme());
+} finally {
+  await browser.close();
+  await cluster.stop();
+}
+
+async function readme() {
+  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 920 }, deviceScaleFactor: 1.5 });
+  await page.goto("/stream?stream=clicks&shard=4");
+  await shows(page, "A split would help");
+  await sleep(FILL_CHARTS_MS);
+  await page.screenshot({ path: "../../docs/console.png" });
+}
+
+async function everyView() {
+  for (const [size, width] of Object.entries({ wide: 1360, narrow: 390 })) {
+    const page = await newPage(browser, cluster.url, { viewport: { width, height: 860 } });
+    for (const view of TOUR) {
+      await visit(page, view);
+      for (const colorScheme of ["light", "dark"]) {
+        await page.emulateMedia({ colorScheme });
+        await page.screenshot({ path: `${directory}/${view[0]}-${size}-${colorScheme}.png` });
+      }
+    }
+    await page.close();
+  }
+}
