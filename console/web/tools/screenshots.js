@@ -20,7 +20,7 @@ try {
 }
 
 async function readme() {
-  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 908 }, deviceScaleFactor: 1.5 });
+  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 932 }, deviceScaleFactor: 1.5 });
   await page.goto("/stream?stream=clicks&shard=4");
   await shows(page, "A split would help");
   await sleep(FILL_CHARTS_MS);
