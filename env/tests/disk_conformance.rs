@@ -39,6 +39,7 @@ conformance!(
     writes_and_reads,
     many_buffers,
     direct_writes_leave_the_same_bytes,
+    a_direct_write_keeps_the_length_of_a_file_that_was_cut,
     concurrent_writes_keep_their_order,
     lengths,
     allocation,
@@ -115,6 +116,18 @@ async fn direct_writes_leave_the_same_bytes(dir: PathBuf) {
         let (written, rest) = read.split_at(expected.len());
         assert!(written == expected && rest.iter().all(|byte| *byte == 0), "after a write of {length} bytes");
     }
+}
+
+/// The log cuts a full segment to size, and then writes its last frame.
+async fn a_direct_write_keeps_the_length_of_a_file_that_was_cut(dir: PathBuf) {
+    let path = dir.join("f");
+    let file = put(&path, b"").await;
+    file.allocate(4 << 20).await.unwrap();
+    let direct = file.with_direct_writes(&path).await.unwrap();
+    direct.write_at_sync(0, vec![Bytes::from_static(b"entry")]).await.unwrap();
+    direct.set_len(9).await.unwrap();
+    direct.write_at_sync(5, vec![Bytes::from_static(b"seal")]).await.unwrap();
+    assert_eq!(disk::read_file(&path).await.unwrap(), b"entryseal"[..]);
 }
 
 async fn many_buffers(dir: PathBuf) {

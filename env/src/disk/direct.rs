@@ -44,8 +44,6 @@ pub(super) struct DirectWriter {
     direct: Option<fs::File>,
     /// Where the last write ended, and its last block up to there. Reading that block would wait for the disk.
     tail: Option<(u64, Vec<u8>)>,
-    /// The file's length when it was last looked up, in whole blocks. The zeroes must not make the file longer.
-    room: u64,
     /// This writer has written the blocks up to here.
     zeroed: u64,
 }
@@ -54,7 +52,7 @@ impl DirectWriter {
     /// `None` if the file system has no direct I/O.
     pub(super) fn open(path: &Path) -> io::Result<Option<DirectWriter>> {
         match open_direct(path) {
-            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None, room: 0, zeroed: 0 })),
+            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None, zeroed: 0 })),
             Err(error) if is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
         }
@@ -66,11 +64,10 @@ impl DirectWriter {
         let known = self.tail.take().filter(|(end, _)| *end == offset);
         let Some(direct) = &self.direct else { return Ok(false) };
         let end = offset + super::bytes_in(bufs);
-        if end > self.room {
-            self.room = buffered.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
-            if end > self.room {
-                return Ok(false);
-            }
+        // The zeroes must not make the file longer, and it may have been cut since the last write.
+        let room = buffered.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
+        if end > room {
+            return Ok(false);
         }
         let start = offset - offset % BLOCK as u64;
         let tail = match known {
@@ -82,7 +79,7 @@ impl DirectWriter {
             }
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
-        let ahead = zeroes_ahead(offset..end, self.zeroed, self.room);
+        let ahead = zeroes_ahead(offset..end, self.zeroed, room);
         let written = STAGE.with_borrow_mut(|stage| {
             let tail = write_blocks(direct, start, pieces, aligned(stage))?;
             let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
