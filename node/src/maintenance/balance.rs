@@ -57,6 +57,24 @@ pub(super) fn has_caught_up(status: &ReplicaStatus, node: NodeId, index: Option<
     status.matched.iter().any(|(known, matched)| *known == node && lag(*matched) <= LAG_MAX)
 }
 
+/// For each Raft group, the number of rounds in a row in which a condition has held.
+#[derive(Default)]
+pub(super) struct Streaks(Mutex<BTreeMap<GroupId, u32>>);
+
+impl Streaks {
+    /// Notes whether the condition holds in this round, and returns the streak's length.
+    pub(super) fn count(&self, group: GroupId, holds: bool) -> u32 {
+        let mut streaks = self.0.lock().expect("no panic while locked");
+        if !holds {
+            streaks.remove(&group);
+            return 0;
+        }
+        let rounds = streaks.entry(group).or_default();
+        *rounds += 1;
+        *rounds
+    }
+}
+
 /// How many times in a row a disk must be too slow before its node hands over. Any disk is, now and then.
 const SLOW_ROUNDS: u32 = 3;
 
@@ -66,7 +84,7 @@ pub struct GiveWay {
     /// How the last offer of each group ended. While all disks are full, every offer ends in the same way.
     last: Mutex<BTreeMap<GroupId, Transfer>>,
     /// In how many rounds in a row the disk was too slow for a group.
-    slow: Mutex<BTreeMap<GroupId, u32>>,
+    slow: Streaks,
 }
 
 impl GiveWay {
@@ -74,7 +92,7 @@ impl GiveWay {
     /// ended like the last offer.
     pub async fn run(&self, groups: &Groups, group: GroupId) {
         let Some(replica) = groups.replica(group) else { return };
-        let slow = self.slow_rounds(group, replica.holds_up_others()) >= SLOW_ROUNDS;
+        let slow = self.slow.count(group, replica.holds_up_others()) >= SLOW_ROUNDS;
         let why = replica.unfit().or_else(|| slow.then(|| "its disk is slower than the others'".into()));
         let Some(why) = why else { return self.forget(group) };
         let became = replica.hand_over(|_| true, MOVE).await;
@@ -85,18 +103,6 @@ impl GiveWay {
         if self.is_news(group, &became) {
             tracing::warn!(group = group.0, ?became, "the leadership was offered to others: {why}");
         }
-    }
-
-    /// In how many rounds, this one included, the disk has been too slow without interruption.
-    fn slow_rounds(&self, group: GroupId, is_slow: bool) -> u32 {
-        let mut slow = self.slow.lock().expect("no panic while locked");
-        if !is_slow {
-            slow.remove(&group);
-            return 0;
-        }
-        let rounds = slow.entry(group).or_default();
-        *rounds += 1;
-        *rounds
     }
 
     fn is_news(&self, group: GroupId, became: &Transfer) -> bool {

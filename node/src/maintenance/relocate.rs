@@ -5,46 +5,41 @@
 //!
 //! Invariant: `balance.rs` gives no leadership back before its node is as well connected as the one that has it.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_probe::{Bug, Mark, planted, sometimes};
 use braid_stream::ids::{GroupId, NodeId};
 
-use super::balance::{MOVE, has_caught_up};
+use super::balance::{MOVE, Streaks, has_caught_up};
 use crate::peer::Health;
 use crate::replication::{Groups, Transfer};
 
-/// How often to look.
+/// The time between two rounds.
 pub const EVERY: Duration = Duration::from_millis(250);
 
-/// In so many looks in a row, another replica must be better connected. When a node dies, each peer is the worst connected
-/// one until it hears that the others have noticed, too.
-const LOOKS: u32 = 4;
+/// Another replica must be better connected for this many rounds in a row. When a node dies, each peer believes that it is the
+/// worst connected, until it hears that the others have noticed too.
+const ROUNDS: u32 = 4;
 
 /// The pause after an offer that was not taken: each one stops the Raft group's writes for a while.
 const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
-/// For each Raft group, in how many looks in a row another replica was better connected.
+/// For each Raft group, in how many rounds in a row another replica was better connected.
 #[derive(Default)]
-pub struct Relocate(Mutex<BTreeMap<GroupId, u32>>);
+pub struct Relocate(Streaks);
 
 impl Relocate {
     /// Hands the group over, if this node leads it and should not.
     pub async fn run(&self, groups: &Groups, health: &Health, group: GroupId) {
         let Some(replica) = groups.replica(group).filter(|replica| replica.is_leader()) else {
-            self.looks().remove(&group);
+            self.0.count(group, false);
             return;
         };
         let connectivity = health.connectivity(Instant::now());
         let is_better = |node: NodeId| connectivity.prefers(node) && !health.is_down(node);
-        if !replica.voters().into_iter().any(is_better) || planted(Bug::LeadsOverBrokenLink) {
-            self.looks().remove(&group);
-            return;
-        }
-        if *self.looks().entry(group).and_modify(|looks| *looks += 1).or_insert(1) < LOOKS {
+        let should_move = replica.voters().into_iter().any(is_better) && !planted(Bug::LeadsOverBrokenLink);
+        if self.0.count(group, should_move) < ROUNDS {
             return;
         }
         // Not the last entry: that may be what the link does not carry.
@@ -58,9 +53,5 @@ impl Relocate {
         if became == Transfer::NotTaken {
             time::sleep(AFTER_FAILURE).await;
         }
-    }
-
-    fn looks(&self) -> MutexGuard<'_, BTreeMap<GroupId, u32>> {
-        self.0.lock().expect("no panic while locked")
     }
 }
