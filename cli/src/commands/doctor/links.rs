@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use braid_client::{LinkFault, NodeId};
 
 use super::facts::Facts;
-use super::rules::{Finding, Step, Urgency, probe};
+use super::rules::{Finding, Step, Urgency, host_and_port, probe};
 
 /// One finding per link, with the worse fault that its two ends report.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
@@ -35,7 +35,7 @@ fn faulty(facts: &Facts) -> BTreeMap<(NodeId, NodeId), (LinkFault, NodeId, NodeI
 
 fn finding(facts: &Facts, fault: LinkFault, from: NodeId, to: NodeId) -> Finding {
     let address = &facts.nodes[&to].peer_address;
-    let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host).trim_matches(['[', ']']);
+    let (host, _) = host_and_port(address);
     let here = format!("On the machine of node {from}");
     let (what, step) = match fault {
         LinkFault::Lossy => (

@@ -290,8 +290,14 @@ fn restart(id: NodeId, say: &str) -> Step {
 
 /// How to find out whether an address can be reached.
 pub fn probe(address: &str) -> String {
+    let (host, port) = host_and_port(address);
+    format!("nc -zv {host} {port}")
+}
+
+/// An IPv6 host loses its brackets, as network tools expect.
+pub fn host_and_port(address: &str) -> (&str, &str) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    format!("nc -zv {} {port}", host.trim_matches(['[', ']']))
+    (host.trim_matches(['[', ']']), port)
 }
 
 /// Nodes that only some of those who ask can reach.
