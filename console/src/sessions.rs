@@ -19,7 +19,7 @@ use crate::error::{ApiError, Cause};
 /// A shift on call.
 const LIFETIME: Duration = Duration::from_secs(12 * 3_600);
 
-/// Each holds a connection to every node. A further session ends the one that was used least recently.
+/// Each holds a connection to every node. Beyond this limit, a new session evicts the least recently used one.
 const SESSIONS_MAX: usize = 256;
 
 const OPEN_CLUSTER: &str = "this cluster asks for no access keys, and other machines can reach the console: \

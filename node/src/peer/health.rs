@@ -16,10 +16,10 @@ const WINDOW: usize = 20;
 /// An answer that takes this much longer than the fastest one was probably retransmitted: TCP waits 200 ms for that.
 const LATE: Duration = Duration::from_millis(150);
 
-/// With so many late answers in the window, a healthy link is lossy. A pause of the peer makes only one.
+/// A healthy link turns lossy at this many late answers in the window. A pause of the peer causes only one.
 const LATE_TO_FALL: usize = 4;
 
-/// A link that had trouble is lossy with so many.
+/// The same threshold for a link on probation.
 const LATE_TO_RELAPSE: usize = 2;
 
 /// Probes must fail for this long before a link is down. A reset connection is back sooner.

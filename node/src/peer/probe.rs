@@ -29,7 +29,7 @@ pub(super) const PROBE_BYTES_MAX: usize = 10 << 10;
 /// More than an Ethernet frame.
 const PROBE_BYTES: usize = 2 << 10;
 
-/// On a healthy link, one probe in so many has the largest size.
+/// On a healthy link, every Nth probe has the largest size.
 const LARGEST_EVERY: usize = 4;
 
 static PADDING: [u8; PROBE_BYTES_MAX] = [0; PROBE_BYTES_MAX];
@@ -37,7 +37,7 @@ static PADDING: [u8; PROBE_BYTES_MAX] = [0; PROBE_BYTES_MAX];
 /// The pause between two probes, unless heartbeats are rarer.
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 
-/// After so many intervals without an answer, a small message follows the probe. Both then have as long again.
+/// If a probe is unanswered for this many intervals, a small message follows it. Both then get the same time again.
 const PATIENT_INTERVALS: u32 = 3;
 
 /// See [`running_time`].

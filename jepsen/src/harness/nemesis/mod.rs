@@ -54,7 +54,7 @@ pub enum Fault {
     Pause,
     /// One node loses power, and its unsynced writes
     PowerLoss,
-    /// A zone that was paused and one that lost power must form the majority, as broke NATS
+    /// A zone that was paused and one that lost power must form the majority (the sequence that broke NATS)
     StaleMajority,
     /// One bit flips in a log segment, a checkpoint or the index
     BitFlip,
