@@ -57,14 +57,10 @@ pub struct Put {
 
 pub async fn search(State(app): App, User(client): User, Json(request): Json<Search>) -> Reply<Page> {
     let Search { stream, shard, filter, from, cursor } = request;
-    let (from, shard) = match from {
-        Start::Oldest => (Position::TrimHorizon, shard),
-        Start::TimeMs(ms) => (Position::AtTimestamp(from_unix_ms(ms.min(TIME_MS_MAX))), shard),
-        Start::Sequence(number) => {
-            let number = SequenceNumber::parse(&number).map_err(ApiError::invalid)?;
-            // If `shard` is another one, the cluster says so.
-            (Position::AtSequence(number), shard.or(Some(number.shard_index)))
-        }
+    let from = match from {
+        Start::Oldest => Position::TrimHorizon,
+        Start::TimeMs(ms) => Position::AtTimestamp(from_unix_ms(ms.min(TIME_MS_MAX))),
+        Start::Sequence(number) => Position::AtSequence(SequenceNumber::parse(&number).map_err(ApiError::invalid)?),
     };
     let _permit = app.reads.acquire().await.expect("never closed");
     let source = Source::select(client, stream, shard, filter, from).await?;

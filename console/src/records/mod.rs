@@ -82,10 +82,16 @@ impl Source {
     ) -> Result<Source, ApiError> {
         filter.check()?;
         let mut shards = client.list_shards(&stream).await?;
-        if let Some(only) = only.map(ShardId) {
-            shards.retain(|shard| shard.id == only);
-            if shards.is_empty() {
-                return Err(ApiError::new(Cause::NotFound, format!("stream {stream} has no {only}")));
+        let numbered = if let Position::AtSequence(number) = from { Some(number.shard_index) } else { None };
+        if let Some(first) = only.or(numbered).map(ShardId) {
+            // Parents are listed before their children.
+            let mut line = vec![first];
+            for shard in shards.iter().filter(|_| only.is_none()) {
+                line.extend(shard.parents.iter().any(|parent| line.contains(parent)).then_some(shard.id));
+            }
+            shards.retain(|shard| line.contains(&shard.id));
+            if shards.iter().all(|shard| shard.id != first) {
+                return Err(ApiError::new(Cause::NotFound, format!("stream {stream} has no {first}")));
             }
         }
         if let Position::AtTimestamp(time) = from {
@@ -109,6 +115,13 @@ impl Source {
         let fetched = self.fetch(shard, Position::AtSequence(id.number), 1).await?;
         let mut records = fetched.records.into_iter().flat_map(Record::unpack);
         Ok(records.find(|record| Mark::from(record) == id))
+    }
+
+    /// Where a search from `from` begins in this shard. The shards after a sequence number's own are read whole. If the user
+    /// names another shard, the cluster refuses the number.
+    fn start(&self, shard: &Shard, from: Position) -> Position {
+        let follows = || shard.parents.iter().any(|parent| self.shards.iter().any(|known| known.id == *parent));
+        if matches!(from, Position::AtSequence(_)) && follows() { Position::TrimHorizon } else { from }
     }
 
     async fn fetch(&self, shard: &Shard, from: Position, max_bytes: u64) -> Result<Fetched, ApiError> {

@@ -98,7 +98,8 @@ impl<'a> Lane<'a> {
     /// Fetches once. It keeps at most a page of previews, however large the records are.
     async fn fill(&mut self, source: &Source, from: Position) -> Result<(), ApiError> {
         let bytes = source.share(if source.filter.is_empty() { LISTING_BYTES } else { FILTERING_BYTES });
-        let fetched = source.fetch(self.shard, self.mark.map_or(from, Mark::resume), bytes).await?;
+        let fetched =
+            source.fetch(self.shard, self.mark.map_or(source.start(self.shard, from), Mark::resume), bytes).await?;
         self.has_more = fetched.has_more;
         let Some(last) = fetched.records.last() else {
             if self.has_more {

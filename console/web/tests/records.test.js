@@ -85,6 +85,36 @@ test("pages hold each record once and in order, across a split and inside KPL ag
   await shows(page.getByRole("dialog"), matches.at(-1));
 });
 
+test("a search from a sequence number goes on in the shard's descendants", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "numbered", "--shards", 1);
+  await cluster.put("numbered", [["key", "too early"]]);
+  await cluster.put("numbered", [["key", "first"]]);
+  await cluster.braid("shard", "split", "numbered", 0);
+  await cluster.put("numbered", [["key", "child"]]);
+  await cluster.braid("shard", "merge", "numbered", 1, 2);
+  await cluster.put("numbered", [["key", "grandchild"]]);
+
+  await page.goto("/stream/records?stream=numbered&from=oldest");
+  await page.locator(".records a").nth(1).click();
+  await page.getByRole("link", { name: /^Shard \d, offset/ }).click();
+  await shows(page, "3 records, up to the newest");
+  assert.deepEqual(await column(page, DATA), ["first", "child", "grandchild"]);
+});
+
+test("a dialog says why it refuses a value", async () => {
+  const { page } = env;
+  await page.goto("/streams");
+  await page
+    .getByRole("button", { name: /^Create/ })
+    .first()
+    .click();
+  await page.getByLabel("Name", { exact: true }).fill("bad name!");
+  await page.getByLabel("Retention in hours").fill("1.5");
+  await shows(page.getByRole("dialog"), "A name has up to 128 characters");
+  await shows(page.getByRole("dialog"), "Enter a whole number from 1 to 8760.");
+});
+
 test("the tail shows a test record, follows a split, and counts what it skips", async () => {
   const { cluster, page } = env;
   await cluster.braid("stream", "create", "live", "--write-records", 100_000, "--write-rate", "64MiB");

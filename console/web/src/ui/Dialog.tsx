@@ -90,13 +90,19 @@ export function ActionDialog({ title, verb, command, isConfirmed = true, run, on
 type FieldProps = Pick<InputHTMLAttributes, "min" | "max" | "maxLength" | "placeholder" | "required"> & {
   label: string;
   hint?: string;
+  /** Why the value is not allowed. It takes the place of the hint. */
+  error?: string | false;
   type?: "text" | "number" | "search";
   value: string;
   onValue: (value: string) => void;
 };
 
-export function Field({ label, hint, onValue, type = "text", ...input }: FieldProps) {
+export function Field({ label, hint, error, onValue, type = "text", ...input }: FieldProps) {
   const id = useId();
+  const [min, max] = [Number(input.min), Number(input.max)];
+  const isOutside = type === "number" && wholeNumber(input.value, min, max) === undefined;
+  const problem = error || (isOutside && `Enter a whole number from ${min} to ${max}.`);
+  const note = problem || hint;
   // Preact types the attributes for one kind of input at a time. These kinds have the same.
   const kind = type as "text";
   return (
@@ -106,14 +112,15 @@ export function Field({ label, hint, onValue, type = "text", ...input }: FieldPr
         {...input}
         type={kind}
         id={id}
-        aria-describedby={hint && `${id}-hint`}
+        aria-describedby={note && `${id}-hint`}
+        aria-invalid={Boolean(problem)}
         autocomplete="off"
         spellcheck={false}
         onInput={(event) => onValue(event.currentTarget.value)}
       />
-      {hint && (
-        <small id={`${id}-hint`} class="muted">
-          {hint}
+      {note && (
+        <small id={`${id}-hint`} class={problem ? "bad" : "muted"} aria-live="polite">
+          {note}
         </small>
       )}
     </div>

@@ -145,6 +145,7 @@ function ResetDialog({ stream, group, onClose }: Closable & { stream: string; gr
         <Field
           label="Time (UTC)"
           hint={TIME_HINT}
+          error={time.ms === undefined && `This is not a time. ${TIME_HINT}`}
           maxLength={40}
           value={time.text}
           onValue={(text) => setTime({ text, ms: parseTime(text) })}

@@ -52,6 +52,7 @@ export function SplitDialog({
         <Field
           label="First hash key of the upper child"
           hint={`Above ${first}, up to ${last}`}
+          error={!isInside && `Enter a whole number above ${first}, up to ${last}.`}
           maxLength={39}
           value={custom}
           onValue={setCustom}

@@ -30,12 +30,14 @@ export function CreateDialog({ onClose }: Closable) {
     return `Stream ${name} is created.`;
   };
   const flags = { shards, "on-demand": onDemand, retention: `${hours}h` };
-  const command = name && shards && hours ? braid("stream create", [name], flags) : undefined;
+  const isName = /^[\w.-]{1,128}$/.test(name);
+  const command = isName && shards && hours ? braid("stream create", [name], flags) : undefined;
   return (
     <ActionDialog title="Create a stream" verb="Create" {...{ command, run, onClose }}>
       <Field
         label="Name"
         hint="Up to 128 characters of a-z A-Z 0-9 _ . -"
+        error={name !== "" && !isName && "A name has up to 128 characters of a-z A-Z 0-9 _ . -"}
         maxLength={256}
         value={name}
         onValue={setName}
@@ -90,7 +92,7 @@ export function RetentionDialog({ stream, onClose }: Props) {
               {holds(found)}{" "}
               {mayLose
                 ? `Those from before ${dateTime(cutoff)} will be deleted for good.`
-                : "This change deletes none now."}
+                : hours && "This change deletes none now."}
             </Notice>
           );
         }}
