@@ -167,14 +167,13 @@ impl Numbering {
                 (_, Reason::ProducerFenced) if self.epoch() > epoch => next = Next::Again { after, in_doubt },
                 // It is being opened again now.
                 (_, Reason::ProducerFenced) if self.state().opening => next = Next::Again { after, in_doubt },
-                // The earlier attempt may still be on its way, and arrive when the stream takes everybody's records again.
-                (v1::Outcome::Refused, Reason::NotTheProducer)
-                    if in_doubt && next == Next::Settled { in_doubt: false } =>
-                {
-                    next = Next::Settled { in_doubt };
-                }
-                (v1::Outcome::Refused, _) if !(in_doubt && is_passing(reason)) => {}
-                (v1::Outcome::Refused, _) => next = Next::Again { after, in_doubt },
+                (v1::Outcome::Refused, _) if !in_doubt => {}
+                (v1::Outcome::Refused, _) if is_passing(reason) => next = Next::Again { after, in_doubt },
+                // The shard has looked for the record, and the fence also stops an earlier attempt that is still on its way.
+                (v1::Outcome::Refused, Reason::ProducerFenced) => {}
+                // Any other refusal says nothing about the earlier attempt: the stream may be being deleted, for example.
+                (v1::Outcome::Refused, _) if matches!(next, Next::Settled { .. }) => next = Next::Settled { in_doubt },
+                (v1::Outcome::Refused, _) => {}
                 // Only the application can say why it uses a number again.
                 (_, Reason::NumberPassed) => {}
                 (v1::Outcome::Unknown | v1::Outcome::Unspecified, _) if planted(Bug::DoubtForgotten) => {}
@@ -268,14 +267,27 @@ mod tests {
         assert_eq!(numbering.next_step(&fenced, 7, false), again);
     }
 
-    /// Written with the code: the stream was given to another producer while an answer was awaited.
+    /// A response was lost, and the stream was deleted or given to another producer before the retry. Readers had seen records
+    /// that the producer then reported as refused.
     #[tokio::test]
-    async fn a_record_that_the_stream_takes_no_more_stays_in_doubt() {
+    async fn only_a_fence_settles_a_record_in_doubt_as_refused() {
         let numbering = numbering().await;
-        for in_doubt in [false, true] {
-            let refused = refused(ErrorReason::NotTheProducer);
-            assert_eq!(numbering.next_step(&refused, 7, in_doubt), Next::Settled { in_doubt });
+        for reason in [
+            ErrorReason::NotTheProducer,
+            ErrorReason::StreamNotActive,
+            ErrorReason::StreamNotFound,
+            ErrorReason::NoStreamKey,
+        ] {
+            for in_doubt in [false, true] {
+                assert_eq!(
+                    numbering.next_step(&refused(reason), 7, in_doubt),
+                    Next::Settled { in_doubt },
+                    "{reason:?}"
+                );
+            }
         }
+        let fenced = refused(ErrorReason::ProducerFenced);
+        assert_eq!(numbering.next_step(&fenced, 7, true), Next::Settled { in_doubt: false });
     }
 
     /// The answer to a call was lost, the stream's limits were lowered, and the repeated call was refused. The records were called
