@@ -185,6 +185,11 @@ impl Health {
         self.state(peer) == LinkState::Down
     }
 
+    /// Whether a call to `peer` that carries records would be lost.
+    pub fn drops_records(&self, peer: NodeId) -> bool {
+        self.state(peer) >= LinkState::SmallOnly
+    }
+
     /// Whether some peer answers nothing.
     pub fn has_link_down(&self) -> bool {
         self.lock().values().any(|link| link.state == LinkState::Down)

@@ -411,13 +411,15 @@ impl Router {
             return Err(RouteError::NotHere { group, leader });
         }
         // A call into a dead link ends with an unknown outcome. It is better to wait for the leadership to move.
-        if let Some(there) = leader.filter(|node| !self.is_down(*node)).and_then(|node| self.there(node)) {
+        // A node without a replica would never hear of that move, so it also avoids a link that only drops large packets.
+        let is_reachable = |node: &NodeId| if has_replica { !self.is_down(*node) } else { !self.drops_records(*node) };
+        if let Some(there) = leader.filter(is_reachable).and_then(|node| self.there(node)) {
             return Ok(there);
         }
         if !has_replica {
             // This node has no better information: ask the replicas in turn, one per call.
             let mut replicas = self.placement(group);
-            replicas.retain(|node| !self.is_down(*node));
+            replicas.retain(|node| !self.drops_records(*node));
             if let Some(there) = self.hints.guess(group, &replicas).and_then(|node| self.there(node)) {
                 reachable!(Mark::LeaderGuessed);
                 return Ok(there);
@@ -433,6 +435,10 @@ impl Router {
 
     fn is_down(&self, node: NodeId) -> bool {
         self.membership.health().is_some_and(|health| health.is_down(node))
+    }
+
+    fn drops_records(&self, node: NodeId) -> bool {
+        self.membership.health().is_some_and(|health| health.drops_records(node))
     }
 
     /// Whether the group has voters on other nodes, and this node reaches none of them.
@@ -477,12 +483,12 @@ impl Router {
         }
     }
 
-    /// A node hears of a new leader only through its own replica, and only if that reaches the others. If it can't, a dead
-    /// link is all that it will learn.
+    /// A node hears of a new leader only through its own replica, and only if that reaches the others. If it can't, a
+    /// broken link is all that it will learn.
     fn is_replaced(&self, group: GroupId, node: NodeId) -> bool {
         let would_hear =
             || self.groups().is_ok_and(|all| all.replica(group).is_some() && !self.is_cut_off(group, &all));
-        self.leader(group).is_some_and(|leader| leader != node) || self.is_down(node) && !would_hear()
+        self.leader(group).is_some_and(|leader| leader != node) || self.drops_records(node) && !would_hear()
     }
 
     /// Pauses briefly before a request is routed again because its target did not lead. `leader`: the leader that the
