@@ -2,12 +2,14 @@
 //!
 //! A record was certainly accepted within a window if it was sent, and known to be accepted, within that window. The
 //! checker counts these records for every window, in n log n. A burst is one second's worth, or the largest single
-//! amount if that is more.
+//! amount if that is more. A shard admits the records of an idempotent producer's call as one amount.
+
+use std::collections::BTreeMap;
 
 use braid_stream::limits::Limits;
 
 use super::{Bounds, Checker, Violation};
-use crate::history::{At, History, PageRead, Place, ReadKind, ShardKey, ShardView};
+use crate::history::{At, Delivery, History, PageRead, Place, ReadKind, ShardKey, ShardView};
 
 pub const CHECKER: Checker = Checker {
     name: "rates",
@@ -39,7 +41,9 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
         let records = written(history, key, view);
         let count: Vec<Accepted> = records.iter().map(|it| Accepted { amount: 1, ..*it }).collect();
         wrong.extend(exceeded(bounds, key, "records written", limits.write_records_per_s, &count, 0));
-        wrong.extend(exceeded(bounds, key, "bytes written", limits.write_bytes_per_s, &records, 0));
+        let largest = records.iter().map(|it| it.amount as u64).max().unwrap_or(0);
+        let on_top = largest_idempotent_call(history, view).saturating_sub(limits.write_bytes_per_s.max(largest));
+        wrong.extend(exceeded(bounds, key, "bytes written", limits.write_bytes_per_s, &records, on_top));
         let polls = polled(history, key);
         let calls: Vec<Accepted> = polls.iter().map(|it| Accepted { amount: 1, ..*it }).collect();
         wrong.extend(exceeded(bounds, key, "GetRecords calls", limits.read_calls_per_s, &calls, 0));
@@ -73,6 +77,19 @@ fn written(history: &History, key: &ShardKey, view: &ShardView) -> Vec<Accepted>
         (!acked).then_some(Accepted { from, to: it.at, amount: i64::from(it.seen.size) })
     });
     acked.chain(read).collect()
+}
+
+/// An upper bound in bytes. The history has no calls of a producer, but the records of one call have one arrival time.
+fn largest_idempotent_call(history: &History, view: &ShardView) -> u64 {
+    let mut by_arrival: BTreeMap<u64, u64> = BTreeMap::new();
+    for seen in view.places.values().map(|place| &place.seen) {
+        let value = seen.payload.as_ref().ok().and_then(|payload| history.values.get(&payload.value));
+        let first = value.and_then(|value| value.attempts.first());
+        if first.is_some_and(|attempt| history.puts[attempt.put].call.delivery == Delivery::ExactlyOnce) {
+            *by_arrival.entry(seen.arrival_ms).or_default() += u64::from(seen.size);
+        }
+    }
+    by_arrival.into_values().max().unwrap_or(0)
 }
 
 /// Every poll that was served, with its bytes.
