@@ -56,8 +56,10 @@ pub(super) async fn stale_majority(turn: &mut Turn<'_>) -> Result<Effect> {
 async fn power_off(turn: &mut Turn<'_>, nodes: &[NodeId]) -> Result<Effect> {
     let testbed = turn.testbed;
     kill_together(testbed, nodes).await;
+    // Without fsync, half a cache leaves holes in the middle of a log. Nodes refuse such a log, so no checker would see the loss.
+    let survivors: &[_] = if testbed.plan.skip_fsync { &[0] } else { &[0, 50] };
     let cuts = nodes.iter().map(|&id| {
-        let (surviving_percent, seed) = (*[0, 50].choose(&mut turn.rng).expect("there are two"), turn.rng.random());
+        let (surviving_percent, seed) = (*survivors.choose(&mut turn.rng).expect("there is one"), turn.rng.random());
         async move { testbed.node(id).disk()?.power_off(surviving_percent, seed).await }
     });
     Ok(Effect {
