@@ -25,6 +25,10 @@ const ZONES: usize = 3;
 /// Builds the configuration of a node on `machine` from `texts`, or returns everything that is wrong with them.
 pub fn check(mut texts: Texts, machine: &Machine) -> Result<NodeConfig, ConfigErrors> {
     let errors = std::mem::take(&mut texts.errors);
+    // The file's settings are unknown, so none of them can be called missing.
+    if errors.iter().any(|error| matches!(error, ConfigError::NotToml { .. })) {
+        return Err(ConfigErrors(errors));
+    }
     let mut check = Check { texts, values: Map::new(), errors };
     match check.config(machine) {
         Some(config) if check.errors.is_empty() => Ok(config),

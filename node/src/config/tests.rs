@@ -232,6 +232,12 @@ fn a_file_that_is_not_toml_says_where() {
 }
 
 #[test]
+fn a_syntax_error_is_the_only_error() {
+    let errors = NodeConfig::from_sources(Some((Path::new("node.toml"), "node_id = 1\nzone = a")), [], []).unwrap_err();
+    assert!(matches!(errors.0[..], [ConfigError::NotToml { .. }]), "{errors}");
+}
+
+#[test]
 fn a_configuration_made_in_code_is_checked_as_well() {
     let alone = "id=1,zone=a,peer=h:1,client=h:2";
     let settings: [(&str, &dyn ToString); 5] =
