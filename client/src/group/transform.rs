@@ -68,6 +68,10 @@ impl GroupConsumer {
         let mut producers: BTreeMap<ShardId, OfReading> = BTreeMap::new();
         loop {
             let batch = self.next().await?;
+            if batch.missed > 0 {
+                let (shard, missed) = (batch.shard, batch.missed);
+                tracing::warn!("retention removed {missed} records of {shard} before they were transformed");
+            }
             let unfinished = self.begin_batch();
             producers.retain(|shard, _| self.holds(*shard));
             let results = numbered(&batch.records, &mut make)?;
