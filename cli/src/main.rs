@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, generate, get,
-    group, man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
+    group, kcl, man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -90,6 +90,8 @@ enum Command {
     Consumer(consumer::Command),
     #[command(subcommand)]
     Group(group::Command),
+    #[command(subcommand)]
+    Kcl(kcl::Command),
     Scale(scale::Args),
     Put(put::Args),
     Get(get::Args),
@@ -219,6 +221,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Stream(command) => stream::run(command, &endpoints, output).await,
         Command::Shard(command) => shard::run(command, &endpoints, output).await,
         Command::Consumer(command) => consumer::run(command, &endpoints, output).await,
+        Command::Kcl(command) => kcl::run(command, &endpoints, output).await,
         Command::Group(command) => group::run(command, &endpoints, output).await,
         Command::Scale(args) => scale::run(args, &endpoints, output).await,
         Command::Put(args) => put::run(args, &endpoints, output).await,

@@ -35,7 +35,8 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         &["braid-client"],
     ),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
-    ("braid-console", &["braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),
+    ("braid-tables", &["braid-client", "braid-env"], &[]),
+    ("braid-console", &["braid-client", "braid-pipeline", "braid-stream", "braid-tables", "braid-env"], &[]),
     (
         "braid-cli",
         &[
@@ -47,6 +48,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-env",
             "braid-proto",
             "braid-stream",
+            "braid-tables",
         ],
         &["braid-jepsen"],
     ),

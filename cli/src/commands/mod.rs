@@ -18,6 +18,7 @@ pub mod generate;
 pub mod get;
 pub mod group;
 pub mod join;
+pub mod kcl;
 pub mod load;
 pub mod man;
 pub mod members;
