@@ -12,7 +12,7 @@ use crate::error::ApiError;
 /// table of settings, and the console must not depend on the node.
 #[async_trait]
 pub trait Reports: Send + Sync {
-    /// `braid cluster status`, and the links from leaders to followers.
+    /// `braid cluster status`, and the state of the links between nodes.
     async fn cluster(&self, client: &Client) -> Result<Value, ApiError>;
 
     /// `braid doctor`.

@@ -51,10 +51,23 @@ pub struct Reset {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum Target {
+pub enum Target {
     Oldest,
     Latest,
     TimeMs(u64),
+}
+
+impl Target {
+    pub fn position(self) -> Result<Position, ApiError> {
+        match self {
+            Target::Oldest => Ok(Position::TrimHorizon),
+            Target::Latest => Ok(Position::Latest),
+            Target::TimeMs(ms) if ms > wall_ms() + CLOCK_SKEW_MS => {
+                Err(ApiError::invalid("this time is in the future: give one in the past, or choose the newest record"))
+            }
+            Target::TimeMs(ms) => Ok(Position::AtTimestamp(from_unix_ms(ms))),
+        }
+    }
 }
 
 pub async fn list(State(app): App, User(client): User, Query(streams): Query<Several>) -> Reply {
@@ -99,15 +112,7 @@ pub async fn describe(State(app): App, User(client): User, Query(wanted): Query<
 }
 
 pub async fn reset(User(client): User, Json(Reset { stream, group, to, force }): Json<Reset>) -> Reply {
-    let to = match to {
-        Target::Oldest => Position::TrimHorizon,
-        Target::Latest => Position::Latest,
-        Target::TimeMs(ms) if ms > wall_ms() + CLOCK_SKEW_MS => {
-            return Err(ApiError::invalid("this time is in the future: the group would skip all records until then"));
-        }
-        Target::TimeMs(ms) => Position::AtTimestamp(from_unix_ms(ms)),
-    };
-    client.reset_consumer_group(&stream, &group, to, force).await?;
+    client.reset_consumer_group(&stream, &group, to.position()?, force).await?;
     done()
 }
 

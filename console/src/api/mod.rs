@@ -5,6 +5,7 @@
 mod cluster;
 mod consumers;
 mod extract;
+mod kcl;
 mod pipelines;
 mod records;
 mod session;
@@ -69,6 +70,8 @@ pub fn router(sessions: Sessions, reports: Arc<dyn Reports>, command_flags: Vec<
         .route("/consumers", get(consumers::list))
         .route("/consumer", get(consumers::describe))
         .route("/consumer/reset", post(consumers::reset))
+        .route("/kcl", get(kcl::describe))
+        .route("/kcl/reset", post(kcl::reset))
         .route("/pipelines", get(pipelines::list))
         .route("/pipeline", get(pipelines::describe))
         .route("/pipeline/failures", get(pipelines::failures))

@@ -44,7 +44,7 @@ export interface Cluster {
   open_shards: number;
   nodes: ClusterNode[];
   groups: RaftGroup[];
-  links: { from: number; to: number; heard_ago_ms: number | null }[];
+  links: { from: number; to: number; state: string }[];
 }
 
 export interface Finding {
@@ -179,6 +179,11 @@ export interface ConsumerDetails extends Consumer {
   missing_shards: number;
 }
 
+export interface KclApplication {
+  workers: string[];
+  leases: { shard: string; worker: string | null; checkpoint: string; checkpoint_arrival_ms: number | null }[];
+}
+
 export interface Counts {
   delivered: number;
   failed: number;
@@ -233,6 +238,7 @@ export interface Reads {
   record: Row;
   consumers: Record<string, Report<{ consumers: Consumer[]; missing_shards: number }>>;
   consumer: ConsumerDetails;
+  kcl: KclApplication;
   pipelines: { pipelines: Pipeline[]; denied_kinds: string[] };
   pipeline: Pipeline;
   "pipeline/last-failure": { message: string; at_ms: number } | null;

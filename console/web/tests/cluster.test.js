@@ -36,7 +36,8 @@ test("a user watches a node die and return", async () => {
   await shows(page.getByRole("region", { name: "Findings" }), /Node 2/);
   await shows(page.getByRole("region", { name: "Findings" }), "systemctl");
   await shows(node(page, 1), "Not safe to stop");
-  await shows(page, /node 2: silent/);
+  await shows(node(page, 1), "node 2: down");
+  await shows(node(page, 3), "node 1: ok");
   await assertAccessible(page, "a node is down");
 
   cluster.restart(2);
@@ -75,7 +76,7 @@ test("while no node responds, data is marked as old, and nothing is called safe"
 
 test("a page says when the console itself is gone", async () => {
   const { cluster, page } = env;
-  const server = cluster.start(["console", "--listen", "127.0.0.1:0"]);
+  const server = cluster.start(["console", "--listen", "localhost:0"]);
   await page.goto((await server.printed(/is at (\S+) /))[1]);
   await shows(page, "Zone a");
   assert.deepEqual(await server.stop(), [0, null]);

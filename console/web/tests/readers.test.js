@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { button, confirm, fixture, shows, stat } from "./support/browser.js";
+import { assertAccessible, button, confirm, fixture, shows, stat } from "./support/browser.js";
 import { Cluster, eventually } from "./support/cluster.js";
 
 const env = fixture(() => Cluster.dev());
@@ -56,7 +56,38 @@ test("applications that read through the Kinesis API appear with their lag", asy
   await shows(page.getByRole("row", { name: /fraud.*Fan-out/ }), "not measured");
   await page.getByRole("link", { name: "ledger" }).click();
   await shows(stat(page, "Unread records"), /^7$/);
+  await shows(page, "No lease table has this name");
   assert.equal(await button(page, "Reset").count(), 0);
+});
+
+test("a user sees the workers of a KCL application, and resets it while they run", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "invoices");
+  await cluster.put("invoices", [["ann", "first"]]);
+  await cluster.braid("shard", "split", "invoices", "shardId-000000000000");
+  await cluster.put("invoices", [["ann", "second"]]);
+  const worker = await cluster.kcl("invoices");
+  await worker.printed(/first[^]*second/);
+
+  await page.goto("/stream/consumers?stream=invoices");
+  await page.getByRole("link", { name: "app-fan-out" }).click();
+  await shows(page.getByRole("row", { name: /shardId-00000000000[12].*worker.*the record of/ }), "worker");
+  await assertAccessible(page, "a KCL application");
+  await button(page, "Reset").click();
+  await page.getByRole("radio", { name: "Oldest record" }).check();
+  assert.ok(await button(page, "Reset application").isDisabled(), "workers need a confirmation");
+  await page.getByRole("checkbox").check();
+  assert.match(await confirm(page, "Reset application"), /kcl reset invoices app-fan-out --from trim-horizon --force$/);
+  await worker.printed(/first[^]*second[^]*first[^]*second/);
+
+  const since = new Date().toISOString();
+  await cluster.put("invoices", [["ann", "third"]]);
+  await worker.printed(/third/);
+  await assert.rejects(cluster.braid("kcl", "reset", "invoices", "app-fan-out", "--since", since), /Add --force/);
+  await cluster.braid("kcl", "reset", "invoices", "app-fan-out", "--since", since, "--force");
+  const [again] = await worker.printed(/third[^]*third/);
+  assert.doesNotMatch(again, /first|second/);
+  await worker.stop();
 });
 
 test("a user pauses and resumes a delivery, and replays its failures", async () => {

@@ -32,8 +32,8 @@ use reports::CommandReports;
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
-    /// The IP address and port to serve on; port 0 picks a free one
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7080")]
+    /// The IP address (or localhost) and port to serve on; port 0 picks a free one
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:7080", value_parser = listen_address)]
     listen: SocketAddr,
 
     /// A DNS name by which browsers reach the console, besides localhost; repeat it for several
@@ -79,6 +79,11 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         never = console.serve() => match never {},
         () = stopped() => Ok(()),
     }
+}
+
+fn listen_address(text: &str) -> Result<SocketAddr, &'static str> {
+    let numeric = text.strip_prefix("localhost:").map_or_else(|| text.to_owned(), |port| format!("127.0.0.1:{port}"));
+    numeric.parse().map_err(|_| "give an IP address and a port, such as 127.0.0.1:7080; a DNS name belongs in --host")
 }
 
 /// The options of a console without TLS.

@@ -1,12 +1,12 @@
 //! Gives the console the reports of `braid cluster`, `doctor`, `consumer` and the pipelines' commands.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use braid_client::{Client, NodeId, Reason, RegisteredConsumer, Resource, StreamContents};
+use braid_client::{Client, LinkFault, Reason, RegisteredConsumer, Resource, StreamContents};
 use braid_console::{ApiError, Cause, Reports};
 use braid_pipeline::KINDS;
+use braid_stream::Level;
 use futures_util::{StreamExt, stream};
 use serde_json::{Value, json};
 
@@ -99,18 +99,23 @@ impl Reports for CommandReports {
     }
 }
 
-/// For each leader and follower: how long ago the leader last heard from it in any Raft group. `null`: never.
+/// Each node's links, by its own probes. Nodes before feature level 7 don't probe, so they have none here.
 fn links(view: &View) -> Value {
-    let mut links: BTreeMap<(NodeId, NodeId), Option<Duration>> = BTreeMap::new();
-    for group in view.groups().iter().filter(|group| group.by_leader) {
-        let Some(leader) = group.status.leader else { continue };
-        for replica in group.status.replicas.iter().filter(|replica| replica.node != leader) {
-            let heard_ago = links.entry((leader, replica.node)).or_default();
-            *heard_ago = heard_ago.iter().chain(&replica.heard_ago).min().copied();
+    let mut links = Vec::new();
+    let probing = view.nodes.iter().filter(|(_, node)| Level(node.feature_level) >= Level::FENCING);
+    for (from, details) in probing.filter_map(|(id, node)| Some((id, node.details.as_ref()?))) {
+        for to in view.cluster.nodes.iter().map(|node| node.id).filter(|to| to != from) {
+            let state = match details.faulty_links.get(&to) {
+                None => "ok",
+                Some(LinkFault::Lossy) => "lossy",
+                Some(LinkFault::SmallOnly) => "drops large packets",
+                Some(LinkFault::Down) => "down",
+                Some(_) => "faulty",
+            };
+            links.push(json!({ "from": from, "to": to, "state": state }));
         }
     }
-    let link = |((from, to), heard_ago): ((NodeId, NodeId), Option<Duration>)| json!({ "from": from, "to": to, "heard_ago_ms": heard_ago.map(|ago| ago.as_millis() as u64) });
-    links.into_iter().map(link).collect()
+    links.into()
 }
 
 impl From<Failure> for ApiError {

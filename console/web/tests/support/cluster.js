@@ -7,7 +7,7 @@ import { once } from "node:events";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
@@ -33,7 +33,7 @@ export async function eventually(what, check) {
 /** A directory, and the `braid` processes that run in it. */
 export class Cluster {
   directory = mkdtempSync(join(tmpdir(), "braid-console-"));
-  env = { PATH: process.env.PATH };
+  env = { PATH: process.env.PATH, AWS_EC2_METADATA_DISABLED: "true" };
   #children = [];
   #stops = [];
 
@@ -94,11 +94,11 @@ export class Cluster {
   }
 
   /** Starts a command that runs until `stop`. */
-  start(args, program = PROGRAM) {
+  start(args, program = PROGRAM, input = "ignore") {
     const child = spawn(program, args.map(String), {
       cwd: this.directory,
       env: this.env,
-      stdio: ["ignore", "pipe", "pipe"],
+      stdio: [input, "pipe", "pipe"],
     });
     let output = "";
     for (const pipe of [child.stdout, child.stderr])
@@ -165,6 +165,25 @@ export class Cluster {
     await member.stop();
   }
 
+  /** Starts a worker of KCL 3 that prints its records. Its application is `app-fan-out`. */
+  async kcl(stream) {
+    const jars = await python("import amazon_kclpy; print(amazon_kclpy.__path__[0] + '/jars/*')");
+    const source = resolve("../../node/tests/kinesis/Kcl.java");
+    // It runs until its input ends.
+    return this.start(["-cp", jars, source, `http://127.0.0.1:${this.port}`, stream, "fan-out"], "java", "pipe");
+  }
+
+  /** Creates an empty lease table in a secured cluster, with boto3. */
+  async createLeaseTable(name) {
+    const [id, secret] = this.adminKey.split(":");
+    const script = `import boto3, sys
+url, ca, id, secret, name = sys.argv[1:]
+tables = boto3.client("dynamodb", "us-east-1", endpoint_url=url, verify=ca, aws_access_key_id=id, aws_secret_access_key=secret)
+tables.create_table(TableName=name, BillingMode="PAY_PER_REQUEST", KeySchema=[{"AttributeName": "leaseKey", "KeyType": "HASH"}],
+                    AttributeDefinitions=[{"AttributeName": "leaseKey", "AttributeType": "S"}])`;
+    await python(script, this.env.BRAID_ENDPOINT, join(this.directory, this.env.BRAID_CA), id, secret, name);
+  }
+
   /** Starts a node of `braid dev` that was killed. */
   restart(node) {
     this.pids.set(node, this.start(["node", "--config", `braid-data/node-${node}.toml`]).pid);
@@ -175,6 +194,13 @@ export class Cluster {
     for (const child of this.#children.toReversed()) await child.stop();
     rmSync(this.directory, { recursive: true, force: true });
   }
+}
+
+/** Runs a script in the Python that has AWS's clients, and returns its output. */
+async function python(script, ...args) {
+  const run = async (...call) => (await promisify(execFile)(...call)).stdout.trim();
+  const program = await run(resolve("../../scripts/kinesis-clients"));
+  return run(program, ["-c", script, ...args], { env: { AWS_EC2_METADATA_DISABLED: "true" } });
 }
 
 /** The first of `count` free ports. They are below the range that the kernel assigns. */

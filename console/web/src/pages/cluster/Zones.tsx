@@ -5,9 +5,6 @@ import { bytes, counted, duration, sentence, visible } from "../../format";
 import type { Polled } from "../../poll";
 import { Badge, Facts, Meter, Panel } from "../../ui/Page";
 
-/** Leaders replace a connection that is silent for this long. */
-const SILENT_MS = 3_000;
-
 type Checks = Polled<StopCheck[]>;
 
 export const isPresent = (node: ClusterNode) => node.live || !["removed", "replaced"].includes(node.standing);
@@ -34,6 +31,8 @@ export function Zones({ cluster, checks }: { cluster: Cluster; checks: Checks })
 
 function NodeCard({ node, cluster, checks }: { node: ClusterNode; cluster: Cluster; checks: Checks }) {
   const leads = cluster.groups.filter((group) => group.leader_node === node.node).length;
+  const peers = cluster.nodes.filter(isPresent).map((peer) => peer.node);
+  const links = cluster.links.filter(({ from, to }) => from === node.node && peers.includes(to));
   return (
     <article class="node" aria-label={`Node ${node.node}`}>
       <div class="panel-head">
@@ -48,7 +47,7 @@ function NodeCard({ node, cluster, checks }: { node: ClusterNode; cluster: Clust
             .join(", "),
           Leads: `${leads} of its ${counted(node.groups.length, "Raft group")}`,
           Disk: node.live && <Disk used={node.disk_used_bytes ?? 0} free={node.disk_free_bytes ?? 0} />,
-          Links: leads > 0 && <Links links={cluster.links.filter((link) => link.from === node.node)} />,
+          Links: links.length > 0 && <Links links={links} />,
           Stopping: node.live && <Stoppable checks={checks} is={(check) => check.node === node.node} />,
         }}
       />
@@ -79,19 +78,14 @@ function Disk({ used, free }: { used: number; free: number }) {
   );
 }
 
-/** From this node to the followers of the groups that it leads. */
 function Links({ links }: { links: Cluster["links"] }) {
-  if (links.length === 0) return <span class="muted">none</span>;
   return (
     <span class="chips">
-      {links.map(({ to, heard_ago_ms: ago }) => {
-        const isUp = ago !== null && ago < SILENT_MS;
-        return (
-          <span key={to} class={isUp ? "chip" : "chip bad"}>
-            node {to}: {isUp ? "ok" : `silent${ago === null ? "" : ` for ${duration(ago)}`}`}
-          </span>
-        );
-      })}
+      {links.map(({ to, state }) => (
+        <span key={to} class={state === "ok" ? "chip" : "chip bad"}>
+          node {to}: {state}
+        </span>
+      ))}
     </span>
   );
 }
