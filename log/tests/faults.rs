@@ -208,6 +208,22 @@ fn appends_share_a_batch_and_a_vote_waits_for_them() {
 }
 
 #[test]
+fn a_checkpoint_waits_for_the_entries_that_it_covers() {
+    let mut trial = Trial::new(12);
+    trial.process(async |trial| {
+        let (log, _) = trial.open().await.unwrap();
+        for index in 0..1_000 {
+            log.append(vec![entry(id(1, index), 1_000)], Box::new(|r| r.unwrap())).unwrap();
+        }
+        let newest = log.segments().pop().unwrap();
+        let last = log.id_at(newest.first_index.previous().unwrap()).unwrap();
+        assert_eq!(log.durable_index(), None);
+        log.write_checkpoint(newest.seq, last, support::checkpoint_state(last)).await.unwrap();
+        assert!(log.durable_index() >= Some(last.index), "{:?}", log.durable_index());
+    });
+}
+
+#[test]
 fn committed_costs_no_fsync_and_is_clamped() {
     let mut trial = Trial::new(6);
     trial.process(async |trial| {
@@ -325,7 +341,10 @@ fn a_bit_misread_at_the_end_cuts_nothing() {
     });
     trial.disk.restart(Survive::Nothing);
     let path = PathBuf::from(support::DIR).join("segment-000000000001");
-    trial.disk.flip_on_next_read(&path, 4096 + 48 + 32 + 1000, 3);
+    // The first read only finds the end of the written bytes. The second one decodes the frames.
+    for _ in 0..2 {
+        trial.disk.flip_on_next_read(&path, 4096 + 48 + 32 + 1000, 3);
+    }
     trial.process(async |trial| {
         let (log, recovered) = trial.open().await.unwrap();
         assert_eq!(recovered.cut, None);

@@ -261,6 +261,7 @@ impl SimDisk {
     }
 
     /// The next read of byte `byte` returns it with bit `bit` flipped, even after a power cut; later reads are correct.
+    /// A second call for the same byte spoils the second read too.
     pub fn flip_on_next_read(&self, path: impl AsRef<Path>, byte: u64, bit: u8) {
         self.named(path.as_ref(), |file| file.flip_on_next_read(byte, bit));
     }

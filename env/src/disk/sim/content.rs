@@ -225,12 +225,14 @@ impl FileData {
 
     pub(super) fn read(&mut self, offset: u64, len: usize) -> Vec<u8> {
         let mut bytes = self.live.read(offset, len);
+        let mut flipped = Vec::new();
         self.misreads.retain(|&(byte, bit)| {
             let wrong = byte.checked_sub(offset).and_then(|at| bytes.get_mut(at as usize));
             match wrong {
-                Some(wrong) => *wrong ^= 1 << bit,
-                None => return true,
+                Some(wrong) if !flipped.contains(&byte) => *wrong ^= 1 << bit,
+                _ => return true,
             }
+            flipped.push(byte);
             false
         });
         bytes
