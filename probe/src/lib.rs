@@ -4,8 +4,8 @@
 //! at one. A *planted bug* ([`Bug`], table in `bugs.rs`) is a mistake that is made only when the simulator asks for it,
 //! to prove that its checkers would find such a mistake.
 //!
-//! Invariant: without the feature `sim`, nothing here does anything: [`planted`] is a constant `false`, and macros
-//! don't evaluate their arguments. With it, calls go to the watcher that this thread has entered, if any.
+//! Invariant: without the features `sim` and `mutant`, nothing here does anything: [`planted`] is a constant `false`, and macros
+//! don't evaluate their arguments. With `sim`, calls go to the watcher that this thread has entered, if any.
 //! Deliberately absent: any effect of a mark on the code that has it; dependencies.
 
 mod bugs;
@@ -79,10 +79,18 @@ macro_rules! always {
 }
 
 /// Whether the mistake `bug` is to be made here and now.
-#[cfg(not(feature = "sim"))]
+#[cfg(not(any(feature = "sim", feature = "mutant")))]
 #[inline(always)]
 pub const fn planted(_bug: Bug) -> bool {
     false
+}
+
+/// Whether the mistake `bug` is to be made here and now.
+#[cfg(all(feature = "mutant", not(feature = "sim")))]
+pub fn planted(bug: Bug) -> bool {
+    static PLANTED: std::sync::LazyLock<Option<Bug>> =
+        std::sync::LazyLock::new(|| Bug::named(&std::env::var("BRAID_PLANTED_BUG").ok()?));
+    *PLANTED == Some(bug)
 }
 
 /// Whether the mistake `bug` is to be made here and now.

@@ -267,6 +267,14 @@ mod tests {
         assert_eq!(numbering.next_step(&fenced, 7, false), again);
     }
 
+    #[tokio::test]
+    async fn a_record_with_an_unknown_outcome_is_sent_again() {
+        let mut answer = refused(ErrorReason::OutcomeUnknown);
+        answer.as_mut().unwrap().records[0].set_outcome(v1::Outcome::Unknown);
+        let again = Next::Again { after: Duration::ZERO, in_doubt: true };
+        assert_eq!(numbering().await.next_step(&answer, 7, false), again);
+    }
+
     /// A response was lost, and the stream was deleted or given to another producer before the retry. Readers had seen records
     /// that the producer then reported as refused.
     #[tokio::test]

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_client::{
-    Checkpoint, Consumer, ConsumerOptions, ErrorKind, Event, GroupOptions, HashKey, Position, ShardId, ShardRecords,
+    Checkpoint, Consumer, ConsumerOptions, ErrorKind, Event, GroupOptions, HashKey, Position, PutRecord, Record,
+    ShardId, ShardRecords,
 };
 use braid_proto::v1::ErrorReason;
 use futures_util::TryStreamExt;
@@ -473,6 +474,19 @@ async fn a_member_that_was_cut_off_goes_on_where_it_was() {
     }
     cluster.state().frozen = None;
     assert_eq!(offset(soon(member.next()).await.unwrap()), 3, "the last one was not processed yet");
+}
+
+#[tokio::test]
+async fn records_whose_results_were_not_stored_come_again() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    (cluster.state().subscribes, cluster.state().page) = (false, 1);
+    fill(&cluster, 0..3);
+    let client = client(&cluster).await;
+    let mut member = soon(client.stream(STREAM).group("billing", GroupOptions::default())).await.unwrap();
+    let result = |_: &Record| Some(PutRecord::new("key", "invoice"));
+    let Err(error) = soon(member.transform(&client.stream("absent"), result)).await;
+    assert_eq!(error.kind(), ErrorKind::NotFound, "{error}");
+    assert_eq!(soon(member.next()).await.unwrap().records[0].sequence_number.offset.0, 0);
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 
+use braid_probe::{Bug, planted};
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::ShardId;
 use braid_stream::iterator::IteratorKind;
@@ -57,7 +58,7 @@ impl Numbers {
     /// The numbers of a call of which only the records with these hash keys are left. Their ranges then have no key of the others:
     /// these may be stored, and a shard remembers one call for each range. `all`: the keys of the whole call.
     pub fn only_for(&self, held: &BTreeSet<HashKey>, all: impl Iterator<Item = HashKey>) -> Numbers {
-        let others: BTreeSet<HashKey> = all.filter(|key| !held.contains(key)).collect();
+        let others: BTreeSet<HashKey> = all.filter(|key| !held.contains(key) && !planted(Bug::HeldClaimAll)).collect();
         let mut ranges = Vec::new();
         for range in &self.ranges {
             let (mut start, mut parts) = (Some(range.start()), Vec::new());

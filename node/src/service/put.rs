@@ -410,7 +410,7 @@ impl Service {
 
 /// The options for the records that are left of a call.
 fn for_the_rest<'o>(options: &'o PutOptions, records: &[Record], left: &Judged) -> Cow<'o, PutOptions> {
-    let Some(numbers) = options.numbers.as_ref().filter(|_| !planted(Bug::HeldClaimAll)) else {
+    let Some(numbers) = &options.numbers else {
         return Cow::Borrowed(options);
     };
     let held: BTreeSet<HashKey> = left.iter().map(|(nth, _)| records[*nth].hash_key()).collect();

@@ -358,6 +358,30 @@ fn a_repetition_is_found_before_it_is_refused_for_another_reason() {
 }
 
 #[test]
+fn a_trim_removes_exactly_the_records_below_its_offset() {
+    let mut group = sample();
+    let shards = vec![ShardTrim { shard: shard_id(1, 0), below: Offset(1) }];
+    group.apply(3, &GroupCommand::Trim(Trim { at_ms: 12_000, through: None, shards }));
+    assert_eq!(group.shard(shard_id(1, 0)).unwrap().trimmed, Offset(1));
+}
+
+/// A forgotten producer's retry would be stored twice.
+#[test]
+fn a_producer_is_remembered_for_a_day_however_far_the_groups_time_has_jumped() {
+    const DAY_MS: u64 = 86_400_000;
+    let mut group = sample();
+    let (stream, producer) = (StreamId(1), ProducerName::parse("p").unwrap());
+    let open = OpenProducer { at_ms: 12_000, stream, producer: producer.clone(), epoch: Epoch(6) };
+    let trim = |at_ms| GroupCommand::Trim(Trim { at_ms, through: None, shards: vec![] });
+    group.apply(3, &GroupCommand::OpenProducer(open));
+    group.apply(4, &append(30 * DAY_MS, &[shard_id(1, 0)]));
+    group.apply(5, &trim(12_000 + DAY_MS - 1));
+    assert_eq!(group.producer_epoch(stream, &producer), Some(Epoch(6)));
+    group.apply(6, &trim(12_000 + DAY_MS));
+    assert_eq!(group.producer_epoch(stream, &producer), None);
+}
+
+#[test]
 fn a_dropped_stream_stays_dropped_until_a_trim_much_later() {
     let mut group = sample();
     let drop = |at_ms| GroupCommand::DropStream(DropStream { at_ms, stream: StreamId(1) });
