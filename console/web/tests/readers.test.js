@@ -66,8 +66,8 @@ test("a user sees the workers of a KCL application, and resets it while they run
   await cluster.put("invoices", [["ann", "first"]]);
   await cluster.braid("shard", "split", "invoices", "shardId-000000000000");
   await cluster.put("invoices", [["ann", "second"]]);
-  const worker = await cluster.kcl("invoices");
-  await worker.printed(/first[^]*second/);
+  const processed = await cluster.kcl("invoices");
+  assert.deepEqual(await processed(2), ["first", "second"]);
 
   await page.goto("/stream/consumers?stream=invoices");
   await page.getByRole("link", { name: "app-fan-out" }).click();
@@ -78,16 +78,14 @@ test("a user sees the workers of a KCL application, and resets it while they run
   assert.ok(await button(page, "Reset application").isDisabled(), "workers need a confirmation");
   await page.getByRole("checkbox").check();
   assert.match(await confirm(page, "Reset application"), /kcl reset invoices app-fan-out --from trim-horizon --force$/);
-  await worker.printed(/first[^]*second[^]*first[^]*second/);
+  assert.deepEqual((await processed(4)).slice(2), ["first", "second"]);
 
   const since = new Date().toISOString();
   await cluster.put("invoices", [["ann", "third"]]);
-  await worker.printed(/third/);
+  await processed(5);
   await assert.rejects(cluster.braid("kcl", "reset", "invoices", "app-fan-out", "--since", since), /Add --force/);
   await cluster.braid("kcl", "reset", "invoices", "app-fan-out", "--since", since, "--force");
-  const [again] = await worker.printed(/third[^]*third/);
-  assert.doesNotMatch(again, /first|second/);
-  await worker.stop();
+  assert.deepEqual((await processed(6)).slice(4), ["third", "third"]);
 });
 
 test("a user pauses and resumes a delivery, and replays its failures", async () => {

@@ -8,6 +8,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 
@@ -165,12 +166,24 @@ export class Cluster {
     await member.stop();
   }
 
-  /** Starts a worker of KCL 3 that prints its records. Its application is `app-fan-out`. */
+  /** Starts a KCL 3 worker of `app-fan-out`. Returns a function that waits for a number of records, and returns all. */
   async kcl(stream) {
     const jars = await python("import amazon_kclpy; print(amazon_kclpy.__path__[0] + '/jars/*')");
     const source = resolve("../../node/tests/kinesis/Kcl.java");
     // It runs until its input ends.
-    return this.start(["-cp", jars, source, `http://127.0.0.1:${this.port}`, stream, "fan-out"], "java", "pipe");
+    const worker = this.start(
+      ["-cp", jars, source, `http://127.0.0.1:${this.port}`, stream, "fan-out"],
+      "java",
+      "pipe",
+    );
+    const records = [];
+    createInterface(worker.stdout).on("line", (line) =>
+      records.push(...(/^\S+ gives .* (\S+)$/.exec(line)?.slice(1) ?? [])),
+    );
+    return async (count) => (
+      await eventually(`KCL to process ${count} records`, () => records.length >= count),
+      records
+    );
   }
 
   /** Creates an empty lease table in a secured cluster, with boto3. */
