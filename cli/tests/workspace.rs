@@ -19,6 +19,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-probe", &[], &[]),
     ("braid-stream", &["braid-probe"], &[]),
     ("braid-env", &[], &[]),
+    ("braid-duckdb", &[], &[]),
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-stream"], &[]),
     ("braid-worker", &["braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),

@@ -1,0 +1,20 @@
+//! Runs DuckDB as a child process, so that a query can be limited and killed.
+//!
+//! [`Program::find`] finds the program, and [`Session::start`] starts it. A session runs *scripts*, which are trusted:
+//! they may hold several statements and the shell's dot commands. Text from a user enters a script only through
+//! [`identifier`], [`literal`] and [`subquery`]. This crate knows nothing of streams.
+
+// A child process never runs in the simulator.
+#![allow(clippy::disallowed_methods)]
+
+mod error;
+mod parse;
+mod program;
+mod quote;
+mod session;
+
+pub use error::{Error, Position, SqlError};
+pub use parse::{QUERY_BYTES_MAX, Query};
+pub use program::{Program, VERSION};
+pub use quote::{identifier, literal, subquery};
+pub use session::{Access, Limits, OUTPUT_BYTES_MAX, Session};

@@ -1,0 +1,82 @@
+//! Parses a user's query with DuckDB's own parser, without running it.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::{Error, Session, SqlError, literal};
+
+/// Bounds the parser's time and the size of the syntax tree.
+pub const QUERY_BYTES_MAX: usize = 64 * 1024;
+
+/// One `SELECT` statement with valid syntax. Its names are not checked.
+#[derive(Clone, Debug)]
+pub struct Query {
+    /// The tables and files that it names after `FROM` and `JOIN`, as they are spelled, without its common table
+    /// expressions. The parts of a qualified name are joined with dots.
+    pub tables: BTreeSet<String>,
+    /// The statement's node, as `json_serialize_sql` gives it.
+    pub tree: Value,
+}
+
+impl Session {
+    /// Parses `query`. A refusal is an [`Error::Sql`], with the position of a syntax error. The session stays usable.
+    pub async fn parse(&mut self, query: &str) -> Result<Query, Error> {
+        let refusal = |message: &str| Error::Sql(SqlError::parser(message));
+        if query.len() > QUERY_BYTES_MAX {
+            return Err(refusal(&format!("the query has {} bytes; the limit is {QUERY_BYTES_MAX}", query.len())));
+        }
+        if query.contains('\0') {
+            return Err(refusal("the query contains a NUL character"));
+        }
+        let row = self.run(&format!("SELECT json_serialize_sql({}) AS parsed", literal(query))).await?;
+        // serde_json stops at 128 levels, which also bounds the recursion below.
+        let row: Value = serde_json::from_slice(&row).map_err(|_| refusal("the query is nested too deeply"))?;
+        match SqlError::from_json(&row["parsed"]) {
+            Some(error) if error.message.starts_with("Only SELECT") => {
+                return Err(refusal("only a SELECT statement is allowed; a PIVOT needs its values: ON column IN (…)"));
+            }
+            Some(error) => return Err(error.locate(query).into()),
+            None => {}
+        }
+        match row["parsed"]["statements"].as_array().map_or(&[][..], Vec::as_slice) {
+            [] => Err(refusal("the query is empty")),
+            [statement] => {
+                let mut tables = BTreeSet::new();
+                collect_tables(&statement["node"], &mut Vec::new(), &mut tables);
+                Ok(Query { tables, tree: statement["node"].clone() })
+            }
+            several => Err(refusal(&format!("expected one statement, found {}", several.len()))),
+        }
+    }
+}
+
+/// `scope` holds the names of the visible common table expressions. One is not visible in its own definition, unless
+/// it is recursive: `WITH a AS (FROM a) FROM a` reads the table `a`.
+fn collect_tables<'a>(node: &'a Value, scope: &mut Vec<&'a str>, tables: &mut BTreeSet<String>) {
+    let outer = scope.len();
+    match node {
+        Value::Array(items) => items.iter().for_each(|item| collect_tables(item, scope, tables)),
+        Value::Object(fields) => {
+            for definition in node["cte_map"]["map"].as_array().into_iter().flatten() {
+                collect_tables(&definition["value"], scope, tables);
+                scope.extend(definition["key"].as_str());
+            }
+            if node["type"] == "RECURSIVE_CTE_NODE" {
+                scope.extend(node["cte_name"].as_str());
+            }
+            if node["type"] == "BASE_TABLE" {
+                let path = node["qualified_name"]["path"].as_array().into_iter().flatten();
+                let name = path.filter_map(Value::as_str).collect::<Vec<_>>().join(".");
+                if !scope.iter().any(|defined| defined.eq_ignore_ascii_case(&name)) {
+                    tables.insert(name);
+                }
+            }
+            for (_, child) in fields.iter().filter(|(field, _)| *field != "cte_map") {
+                collect_tables(child, scope, tables);
+            }
+        }
+        _ => {}
+    }
+    scope.truncate(outer);
+}
