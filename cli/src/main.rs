@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, generate, get,
-    group, kcl, man, members, node, put, resource, scale, shard, stream, tail, trigger, worker,
+    group, kcl, man, members, node, put, resource, scale, shard, sql, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -96,6 +96,7 @@ enum Command {
     Put(put::Args),
     Get(get::Args),
     Tail(tail::Args),
+    Sql(sql::Args),
     Generate(generate::Args),
     #[command(subcommand)]
     Delivery(delivery::Command),
@@ -203,6 +204,7 @@ impl Command {
         match self {
             Command::Node(args) => args.command.is_none(),
             Command::Tail(args) => args.is_member(),
+            Command::Sql(_) => true,
             Command::Dev(_) | Command::Console(_) | Command::Put(_) | Command::Generate(_) | Command::Bench(_) => true,
             _ => false,
         }
@@ -227,6 +229,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Put(args) => put::run(args, &endpoints, output).await,
         Command::Get(args) => get::run(args, &endpoints, output).await,
         Command::Tail(args) => tail::run(args, &endpoints, output).await,
+        Command::Sql(args) => sql::run(args, &endpoints, output).await,
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,

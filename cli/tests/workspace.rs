@@ -36,8 +36,13 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         &["braid-client"],
     ),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
+    ("braid-sql", &["braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
     ("braid-tables", &["braid-client", "braid-env"], &[]),
-    ("braid-console", &["braid-client", "braid-pipeline", "braid-stream", "braid-tables", "braid-env"], &[]),
+    (
+        "braid-console",
+        &["braid-client", "braid-pipeline", "braid-sql", "braid-stream", "braid-tables", "braid-env"],
+        &[],
+    ),
     (
         "braid-cli",
         &[
@@ -48,6 +53,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-pipeline",
             "braid-env",
             "braid-proto",
+            "braid-sql",
             "braid-stream",
             "braid-tables",
         ],

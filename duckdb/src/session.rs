@@ -20,7 +20,7 @@ use tokio::task::JoinHandle;
 use crate::{Error, Program, SqlError, literal};
 
 const MIB: u64 = 1 << 20;
-/// The most output that [`Session::run`] keeps in memory.
+/// The most output that [`Session::run`] keeps in memory, unless [`Session::limit_output`] says otherwise.
 pub const OUTPUT_BYTES_MAX: u64 = 256 * MIB;
 /// An error may quote a whole record.
 const STDERR_BYTES_MAX: u64 = 16 * MIB;
@@ -54,6 +54,7 @@ pub struct Session {
     stdout: ChildStdout,
     stderr: Option<JoinHandle<Vec<u8>>>,
     limits: Limits,
+    output_bytes_max: u64,
     directory: TempDir,
 }
 
@@ -73,7 +74,15 @@ impl Session {
         let stderr = child.stderr.take().map(|stderr| tokio::spawn(read_stderr(stderr)));
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take().expect("stdout is piped"));
         let settings = settings(&limits, access, directory.path());
-        let mut session = Session { child, stdin, stdout, stderr, limits: Limits { time: None, ..limits }, directory };
+        let mut session = Session {
+            child,
+            stdin,
+            stdout,
+            stderr,
+            limits: Limits { time: None, ..limits },
+            output_bytes_max: OUTPUT_BYTES_MAX,
+            directory,
+        };
         session.run(&settings).await?;
         session.limits = limits;
         Ok(session)
@@ -82,6 +91,11 @@ impl Session {
     /// A private directory under `$TMPDIR`, for input and output files.
     pub fn directory(&self) -> &Path {
         self.directory.path()
+    }
+
+    /// Sets the most output that a script may have.
+    pub fn limit_output(&mut self, bytes_max: u64) {
+        self.output_bytes_max = bytes_max;
     }
 
     /// Runs a script and returns the rows of its statements, one JSON object per line.
@@ -95,7 +109,7 @@ impl Session {
         let exchange = async {
             // A failed write means that DuckDB has exited. Its stderr says why.
             let write = async { Ok(stdin.write_all(input.as_bytes()).await.is_ok()) };
-            match tokio::try_join!(write, read_to_marker(&mut self.stdout))? {
+            match tokio::try_join!(write, read_to_marker(&mut self.stdout, self.output_bytes_max))? {
                 (_, Some(output)) => Ok(output),
                 (_, None) => Err(self.wait().await.err().unwrap_or_else(closed)),
             }
@@ -193,15 +207,15 @@ async fn within<T>(time: Option<Duration>, work: impl Future<Output = Result<T, 
 }
 
 /// Returns the output before the marker, or `None` if the output ends without one.
-async fn read_to_marker(stdout: &mut (impl AsyncRead + Unpin)) -> Result<Option<Vec<u8>>, Error> {
+async fn read_to_marker(stdout: &mut (impl AsyncRead + Unpin), bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
     let marker = format!("{END}\n");
     let mut output = Vec::with_capacity(64 * 1024);
     while !output.ends_with(marker.as_bytes()) {
         if stdout.read_buf(&mut output).await? == 0 {
             return Ok(None);
         }
-        if output.len() as u64 > OUTPUT_BYTES_MAX {
-            return Err(Error::Output(OUTPUT_BYTES_MAX));
+        if output.len() as u64 > bytes_max {
+            return Err(Error::Output(bytes_max));
         }
     }
     output.truncate(output.len() - marker.len());

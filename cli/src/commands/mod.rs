@@ -30,6 +30,7 @@ pub mod replace;
 pub mod resource;
 pub mod scale;
 pub mod shard;
+pub mod sql;
 pub mod stop;
 pub mod stream;
 pub mod tail;

@@ -12,7 +12,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use comfy_table::{ContentArrangement, Row, Table, presets};
+use comfy_table::{CellAlignment, ContentArrangement, Row, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
@@ -31,10 +31,18 @@ pub fn table(header: &[&str]) -> Table {
 }
 
 pub fn print_table(unescaped: &Table) -> io::Result<()> {
+    print_aligned_table(unescaped, |_| false)
+}
+
+/// `is_right_aligned` gets each column's index.
+pub fn print_aligned_table(unescaped: &Table, is_right_aligned: impl Fn(usize) -> bool) -> io::Result<()> {
     // Escape before the layout, so that the columns stay aligned.
     let cells = |row: &Row| row.cell_iter().map(|cell| terminal::lines(&cell.content())).collect::<Vec<_>>();
     let mut table = table(&[]);
     table.set_header(unescaped.header().map(cells).unwrap_or_default()).add_rows(unescaped.row_iter().map(cells));
+    for column in table.column_iter_mut().filter(|column| is_right_aligned(column.index)) {
+        column.set_cell_alignment(CellAlignment::Right);
+    }
     let mut out = io::stdout().lock();
     for line in table.lines() {
         writeln!(out, "{}", line.strip_prefix(' ').unwrap_or(&line).trim_end())?; // cells are padded with spaces

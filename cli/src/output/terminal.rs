@@ -27,7 +27,12 @@ pub fn lines(text: &str) -> String {
 
 /// A JSON document in one line. `serde_json` escapes only C0; the others can occur only in strings.
 pub fn json(value: &Value) -> String {
-    replace_unsafe(&value.to_string(), |c| format!("\\u{:04x}", u32::from(c)))
+    json_text(&value.to_string())
+}
+
+/// The same, for a document that is already one line of text.
+pub fn json_text(line: &str) -> String {
+    replace_unsafe(line, |c| format!("\\u{:04x}", u32::from(c)))
 }
 
 /// A record's data for standard output: escaped on a terminal, and unchanged anywhere else.

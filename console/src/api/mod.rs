@@ -10,6 +10,7 @@ mod pipelines;
 mod records;
 mod session;
 mod shards;
+mod sql;
 mod streams;
 
 use std::sync::Arc;
@@ -35,6 +36,7 @@ pub struct Shared {
     reports: Arc<dyn Reports>,
     command_flags: Vec<String>,
     reads: Semaphore,
+    queries: Semaphore,
 }
 
 type App = axum::extract::State<Arc<Shared>>;
@@ -67,6 +69,7 @@ pub fn router(sessions: Sessions, reports: Arc<dyn Reports>, command_flags: Vec<
         .route("/records/tail", post(records::tail))
         .route("/record", get(records::get))
         .route("/record/put", post(records::put))
+        .route("/sql", post(sql::run))
         .route("/consumers", get(consumers::list))
         .route("/consumer", get(consumers::describe))
         .route("/consumer/reset", post(consumers::reset))
@@ -80,7 +83,13 @@ pub fn router(sessions: Sessions, reports: Arc<dyn Reports>, command_flags: Vec<
         .route("/pipeline/resume", post(pipelines::resume))
         .route("/pipeline/replay", post(pipelines::replay))
         .fallback(async || ApiError::new(Cause::NotFound, "the console has no such route; reload the page"))
-        .with_state(Arc::new(Shared { sessions, reports, command_flags, reads: Semaphore::new(READS_AT_ONCE) }))
+        .with_state(Arc::new(Shared {
+            sessions,
+            reports,
+            command_flags,
+            reads: Semaphore::new(READS_AT_ONCE),
+            queries: Semaphore::new(sql::QUERIES_AT_ONCE),
+        }))
 }
 
 /// The response to a change that has no result.

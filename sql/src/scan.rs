@@ -1,0 +1,213 @@
+//! Reads a stream's time range into files, several shards at a time.
+//!
+//! Each shard's range of offsets is fixed first. So a scan ends although producers keep writing, and its progress has
+//! an exact total. Closed shards are read like open ones, so splits and merges need no care.
+
+use std::fs::File;
+use std::io::Write;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
+
+use braid_client::{Client, Position, Record, Shard};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::sleep;
+
+use crate::Error;
+use crate::projection::Projection;
+use crate::spool::{Contents, Encoder};
+use crate::table::Table;
+
+/// A shard's read rate is limited, so speed comes from reading many. Each holds two pages and the lines of one.
+const SHARDS_AT_ONCE: usize = 32;
+const PAGE_BYTES: u64 = 1 << 20;
+
+/// Where a query's records come from.
+#[derive(Clone)]
+pub struct Source {
+    pub client: Client,
+    /// The name whose read rate the query uses.
+    pub reader: &'static str,
+    /// Arrival times: `since` is included, `until` is not.
+    pub since: Option<SystemTime>,
+    pub until: Option<SystemTime>,
+    /// A record that is not a JSON object becomes a row without fields, instead of being left out.
+    pub keeps_non_json: bool,
+    /// The most bytes of temporary files, for all streams together.
+    pub spool_bytes_max: u64,
+}
+
+/// How far reading has got, in stored records: an aggregate is one.
+#[derive(Debug, Default)]
+pub struct Progress {
+    read: AtomicU64,
+    total: AtomicU64,
+    spooled_bytes: AtomicU64,
+}
+
+impl Progress {
+    pub fn read(&self) -> u64 {
+        self.read.load(Ordering::Relaxed)
+    }
+
+    /// Complete before the first record is read.
+    pub fn total(&self) -> u64 {
+        self.total.load(Ordering::Relaxed)
+    }
+}
+
+/// The scan of one stream.
+pub struct Scan {
+    source: Source,
+    stream: String,
+    projection: Arc<Projection>,
+    progress: Arc<Progress>,
+    shards: Vec<(Shard, Range<u64>)>,
+}
+
+/// What one shard gave.
+struct Part {
+    file: PathBuf,
+    contents: Contents,
+    expired: u64,
+}
+
+impl Source {
+    fn start(&self) -> Position {
+        self.since.map_or(Position::TrimHorizon, Position::AtTimestamp)
+    }
+
+    async fn offsets(&self, stream: &str, shard: Shard) -> Result<(Shard, Range<u64>), Error> {
+        let offset_at = async |position| {
+            let fetched = self.client.fetch(stream, &shard, position, 0, self.reader).await?;
+            Ok::<_, Error>(fetched.continuation.map_or(0, |before| before.offset.0 + 1))
+        };
+        let end = self.until.map_or(Position::Latest, Position::AtTimestamp);
+        let (start, end) = tokio::try_join!(offset_at(self.start()), offset_at(end))?;
+        Ok((shard, start..end.max(start)))
+    }
+}
+
+impl Scan {
+    pub async fn plan(
+        source: &Source,
+        stream: &str,
+        projection: Arc<Projection>,
+        progress: Arc<Progress>,
+    ) -> Result<Scan, Error> {
+        let probes: Vec<_> =
+            source.client.list_shards(stream).await?.into_iter().map(|shard| source.offsets(stream, shard)).collect();
+        let shards: Vec<_> = stream::iter(probes).buffered(SHARDS_AT_ONCE).try_collect().await?;
+        progress.total.fetch_add(shards.iter().map(|(_, range)| range.end - range.start).sum(), Ordering::Relaxed);
+        Ok(Scan { source: source.clone(), stream: stream.to_owned(), projection, progress, shards })
+    }
+
+    /// Writes into the new `directory`.
+    pub async fn run(self: Arc<Self>, directory: &Path) -> Result<Table, Error> {
+        std::fs::create_dir(directory)?;
+        let mut table = Table { stream: self.stream.clone(), files: vec![], contents: Contents::default(), expired: 0 };
+        let indexes = (0..self.shards.len()).filter(|index| !self.shards[*index].1.is_empty());
+        let reads: Vec<_> =
+            indexes.map(|index| in_task(self.clone().read(index, directory.join(format!("{index}.json"))))).collect();
+        // In the order of the shards, so that the same records give the same order of columns and rows.
+        let mut parts = stream::iter(reads).buffered(SHARDS_AT_ONCE);
+        while let Some(part) = parts.try_next().await? {
+            table.files.push(part.file);
+            table.expired += part.expired;
+            table.contents.merge(part.contents)?;
+        }
+        if table.files.is_empty() {
+            table.files.push(directory.join("empty.json"));
+            File::create(&table.files[0])?;
+        }
+        Ok(table)
+    }
+
+    /// The fields of one page of the oldest records, for a time range without records.
+    pub async fn sample(&self) -> Result<Contents, Error> {
+        let Source { client, reader, .. } = &self.source;
+        let mut encoder = Encoder::new(self.projection.clone(), false);
+        // A shard whose range starts at offset 0 is empty, unless the range ends before the shard does.
+        let candidates = self.shards.iter().filter(|(_, range)| range.start > 0 || self.source.until.is_some());
+        for (shard, _) in candidates.rev().take(SHARDS_AT_ONCE) {
+            let fetched = client.fetch(&self.stream, shard, Position::TrimHorizon, PAGE_BYTES, reader).await?;
+            encoder.encode(&unpack(fetched.records), &mut Vec::new())?;
+            if encoder.contents.rows > 0 {
+                break;
+            }
+        }
+        Ok(encoder.contents)
+    }
+
+    /// Fetches each page while another thread encodes the one before.
+    async fn read(self: Arc<Self>, index: usize, path: PathBuf) -> Result<Part, Error> {
+        let (shard, range) = &self.shards[index];
+        let encoder = Encoder::new(self.projection.clone(), self.source.keeps_non_json);
+        let mut writer = Writer { scan: self.clone(), encoder, file: File::create(&path)?, lines: Vec::new() };
+        let mut cursor = Some(self.source.start());
+        let (mut page, mut expired) = (self.next_page(shard, range.end, &mut cursor).await?, range.end - range.start);
+        while !page.is_empty() {
+            expired = expired.saturating_sub(page.len() as u64);
+            let written = spawn_blocking(move || writer.write(page));
+            page = self.next_page(shard, range.end, &mut cursor).await?;
+            writer = written.await.expect("the encoder does not panic")?;
+        }
+        Ok(Part { file: path, contents: writer.encoder.contents, expired })
+    }
+
+    /// The next records before the offset `end`. Empty only at the end.
+    async fn next_page(&self, shard: &Shard, end: u64, cursor: &mut Option<Position>) -> Result<Vec<Record>, Error> {
+        let Source { client, reader, .. } = &self.source;
+        while let Some(from) = *cursor {
+            let mut fetched = client.fetch(&self.stream, shard, from, PAGE_BYTES, reader).await?;
+            let reached = fetched.continuation;
+            let has_more = fetched.has_more && reached.is_none_or(|last| last.offset.0 + 1 < end);
+            *cursor = has_more.then(|| reached.map_or(from, Position::AfterSequence));
+            if has_more && !fetched.throttle.is_zero() {
+                sleep(fetched.throttle).await;
+            }
+            fetched.records.truncate(fetched.records.partition_point(|record| record.sequence_number.offset.0 < end));
+            if !fetched.records.is_empty() {
+                return Ok(fetched.records);
+            }
+        }
+        Ok(Vec::new())
+    }
+}
+
+struct Writer {
+    scan: Arc<Scan>,
+    encoder: Encoder,
+    file: File,
+    lines: Vec<u8>,
+}
+
+impl Writer {
+    fn write(mut self, page: Vec<Record>) -> Result<Writer, Error> {
+        let (progress, bytes_max) = (&self.scan.progress, self.scan.source.spool_bytes_max);
+        let stored = page.len() as u64;
+        self.lines.clear();
+        self.encoder.encode(&unpack(page), &mut self.lines)?;
+        let bytes = self.lines.len() as u64;
+        if progress.spooled_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max {
+            return Err(Error::TooMuchData(bytes_max));
+        }
+        self.file.write_all(&self.lines)?;
+        progress.read.fetch_add(stored, Ordering::Relaxed);
+        Ok(self)
+    }
+}
+
+fn unpack(page: Vec<Record>) -> Vec<Record> {
+    page.into_iter().flat_map(Record::unpack).collect()
+}
+
+/// Runs `work` in parallel to its caller. Dropping the future cancels it.
+async fn in_task<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    let mut task = JoinSet::new();
+    task.spawn(work);
+    task.join_next().await.expect("one task").expect("the task does not panic")
+}

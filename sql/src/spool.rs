@@ -1,0 +1,274 @@
+//! Turns a shard's records into the JSON lines that DuckDB reads. This is the hot path.
+//!
+//! One pass checks a record's syntax and finds its top-level fields. The bytes of the fields that the query needs are
+//! copied unchanged, and DuckDB parses them. So a narrow query over wide records writes and reads little.
+
+use std::fmt;
+use std::io::Write;
+use std::sync::Arc;
+
+use braid_client::{Record, SequenceNumber};
+use braid_env::time::unix_ms;
+use indexmap::IndexMap;
+use serde::Deserializer;
+use serde::de::{IgnoredAny, MapAccess, Visitor};
+use serde_json::value::RawValue;
+
+use crate::Error;
+use crate::projection::Projection;
+use crate::shape::{FieldBudget, Key, Kind, Shape, find};
+
+/// Each column costs memory in every shard that is being read, and in DuckDB.
+pub const COLUMNS_MAX: usize = 1_000;
+
+/// A column that is not a field of the record's JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Attribute {
+    Key,
+    Shard,
+    SequenceNumber,
+    Arrival,
+    Data,
+}
+
+impl Attribute {
+    pub const ALL: [Attribute; 5] =
+        [Attribute::Key, Attribute::Shard, Attribute::SequenceNumber, Attribute::Arrival, Attribute::Data];
+
+    /// Its column's name, its key in a line, and its type there.
+    pub fn definition(self) -> (&'static str, &'static str, &'static str) {
+        match self {
+            Attribute::Key => ("_key", "k", "VARCHAR"),
+            Attribute::Shard => ("_shard", "s", "BIGINT"),
+            Attribute::SequenceNumber => ("_sequence_number", "n", "VARCHAR"),
+            Attribute::Arrival => ("_arrival", "t", "BIGINT"),
+            Attribute::Data => ("_data", "d", "VARCHAR"),
+        }
+    }
+
+    /// `*` leaves out the data, which would double the work. The shard is always there: a table needs a column.
+    pub fn selected(projection: &Projection) -> Vec<Attribute> {
+        let is_selected = |attribute: &Attribute| match attribute {
+            Attribute::Shard => true,
+            Attribute::Data => projection.names(attribute.definition().0),
+            _ => projection.includes(attribute.definition().0),
+        };
+        Attribute::ALL.into_iter().filter(is_selected).collect()
+    }
+
+    fn write(self, record: &Record, line: &mut Vec<u8>) {
+        write_key(self.definition().1, line);
+        let written = match self {
+            Attribute::Key => serde_json::to_writer(line, &record.partition_key),
+            Attribute::Shard => serde_json::to_writer(line, &record.sequence_number.shard_index),
+            Attribute::SequenceNumber => write!(line, "\"{}\"", record.sequence_number).map_err(serde_json::Error::io),
+            Attribute::Arrival => serde_json::to_writer(line, &unix_ms(record.arrival)),
+            Attribute::Data => serde_json::to_writer(line, &String::from_utf8_lossy(&record.data)),
+        };
+        written.expect("a vector grows");
+    }
+}
+
+/// A number of records, and one of them to look at.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    pub records: u64,
+    pub example: Option<SequenceNumber>,
+}
+
+impl Tally {
+    fn count(&mut self, record: &Record) {
+        self.records += 1;
+        self.example.get_or_insert(record.sequence_number);
+    }
+
+    pub fn plus(self, other: Tally) -> Tally {
+        Tally { records: self.records + other.records, example: self.example.or(other.example) }
+    }
+}
+
+/// A top-level field.
+#[derive(Debug, Default)]
+pub struct Field {
+    /// Its key in a line. `None` if the query does not need it.
+    pub key: Option<String>,
+    /// It occurred in a valid record.
+    pub exists: bool,
+    pub shape: Shape,
+    /// Indexed by [`Kind`].
+    pub kinds: [Tally; 5],
+    /// Values that [`Shape::observe`] refused. They are not in the lines.
+    pub unreadable: Tally,
+    /// The number of the last record that had it.
+    last_record: u64,
+}
+
+/// What some records of a stream held.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Those that the query needs, and the first [`COLUMNS_MAX`] others, for error messages.
+    pub fields: IndexMap<String, Field>,
+    pub records: u64,
+    pub rows: u64,
+    pub not_json: Tally,
+    pub line_bytes_max: usize,
+    columns: usize,
+    budget: FieldBudget,
+}
+
+impl Contents {
+    pub fn merge(&mut self, other: Contents) -> Result<(), Error> {
+        self.records += other.records;
+        self.rows += other.rows;
+        self.not_json = self.not_json.plus(other.not_json);
+        self.line_bytes_max = self.line_bytes_max.max(other.line_bytes_max);
+        for (name, theirs) in other.fields.into_iter().filter(|(_, field)| field.exists) {
+            let Some(index) = self.fields.get_index_of(&name).or_else(|| self.add(&name, theirs.key.is_some())) else {
+                continue;
+            };
+            let ours = &mut self.fields[index];
+            ours.exists = true;
+            ours.shape.merge(theirs.shape, &mut self.budget);
+            ours.kinds = Kind::ALL.map(|kind| ours.kinds[kind as usize].plus(theirs.kinds[kind as usize]));
+            ours.unreadable = ours.unreadable.plus(theirs.unreadable);
+        }
+        self.check_width()
+    }
+
+    fn add(&mut self, name: &str, is_needed: bool) -> Option<usize> {
+        self.columns += usize::from(is_needed);
+        let count = if is_needed { self.columns } else { self.fields.len() + 1 };
+        let field = || Field { key: is_needed.then(|| line_key(name)), ..Field::default() };
+        (count <= COLUMNS_MAX).then(|| self.fields.insert_full(name.to_owned(), field()).0)
+    }
+
+    fn check_width(&self) -> Result<(), Error> {
+        if self.columns > COLUMNS_MAX { Err(Error::TooManyColumns) } else { Ok(()) }
+    }
+}
+
+/// DuckDB ignores case in column names, and JSON does not. The dot keeps fields apart from attributes.
+fn line_key(name: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b'a'..=b'z' | b'0'..=b'9' | b'_' => char::from(byte).to_string(),
+        _ => format!("%{byte:02x}"),
+    };
+    format!(".{}", name.bytes().map(escape).collect::<String>())
+}
+
+fn write_key(key: &str, line: &mut Vec<u8>) {
+    line.push(b'"');
+    line.extend_from_slice(key.as_bytes());
+    line.extend_from_slice(b"\":");
+}
+
+pub struct Encoder {
+    projection: Arc<Projection>,
+    attributes: Vec<Attribute>,
+    keeps_non_json: bool,
+    pub contents: Contents,
+}
+
+impl Encoder {
+    pub fn new(projection: Arc<Projection>, keeps_non_json: bool) -> Encoder {
+        let attributes = Attribute::selected(&projection);
+        Encoder { projection, attributes, keeps_non_json, contents: Contents::default() }
+    }
+
+    /// Appends a line for each row. Aggregates must be unpacked.
+    pub fn encode(&mut self, records: &[Record], lines: &mut Vec<u8>) -> Result<(), Error> {
+        let mut values = Vec::new();
+        for record in records {
+            self.contents.records += 1;
+            if !self.split(&record.data, &mut values) {
+                self.contents.not_json.count(record);
+                values.clear();
+                if !self.keeps_non_json {
+                    continue;
+                }
+            }
+            let start = lines.len();
+            self.write_line(record, &values, lines);
+            self.contents.rows += 1;
+            self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
+        }
+        self.contents.check_width()
+    }
+
+    /// Lists the fields by index, with the values of the needed ones. False unless `data` is one JSON object.
+    fn split<'a>(&mut self, data: &'a [u8], values: &mut Vec<(usize, Option<&'a str>)>) -> bool {
+        values.clear();
+        let Ok(text) = std::str::from_utf8(data) else { return false };
+        let mut parser = serde_json::Deserializer::from_str(text.strip_prefix('\u{feff}').unwrap_or(text));
+        parser.deserialize_map(Splitter { encoder: self, values }).and_then(|()| parser.end()).is_ok()
+    }
+
+    fn write_line(&mut self, record: &Record, values: &[(usize, Option<&str>)], line: &mut Vec<u8>) {
+        let Contents { fields, budget, records, .. } = &mut self.contents;
+        line.push(b'{');
+        // Backwards, because the last of two equal keys wins.
+        for (index, value) in values.iter().rev() {
+            let field = &mut fields[*index];
+            field.exists = true;
+            let (Some(key), Some(value)) = (&field.key, value) else { continue };
+            if std::mem::replace(&mut field.last_record, *records) == *records {
+                continue;
+            }
+            match field.shape.observe(value, budget) {
+                Ok(Some(kind)) => {
+                    field.kinds[kind as usize].count(record);
+                    write_key(key, line);
+                    write_on_one_line(value, kind, line);
+                    line.push(b',');
+                }
+                Ok(None) => {}
+                Err(_) => field.unreadable.count(record),
+            }
+        }
+        for attribute in &self.attributes {
+            attribute.write(record, line);
+            line.push(b',');
+        }
+        line.pop();
+        line.extend_from_slice(b"}\n");
+    }
+}
+
+/// In valid JSON, a line break is always white space.
+fn write_on_one_line(value: &str, kind: Kind, line: &mut Vec<u8>) {
+    if matches!(kind, Kind::List | Kind::Object) {
+        line.extend(value.bytes().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+    } else {
+        line.extend_from_slice(value.as_bytes());
+    }
+}
+
+struct Splitter<'a, 'de> {
+    encoder: &'a mut Encoder,
+    values: &'a mut Vec<(usize, Option<&'de str>)>,
+}
+
+impl<'de> Visitor<'de> for Splitter<'_, 'de> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
+        let Encoder { projection, contents, .. } = self.encoder;
+        loop {
+            let expected = self.values.last().map_or(0, |(index, _)| index + 1);
+            let index_of = |name: &str| {
+                find(&contents.fields, name, expected).or_else(|| contents.add(name, projection.includes(name)))
+            };
+            let Some(index) = entries.next_key_seed(Key(index_of))? else { return Ok(()) };
+            let value = if index.is_some_and(|index| contents.fields[index].key.is_some()) {
+                Some(entries.next_value::<&RawValue>()?.get())
+            } else {
+                entries.next_value::<IgnoredAny>().map(|_| None)?
+            };
+            self.values.extend(index.map(|index| (index, value)));
+        }
+    }
+}

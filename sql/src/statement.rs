@@ -1,0 +1,179 @@
+//! A query's life: [`Statement::prepare`], [`Statement::load`], then [`Statement::rows`] or [`Statement::export`].
+
+use std::fs::File;
+use std::num::NonZero;
+use std::path::Path;
+use std::sync::Arc;
+
+use braid_duckdb::{Access, Limits, Program, Session, literal, subquery};
+use braid_stream::StreamName;
+use futures_util::future::try_join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::Error;
+use crate::projection::Projection;
+use crate::scan::{Progress, Scan, Source};
+use crate::table::{Report, Table};
+
+/// Each stream costs calls to all of its shards.
+const STREAMS_MAX: usize = 16;
+/// DuckDB's guide asks for 125 MB for each thread.
+const THREAD_MEMORY_BYTES: u64 = 128 << 20;
+
+/// A parsed query with its DuckDB process. Dropping it ends the process and removes its files.
+pub struct Statement {
+    session: Session,
+    text: String,
+    streams: Vec<String>,
+    projection: Arc<Projection>,
+    tables: Vec<Table>,
+}
+
+/// The first rows of a result, with each value as DuckDB prints it.
+#[derive(Debug, Serialize)]
+pub struct Rows {
+    pub columns: Vec<Column>,
+    pub rows: Vec<Vec<Option<String>>>,
+    pub has_more: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub struct Column {
+    pub name: String,
+    pub sql_type: String,
+    pub is_number: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileFormat {
+    /// One object per line. DuckDB writes `NaN` and `Infinity` bare.
+    Json,
+    Csv,
+    Parquet,
+}
+
+/// As many threads as there are cores, if the memory suffices.
+pub fn threads_for(memory_bytes: u64) -> usize {
+    let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+    usize::try_from(memory_bytes / THREAD_MEMORY_BYTES).unwrap_or(cores).clamp(1, cores)
+}
+
+impl Statement {
+    /// Starts DuckDB and checks the query's syntax.
+    pub async fn prepare(text: &str, limits: Limits, access: Access) -> Result<Statement, Error> {
+        let program = tokio::task::spawn_blocking(Program::find).await.expect("finding does not panic")?;
+        let mut session = Session::start(&program, limits, access).await?;
+        let query = session.parse(text).await?;
+        let from = &query.tree["from_table"];
+        if from["type"] == "SHOW_REF" && from["query"].is_null() {
+            return Err(Error::Query("SHOW lists no streams: use `braid stream list`, and DESCRIBE STREAM".to_owned()));
+        }
+        let is_file = |name: &str| access == Access::User && name.contains('.') && Path::new(name).is_file();
+        let streams: Vec<String> =
+            query.tables.into_iter().filter(|name| StreamName::parse(name).is_ok() && !is_file(name)).collect();
+        check_streams(&streams)?;
+        let projection = Arc::new(Projection::new(&query.tree));
+        Ok(Statement { session, text: text.to_owned(), streams, projection, tables: Vec::new() })
+    }
+
+    /// The streams that [`Statement::load`] reads. With none, the query needs no cluster.
+    pub fn streams(&self) -> &[String] {
+        &self.streams
+    }
+
+    /// Reads the streams, and makes each a table.
+    pub async fn load(&mut self, source: &Source, progress: &Arc<Progress>) -> Result<Vec<Report>, Error> {
+        let plans = self.streams.iter().map(|name| Scan::plan(source, name, self.projection.clone(), progress.clone()));
+        let mut reports = Vec::new();
+        for (number, scan) in try_join_all(plans).await?.into_iter().map(Arc::new).enumerate() {
+            let mut table = scan.clone().run(&self.session.directory().join(format!("stream-{number}"))).await?;
+            reports.push(table.report());
+            if table.contents.records == 0 {
+                table.contents.merge(scan.sample().await?)?;
+            }
+            self.session.run(&table.create_view(&self.projection)).await?;
+            self.tables.push(table);
+        }
+        Ok(reports)
+    }
+
+    /// Runs the query for at most `rows_max` rows. Fails if they take more than `bytes_max` as JSON.
+    pub async fn rows(mut self, rows_max: usize, bytes_max: u64) -> Result<Rows, Error> {
+        #[derive(Deserialize)]
+        struct Row {
+            cells: Vec<Option<String>>,
+        }
+        self.session.limit_output(bytes_max);
+        let query = subquery(&self.text);
+        let described =
+            self.session.rows(&format!("DESCRIBE FROM {query}")).await.map_err(|error| self.explain(error))?;
+        let columns: Vec<Column> = described.iter().map(Column::new).collect();
+        let cells = (1..=columns.len()).map(|number| format!("#{number}::VARCHAR")).collect::<Vec<_>>().join(", ");
+        let output = self.run(&format!("SELECT [{cells}] AS cells FROM {query} LIMIT {}", rows_max + 1)).await?;
+        let rows = serde_json::Deserializer::from_slice(&output).into_iter().map(|row| row.map(|Row { cells }| cells));
+        let rows = rows.collect::<Result<Vec<_>, _>>();
+        let mut rows = rows.map_err(|error| braid_duckdb::Error::Io(error.into()))?;
+        let has_more = rows.len() > rows_max;
+        rows.truncate(rows_max);
+        Ok(Rows { columns, rows, has_more })
+    }
+
+    /// Runs the query to its end. Returns the result as a temporary file, and its number of rows.
+    pub async fn export(mut self, format: FileFormat) -> Result<(File, u64), Error> {
+        let path = self.session.directory().join("result");
+        let options = match format {
+            FileFormat::Json => "FORMAT json",
+            FileFormat::Csv => "FORMAT csv, HEADER",
+            FileFormat::Parquet => "FORMAT parquet",
+        };
+        let (query, target) = (subquery(&self.text), literal(&path.to_string_lossy()));
+        let output = self.run(&format!("COPY (FROM {query}) TO {target} ({options}, RETURN_FILES)")).await?;
+        let rows = serde_json::from_slice::<Value>(&output).ok().and_then(|row| row["Count"].as_u64());
+        let rows = rows.ok_or_else(|| braid_duckdb::Error::Stopped("it did not count the rows".to_owned()))?;
+        Ok((File::open(path)?, rows))
+    }
+
+    async fn run(&mut self, script: &str) -> Result<Vec<u8>, Error> {
+        self.session.run(script).await.map_err(|error| self.explain(error))
+    }
+
+    /// Adds the position in the query, and the fields that an unknown column could have meant.
+    fn explain(&self, error: braid_duckdb::Error) -> Error {
+        let braid_duckdb::Error::Sql(error) = error else { return error.into() };
+        if matches!(error.kind.as_str(), "io" | "internal" | "fatal") {
+            return Error::Duckdb(error.into());
+        }
+        let mut error = error.locate(&self.text);
+        let is_unknown_column = ["not found in FROM clause", "does not have a column named"];
+        if self.tables.is_empty() || !is_unknown_column.iter().any(|words| error.message.contains(words)) {
+            return Error::Query(error.to_string());
+        }
+        error.message = error.message.lines().next().unwrap_or_default().trim_end_matches('!').to_owned();
+        let lines = std::iter::once(error.to_string()).chain(self.tables.iter().map(Table::describe_fields));
+        Error::Query(lines.collect::<Vec<_>>().join("\n"))
+    }
+}
+
+fn check_streams(streams: &[String]) -> Result<(), Error> {
+    if streams.len() > STREAMS_MAX {
+        return Err(Error::Query(format!("the query reads {} streams; the limit is {STREAMS_MAX}", streams.len())));
+    }
+    for (index, name) in streams.iter().enumerate() {
+        if let Some(other) = streams[..index].iter().find(|other| other.eq_ignore_ascii_case(name)) {
+            return Err(Error::Query(format!("{other} and {name} are different streams, but the same name in SQL")));
+        }
+    }
+    Ok(())
+}
+
+impl Column {
+    fn new(described: &Value) -> Column {
+        let text = |field: &str| described[field].as_str().unwrap_or_default().to_owned();
+        let sql_type = text("column_type");
+        let is_number = sql_type.ends_with("INT")
+            || matches!(sql_type.as_str(), "INTEGER" | "UINTEGER" | "FLOAT" | "DOUBLE")
+            || sql_type.starts_with("DECIMAL") && sql_type.ends_with(')');
+        Column { name: text("column_name"), sql_type, is_number }
+    }
+}

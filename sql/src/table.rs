@@ -1,0 +1,177 @@
+//! A stream as DuckDB sees it: a view over its spooled lines, and a report of what the view lacks.
+
+use std::collections::HashSet;
+use std::path::PathBuf;
+
+use braid_duckdb::{identifier, literal};
+use serde::Serialize;
+
+use crate::projection::Projection;
+use crate::shape::Kind;
+use crate::spool::{Attribute, Contents, Field, Tally};
+
+/// DuckDB reads its files in buffers of twice its maximum line length.
+const LINE_BYTES_MIN: usize = 1 << 20;
+/// How many fields an error message lists.
+const LISTED_FIELDS_MAX: usize = 40;
+
+pub struct Table {
+    pub stream: String,
+    pub files: Vec<PathBuf>,
+    pub contents: Contents,
+    /// Records that retention removed during the scan.
+    pub expired: u64,
+}
+
+/// What a query has read from one stream.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report {
+    pub stream: String,
+    /// In the time range. Each record of an aggregate counts.
+    pub records: u64,
+    pub warnings: Vec<Warning>,
+}
+
+/// Records that are not in the table as they are in the stream.
+#[derive(Clone, Debug, Serialize)]
+pub struct Warning {
+    /// `not_json`, `mismatch` or `expired`.
+    pub kind: &'static str,
+    pub records: u64,
+    /// For a mismatch.
+    pub column: Option<String>,
+    /// The sequence number of one of the records.
+    pub example: Option<String>,
+    pub message: String,
+}
+
+/// How a column is read from a line.
+struct Reading {
+    sql_type: String,
+    /// The only kind of value that fits, if there are others.
+    only: Option<Kind>,
+}
+
+impl Table {
+    pub fn create_view(&self, projection: &Projection) -> String {
+        let (mut selected, mut inputs) = (Vec::new(), Vec::new());
+        let mut add = |name: &str, key: &str, input_type: &str, expression: String| {
+            selected.push(format!("{expression} AS {}", identifier(name)));
+            inputs.push(format!("{}: {}", literal(key), literal(input_type)));
+        };
+        for (name, key, field) in self.columns() {
+            let value = identifier(key);
+            match Reading::new(field) {
+                None => add(&name, key, "JSON", "NULL".to_owned()),
+                Some(Reading { sql_type, only: None }) => add(&name, key, &sql_type, value),
+                Some(Reading { sql_type, only: Some(kind) }) => {
+                    let structure = literal(&serde_json::Value::from(sql_type).to_string());
+                    let fits = format!("json_type({value}) IN ({})", json_types(kind));
+                    add(&name, key, "JSON", format!("CASE WHEN {fits} THEN from_json({value}, {structure}) END"));
+                }
+            }
+        }
+        for attribute in Attribute::selected(projection) {
+            let (name, key, input_type) = attribute.definition();
+            let is_time = attribute == Attribute::Arrival;
+            add(
+                name,
+                key,
+                input_type,
+                if is_time { format!("make_timestamptz({key} * 1000)") } else { key.to_owned() },
+            );
+        }
+        let files = self.files.iter().map(|file| literal(&file.to_string_lossy())).collect::<Vec<_>>();
+        format!(
+            "CREATE VIEW {} AS SELECT {} FROM read_ndjson([{}], columns = {{{}}}, maximum_object_size = {}, \
+             records = true, hive_partitioning = false)",
+            identifier(&self.stream),
+            selected.join(", "),
+            files.join(", "),
+            inputs.join(", "),
+            self.contents.line_bytes_max.max(LINE_BYTES_MIN),
+        )
+    }
+
+    pub fn report(&self) -> Report {
+        let Contents { records, rows, not_json, .. } = self.contents;
+        let mut warnings = Vec::new();
+        let mut warn = |kind, tally: Tally, column: Option<String>, problem: String| {
+            if tally.records > 0 {
+                let example = tally.example.map(|number| number.to_string());
+                let message = format!("{}: {problem}", self.stream);
+                warnings.push(Warning { kind, records: tally.records, column, example, message });
+            }
+        };
+        let share = |tally: Tally| format!("{} of {records} records", tally.records);
+        let problem = if rows == records { "no fields in" } else { "left out" };
+        warn("not_json", not_json, None, format!("{problem} {}: not a JSON object", share(not_json)));
+        for (name, _, field) in self.columns() {
+            let reading = Reading::new(field);
+            let only = reading.as_ref().and_then(|reading| reading.only);
+            let others = Kind::ALL.into_iter().filter(|kind| only.is_some_and(|only| only != *kind));
+            let tally = others.fold(field.unreadable, |sum, kind| sum.plus(field.kinds[kind as usize]));
+            let sql_type = reading.map_or("JSON".to_owned(), |reading| reading.sql_type);
+            let sql_type = sql_type.split('(').next().unwrap_or_default();
+            let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
+            warn("mismatch", tally, Some(name), problem);
+        }
+        let problem = format!("retention removed {} of the records before they were read", self.expired);
+        warn("expired", Tally { records: self.expired, example: None }, None, problem);
+        Report { stream: self.stream.clone(), records, warnings }
+    }
+
+    /// For the error about an unknown column. DuckDB would suggest only the columns that the query has named.
+    pub fn describe_fields(&self) -> String {
+        let names = self.contents.fields.keys();
+        let listed = names.take(LISTED_FIELDS_MAX).map(|name| identifier(name)).collect::<Vec<_>>().join(", ");
+        match self.contents.fields.len() {
+            0 => format!("{} has no JSON fields in this time range", self.stream),
+            1..=LISTED_FIELDS_MAX => format!("{} has the fields {listed}", self.stream),
+            _ => format!("{} has the fields {listed} and more", self.stream),
+        }
+    }
+
+    /// The needed fields, each with its column's name and its key in a line. A name that is taken gets `_1`, `_2`, ….
+    fn columns(&self) -> Vec<(String, &str, &Field)> {
+        let fields = &self.contents.fields;
+        let mut taken: HashSet<String> = Attribute::ALL.map(|attribute| attribute.definition().0.to_owned()).into();
+        taken.insert(String::new());
+        let spelled: HashSet<String> = fields.keys().map(|name| name.to_ascii_lowercase()).collect();
+        let needed = fields.iter().filter_map(|(name, field)| Some((name, field.key.as_deref()?, field)));
+        let named = needed.map(|(name, key, field)| {
+            let name = name.replace('\0', "\u{fffd}");
+            let numbered = (1..).map(|number| format!("{name}_{number}"));
+            let numbered = numbered.filter(|candidate| !spelled.contains(&candidate.to_ascii_lowercase()));
+            let mut candidates = std::iter::once(name.clone()).chain(numbered);
+            (candidates.find(|candidate| taken.insert(candidate.to_ascii_lowercase())).expect("endless"), key, field)
+        });
+        named.collect()
+    }
+}
+
+impl Reading {
+    /// The most frequent kind decides, so that one odd record does not break a query. `None` if all values are null.
+    fn new(field: &Field) -> Option<Reading> {
+        let count = |kind: &Kind| field.kinds[*kind as usize].records;
+        let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| count(kind) > 0).collect();
+        // A tie goes to the later kind, and text holds any value.
+        let commonest = kinds.iter().copied().max_by_key(count)?;
+        let is_mixed = kinds.len() > 1;
+        let sql_type =
+            if is_mixed && commonest == Kind::Text { "VARCHAR".to_owned() } else { field.shape.sql_type_of(commonest) };
+        let holds_anything = sql_type == "VARCHAR" || sql_type == "JSON";
+        Some(Reading { sql_type, only: (is_mixed && !holds_anything).then_some(commonest) })
+    }
+}
+
+/// The results of DuckDB's `json_type`.
+fn json_types(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Boolean => "'BOOLEAN'",
+        Kind::Number => "'BIGINT', 'UBIGINT', 'DOUBLE'",
+        Kind::List => "'ARRAY'",
+        Kind::Object => "'OBJECT'",
+        Kind::Text => "'VARCHAR'",
+    }
+}
