@@ -245,10 +245,20 @@ export interface Reads {
   "pipeline/failures": { failures: Failure[]; has_more: boolean };
 }
 
+export interface SqlResult {
+  columns: { name: string; sql_type: string; is_number: boolean }[];
+  /** Each value as DuckDB prints it. */
+  rows: (string | null)[][];
+  has_more: boolean;
+  streams: { stream: string; records: number; warnings: { message: string; example: string | null }[] }[];
+  elapsed_ms: number;
+}
+
 /** What a POST returns, where that is not null. */
 interface Results {
   "records/search": Batch & { has_more: boolean; examined: number; reached_ms: number | null };
   "records/tail": Batch & { skipped: number };
+  sql: SqlResult;
   "record/put": { shard: number; sequence_number: string };
   "pipeline/replay": { failures: number };
 }

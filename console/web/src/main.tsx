@@ -6,6 +6,7 @@ import "./styles/layout.css";
 import "./styles/controls.css";
 import "./styles/pages.css";
 import "./styles/shards.css";
+import "./styles/sql.css";
 
 import { render, type FunctionComponent } from "preact";
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
@@ -17,6 +18,7 @@ import { PipelinePage } from "./pages/pipelines/PipelinePage";
 import { PipelinesPage, StreamPipelines } from "./pages/pipelines/PipelinesPage";
 import { RecordsTab } from "./pages/records/RecordsTab";
 import { SignIn } from "./pages/SignIn";
+import { SqlPage } from "./pages/sql/SqlPage";
 import { ShardsTab } from "./pages/stream/ShardsTab";
 import { StreamPage } from "./pages/stream/StreamPage";
 import { StreamsPage } from "./pages/StreamsPage";
@@ -35,6 +37,7 @@ const PAGES: Record<string, FunctionComponent> = {
   "/stream/records": () => <StreamPage tab={RecordsTab} />,
   "/stream/consumers": () => <StreamPage tab={StreamConsumers} />,
   "/stream/pipelines": () => <StreamPage tab={StreamPipelines} />,
+  "/sql": SqlPage,
   "/consumers": ConsumersPage,
   "/consumer": ConsumerPage,
   "/pipelines": PipelinesPage,

@@ -166,3 +166,20 @@ test("a key that may only poll can't browse records, and still sees a delivery's
   await page.goto("/pipeline?kind=delivery&name=lake");
   await shows(page, "not valid JSON");
 });
+
+test("SQL reads only the streams that its user may read", async () => {
+  const { cluster, page } = env;
+  for (const name of ["public", "salaries"]) {
+    await cluster.braid("stream", "create", name);
+    await cluster.braid("put", name, '{"amount": 7}', "--key", "ann");
+  }
+  await page.goto("/sql");
+  await signIn(page, await keyOf(cluster, "analyst", "--allow", "kinesis:*", "--stream", "public"));
+  await page.getByRole("textbox", { name: "Query" }).fill("SELECT amount FROM public");
+  await button(page, "Run").click();
+  await shows(page, "1 row from 1 record");
+  assert.equal(await call(page, "sql", { query: "FROM public JOIN salaries USING (amount)" }), 403);
+  await button(page, "Sign out").click();
+  await page.getByLabel("Access key").waitFor();
+  assert.equal(await call(page, "sql", { query: "SELECT 1" }), 401);
+});

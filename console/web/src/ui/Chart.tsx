@@ -73,12 +73,7 @@ function options(
   host: HTMLElement,
   onHover: (index: number | null) => void,
 ): uPlot.Options {
-  // A canvas knows no stylesheet. Reading the colors at each draw follows the theme.
-  const text = () => getComputedStyle(host).color;
-  const grid = () => getComputedStyle(host).borderTopColor;
-  const swatch = (line: number) => () =>
-    getComputedStyle(host.parentElement?.querySelectorAll(".swatch")[line] ?? host).backgroundColor;
-  const axis = { stroke: text, font: "11px system-ui, sans-serif", ticks: { show: false } };
+  const { axis, grid, swatch } = theme(host);
   return {
     width: host.clientWidth,
     height: HEIGHT,
@@ -109,6 +104,16 @@ function options(
       })),
     ],
   };
+}
+
+/** A canvas knows no stylesheet. Reading the colors at each draw follows the theme. */
+export function theme(host: HTMLElement) {
+  const text = () => getComputedStyle(host).color;
+  const grid = () => getComputedStyle(host).borderTopColor;
+  const swatch = (line: number) => () =>
+    getComputedStyle(host.parentElement?.querySelectorAll(".swatch")[line] ?? host).backgroundColor;
+  const axis = { stroke: text, font: "11px system-ui, sans-serif", ticks: { show: false } };
+  return { axis, grid, swatch };
 }
 
 function timeRange(first: number, last: number): uPlot.Range.MinMax {

@@ -10,6 +10,7 @@ import { announce } from "./Toast";
 const SECTIONS = [
   { name: "Cluster", href: "/", key: "c", paths: /^\/$/ },
   { name: "Streams", href: "/streams", key: "s", paths: /^\/stream/ },
+  { name: "SQL", href: "/sql", key: "q", paths: /^\/sql/ },
   { name: "Consumers", href: "/consumers", key: "o", paths: /^\/consumer/ },
   { name: "Pipelines", href: "/pipelines", key: "p", paths: /^\/pipeline/ },
 ];

@@ -47,6 +47,12 @@ const opens = (name) => async (page) => {
   await page.locator("dialog .command").waitFor();
 };
 
+const runs = (query) => async (page) => {
+  await page.getByRole("textbox", { name: "Query" }).fill(query);
+  await button(page, "Run").click();
+  await page.locator(".result-chart").waitFor();
+};
+
 /** Each view: its name, its URL, a text that shows when it is complete, and what to do then. */
 export const TOUR = [
   ["cluster", "/", "Safe to stop"],
@@ -63,6 +69,14 @@ export const TOUR = [
   ["record", "/stream/records?stream=clicks&from=oldest", "/checkout", openRecord],
   ["no-records", "/stream/records?stream=sensors", "Waiting for records"],
   ["put", "/stream/records?stream=sensors", "Waiting for records", opens("Put a record")],
+  ["sql", "/sql", "Records per minute"],
+  ["sql-bars", "/sql", "Each stream", runs("SELECT path, avg(ms), max(ms) FROM clicks GROUP BY 1 ORDER BY 1")],
+  [
+    "sql-lines",
+    "/sql",
+    "Each stream",
+    runs("SELECT date_trunc('second', _arrival) AS time, sum(total) FROM orders GROUP BY 1"),
+  ],
   ["consumers", "/consumers", "audit"],
   ["consumer", "/consumer?stream=orders&name=billing&kind=group", "Shard 1"],
   ["reset", "/consumer?stream=orders&name=billing&kind=group", "billing-1", opens("Reset")],
