@@ -74,6 +74,16 @@ async fn the_sandbox_refuses_files_settings_and_commands() {
         let result = sandboxed(&query).await;
         assert!(matches!(&result, Err(Error::Sql(error)) if error.kind == kind), "{query}: {result:?}");
     }
+    // These functions change settings from within a SELECT.
+    let log = literal(directory.path().join("log.json").to_str().unwrap());
+    for call in [
+        format!("enable_profiling(format = 'json', save_location = {log})"),
+        format!("enable_logging(storage_path = {log})"),
+    ] {
+        let script = format!("FROM {}; SELECT 1", subquery(&format!("FROM {call}")));
+        let result = start(LIMITS, Access::Sandbox).await.run(&script).await;
+        assert_eq!(std::fs::read_dir(&directory).unwrap().count(), 1, "{call}: {result:?}");
+    }
     let locked = start(LIMITS, Access::Sandbox).await.run("SET enable_external_access = true").await;
     assert!(locked.unwrap_err().to_string().contains("locked"));
 }
