@@ -136,7 +136,8 @@ function Suggestions({ onQuery }: { onQuery: (query: string) => void }) {
   return (
     <div class="panel">
       <Empty title="Each stream is a table">
-        Its columns are the fields of its JSON records, and _key, _shard, _sequence_number and _arrival. To list them, run DESCRIBE with the stream’s name. A result with numbers after its first column gets a chart.
+        Its columns are the fields of its JSON records, and _key, _shard, _sequence_number and _arrival. To list them,
+        run DESCRIBE with the stream’s name. A result with numbers after its first column gets a chart.
       </Empty>
       {names.length > 0 && (
         <div class="actions start suggestions">
