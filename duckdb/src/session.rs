@@ -30,7 +30,8 @@ const END: &str = "end-of-script";
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// DuckDB's `memory_limit`: sorts, joins and aggregates spill to disk beyond it. DuckDB does not count every
-    /// allocation, so the kernel enforces a second limit: twice this, plus 256 MiB, plus 64 MiB for each thread.
+    /// allocation, so in the sandbox the kernel enforces a second limit: twice this, plus 256 MiB, plus 64 MiB for each
+    /// thread. That limit counts address space, of which a large sort takes three times its resident memory.
     pub memory_bytes: u64,
     /// How much may spill to the session's directory. `None` is 90% of the free space.
     pub spill_bytes: Option<u64>,
@@ -70,7 +71,9 @@ impl Session {
             command.env_clear().env("HOME", directory.path()).current_dir(directory.path());
         }
         let mut child = command.spawn()?;
-        limit_process(&child, &limits)?;
+        if access == Access::Sandbox {
+            limit_process(&child, &limits)?;
+        }
         let stderr = child.stderr.take().map(|stderr| tokio::spawn(read_stderr(stderr)));
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take().expect("stdout is piped"));
         let settings = settings(&limits, access, directory.path());
