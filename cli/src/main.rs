@@ -24,8 +24,8 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, generate, get,
-    group, kcl, man, members, node, put, resource, scale, shard, sql, stream, tail, trigger, worker,
+    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor,
+    generate, get, group, kcl, man, members, node, put, resource, scale, shard, sql, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -98,6 +98,7 @@ enum Command {
     Tail(tail::Args),
     Sql(sql::Args),
     Generate(generate::Args),
+    Agent(agent::Args),
     #[command(subcommand)]
     Delivery(delivery::Command),
     #[command(subcommand)]
@@ -203,6 +204,7 @@ impl Command {
     fn heeds_interrupts(&self) -> bool {
         match self {
             Command::Node(args) => args.command.is_none(),
+            Command::Agent(args) => args.command.is_none(),
             Command::Tail(args) => args.is_member(),
             Command::Sql(_) => true,
             Command::Dev(_) | Command::Console(_) | Command::Put(_) | Command::Generate(_) | Command::Bench(_) => true,
@@ -231,6 +233,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Tail(args) => tail::run(args, &endpoints, output).await,
         Command::Sql(args) => sql::run(args, &endpoints, output).await,
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
+        Command::Agent(args) => agent::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,

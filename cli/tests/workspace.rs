@@ -35,6 +35,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         &["braid-stream", "braid-pipeline", "braid-log", "braid-env", "braid-proto", "braid-transport", "braid-probe"],
         &["braid-client"],
     ),
+    ("braid-agent", &["braid-client", "braid-stream", "braid-env"], &[]),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
     ("braid-sql", &["braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
     ("braid-tables", &["braid-client", "braid-env"], &[]),
@@ -46,6 +47,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     (
         "braid-cli",
         &[
+            "braid-agent",
             "braid-backup",
             "braid-client",
             "braid-console",

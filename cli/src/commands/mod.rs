@@ -1,6 +1,7 @@
 //! The subcommands, by topic. They read with `input/` and `units/`, move records with `records/`, and print with `output/`.
 
 pub mod access;
+pub mod agent;
 pub mod audit;
 pub mod backup;
 pub mod bench;

@@ -1,0 +1,269 @@
+//! agent.json, in the Kinesis Agent's format. Every option is applied, or refused by name.
+
+mod object;
+mod processing;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use braid_client::AccessKey;
+use braid_stream::limits::{PUT_BYTES_MAX, PUT_RECORDS_MAX, STREAM_NAME_CHARS_MAX};
+use regex::bytes::Regex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::Error;
+use crate::batch::Keys;
+use crate::convert::Converter;
+use crate::pattern::FilePattern;
+use crate::split::{RECORD_BYTES_MAX, Splitter};
+use object::{Mistakes, Object};
+
+/// Each flow has a thread.
+const FLOWS_MAX: usize = 256;
+
+/// The Kinesis Agent's limit on `maxBufferAgeMillis`, here for every wait.
+const WAIT_MS_MAX: u64 = 900_000;
+
+/// Far below the smallest record limit of a stream.
+const TERMINATOR_BYTES_MAX: usize = 256;
+
+const METRICS_LISTEN: ([u8; 4], u16) = ([127, 0, 0, 1], 7076);
+
+/// A checked configuration.
+pub struct Config {
+    /// Empty if the file names none.
+    pub kinesis_endpoints: Vec<String>,
+    pub firehose_endpoints: Vec<String>,
+    pub key: Option<AccessKey>,
+    pub(crate) checkpoint: PathBuf,
+    pub(crate) metrics_listen: Option<SocketAddr>,
+    pub(crate) shutdown_timeout: Duration,
+    pub(crate) flows: Vec<Flow>,
+}
+
+pub(crate) struct Flow {
+    pub pattern: FilePattern,
+    pub destination: Destination,
+    /// Whether the files that exist at the flow's first start are read from their start.
+    pub from_start: bool,
+    pub splitter: Splitter,
+    pub converter: Converter,
+    pub keys: Keys,
+    /// Lines are joined into records of up to this size; 0 joins none.
+    pub aggregate_bytes: usize,
+    pub delivery: Delivery,
+    pub waits: Waits,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Destination {
+    Stream(String),
+    DeliveryStream(String),
+}
+
+/// The limits of a call, and what ends a record that had to be cut.
+#[derive(Clone)]
+pub(crate) struct Delivery {
+    pub records_max: usize,
+    pub bytes_max: u64,
+    pub terminator: String,
+}
+
+#[derive(Copy, Clone)]
+pub(crate) struct Waits {
+    pub poll: Duration,
+    pub buffer_age: Duration,
+    /// For more lines of a multi-line record.
+    pub multi_line: Duration,
+    /// For more bytes in a rotated or deleted file.
+    pub rotate: Duration,
+    /// For the end of the last line in any file. `None`: forever.
+    pub unfinished_line: Option<Duration>,
+    /// For a missing file to come back.
+    pub missing_file: Duration,
+}
+
+impl Config {
+    /// Reads and checks a file. Relative paths in it start at its directory.
+    pub fn load(path: &Path) -> Result<Config, Error> {
+        let invalid = |why: &dyn fmt::Display| Error::Invalid(format!("{}: {why}", path.display()));
+        let text = braid_env::text::read_blocking(path).map_err(|error| invalid(&error))?;
+        let absolute = std::path::absolute(path).and_then(|path| path.parent().unwrap_or(&path).canonicalize());
+        let file = absolute.map_err(|error| invalid(&error))?.join(path.file_name().unwrap_or_default());
+        Config::parse(&text, &file).map_err(|mistakes| invalid(&mistakes.join("\n")))
+    }
+
+    /// One line per flow: its pattern and its destination.
+    pub fn describe_flows(&self) -> Vec<String> {
+        self.flows.iter().map(|flow| format!("{} -> {}", flow.pattern.text, flow.destination)).collect()
+    }
+
+    fn parse(text: &str, file: &Path) -> Result<Config, Vec<String>> {
+        let Value::Object(map) = object::parse(text).map_err(|error| vec![error.to_string()])? else {
+            return Err(vec!["must be a JSON object with \"flows\"".into()]);
+        };
+        let directory = file.parent().unwrap_or(file);
+        let mistakes = Mistakes::default();
+        let mut top = Object::new(String::new(), map, &mistakes);
+        let days = top.number("checkpointTimeToLiveDays", 1..=3_650).unwrap_or(7);
+        let checkpoint = top.text("checkpointFile").filter(|path| !path.is_empty());
+        let config = Config {
+            kinesis_endpoints: top.parsed("kinesis.endpoint", endpoints).unwrap_or_default(),
+            firehose_endpoints: top.parsed("firehose.endpoint", endpoints).unwrap_or_default(),
+            key: access_key(&mut top),
+            checkpoint: checkpoint.map_or_else(|| default_checkpoint(file), |path| directory.join(path)),
+            metrics_listen: metrics_listen(&mut top),
+            shutdown_timeout: top.millis("shutdownTimeoutMillis", 0..=WAIT_MS_MAX).unwrap_or(Duration::from_secs(10)),
+            flows: top.objects("flows", |flow| Flow::read(flow, directory, Duration::from_secs(days * 86_400))),
+        };
+        if mistakes.borrow().is_empty() && !(1..=FLOWS_MAX).contains(&config.flows.len()) {
+            top.refuse("flows", format_args!("must have 1 to {FLOWS_MAX} flows"));
+        }
+        for (index, flow) in config.flows.iter().enumerate() {
+            let is_same =
+                |other: &Flow| other.pattern.text == flow.pattern.text && other.destination == flow.destination;
+            if config.flows[..index].iter().any(is_same) {
+                top.refuse("flows", format_args!("two flows send {} to {}", flow.pattern.text, flow.destination));
+            }
+        }
+        top.finish();
+        let mistakes = mistakes.into_inner();
+        if mistakes.is_empty() { Ok(config) } else { Err(mistakes) }
+    }
+}
+
+impl Flow {
+    fn read(flow: &mut Object, directory: &Path, missing_file: Duration) -> Option<Flow> {
+        flow.require("filePattern");
+        let pattern = flow.parsed("filePattern", |text| FilePattern::new(text, directory));
+        let destination = Destination::read(flow);
+        let from_start = flow.choice("initialPosition", &[("END_OF_FILE", false), ("START_OF_FILE", true)]);
+        let keys = flow.choice("partitionKeyOption", &[("RANDOM", Keys::Random), ("DETERMINISTIC", Keys::Md5)]);
+        let splitter = Splitter {
+            start: flow.parsed("multiLineStartPattern", start_pattern).flatten(),
+            header_lines: flow.number("skipHeaderLines", 0..=1_000_000).unwrap_or(0) as u32,
+        };
+        let delivery = Delivery::read(flow);
+        let converter = Converter {
+            steps: flow.objects("dataProcessingOptions", processing::read),
+            drops_unconverted: flow.choice("unconvertedRecords", &[("KEEP", false), ("DROP", true)]).unwrap_or(false),
+            terminator: delivery.terminator.clone(),
+        };
+        let aggregate_bytes = flow.number("aggregatedRecordSizeBytes", 0..=RECORD_BYTES_MAX as u64).unwrap_or(0);
+        let mut wait = |name, least| flow.millis(name, least..=WAIT_MS_MAX);
+        let waits = Waits {
+            poll: wait("minTimeBetweenFilePollsMillis", 1).unwrap_or(Duration::from_millis(100)),
+            buffer_age: wait("maxBufferAgeMillis", 0).unwrap_or(Duration::from_secs(1)),
+            multi_line: wait("multiLineWaitMillis", 1).unwrap_or(Duration::from_secs(5)),
+            rotate: wait("rotateWaitMillis", 1).unwrap_or(Duration::from_secs(10)),
+            unfinished_line: wait("unfinishedLineWaitMillis", 1),
+            missing_file,
+        };
+        Some(Flow {
+            pattern: pattern?,
+            destination: destination?,
+            from_start: from_start.unwrap_or(false),
+            splitter,
+            converter,
+            keys: keys.unwrap_or(Keys::Random),
+            aggregate_bytes: aggregate_bytes as usize,
+            delivery,
+            waits,
+        })
+    }
+}
+
+impl Destination {
+    fn read(flow: &mut Object) -> Option<Destination> {
+        let (option, name, destination): (_, _, fn(String) -> Destination) =
+            match (flow.text("kinesisStream"), flow.text("deliveryStream")) {
+                (Some(name), None) => ("kinesisStream", name, Destination::Stream),
+                (None, Some(name)) => ("deliveryStream", name, Destination::DeliveryStream),
+                _ => {
+                    flow.refuse("kinesisStream", "a flow needs either this or deliveryStream");
+                    return None;
+                }
+            };
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
+        if !(1..=STREAM_NAME_CHARS_MAX).contains(&name.len()) || !name.bytes().all(is_allowed) {
+            flow.refuse(
+                option,
+                format_args!("{name:?} is not 1 to {STREAM_NAME_CHARS_MAX} characters of a-z A-Z 0-9 _ . -"),
+            );
+        }
+        Some(destination(name))
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Destination::Stream(name) => write!(f, "stream {name}"),
+            Destination::DeliveryStream(name) => write!(f, "delivery stream {name}"),
+        }
+    }
+}
+
+impl Delivery {
+    fn read(flow: &mut Object) -> Delivery {
+        let default = Delivery::default();
+        let records_max = flow.number("maxBufferSizeRecords", 1..=PUT_RECORDS_MAX as u64);
+        let terminator = flow.parsed("truncatedRecordTerminator", |text| {
+            let fits = text.len() <= TERMINATOR_BYTES_MAX;
+            fits.then(|| text.to_owned()).ok_or(format!("must have at most {TERMINATOR_BYTES_MAX} bytes"))
+        });
+        Delivery {
+            records_max: records_max.map_or(default.records_max, |count| count as usize),
+            bytes_max: flow.number("maxBufferSizeBytes", 1..=PUT_BYTES_MAX).unwrap_or(default.bytes_max),
+            terminator: terminator.unwrap_or(default.terminator),
+        }
+    }
+}
+
+impl Default for Delivery {
+    fn default() -> Delivery {
+        Delivery { records_max: PUT_RECORDS_MAX, bytes_max: PUT_BYTES_MAX, terminator: "\n".into() }
+    }
+}
+
+/// `agent.checkpoint` beside `agent.json`, unless that is in /etc, where a service can't write.
+fn default_checkpoint(file: &Path) -> PathBuf {
+    let beside = file.with_extension("checkpoint");
+    beside.strip_prefix("/etc").map_or(beside.clone(), |relative| Path::new("/var/lib/braid-agent").join(relative))
+}
+
+fn endpoints(text: &str) -> Result<Vec<String>, String> {
+    if text.contains(".amazonaws.com") {
+        return Err(format!(
+            "{text:?} is an address of AWS: name nodes of the cluster, such as node-1:7070,node-2:7070"
+        ));
+    }
+    Ok(text.split(',').map(str::trim).filter(|address| !address.is_empty()).map(str::to_owned).collect())
+}
+
+fn access_key(top: &mut Object) -> Option<AccessKey> {
+    let mut text = |name| top.text(name).filter(|text| !text.is_empty());
+    let key = match (text("awsAccessKeyId"), text("awsSecretAccessKey")) {
+        (None, None) => return None,
+        (Some(id), Some(secret)) => AccessKey::new(id, secret).map_err(|error| error.to_string()),
+        _ => Err("give both this and awsSecretAccessKey, or neither".into()),
+    };
+    key.map_err(|why| top.refuse("awsAccessKeyId", why)).ok()
+}
+
+fn metrics_listen(top: &mut Object) -> Option<SocketAddr> {
+    let listen = top.parsed("metrics.listen", |text| text.parse().map_err(|_| format!("{text:?} is not IP:PORT")));
+    let emits = top.flag("cloudwatch.emitMetrics").unwrap_or(false);
+    listen.or(emits.then(|| METRICS_LISTEN.into()))
+}
+
+/// As in the Kinesis Agent, it has to match at the start of a line, and an empty one means none.
+fn start_pattern(text: &str) -> Result<Option<Regex>, regex::Error> {
+    Regex::new(text)?;
+    (!text.is_empty()).then(|| Regex::new(&format!("^(?:{text})"))).transpose()
+}

@@ -1,0 +1,170 @@
+//! The bytes of an open file, plain or gzip, and a position that can tell whether those bytes are still the same.
+
+use std::fs::{File, Metadata, OpenOptions};
+use std::io::{self, Read, Seek};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use flate2::read::MultiGzDecoder;
+use rustix::fs::OFlags;
+use serde::{Deserialize, Serialize};
+use twox_hash::XxHash64;
+
+/// A position keeps this many of the file's first bytes. They identify a copy that ends before the position.
+const HEAD_BYTES: usize = 128;
+
+/// A position has a hash of this many bytes before it. They tell files with equal beginnings apart.
+const WINDOW_BYTES: u64 = 4_096;
+
+pub struct Content {
+    file: File,
+    gzip: Option<Gzip>,
+}
+
+/// A decoder, and its latest output: reads overlap.
+struct Gzip {
+    decoder: MultiGzDecoder<File>,
+    buffer: Vec<u8>,
+    buffer_offset: u64,
+}
+
+/// An offset, with a fingerprint of the bytes before it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Position {
+    pub offset: u64,
+    head: Vec<u8>,
+    window_hash: u64,
+}
+
+/// Bytes read at a position.
+pub struct Chunk {
+    bytes: Vec<u8>,
+    /// How many of them are before the position.
+    before: usize,
+}
+
+impl Content {
+    pub fn open(path: &Path) -> io::Result<Content> {
+        // The name may have become a FIFO since it was listed.
+        let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path)?;
+        Ok(Content { file, gzip: None })
+    }
+
+    /// From now on, offsets count decompressed bytes, or the file's own again.
+    pub fn decompress(&mut self, decompresses: bool) -> io::Result<()> {
+        self.gzip = decompresses.then(|| Gzip::new(&self.file)).transpose()?;
+        Ok(())
+    }
+
+    pub fn is_gzip(&self) -> bool {
+        self.gzip.is_some()
+    }
+
+    pub fn metadata(&self) -> io::Result<Metadata> {
+        self.file.metadata()
+    }
+
+    /// The file's present name, where the system tells it.
+    pub fn path(&self) -> Option<PathBuf> {
+        std::fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()
+    }
+
+    /// Returns fewer than `length` bytes only at the end.
+    pub fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        if let Some(gzip) = &mut self.gzip {
+            if offset < gzip.buffer_offset {
+                *gzip = Gzip::new(&self.file)?;
+            }
+            return gzip.read(offset, length);
+        }
+        let mut bytes = Vec::with_capacity(length);
+        self.file.seek(io::SeekFrom::Start(offset))?;
+        (&self.file).take(length as u64).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// Fails for an incomplete gzip file.
+    pub fn end(&mut self) -> io::Result<Position> {
+        const STEP: usize = 1 << 20;
+        if !self.is_gzip() {
+            let size = self.metadata()?.len();
+            return self.position(size);
+        }
+        let mut position = Position::default();
+        loop {
+            let chunk = self.read_at(&position, STEP)?.ok_or(io::ErrorKind::UnexpectedEof)?;
+            position.advance(&chunk, chunk.bytes().len());
+            if chunk.bytes().len() < STEP {
+                return Ok(position);
+            }
+        }
+    }
+
+    pub fn position(&mut self, offset: u64) -> io::Result<Position> {
+        let head = self.read(0, HEAD_BYTES.min(offset as usize))?;
+        let before = offset.min(WINDOW_BYTES);
+        Ok(Position { offset, head, window_hash: hash(&self.read(offset - before, before as usize)?) })
+    }
+
+    /// Whether this content starts with the bytes that are before `position`.
+    pub fn contains(&mut self, position: &Position) -> io::Result<bool> {
+        Ok(self.read(0, position.head.len())? == position.head && self.read_at(position, 0)?.is_some())
+    }
+
+    /// Up to `length` bytes after `position`. `None`: the bytes before it have changed.
+    ///
+    /// One read covers both, so a file that is truncated and grows again can't pass off new bytes as the old ones' continuation.
+    pub fn read_at(&mut self, position: &Position, length: usize) -> io::Result<Option<Chunk>> {
+        let before = position.offset.min(WINDOW_BYTES) as usize;
+        let bytes = self.read(position.offset - before as u64, before + length)?;
+        let is_same = bytes.get(..before).is_some_and(|window| hash(window) == position.window_hash);
+        Ok(is_same.then_some(Chunk { bytes, before }))
+    }
+}
+
+impl Gzip {
+    fn new(file: &File) -> io::Result<Gzip> {
+        let mut file = file.try_clone()?;
+        file.rewind()?;
+        Ok(Gzip { decoder: MultiGzDecoder::new(file), buffer: Vec::new(), buffer_offset: 0 })
+    }
+
+    fn read(&mut self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let dropped = (offset - self.buffer_offset).min(self.buffer.len() as u64);
+        self.buffer.drain(..dropped as usize);
+        let skipped = offset - self.buffer_offset - dropped;
+        // After an error, the decoder is in no known place. This makes the next read start over.
+        self.buffer_offset = u64::MAX;
+        io::copy(&mut (&mut self.decoder).take(skipped), &mut io::sink())?;
+        (&mut self.decoder).take(length.saturating_sub(self.buffer.len()) as u64).read_to_end(&mut self.buffer)?;
+        self.buffer_offset = offset;
+        Ok(self.buffer[..length.min(self.buffer.len())].to_vec())
+    }
+}
+
+impl Chunk {
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes[self.before..]
+    }
+}
+
+impl Position {
+    /// Moves past the first `count` bytes of a chunk that was read here.
+    pub fn advance(&mut self, chunk: &Chunk, count: usize) {
+        self.head.extend_from_slice(&chunk.bytes()[..count.min(HEAD_BYTES - self.head.len())]);
+        let end = chunk.before + count;
+        self.window_hash = hash(&chunk.bytes[end.saturating_sub(WINDOW_BYTES as usize)..end]);
+        self.offset += count as u64;
+    }
+
+    /// Whether the bytes before this position may be a proper prefix of those before `longer`.
+    pub fn may_precede(&self, longer: &Position) -> bool {
+        self.offset < longer.offset && longer.head.starts_with(&self.head)
+    }
+}
+
+/// 0 for no bytes, so that the default position is the start of every file.
+fn hash(window: &[u8]) -> u64 {
+    if window.is_empty() { 0 } else { XxHash64::oneshot(0, window) }
+}

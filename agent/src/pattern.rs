@@ -1,0 +1,191 @@
+//! Which files belong to a flow: those that match its glob, and their rotated generations.
+
+use std::fs::{self, Metadata};
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use glob::{MatchOptions, Pattern};
+use regex::Regex;
+
+/// As in a shell. Editors and rsync keep their temporary copies under a leading dot.
+const OPTIONS: MatchOptions =
+    MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
+
+/// How many globs the braces of a pattern may stand for.
+const ALTERNATIVES_MAX: usize = 64;
+
+/// What logrotate and logging libraries add to a name: `.1`, `-20260131`, `.2026-01-31_14`.
+const GENERATION: &str = r"(?:\.\d{1,4}|[-._]\d{4}-?\d\d-?\d\d(?:[-_.T]?\d+)*)";
+static SUFFIX: LazyLock<Regex> = LazyLock::new(|| Regex::new(&format!(r"{GENERATION}?(?:\.gz)?$")).expect("valid"));
+static INFIX: LazyLock<Regex> = LazyLock::new(|| Regex::new(&format!(r"{GENERATION}(\.[a-z]+)$")).expect("valid"));
+
+pub struct FilePattern {
+    /// Absolute.
+    pub text: String,
+    /// A glob for directories, and one for the names in them.
+    globs: Vec<(Pattern, Pattern)>,
+}
+
+/// A regular file of a flow.
+pub struct Listed {
+    pub path: PathBuf,
+    pub metadata: Metadata,
+}
+
+impl FilePattern {
+    pub fn new(text: &str, directory: &Path) -> Result<FilePattern, String> {
+        if text.is_empty() || text.ends_with('/') || text.starts_with('~') {
+            return Err(format!("{text:?} must be a path that ends with the files' names, such as /var/log/app/*.log"));
+        }
+        let base = PathBuf::from(Pattern::escape(&directory.to_string_lossy()));
+        let text = base.join(text).components().collect::<PathBuf>().to_string_lossy().into_owned();
+        let globs = expand_braces(&text)?.into_iter().map(|glob| {
+            let (directories, names) = glob.rsplit_once('/').unwrap_or_default();
+            let (directories, names) = if names == "**" { (&*glob, "*") } else { (directories, names) };
+            let parse = |part| Pattern::new(part).map_err(|error| format!("{glob:?}: {}", error.msg));
+            Ok((parse(if directories.is_empty() { "/" } else { directories })?, parse(names)?))
+        });
+        Ok(FilePattern { globs: globs.collect::<Result<_, String>>()?, text })
+    }
+
+    /// Whether the glob itself matches the file's name.
+    pub fn matches_name(&self, path: &Path) -> bool {
+        self.globs.iter().any(|(_, names)| names.matches_with(&name(path), OPTIONS))
+    }
+
+    /// Whether the name is a rotated form of one that the glob matches.
+    pub fn is_generation(&self, path: &Path) -> bool {
+        let original = original_name(path);
+        original != name(path) && self.matches_name(Path::new(&original))
+    }
+
+    /// The flow's files. What can't be listed is added to `problems`.
+    pub fn list(&self, problems: &mut Vec<String>) -> Vec<Listed> {
+        let mut files = Vec::new();
+        for (directories, names) in &self.globs {
+            for directory in list_directories(directories.as_str(), problems) {
+                let selects = |path: &Path| {
+                    [name(path), original_name(path)].iter().any(|name| names.matches_with(name, OPTIONS))
+                };
+                files.extend(list_directory(&directory, selects, problems));
+            }
+        }
+        files
+    }
+}
+
+fn list_directories(glob: &str, problems: &mut Vec<String>) -> Vec<PathBuf> {
+    // The glob crate's own rule for leading dots panics at a name that is not UTF-8.
+    let found = glob::glob(glob).expect("the pattern was checked");
+    // A final `**` yields only what is below its parent.
+    let parents = glob.strip_suffix("/**").map(|parents| list_directories(parents, problems));
+    let found = found.filter_map(|found| found.map_err(|error| problems.push(error.to_string())).ok());
+    found.chain(parents.into_iter().flatten()).collect()
+}
+
+/// The regular files in a directory, through symbolic links too.
+pub fn list_directory(directory: &Path, selects: impl Fn(&Path) -> bool, problems: &mut Vec<String>) -> Vec<Listed> {
+    let mut report = |path: &Path, error: std::io::Error| {
+        if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
+            problems.push(format!("can't read {path:?}: {error}"));
+        }
+    };
+    let entries = fs::read_dir(directory).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let paths = entries.map_err(|error| report(directory, error)).into_iter().flatten().map(|entry| entry.path());
+    let files = paths.filter(|path| selects(path)).filter_map(|path| {
+        let metadata = fs::metadata(&path).map_err(|error| report(&path, error)).ok()?;
+        metadata.is_file().then_some(Listed { path, metadata })
+    });
+    files.collect()
+}
+
+pub fn is_gzip(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "gz")
+}
+
+/// Whether the name says that the file is compressed in a format that the agent can't read.
+pub fn is_other_archive(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| ["bz2", "zip", "xz", "zst", "lz4"].iter().any(|known| extension == *known))
+}
+
+/// Tells by their names the files that rotation may have copied or compressed to `copy`.
+pub fn sources(copy: &Path) -> impl Fn(&Path) -> bool {
+    let original = |path: &Path| INFIX.replace(&original_name(path), "$1").into_owned();
+    let wanted = original(copy);
+    let stem = copy.with_file_name(&wanted).with_extension("").to_string_lossy().into_owned();
+    let is_rotated = wanted != name(copy);
+    move |source| {
+        // This runs for every pair of files, so the cheap tests come first.
+        is_rotated
+            && source.to_string_lossy().starts_with(&stem)
+            && source != copy
+            && source.parent() == copy.parent()
+            && wanted == if is_gzip(copy) { original(source) } else { name(source) }
+    }
+}
+
+fn name(path: &Path) -> String {
+    path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn original_name(path: &Path) -> String {
+    SUFFIX.replace(&name(path), "").into_owned()
+}
+
+/// `a.{log,txt}` stands for two globs.
+fn expand_braces(text: &str) -> Result<Vec<String>, String> {
+    let Some((before, rest)) = text.split_once('{') else { return Ok(vec![text.to_owned()]) };
+    let braces = rest.split_once('}').filter(|(inside, _)| !inside.contains('{'));
+    let (inside, after) = braces.ok_or("braces must be closed, and not nested")?;
+    if text.matches('{').count() > ALTERNATIVES_MAX {
+        return Err(format!("it has more than {ALTERNATIVES_MAX} braces"));
+    }
+    let ends = expand_braces(after)?;
+    let globs = inside.split(',').flat_map(|word| ends.iter().map(move |end| format!("{before}{word}{end}")));
+    let globs: Vec<String> = globs.take(ALTERNATIVES_MAX + 1).collect();
+    if globs.len() > ALTERNATIVES_MAX {
+        return Err(format!("its braces stand for more than {ALTERNATIVES_MAX} patterns"));
+    }
+    Ok(globs)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_selects_its_matches_and_their_generations() {
+        let directory = tempfile::Builder::new().prefix("a[1]").tempdir().unwrap();
+        fs::create_dir_all(directory.path().join("x/y")).unwrap();
+        let names = ["a.log", "a.log-20260131", "a.log.2.gz", "a.log.bak", "a.log-1", ".a.log", "b.txt", "x/y/c.log"];
+        names.iter().for_each(|name| fs::write(directory.path().join(name), "").unwrap());
+        let list = |pattern| {
+            let files = FilePattern::new(pattern, directory.path()).unwrap().list(&mut Vec::new());
+            let mut names: Vec<_> = files.iter().map(|file| name(&file.path)).collect();
+            names.sort();
+            names.join(" ")
+        };
+        assert_eq!(list("./a.log"), "a.log a.log-20260131 a.log.2.gz");
+        assert_eq!(list("**/*.log"), "a.log a.log-20260131 a.log.2.gz c.log");
+        assert_eq!(list("{b,x/*/c}.{txt,log}"), "b.txt c.log");
+        assert_eq!(list("x/**"), "c.log");
+        assert_eq!(list("missing/*"), "");
+    }
+
+    #[test]
+    fn only_names_that_rotation_makes_may_be_copies() {
+        for (copy, source, expected) in [
+            ("a.log.1", "a.log", true),
+            ("a.log.2026-01-31_14", "a.log", true),
+            ("a-20260131.log", "a.log", true),
+            ("a.log.3.gz", "a.log.1", true),
+            ("a.log.2", "a.log.1", false),
+            ("part.2.csv", "part.1.csv", false),
+            ("b.log", "a.log", false),
+            ("x/a.log", "y/a.log", false),
+        ] {
+            assert_eq!(sources(Path::new(copy))(Path::new(source)), expected, "{copy} of {source}");
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! A flow's thread: polls its files, fills a batch, writes it to the journal, and hands it to the sender.
+//!
+//! While the sender is behind, the thread stops reading but keeps scanning, so that it holds rotated files open.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use braid_env::random;
+use tokio::sync::mpsc;
+use tracing::{error, info, warn};
+
+use crate::batch::{Batch, Buffer, Header};
+use crate::config::Flow;
+use crate::convert::Outcome;
+use crate::journal::Journal;
+use crate::metrics::Metrics;
+use crate::tail::{FileState, Read};
+use crate::tracker::Tracker;
+
+/// Scans take at most one part in this many of the time, however many files there are.
+const SCAN_SHARE: u32 = 20;
+
+/// No sleep is longer, so that a stop is noticed.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// A flow logs one warning about its records in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The log names this many unreadable files per scan.
+const PROBLEMS_LOGGED_MAX: usize = 20;
+
+pub struct Reader {
+    flow: Flow,
+    tracker: Tracker,
+    journal: Journal,
+    metrics: Metrics,
+    run: u128,
+    next_sequence: u64,
+    next_number: u64,
+    buffer: Buffer,
+    /// The files of the last batch. `None` before this run's first.
+    journaled: Option<Vec<FileState>>,
+    /// Since when there is something to write to the journal.
+    dirty_since: Option<Instant>,
+    next_scan: Instant,
+    problems: Problems,
+    warned: Option<Instant>,
+}
+
+/// Unreadable files. Each is logged once for as long as it stays so.
+#[derive(Default)]
+struct Problems {
+    earlier: BTreeSet<String>,
+    current: BTreeSet<String>,
+}
+
+impl Reader {
+    pub fn new(flow: Flow, checkpoint: &Path, journal: Journal, newest: Option<Header>, metrics: Metrics) -> Reader {
+        let previous = newest.map(|header| (header.pattern, header.files));
+        Reader {
+            tracker: Tracker::new(&flow, previous, checkpoint, metrics.clone()),
+            flow,
+            next_sequence: journal.next_sequence,
+            journal,
+            metrics,
+            // A name of its own for each run: a clone or a restored copy of the checkpoint can't reuse a number.
+            run: u128::from(random::u64()) << 64 | u128::from(random::u64()),
+            next_number: 1,
+            buffer: Buffer::default(),
+            journaled: None,
+            dirty_since: None,
+            next_scan: Instant::now(),
+            problems: Problems::default(),
+            warned: None,
+        }
+    }
+
+    pub fn run(mut self, batches: &mpsc::Sender<Batch>, stopping: &AtomicBool) {
+        self.scan();
+        // `initialPosition` is decided once: a restart must not skip what has been written since.
+        self.commit(batches, stopping);
+        info!("sending {} to {}: {} files", self.flow.pattern.text, self.flow.destination, self.tracker.tails.len());
+        let mut has_more = true;
+        while !stopping.load(Ordering::Relaxed) {
+            if Instant::now() >= self.next_scan {
+                self.scan();
+                has_more = true;
+            }
+            if has_more && !self.buffer.is_full() {
+                has_more = self.read();
+                if self.dirty_since.is_none() && self.is_dirty() {
+                    self.dirty_since = Some(Instant::now());
+                }
+            }
+            let pause = self.next_scan.saturating_duration_since(Instant::now()).min(SLEEP_MAX);
+            if !self.is_due() {
+                sleep(if has_more { Duration::ZERO } else { pause });
+            } else if has_room(batches, pause) {
+                self.commit(batches, stopping);
+            }
+        }
+        if self.is_dirty() && has_room(batches, SLEEP_MAX) {
+            self.commit(batches, stopping);
+        }
+    }
+
+    fn scan(&mut self) {
+        let started = Instant::now();
+        self.metrics.unreadable_files.set(self.problems.current.len() as f64);
+        self.problems.earlier = std::mem::take(&mut self.problems.current);
+        self.tracker.scan(&self.flow).into_iter().for_each(|problem| self.problems.report(problem));
+        let tails = &self.tracker.tails;
+        self.metrics.files.set(tails.len() as f64);
+        self.metrics.unread_bytes.set(tails.iter().map(|tail| tail.state.unread_bytes()).sum::<u64>() as f64);
+        // One slow scan, which has decompressed an archive, must not stop the polls for long.
+        let pause = (started.elapsed() * SCAN_SHARE).min(Duration::from_secs(1));
+        self.next_scan = Instant::now() + self.flow.waits.poll.max(pause);
+    }
+
+    /// Fills the buffer. Returns whether there may be more to read.
+    fn read(&mut self) -> bool {
+        let mut data = Vec::new();
+        for index in 0..self.tracker.tails.len() {
+            loop {
+                let (tail, mut notable) = (&mut self.tracker.tails[index], None);
+                let read = tail.read(&self.flow.splitter, &self.flow.waits, &mut |text| {
+                    let outcome = self.flow.converter.convert(text, &mut data);
+                    if !data.is_empty() {
+                        self.buffer.push(&data, self.flow.aggregate_bytes);
+                    }
+                    if outcome.is_cut || outcome.unconverted.is_some() {
+                        self.metrics.cut_records.increment(outcome.is_cut.into());
+                        self.metrics.unconverted_records.increment(outcome.unconverted.is_some().into());
+                        notable = Some(outcome);
+                    }
+                    if self.buffer.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                });
+                notable.inspect(|outcome| self.warn(index, outcome));
+                match read {
+                    // The scan finds the copy first, whose lines are older.
+                    Ok(Read::Truncated) => {
+                        self.tracker.truncated(index);
+                        self.next_scan = Instant::now();
+                        return true;
+                    }
+                    Ok(_) if self.buffer.is_full() => return true,
+                    Ok(Read::More) if Instant::now() >= self.next_scan => return true,
+                    Ok(Read::More) => {}
+                    Ok(Read::End) => break,
+                    Err(error) => {
+                        self.problems.report(format!("can't read {:?}: {error}", self.tracker.tails[index].state.path));
+                        break;
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    fn warn(&mut self, index: usize, outcome: &Outcome) {
+        if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+        self.warned = Some(Instant::now());
+        let state = &self.tracker.tails[index].state;
+        let what = match outcome.unconverted {
+            Some(why) if self.flow.converter.drops_unconverted => format!("is dropped, because {why}"),
+            Some(why) => format!("is stored unconverted, because {why}"),
+            None => "is too long, and was cut".into(),
+        };
+        warn!(
+            "a record of {:?}, before byte {}, {what}; the metrics count further ones",
+            state.path, state.position.offset
+        );
+    }
+
+    fn is_dirty(&self) -> bool {
+        self.buffer.count > 0 || self.journaled.as_ref() != Some(&self.tracker.states())
+    }
+
+    fn is_due(&self) -> bool {
+        self.buffer.is_full()
+            || self.buffer.count >= self.flow.delivery.records_max as u64
+            || self.buffer.bytes.len() as u64 >= self.flow.delivery.bytes_max
+            || self.dirty_since.is_some_and(|since| since.elapsed() >= self.flow.waits.buffer_age)
+    }
+
+    /// The channel has room.
+    fn commit(&mut self, batches: &mpsc::Sender<Batch>, stopping: &AtomicBool) {
+        let Buffer { bytes, count, .. } = std::mem::take(&mut self.buffer);
+        let header = Header {
+            pattern: self.flow.pattern.text.clone(),
+            destination: self.flow.destination.clone(),
+            run: self.run,
+            first_number: self.next_number,
+            count,
+            keys: self.flow.keys,
+            files: self.tracker.states(),
+        };
+        let batch = Batch { sequence: self.next_sequence, header, records: bytes.into() };
+        let mut has_failed = false;
+        while let Err(error) = self.journal.append(&batch) {
+            self.metrics.errors.increment(1);
+            if !std::mem::replace(&mut has_failed, true) {
+                error!("can't write to {:?}, so nothing is sent until it works: {error}", self.journal.directory());
+            }
+            if stopping.load(Ordering::Relaxed) {
+                // Nothing follows this batch, so the next start reads its lines again.
+                self.journaled = Some(batch.header.files);
+                return;
+            }
+            sleep(SLEEP_MAX);
+        }
+        (self.next_sequence, self.next_number) = (self.next_sequence + 1, self.next_number + count);
+        (self.journaled, self.dirty_since) = (Some(batch.header.files.clone()), None);
+        self.metrics.pending_records.increment(count as f64);
+        let _ = batches.blocking_send(batch); // without a sender, the agent is stopping
+    }
+}
+
+/// Waits for up to `limit` for the sender to take a batch.
+fn has_room(batches: &mpsc::Sender<Batch>, limit: Duration) -> bool {
+    let reserve = async { tokio::time::timeout(limit, batches.reserve()).await.is_ok_and(|permit| permit.is_ok()) };
+    batches.capacity() > 0 || tokio::runtime::Handle::current().block_on(reserve)
+}
+
+impl Problems {
+    fn report(&mut self, problem: String) {
+        let is_new = !self.earlier.contains(&problem) && !self.current.contains(&problem);
+        if is_new && self.current.len() < PROBLEMS_LOGGED_MAX {
+            warn!("{problem}");
+        }
+        self.current.insert(problem);
+    }
+}

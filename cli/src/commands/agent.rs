@@ -1,0 +1,159 @@
+//! `braid agent`: runs the crate `braid-agent`, and shows which files it has sent.
+
+use std::io::{ErrorKind, IsTerminal};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use braid_agent::{Config, Connection, Error, FileStatus, Verdict};
+use braid_client::{Client, ClientOptions};
+use serde_json::{Value, json};
+
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::interrupt::stopped;
+use crate::output::{Format, print_json, print_line, print_table, table};
+
+const POLL: Duration = Duration::from_millis(100);
+
+/// Tail log files into streams, each line exactly once
+///
+/// The configuration has the format of the Amazon Kinesis Agent's agent.json (docs/agent.md). The agent follows
+/// rotation, waits while the cluster is down, and resumes after a crash.
+///
+/// Examples:
+///   braid agent --config agent.json --check
+///   braid agent --config agent.json
+///   braid agent status --config agent.json app.log.1 && rm app.log.1
+#[derive(clap::Args)]
+#[command(verbatim_doc_comment)]
+pub struct Args {
+    /// The configuration file
+    #[arg(long, value_name = "FILE", default_value = "/etc/braid/agent.json", global = true)]
+    config: PathBuf,
+    /// Only check the configuration
+    #[arg(long)]
+    check: bool,
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Show whether files are sent, and may be deleted; exit code 4 if one is not
+    Status {
+        /// The files to ask about [default: all files of all flows]
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+        /// Wait for up to this long until they are sent
+        #[arg(long, value_name = "DURATION", value_parser = crate::units::time::parse_limit)]
+        wait: Option<Duration>,
+    },
+}
+
+pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let config = Config::load(&args.config)?;
+    if let Some(Command::Status { files, wait }) = args.command {
+        if args.check {
+            return Err(Failure::usage("--check can't be combined with status"));
+        }
+        return status(&config, &files, wait.unwrap_or_default(), format).await;
+    }
+    let connection = connection(&config, endpoints).await?;
+    if args.check {
+        return Ok(match format {
+            Format::Json => print_json(&json!({ "valid": true })),
+            Format::Table => config.describe_flows().iter().try_for_each(|flow| print_line(flow)),
+        }?);
+    }
+    let is_terminal = std::io::stderr().is_terminal();
+    tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(is_terminal).with_target(false).init();
+    warn_of_overrides(&config, endpoints, &args.config)?;
+    Ok(braid_agent::run(config, connection, stopped()).await?)
+}
+
+/// Flags and variables override the file. A flow without an endpoint of its kind uses the other one.
+async fn connection(config: &Config, endpoints: &Endpoints) -> Result<Connection, Failure> {
+    let choose = |own: &Vec<String>, other: &Vec<String>| {
+        let given = [&endpoints.given, own, other].into_iter().find(|addresses| !addresses.is_empty());
+        given.cloned().unwrap_or_else(|| endpoints.addresses())
+    };
+    let kinesis = choose(&config.kinesis_endpoints, &config.firehose_endpoints);
+    let firehose = choose(&config.firehose_endpoints, &config.kinesis_endpoints);
+    let mut options = ClientOptions::default();
+    options.key = endpoints.key()?.or_else(|| config.key.clone());
+    options.call_timeout = endpoints.patience;
+    for addresses in [&kinesis, &firehose] {
+        options.tls = Endpoints { given: addresses.clone(), ..endpoints.clone() }.believed().await?;
+        // A malformed address fails at the first poll, before any connection. The agent would retry it forever.
+        let connect = Client::connect(addresses.clone(), options.clone());
+        if let Some(Err(error)) = futures_util::FutureExt::now_or_never(connect)
+            && error.kind() == braid_client::ErrorKind::InvalidArgument
+        {
+            return Err(error.into());
+        }
+    }
+    Ok(Connection { kinesis, firehose, options })
+}
+
+fn warn_of_overrides(config: &Config, endpoints: &Endpoints, file: &Path) -> Result<(), Failure> {
+    if !endpoints.given.is_empty() && config.kinesis_endpoints.len() + config.firehose_endpoints.len() > 0 {
+        tracing::warn!("--endpoint or BRAID_ENDPOINT overrides the endpoints in {file:?}");
+    }
+    if config.key.is_some() && endpoints.key()?.is_some() {
+        tracing::warn!("--key-file or BRAID_KEY overrides the access key in {file:?}");
+    }
+    Ok(())
+}
+
+async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Format) -> Result<(), Failure> {
+    let started = Instant::now();
+    let may_change =
+        |file: &FileStatus| matches!(file.verdict, Verdict::Unsent { .. } | Verdict::UnfinishedLine { .. });
+    let statuses = loop {
+        let statuses = braid_agent::status(config, files)?;
+        if started.elapsed() >= wait || !statuses.iter().any(may_change) {
+            break statuses;
+        }
+        tokio::time::sleep(POLL).await;
+    };
+    let is_sent = statuses.iter().all(|file| file.verdict == Verdict::Sent);
+    let (mut rows, mut documents) = (table(&["FILE", "DESTINATION", "STATE", "DETAIL"]), Vec::<Value>::new());
+    for FileStatus { path, destination, verdict } in &statuses {
+        let (path, (state, bytes, detail)) = (path.to_string_lossy(), describe(verdict));
+        rows.add_row([&path, destination.as_deref().unwrap_or("-"), state, &detail]);
+        documents.push(json!({ "path": path, "destination": destination, "state": state, "unsent_bytes": bytes, "detail": detail }));
+    }
+    let printed = match format {
+        Format::Json => print_json(&json!({ "sent": is_sent, "files": documents })),
+        Format::Table => print_table(&rows),
+    };
+    // A closed pipe counts as success, and must not turn a no into a yes.
+    if is_sent { Ok(printed?) } else { Err(Failure::new(Exit::Refused, "")) }
+}
+
+fn describe(verdict: &Verdict) -> (&'static str, Option<u64>, String) {
+    match *verdict {
+        Verdict::Sent => ("sent", Some(0), String::new()),
+        Verdict::Unsent { bytes } => ("unsent", Some(bytes), format!("{bytes} bytes to go")),
+        Verdict::UnfinishedLine { bytes } => {
+            ("unsent", Some(bytes), "its last line has no line feed: see unfinishedLineWaitMillis".into())
+        }
+        Verdict::Skipped { bytes } => {
+            ("skipped", Some(bytes), format!("its first {bytes} bytes predate the flow; the rest is sent"))
+        }
+        Verdict::Unreadable(ref why) => ("unreadable", None, why.clone()),
+        Verdict::NotTailed => ("untailed", None, "no filePattern matches it".into()),
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let exit = match &error {
+            Error::Invalid(_) => Exit::Usage,
+            Error::Locked(_) => Exit::Refused,
+            Error::Io(_, cause) if cause.kind() == ErrorKind::NotFound => Exit::NotFound,
+            Error::Io(..) => Exit::Failed,
+        };
+        Failure::new(exit, error.to_string())
+    }
+}

@@ -1,0 +1,7 @@
+//! `braid agent` with real nodes, real files and the real logrotate.
+#![allow(clippy::disallowed_methods)]
+
+mod faults;
+mod formats;
+mod host;
+mod rotation;
