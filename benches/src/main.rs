@@ -3,6 +3,7 @@
 // This program runs outside the nodes, on the machine's own clock and files.
 #![allow(clippy::disallowed_methods)]
 
+mod agent;
 mod apis;
 mod comparison;
 mod consumer_groups;
@@ -25,7 +26,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 struct Cli {
     #[command(subcommand)]
     command: Command,
-    /// The program that runs the nodes [default: the braid next to this program]
+    /// The program that runs the nodes, or its directory [default: the braid next to this program]
     #[arg(long, global = true)]
     braid: Option<PathBuf>,
 }
@@ -34,6 +35,8 @@ struct Cli {
 enum Command {
     /// Compare with a release and with NATS JetStream: throughput, latency, CPU time, failover, overload
     Compare(comparison::Args),
+    /// Compare `braid agent` with `braid put --file`: lines per second, CPU time and memory
+    Agent(agent::Args),
     /// Compare PutRecords by gRPC and by the Kinesis API, in JSON and in CBOR
     #[command(alias = "faces")]
     Apis {
@@ -76,7 +79,8 @@ enum Command {
 async fn main() -> ExitCode {
     let cli = Cli::parse();
     let sibling = || std::env::current_exe().ok().map(|path| path.with_file_name("braid"));
-    let Some(binary) = cli.braid.or_else(sibling).filter(|path| path.is_file()) else {
+    let given = cli.braid.map(|path| if path.is_dir() { path.join("braid") } else { path });
+    let Some(binary) = given.or_else(sibling).filter(|path| path.is_file()) else {
         eprintln!("no program braid beside this one: cargo build --release --bin braid, or --braid PATH");
         return ExitCode::FAILURE;
     };
@@ -84,6 +88,11 @@ async fn main() -> ExitCode {
         Command::Compare(args) => {
             if let Err(error) = comparison::run(&binary, &args).await {
                 eprintln!("error: {error}");
+                return ExitCode::FAILURE;
+            }
+        }
+        Command::Agent(args) => {
+            if !agent::run(&binary, &args).await {
                 return ExitCode::FAILURE;
             }
         }
