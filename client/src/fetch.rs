@@ -2,8 +2,9 @@
 //!
 //! Not here: keeping a position, and following splits and merges (`consumer`, `group`).
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
+use braid_env::time::from_unix_ms;
 use braid_proto::v1;
 use braid_stream::{GroupId, SequenceNumber};
 use bytes::Bytes;
@@ -33,6 +34,9 @@ pub struct Fetched {
     pub children: Vec<ShardId>,
     /// How long this reader's next fetch from the shard has to wait.
     pub throttle: Duration,
+    /// The cluster's time just before the read, by the clock that gives records their arrival time. `None` if retention has
+    /// removed the shard.
+    pub time: Option<SystemTime>,
 }
 
 impl Client {
@@ -102,5 +106,6 @@ fn decode(response: v1::FetchRecordsResponse) -> Result<Fetched, Unreadable> {
         end_of_shard: event.end_of_shard,
         children: event.child_shards.iter().map(|child| wire::shard_id(&child.shard_id)).collect::<Result<_, _>>()?,
         throttle: Duration::from_millis(response.throttle_ms.into()),
+        time: (response.time_ms > 0).then(|| from_unix_ms(response.time_ms)),
     })
 }

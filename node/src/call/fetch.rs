@@ -30,6 +30,8 @@ pub struct Fetched {
     pub has_more: bool,
     /// How long the reader has to wait before it fetches records again.
     pub throttle: Duration,
+    /// The leader's time just before it read.
+    pub time_ms: u64,
     /// The client address of the shard's leader, if the call was forwarded to it.
     pub leader: Option<String>,
 }

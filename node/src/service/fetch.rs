@@ -42,6 +42,7 @@ impl Service {
     async fn fetch_here(&self, call: &Call, subject: &Subject, fetch: &Fetch) -> Result<Fetched, Error> {
         let (reader, shard) = (self.reader(subject.group)?, subject.shard);
         let failed = |error: ReadError| self.read_failed(subject.group, &error);
+        let time_ms = self.clock.now_ms();
         self.confirm(&reader).await?;
         // The extent comes first. A time in the future resolves to the tip, and a record appended there meanwhile is too early.
         let extent = reader.extent(shard).map_err(failed)?;
@@ -67,7 +68,7 @@ impl Service {
             None => reader.number_before(shard, next).map_err(failed)?,
         };
         let event = told(Ok(event), &self.router, subject.group, shard).await?;
-        Ok(Fetched { event, has_more, throttle, leader: None })
+        Ok(Fetched { event, has_more, throttle, time_ms, leader: None })
     }
 
     /// Reports where shards end: at once, and whenever that changes.

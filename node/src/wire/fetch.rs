@@ -39,6 +39,7 @@ pub fn to_fetched(fetched: Fetched) -> v1::FetchRecordsResponse {
         event: Some(to_event(fetched.event)),
         has_more: fetched.has_more,
         throttle_ms: u32::try_from(fetched.throttle.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
+        time_ms: fetched.time_ms,
         leader_address: fetched.leader.unwrap_or_default(),
     }
 }
@@ -48,6 +49,7 @@ pub fn from_fetched(message: v1::FetchRecordsResponse) -> Result<Fetched, Error>
         event: from_event(message.event.unwrap_or_default())?,
         has_more: message.has_more,
         throttle: Duration::from_millis(message.throttle_ms.into()),
+        time_ms: message.time_ms,
         leader: Some(message.leader_address).filter(|address| !address.is_empty()),
     })
 }
