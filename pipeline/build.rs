@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-const SOURCES: [&str; 3] = ["delivery", "progress", "trigger"];
+const SOURCES: [&str; 4] = ["delivery", "progress", "query", "trigger"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");

@@ -21,6 +21,7 @@ impl Spec for Delivery {
             owns_source: self.direct_put,
             start_ms: start(&mut self.start_ms, now_ms)?,
             error_stream: None,
+            output_stream: None,
             replays: self.replay_until_ms > 0,
             function: self.transform.as_mut().map(Transform::complete).transpose()?,
             targets: Vec::new(),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
-    /// The uid of the delivery or trigger. Triggers may share a dead-letter stream.
+    /// The uid of the resource. Triggers may share a dead-letter stream.
     pub resource: String,
     /// The batch in which it failed.
     pub batch: String,

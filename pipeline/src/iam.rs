@@ -56,6 +56,21 @@ pub(crate) const TRIGGER: IamNames = IamNames {
     list_tags: "braid:ListTagsForTrigger",
 };
 
+pub(crate) const QUERY: IamNames = IamNames {
+    service: "braid",
+    resource_type: "query",
+    create: "braid:CreateQuery",
+    update: "braid:UpdateQuery",
+    describe: "braid:DescribeQuery",
+    list: "braid:ListQueries",
+    delete: "braid:DeleteQuery",
+    pause: "braid:PauseQuery",
+    resume: "braid:ResumeQuery",
+    tag: "braid:TagQuery",
+    untag: "braid:UntagQuery",
+    list_tags: "braid:ListTagsForQuery",
+};
+
 pub(crate) const CHANNEL: IamNames = IamNames {
     service: "kinesis",
     resource_type: "channel",

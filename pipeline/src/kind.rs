@@ -11,12 +11,13 @@ use url::{Position, Url};
 
 use crate::iam::{self, IamNames};
 use crate::limits::{FUNCTION_NAME_CHARS_MAX, URL_BYTES_MAX};
-use crate::{Delivery, Trigger};
+use crate::{Delivery, Query, Trigger};
 
 /// To add a kind, implement [`Spec`] and list it here. Its actions need rows in the node's table of operations.
 pub const KINDS: &[Kind] = &[
     Kind::new::<Delivery>(iam::DELIVERY),
     Kind::new::<Trigger>(iam::TRIGGER),
+    Kind::new::<Query>(iam::QUERY),
     // Kinesis' channels are deliveries with names and actions of their own.
     Kind { name: "channel", ..Kind::new::<Delivery>(iam::CHANNEL) },
 ];
@@ -39,6 +40,8 @@ pub struct Uses {
     pub start_ms: u64,
     /// `None`: the cluster creates and deletes one together with the resource.
     pub error_stream: Option<StreamName>,
+    /// An existing stream that it appends results to.
+    pub output_stream: Option<StreamName>,
     /// Whether it reads the error stream, too.
     pub replays: bool,
     pub function: Option<String>,

@@ -1,4 +1,4 @@
-//! The specs of deliveries and triggers: their defaults, limits and checks, and the formats that workers store.
+//! The specs of deliveries, triggers and queries: their defaults, limits and checks, and the formats that workers store.
 //!
 //! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
 //! so end a struct literal with `..Default::default()`.
@@ -11,6 +11,7 @@ pub mod limits;
 pub mod pattern;
 pub mod prefix;
 mod progress;
+mod query;
 pub mod schema;
 pub mod secret;
 mod trigger;
@@ -23,8 +24,8 @@ pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, Postgres, Progress,
-    Rotation, Transform, Trigger,
+    Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, PendingStep, Postgres,
+    Progress, Query, QueryProgress, QueryShard, RecordMark, Rotation, Transform, Trigger, Window,
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};

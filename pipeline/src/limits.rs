@@ -40,3 +40,19 @@ pub const FILTER_DEPTH_MAX: usize = 16;
 pub const PARALLELISM_MAX: u32 = 10;
 pub const RETRIES_MAX: u32 = 10_000;
 pub const AGE_MS_MAX: u64 = 168 * HOUR_MS;
+
+pub const SQL_BYTES_MAX: usize = 16 << 10;
+/// Of a query's windows, their hop and its idle time.
+pub const QUERY_WINDOW_MS_MIN: u64 = 1_000;
+pub const QUERY_WINDOW_MS_MAX: u64 = 168 * HOUR_MS;
+/// The windows that one record is in. The SQL reads it once for each.
+pub const HOPS_MAX: u64 = 60;
+/// Covers the time between a record's arrival and its commit, also during a change of leader.
+pub const LATE_MS_DEFAULT: u64 = 5_000;
+pub const IDLE_MS_DEFAULT: u64 = 60_000;
+/// How far a record's event time may be ahead of its arrival. A record stays in memory until its window ends.
+pub const EARLY_MS_MAX: u64 = 300_000;
+/// The shards that a query reads or holds records of. Their positions must fit into one commit.
+pub const QUERY_SHARDS_MAX: usize = 128;
+/// The results that a query writes in one step: those of one large window, or of several small ones.
+pub const RESULT_ROWS_MAX: usize = 500_000;

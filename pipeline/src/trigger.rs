@@ -39,6 +39,7 @@ impl Spec for Trigger {
             owns_source: false,
             start_ms,
             error_stream,
+            output_stream: None,
             replays: self.replay_until_ms > 0,
             function,
             targets,

@@ -1,4 +1,4 @@
-//! The checks of specs, and the bytes of what the cluster stores for deliveries and triggers.
+//! The checks of specs, and the bytes of what the cluster stores for resources.
 
 use braid_pipeline::*;
 
@@ -77,7 +77,66 @@ fn stored_progress_keeps_its_bytes() {
     let pending = PendingBatch { first, last, bytes: 5, begun_ms: 6, has_failures: true, decision: Some(decision) };
     let golden = b"\n\x08\x08\x01\x10\x02\x18\x03\x20\x04\x12\x1b\n\x011\x12\x012\x18\x05\x20\x06\x28\x01\
                    \x32\x0d\n\x09\n\x04data\x12\x01\x09\x12\x00";
-    assert_eq!(Progress::decode(&golden[..]).unwrap(), Progress { counts: Some(counts), pending: Some(pending) });
+    assert_eq!(
+        Progress::decode(&golden[..]).unwrap(),
+        Progress { counts: Some(counts), pending: Some(pending), query: None }
+    );
+}
+
+fn per_minute(change: fn(&mut Window)) -> Query {
+    let mut window = Window { size_ms: 60_000, time_field: "t".into(), ..Window::default() };
+    change(&mut window);
+    Query {
+        stream: "s".into(),
+        sql: "FROM s".into(),
+        output_stream: "o".into(),
+        window: Some(window),
+        ..Query::default()
+    }
+}
+
+#[test]
+fn a_query_is_checked_and_keeps_its_streams_and_windows() {
+    let old = check(&per_minute(|_| ()), None).unwrap().spec;
+    for (spec, refused) in [
+        (Query { sql: "SELECT a FROM s".into(), ..per_minute(|window| window.late_ms = Some(0)) }, None),
+        (Query { sql: " ".into(), ..per_minute(|_| ()) }, Some("sql")),
+        (Query { schema: "a b".into(), ..per_minute(|_| ()) }, Some("schema")),
+        (Query { output_stream: "s".into(), ..per_minute(|_| ()) }, Some("output_stream")),
+        (Query { output_stream: "other".into(), ..per_minute(|_| ()) }, Some("output_stream")),
+        (per_minute(|window| window.size_ms = 0), Some("size_ms")),
+        (per_minute(|window| window.hop_ms = Some(0)), Some("hop_ms")),
+        (per_minute(|window| window.hop_ms = Some(7_000)), Some("hop_ms")),
+        (per_minute(|window| window.hop_ms = Some(30_000)), Some("window")),
+        (per_minute(|window| (window.time_field, window.idle_ms) = (String::new(), Some(1_000))), Some("idle_ms")),
+    ] {
+        assert_eq!(check(&spec, Some(&old)).err().map(|error| error.field), refused, "{spec:?}");
+    }
+}
+
+#[test]
+fn a_stored_query_and_its_checkpoint_keep_their_bytes() {
+    let spec = Query { schema: "a int".into(), key_column: "k".into(), ..per_minute(|_| ()) };
+    let golden = b"\n\x01s\x10\x07\x1a\x06FROM s\"\x01o\x2a\x12\x08\xe0\xd4\x03\x10\xe0\xd4\x03\x1a\x01t\x20\x88\x27\
+                   \x28\xe0\xd4\x03\x32\x05a int\x3a\x01k";
+    assert_eq!(check(&spec, None).unwrap().spec, golden);
+
+    let mark = |offset| Some(RecordMark { offset, arrival_s: 1 });
+    let query = QueryProgress {
+        counts: Some(Counts::default()),
+        results: 2,
+        version: 3,
+        shards: vec![QueryShard { index: 1, created_s: 2, read: mark(3), oldest_open: mark(4), pending: mark(5) }],
+        finished: vec![5],
+        frontier_ms: 6,
+        watermark_ms: Some(7),
+        closed_ms: Some(8),
+        step: 9,
+        pending: Some(PendingStep { id: 1, closed_ms: Some(2) }),
+    };
+    let golden = b"\x1a\x2f\n\x00\x10\x02\x18\x03\"\x16\x08\x01\x10\x02\x1a\x04\x08\x03\x10\x01\"\x04\x08\x04\x10\x01\
+                   \x2a\x04\x08\x05\x10\x01\x2a\x01\x05\x30\x06\x38\x07\x40\x08\x48\x09\x52\x04\x08\x01\x10\x02";
+    assert_eq!(Progress::decode(&golden[..]).unwrap(), Progress { query: Some(query), ..Progress::default() });
 }
 
 #[test]

@@ -25,7 +25,7 @@
 //! | 7 | lease tables' tags, capacity and time to live; idempotency tokens of their transactions |
 //! | 7 | a change of single limits; quotas over all regions, which count raised limits; policy variables, `Bool`, `IfExists` |
 //! | 7 | commits with metadata under a consumer group's lease |
-//! | 7 | resources: deliveries, triggers and channels |
+//! | 7 | resources: deliveries, triggers, queries and channels |
 //! | 7 | producers' bookmarks, with which an import verifies its input |
 //! | 7 | members of consumer groups have incarnations: the newer process of a name fences the older |
 

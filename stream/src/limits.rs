@@ -162,7 +162,7 @@ pub const GROUP_MEMBERS_MAX: usize = 2 * GROUP_LEASES_MAX;
 /// Former members whose names a consumer group remembers, so that an older process stays fenced after the newer one has left.
 pub const GROUP_FORMER_MEMBERS_KEPT: usize = 64;
 
-/// Deliveries, triggers and channels in a cluster. Each has up to two consumer groups, which leaves half of those to users.
+/// Resources of all kinds in a cluster. Each has up to two consumer groups, which leaves half of those to users.
 pub const RESOURCES_MAX: usize = 250;
 /// A resource's encoded spec. It is in every node's memory, and in every checkpoint of the catalog.
 pub const RESOURCE_SPEC_BYTES_MAX: usize = 96 << 10;

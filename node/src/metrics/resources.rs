@@ -30,7 +30,9 @@ pub struct ResourceSeries {
 type Gauge = (&'static str, &'static str, fn(&ResourceSeries) -> u64);
 
 pub(super) const GAUGES: &[Gauge] = &[
-    ("braid_resource_workers", "Workers that run a delivery, trigger or channel.", |series| series.workers as u64),
+    ("braid_resource_workers", "Workers that run a delivery, trigger, query or channel.", |series| {
+        series.workers as u64
+    }),
     ("braid_resource_paused", "1 if it is paused, else 0.", |series| series.paused.into()),
     ("braid_resource_waiting", "1 if one of its workers makes no progress, else 0.", |series| series.waiting.into()),
     ("braid_resource_denied", "1 if its owner lacks a right or its secrets can't be decrypted, else 0.", |series| {

@@ -98,6 +98,7 @@ impl Service {
             source: uses.source.clone(),
             owns_source: uses.owns_source,
             error_stream: uses.error_stream.clone(),
+            output_stream: uses.output_stream.clone(),
             start_ms: uses.start_ms,
         };
         self.change_resource(call, key, ResourceChange::Create(Box::new(create))).await?;

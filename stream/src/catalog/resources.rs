@@ -72,6 +72,7 @@ impl Catalog {
         }
         let mut tags = BTreeMap::new();
         change_tags(&mut tags, &create.tags, &BTreeSet::new())?;
+        let output = create.output_stream.as_ref().map(|name| self.existing_stream(key, name)).transpose()?;
         let (source, errors) = self.acquire_streams(key, create, at_ms)?;
         let resource = Resource {
             uid: create.uid,
@@ -85,6 +86,7 @@ impl Catalog {
             definition: create.definition.clone(),
             source,
             errors,
+            output,
             start_ms: create.start_ms,
             state: Bytes::new(),
             state_version: 0,
@@ -132,6 +134,11 @@ impl Catalog {
         let used =
             |name: &StreamName, is_managed| UsedStream { id: self.names()[name], name: name.clone(), is_managed };
         Ok((used(source, create.owns_source), used(&errors, owns_errors)))
+    }
+
+    fn existing_stream(&self, key: &ResourceKey, name: &StreamName) -> Result<UsedStream, CatalogError> {
+        self.check_usable(key, name, false)?;
+        Ok(UsedStream { id: self.names()[name], name: name.clone(), is_managed: false })
     }
 
     fn check_usable(&self, key: &ResourceKey, name: &StreamName, is_managed: bool) -> Result<(), CatalogError> {

@@ -22,12 +22,16 @@ const WRITE: &str = "kinesis:PutRecords";
 /// What workers may do to sources and error streams, besides [`READ`].
 const FOLLOW: [&str; 4] = [SUBSCRIBE, "kinesis:DescribeStream", "kinesis:ListShards", "braid:DescribeConsumerGroups"];
 
+/// What workers may do to output streams. They never read them.
+const PRODUCE: [&str; 3] = [WRITE, "kinesis:DescribeStream", "kinesis:ListShards"];
+
 /// What a resource touches on its owner's behalf.
 struct Reach<'a> {
     source: &'a StreamName,
     owns_source: bool,
     /// An error stream that is not managed.
     dead_letters: Option<&'a StreamName>,
+    output: Option<&'a StreamName>,
     replays: bool,
     function: Option<&'a String>,
 }
@@ -46,6 +50,7 @@ impl Reach<'_> {
             let actions = READ.into_iter().filter(|_| self.replays).chain([WRITE]);
             needed.extend(actions.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
         }
+        needed.extend(self.output.map(|stream| Permission::new(WRITE, Target::Stream(stream.clone()))));
         if let Some(name) = self.function {
             let function =
                 Target::Function { namespace: key.name.namespace().unwrap_or_default().into(), name: name.clone() };
@@ -68,6 +73,7 @@ impl Service {
             source: &uses.source,
             owns_source: uses.owns_source,
             dead_letters: uses.error_stream.as_ref(),
+            output: uses.output_stream.as_ref(),
             replays: uses.replays,
             function: uses.function.as_ref(),
         };
@@ -79,7 +85,7 @@ impl Service {
     /// Checks that a resource's owner still has the rights for it. The error says why not.
     pub(super) fn check_owner(&self, key: &ResourceKey, resource: &Resource) -> Result<(), String> {
         let Some(keys) = &self.keys else { return Ok(()) };
-        let Resource { source, errors, definition, .. } = resource;
+        let Resource { source, errors, output, definition, .. } = resource;
         let owner = definition.owner.as_ref().ok_or("it was defined without an access key");
         let owner =
             owner.and_then(|owner| keys.owner(owner)).map_err(|why| format!("{why}: update it to become its owner"))?;
@@ -87,6 +93,7 @@ impl Service {
             source: &source.name,
             owns_source: source.is_managed,
             dead_letters: (!errors.is_managed).then_some(&errors.name),
+            output: output.as_ref().map(|output| &output.name),
             replays: definition.replays,
             function: definition.function.as_ref(),
         };
@@ -112,8 +119,10 @@ impl Service {
             Target::Stream(stream) => {
                 let reads = READ.contains(&action.id) || FOLLOW.contains(&action.id);
                 let needs = |resource: &Resource| {
-                    (reads && resource.streams().any(|used| used.name == *stream))
-                        || (action.id == WRITE && resource.errors.name == *stream)
+                    (reads && resource.source.name == *stream)
+                        || ((reads || action.id == WRITE) && resource.errors.name == *stream)
+                        || (PRODUCE.contains(&action.id)
+                            && resource.output.as_ref().is_some_and(|used| used.name == *stream))
                 };
                 self.in_catalog(|catalog| catalog.resources().values().any(needs))
             }

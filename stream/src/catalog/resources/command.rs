@@ -49,6 +49,7 @@ pub struct CreateResource {
     pub owns_source: bool,
     /// `None`: creates one.
     pub error_stream: Option<StreamName>,
+    pub output_stream: Option<StreamName>,
     pub start_ms: u64,
 }
 

@@ -48,6 +48,8 @@ pub struct Resource {
     pub definition: Definition,
     pub source: UsedStream,
     pub errors: UsedStream,
+    /// The stream that it appends results to. Never managed.
+    pub output: Option<UsedStream>,
     /// Where its consumer group starts, in ms since the Unix epoch. 0: with the oldest record.
     pub start_ms: u64,
     /// What its workers share.
@@ -95,7 +97,7 @@ pub struct UsedStream {
 
 impl Resource {
     pub fn streams(&self) -> impl Iterator<Item = &UsedStream> {
-        [&self.source, &self.errors].into_iter()
+        [&self.source, &self.errors].into_iter().chain(&self.output)
     }
 
     pub fn managed_streams(&self) -> impl Iterator<Item = &UsedStream> {

@@ -14,7 +14,7 @@ pub enum ResourceError {
     VersionConflict { key: ResourceKey, current: u64, expected: u64 },
     #[error("{0} is not allowed: its namespace is the cluster's own, or its kind is malformed")]
     Name(ResourceKey),
-    #[error("the cluster already has {RESOURCES_MAX} deliveries, triggers and channels: delete some")]
+    #[error("the cluster already has {RESOURCES_MAX} deliveries, triggers, queries and channels: delete some")]
     TooMany,
     #[error("{size} {what} are too many: the limit is {most}")]
     TooLarge { what: &'static str, size: usize, most: usize },

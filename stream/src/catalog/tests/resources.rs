@@ -36,6 +36,7 @@ fn new(request: u8, source: &str) -> CreateResource {
         source: name(source),
         owns_source: false,
         error_stream: None,
+        output_stream: None,
         start_ms: 0,
     }
 }
@@ -52,9 +53,10 @@ fn update(request: u8, uid: u64, if_version: u64) -> CatalogCommand {
 fn resource_commands() -> impl Strategy<Value = CatalogCommand> {
     let stream = || select(&["orders", "own", "orders.a.errors", "own.b.errors", "other/orders"][..]);
     prop_oneof![
-        4 => ("[abc]", 0..3u8, stream(), any::<bool>(), option::of(stream())).prop_map(
-            |(text, request, source, owns_source, errors)| {
-                create(&text, CreateResource { owns_source, error_stream: errors.map(name), ..new(request, source) })
+        4 => ("[abc]", 0..3u8, stream(), any::<bool>(), option::of(stream()), option::weighted(0.2, stream())).prop_map(
+            |(text, request, source, owns_source, errors, output)| {
+                let (error_stream, output_stream) = (errors.map(name), output.map(name));
+                create(&text, CreateResource { owns_source, error_stream, output_stream, ..new(request, source) })
             }
         ),
         2 => "[abc]".prop_map(|text| change(&text, ResourceChange::Delete)),
