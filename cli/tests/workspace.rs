@@ -22,7 +22,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-duckdb", &[], &[]),
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-stream"], &[]),
-    ("braid-worker", &["braid-client", "braid-pipeline", "braid-stream", "braid-env"], &[]),
+    ("braid-worker", &["braid-client", "braid-duckdb", "braid-pipeline", "braid-stream", "braid-env"], &[]),
     ("braid-log", &["braid-env", "braid-probe"], &[]),
     ("braid-transport", &["braid-env", "braid-probe"], &[]),
     (

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use braid_stream::limits::MIB;
 use serde::de::Error;
@@ -13,6 +14,8 @@ use crate::stall::Stall;
 
 /// Below this, the program itself and one large record would not fit.
 const MEMORY_BYTES_MIN: u64 = 128 * MIB;
+/// DuckDB reads JSON through buffers of 32 MiB.
+const SQL_BYTES_MIN: u64 = 64 * MIB;
 
 // The flags that make a configuration. A doc comment would replace the program's help.
 #[derive(clap::Args)]
@@ -47,6 +50,22 @@ pub struct Config {
     /// By bucket name; `*` is for all others.
     pub buckets: BTreeMap<String, Bucket>,
     pub functions: BTreeMap<String, Function>,
+    pub queries: QueryLimits,
+}
+
+/// What continuous queries may use, beside `memory_bytes`.
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct QueryLimits {
+    /// The records in the open windows of all queries.
+    #[serde(deserialize_with = "size")]
+    pub window_bytes: u64,
+    /// DuckDB's memory, for each query.
+    #[serde(deserialize_with = "size")]
+    pub sql_bytes: u64,
+    /// For one window or batch.
+    #[serde(deserialize_with = "duration")]
+    pub sql_timeout: Duration,
 }
 
 /// Defaults for deliveries that name a bucket without an endpoint, as all of the Firehose API's do. The endpoint needs
@@ -83,7 +102,14 @@ impl Default for Config {
             ca_file: None,
             buckets: BTreeMap::new(),
             functions: BTreeMap::new(),
+            queries: QueryLimits::default(),
         }
+    }
+}
+
+impl Default for QueryLimits {
+    fn default() -> QueryLimits {
+        QueryLimits { window_bytes: 256 * MIB, sql_bytes: 256 * MIB, sql_timeout: Duration::from_secs(30) }
     }
 }
 
@@ -120,6 +146,12 @@ impl Config {
         })?;
         if config.memory_bytes < MEMORY_BYTES_MIN {
             return Err(format!("memory_bytes must be at least {MEMORY_BYTES_MIN}, not {}", config.memory_bytes));
+        }
+        if config.queries.sql_bytes < SQL_BYTES_MIN {
+            return Err(format!(
+                "queries.sql_bytes must be at least {SQL_BYTES_MIN}, not {}",
+                config.queries.sql_bytes
+            ));
         }
         if let Some((name, _)) = config.functions.iter().find(|(_, function)| function.command.is_empty()) {
             return Err(format!("functions.{name} has no command"));
@@ -173,6 +205,13 @@ fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
     bytes.ok_or_else(|| D::Error::custom("expected a number of bytes, or a size such as \"1GiB\""))
 }
 
+fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    let duration =
+        toml::Value::deserialize(deserializer)?.as_str().and_then(|text| humantime::parse_duration(text).ok());
+    let allowed = Duration::from_secs(1)..=Duration::from_secs(3_600);
+    duration.filter(|duration| allowed.contains(duration)).ok_or_else(|| D::Error::custom("expected \"1s\" to \"1h\""))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,6 +240,8 @@ mod tests {
             ("memory_bytes = 512", "memory_bytes must be at least"),
             ("memory_bytes = '1MiB'", "memory_bytes must be at least 134217728, not 1048576"),
             ("buckets.lake.endpoint = 'localhost:8333'", "buckets.lake: the endpoint must begin"),
+            ("queries.sql_bytes = '1MiB'", "queries.sql_bytes must be at least"),
+            ("queries.sql_timeout = 30", "line 1: expected \"1s\" to"),
             ("[functions.notify]", "functions.notify has no command"),
             ("[functions.notify.environment]\nTOKEN = 'sesame", "line 2: "),
         ] {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -18,6 +19,13 @@ pub struct Worker {
     pub egress: Egress,
     pub functions: Functions,
     cores: Arc<Semaphore>,
+    window_bytes: AtomicU64,
+}
+
+/// One query's part of the memory for open windows. Released when it is dropped.
+pub struct WindowMemory<'a> {
+    worker: &'a Worker,
+    bytes: u64,
 }
 
 /// One version of one resource.
@@ -51,7 +59,12 @@ pub trait SharedState: Send + Sync {
 impl Worker {
     pub fn new(config: Config) -> Result<Worker, Stall> {
         let cores = Arc::new(Semaphore::new(config.cores()));
-        Ok(Worker { egress: Egress::new(&config)?, functions: Functions::new(&config), cores, config })
+        let (egress, functions) = (Egress::new(&config)?, Functions::new(&config));
+        Ok(Worker { egress, functions, cores, window_bytes: 0.into(), config })
+    }
+
+    pub fn window_memory(&self) -> WindowMemory<'_> {
+        WindowMemory { worker: self, bytes: 0 }
     }
 
     /// Runs CPU-bound work on its own thread, one job for each core, so that heartbeats stay on time.
@@ -59,6 +72,29 @@ impl Worker {
         let core = self.cores.clone().acquire_owned().await.expect("never closed");
         let job = tokio::task::spawn_blocking(move || (job(), core).0);
         job.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    }
+}
+
+impl WindowMemory<'_> {
+    /// Fails if the query grows, and all queries together are over the limit.
+    pub fn resize(&mut self, bytes: u64) -> Result<(), Stall> {
+        let (grows, change) = (bytes > self.bytes, bytes.wrapping_sub(self.bytes));
+        self.bytes = bytes;
+        let total = self.worker.window_bytes.fetch_add(change, Ordering::Relaxed).wrapping_add(change);
+        let limit = self.worker.config.queries.window_bytes;
+        if total <= limit || !grows {
+            return Ok(());
+        }
+        let limit = bytesize::ByteSize(limit);
+        Err(Stall(format!(
+            "open windows need more than {limit}, which is queries.window_bytes in the worker's configuration"
+        )))
+    }
+}
+
+impl Drop for WindowMemory<'_> {
+    fn drop(&mut self) {
+        self.worker.window_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

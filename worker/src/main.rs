@@ -1,4 +1,4 @@
-//! `braid worker`: runs a cluster's deliveries and triggers. It keeps no state, so any number may run, and any may die.
+//! `braid worker`: runs a cluster's resources. It keeps no state, so any number may run, and any may die.
 //!
 //! ```text
 //! supervisor ─▶ runner, one for each resource ─▶ shard: read, cut a batch ─▶ commit: transforms ─▶ sinks
@@ -46,7 +46,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "malloc_conf")]
 static MALLOC_CONF: &[u8; 47] = b"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0\0";
 
-/// Runs deliveries and triggers. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
+/// Runs deliveries, triggers and queries. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
@@ -73,6 +73,9 @@ struct Arguments {
 enum Command {
     /// Compile the jq program on standard input
     CheckJq,
+    /// Check the SQL of the query whose encoded spec is on standard input
+    #[command(hide = true)]
+    CheckQuery,
     #[command(hide = true)]
     RunJq {
         #[arg(long)]
@@ -84,6 +87,7 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
         Some(Command::CheckJq) => jq::child::check(),
+        Some(Command::CheckQuery) => runner::query::check().map_err(io::Error::other),
         Some(Command::RunJq { raw_strings }) => jq::child::serve(raw_strings),
         None => run(arguments).map_err(io::Error::other),
     };

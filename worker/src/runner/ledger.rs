@@ -1,11 +1,9 @@
 //! The commit protocol's durable state, in the cluster: a shard's lease, and the resource's error stream.
 
 use async_trait::async_trait;
-use braid_client::{
-    ConsumerOptions, Position, Producer, ProducerOptions, PutRecord, SequenceNumber, ShardLease, StreamHandle,
-};
+use braid_client::{ConsumerOptions, Position, Producer, ProducerOptions, SequenceNumber, ShardLease, StreamHandle};
 use braid_env::time::from_unix_ms;
-use braid_pipeline::{Counts, Failure, Message, Progress};
+use braid_pipeline::{Counts, Message, Progress};
 use braid_stream::limits::MIB;
 
 use super::commit::{Advance, Failures, Ledger};
@@ -71,13 +69,7 @@ impl Ledger for ClusterLedger<'_> {
         let limits = self.error_stream.describe().await.map_err(|error| self.unusable(error))?.limits;
         let mut puts = Vec::new();
         for failure in failures.values() {
-            let mut json = failure.to_json();
-            if (json.len() + failure.partition_key.len()) as u64 > limits.record_bytes_max {
-                json = Failure { raw_data: None, details: Default::default(), ..failure.clone() }.to_json();
-            }
-            // A record inside an aggregate may have a key that a stream would refuse.
-            let valid = braid_stream::PartitionKey::parse(&failure.partition_key).is_ok();
-            let record = PutRecord::new(if valid { &failure.partition_key } else { &failure.shard_id }, json);
+            let record = rows::error_record(failure, limits.record_bytes_max);
             puts.push(producer.reserve(&record).await.map_err(|error| self.unusable(error))?.put(record));
         }
         for put in puts {

@@ -1,6 +1,6 @@
 //! Runs one version of one resource: joins its consumer group, and starts a task for each shard that it gets.
 //!
-//! A replay is the same pipeline with the error stream as its source.
+//! A replay is the same pipeline with the error stream as its source. A continuous query has its own runner, in `query`.
 
 mod buffer;
 mod commit;
@@ -8,6 +8,7 @@ mod health;
 mod ledger;
 mod memory;
 mod pipeline;
+pub mod query;
 mod rows;
 mod shard;
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use braid_client::{Assignment, Client, GroupOptions, Position, Resource, WorkerReport};
 use braid_env::time::from_unix_ms;
+use braid_pipeline::{Query, Spec};
 use bytes::Bytes;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -81,6 +83,10 @@ impl RunnerHandle {
         let (stopper, stop) = watch::channel(false);
         let (client, member, memory, health) = (client.clone(), member.to_owned(), buffers.share(), reported.clone());
         let run = async move {
+            if resource.kind == Query::KIND {
+                drop(memory);
+                return Box::pin(query::run(client, member, context, resource, health, stop)).await;
+            }
             let pipeline = tokio::select! {
                 pipeline = open(&context, &resource, &health) => pipeline,
                 () = stopped(&stop) => return,

@@ -1,4 +1,4 @@
-//! Turns a spec into the steps that the runner takes. The only place that tells the kinds of resources apart.
+//! Turns the spec of a delivery, channel or trigger into the steps that the runner takes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -120,7 +120,7 @@ fn name_output(output: &str, stall: Stall) -> Stall {
 }
 
 /// Checks the spec again: a newer node may have accepted values that this worker does not know.
-fn decode<S: Spec>(bytes: &[u8]) -> Result<S, Stall> {
+pub(super) fn decode<S: Spec>(bytes: &[u8]) -> Result<S, Stall> {
     let mut spec = S::from_bytes(bytes)?;
     spec.complete(braid_env::time::wall_ms())?;
     Ok(spec)

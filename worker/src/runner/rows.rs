@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use braid_client::{ConsumerOptions, Position, Record, SequenceNumber, ShardId};
+use braid_client::{ConsumerOptions, Position, PutRecord, Record, SequenceNumber, ShardId};
 use braid_env::time::{unix_ms, wall_ms};
 use braid_pipeline::Failure;
 use bytes::Bytes;
@@ -91,6 +91,17 @@ pub fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Fa
         details,
     };
     (row.id, failure)
+}
+
+/// A record of an error stream. It leaves out the source's data if that does not fit.
+pub fn error_record(failure: &Failure, record_bytes_max: u64) -> PutRecord {
+    let mut json = failure.to_json();
+    if (json.len() + failure.partition_key.len()) as u64 > record_bytes_max {
+        json = Failure { raw_data: None, details: Default::default(), ..failure.clone() }.to_json();
+    }
+    // A record inside an aggregate may have a key that a stream would refuse.
+    let valid = braid_stream::PartitionKey::parse(&failure.partition_key).is_ok();
+    PutRecord::new(if valid { &failure.partition_key } else { &failure.shard_id }, json)
 }
 
 /// A line of an error file.

@@ -21,12 +21,12 @@ use super::{RETRY_INTERVAL, Runner, rows, stopped};
 use crate::batch::BatchId;
 use crate::stall::Stall;
 
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// While the destination's check fails, a shard tries only this often. It does try, because a check can be wrong.
 const UNCHECKED_RETRY: Duration = Duration::from_secs(60);
 /// How long a batch in progress may take once the shard is to be given back. The cluster takes it after 30 s.
-const GRACE: Duration = Duration::from_secs(20);
+pub(super) const GRACE: Duration = Duration::from_secs(20);
 /// How far the clocks of two Raft groups may differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(2);
 

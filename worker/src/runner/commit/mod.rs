@@ -262,6 +262,6 @@ impl<'a, L: Ledger> Committer<'a, L> {
 
     async fn advance(&self, to: Advance, added: Counts) -> Result<(), Stall> {
         let counts = self.ledger.progress()?.counts.unwrap_or_default() + added;
-        self.ledger.advance(to, Progress { counts: Some(counts), pending: None }, added).await
+        self.ledger.advance(to, Progress { counts: Some(counts), ..Progress::default() }, added).await
     }
 }

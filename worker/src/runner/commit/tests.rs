@@ -246,7 +246,7 @@ async fn deliver(committer: &mut Committer<'_, ModelLedger>) -> Result<(), Stall
 /// Returns which of the three workers finished within their `steps`, or the violation.
 fn run(destination: Destination, bug: Option<Bug>, steps: [usize; 3], frozen: bool) -> Result<[bool; 3], String> {
     // Not the first batch of its shard, whose bounds are always stored.
-    let progress = Progress { counts: Some(Counts::default()), pending: None };
+    let progress = Progress { counts: Some(Counts::default()), ..Progress::default() };
     let world = Shared(Arc::new(Mutex::new(World { bug, progress, ..World::default() })));
     let mut workers = steps.map(|steps| {
         let mut worker = worker(&world, destination);

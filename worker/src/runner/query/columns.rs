@@ -1,0 +1,216 @@
+//! The columns of a query's table, and the line that a record becomes. Pure.
+//!
+//! A field's first value decides its type, unless the spec gives one. Types only widen: a bigint becomes a double, and a
+//! struct gains fields.
+//!
+//! Invariant: a record that fits the schema fits every later one, and a record that does not fit never will. So a successor
+//! that judges old records by the newest schema comes to the same verdicts.
+
+use std::sync::Arc;
+
+use braid_duckdb::identifier;
+use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::record::{self, Input, MISFIT, Object, Refusal};
+use super::statement::Reads;
+
+/// Name, type, and value for a record and its time.
+type Attribute = (&'static str, &'static str, fn(&Input, i64) -> Value);
+
+/// Columns that are not fields. A table has those that the SQL names.
+const ATTRIBUTES: [Attribute; 6] = [
+    ("_key", "VARCHAR", |input, _| json!(input.key)),
+    ("_shard", "BIGINT", |input, _| json!(input.number.shard_index)),
+    ("_sequence_number", "VARCHAR", |input, _| json!(input.number.to_string())),
+    ("_arrival", "TIMESTAMPTZ", |input, _| time(input.arrival_ms as i64)),
+    ("_time", "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
+    ("_data", "VARCHAR", |input, _| json!(String::from_utf8_lossy(&input.data))),
+];
+/// The engine adds these, if the query has windows.
+pub const WINDOW_COLUMNS: [&str; 2] = ["window_start", "window_end"];
+
+pub struct Columns {
+    reads: Reads,
+    attributes: Vec<Attribute>,
+    /// The names that attributes and window columns take from the fields.
+    taken: Vec<&'static str>,
+    given: Schema,
+    inferred: Schema,
+}
+
+/// Whether a check may change the type.
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum Mode {
+    Given,
+    Check,
+    Widen,
+}
+
+impl Columns {
+    pub fn new(reads: Reads, has_windows: bool, given: Schema, inferred: Schema) -> Columns {
+        let attributes = Vec::from_iter(ATTRIBUTES.into_iter().filter(|(name, ..)| reads.names(name)));
+        let of_window = WINDOW_COLUMNS.into_iter().filter(|name| has_windows && reads.names(name));
+        let taken = attributes.iter().map(|(name, ..)| *name).chain(of_window).collect();
+        Columns { reads, attributes, taken, given, inferred }
+    }
+
+    pub fn inferred(&self) -> &Schema {
+        &self.inferred
+    }
+
+    pub fn has(&self, window_column: &str) -> bool {
+        self.taken.contains(&window_column)
+    }
+
+    /// The fields that the SQL reads, and the attributes.
+    pub fn line(&mut self, input: &Input, mut object: Object, time_ms: i64) -> Result<Arc<str>, Refusal> {
+        object.retain(|name, value| !value.is_null() && self.wants(name));
+        if self.fit(&mut object, Mode::Check).is_err() {
+            let before = self.inferred.clone();
+            // What a misfit has added stays: an array of mixed types must conflict with the same type next time.
+            let fitted = self.fit(&mut object, Mode::Widen);
+            let checked = self.inferred.check().inspect_err(|_| self.inferred = before);
+            fitted.and(checked).map_err(|message| Refusal { code: MISFIT, message })?;
+        }
+        object.extend(self.attributes.iter().map(|(name, _, value)| (name.to_string(), value(input, time_ms))));
+        Ok(Value::Object(object).to_string().into())
+    }
+
+    /// Names and SQL types. A field that the SQL names is there even if no record has had it, with the type of NULL.
+    pub fn definitions(&self) -> Vec<(String, String)> {
+        let is_given = |name: &str| position(&self.given.fields, name).is_some();
+        let mut inferred = self.inferred.fields.clone();
+        let null = Type::Scalar(Scalar::Null);
+        self.reads.lists.iter().for_each(|path| pad(&mut inferred, path, &Type::Array(Box::new(null.clone()))));
+        self.reads.required.iter().for_each(|path| pad(&mut inferred, path, &null));
+        let fields = self.given.fields.iter().chain(inferred.iter().filter(|field| !is_given(&field.name)));
+        let fields = fields.filter(|field| self.wants(&field.name));
+        let attributes = self.attributes.iter().map(|(name, sql_type, _)| (name.to_string(), sql_type.to_string()));
+        fields.map(|field| (field.name.clone(), sql_type(&field.data_type))).chain(attributes).collect()
+    }
+
+    fn wants(&self, name: &str) -> bool {
+        (self.reads.all || self.reads.names(name)) && !self.taken.iter().any(|taken| taken.eq_ignore_ascii_case(name))
+    }
+
+    fn fit(&mut self, object: &mut Object, mode: Mode) -> Result<(), String> {
+        object.iter_mut().try_for_each(|(name, value)| match position(&self.given.fields, name) {
+            Some(_) => fit_member(&mut self.given.fields, name, value, Mode::Given, 0),
+            None => fit_member(&mut self.inferred.fields, name, value, mode, 0),
+        })
+    }
+}
+
+/// SQL ignores the case of names.
+fn position(fields: &[Field], name: &str) -> Option<usize> {
+    fields.iter().position(|field| field.name.eq_ignore_ascii_case(name))
+}
+
+fn fit_member(fields: &mut Vec<Field>, name: &str, value: &mut Value, mode: Mode, depth: usize) -> Result<(), String> {
+    let index = match position(fields, name) {
+        _ if value.is_null() => return Ok(()),
+        Some(index) if fields[index].name == name => index,
+        Some(index) => return Err(format!("the fields {name:?} and {:?} differ only in case", fields[index].name)),
+        None if mode == Mode::Given => return Ok(()),
+        None if mode == Mode::Widen && fields.len() < COLUMNS_MAX => {
+            fields.push(Field { name: name.to_owned(), data_type: first_type(value, depth) });
+            fields.len() - 1
+        }
+        None => return Err(format!("the limit is {COLUMNS_MAX} columns")),
+    };
+    fit(&mut fields[index].data_type, value, mode, depth).map_err(|reason| format!("field {name:?}: {reason}"))
+}
+
+/// Also rewrites times and dates as DuckDB reads them.
+fn fit(data_type: &mut Type, value: &mut Value, mode: Mode, depth: usize) -> Result<(), String> {
+    let fits = match (&mut *data_type, &mut *value) {
+        (_, Value::Null) | (Type::Scalar(Scalar::Json), _) => true,
+        (Type::Struct(fields), Value::Object(members)) => {
+            return members.iter_mut().try_for_each(|(name, value)| fit_member(fields, name, value, mode, depth + 1));
+        }
+        (Type::Array(element), Value::Array(items)) => {
+            return items.iter_mut().try_for_each(|item| fit(element, item, mode, depth + 1));
+        }
+        (Type::Scalar(scalar @ Scalar::Bigint), Value::Number(number)) if !number.is_i64() && mode == Mode::Widen => {
+            *scalar = Scalar::Double;
+            true
+        }
+        (Type::Scalar(Scalar::Bigint), value) => value.is_i64(),
+        (Type::Scalar(Scalar::Int), value) => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
+        (Type::Scalar(Scalar::Double), value) => value.is_number(),
+        (Type::Scalar(Scalar::String), value) => value.is_string(),
+        (Type::Scalar(Scalar::Boolean), value) => value.is_boolean(),
+        (Type::Scalar(Scalar::Timestamp), value) => {
+            let time = record::instant(value).map(|time| format!("{time:.6}")).filter(|text| !text.starts_with('-'));
+            time.map(|text| *value = text.into()).is_some()
+        }
+        (Type::Scalar(Scalar::Date), Value::String(text)) => {
+            text.parse::<jiff::civil::Date>().is_ok_and(|date| date.year() > 0 && date.to_string() == *text)
+        }
+        _ => false,
+    };
+    // In words that stay the same when the type widens.
+    let expected = match data_type {
+        _ if fits => return Ok(()),
+        Type::Struct(_) => "an object".to_owned(),
+        Type::Array(_) => "an array".to_owned(),
+        Type::Scalar(Scalar::Bigint | Scalar::Double) if mode != Mode::Given => "a number".to_owned(),
+        Type::Scalar(scalar) => format!("of type {}", scalar.name()),
+    };
+    Err(format!("{:.40} is not {expected}", value.to_string()))
+}
+
+/// A schema has no type for `[]` or `{}`, so json takes them, and whatever comes later.
+fn first_type(value: &Value, depth: usize) -> Type {
+    Type::Scalar(match value {
+        Value::Bool(_) => Scalar::Boolean,
+        Value::Number(_) => Scalar::Bigint,
+        Value::String(_) => Scalar::String,
+        Value::Array(items) if depth < DEPTH_MAX => {
+            let first = items.iter().find(|item| !item.is_null()).unwrap_or(&Value::Null);
+            return Type::Array(Box::new(first_type(first, depth + 1)));
+        }
+        Value::Object(members) if depth < DEPTH_MAX && members.values().any(|member| !member.is_null()) => {
+            return Type::Struct(Vec::new());
+        }
+        _ => Scalar::Json,
+    })
+}
+
+/// Adds the field at `path` with the type `unknown`, unless it is there.
+fn pad(fields: &mut Vec<Field>, path: &[String], unknown: &Type) {
+    let Some((name, rest)) = path.split_first().filter(|(name, _)| check_name(name).is_ok()) else { return };
+    let index = position(fields, name).unwrap_or_else(|| {
+        let data_type = if rest.is_empty() { unknown.clone() } else { Type::Scalar(Scalar::Null) };
+        fields.push(Field { name: name.clone(), data_type });
+        fields.len() - 1
+    });
+    let data_type = &mut fields[index].data_type;
+    if *data_type == Type::Scalar(Scalar::Null) && rest.first().is_some_and(|name| check_name(name).is_ok()) {
+        *data_type = Type::Struct(Vec::new());
+    }
+    if let Type::Struct(members) = data_type {
+        pad(members, rest, unknown);
+    }
+}
+
+fn sql_type(data_type: &Type) -> String {
+    match data_type {
+        Type::Array(element) => format!("{}[]", sql_type(element)),
+        Type::Struct(fields) => {
+            let member = |field: &Field| format!("{} {}", identifier(&field.name), sql_type(&field.data_type));
+            format!("STRUCT({})", Vec::from_iter(fields.iter().map(member)).join(", "))
+        }
+        Type::Scalar(Scalar::Null) => "\"NULL\"".to_owned(),
+        Type::Scalar(Scalar::Timestamp) => "TIMESTAMPTZ".to_owned(),
+        Type::Scalar(scalar) => scalar.name().to_uppercase(),
+    }
+}
+
+fn time(time_ms: i64) -> Value {
+    let time = Timestamp::from_millisecond(time_ms).ok().map(|time| time.to_string());
+    // DuckDB does not read ISO 8601's years before 0.
+    json!(time.filter(|text| !text.starts_with('-')))
+}

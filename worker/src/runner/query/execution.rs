@@ -1,0 +1,247 @@
+//! Runs a query under its lease, one step after the other.
+//!
+//! ```text
+//! 1 cut       take records from the shards; close windows     in memory
+//! 2 evaluate  run the SQL; store new columns                  an error here leaves nothing to repeat
+//! 3 begin     store the step's bounds beside the checkpoint   proves that this worker's producers are the newest
+//! 4 append    results and failures, numbered by the step      a successor repeats 1, 2 and 4 within the bounds
+//! 5 advance   store the new checkpoint
+//! ```
+//! A step without output skips 3 to 5. If the worker dies, its successor cuts those records in its own way.
+//!
+//! Invariant: each window's results are in the output stream once. Each record is in all its windows, or in the error stream
+//! once.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use braid_client::{Position, PutRecord, ShardId, ShardLease};
+use braid_pipeline::limits::{QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
+use braid_pipeline::schema::Schema;
+use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress};
+use braid_stream::limits::{MIB, PARTITION_KEY_CHARS_MAX};
+use futures_util::future::try_join_all;
+use tokio::sync::watch;
+use tokio::task::block_in_place;
+use tokio::time::Instant;
+
+use super::QueryRunner;
+use super::engine::Engine;
+use super::output::Output;
+use super::record::{Input, Refusal};
+use super::source::{Source, too_many_shards};
+use super::state::{self, Closing, State, Step};
+use super::windows::Table;
+use crate::context::WindowMemory;
+use crate::runner::health::Part;
+use crate::runner::rows::error_record;
+use crate::stall::{Stall, printable};
+
+/// How often a query without output stores its checkpoint: while it reads records, and while only its watermark moves.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+const RESULT_BYTES_MAX: usize = 64 * MIB as usize;
+
+pub struct Execution<'a> {
+    runner: &'a QueryRunner,
+    lease: &'a ShardLease,
+    /// The last checkpoint that was stored.
+    stored: &'a watch::Sender<QueryProgress>,
+    stored_at: Instant,
+    state: State,
+    memory: WindowMemory<'a>,
+    source: Source<'a>,
+    engine: Engine,
+    results: Output,
+    errors: Output,
+    /// The inferred schema in the resource's shared state, with its version.
+    schema: (u64, Schema),
+}
+
+impl<'a> Execution<'a> {
+    /// Restores the open windows, and completes the pending step.
+    pub async fn recover(
+        runner: &'a QueryRunner,
+        lease: &'a ShardLease,
+        stored: &'a watch::Sender<QueryProgress>,
+    ) -> Result<Execution<'a>, Stall> {
+        let QueryRunner { client, context, resource, spec, .. } = runner;
+        let engine = Engine::start(spec, &context.worker.config.queries).await?;
+        let (version, text) = context.state.load().await?;
+        let schema = if text.is_empty() { Schema::default() } else { Schema::parse(&String::from_utf8_lossy(&text))? };
+        let state = State::new(spec, context.version, engine.columns(schema.clone())?, &stored.borrow());
+        let mut execution = Execution {
+            runner,
+            lease,
+            stored,
+            stored_at: Instant::now(),
+            state,
+            memory: context.worker.window_memory(),
+            source: Source::open(client, resource, spec.start_ms()).await?,
+            engine,
+            results: Output::open(client, "output", &spec.output_stream, &resource.uid).await?,
+            errors: Output::open(client, "error", &resource.error_stream, &resource.uid).await?,
+            schema: (version, schema),
+        };
+        let checkpoint = stored.borrow().clone();
+        execution.restore(&checkpoint).await?;
+        let inputs = execution.pending_inputs(&checkpoint).await?;
+        // The first step reports what an update has made a misfit, so it must begin at the checkpoint of the old version.
+        let closing = checkpoint.pending.map_or(Closing::Frontier(0), Closing::Repeat);
+        let now_ms = execution.source.ask_time().await?;
+        execution.write(checkpoint, inputs, closing, now_ms).await?;
+        execution.advance().await?;
+        Ok(execution)
+    }
+
+    /// Waits for records, or for the next poll. Cancelling it loses nothing that is stored.
+    pub async fn read(&mut self) -> Result<(), Stall> {
+        if !self.state.has_due_windows() {
+            self.source.follow(&mut self.state).await?;
+            self.source.read().await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has stored a checkpoint, which shows that an earlier failure is over.
+    pub async fn step(&mut self) -> Result<bool, Stall> {
+        let stored_at = self.stored_at;
+        let in_step = self.runner.spec.window.is_some();
+        let (inputs, frontier_ms) =
+            if self.state.has_due_windows() { (Vec::new(), 0) } else { self.source.cut(in_step) };
+        self.write(self.state.checkpoint(), inputs, Closing::Frontier(frontier_ms), self.source.now_ms()).await?;
+        Ok(self.stored_at != stored_at)
+    }
+
+    /// Stores what steps without output have read.
+    pub async fn advance(&mut self) -> Result<(), Stall> {
+        self.store_schema().await?;
+        self.store(self.state.checkpoint()).await
+    }
+
+    async fn restore(&mut self, checkpoint: &QueryProgress) -> Result<(), Stall> {
+        let (source, shared) = (&self.source, &Mutex::new((&mut self.state, &mut self.memory)));
+        let rereads = state::open_ranges(checkpoint).map(|range| async move {
+            let (first, last) = range.into_inner();
+            let mut missing = last.offset.0 + 1 - first.offset.0;
+            let visit = |inputs: Vec<Input>| {
+                let (state, memory) = &mut *shared.lock().expect("no panic while locked");
+                missing -= inputs.iter().filter(|input| input.sub_sequence == 0).count() as u64;
+                block_in_place(|| inputs.into_iter().for_each(|input| state.restore(input)));
+                memory.resize(state.window_bytes())
+            };
+            source.reread(Position::AtSequence(first), last, visit).await?;
+            Ok::<_, Stall>(missing)
+        });
+        let missing = try_join_all(Vec::from_iter(rereads)).await?;
+        self.state.count_expired(missing.into_iter().sum());
+        Ok(())
+    }
+
+    async fn pending_inputs(&self, checkpoint: &QueryProgress) -> Result<Vec<Input>, Stall> {
+        let mut all = Vec::new();
+        for last in Vec::from_iter(state::pending_ends(checkpoint)) {
+            let from = self.source.after(self.state.last_read(last.shard_index));
+            let visit = |inputs| {
+                Vec::extend(&mut all, inputs);
+                Ok(())
+            };
+            self.source.reread(from, last, visit).await?;
+        }
+        Ok(all)
+    }
+
+    async fn write(
+        &mut self,
+        before: QueryProgress,
+        inputs: Vec<Input>,
+        closing: Closing,
+        now_ms: u64,
+    ) -> Result<(), Stall> {
+        let Step { id, tables, failures } = block_in_place(|| self.state.step(inputs, closing, now_ms));
+        self.memory.resize(self.state.window_bytes())?;
+        let results = self.evaluate(tables).await?;
+        let failures = Vec::from_iter(failures.into_iter().map(|(input, refusal)| self.failure(id, input, refusal)));
+        if results.is_empty() && failures.is_empty() {
+            let is_idle = self.stored.borrow().counts == self.state.checkpoint().counts;
+            let interval = if is_idle { IDLE_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
+            return if self.stored_at.elapsed() >= interval { self.advance().await } else { Ok(()) };
+        }
+        self.results.check(&results)?;
+        self.errors.check(&failures)?;
+        self.store_schema().await?;
+        self.store(self.state.pending(before)).await?;
+        self.state.count_results(results.len() as u64);
+        tokio::try_join!(self.results.append(id, results), self.errors.append(id, failures))?;
+        self.advance().await
+    }
+
+    async fn evaluate(&mut self, tables: Vec<Table>) -> Result<Vec<PutRecord>, Stall> {
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        for table in tables {
+            for result in self.engine.evaluate(&self.state.columns, &table).await? {
+                bytes += result.row.len();
+                let key = result.key.as_deref().filter(|key| !key.is_empty()).unwrap_or(&self.runner.context.name);
+                records.push(PutRecord::new(String::from_iter(key.chars().take(PARTITION_KEY_CHARS_MAX)), result.row));
+            }
+            if records.len() > RESULT_ROWS_MAX || bytes > RESULT_BYTES_MAX {
+                let limit = format!("{RESULT_ROWS_MAX} rows or {} MiB", RESULT_BYTES_MAX >> 20);
+                return Err(Stall(format!("the SQL makes more than {limit} of results in one step")));
+            }
+        }
+        Ok(records)
+    }
+
+    fn failure(&self, step: u64, input: Input, Refusal { code, message }: Refusal) -> PutRecord {
+        let failure = Failure {
+            resource: self.runner.resource.uid.clone(),
+            batch: step.to_string(),
+            error_output_type: "query-failed".to_owned(),
+            error_code: code.to_owned(),
+            error_message: printable(&message),
+            attempts_made: 1,
+            arrival_timestamp: input.arrival_ms,
+            attempt_ending_timestamp: step,
+            shard_id: ShardId(input.number.shard_index).to_string(),
+            sequence_number: input.number.to_string(),
+            sub_sequence_number: input.sub_sequence,
+            partition_key: input.key,
+            raw_data: Some(BASE64_STANDARD.encode(&input.data)),
+            ..Failure::default()
+        };
+        error_record(&failure, self.errors.record_bytes_max)
+    }
+
+    /// Before any checkpoint that has records with the new columns: a successor must judge them by the same types.
+    async fn store_schema(&mut self) -> Result<(), Stall> {
+        let ((version, stored), inferred) = (&mut self.schema, self.state.columns.inferred());
+        if stored != inferred {
+            if !self.runner.context.state.store(*version, inferred.to_string().into()).await? {
+                return Err(Stall("another worker has changed the stored schema".to_owned()));
+            }
+            self.schema = (*version + 1, inferred.clone());
+        }
+        Ok(())
+    }
+
+    async fn store(&mut self, checkpoint: QueryProgress) -> Result<(), Stall> {
+        if checkpoint.shards.len() > QUERY_SHARDS_MAX {
+            return Err(too_many_shards(checkpoint.shards.len()));
+        }
+        let progress = Progress { query: Some(checkpoint.clone()), ..Progress::default() };
+        let committed = self.lease.commit(None, false, progress.encode_to_vec().into()).await;
+        committed.map_err(Stall::from).inspect_err(|stall| self.runner.health.stall(Part::Commit, stall))?;
+        let after = checkpoint.counts.unwrap_or_default();
+        let before = self.stored.send_replace(checkpoint).counts.unwrap_or_default();
+        self.runner.health.count(Counts {
+            delivered: after.delivered - before.delivered,
+            failed: after.failed - before.failed,
+            filtered: 0,
+            expired: after.expired - before.expired,
+        });
+        self.stored_at = Instant::now();
+        Ok(())
+    }
+}

@@ -1,0 +1,100 @@
+//! Runs one version of one continuous query. Windows span all shards, so one worker at a time reads them all (ADR 23).
+//!
+//! | | |
+//! |---|---|
+//! | `leases` | elects that worker, and shows its positions as the source's consumer group |
+//! | `execution` | the exactly-once protocol, over `source`, `engine` and `output` |
+//! | `state` | the pure part, over `windows`, `watermark`, `columns` and `record` |
+//! | `statement` | which SQL is allowed |
+
+mod columns;
+mod engine;
+mod execution;
+mod leases;
+mod output;
+mod record;
+mod source;
+mod state;
+mod statement;
+#[cfg(test)]
+mod tests;
+mod watermark;
+mod windows;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_client::{Client, Resource};
+use braid_pipeline::Query;
+use humantime::format_duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tracing::info;
+
+use super::health::{Health, Part};
+use super::pipeline::decode;
+use super::{RETRY_INTERVAL, stopped};
+use crate::context::Context;
+use crate::stall::Stall;
+use engine::Engine;
+pub use engine::check;
+
+struct QueryRunner {
+    client: Client,
+    member: String,
+    context: Context,
+    resource: Resource,
+    spec: Query,
+    health: Arc<Health>,
+    stop: watch::Receiver<bool>,
+}
+
+pub(super) async fn run(
+    client: Client,
+    member: String,
+    context: Context,
+    resource: Resource,
+    health: Arc<Health>,
+    stop: watch::Receiver<bool>,
+) {
+    // A worker that can't run the query stays here, so that another gets the lease.
+    let spec = loop {
+        let checked = tokio::select! {
+            checked = open(&client, &context, &resource) => checked,
+            () = stopped(&stop) => return,
+        };
+        health.checked(checked.as_ref().map(drop).map_err(Stall::clone));
+        match checked {
+            Ok(spec) => break spec,
+            Err(_) if timeout(RETRY_INTERVAL, stopped(&stop)).await.is_ok() => return,
+            Err(_) => {}
+        }
+    };
+    info!("version {} starts", resource.version);
+    let runner = QueryRunner { client, member, context, resource, spec, health, stop };
+    while let Err(stall) = leases::compete(&runner).await {
+        runner.health.stall(Part::ConsumerGroup { replay: true }, &stall);
+        if timeout(RETRY_INTERVAL, stopped(&runner.stop)).await.is_ok() {
+            break;
+        }
+    }
+    info!("stopped");
+}
+
+async fn open(client: &Client, context: &Context, resource: &Resource) -> Result<Query, Stall> {
+    let spec: Query = decode(&resource.spec)?;
+    if let Some(window) = &spec.window {
+        let open_for = Duration::from_millis(window.size_ms + window.late_ms() + window.idle_ms());
+        let retention = client.stream(&resource.source).describe().await?.retention;
+        if retention <= open_for {
+            return Err(Stall(format!(
+                "a window is open for up to {}, but stream {} keeps its records for only {}: extend its retention",
+                format_duration(open_for),
+                resource.source,
+                format_duration(retention),
+            )));
+        }
+    }
+    Engine::start(&spec, &context.worker.config.queries).await?;
+    Ok(spec)
+}

@@ -1,0 +1,148 @@
+//! A source record as a query sees it: its JSON, its event time, and why it may be refused.
+
+use braid_client::{Record, SequenceNumber};
+use braid_env::time::unix_ms;
+use bytes::Bytes;
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
+use serde_json::{Map, Value};
+
+pub const MISFIT: &str = "TypeMismatch";
+
+/// A number is a time in the first of these units in which it is before the year 5138.
+const UNITS_PER_MS: [f64; 4] = [1e-3, 1.0, 1e3, 1e6];
+const TIME_MS_MAX: f64 = 1e14;
+
+pub type Object = Map<String, Value>;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Input {
+    pub number: SequenceNumber,
+    /// Its index in an aggregate.
+    pub sub_sequence: u32,
+    pub arrival_ms: u64,
+    pub key: String,
+    pub data: Bytes,
+}
+
+/// Why a record goes to the error stream.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    pub code: &'static str,
+    pub message: String,
+}
+
+impl From<Record> for Input {
+    fn from(record: Record) -> Input {
+        Input {
+            number: record.sequence_number,
+            sub_sequence: record.place.unwrap_or(0),
+            arrival_ms: unix_ms(record.arrival),
+            key: record.partition_key,
+            data: record.data,
+        }
+    }
+}
+
+impl Refusal {
+    pub fn late(time_ms: i64, watermark_ms: i64, missed: i64, windows: i64) -> Refusal {
+        let which = if missed == windows { String::new() } else { format!(" for {missed} of its {windows} windows") };
+        let (time, watermark) = (text(time_ms), text(watermark_ms));
+        Refusal {
+            code: "Late",
+            message: format!("it is late{which}: its time is {time}, and the watermark was {watermark}"),
+        }
+    }
+
+    pub fn early(time_ms: i64, arrival_ms: i64) -> Refusal {
+        let (time, arrival) = (text(time_ms), text(arrival_ms));
+        Refusal {
+            code: "Early",
+            message: format!("its time is {time}, but it arrived at {arrival}: check the sender's clock"),
+        }
+    }
+}
+
+pub fn parse(data: &[u8]) -> Result<Object, Refusal> {
+    let message = match serde_json::from_slice(data.strip_prefix(braid_env::text::BOM).unwrap_or(data)) {
+        Ok(Value::Object(object)) => return Ok(object),
+        Ok(_) => "the record is not a JSON object".to_owned(),
+        Err(error) => format!("the record is not valid JSON: {error}"),
+    };
+    Err(Refusal { code: "NotJson", message })
+}
+
+/// The event time in `field`, which is a name or a path with dots.
+pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
+    let nested = || {
+        let mut names = field.split('.');
+        let first = object.get(names.next()?)?;
+        names.try_fold(first, |value, name| value.get(name))
+    };
+    let refusal = |message| Refusal { code: "NoTime", message };
+    let value =
+        object.get(field).or_else(nested).ok_or_else(|| refusal(format!("the record has no field {field:?}")))?;
+    let expected = "a time such as 2026-02-25T13:20:00Z, nor a number of seconds or milliseconds since 1970";
+    let time = instant(value).ok_or_else(|| refusal(format!("the field {field:?} is neither {expected}")))?;
+    Ok(time.as_microsecond().div_euclid(1_000))
+}
+
+/// Text without an offset is in UTC. A number counts seconds, ms, µs or ns since the epoch, depending on its size.
+pub fn instant(value: &Value) -> Option<Timestamp> {
+    let Value::String(text) = value else { return since_epoch(value) };
+    let civil = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    let number = || since_epoch(&Value::Number(text.parse().ok()?));
+    text.parse().ok().or_else(number).or_else(civil)
+}
+
+fn since_epoch(value: &Value) -> Option<Timestamp> {
+    let number = value.as_f64()?;
+    let per_ms = UNITS_PER_MS.into_iter().find(|per_ms| number.abs() / per_ms < TIME_MS_MAX)?;
+    let ns_per_unit = (1e6 / per_ms).round();
+    // A double can't hold today's nanoseconds, and must not round a time into the next window.
+    let ns = match value.as_i64() {
+        Some(whole) => i128::from(whole) * ns_per_unit as i128,
+        None => (number * ns_per_unit / 1e3).round() as i128 * 1_000,
+    };
+    Timestamp::from_nanosecond(ns).ok()
+}
+
+fn text(time_ms: i64) -> String {
+    Timestamp::from_millisecond(time_ms).map_or_else(|_| time_ms.to_string(), |time| time.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_is_text_or_a_number_in_any_usual_unit() {
+        let time = |value: &str| time_ms(&parse(format!(r#"{{"at":{{"t":{value}}}}}"#).as_bytes())?, "at.t");
+        for value in [
+            r#""2026-02-25T13:20:00.999Z""#,
+            r#""2026-02-25T14:20:00.9999+01:00""#,
+            r#""2026-02-25 13:20:00.999""#,
+            r#""2026-02-25 13:20:00.999+00""#,
+            r#""1772025600999""#,
+            "1772025600.999",
+            "1772025600999",
+            "1772025600999999",
+            "1772025600999999999",
+        ] {
+            assert_eq!(time(value), Ok(1_772_025_600_999), "{value}");
+        }
+        assert_eq!((time("0"), time("-1.5")), (Ok(0), Ok(-1_500)));
+        for value in ["null", "true", "[]", "1e300", r#""""#, r#""noon""#, r#""2026-02-30T00:00:00Z""#] {
+            assert_eq!(time(value).unwrap_err().code, "NoTime", "{value}");
+        }
+    }
+
+    #[test]
+    fn only_a_json_object_is_a_row() {
+        assert!(parse(b"\xef\xbb\xbf{\"a\":1}\r\n").is_ok());
+        for data in [&b""[..], b"7", b"[{}]", b"{}{}", b"{\"a\":NaN}", b"{\"a\":\"\\ud800\"}", b"{\"a\":\"\xff\"}"] {
+            assert_eq!(parse(data).unwrap_err().code, "NotJson", "{data:?}");
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! A query as a pure state machine: records go in; tables for the SQL, failures and a checkpoint come out.
+//!
+//! Invariant: a step's output is a function of the checkpoint before it, the last record that it takes from each shard, and
+//! the time up to which it closes windows. [`State::pending`] stores just these, so a successor repeats the step exactly.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use braid_client::SequenceNumber;
+use braid_pipeline::limits::EARLY_MS_MAX;
+use braid_pipeline::{Counts, PendingStep, Query, QueryProgress, QueryShard, RecordMark};
+use braid_stream::Offset;
+
+use super::columns::Columns;
+use super::record::{self, Input, Refusal};
+use super::watermark::Watermark;
+use super::windows::{Table, Windows};
+
+/// A step closes no more windows once it has this many, or this many rows. The next one goes on.
+const STEP_WINDOWS_MAX: usize = 64;
+const STEP_ROWS_MAX: usize = 100_000;
+
+pub struct State {
+    pub columns: Columns,
+    time_field: String,
+    windows: Option<(Windows, Watermark)>,
+    /// Each shard's last record that was processed.
+    read: BTreeMap<u32, SequenceNumber>,
+    finished: BTreeSet<u32>,
+    counts: Counts,
+    results: u64,
+    step: u64,
+    frontier_ms: u64,
+    version: u64,
+    /// An update may have made misfits of records in open windows. The first step reports them.
+    misfits: Option<Vec<(Input, Refusal)>>,
+}
+
+/// How a step decides which windows to close.
+#[derive(Copy, Clone)]
+pub enum Closing {
+    /// By the watermark. All records that arrived before this time are in this step or an earlier one.
+    Frontier(u64),
+    /// As an earlier attempt at the step has stored it.
+    Repeat(PendingStep),
+}
+
+#[derive(PartialEq, Eq, Debug)]
+pub struct Step {
+    pub id: u64,
+    pub tables: Vec<Table>,
+    pub failures: Vec<(Input, Refusal)>,
+}
+
+impl State {
+    /// Its windows are empty until [`restore`](State::restore) has got their records.
+    pub fn new(spec: &Query, version: u64, columns: Columns, stored: &QueryProgress) -> State {
+        let windows = spec.window.as_ref().map(|window| {
+            let watermark = Watermark::new(window, stored.watermark_ms, stored.frontier_ms as i64);
+            (Windows::new(window, stored.closed_ms), watermark)
+        });
+        State {
+            columns,
+            time_field: spec.window.as_ref().map(|window| window.time_field.clone()).unwrap_or_default(),
+            windows,
+            read: stored.shards.iter().filter_map(|shard| Some((shard.index, number(shard, shard.read?)))).collect(),
+            finished: stored.finished.iter().copied().collect(),
+            counts: stored.counts.unwrap_or_default(),
+            results: stored.results,
+            step: stored.step,
+            frontier_ms: stored.frontier_ms,
+            version,
+            misfits: (stored.version != version).then(Vec::new),
+        }
+    }
+
+    pub fn last_read(&self, shard: u32) -> Option<SequenceNumber> {
+        self.read.get(&shard).copied()
+    }
+
+    pub fn is_finished(&self, shard: u32) -> bool {
+        self.finished.contains(&shard)
+    }
+
+    pub fn window_bytes(&self) -> u64 {
+        self.windows.as_ref().map_or(0, |(windows, _)| windows.bytes())
+    }
+
+    /// Whether the last step has left windows that are due. Then the next should take no records.
+    pub fn has_due_windows(&self) -> bool {
+        let is_due = |(windows, watermark): &(Windows, Watermark)| {
+            windows.next_end_ms().is_some_and(|end_ms| Some(end_ms) <= watermark.value_ms())
+        };
+        self.windows.as_ref().is_some_and(is_due)
+    }
+
+    /// Takes a record that an earlier step has counted and, if need be, reported.
+    pub fn restore(&mut self, input: Input) {
+        if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Vec::new())
+            && let Some(misfits) = &mut self.misfits
+        {
+            misfits.push((input, refusal));
+        }
+    }
+
+    /// Retention has removed records that open windows may have had.
+    pub fn count_expired(&mut self, records: u64) {
+        self.counts.expired += records;
+    }
+
+    /// `inputs` continue each shard where it was, and are ordered by shard. The id of a new step is at least `now_ms`, so that
+    /// ids also grow if the checkpoint comes from a backup.
+    pub fn step(&mut self, inputs: Vec<Input>, closing: Closing, now_ms: u64) -> Step {
+        let (mut lines, mut failures) = (Vec::new(), Vec::new());
+        for input in inputs {
+            if let Some(last) = self.read.insert(input.number.shard_index, input.number) {
+                self.counts.expired += input.number.offset.0.saturating_sub(last.offset.0 + 1);
+            }
+            match self.admit(&input, &mut lines) {
+                Ok(()) => self.counts.delivered += 1,
+                Err(refusal) => failures.push((input, refusal)),
+            }
+        }
+        failures.extend(self.misfits.take().into_iter().flatten());
+        self.counts.failed += failures.len() as u64;
+        let mut tables = Vec::from_iter((!lines.is_empty()).then_some(Table { window_ms: None, lines }));
+        match closing {
+            Closing::Frontier(frontier_ms) => {
+                self.frontier_ms = self.frontier_ms.max(frontier_ms);
+                tables.extend(self.close_due());
+                self.step = now_ms.max(self.step + 1);
+            }
+            Closing::Repeat(PendingStep { id, closed_ms }) => {
+                if let Some(((windows, watermark), closed_ms)) = self.windows.as_mut().zip(closed_ms) {
+                    watermark.raise(closed_ms);
+                    tables.extend(std::iter::from_fn(|| windows.close_next(closed_ms)));
+                }
+                self.step = id;
+            }
+        }
+        Step { id: self.step, tables, failures }
+    }
+
+    pub fn count_results(&mut self, rows: u64) {
+        self.results += rows;
+    }
+
+    /// The shard is processed to its end.
+    pub fn finish(&mut self, shard: u32, children: &[u32]) {
+        self.finished.insert(shard);
+        if let Some((_, watermark)) = &mut self.windows {
+            watermark.hand_down(shard, children);
+        }
+    }
+
+    /// Forgets the shards that the stream has forgotten.
+    pub fn forget(&mut self, is_forgotten: impl Fn(u32) -> bool) {
+        let oldest = self.oldest_open();
+        self.read.retain(|shard, _| !is_forgotten(*shard) || oldest.contains_key(shard));
+        self.finished.retain(|shard| !is_forgotten(*shard) || oldest.contains_key(shard));
+    }
+
+    pub fn checkpoint(&self) -> QueryProgress {
+        let oldest = self.oldest_open();
+        let needed = self.read.iter().filter(|(shard, _)| !self.is_finished(**shard) || oldest.contains_key(shard));
+        let shards = needed.map(|(shard, read)| QueryShard {
+            read: Some(mark(read)),
+            oldest_open: oldest.get(shard).map(mark),
+            ..unread(read)
+        });
+        QueryProgress {
+            counts: Some(self.counts),
+            results: self.results,
+            version: self.version,
+            shards: shards.collect(),
+            finished: self.finished.iter().copied().collect(),
+            frontier_ms: self.frontier_ms,
+            watermark_ms: self.windows.as_ref().and_then(|(_, watermark)| watermark.value_ms()),
+            closed_ms: self.closed_ms(),
+            step: self.step,
+            pending: None,
+        }
+    }
+
+    /// The checkpoint from `before` the last step, with that step's bounds.
+    pub fn pending(&self, before: QueryProgress) -> QueryProgress {
+        let mut shards = BTreeMap::from_iter(before.shards.iter().map(|shard| (shard.index, *shard)));
+        for (index, read) in self.read.iter().filter(|(shard, _)| !self.is_finished(**shard)) {
+            let shard = shards.entry(*index).or_insert_with(|| unread(read));
+            shard.pending = Some(mark(read)).filter(|last| shard.read != Some(*last));
+        }
+        let pending = Some(PendingStep { id: self.step, closed_ms: self.closed_ms() });
+        QueryProgress { shards: shards.into_values().collect(), pending, ..before }
+    }
+
+    /// Puts the record into its open windows, or without windows into `lines`. A record that has missed only some of its
+    /// windows is put into the others, and refused too.
+    fn admit(&mut self, input: &Input, lines: &mut Vec<std::sync::Arc<str>>) -> Result<(), Refusal> {
+        let (object, arrival_ms) = (record::parse(&input.data)?, input.arrival_ms as i64);
+        let Some((windows, watermark)) = &mut self.windows else {
+            lines.push(self.columns.line(input, object, arrival_ms)?);
+            return Ok(());
+        };
+        let time_ms = if self.time_field.is_empty() { arrival_ms } else { record::time_ms(&object, &self.time_field)? };
+        if time_ms > arrival_ms + EARLY_MS_MAX as i64 {
+            return Err(Refusal::early(time_ms, arrival_ms));
+        }
+        let missed = windows.missed(time_ms);
+        if missed < windows.overlap() {
+            windows.insert(time_ms, input.number, self.columns.line(input, object, time_ms)?);
+            watermark.observe(input.number.shard_index, &input.key, time_ms, arrival_ms);
+        }
+        match windows.closed_ms() {
+            Some(closed_ms) if missed > 0 => Err(Refusal::late(time_ms, closed_ms, missed, windows.overlap())),
+            _ => Ok(()),
+        }
+    }
+
+    fn close_due(&mut self) -> Vec<Table> {
+        let Some((windows, watermark)) = &mut self.windows else { return Vec::new() };
+        watermark.advance(self.frontier_ms as i64, !windows.is_empty());
+        let (mut tables, mut rows) = (Vec::new(), 0);
+        while tables.len() < STEP_WINDOWS_MAX
+            && rows < STEP_ROWS_MAX
+            && let Some(table) = watermark.value_ms().and_then(|until_ms| windows.close_next(until_ms))
+        {
+            rows += table.lines.len();
+            tables.push(table);
+        }
+        tables
+    }
+
+    fn closed_ms(&self) -> Option<i64> {
+        self.windows.as_ref()?.0.closed_ms()
+    }
+
+    fn oldest_open(&self) -> BTreeMap<u32, SequenceNumber> {
+        self.windows.as_ref().map(|(windows, _)| windows.oldest()).unwrap_or_default()
+    }
+}
+
+/// The records to [`restore`](State::restore), for each shard that has some.
+pub fn open_ranges(stored: &QueryProgress) -> impl Iterator<Item = RangeInclusive<SequenceNumber>> {
+    stored.shards.iter().filter_map(|shard| Some(number(shard, shard.oldest_open?)..=number(shard, shard.read?)))
+}
+
+/// The last record that the pending step takes from each shard.
+pub fn pending_ends(stored: &QueryProgress) -> impl Iterator<Item = SequenceNumber> {
+    stored.shards.iter().filter_map(|shard| Some(number(shard, shard.pending?)))
+}
+
+pub fn number(shard: &QueryShard, RecordMark { offset, arrival_s }: RecordMark) -> SequenceNumber {
+    SequenceNumber { created_s: shard.created_s, shard_index: shard.index, offset: Offset(offset), arrival_s }
+}
+
+fn mark(number: &SequenceNumber) -> RecordMark {
+    RecordMark { offset: number.offset.0, arrival_s: number.arrival_s }
+}
+
+fn unread(any: &SequenceNumber) -> QueryShard {
+    QueryShard { index: any.shard_index, created_s: any.created_s, ..QueryShard::default() }
+}

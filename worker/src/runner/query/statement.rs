@@ -1,0 +1,235 @@
+//! What a query's syntax tree says: which fields it reads, and whether it can run continuously. Pure.
+
+use std::collections::BTreeSet;
+
+use braid_duckdb::Position;
+use serde_json::Value;
+
+use super::columns::WINDOW_COLUMNS;
+
+/// Functions and keywords that read the clock or the session. DuckDB lists them with those that use the time zone.
+const UNSTABLE: [&str; 18] = [
+    "age",
+    "ago",
+    "current_date",
+    "current_localtime",
+    "current_localtimestamp",
+    "current_setting",
+    "current_time",
+    "current_timestamp",
+    "get_current_time",
+    "get_current_timestamp",
+    "localtime",
+    "localtimestamp",
+    "now",
+    "pg_conf_load_time",
+    "pg_postmaster_start_time",
+    "today",
+    "transaction_timestamp",
+    "txid_current",
+];
+/// The others read files or DuckDB's state, or run SQL that is not in the tree.
+const TABLE_FUNCTIONS: [&str; 5] = ["generate_series", "json_each", "json_tree", "range", "unnest"];
+
+/// Lists [`Functions`], in one row.
+pub const LIST_FUNCTIONS: &str = r"
+    SELECT list(function_name) FILTER (stability = 'VOLATILE' AND function_name <> 'error') AS volatile,
+           list(function_name) FILTER (function_type = 'aggregate'
+               OR regexp_matches(macro_definition, '(?i)\b(avg|sum|list|string_agg)\(')) AS aggregates
+    FROM duckdb_functions()";
+
+#[derive(serde::Deserialize)]
+pub struct Functions {
+    volatile: BTreeSet<String>,
+    aggregates: BTreeSet<String>,
+}
+
+/// The fields that a query may read. It errs on the side of too many.
+#[derive(Clone, Debug, Default)]
+pub struct Reads {
+    /// It has a `*`.
+    pub all: bool,
+    /// The first name of every reference to a column.
+    pub named: BTreeSet<String>,
+    /// The references that can't mean one of the query's own aliases.
+    pub required: BTreeSet<Vec<String>>,
+    /// The same for the arguments of `unnest`, which must be lists.
+    pub lists: BTreeSet<Vec<String>>,
+}
+
+impl Reads {
+    pub fn new(tree: &Value) -> Reads {
+        let nodes = descendants(tree);
+        let of_type = |name: &'static str| nodes.iter().filter(move |node| node["type"] == name);
+        let rows = BTreeSet::from_iter(of_type("BASE_TABLE").flat_map(|table| texts(&table["alias"])));
+        let streams = of_type("BASE_TABLE").flat_map(|table| texts(&table["table_name"])).chain(rows.clone());
+        let streams = BTreeSet::from_iter(streams);
+        let others = nodes.iter().filter(|node| node["class"].is_null()).flat_map(|table| texts(&table["alias"]));
+        let (others, aliases) =
+            (BTreeSet::from_iter(others), BTreeSet::from_iter(nodes.iter().flat_map(|node| aliases(node))));
+        let unnests = of_type("FUNCTION").filter(|function| function["function_name"] == "unnest");
+        let unnested = Vec::from_iter(unnests.flat_map(|function| references(&function["arguments"][0]["expression"])));
+
+        let mut reads = Reads { all: of_type("STAR").next().is_some(), ..Reads::default() };
+        for mut path in nodes.iter().flat_map(|node| references(node)) {
+            let (first, is_list) = (path[0].to_ascii_lowercase(), unnested.contains(&path));
+            let is_qualified = path.len() > 1 && (streams.contains(&first) || others.contains(&first));
+            path.drain(..usize::from(is_qualified));
+            let name = path[0].to_ascii_lowercase();
+            if !is_qualified && rows.contains(&name) {
+                reads.all = true; // a table's alias alone is its whole row
+            } else if is_qualified && streams.contains(&first) || !aliases.contains(&name) {
+                if is_list { &mut reads.lists } else { &mut reads.required }.insert(path);
+            }
+            reads.named.insert(name);
+        }
+        reads
+    }
+
+    pub fn names(&self, name: &str) -> bool {
+        self.named.iter().any(|named| named.eq_ignore_ascii_case(name))
+    }
+}
+
+/// Checks that the results depend on the records alone, and not on when a worker reads them. Returns the table's name.
+pub fn check(
+    sql: &str,
+    query: &braid_duckdb::Query,
+    functions: &Functions,
+    stream: &str,
+    has_windows: bool,
+) -> Result<String, String> {
+    let nodes = descendants(&query.tree);
+    let local = stream.rsplit('/').next().unwrap_or(stream);
+    let table = query.tables.iter().find(|name| [stream, local].iter().any(|known| known.eq_ignore_ascii_case(name)));
+    let mut seen = BTreeSet::new();
+    for node in nodes {
+        let path = texts(&node["qualified_name"]["path"]).join(".");
+        let refusal = if node["type"] == "BASE_TABLE" {
+            let is_stream = table.is_some_and(|table| table.eq_ignore_ascii_case(&path));
+            if !is_stream && query.tables.iter().any(|name| name.eq_ignore_ascii_case(&path)) {
+                Some(format!("there is no table {path:?}: a query reads only its stream, {local:?}"))
+            } else {
+                (!seen.insert(path) && !has_windows).then(|| needs_window("reading a table twice"))
+            }
+        } else {
+            None
+        };
+        let refusal = refusal.or_else(|| unrepeatable(node, functions));
+        let refusal = refusal.or_else(|| across_records(node, functions).filter(|_| !has_windows));
+        if let Some(refusal) = refusal {
+            return Err(
+                position(sql, node).map_or_else(|| refusal.clone(), |position| format!("{refusal} ({position})"))
+            );
+        }
+    }
+    table.cloned().ok_or_else(|| format!("the query does not read its stream: add FROM {local:?}"))
+}
+
+fn unrepeatable(node: &Value, functions: &Functions) -> Option<String> {
+    if node["type"] == "TABLE_FUNCTION" {
+        let name = texts(&node["function"]["function_name"]).concat();
+        let allowed = TABLE_FUNCTIONS.join(", ");
+        let refusal = format!("{name}() is not allowed: a query reads only its stream, and may call {allowed}");
+        return (!TABLE_FUNCTIONS.contains(&name.as_str())).then_some(refusal);
+    }
+    let (function, column) = (texts(&node["function_name"]).concat(), texts(&node["column_names"]).join("."));
+    let is_difference = function == "age" && node["arguments"].as_array().is_some_and(|arguments| arguments.len() == 2);
+    let is_keyword = column.starts_with("current_") || column.starts_with("local");
+    let name = if node["sample"].is_object() {
+        "a sample"
+    } else if functions.volatile.contains(&function) || UNSTABLE.contains(&function.as_str()) && !is_difference {
+        &function
+    } else if is_keyword && UNSTABLE.contains(&column.as_str()) {
+        &column
+    } else {
+        return None;
+    };
+    Some(format!("{name} would give other results when a worker repeats a step; for a time, use _arrival or _time"))
+}
+
+/// Without windows, the SQL sees batches of any size.
+fn across_records(node: &Value, functions: &Functions) -> Option<String> {
+    let (function, column) = (texts(&node["function_name"]).concat(), texts(&node["column_names"]).join("."));
+    let is_filled = |key: &str| node[key].as_array().is_some_and(|items| !items.is_empty());
+    let what = if node["class"] == "WINDOW" {
+        "OVER"
+    } else if functions.aggregates.contains(&function) {
+        function.trim_end_matches("_star")
+    } else if WINDOW_COLUMNS.contains(&column.as_str()) {
+        &column
+    } else if is_filled("group_expressions") || node["aggregate_handling"] == "FORCE_AGGREGATES" {
+        "GROUP BY"
+    } else if is_filled("modifiers") {
+        "DISTINCT, ORDER BY or LIMIT"
+    } else if node["type"] == "SET_OPERATION_NODE" {
+        "a set operation"
+    } else {
+        return None;
+    };
+    Some(needs_window(what))
+}
+
+fn needs_window(what: &str) -> String {
+    format!("{what} needs a window: add --tumble or --window")
+}
+
+/// The names of columns and parameters that a node defines.
+fn aliases(node: &Value) -> Vec<String> {
+    let parameters = descendants(&node["lhs"]).into_iter().map(|parameter| &parameter["column_names"]);
+    let mut names = Vec::from_iter(parameters.chain([&node["column_name_alias"], &node["aliases"]]).flat_map(texts));
+    if node["type"] == "TABLE_FUNCTION" && names.is_empty() {
+        names = texts(&node["function"]["function_name"]);
+        if names.concat().starts_with("json_") {
+            names = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"].map(String::from).into();
+        }
+    }
+    // In `round(temp) AS temp`, the name is a field too.
+    let is_read = |alias: &String| {
+        descendants(node).into_iter().flat_map(references).flatten().any(|name| name.eq_ignore_ascii_case(alias))
+    };
+    names.extend(texts(&node["alias"]).into_iter().filter(|alias| !node["class"].is_null() && !is_read(alias)));
+    names
+}
+
+/// The paths that a node reads, as they are spelled.
+fn references(node: &Value) -> Vec<Vec<String>> {
+    let spelled = |value: &Value| -> Vec<String> {
+        value.as_array().into_iter().flatten().filter_map(|name| Some(name.as_str()?.to_owned())).collect()
+    };
+    let mut paths = vec![spelled(&node["column_names"])];
+    // `name.upper()`
+    if node["class"] == "FUNCTION" && node["schema"] != "main" {
+        let mut path = spelled(&node["qualified_name"]["path"]);
+        path.pop();
+        paths.push(path);
+    }
+    paths.extend([&node["using_columns"], &node["exclude_list"]].into_iter().flat_map(spelled).map(|name| vec![name]));
+    paths.extend(node["replace_list"].as_array().into_iter().flatten().map(|replaced| texts(&replaced["key"])));
+    paths.retain(|path| !path.is_empty());
+    paths
+}
+
+/// A node and all objects in it, each before its children.
+fn descendants(node: &Value) -> Vec<&Value> {
+    match node {
+        Value::Array(items) => items.iter().flat_map(descendants).collect(),
+        Value::Object(fields) => [node].into_iter().chain(fields.values().flat_map(descendants)).collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// A name or a list of names, in lowercase.
+fn texts(value: &Value) -> Vec<String> {
+    let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    items.iter().filter_map(Value::as_str).filter(|text| !text.is_empty()).map(str::to_ascii_lowercase).collect()
+}
+
+/// A clause has no position of its own, so that of its first expression stands in.
+fn position(sql: &str, node: &Value) -> Option<Position> {
+    let clauses = [&node["group_expressions"], &node["modifiers"]].into_iter().flat_map(descendants);
+    let mut nodes = [node].into_iter().chain(clauses).chain(descendants(node));
+    let before = nodes.find_map(|node| sql.get(..usize::try_from(node["query_location"].as_u64()?).ok()?))?;
+    let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
+    Some(Position { line: before.matches('\n').count() + 1, column })
+}

@@ -1,0 +1,207 @@
+//! However steps are cut and wherever a worker dies, each record is in each of its windows once, or is reported once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_pipeline::limits::QUERY_SHARDS_MAX;
+use braid_pipeline::schema::Schema;
+use braid_pipeline::{Counts, Message, PendingStep, Progress, Query, QueryProgress, QueryShard, RecordMark};
+use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
+use proptest::collection::vec;
+use proptest::prelude::*;
+use serde_json::Value;
+
+use super::super::record::{Input, MISFIT};
+use super::super::state::{self, Closing, State, Step};
+use super::{START_MS, input, seeded, spec, state, window};
+
+const SHARDS: u32 = 3;
+const HOP_MS: i64 = 2_000;
+
+#[derive(Copy, Clone, Debug)]
+enum Fate {
+    Lives,
+    DiesBeforeStoring,
+    DiesWithPendingStep,
+    DiesAfterAdvancing,
+}
+
+/// The source, and what a successor finds.
+struct Cluster {
+    spec: Query,
+    records: Vec<Input>,
+    checkpoint: QueryProgress,
+    schema: Schema,
+    output: Vec<Step>,
+}
+
+/// Shard, key, time since the last arrival, how far the event time is off, and the field `v`.
+fn records() -> impl Strategy<Value = Vec<Input>> {
+    let gap_ms = prop_oneof![20 => 0..900i64, 1 => 0..100_000i64];
+    let error_ms = prop_oneof![20 => -3_000..0i64, 3 => -30_000..30_000i64, 1 => -999_000..999_000i64];
+    let value = prop_oneof![20 => Just("1"), 2 => Just("1.5"), 1 => Just("\"a\""), 1 => Just("[1,\"a\"]"), 1 => Just("[]"), 1 => Just("?")];
+    vec((0..SHARDS, "[a-d]", gap_ms, error_ms, value), 1..150).prop_map(|drawn| {
+        let (mut arrival_ms, mut offsets) = (START_MS, [0; SHARDS as usize]);
+        let record = |(id, (shard, key, gap_ms, error_ms, value)): (usize, (u32, String, i64, i64, &str))| {
+            arrival_ms += gap_ms;
+            offsets[shard as usize] += 1;
+            let data = format!(r#"{{"id":{id},"t":{},"v":{value}}}"#, arrival_ms + error_ms);
+            input(shard, offsets[shard as usize] - 1, arrival_ms, &key, &data)
+        };
+        drawn.into_iter().enumerate().map(record).collect()
+    })
+}
+
+fn fate() -> impl Strategy<Value = Fate> {
+    use Fate::*;
+    prop_oneof![5 => Just(Lives), 1 => Just(DiesBeforeStoring), 1 => Just(DiesWithPendingStep), 1 => Just(DiesAfterAdvancing)]
+}
+
+impl Cluster {
+    /// The records that the state has not read and that `wanted` selects, by shard.
+    fn unread(&self, state: &State, wanted: impl Fn(&Input) -> bool) -> Vec<Input> {
+        let is_unread = |input: &&Input| Some(input.number) > state.last_read(input.number.shard_index);
+        let mut inputs = Vec::from_iter(self.records.iter().filter(is_unread).filter(|input| wanted(input)).cloned());
+        inputs.sort_by_key(|input| input.number.shard_index);
+        inputs
+    }
+
+    fn store(&mut self, state: &State, checkpoint: QueryProgress) {
+        let text = state.columns.inferred().to_string();
+        self.schema = if text.is_empty() { Schema::default() } else { Schema::parse(&text).unwrap() };
+        self.checkpoint = checkpoint;
+    }
+
+    fn recover(&mut self) -> State {
+        let mut state = state(&self.spec, self.schema.clone(), &self.checkpoint);
+        // In the opposite order of shards, because real reads interleave in any way.
+        for range in Vec::from_iter(state::open_ranges(&self.checkpoint)).into_iter().rev() {
+            let is_open =
+                |input: &&Input| input.number.shard_index == range.start().shard_index && range.contains(&input.number);
+            self.records.iter().filter(is_open).for_each(|input| state.restore(input.clone()));
+        }
+        if let Some(pending) = self.checkpoint.pending {
+            let ends = BTreeMap::from_iter(state::pending_ends(&self.checkpoint).map(|end| (end.shard_index, end)));
+            let inputs = self.unread(&state, |input| Some(&input.number) <= ends.get(&input.number.shard_index));
+            let repeated = state.step(inputs, Closing::Repeat(pending), 0);
+            assert_eq!(Some(&repeated), self.output.last(), "a repeated step has the same output");
+            self.store(&state, state.checkpoint());
+        }
+        state
+    }
+
+    fn step(&mut self, mut state: State, frontier_ms: u64, fate: Fate) -> State {
+        let before = state.checkpoint();
+        let inputs = self.unread(&state, |input| input.arrival_ms <= frontier_ms);
+        let step = state.step(inputs, Closing::Frontier(frontier_ms), frontier_ms);
+        assert!(state.checkpoint().watermark_ms >= before.watermark_ms, "the watermark never goes back");
+        let has_output = !step.tables.is_empty() || !step.failures.is_empty();
+        match fate {
+            Fate::Lives if !has_output => return state,
+            Fate::DiesBeforeStoring => return self.recover(),
+            Fate::DiesWithPendingStep => self.store(&state, state.pending(before)),
+            Fate::Lives | Fate::DiesAfterAdvancing => self.store(&state, state.checkpoint()),
+        }
+        self.output.push(step);
+        if matches!(fate, Fate::Lives) { state } else { self.recover() }
+    }
+}
+
+fn field(json: &[u8], name: &str) -> Option<i64> {
+    serde_json::from_slice::<Value>(json).ok()?[name].as_i64()
+}
+
+proptest! {
+    #![proptest_config(seeded())]
+
+    #[test]
+    fn every_record_is_in_all_its_windows_or_reported(
+        records in records(),
+        overlap in 1..4i64,
+        steps in vec((0..4_000u64, fate()), 0..60),
+    ) {
+        let spec = spec("FROM s", Some(window((overlap * HOP_MS) as u64, HOP_MS as u64, 2_000)));
+        let checkpoint = QueryProgress { version: 1, ..QueryProgress::default() };
+        let mut cluster = Cluster { spec, records, checkpoint, schema: Schema::default(), output: Vec::new() };
+        let (mut state, mut frontier_ms) = (cluster.recover(), START_MS as u64);
+        for (elapsed_ms, fate) in steps.into_iter().chain([(10_000_000, Fate::Lives); 20]) {
+            frontier_ms += elapsed_ms;
+            state = cluster.step(state, frontier_ms, fate);
+        }
+        prop_assert_eq!(state.window_bytes(), 0, "silence closes the last window");
+
+        let (mut ends, mut windows_by_id, mut reported) = (Vec::new(), BTreeMap::<i64, Vec<i64>>::new(), BTreeMap::new());
+        for step in &cluster.output {
+            for table in &step.tables {
+                let window_ms = table.window_ms.clone().unwrap();
+                for line in &table.lines {
+                    prop_assert!(window_ms.contains(&field(line.as_bytes(), "t").unwrap()));
+                    windows_by_id.entry(field(line.as_bytes(), "id").unwrap()).or_default().push(window_ms.end);
+                }
+                ends.push(window_ms.end);
+            }
+            for (input, refusal) in &step.failures {
+                prop_assert!(reported.insert(input.number, refusal.clone()).is_none(), "reported twice");
+            }
+        }
+        prop_assert!(ends.is_sorted_by(|a, b| a < b), "each window comes once, in order");
+        for (id, record) in (0..).zip(&cluster.records) {
+            let windows = windows_by_id.remove(&id).unwrap_or_default();
+            prop_assert_eq!(BTreeSet::from_iter(&windows).len(), windows.len());
+            match (overlap - windows.len() as i64, reported.get(&record.number)) {
+                (0, None) => {}
+                (missed, Some(refusal)) if missed == overlap => prop_assert!(!refusal.message.contains("of its")),
+                (missed, Some(refusal)) => assert!(refusal.message.contains(&format!("late for {missed} of its"))),
+                (missed, None) => panic!("record {id} is missing from {missed} windows"),
+            }
+        }
+        let (all, failed) = (cluster.records.len() as u64, reported.len() as u64);
+        prop_assert_eq!(state.checkpoint().counts, Some(Counts { delivered: all - failed, failed, ..Counts::default() }));
+    }
+}
+
+#[test]
+fn a_backlog_of_windows_is_closed_in_several_steps() {
+    let mut state = state(&spec("FROM s", Some(window(1_000, 1_000, 0))), Schema::default(), &QueryProgress::default());
+    let record = |index: u64| input(0, index, START_MS, "k", &format!(r#"{{"t":{index}}}"#));
+    let (closing, mut closed) = (Closing::Frontier(START_MS as u64 + 10_000), Vec::new());
+    closed.push(state.step((0..=150).map(record).collect(), closing, 0).tables.len());
+    while state.has_due_windows() {
+        closed.push(state.step(Vec::new(), closing, 0).tables.len());
+    }
+    assert_eq!(closed, [64, 64, 22]);
+}
+
+#[test]
+fn gaps_count_as_expired_and_an_update_reports_new_misfits() {
+    let old = spec("FROM s", Some(window(60_000, 60_000, 0)));
+    let records = [3, 9].map(|offset| input(0, offset, START_MS, "k", &format!(r#"{{"t":{START_MS},"v":"n/a"}}"#)));
+    let mut before = state(&old, Schema::default(), &QueryProgress::default());
+    assert_eq!(before.step(records.to_vec(), Closing::Frontier(0), 0).failures, []);
+    assert_eq!(before.checkpoint().counts.unwrap().expired, 5);
+
+    let stored = QueryProgress { version: 0, ..before.checkpoint() };
+    let mut after = state(&Query { schema: "v double".into(), ..old }, before.columns.inferred().clone(), &stored);
+    records.into_iter().for_each(|record| after.restore(record));
+    let failures = after.step(Vec::new(), Closing::Frontier(0), 0).failures;
+    assert_eq!(Vec::from_iter(failures.iter().map(|(_, refusal)| refusal.code)), [MISFIT, MISFIT]);
+}
+
+#[test]
+fn the_largest_checkpoint_fits_into_a_commit() {
+    let mark = Some(RecordMark { offset: 1 << 41, arrival_s: 1 << 32 });
+    let shard = QueryShard { index: 16_000, created_s: 1 << 32, read: mark, oldest_open: mark, pending: mark };
+    let query = QueryProgress {
+        counts: Some(Counts { delivered: u64::MAX, failed: u64::MAX, filtered: 0, expired: u64::MAX }),
+        results: u64::MAX,
+        version: u64::MAX,
+        shards: vec![shard; QUERY_SHARDS_MAX],
+        finished: vec![16_000; 400],
+        frontier_ms: u64::MAX,
+        watermark_ms: Some(-1),
+        closed_ms: Some(-1),
+        step: u64::MAX,
+        pending: Some(PendingStep { id: u64::MAX, closed_ms: Some(-1) }),
+    };
+    let bytes = Progress { query: Some(query), ..Progress::default() }.encoded_len();
+    assert!(bytes <= COMMIT_METADATA_BYTES_MAX, "{bytes}");
+}

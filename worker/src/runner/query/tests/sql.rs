@@ -1,0 +1,143 @@
+//! What SQL may say, what it sees, and what it can't reach.
+
+use std::time::Duration;
+
+use braid_pipeline::Query;
+use braid_pipeline::schema::Schema;
+use braid_stream::limits::MIB;
+
+use super::super::engine::Engine;
+use super::super::windows::Table;
+use super::{START_MS, input, spec, window};
+use crate::config::QueryLimits;
+use crate::runner::query::record;
+
+fn windowed(sql: &str) -> Query {
+    spec(sql, Some(window(60_000, 60_000, 0)))
+}
+
+/// The results of one table, and then the reasons for the records that were refused.
+async fn run_within(spec: Query, limits: QueryLimits, records: &[&str]) -> Result<Vec<String>, String> {
+    let mut engine = Engine::start(&spec, &limits).await.map_err(|stall| stall.0)?;
+    let mut columns = engine.columns(Schema::default()).unwrap();
+    let mut table = Table { window_ms: spec.window.map(|_| START_MS..START_MS + 60_000), lines: Vec::new() };
+    let mut refusals = Vec::new();
+    for (offset, data) in (0..).zip(records) {
+        let object = record::parse(data.as_bytes()).unwrap();
+        match columns.line(&input(7, offset, START_MS + 1, "key", data), object, START_MS + 2) {
+            Ok(line) => table.lines.push(line),
+            Err(refusal) => refusals.push(refusal.message),
+        }
+    }
+    let results = engine.evaluate(&columns, &table).await.map_err(|stall| stall.0)?;
+    Ok(results.into_iter().map(|result| result.key.unwrap_or_default() + &result.row).chain(refusals).collect())
+}
+
+async fn run(spec: Query, records: &[&str]) -> Vec<String> {
+    run_within(spec, QueryLimits::default(), records).await.unwrap()
+}
+
+#[tokio::test]
+async fn a_window_has_its_bounds_and_its_fields_widen() {
+    let sql = "SELECT window_start, window_end, device, avg(s.at.temp) AS temp, sum(n) AS n, max(unseen.x) AS x \
+               FROM s GROUP BY ALL; -- per device";
+    let records = [
+        r#"{"device":"b","at":{"temp":20},"n":9007199254740993,"other":1}"#,
+        r#"{"device":"b","at":{"temp":21.5},"other":"is not read"}"#,
+        r#"{"device":"a","window_start":"is hidden"}"#,
+        r#"{"device":"a","at":{"temp":"hot"}}"#,
+    ];
+    let bounds = r#"{"window_start":"2026-02-25 13:20:00+00","window_end":"2026-02-25 13:21:00+00""#;
+    assert_eq!(
+        run(Query { key_column: "device".into(), ..windowed(sql) }, &records).await,
+        [
+            format!(r#"a{bounds},"device":"a","temp":null,"n":null,"x":null}}"#),
+            format!(r#"b{bounds},"device":"b","temp":20.75,"n":9007199254740993,"x":null}}"#),
+            r#"field "at": field "temp": "hot" is not a number"#.to_owned(),
+        ]
+    );
+}
+
+#[tokio::test]
+async fn aliases_stars_and_attributes_mean_what_they_do_in_a_batch() {
+    let records = [r#"{"a":1,"l":[1,2],"it's \"odd\"":{"x y":true}}"#, r#"{"a":2,"l":[]}"#, r#"{"a":2}"#];
+    for (spec, expected) in [
+        (spec("FROM s WHERE a = 1", None), &[r#"{"a":1,"it's \"odd\"":{"x y":true},"l":[1,2]}"#][..]),
+        (spec("SELECT A + 1 AS b FROM S WHERE b < 3", None), &[r#"{"b":2}"#]),
+        (spec("SELECT x FROM s, unnest(l) AS u(x)", None), &[r#"{"x":1}"#, r#"{"x":2}"#]),
+        (spec("SELECT list_transform(l, lambda x: x + a) AS l FROM s WHERE a = 1", None), &[r#"{"l":[2,3]}"#]),
+        (
+            spec("SELECT 0 / 0 AS n, -a / 0 AS i, '\"NaN' AS t FROM s WHERE a = 1", None),
+            &[r#"{"n":null,"i":null,"t":"\"NaN"}"#],
+        ),
+        (
+            spec("SELECT _key, _shard, _arrival, epoch_ms(_time) % 10 AS t, _data FROM s WHERE l IS NULL", None),
+            &[r#"{"_key":"key","_shard":7,"_arrival":"2026-02-25 13:20:00.001+00","t":2,"_data":"{\"a\":2}"}"#],
+        ),
+        (windowed("SELECT count(*) AS n FROM s"), &[r#"{"n":3}"#]),
+        (
+            windowed("SELECT a, count(*) AS n FROM s GROUP BY a ORDER BY n DESC"),
+            &[r#"{"a":2,"n":2}"#, r#"{"a":1,"n":1}"#],
+        ),
+    ] {
+        assert_eq!(run(spec.clone(), &records).await, expected, "{}", spec.sql);
+    }
+}
+
+#[tokio::test]
+async fn given_types_are_checked_and_never_widen() {
+    let schema = "n int, at timestamp, day date".into();
+    let spec = Query { schema, ..spec(r#"SELECT n, hour("at") AS hour, year(day) AS year FROM s"#, None) };
+    let records = [r#"{"n":1,"at":1772025600,"day":"2026-02-25"}"#, r#"{"n":1.5}"#, r#"{"day":"today"}"#, r#"{"N":1}"#];
+    assert_eq!(
+        run(spec, &records).await,
+        [
+            r#"{"n":1,"hour":13,"year":2026}"#,
+            r#"field "n": 1.5 is not of type int"#,
+            r#"field "day": "today" is not of type date"#,
+            r#"the fields "N" and "n" differ only in case"#,
+        ]
+    );
+}
+
+#[tokio::test]
+async fn bad_sql_is_refused_with_its_position() {
+    for (spec, cause, position) in [
+        (windowed("SELECT a\nFORM s"), "syntax error", "line 2, column 6"),
+        (windowed("SELECT 'é', nope(a) FROM s"), "nope does not exist", "line 1, column 13"),
+        (windowed("SELECT a, count(*) FROM s"), "GROUP BY", "line 1, column 8"),
+        (windowed("SELECT year(a) FROM s"), "give it with --schema", "line 1, column 8"),
+        (windowed("FROM s JOIN other USING (a)"), "no table \"other\"", "line 1, column 13"),
+        (windowed("FROM s, 'rows.json'"), "no table \"rows.json\"", "line 1, column 9"),
+        (windowed("FROM s, read_text('rows.json')"), "read_text() is not allowed", "line 1, column 9"),
+        (windowed("SELECT random() FROM s"), "random would give other results", "line 1, column 8"),
+        (windowed("FROM s WHERE t < current_timestamp"), "current_timestamp would give", "line 1, column 18"),
+        (windowed("FROM s USING SAMPLE 3"), "a sample would give", ""),
+        (windowed("SELECT 1"), "add FROM \"s\"", ""),
+        (windowed("COPY s TO 'out.csv'"), "only a SELECT", ""),
+        (windowed("FROM s; FROM s"), "one statement", ""),
+        (Query { key_column: "b".into(), ..windowed("SELECT a FROM s") }, "no column \"b\" for --key; it has a", ""),
+        (spec("SELECT count(*) FROM s", None), "count needs a window", "line 1, column 8"),
+        (spec("SELECT lag(a) OVER () FROM s", None), "OVER needs a window", "line 1, column 8"),
+        (spec("FROM s LIMIT 3", None), "LIMIT needs a window", "line 1, column 14"),
+        (spec("FROM s a, s b", None), "reading a table twice needs a window", "line 1, column 11"),
+        (spec("SELECT window_start FROM s", None), "window_start needs a window", "line 1, column 8"),
+    ] {
+        let refusal = Engine::start(&spec, &QueryLimits::default()).await.map(drop).unwrap_err().0;
+        assert!(refusal.contains(cause) && refusal.contains(position), "{}: {refusal}", spec.sql);
+    }
+}
+
+#[tokio::test]
+async fn a_failure_names_its_limit_and_quotes_no_record() {
+    let limits = QueryLimits { sql_bytes: 64 * MIB, ..QueryLimits::default() };
+    let brief = QueryLimits { sql_timeout: Duration::from_secs(2), ..limits.clone() };
+    for (sql, limits, cause) in [
+        ("SELECT a::INT FROM s", limits.clone(), "13:20:00Z: conversion error at line 1, column 9"),
+        ("SELECT len(list(range)) FROM s, range(1_000_000_000)", limits, "queries.sql_bytes"),
+        ("SELECT sum(range % 7) FROM s, range(1_000_000_000_000)", brief, "time limit of 2s"),
+    ] {
+        let failure = run_within(windowed(sql), limits, &[r#"{"a":"sesame"}"#]).await.unwrap_err();
+        assert!(failure.contains(cause) && !failure.contains("sesame"), "{sql}: {failure}");
+    }
+}
