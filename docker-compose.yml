@@ -1,4 +1,4 @@
-# Three nodes in three zones, each with its own volume, and a worker for deliveries and triggers.
+# Three nodes in three zones, each with its own volume, and a worker for deliveries, triggers and queries.
 #
 #   ./scripts/package                                   # builds the image; or: docker compose build
 #   docker compose up -d --wait

@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor,
-    generate, get, group, kcl, man, members, node, put, resource, scale, shard, sql, stream, tail, trigger, worker,
+    generate, get, group, kcl, man, members, node, put, query, resource, scale, shard, sql, stream, tail, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -103,6 +103,8 @@ enum Command {
     Delivery(delivery::Command),
     #[command(subcommand)]
     Trigger(trigger::Command),
+    #[command(subcommand)]
+    Query(query::Command),
     /// Manage the S3 deliveries that Kinesis' CreateChannel has made
     #[command(subcommand)]
     Channel(resource::Verb),
@@ -236,6 +238,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Agent(args) => agent::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
+        Command::Query(command) => query::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,
         Command::Worker(args) => worker::run(args, &endpoints, output),
         Command::Access(command) => access::run(command, &endpoints, output).await,

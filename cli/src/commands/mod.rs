@@ -27,6 +27,7 @@ pub mod node;
 pub mod node_files;
 pub mod preflight;
 pub mod put;
+pub mod query;
 pub mod replace;
 pub mod resource;
 pub mod scale;

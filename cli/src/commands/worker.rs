@@ -3,7 +3,7 @@
 use std::env;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use tokio::io::AsyncWriteExt;
 
@@ -13,7 +13,7 @@ use crate::output::{Format, print_json, print_line};
 
 const PROGRAM: &str = "braid-worker";
 
-/// Run the cluster's deliveries and triggers
+/// Run the cluster's deliveries, triggers and queries
 ///
 /// A worker keeps no state. Start any number: they share the shards. Its configuration says which directories, hosts
 /// and functions it may use (docs/worker.md). `braid dev` runs one for you.
@@ -94,11 +94,27 @@ pub fn program() -> Result<PathBuf, Failure> {
 
 /// Why a jq program doesn't compile. If this machine can't tell, the worker that runs it will.
 pub async fn jq_error(jq: &str) -> Option<String> {
-    let mut command = tokio::process::Command::new(program().ok()?);
-    command.arg("check-jq").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut child = command.kill_on_drop(true).spawn().ok()?;
-    child.stdin.take()?.write_all(jq.as_bytes()).await.ok()?;
-    let output = child.wait_with_output().await.ok()?;
+    let output = ask("check-jq", jq.as_bytes()).await.ok()?;
     let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     (output.status.code() == Some(Exit::Usage as i32)).then_some(reason)
+}
+
+/// Checks the SQL of an encoded query with this machine's DuckDB. Returns the fields that it reads.
+pub async fn check_query(spec: &[u8]) -> Result<String, Failure> {
+    let output = ask("check-query", spec).await?;
+    if !output.status.success() {
+        return Err(Failure::usage(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+async fn ask(subcommand: &str, input: &[u8]) -> Result<Output, Failure> {
+    let mut command = tokio::process::Command::new(program()?);
+    command.arg(subcommand).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let run = async {
+        let mut child = command.kill_on_drop(true).spawn()?;
+        child.stdin.take().expect("it is piped").write_all(input).await?;
+        child.wait_with_output().await
+    };
+    run.await.map_err(|error| Failure::failed(format!("can't run {PROGRAM} {subcommand}: {error}")))
 }

@@ -1,6 +1,6 @@
 //! The faults. Each waits for evidence that it has hit the pipeline.
 
-use braid_client::{GroupId, Shard};
+use braid_client::{Client, GroupId, Shard, StreamHandle};
 use rustix::process::Signal;
 
 use crate::destinations::Destination;
@@ -30,7 +30,7 @@ pub const FAULTS: [Fault; 7] = [
 impl Pipeline {
     pub async fn inject(&mut self, fault: Fault) {
         match fault {
-            Fault::Split | Fault::Merge => self.reshard(matches!(fault, Fault::Split)).await,
+            Fault::Split | Fault::Merge => reshard(&self.client.stream(STREAM), matches!(fault, Fault::Split)).await,
             Fault::FreezeWorker => {
                 let worker = &self.workers[0];
                 self.freeze_in_batch(worker).await;
@@ -60,27 +60,6 @@ impl Pipeline {
         }
     }
 
-    /// Splits the widest shard, or merges the last two.
-    async fn reshard(&self, splits: bool) {
-        let stream = self.client.stream(STREAM);
-        let open_shards = async || Vec::from_iter(stream.shards().await.unwrap().into_iter().filter(Shard::is_open));
-        let mut open = open_shards().await;
-        open.sort_by_key(|shard| shard.keys.start());
-        let widest = open.iter().max_by_key(|shard| shard.keys.end().0 - shard.keys.start().0).unwrap().id;
-        let expected = if splits { open.len() + 1 } else { open.len() - 1 };
-        eventually("the shards have changed", async || {
-            let requested = if splits {
-                stream.split(widest, None).await
-            } else {
-                stream.merge(open[expected - 1].id, open[expected].id).await
-            };
-            // After a change of leader, the outcome may be unknown, and a repeated request is refused.
-            requested.unwrap_or_else(|error| println!("{error}"));
-            stream.wait_active().await.is_ok() && open_shards().await.len() == expected
-        })
-        .await;
-    }
-
     /// Waits until the worker holds shards of every resource, or of none.
     async fn wait_for_shards(&self, worker: &Worker, holds: bool) {
         for &destination in self.groups.keys() {
@@ -106,17 +85,42 @@ impl Pipeline {
     }
 
     async fn kill_leader(&mut self, group: GroupId) {
-        let mut leader = None;
-        eventually("the Raft group has a leader", async || {
-            let groups = self.client.cluster_status().await.unwrap().groups;
-            leader = groups.iter().find(|status| status.id == group).and_then(|status| status.leader);
-            leader.is_some()
-        })
-        .await;
-        let node = leader.unwrap().0 as usize - 1;
+        let node = leader(&self.client, group).await;
         self.cluster.kill(node);
         self.progress().await;
         self.cluster.start_node(node);
         self.cluster.serving(&[node]).await;
     }
+}
+
+/// Splits the widest shard, or merges the last two.
+pub async fn reshard(stream: &StreamHandle, splits: bool) {
+    let open_shards = async || Vec::from_iter(stream.shards().await.unwrap().into_iter().filter(Shard::is_open));
+    let mut open = open_shards().await;
+    open.sort_by_key(|shard| shard.keys.start());
+    let widest = open.iter().max_by_key(|shard| shard.keys.end().0 - shard.keys.start().0).unwrap().id;
+    let expected = if splits { open.len() + 1 } else { open.len() - 1 };
+    eventually("the shards have changed", async || {
+        let requested = if splits {
+            stream.split(widest, None).await
+        } else {
+            stream.merge(open[expected - 1].id, open[expected].id).await
+        };
+        // After a change of leader, the outcome may be unknown, and a repeated request is refused.
+        requested.unwrap_or_else(|error| println!("{error}"));
+        stream.wait_active().await.is_ok() && open_shards().await.len() == expected
+    })
+    .await;
+}
+
+/// The index of the node that leads the group.
+pub async fn leader(client: &Client, group: GroupId) -> usize {
+    let mut leader = None;
+    eventually("the Raft group has a leader", async || {
+        let groups = client.cluster_status().await.unwrap().groups;
+        leader = groups.iter().find(|status| status.id == group).and_then(|status| status.leader);
+        leader.is_some()
+    })
+    .await;
+    leader.unwrap().0 as usize - 1
 }

@@ -23,7 +23,11 @@ pub struct Load {
 }
 
 impl Load {
-    pub async fn start(stream: &StreamHandle, records_per_s: u64) -> Load {
+    pub async fn start(
+        stream: &StreamHandle,
+        records_per_s: u64,
+        record: impl Fn(u64) -> PutRecord + Send + Sync + 'static,
+    ) -> Load {
         let producer =
             stream.producer(ProducerOptions::default().exactly_once("load").delivery_timeout(BOUND)).await.unwrap();
         let (acknowledged, stopped) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
@@ -33,7 +37,7 @@ impl Load {
             while !stop.load(Relaxed) {
                 ticks.tick().await;
                 let mut puts = Vec::new();
-                for record in (count.load(Relaxed)..).take(records_per_s as usize / BATCHES_PER_S as usize).map(record)
+                for record in (count.load(Relaxed)..).take(records_per_s as usize / BATCHES_PER_S as usize).map(&record)
                 {
                     puts.push(producer.reserve(&record).await.unwrap().put(record));
                 }
@@ -61,7 +65,7 @@ pub fn is_valid(id: u64) -> bool {
 }
 
 /// Half of the invalid records are not JSON. The others don't fit the destinations' schemas.
-fn record(id: u64) -> PutRecord {
+pub fn record(id: u64) -> PutRecord {
     let amount = if is_valid(id) { "7" } else { ["?", "\"many\""][id as usize % 2] };
     PutRecord::new((id % KEYS).to_string(), format!(r#"{{"id":{id},"amount":{amount}}}"#))
 }

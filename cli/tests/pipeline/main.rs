@@ -2,12 +2,14 @@
 //!
 //! Records flow all the time, and every resource has to make progress after each fault. In the end, each destination holds every
 //! valid record once, each error stream every invalid one once, and the handler has seen all of them in key order.
+//! `queries` does the same for continuous queries.
 #![allow(clippy::disallowed_methods)] // real time, files and processes
 
 mod destinations;
 mod faults;
 mod load;
 mod pipeline;
+mod queries;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -52,7 +52,7 @@ impl Pipeline {
             stdout(&mut create);
             groups.insert(destination, client.resources(kind).describe(&name).await.unwrap().consumer_group);
         }
-        let load = Load::start(&client.stream(STREAM), records_per_s).await;
+        let load = Load::start(&client.stream(STREAM), records_per_s, load::record).await;
         let mut pipeline =
             Pipeline { workers: VecDeque::new(), workers_started: 0, cluster, client, destinations, groups, load };
         pipeline.start_worker();
@@ -62,11 +62,7 @@ impl Pipeline {
 
     pub fn start_worker(&mut self) {
         self.workers_started += 1;
-        let (name, directory) = (format!("worker{:03}", self.workers_started), self.destinations.directory());
-        let log = File::options().create(true).append(true).open(directory.join("workers.log")).unwrap();
-        let mut command = self.cluster.braid(&["worker", "--config=worker.toml", "--exit-with-stdin", "--name", &name]);
-        let process = command.current_dir(directory).stdin(Stdio::piped()).stderr(log).spawn().unwrap();
-        self.workers.push_back(Worker { name, process });
+        self.workers.push_back(Worker::start(&self.cluster, self.destinations.directory(), self.workers_started));
     }
 
     pub async fn stop_workers(&mut self) {
@@ -130,10 +126,14 @@ impl Pipeline {
 
 impl Drop for Pipeline {
     fn drop(&mut self) {
-        if std::thread::panicking() {
-            let log = fs::read_to_string(self.destinations.directory().join("workers.log")).unwrap_or_default();
-            log.lines().skip(log.lines().count().saturating_sub(100)).for_each(|line| eprintln!("{line}"));
-        }
+        show_log_on_panic(self.destinations.directory());
+    }
+}
+
+pub fn show_log_on_panic(directory: &Path) {
+    if std::thread::panicking() {
+        let log = fs::read_to_string(directory.join("workers.log")).unwrap_or_default();
+        log.lines().skip(log.lines().count().saturating_sub(100)).for_each(|line| eprintln!("{line}"));
     }
 }
 
@@ -142,6 +142,15 @@ pub fn progress(lease: &ConsumerGroupShard) -> Progress {
 }
 
 impl Worker {
+    /// With `worker.toml` and `workers.log` in the directory.
+    pub fn start(cluster: &Cluster, directory: &Path, number: u32) -> Worker {
+        let name = format!("worker{number:03}");
+        let log = File::options().create(true).append(true).open(directory.join("workers.log")).unwrap();
+        let mut command = cluster.braid(&["worker", "--config=worker.toml", "--exit-with-stdin", "--name", &name]);
+        let process = command.current_dir(directory).stdin(Stdio::piped()).stderr(log).spawn().unwrap();
+        Worker { name, process }
+    }
+
     pub fn signal(&self, sent: Signal) {
         signal(self.process.id(), sent);
     }

@@ -23,11 +23,11 @@ async fn secured_cluster(shell: &mut Shell) -> Cluster {
     cluster
 }
 
-/// Lets the analyst manage all deliveries, and use these streams.
+/// Lets the analyst manage all deliveries and queries, and use these streams.
 fn allow_streams(shell: &Shell, pattern: &str) {
     let on_streams = ["kinesis:*", "braid:DescribeConsumerGroups"];
     let policy = serde_json::json!({ "Version": "2012-10-17", "Statement": [
-        { "Effect": "Allow", "Action": "firehose:*", "Resource": "*" },
+        { "Effect": "Allow", "Action": ["firehose:*", "braid:*Query"], "Resource": "*" },
         { "Effect": "Allow", "Action": on_streams, "Resource": format!("arn:aws:kinesis:*:*:stream/{pattern}") },
     ]});
     shell.write("analyst.json", &policy.to_string());
@@ -58,6 +58,7 @@ async fn nobody_reads_through_a_delivery_what_they_may_not_read_themselves() {
 
     an_update_cannot_redirect_somebody_elses_delivery(&shell);
     revoking_stops_a_running_delivery(&shell);
+    a_query_writes_only_where_its_owner_may(&shell);
     the_doctor_works_with_a_key_that_may_not_list_resources(&shell);
 }
 
@@ -82,8 +83,19 @@ fn revoking_stops_a_running_delivery(shell: &Shell) {
     shell.assert_delivered("open", &records(0..9));
 }
 
+fn a_query_writes_only_where_its_owner_may(shell: &Shell) {
+    let create = |into| format!("{AS_ANALYST} query create copy --stream open --into {into} 'FROM open'");
+    shell.expect(&create("closed"), 4, "kinesis:PutRecords");
+    shell.expect(&create("open-copy"), 0, "running");
+    shell.until("braid get open-copy", &[r#"{"id":8}"#]);
+    shell.expect("braid get open-copy --key-file worker.key", 4, "");
+    allow_streams(shell, "open");
+    shell.until("braid query describe copy", &["denied: ", "stream/open-copy"]);
+}
+
 fn the_doctor_works_with_a_key_that_may_not_list_resources(shell: &Shell) {
     shell
         .run("braid access user set operator --allow 'braid:*Status'; braid access key create operator > operator.key");
-    shell.until("braid doctor --key-file operator.key", &["Deliveries and triggers could not all be examined"]);
+    shell
+        .until("braid doctor --key-file operator.key", &["Deliveries, triggers and queries could not all be examined"]);
 }

@@ -1,4 +1,4 @@
-//! Deliveries and triggers as users meet them: real nodes, real workers, and commands in a shell.
+//! Deliveries, triggers and queries as users meet them: real nodes, real workers, and commands in a shell.
 //!
 //! `braid-worker` must be built beside `braid`, which `cargo test --workspace` does.
 
@@ -10,6 +10,7 @@ mod deliveries;
 mod dev;
 mod endpoint;
 mod manual;
+mod queries;
 mod shell;
 mod workers;
 

@@ -75,7 +75,7 @@ impl Drop for Server {
     }
 }
 
-fn run_page(page: &Page, tools: &[&str]) -> Dev {
+pub fn run_page(page: &Page, tools: &[&str]) -> Dev {
     let mut shell = Shell::new();
     for tool in tools {
         let output = Command::new(format!("{ROOT}/scripts/pipeline-tools")).arg(tool).output().unwrap();

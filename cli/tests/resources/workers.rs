@@ -43,5 +43,5 @@ fn without_the_workers_program_dev_still_runs() {
     shell.run(&format!("ln -s $(type -P bash rm) '{path}'"));
     shell.variables.insert("PATH", path);
     shell.expect("braid worker", 1, "braid-worker is neither beside braid nor on PATH");
-    assert!(Dev::start(shell).shell.read("dev.log").contains("Deliveries and triggers won't run"));
+    assert!(Dev::start(shell).shell.read("dev.log").contains("Deliveries, triggers and queries won't run"));
 }

@@ -29,7 +29,7 @@ use worker::{Worker, WorkerArgs};
 /// Data, configuration and logs of node N are in DATA_DIR/node-N, node-N.toml and node-N.log; they
 /// are kept, so the next `braid dev` goes on where this one stopped. Ctrl-C stops all three.
 ///
-/// A worker runs deliveries and triggers. It may reach loopback and write below the working directory.
+/// A worker runs deliveries, triggers and queries. It may reach loopback and write below the working directory.
 ///
 /// Ports, with --port 4570: clients 4570-4572, the web console 4579, nodes among themselves 4580-4582,
 /// metrics 4590-4592.

@@ -26,7 +26,7 @@ pub struct WorkerArgs {
     #[arg(long, value_name = "DIR")]
     allow_directory: Vec<PathBuf>,
 
-    /// Run no worker for deliveries and triggers
+    /// Run no worker for deliveries, triggers and queries
     #[arg(long, conflicts_with_all = ["worker_config", "allow_directory"])]
     no_worker: bool,
 }
@@ -48,7 +48,7 @@ impl Worker {
         let program = match program() {
             _ if args.no_worker => return Ok(None),
             Err(missing) if args.worker_config.is_none() && args.allow_directory.is_empty() => {
-                print_stderr(&format!("Deliveries and triggers won't run: {missing}"));
+                print_stderr(&format!("Deliveries, triggers and queries won't run: {missing}"));
                 return Ok(None);
             }
             program => program?,

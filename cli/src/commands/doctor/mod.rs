@@ -26,7 +26,7 @@ use rules::{Finding, Step, Urgency, diagnose};
 /// Asks every node, and prints what is wrong, the most urgent first: the values, what it means for
 /// your records, and the command that mends it.
 ///
-/// `braid cluster health` is the short form, with a verdict in one line. It leaves out deliveries and triggers.
+/// `braid cluster health` is the short form, with a verdict in one line. It leaves out what workers run.
 ///
 /// Exit code: 0 if nothing is wrong, 4 if something is, 6 if no node answers.
 ///
@@ -52,7 +52,7 @@ impl Examined {
         Examined { facts, findings: Vec::new() }.with(findings, endpoints)
     }
 
-    /// Adds deliveries and triggers, if the catalog can say which exist.
+    /// Adds deliveries, triggers and queries, if the catalog can say which exist.
     pub async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
         if self.facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
             return self;

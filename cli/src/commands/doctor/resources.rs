@@ -1,11 +1,11 @@
-//! Findings about deliveries, triggers and channels.
+//! Findings about deliveries, triggers, queries and channels.
 //!
 //! `braid cluster health` leaves them out: it gates restarts of nodes, which a destination's outage must not block.
 
 use std::time::Duration;
 
 use braid_client::{Client, Reason, Resource};
-use braid_pipeline::KINDS;
+use braid_pipeline::{KINDS, Query, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -53,7 +53,7 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
     findings.extend(unlisted.map(|why| Finding {
         urgency: Urgency::Note,
-        what: format!("Deliveries and triggers could not all be examined: {why}."),
+        what: format!("Deliveries, triggers and queries could not all be examined: {why}."),
         means: "This report says nothing about those.".into(),
         mend: Vec::new(),
     }));
@@ -162,6 +162,11 @@ impl Case {
             State::Hidden => return None,
             State::NoWorker => ("has no worker".into(), start_worker("Run `braid worker`, or with the package:")),
             State::Paused | State::Pausing => ("is paused".into(), self.step("To continue:", "resume")),
+            State::Running | State::Starting if self.kind == Query::KIND => {
+                let step =
+                    Step::say("One worker runs a query. If it isn't catching up, see its ceiling in docs/queries.md.");
+                (format!("is {} behind", age_text(far_behind?)), step)
+            }
             State::Running | State::Starting => {
                 (format!("is {} behind", age_text(far_behind?)), start_worker("If it isn't catching up, add a worker:"))
             }
@@ -170,11 +175,17 @@ impl Case {
 
     /// Records that the workers have passed without delivering them.
     fn undelivered(&self) -> impl Iterator<Item = Finding> {
+        let replay = (self.kind != Query::KIND).then(|| self.step("Fix that, then:", "replay"));
+        let which = if replay.is_some() {
+            "failed records that were not replayed"
+        } else {
+            "left out late or unreadable records"
+        };
         let failed = self.has_failures.then(|| Finding {
             urgency: Urgency::Note,
-            what: format!("{} has failed records that were not replayed.", self.title()),
+            what: format!("{} has {which}.", self.title()),
             means: "Its error stream keeps them until retention removes them.".into(),
-            mend: vec![self.step("See why they failed:", "errors"), self.step("Fix that, then:", "replay")],
+            mend: [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
         });
         let expired = (self.expired > 0).then(|| Finding {
             urgency: Urgency::Note,

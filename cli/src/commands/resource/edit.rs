@@ -1,6 +1,6 @@
 //! `create` and `update`: applies flags to a spec, checks it here so that errors name flags, and stores it.
 
-use braid_client::{NewResource, ResourceUpdate, Secrets};
+use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
 use braid_env::time::wall_ms;
 use braid_pipeline::{Message, Spec, SpecError};
 use clap::builder::PossibleValuesParser;
@@ -31,6 +31,11 @@ pub trait Settings {
 
     fn secrets(&self) -> Vec<Source<'_>>;
 
+    /// The last step before the spec is stored: for checks that need another program.
+    async fn prepare(_spec: &Self::Spec, _client: &Client, _format: Format) -> Result<(), Failure> {
+        Ok(())
+    }
+
     fn unset_parser() -> PossibleValuesParser {
         PossibleValuesParser::new(Self::RESETS.iter().map(|(flag, _)| flag))
     }
@@ -60,6 +65,7 @@ pub async fn create<S: Settings>(
 ) -> Result<(), Failure> {
     let secrets = edit(&mut spec, settings, &[])?;
     let admin = Admin::connect(S::Spec::KIND, endpoints, format).await?;
+    S::prepare(&spec, &admin.client, format).await?;
     let mut new = NewResource::new(spec.encode_to_vec());
     (new.secrets, new.tags, new.paused) = (secrets, creation.tags.into_iter().collect(), creation.paused);
     let created = admin.resources.create(&creation.change.name, new).await?;
@@ -87,6 +93,7 @@ pub async fn update<S: Settings>(
     if spec == old && secrets.is_empty() && resource.denied.is_none() {
         return admin.conclude(resource, "Nothing to change in", no_wait).await;
     }
+    S::prepare(&spec, &admin.client, format).await?;
     let mut update = ResourceUpdate::new(resource.version, spec.encode_to_vec());
     update.secrets = secrets;
     admin.conclude(admin.resources.update(&name, update).await?, "Updated", no_wait).await

@@ -2,7 +2,7 @@
 
 use braid_client::{Client, Fetched, Position, Reason, Record, Resource, SequenceNumber, Shard, ShardId};
 use braid_env::time::unix_ms;
-use braid_pipeline::Failure as FailedRecord;
+use braid_pipeline::{Failure as FailedRecord, Query, Spec};
 use braid_proto::v1;
 use bytes::Bytes;
 use serde_json::json;
@@ -124,6 +124,7 @@ impl Admin {
             Format::Table => Ok(print_line(&text(&entry.record)?)?),
         };
         let summary = match scan(&self.client, &resource, &replayed, limit, print).await? {
+            count if self.kind == Query::KIND => format!("{} shown.", counted(count, "failure")),
             0 => "No failures wait for a replay.".to_owned(),
             count => {
                 let failures = counted(count, "failure");

@@ -1,4 +1,4 @@
-//! The verbs that deliveries, triggers and channels share. Each kind adds only the flags that make its spec.
+//! The verbs that deliveries, triggers, queries and channels share. Each kind adds only the flags that make its spec.
 
 pub mod edit;
 pub mod failures;
@@ -55,6 +55,7 @@ pub enum Verb {
     /// Send the failed records again, with the current settings
     ///
     /// Waits, and says how many were delivered. Exit code 1 if some failed again: the next replay sends only those.
+    /// Queries have no replay.
     Replay(Change),
     /// Set and remove its tags
     Tag {

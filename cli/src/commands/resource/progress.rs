@@ -1,7 +1,7 @@
 //! How far a resource has come: the positions, totals and lag of its consumer groups.
 
 use braid_client::{Client, ConsumerGroupShard, Reader, Reason, Resource, SequenceNumber, ShardId};
-use braid_pipeline::{Counts, Message, Progress};
+use braid_pipeline::{Counts, Message, Progress, Query, QueryProgress, Spec};
 
 use crate::commands::consumer::{Lag, lags};
 use crate::exit::Failure;
@@ -11,16 +11,28 @@ use crate::exit::Failure;
 pub struct Positions {
     pub members: Vec<String>,
     pub totals: Counts,
+    /// The checkpoint, if the resource is a query that has stored one.
+    pub query: Option<QueryProgress>,
     shards: Vec<ConsumerGroupShard>,
 }
 
 impl Positions {
     pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
-        Positions::fetch(client, &resource.source, &resource.consumer_group).await
+        let mut positions = Positions::fetch(client, &resource.source, &resource.consumer_group).await?;
+        if resource.kind == Query::KIND {
+            // The lease that runs a query is one of its error stream.
+            let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
+            positions.totals = runner.query.as_ref().and_then(|query| query.counts).unwrap_or_default();
+            (positions.members, positions.query) = (runner.members, runner.query);
+        }
+        Ok(positions)
     }
 
     /// What replays have done.
     pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
+        if resource.kind == Query::KIND {
+            return Ok(Positions::default());
+        }
         Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await
     }
 
@@ -30,13 +42,14 @@ impl Positions {
             groups => groups?.pop(),
         };
         let Some(group) = group else { return Ok(Positions::default()) };
-        let mut totals = Counts::default();
+        let (mut totals, mut query) = (Counts::default(), None);
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
                 .map_err(|error| Failure::failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
             totals = totals + progress.counts.unwrap_or_default();
+            query = progress.query.or(query);
         }
-        Ok(Positions { members: group.members, totals, shards: group.shards })
+        Ok(Positions { members: group.members, totals, query, shards: group.shards })
     }
 
     pub fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use braid_client::{Client, Resource, ResourceUpdate, SequenceNumber};
-use braid_pipeline::{Counts, Delivery, Message, Spec, SpecError, Trigger};
+use braid_pipeline::{Counts, Delivery, Message, Query, Spec, SpecError, Trigger};
 use serde_json::json;
 
 use super::progress::Positions;
@@ -28,6 +28,12 @@ pub struct Requested {
 /// Asks the workers to replay the failures that wait now. Changes nothing if there are none.
 pub async fn request(client: &Client, resource: &Resource) -> Result<Requested, Failure> {
     let Resource { kind, name, .. } = resource;
+    if kind == Query::KIND {
+        let message = "a query can't replay its failures: the results of their windows are final";
+        return Err(
+            Failure::new(Exit::Refused, message).hint("To compute them again, create another query with --from.")
+        );
+    }
     if resource.paused {
         let message = format!("{kind} {name} is paused: nothing was replayed");
         return Err(Failure::new(Exit::Refused, message).hint(format!("First: braid {kind} resume {name}")));

@@ -2,7 +2,7 @@
 
 use braid_client::{Client, Resource, WorkerReport};
 use braid_env::time::unix_ms;
-use braid_pipeline::{Counts, Kind};
+use braid_pipeline::{Counts, Kind, QueryProgress};
 use serde_json::{Value, json};
 
 use super::progress::{self, Positions};
@@ -25,6 +25,7 @@ pub struct Description {
     lag: Result<Lag, Failure>,
     totals: Result<Counts, Failure>,
     replayed: Result<Counts, Failure>,
+    query: Option<QueryProgress>,
 }
 
 impl Admin {
@@ -42,7 +43,9 @@ impl Admin {
         }
         let mut table = table(&[self.kind, "stream", "to", "state"]);
         for resource in &resources {
-            let target = uses(resource).and_then(|uses| uses.targets.into_iter().next().or(uses.function));
+            let target = uses(resource).and_then(|uses| {
+                uses.targets.into_iter().next().or(uses.function).or(uses.output_stream.map(String::from))
+            });
             let state = State::new(resource).to_string();
             table.add_row([&resource.name, &resource.source, &target.unwrap_or_default(), &state]);
         }
@@ -68,8 +71,9 @@ impl Description {
             Positions::in_source(client, &resource),
             Positions::in_error_stream(client, &resource),
         );
+        let query = source.as_ref().ok().and_then(|positions| positions.query.clone());
         let [totals, replayed] = [source, errors].map(|positions| Ok(positions?.totals));
-        Description { state: State::new(&resource), resource, lag, totals, replayed }
+        Description { state: State::new(&resource), resource, lag, totals, replayed, query }
     }
 
     pub fn to_json(&self) -> Value {
@@ -77,6 +81,10 @@ impl Description {
         value["lag"] = json!(self.lag.as_ref().ok().map(Lag::to_json));
         value["totals"] = json!(self.totals.as_ref().ok());
         value["replayed"] = json!(self.replayed.as_ref().ok());
+        if let Some(query) = &self.query {
+            value["results"] = json!(query.results);
+            value["watermark_ms"] = json!(query.watermark_ms);
+        }
         value
     }
 
@@ -117,6 +125,10 @@ impl Description {
         let lost_in = self.lag.as_ref().ok().and_then(|lag| lag.lost_in);
         rows.extend(lost_in.map(|left| ("retention leaves", age_text(left))));
         rows.push(("records", self.totals.as_ref().map_or_else(unknown, |totals| counts_text(*totals, "failed"))));
+        if let Some(query) = &self.query {
+            rows.push(("results", counted(query.results, "row")));
+            rows.extend(query.watermark_ms.map(|ms| ("watermark", utc(ms.max(0) as u64))));
+        }
         match &self.replayed {
             Ok(replayed) if *replayed == Counts::default() => {}
             Ok(replayed) => rows.push(("replays", counts_text(*replayed, "failed again"))),

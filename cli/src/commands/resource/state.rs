@@ -85,6 +85,9 @@ impl State {
                 format!("{CONFIGURATION} Its first line could be: directories = [\"/THAT/DIRECTORY\"]")
             }
             State::Waiting { reason, .. } if reason.contains("worker's configuration") => CONFIGURATION.into(),
+            State::Waiting { reason, .. } if reason.starts_with("the SQL") => {
+                format!("Nothing is lost. Change its SQL or --schema: braid {kind} update {name} \"SELECT …\"")
+            }
             State::Waiting { .. } if kind == "trigger" => format!(
                 "The workers keep trying. To set failing records aside: braid trigger update {name} --retries 3 --bisect"
             ),

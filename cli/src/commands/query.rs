@@ -1,0 +1,194 @@
+//! `braid query`: the flags that make a continuous query's spec.
+
+use std::path::PathBuf;
+
+use braid_client::{Client, Reason, StreamSettings};
+use braid_pipeline::{Message, Query, Spec, Window};
+
+use super::get::Start;
+use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
+use super::resource::secrets::Source;
+use super::resource::{self, Change, Verb};
+use super::worker;
+use crate::connect::Endpoints;
+use crate::exit::Failure;
+use crate::output::terminal::escaped;
+use crate::output::{Format, note};
+
+/// Run SQL on a stream continuously, and write the results to another
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Create a query, and say whether a worker runs it
+    ///
+    /// The stream is a table, with its JSON fields as columns. With a window, the SQL runs once for each, and may
+    /// use window_start and window_end. Without one, it may filter and project. Each row of the result becomes
+    /// one JSON record, exactly once. `errors` shows the records that were late or unreadable (docs/queries.md).
+    ///
+    /// Examples:
+    ///   braid query create hot --stream sensors --into alerts "SELECT * FROM sensors WHERE temp > 30"
+    ///   braid query create per-minute --stream sensors --tumble 1m --time-field ts --late 10s \
+    ///     --into averages "SELECT window_start, device, avg(temp) FROM sensors GROUP BY ALL"
+    #[command(verbatim_doc_comment)]
+    Create {
+        #[command(flatten)]
+        creation: Creation,
+        /// The stream for the results; it is created if it does not exist
+        #[arg(long, value_name = "STREAM")]
+        into: String,
+        /// Begin here: trim-horizon (the oldest record), latest (now) or a time, such as 2026-01-31 or 2h
+        #[arg(long, alias = "since", value_name = "POSITION", value_parser = Start::parse, default_value = "trim-horizon")]
+        from: Start,
+        #[command(flatten)]
+        window: WindowFlags,
+        #[command(flatten)]
+        flags: Box<Flags>,
+    },
+    /// Change a query's SQL or the given settings; its open windows use them too
+    ///
+    /// Example:
+    ///   braid query update per-minute --late 30s --schema 'temp double'
+    #[command(verbatim_doc_comment)]
+    Update {
+        #[command(flatten)]
+        change: Change,
+        /// Reset these settings to their defaults, before the other flags apply
+        #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = Flags::unset_parser())]
+        unset: Vec<String>,
+        #[command(flatten)]
+        flags: Box<Flags>,
+    },
+    #[command(flatten)]
+    Shared(Verb),
+}
+
+#[derive(clap::Args)]
+pub struct WindowFlags {
+    /// Tumbling windows of this size: each begins where the last one ends
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size")]
+    tumble: Option<u64>,
+    /// Hopping windows of this size, which overlap
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size", requires = "hop")]
+    window: Option<u64>,
+    /// The time between the starts of two hopping windows
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, requires = "window", conflicts_with = "tumble")]
+    hop: Option<u64>,
+    /// The field with a record's event time; dots select nested fields [default: use the arrival time]
+    #[arg(long, value_name = "FIELD", requires = "size", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    time_field: Option<String>,
+}
+
+#[derive(clap::Args)]
+pub struct Flags {
+    /// One SELECT, in DuckDB's dialect
+    sql: Option<String>,
+    /// Read the SQL from this file
+    #[arg(long, value_name = "FILE", conflicts_with = "sql")]
+    file: Option<PathBuf>,
+    /// How long a window waits for records that are out of order [default: 5s]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
+    late: Option<u64>,
+    /// With --time-field: how long windows wait for a shard without records [default: 1m]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
+    idle: Option<u64>,
+    /// The types of fields, such as 'device string, temp double' [default: those of their first values]
+    #[arg(long)]
+    schema: Option<String>,
+    /// The result's column that gives the partition key [default: the query's name is the key]
+    #[arg(long, value_name = "COLUMN")]
+    key: Option<String>,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Create { creation, into, from, window: WindowFlags { tumble, window, hop, time_field }, flags } => {
+            let time_field = time_field.unwrap_or_default();
+            let spec = Query {
+                stream: creation.stream.clone(),
+                start_ms: edit::start_ms(from)?,
+                output_stream: into,
+                window: tumble.or(window).map(|size_ms| Window {
+                    size_ms,
+                    hop_ms: hop,
+                    time_field,
+                    ..Default::default()
+                }),
+                ..Default::default()
+            };
+            edit::create(creation, spec, &*flags, endpoints, format).await
+        }
+        Command::Update { change, unset, flags } => edit::update(change, &unset, &*flags, endpoints, format).await,
+        Command::Shared(verb) => resource::run(Query::KIND, verb, endpoints, format).await,
+    }
+}
+
+impl Settings for Flags {
+    type Spec = Query;
+
+    const RESETS: &'static [(&'static str, Reset<Query>)] = &[
+        ("late", |spec| spec.window.as_mut().is_some_and(|window| clear(&mut window.late_ms))),
+        ("idle", |spec| spec.window.as_mut().is_some_and(|window| window.idle_ms.take().is_some())),
+        ("schema", |spec| clear(&mut spec.schema)),
+        ("key", |spec| clear(&mut spec.key_column)),
+    ];
+
+    const FLAGS: &'static [(&'static str, &'static str)] = &[
+        ("sql", "file or the SQL"),
+        ("output_stream", "into"),
+        ("key_column", "key"),
+        ("size_ms", "tumble or --window"),
+        ("hop_ms", "hop"),
+        ("late_ms", "late"),
+        ("idle_ms", "idle"),
+    ];
+
+    fn apply(&self, spec: &mut Query) -> Result<(), Failure> {
+        set(&mut spec.sql, &self.sql);
+        if let Some(file) = &self.file {
+            let text = braid_env::text::read_blocking(file);
+            spec.sql = text.map_err(|error| Failure::usage(format!("--file {}: {error}", file.display())))?;
+        }
+        if spec.sql.trim().is_empty() {
+            return Err(Failure::usage("the SQL is missing: give it as the last argument, or with --file"));
+        }
+        set(&mut spec.schema, &self.schema);
+        set(&mut spec.key_column, &self.key);
+        match &mut spec.window {
+            Some(window) if window.time_field.is_empty() && self.idle.is_some() => {
+                return Err(Failure::usage("--idle applies only with --time-field"));
+            }
+            Some(window) => {
+                set(&mut window.late_ms, &self.late);
+                set(&mut window.idle_ms, &self.idle);
+            }
+            None if self.late.or(self.idle).is_some() => {
+                return Err(Failure::usage("--late and --idle apply only with --tumble or --window"));
+            }
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn secrets(&self) -> Vec<Source<'_>> {
+        Vec::new()
+    }
+
+    async fn prepare(spec: &Query, client: &Client, format: Format) -> Result<(), Failure> {
+        let fields = worker::check_query(&spec.encode_to_vec()).await?;
+        let missing = async |stream| {
+            client.stream(stream).describe().await.err().filter(|error| error.reason() == Some(Reason::StreamNotFound))
+        };
+        // Any other problem with the streams is the cluster's to report, when it gets the spec.
+        if let Some(error) = missing(&spec.stream).await {
+            return Err(error.into());
+        }
+        if missing(&spec.output_stream).await.is_some() {
+            client.stream(&spec.output_stream).create(1, StreamSettings::default()).await?;
+            note(format, &format!("Created stream {} with 1 shard.", spec.output_stream));
+        }
+        // A misspelled field is no error: it is null until a record has it.
+        if !fields.is_empty() {
+            note(format, &format!("The SQL reads: {}", escaped(&fields)));
+        }
+        Ok(())
+    }
+}
