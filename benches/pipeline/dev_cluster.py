@@ -32,12 +32,21 @@ class Program:
 
     def cpu_s(self) -> float:
         """User and system time of all threads, since the program started."""
-        fields = Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+        return cpu_s(self.process.pid)
+
+    def children_cpu_s(self) -> float:
+        """The same for the child processes that are running."""
+        lists = Path(f"/proc/{self.process.pid}/task").glob("*/children")
+        return sum(cpu_s(int(child)) for children in lists for child in children.read_text().split())
 
     def peak_rss_mib(self) -> float:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def cpu_s(pid: int) -> float:
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 class Cluster:
@@ -63,6 +72,17 @@ class Cluster:
             yield put.stdin
         if put.returncode:
             sys.exit("braid put failed")
+
+    @contextmanager
+    def reader(self, stream: str) -> Iterator[IO[bytes]]:
+        """A line for each record, as it arrives."""
+        command = [str(self.programs / "braid"), "tail", stream, "--from=trim-horizon"]
+        with subprocess.Popen(command, env=self.environment, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as tail:
+            assert tail.stdout
+            try:
+                yield tail.stdout
+            finally:
+                tail.terminate()
 
     @contextmanager
     def worker(self, configuration: str = "") -> Iterator[Program]:

@@ -1,4 +1,4 @@
-"""Measures deliveries and triggers against their targets, on Linux. Needs about 10 GB in TMPDIR.
+"""Measures deliveries, triggers and queries against their targets, on Linux. Needs about 10 GB in TMPDIR.
 
 Exits with 1 if a target is missed, a record is lost, or files repeat one.
 """
@@ -11,8 +11,12 @@ import sys
 from dataclasses import asdict
 from pathlib import Path
 
+import measurements
+import queries
 from dev_cluster import dev_cluster
-from measurements import PARTS, Result
+from measurements import Result
+
+PARTS = measurements.PARTS | queries.PARTS
 
 
 def main() -> int:
