@@ -24,8 +24,9 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor,
-    generate, get, group, kcl, man, members, node, put, query, resource, scale, shard, sql, stream, tail, trigger, worker,
+    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, gateway,
+    generate, get, group, kcl, man, members, node, put, query, resource, rule, scale, shard, sql, stream, tail, thing, trigger,
+    worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -109,6 +110,11 @@ enum Command {
     #[command(subcommand)]
     Channel(resource::Verb),
     Worker(worker::Args),
+    #[command(subcommand)]
+    Thing(thing::Command),
+    #[command(subcommand)]
+    Rule(rule::Command),
+    Gateway(gateway::Args),
     #[command(subcommand)]
     Access(access::Command),
     #[command(subcommand)]
@@ -241,6 +247,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Query(command) => query::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,
         Command::Worker(args) => worker::run(args, &endpoints, output),
+        Command::Thing(command) => thing::run(command, &endpoints, output).await,
+        Command::Rule(command) => rule::run(command, &endpoints, output).await,
+        Command::Gateway(args) => gateway::run(args, &endpoints, output),
         Command::Access(command) => access::run(command, &endpoints, output).await,
         Command::Audit(command) => audit::run(command, &endpoints, output).await,
         Command::Cluster(command) => cluster::run(command, &endpoints, output).await,

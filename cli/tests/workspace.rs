@@ -23,6 +23,8 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-stream"], &[]),
     ("braid-worker", &["braid-client", "braid-duckdb", "braid-pipeline", "braid-stream", "braid-env"], &[]),
+    ("braid-devices", &["braid-client", "braid-tables", "braid-stream", "braid-env"], &[]),
+    ("braid-gateway", &["braid-client", "braid-tables", "braid-devices", "braid-env"], &[]),
     ("braid-log", &["braid-env", "braid-probe"], &[]),
     ("braid-transport", &["braid-env", "braid-probe"], &[]),
     (
@@ -51,6 +53,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-backup",
             "braid-client",
             "braid-console",
+            "braid-devices",
             "braid-node",
             "braid-pipeline",
             "braid-env",
@@ -78,7 +81,11 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
-    ("braid-benches", &["braid-client", "braid-jepsen", "braid-log", "braid-stream", "braid-env", "braid-proto"], &[]),
+    (
+        "braid-benches",
+        &["braid-client", "braid-devices", "braid-jepsen", "braid-log", "braid-stream", "braid-env", "braid-proto"],
+        &[],
+    ),
 ];
 
 /// Crates that `stream` must never use, because it is pure and synchronous.

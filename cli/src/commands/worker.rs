@@ -11,8 +11,6 @@ use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line};
 
-const PROGRAM: &str = "braid-worker";
-
 /// Run the cluster's deliveries, triggers and queries
 ///
 /// A worker keeps no state. Start any number: they share the shards. Its configuration says which directories, hosts
@@ -46,8 +44,7 @@ pub struct Args {
 
 /// Returns only after `--check`, or if the program can't be started.
 pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let program = program()?;
-    let mut command = Command::new(&program);
+    let mut command = Command::new(program()?);
     if let Some(file) = &args.config {
         command.arg("--config").arg(file);
     }
@@ -55,8 +52,14 @@ pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Fail
         command.arg("--allow-directory").arg(directory);
     }
     command.args(args.name.map(|name| format!("--name={name}")));
-    let switches = [("--check", args.check), ("--dev", args.dev), ("--exit-with-stdin", args.exit_with_stdin)];
+    let switches = [("--dev", args.dev), ("--exit-with-stdin", args.exit_with_stdin)];
     command.args(switches.into_iter().filter_map(|(flag, given)| given.then_some(flag)));
+    become_program(command, args.check, endpoints, format)
+}
+
+/// Hands it the cluster's endpoints. With `check`, it only checks its configuration.
+pub fn become_program(mut command: Command, check: bool, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let program = PathBuf::from(command.get_program());
     if !endpoints.given.is_empty() {
         command.env("BRAID_ENDPOINT", endpoints.given.join(","));
     }
@@ -67,10 +70,10 @@ pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Fail
         command.env("BRAID_KEY_FILE", file).env_remove("BRAID_KEY");
     }
     let unstarted = |error: std::io::Error| Failure::failed(format!("can't run {}: {error}", program.display()));
-    if !args.check {
+    if !check {
         return Err(unstarted(command.exec()));
     }
-    let output = command.output().map_err(unstarted)?;
+    let output = command.arg("--check").output().map_err(unstarted)?;
     if !output.status.success() {
         return Err(Failure::usage(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
@@ -80,15 +83,20 @@ pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Fail
     }
 }
 
-/// Prefers the one beside this program, which has the same version.
 pub fn program() -> Result<PathBuf, Failure> {
-    let beside = env::current_exe().ok().map(|braid| braid.with_file_name(PROGRAM));
+    find_program("worker")
+}
+
+/// Finds `braid-NAME`. Prefers the one beside this program, which has the same version.
+pub fn find_program(name: &str) -> Result<PathBuf, Failure> {
+    let program = format!("braid-{name}");
+    let beside = env::current_exe().ok().map(|braid| braid.with_file_name(&program));
     let path = env::var_os("PATH").unwrap_or_default();
     let on_path = env::split_paths(&path).filter(|directory| directory.is_absolute());
-    let mut candidates = beside.into_iter().chain(on_path.map(|directory| directory.join(PROGRAM)));
+    let mut candidates = beside.into_iter().chain(on_path.map(|directory| directory.join(&program)));
     candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
-        Failure::failed(format!("the program {PROGRAM} is neither beside braid nor on PATH"))
-            .hint("The package and the tarball have it. From a checkout: cargo install --locked --path worker")
+        Failure::failed(format!("the program {program} is neither beside braid nor on PATH"))
+            .hint(format!("The package and the tarball have it. From a checkout: cargo install --locked --path {name}"))
     })
 }
 

@@ -12,8 +12,15 @@ use super::error::{ConfigError, Source};
 use super::settings::{DefaultValue, PREFIX, SETTINGS, find};
 
 /// Environment variables that other parts of Braid use: the path of the file, and the client's settings.
-const OTHERS: &[&str] =
-    &["BRAID_CONFIG", "BRAID_ENDPOINT", "BRAID_ENDPOINTS", "BRAID_CA", "BRAID_KEY", "BRAID_KEY_FILE"];
+const OTHERS: &[&str] = &[
+    "BRAID_CONFIG",
+    "BRAID_ENDPOINT",
+    "BRAID_ENDPOINTS",
+    "BRAID_CA",
+    "BRAID_KEY",
+    "BRAID_KEY_FILE",
+    "BRAID_KINESIS_ENDPOINT",
+];
 
 /// The text of every setting that was given, with its source.
 #[derive(Clone, Debug, Default)]

@@ -5,6 +5,8 @@
 mod location;
 mod s3;
 
+pub use location::shell_word;
+
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

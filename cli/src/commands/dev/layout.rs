@@ -22,6 +22,9 @@ const STEP: u16 = 10;
 /// The console's port is the last one between the client ports and the peer ports.
 const CONSOLE_OFFSET: u16 = STEP - 1;
 
+/// The gateway has three ports from here on: MQTT, HTTPS and HTTP.
+const GATEWAY_OFFSET: u16 = 5;
+
 pub struct Layout {
     /// An absolute path.
     pub dir: PathBuf,
@@ -52,6 +55,10 @@ impl Layout {
 
     pub fn metrics(&self, node: u64) -> String {
         self.address(node, 2)
+    }
+
+    pub fn gateway_port(&self) -> u16 {
+        self.port + GATEWAY_OFFSET
     }
 
     pub fn console_port(&self) -> u16 {

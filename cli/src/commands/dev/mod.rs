@@ -7,8 +7,10 @@
 //! command that starts it again; otherwise `kill -9` would teach nobody anything.
 
 mod console;
+mod gateway;
 mod layout;
 mod member;
+mod service;
 mod worker;
 
 use std::path::{Path, PathBuf};
@@ -20,9 +22,11 @@ use super::cluster::View;
 use crate::exit::{Exit, Failure};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
+use gateway::GatewayArgs;
 use layout::{Layout, NODES};
 use member::Member;
-use worker::{Worker, WorkerArgs};
+use service::Service;
+use worker::WorkerArgs;
 
 /// Run a whole cluster on this machine: three nodes in three zones
 ///
@@ -30,8 +34,9 @@ use worker::{Worker, WorkerArgs};
 /// are kept, so the next `braid dev` goes on where this one stopped. Ctrl-C stops all three.
 ///
 /// A worker runs deliveries, triggers and queries. It may reach loopback and write below the working directory.
+/// A gateway serves devices.
 ///
-/// Ports, with --port 4570: clients 4570-4572, the web console 4579, nodes among themselves 4580-4582,
+/// Ports, with --port 4570: clients 4570-4572, devices 4575-4577, the web console 4579, nodes among themselves 4580-4582,
 /// metrics 4590-4592.
 ///
 /// Examples:
@@ -64,6 +69,9 @@ pub struct Args {
     worker: WorkerArgs,
 
     #[command(flatten)]
+    gateway: GatewayArgs,
+
+    #[command(flatten)]
     console: ConsoleArgs,
 }
 
@@ -73,7 +81,9 @@ const READY_POLL: Duration = Duration::from_millis(100);
 pub async fn run(args: Args) -> Result<(), Failure> {
     let layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
     layout.check_free()?;
-    let mut worker = Worker::prepare(&args.worker, &layout)?;
+    let worker = worker::prepare(&args.worker, &layout)?;
+    let has_worker = worker.is_some();
+    let mut services = Vec::from_iter(worker.into_iter().chain(gateway::prepare(&args.gateway, &layout)?));
     let console = console::prepare(&args.console, &layout).await?;
     layout.write()?;
     let mut interrupts = Interrupts::watch()?;
@@ -88,21 +98,21 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         () = interrupts.next() => Err(Failure::failed("interrupted before the cluster was ready")),
     };
     if let Err(failure) = up {
-        stop(members, worker).await;
+        stop(members, services).await;
         return Err(failure);
     }
-    worker.iter_mut().for_each(Worker::start);
+    services.iter_mut().for_each(Service::start);
     let console_url = console.map(|console| {
         let url = console.url();
         tokio::spawn(console.serve());
         url
     });
-    welcome(&layout, &members, &mut worker, console_url.as_deref(), started.elapsed());
+    welcome(&layout, &members, &mut services, has_worker, console_url.as_deref(), started.elapsed());
 
-    let outcome = watch(&layout, &mut members, &mut worker, &mut interrupts).await;
+    let outcome = watch(&layout, &mut members, &mut services, &mut interrupts).await;
     eprintln!("\nStopping …");
     tokio::select! {
-        () = stop(members, worker) => eprintln!("Stopped. Data is kept in {}.", layout.dir.display()),
+        () = stop(members, services) => eprintln!("Stopped. Data is kept in {}.", layout.dir.display()),
         () = interrupts.next() => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
     }
     outcome
@@ -155,7 +165,8 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
 fn welcome(
     layout: &Layout,
     members: &[Member],
-    worker: &mut Option<Worker>,
+    services: &mut [Service],
+    has_worker: bool,
     console_url: Option<&str>,
     took: Duration,
 ) {
@@ -173,7 +184,7 @@ fn welcome(
             member.pid
         );
     }
-    worker.iter_mut().for_each(Worker::announce);
+    services.iter_mut().for_each(Service::announce);
     if let Some(url) = console_url {
         println!("\nIn a browser:\n\n  {url}");
     }
@@ -186,9 +197,7 @@ fn welcome(
     println!("  {braid} stream create clicks --shards 4");
     println!("  {braid} put clicks 'hello' --key me");
     println!("  {braid} tail clicks --from trim-horizon");
-    if worker.is_some()
-        && let Ok(here) = std::env::current_dir()
-    {
+    if has_worker && let Ok(here) = std::env::current_dir() {
         println!(
             "  {braid} delivery create lake --stream clicks --format lines --to \"file://{}\"",
             here.join("lake").display()
@@ -208,7 +217,7 @@ fn welcome(
 async fn watch(
     layout: &Layout,
     members: &mut [Member],
-    worker: &mut Option<Worker>,
+    services: &mut [Service],
     interrupts: &mut Interrupts,
 ) -> Result<(), Failure> {
     loop {
@@ -223,7 +232,7 @@ async fn watch(
             eprintln!("    its log: {}", layout.log(node).display());
             eprintln!("    start it again: {}", layout.command(node));
         }
-        worker.iter_mut().for_each(Worker::keep_running);
+        services.iter_mut().for_each(Service::keep_running);
         let left = members.iter().filter(|member| member.runs()).count();
         if left == 0 {
             return Err(Failure::failed("all three nodes have died")
@@ -232,12 +241,10 @@ async fn watch(
     }
 }
 
-/// Stops the worker, then all nodes at once. Each hands its leaderships to a node that is still up.
-async fn stop(members: Vec<Member>, worker: Option<Worker>) {
-    if let Some(worker) = worker {
-        let has_quorum = members.iter().filter(|member| member.runs()).count() > members.len() / 2;
-        worker.stop(has_quorum).await;
-    }
+/// Stops worker and gateway, then all nodes at once. Each hands its leaderships to a node that is still up.
+async fn stop(members: Vec<Member>, services: Vec<Service>) {
+    let has_quorum = members.iter().filter(|member| member.runs()).count() > members.len() / 2;
+    futures_util::future::join_all(services.into_iter().map(|service| service.stop(has_quorum))).await;
     futures_util::future::join_all(members.into_iter().map(Member::stop)).await;
 }
 

@@ -2,6 +2,7 @@
 //!
 //! This file gathers and prints. What a fact means is decided in `rules.rs`.
 
+mod devices;
 mod facts;
 mod health;
 mod links;
@@ -52,12 +53,13 @@ impl Examined {
         Examined { facts, findings: Vec::new() }.with(findings, endpoints)
     }
 
-    /// Adds deliveries, triggers and queries, if the catalog can say which exist.
+    /// Adds pipelines and devices, if the catalog can say which exist.
     pub async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
         if self.facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
             return self;
         }
-        self.with(resources::examine(client).await, endpoints)
+        let (resources, devices) = tokio::join!(resources::examine(client), devices::examine(client));
+        self.with(resources, endpoints).with(devices, endpoints)
     }
 
     fn with(mut self, mut findings: Vec<Finding>, endpoints: &Endpoints) -> Examined {

@@ -1,0 +1,220 @@
+//! `braid rule`: which messages of devices go to which streams.
+
+use std::io::Read;
+use std::path::PathBuf;
+
+use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, RuleSpec, Target};
+use braid_devices::sql::Input;
+use braid_devices::topic::{check_topic, matches};
+use braid_env::time::wall_ms;
+use bytes::Bytes;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::thing::{open_registry, print_deleted};
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::output::{Format, note, print_data, print_json, print_line, print_table, table};
+
+/// Send the messages of devices to streams, by rules in AWS IoT's SQL
+#[derive(Subcommand)]
+pub enum Command {
+    /// Create a rule
+    ///
+    /// When it returns, every gateway applies the rule before it acknowledges a message.
+    ///
+    /// Examples:
+    ///   braid rule create all "SELECT * FROM 'farm/#'" --stream farm
+    ///   braid rule create hot --stream hot --republish 'alarm/${topic(2)}' \
+    ///     "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30"
+    #[command(verbatim_doc_comment)]
+    Create(CreateArgs),
+    /// List the rules
+    List,
+    /// Show a rule
+    Describe {
+        /// The rule's name
+        name: String,
+    },
+    /// Show what a rule makes of a message, without storing anything
+    ///
+    /// Exit code: 0 if the rule takes the message, 4 if it does not.
+    ///
+    /// Examples:
+    ///   braid rule test hot farm/pump/temp '{"temp": 31}'
+    ///   braid rule test "SELECT a + 1 AS b FROM '#'" any/topic '{"a": 1}'
+    #[command(verbatim_doc_comment)]
+    Test(TestArgs),
+    /// Delete a rule
+    Delete {
+        /// The rule's name
+        name: String,
+    },
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("action").required(true).multiple(true))]
+pub struct CreateArgs {
+    /// The rule's name
+    name: String,
+    /// SELECT … FROM 'TOPIC FILTER' WHERE …
+    sql: String,
+    /// Append the result to this stream; repeat it for several
+    #[arg(long, group = "action")]
+    stream: Vec<String>,
+    /// The partition key, with ${EXPRESSION} in it [default: ${topic()}]
+    #[arg(long, value_name = "TEMPLATE", requires = "stream")]
+    key: Option<String>,
+    /// Append the result to this delivery's source stream, with a random key
+    #[arg(long, group = "action")]
+    delivery: Vec<String>,
+    /// Publish the result to this topic, with ${EXPRESSION} in it
+    #[arg(long, value_name = "TEMPLATE", group = "action")]
+    republish: Vec<String>,
+    /// If an action can never succeed, store the message here and acknowledge it
+    #[arg(long, value_name = "STREAM")]
+    error_stream: Option<String>,
+    /// The same, but publish it to this topic
+    #[arg(long, value_name = "TEMPLATE", conflicts_with = "error_stream")]
+    error_topic: Option<String>,
+    /// Replace the rule if it exists
+    #[arg(long)]
+    replace: bool,
+}
+
+#[derive(clap::Args)]
+pub struct TestArgs {
+    /// A rule's name, or SQL, which needs no cluster
+    rule: String,
+    /// The message's topic
+    topic: String,
+    /// The message's payload
+    #[arg(required_unless_present = "file")]
+    payload: Option<String>,
+    /// Read the payload from this file, byte for byte
+    #[arg(long, conflicts_with = "payload")]
+    file: Option<PathBuf>,
+    /// What clientid() returns
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Test(args) => test(args, endpoints, format).await,
+        Command::Create(args) => {
+            let registry = open_registry(endpoints).await?;
+            let mut spec = args.spec();
+            for delivery in args.delivery {
+                let stream = registry.client.resources("delivery").describe(&delivery).await?.source;
+                spec.actions.push(Target::Delivery { delivery, stream });
+            }
+            registry.put_rule(&args.name, &spec, args.replace).await?;
+            describe(&args.name, &spec, format)
+        }
+        Command::Describe { name } => {
+            describe(&name, &open_registry(endpoints).await?.get(&name).await?.document, format)
+        }
+        Command::Delete { name } => {
+            open_registry(endpoints).await?.delete_rule(&name).await?;
+            print_deleted("rule", &name, format)
+        }
+        Command::List => {
+            let rules = open_registry(endpoints).await?.list::<RuleSpec>().await?;
+            if format == Format::Json {
+                let rules = Vec::from_iter(rules.iter().map(|rule| rule_json(&rule.name, &rule.document)));
+                return Ok(print_json(&json!({ "rules": rules }))?);
+            }
+            let mut rows = table(&["rule", "actions", "sql"]);
+            for rule in rules {
+                let actions = Vec::from_iter(rule.document.actions.iter().map(target_text)).join("\n");
+                rows.add_row([rule.name, actions, rule.document.sql]);
+            }
+            Ok(print_table(&rows)?)
+        }
+    }
+}
+
+impl CreateArgs {
+    /// Without the deliveries, which have to be looked up.
+    fn spec(&self) -> RuleSpec {
+        let to_stream = |stream: &String, key: &str| Target::Stream { stream: stream.clone(), key: key.to_owned() };
+        let to_topic = |topic: &String| Target::Republish { topic: topic.clone() };
+        let streams = self.stream.iter().map(|stream| to_stream(stream, self.key.as_deref().unwrap_or("${topic()}")));
+        let error_stream = self.error_stream.as_ref().map(|stream| to_stream(stream, &self.name));
+        RuleSpec {
+            sql: self.sql.clone(),
+            actions: streams.chain(self.republish.iter().map(to_topic)).collect(),
+            error_action: error_stream.or(self.error_topic.as_ref().map(to_topic)),
+        }
+    }
+}
+
+fn rule_json(name: &str, spec: &RuleSpec) -> Value {
+    json!({ "name": name, "sql": spec.sql, "actions": spec.actions, "error_action": spec.error_action })
+}
+
+fn target_text(target: &Target) -> String {
+    match target {
+        Target::Stream { stream, key } => format!("stream {stream}, key {key}"),
+        Target::Delivery { delivery, stream } => format!("delivery {delivery}, through stream {stream}"),
+        Target::Republish { topic } => format!("topic {topic}"),
+    }
+}
+
+fn describe(name: &str, spec: &RuleSpec, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return Ok(print_json(&rule_json(name, spec))?);
+    }
+    print_line(&format!("Rule       {name}\nSQL        {}", spec.sql))?;
+    for action in &spec.actions {
+        print_line(&format!("To         {}", target_text(action)))?;
+    }
+    let on_error = spec.error_action.as_ref().map_or("the message is not acknowledged".into(), target_text);
+    Ok(print_line(&format!("On error   {on_error}"))?)
+}
+
+async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    check_topic(&args.topic).map_err(Failure::usage)?;
+    let payload = read_payload(&args)?;
+    let spec = if args.rule.contains(char::is_whitespace) {
+        RuleSpec { sql: args.rule.clone(), actions: Vec::new(), error_action: None }
+    } else {
+        open_registry(endpoints).await?.get(&args.rule).await?.document
+    };
+    let rule = Rule::compile(&args.rule, &spec).map_err(Failure::usage)?;
+    if let Some(filter) = rule.query.filter.as_ref().filter(|filter| !matches(filter, &args.topic)) {
+        return Err(Failure::new(Exit::Refused, format!("the topic does not match FROM '{filter}'")));
+    }
+    let input = Input::new(&args.topic, &payload, args.client_id.as_deref(), "test", wall_ms());
+    let result = rule.query.evaluate(&input).map_err(Failure::failed)?;
+    let result = result.ok_or_else(|| Failure::new(Exit::Refused, "WHERE is not true for this message"))?;
+    let (effects, failures) = rule.evaluate(&input);
+    if let Some(ActionFailure { action, message }) = failures.first() {
+        return Err(Failure::failed(format!("{}: {message}", target_text(&spec.actions[*action]))));
+    }
+    let writes = effects.into_iter().map(|(_, effect)| match effect {
+        Effect::Append { stream, key, .. } => Target::Stream { stream, key },
+        Effect::Republish { topic, .. } => Target::Republish { topic },
+    });
+    if format == Format::Json {
+        let result = serde_json::from_slice(&result).unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&result)));
+        return Ok(print_json(&json!({ "result": result, "writes": Vec::from_iter(writes) }))?);
+    }
+    print_data(&result)?;
+    writes.for_each(|write| note(format, &format!("to {}", target_text(&write))));
+    Ok(())
+}
+
+fn read_payload(args: &TestArgs) -> Result<Bytes, Failure> {
+    let mut payload = args.payload.clone().unwrap_or_default().into_bytes();
+    if let Some(path) = &args.file {
+        let read = std::fs::File::open(path)
+            .and_then(|file| file.take(PAYLOAD_BYTES_MAX as u64 + 1).read_to_end(&mut payload));
+        read.map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+    }
+    if payload.len() > PAYLOAD_BYTES_MAX {
+        return Err(Failure::usage(format!("a payload has at most {PAYLOAD_BYTES_MAX} bytes")));
+    }
+    Ok(payload.into())
+}

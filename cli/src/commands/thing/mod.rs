@@ -1,0 +1,254 @@
+//! `braid thing`: the registry of devices. `certificates` writes their files, and `policy` has their rights.
+
+mod certificates;
+mod policy;
+
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use braid_devices::registry::{Registry, RegistryError, Thing, ThingChange, Watch};
+use braid_devices::shadow::Shadow;
+use braid_devices::table::TableError;
+use clap::Subcommand;
+use serde_json::{Value, json};
+
+use super::stream::confirm;
+use crate::connect::Endpoints;
+use crate::exit::{Exit, Failure};
+use crate::output::terminal::escaped;
+use crate::output::{Format, print_json, print_line, print_table, table};
+use crate::units::time::{duration_text, parse_duration, utc};
+
+/// Register devices, and give them certificates
+#[derive(Subcommand)]
+pub enum Command {
+    /// Register devices, and write their certificates and keys
+    ///
+    /// By default a device may use the topics that have its name as their second level, and its own shadow.
+    ///
+    /// Examples:
+    ///   braid thing create pump-1 --attribute site=north --silent-after 10m
+    ///   braid thing create dashboard --policy all-topics
+    ///   braid thing create sensor-{1..500} --dir fleet
+    #[command(verbatim_doc_comment)]
+    Create {
+        /// The things' names
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Where to write NAME.pem, NAME.key and devices-ca.pem
+        #[arg(long, default_value = ".")]
+        dir: PathBuf,
+        #[command(flatten)]
+        settings: Settings,
+    },
+    /// List the things
+    List,
+    /// Show a thing, with its shadow
+    Describe {
+        /// The thing's name
+        name: String,
+    },
+    /// Change a thing's attributes, policy or watch; its connections follow
+    Update {
+        /// The thing's name
+        name: String,
+        #[command(flatten)]
+        settings: Settings,
+        /// Drop its policy, which leaves it its own topics
+        #[arg(long, conflicts_with = "policy")]
+        own_topics: bool,
+        /// Send no event when it is silent
+        #[arg(long, conflicts_with = "silent_after")]
+        no_silence_event: bool,
+    },
+    /// Disconnect a thing, and refuse its certificate from now on
+    Revoke {
+        /// The thing's name
+        name: String,
+    },
+    /// Give a thing a new certificate, which revokes the old one
+    Certify {
+        /// The thing's name
+        name: String,
+        /// Where to write NAME.pem, NAME.key and devices-ca.pem
+        #[arg(long, default_value = ".")]
+        dir: PathBuf,
+    },
+    /// Revoke a thing, and delete it with its shadows, sessions and retained messages
+    Delete {
+        /// The thing's name
+        name: String,
+        /// Don't ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+    #[command(subcommand)]
+    Policy(policy::Command),
+}
+
+#[derive(clap::Args)]
+pub struct Settings {
+    /// An attribute; repeat it for several. An empty value removes it
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_attribute)]
+    attribute: Vec<(String, String)>,
+    /// An IoT policy's name, or all-topics, in place of its own topics
+    #[arg(long, value_name = "NAME")]
+    policy: Option<String>,
+    /// Send an event when it has published nothing for this long
+    #[arg(long, value_name = "DURATION", value_parser = parse_silence)]
+    silent_after: Option<u64>,
+}
+
+fn parse_attribute(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    pair.map(|(key, value)| (key.into(), value.into())).ok_or_else(|| "expected KEY=VALUE".into())
+}
+
+fn parse_silence(text: &str) -> Result<u64, String> {
+    let whole = Some(parse_duration(text)?).filter(|span| span.as_secs() > 0 && span.subsec_nanos() == 0);
+    whole.map(|span| span.as_secs()).ok_or_else(|| "expected whole seconds, at least 1s".into())
+}
+
+impl From<Settings> for ThingChange {
+    fn from(Settings { attribute, policy, silent_after }: Settings) -> ThingChange {
+        let (policy, silent_after_s) = (policy.map(Some), silent_after.map(Some));
+        ThingChange { attributes: attribute, policy, silent_after_s, certificate: None }
+    }
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let registry = open_registry(endpoints).await?;
+    match command {
+        Command::Create { names, dir, settings } => {
+            certificates::create(&registry, &names, &dir, &settings.into(), format).await
+        }
+        Command::Certify { name, dir } => certificates::replace(&registry, &name, &dir, format).await,
+        Command::List => list(&registry, format).await,
+        Command::Describe { name } => describe(&registry, &name, format).await,
+        Command::Update { name, settings, own_topics, no_silence_event } => {
+            let mut change = ThingChange::from(settings);
+            change.policy = change.policy.or(own_topics.then_some(None));
+            change.silent_after_s = change.silent_after_s.or(no_silence_event.then_some(None));
+            registry.update_thing(&name, &change).await?;
+            describe(&registry, &name, format).await
+        }
+        Command::Revoke { name } => {
+            registry.update_thing(&name, &ThingChange { certificate: Some(None), ..ThingChange::default() }).await?;
+            Ok(match format {
+                Format::Json => print_json(&json!({ "thing": name, "revoked": true })),
+                Format::Table => {
+                    print_line(&format!("Revoked {name}. For a new certificate: braid thing certify {name}"))
+                }
+            }?)
+        }
+        Command::Delete { name, yes } => {
+            registry.get::<Thing>(&name).await?;
+            if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+                confirm(&format!("Delete {name} with its shadows? Its certificate will never work again.")).await?;
+            }
+            registry.delete_thing(&name).await?;
+            print_deleted("thing", &name, format)
+        }
+        Command::Policy(command) => policy::run(command, &registry, format).await,
+    }
+}
+
+pub async fn open_registry(endpoints: &Endpoints) -> Result<Registry, Failure> {
+    Ok(Registry::new(endpoints.connect().await?)?)
+}
+
+pub fn print_deleted(kind: &str, name: &str, format: Format) -> Result<(), Failure> {
+    Ok(match format {
+        Format::Json => print_json(&json!({ kind: name, "deleted": true })),
+        Format::Table => print_line(&format!("Deleted the {kind} {name}.")),
+    }?)
+}
+
+fn thing_json(name: &str, thing: &Thing) -> Value {
+    json!({
+        "name": name,
+        "revoked": thing.certificate.is_none(),
+        "certificate_id": thing.certificate,
+        "policy": thing.policy,
+        "attributes": thing.attributes,
+        "created_ms": thing.created_s * 1000,
+        "last_seen_ms": thing.seen_s.map(|seen_s| seen_s * 1000),
+    })
+}
+
+/// Its state, when it was last seen, its rights and its attributes.
+fn cells(thing: &Thing) -> [String; 4] {
+    [
+        if thing.certificate.is_some() { "active" } else { "revoked" }.into(),
+        thing.seen_s.map_or("never".into(), |seen_s| utc(seen_s * 1000)),
+        thing.policy.clone().unwrap_or("(own topics)".into()),
+        Vec::from_iter(thing.attributes.iter().map(|(key, value)| escaped(&format!("{key}={value}")))).join(" "),
+    ]
+}
+
+async fn list(registry: &Registry, format: Format) -> Result<(), Failure> {
+    let things = registry.list::<Thing>().await?;
+    if format == Format::Json {
+        let things = Vec::from_iter(things.iter().map(|thing| thing_json(&thing.name, &thing.document)));
+        return Ok(print_json(&json!({ "things": things }))?);
+    }
+    let mut rows = table(&["thing", "state", "last seen", "policy", "attributes"]);
+    rows.add_rows(things.into_iter().map(|thing| [thing.name].into_iter().chain(cells(&thing.document))));
+    Ok(print_table(&rows)?)
+}
+
+async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(), Failure> {
+    let thing = registry.get::<Thing>(name).await?.document;
+    let silent_after_s = registry.table.get::<Watch>(name).await?.map(|watch| watch.document.silent_after_s);
+    let shadow = registry.table.get::<Shadow>(&format!("{name}/")).await?.map(|shadow| shadow.document);
+    let shadow = shadow.filter(|shadow| !shadow.is_deleted()).map(|shadow| shadow.with_delta());
+    if format == Format::Json {
+        let mut json = thing_json(name, &thing);
+        json["silent_after_ms"] = json!(silent_after_s.map(|seconds| seconds.saturating_mul(1000)));
+        json["shadow"] = json!(shadow);
+        return Ok(print_json(&json)?);
+    }
+    let [state, seen, policy, attributes] = cells(&thing);
+    let lines = [
+        ("Thing", Some(format!("{name} ({state})"))),
+        ("Certificate", thing.certificate),
+        ("Created", Some(utc(thing.created_s * 1000))),
+        ("Last seen", Some(seen)),
+        ("Silent after", silent_after_s.map(|seconds| duration_text(Duration::from_secs(seconds)))),
+        ("Policy", Some(policy)),
+        ("Attributes", Some(attributes).filter(|text| !text.is_empty())),
+        ("Shadow", shadow.map(|shadow| format!("{} (version {})", shadow["state"], shadow["version"]))),
+    ];
+    let mut lines = lines.into_iter().filter_map(|(label, value)| Some(format!("{label:<14}{}", value?)));
+    Ok(lines.try_for_each(|line| print_line(&line))?)
+}
+
+impl From<TableError> for Failure {
+    fn from(error: TableError) -> Failure {
+        match error {
+            TableError::NoTable => Failure::new(Exit::NotFound, error.to_string()),
+            TableError::Conflict | TableError::Refused(_) => Failure::new(Exit::Refused, error.to_string()),
+            TableError::Unavailable(_) => {
+                Failure::new(Exit::Unknown, error.to_string()).hint("Look before you try again.")
+            }
+        }
+    }
+}
+
+impl From<RegistryError> for Failure {
+    fn from(error: RegistryError) -> Failure {
+        let message = error.to_string();
+        match error {
+            RegistryError::Invalid(_) => Failure::usage(message),
+            RegistryError::NotFound(kind, _) => {
+                let command = if kind == "policy" { "thing policy" } else { kind };
+                Failure::new(Exit::NotFound, message).hint(format!("`braid {command} list` shows those that exist."))
+            }
+            RegistryError::Refused(_) => Failure::new(Exit::Refused, message),
+            RegistryError::Certificate(_) => Failure::failed(message),
+            RegistryError::Table(error) => error.into(),
+            RegistryError::Cluster(error) => error.into(),
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! What gateways and the `braid` command share: the registry of things, and the rules, policies and shadows in it.
+//!
+//! `registry` is the entry. It stores documents through `table`, in one of the cluster's lease tables (ADR 24). All
+//! other modules are pure.
+
+// Nothing here runs in the simulator.
+#![allow(clippy::disallowed_methods)]
+
+pub mod authority;
+pub mod policy;
+pub mod registry;
+pub mod rule;
+pub mod shadow;
+pub mod sql;
+pub mod table;
+pub mod topic;
+
+/// Unix time in seconds.
+pub fn now_s() -> u64 {
+    braid_env::time::wall_ms() / 1000
+}
+
+/// A random UUID.
+pub fn new_uuid() -> String {
+    let mut bytes = [0; 16];
+    braid_env::random::fill(&mut bytes);
+    bytes[6] = bytes[6] & 0x0f | 0x40;
+    bytes[8] = bytes[8] & 0x3f | 0x80;
+    let hex = data_encoding::HEXLOWER.encode(&bytes);
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
+}

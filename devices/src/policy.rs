@@ -1,0 +1,333 @@
+//! What a device may do: its own topics, or what an IoT policy allows.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::table::Document;
+use crate::topic::direct_to_rule;
+
+/// The built-in policy for applications that serve many devices.
+pub const ALL_TOPICS: &str = "all-topics";
+const POLICY_BYTES_MAX: usize = 8 << 10;
+
+#[derive(Serialize, Deserialize)]
+pub struct PolicyText {
+    pub text: String,
+}
+
+impl Document for PolicyText {
+    const KIND: &'static str = "policy";
+}
+
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Action {
+    Connect,
+    Publish,
+    RetainPublish,
+    Subscribe,
+    Receive,
+    GetThingShadow,
+    UpdateThingShadow,
+    DeleteThingShadow,
+    ListNamedShadowsForThing,
+}
+
+/// Each action, with its name and the kind of its resources.
+const ACTIONS: [(Action, &str, &str); 9] = [
+    (Action::Connect, "iot:Connect", "client"),
+    (Action::Publish, "iot:Publish", "topic"),
+    (Action::RetainPublish, "iot:RetainPublish", "topic"),
+    (Action::Subscribe, "iot:Subscribe", "topicfilter"),
+    (Action::Receive, "iot:Receive", "topic"),
+    (Action::GetThingShadow, "iot:GetThingShadow", "thing"),
+    (Action::UpdateThingShadow, "iot:UpdateThingShadow", "thing"),
+    (Action::DeleteThingShadow, "iot:DeleteThingShadow", "thing"),
+    (Action::ListNamedShadowsForThing, "iot:ListNamedShadowsForThing", "thing"),
+];
+
+/// Who asks.
+pub struct Subject<'a> {
+    pub thing: Option<&'a str>,
+    pub attributes: &'a BTreeMap<String, String>,
+    pub client_id: Option<&'a str>,
+    pub address: IpAddr,
+}
+
+/// The rights of a thing without a policy. Its topics have its name as their second level.
+pub fn owns(subject: &Subject, action: Action, resource: &str) -> bool {
+    let Some(thing) = subject.thing else { return false };
+    let continues = |rest: &str, prefix: &str, separator: char| {
+        rest.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
+    };
+    match action {
+        // No thing's name has a dot.
+        Action::Connect => continues(resource, thing, '.'),
+        Action::Publish | Action::RetainPublish | Action::Subscribe | Action::Receive => {
+            if let Some(rest) = resource.strip_prefix("$aws/things/") {
+                return continues(rest, thing, '/');
+            }
+            // A mosquitto bridge reports its state here.
+            if let Some(rest) = resource.strip_prefix("$SYS/broker/connection/") {
+                return rest.strip_suffix("/state").is_some_and(|client_id| continues(client_id, thing, '.'));
+            }
+            let topic = direct_to_rule(resource).map_or(resource, |(_, topic)| topic);
+            !topic.starts_with('$') && topic.split('/').nth(1) == Some(thing)
+        }
+        _ => resource == thing,
+    }
+}
+
+#[derive(Debug)]
+pub struct Policy(Vec<Statement>);
+
+#[derive(Debug)]
+struct Statement {
+    allows: bool,
+    actions: Vec<Action>,
+    resources: Vec<Vec<Piece>>,
+    /// The condition `iot:Connection.Thing.IsAttached`.
+    is_attached: Option<bool>,
+}
+
+/// A part of a resource's pattern.
+#[derive(Debug)]
+enum Piece {
+    Glob(Glob),
+    ClientId,
+    ThingName,
+    SourceIp,
+    Attribute(String),
+}
+
+#[derive(Copy, Clone, PartialEq, Debug)]
+enum Glob {
+    Char(char),
+    One,
+    Many,
+}
+
+impl From<char> for Glob {
+    fn from(c: char) -> Glob {
+        match c {
+            '*' => Glob::Many,
+            '?' => Glob::One,
+            c => Glob::Char(c),
+        }
+    }
+}
+
+impl Policy {
+    pub fn parse(text: &str) -> Result<Policy, String> {
+        if text.len() > POLICY_BYTES_MAX {
+            return Err(format!("the policy has {} bytes; the limit is {POLICY_BYTES_MAX}", text.len()));
+        }
+        let policy: Value = serde_json::from_str(text).map_err(|error| format!("the policy is not JSON: {error}"))?;
+        only_members(&policy, &["Version", "Id", "Statement"])?;
+        let statements = one_or_many(&policy, "Statement")?.iter().zip(1..);
+        let parse = |(statement, n)| Statement::parse(statement).map_err(|why| format!("statement {n}: {why}"));
+        statements.map(parse).collect::<Result<_, _>>().map(Policy)
+    }
+
+    /// A Deny wins.
+    pub fn allows(&self, subject: &Subject, action: Action, resource: &str) -> bool {
+        let (_, _, kind) = ACTIONS.iter().find(|row| row.0 == action).expect("the table is complete");
+        let resource = Vec::from_iter(kind.chars().chain(['/']).chain(resource.chars()));
+        let mut verdicts = self.0.iter().filter(|statement| statement.covers(subject, action, &resource)).peekable();
+        verdicts.peek().is_some() && verdicts.all(|statement| statement.allows)
+    }
+}
+
+impl Statement {
+    fn parse(statement: &Value) -> Result<Statement, String> {
+        only_members(statement, &["Sid", "Effect", "Action", "Resource", "Condition"])?;
+        let allows = match statement["Effect"].as_str() {
+            Some("Allow") => true,
+            Some("Deny") => false,
+            _ => return Err("Effect must be Allow or Deny".into()),
+        };
+        let mut actions = Vec::new();
+        for pattern in texts(statement, "Action")? {
+            let glob = Vec::from_iter(pattern.to_lowercase().chars().map(Glob::from));
+            let named = ACTIONS.iter().filter(|row| glob_matches(&glob, &Vec::from_iter(row.1.to_lowercase().chars())));
+            let before = actions.len();
+            actions.extend(named.map(|row| row.0));
+            if actions.len() == before {
+                return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
+            }
+        }
+        let resources = texts(statement, "Resource")?.into_iter().map(parse_resource).collect::<Result<_, _>>()?;
+        let is_attached = statement.get("Condition").map(parse_condition).transpose()?;
+        Ok(Statement { allows, actions, resources, is_attached })
+    }
+
+    fn covers(&self, subject: &Subject, action: Action, resource: &[char]) -> bool {
+        let is_attached = subject.thing.is_some() && subject.thing == subject.client_id;
+        let matches =
+            |pattern: &Vec<Piece>| self.expand(pattern, subject).is_some_and(|glob| glob_matches(&glob, resource));
+        self.actions.contains(&action)
+            && self.is_attached.is_none_or(|wanted| wanted == is_attached)
+            && self.resources.iter().any(matches)
+    }
+
+    /// `None` if a variable has no value, or would allow an MQTT wildcard. Its `*` and `?` are plain text.
+    fn expand(&self, pattern: &[Piece], subject: &Subject) -> Option<Vec<Glob>> {
+        let mut glob = Vec::new();
+        for piece in pattern {
+            let value = match piece {
+                Piece::Glob(part) => {
+                    glob.push(*part);
+                    continue;
+                }
+                Piece::ClientId => subject.client_id?.to_owned(),
+                Piece::ThingName => subject.thing?.to_owned(),
+                Piece::SourceIp => subject.address.to_string(),
+                Piece::Attribute(name) => subject.attributes.get(name)?.clone(),
+            };
+            if self.allows && value.contains(['+', '#']) {
+                return None;
+            }
+            glob.extend(value.chars().map(Glob::Char));
+        }
+        Some(glob)
+    }
+}
+
+/// Drops the ARN's region and account: a cluster has one registry.
+fn parse_resource(arn: &str) -> Result<Vec<Piece>, String> {
+    let mut rest = match Vec::from_iter(arn.splitn(6, ':'))[..] {
+        ["*"] => "*",
+        ["arn", _, "iot", _, _, resource] => resource,
+        _ => return Err(format!("the resource {arn:?} is neither * nor arn:aws:iot:REGION:ACCOUNT:KIND/NAME")),
+    };
+    let plain = |text: &str| Vec::from_iter(text.chars().map(|c| Piece::Glob(c.into())));
+    let mut pieces = Vec::new();
+    while let Some((before, after)) = rest.split_once("${") {
+        let (variable, after) = after.split_once('}').ok_or_else(|| format!("{arn:?} lacks a closing brace"))?;
+        let attribute = variable.strip_prefix("iot:Connection.Thing.Attributes[").and_then(|it| it.strip_suffix(']'));
+        pieces.extend(plain(before));
+        pieces.push(match (variable, attribute) {
+            (_, Some(name)) => Piece::Attribute(name.into()),
+            ("iot:ClientId", _) => Piece::ClientId,
+            ("iot:Connection.Thing.ThingName" | "iot:Certificate.Subject.CommonName", _) => Piece::ThingName,
+            ("aws:SourceIp", _) => Piece::SourceIp,
+            ("*" | "?" | "$", _) => Piece::Glob(Glob::Char(char::from(variable.as_bytes()[0]))),
+            _ => return Err(format!("the variable ${{{variable}}} is not supported")),
+        });
+        rest = after;
+    }
+    pieces.extend(plain(rest));
+    Ok(pieces)
+}
+
+fn parse_condition(condition: &Value) -> Result<bool, String> {
+    const KEY: &str = "iot:Connection.Thing.IsAttached";
+    only_members(condition, &["Bool"])?;
+    only_members(&condition["Bool"], &[KEY])?;
+    match one_or_many(&condition["Bool"], KEY)? {
+        [value] if *value == true || value == "true" => Ok(true),
+        [value] if *value == false || value == "false" => Ok(false),
+        _ => Err(format!("{KEY} must be true or false")),
+    }
+}
+
+fn only_members(object: &Value, known: &[&str]) -> Result<(), String> {
+    let members = object.as_object().ok_or_else(|| format!("expected an object with {}", known.join(", ")))?;
+    match members.keys().find(|name| !known.contains(&name.as_str())) {
+        Some(name) => Err(format!("{name:?} is not supported here; only {}", known.join(", "))),
+        None => Ok(()),
+    }
+}
+
+fn one_or_many<'a>(object: &'a Value, name: &str) -> Result<&'a [Value], String> {
+    match &object[name] {
+        Value::Null => Err(format!("{name} is missing")),
+        Value::Array(values) => Ok(values),
+        value => Ok(std::slice::from_ref(value)),
+    }
+}
+
+fn texts<'a>(object: &'a Value, name: &str) -> Result<Vec<&'a str>, String> {
+    one_or_many(object, name)?
+        .iter()
+        .map(|value| value.as_str().ok_or_else(|| format!("{name} must be text")))
+        .collect()
+}
+
+/// Backtracks only to the last `*`, so it takes at most quadratic time.
+fn glob_matches(glob: &[Glob], text: &[char]) -> bool {
+    let (mut at_glob, mut at_text, mut star) = (0, 0, None);
+    while at_text < text.len() {
+        match (glob.get(at_glob), star) {
+            (Some(Glob::Many), _) => (at_glob, star) = (at_glob + 1, Some((at_glob + 1, at_text))),
+            (Some(part), _) if *part == Glob::One || *part == Glob::Char(text[at_text]) => {
+                (at_glob, at_text) = (at_glob + 1, at_text + 1);
+            }
+            (_, Some((after, from))) => (at_glob, at_text, star) = (after, from + 1, Some((after, from + 1))),
+            (_, None) => return false,
+        }
+    }
+    glob[at_glob..].iter().all(|part| *part == Glob::Many)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn subject<'a>(attributes: &'a BTreeMap<String, String>, client_id: &'a str) -> Subject<'a> {
+        Subject { thing: Some("pump"), attributes, client_id: Some(client_id), address: [10, 0, 0, 1].into() }
+    }
+
+    fn policy(statements: Value) -> Result<Policy, String> {
+        Policy::parse(&json!({ "Version": "2012-10-17", "Statement": statements }).to_string())
+    }
+
+    #[test]
+    fn a_thing_owns_only_what_has_its_name() {
+        let none = BTreeMap::new();
+        let pump = subject(&none, "pump");
+        for own in ["farm/pump", "+/pump/#", "$aws/things/pump/shadow/#", "$aws/rules/r/farm/pump/t"] {
+            assert!(owns(&pump, Action::Subscribe, own), "{own}");
+        }
+        let others =
+            ["pump/x", "farm/pump2", "farm/+/t", "#", "$aws/things/pump2/shadow/get", "$aws/things/+/shadow/#"];
+        for other in others.into_iter().chain(["$aws/rules/pump/farm/other", "$braid/pump", "$aws/rules/r/$aws/pump"]) {
+            assert!(!owns(&pump, Action::Subscribe, other), "{other}");
+        }
+        assert!(owns(&pump, Action::Connect, "pump.cli") && !owns(&pump, Action::Connect, "pump-2"));
+    }
+
+    #[test]
+    fn variables_are_plain_text_and_a_deny_wins() {
+        let arn = |resource| format!("arn:aws:iot:eu-west-1:123456789012:{resource}");
+        let own = [arn("topic*/d/${iot:ClientId}/*"), arn("topicfilter/site/${iot:Connection.Thing.Attributes[site]}")];
+        let policy = policy(json!([
+            { "Effect": "Allow", "Action": ["iot:Sub*", "iot:Publish"], "Resource": own },
+            { "Effect": "Deny", "Action": "iot:*", "Resource": arn("topic/*/secre?") },
+        ]))
+        .unwrap();
+        let allows = |site: &str, client_id, action, resource| {
+            policy.allows(&subject(&BTreeMap::from([("site".into(), site.into())]), client_id), action, resource)
+        };
+        assert!(allows("", "a", Action::Publish, "d/a/x/y") && allows("n", "a", Action::Subscribe, "site/n"));
+        assert!(!allows("", "a", Action::Publish, "d/a/secret") && !allows("", "a", Action::Receive, "d/a/x"));
+        assert!(!allows("", "+", Action::Subscribe, "d/+/x") && !allows("", "*", Action::Publish, "d/b/x"));
+        assert!(!allows("#", "a", Action::Subscribe, "site/#"));
+    }
+
+    #[test]
+    fn a_condition_is_applied_or_refused() {
+        let with = |condition| {
+            policy(json!({ "Effect": "Allow", "Action": "iot:*", "Resource": "*", "Condition": condition }))
+        };
+        let attached = with(json!({ "Bool": { "iot:Connection.Thing.IsAttached": ["true"] } })).unwrap();
+        let none = BTreeMap::new();
+        assert!(attached.allows(&subject(&none, "pump"), Action::Connect, "pump"));
+        assert!(!attached.allows(&subject(&none, "other"), Action::Connect, "other"));
+        assert!(with(json!({ "StringLike": {} })).unwrap_err().contains("\"StringLike\" is not supported"));
+    }
+}

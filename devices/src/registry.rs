@@ -1,0 +1,307 @@
+//! The things, rules and policies of a cluster, and the operations that change them.
+//!
+//! Invariant: a change that gateways must obey is written in one transaction with a new revision. A gateway takes no
+//! message on a revision that it read more than [`LEASE`] ago, so the change is in force everywhere after that time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use braid_client::{Client, LimitSettings, Reason, StreamSettings};
+use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_MS_MIN};
+use serde::{Deserialize, Serialize};
+
+use crate::authority::Authority;
+use crate::policy::{ALL_TOPICS, Policy, PolicyText};
+use crate::rule::{Rule, RuleSpec, Target};
+use crate::table::{Document, Revision, Stored, Table, TableError, Write};
+use crate::topic::check_name;
+
+/// The stream that carries messages between gateways, and queues them for persistent sessions.
+pub const BUS: &str = "braid-mqtt";
+pub const LEASE: Duration = Duration::from_secs(1);
+/// Every message is matched against every rule.
+const RULES_MAX: usize = 1_000;
+const ATTRIBUTES_BYTES_MAX: usize = 2_048;
+
+/// Its JSON is short, because 100,000 of them must fit into an account's tables.
+#[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Thing {
+    /// The certificate's fingerprint. `None`: revoked.
+    #[serde(rename = "cert")]
+    pub certificate: Option<String>,
+    #[serde(rename = "created")]
+    pub created_s: u64,
+    #[serde(rename = "seen")]
+    pub seen_s: Option<u64>,
+    /// `None`: its own topics.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub attributes: BTreeMap<String, String>,
+}
+
+impl Document for Thing {
+    const KIND: &'static str = "thing";
+}
+
+/// Asks for an event when the thing of the same name is silent.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Watch {
+    pub silent_after_s: u64,
+    /// When the last reported silence began.
+    pub reported_s: Option<u64>,
+}
+
+impl Document for Watch {
+    const KIND: &'static str = "watch";
+}
+
+/// The kinds and names of the shadows, sessions and retained messages that count against a thing's quota.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Owned(pub BTreeSet<(String, String)>);
+
+impl Document for Owned {
+    const KIND: &'static str = "owned";
+}
+
+/// What a running gateway says about itself.
+#[derive(Serialize, Deserialize)]
+pub struct GatewayReport {
+    pub host: String,
+    pub mqtt_port: u16,
+    pub connections: usize,
+    pub fights: Vec<Fight>,
+    pub expires_s: u64,
+}
+
+impl Document for GatewayReport {
+    const KIND: &'static str = "gateway";
+
+    fn expires_s(&self) -> Option<u64> {
+        Some(self.expires_s)
+    }
+}
+
+/// Clients that keep disconnecting each other, because they have one client id.
+#[derive(Serialize, Deserialize)]
+pub struct Fight {
+    pub client_id: String,
+    /// In the last minute.
+    pub takeovers: usize,
+    /// Each is `THING at ADDRESS`.
+    pub rivals: BTreeSet<String>,
+}
+
+/// What `create` and `update` set. `None` changes nothing.
+#[derive(Clone, Default)]
+pub struct ThingChange {
+    /// An empty value removes the attribute.
+    pub attributes: Vec<(String, String)>,
+    pub policy: Option<Option<String>>,
+    pub silent_after_s: Option<Option<u64>>,
+    pub certificate: Option<Option<String>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum RegistryError {
+    #[error("{0}")]
+    Invalid(String),
+    #[error("there is no {0} {1:?}")]
+    NotFound(&'static str, String),
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Table(#[from] TableError),
+    #[error(transparent)]
+    Cluster(#[from] braid_client::Error),
+    #[error("can't make a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
+}
+
+#[derive(Clone)]
+pub struct Registry {
+    pub client: Client,
+    pub table: Table,
+}
+
+impl Registry {
+    pub fn new(client: Client) -> Result<Registry, braid_client::Error> {
+        Ok(Registry { table: Table::new(&client)?, client })
+    }
+
+    /// Creates what the first thing, rule or policy needs. The CA comes last, so gateways that find it find the rest.
+    pub async fn prepare(&self) -> Result<Authority, RegistryError> {
+        match self.get::<Authority>(Authority::NAME).await {
+            Err(RegistryError::NotFound(..)) => {}
+            found => return Ok(found?.document),
+        }
+        self.table.create().await?;
+        self.create_bus().await?;
+        let new = Authority::generate()?;
+        let keep_first =
+            |old: Option<Authority>| old.map_or_else(|| (Some(new.clone()), new.clone()), |old| (None, old));
+        Ok(self.table.update(Authority::NAME, keep_first).await?)
+    }
+
+    /// Does nothing if it exists.
+    pub async fn create_bus(&self) -> Result<(), braid_client::Error> {
+        let (bytes, count) = (Some(OWN_BYTES_PER_S_MAX), Some(OWN_COUNT_PER_S_MAX));
+        let limits =
+            LimitSettings::default().write_bytes_per_s(bytes).write_records_per_s(count).read_bytes_per_s(bytes);
+        let settings = StreamSettings::of_limits(limits).retention(Duration::from_millis(RETENTION_MS_MIN));
+        match self.client.create_stream(BUS, 1, settings).await {
+            Err(error) if error.reason() != Some(Reason::StreamExists) => Err(error),
+            _ => self.client.wait_active(BUS).await.map(drop),
+        }
+    }
+
+    pub async fn get<D: Document>(&self, name: &str) -> Result<Stored<D>, RegistryError> {
+        check_name(name).map_err(RegistryError::Invalid)?;
+        match self.table.get(name).await {
+            Ok(None) | Err(TableError::NoTable) => Err(RegistryError::NotFound(D::KIND, name.into())),
+            found => Ok(found?.expect("it was found")),
+        }
+    }
+
+    pub async fn list<D: Document>(&self) -> Result<Vec<Stored<D>>, TableError> {
+        match self.table.list("").await {
+            Err(TableError::NoTable) => Ok(Vec::new()),
+            listed => listed,
+        }
+    }
+
+    pub async fn create_thing(&self, name: &str, change: &ThingChange) -> Result<(), RegistryError> {
+        check_name(name).map_err(RegistryError::Invalid)?;
+        let thing = self.changed(Thing { created_s: crate::now_s(), ..Thing::default() }, change).await?;
+        // No announcement: gateways look a thing up when it connects.
+        let writes = [Write::put(name, &thing).if_still(None)].into_iter().chain(watch(name, change));
+        self.table.write(writes).await.map_err(|error| exists(error, Thing::KIND, name))
+    }
+
+    pub async fn update_thing(&self, name: &str, change: &ThingChange) -> Result<(), RegistryError> {
+        loop {
+            let old = self.get::<Thing>(name).await?;
+            let put = Write::put(name, &self.changed(old.document, change).await?).if_still(Some(&old.tag));
+            match self.announce([put].into_iter().chain(watch(name, change))).await {
+                Err(TableError::Conflict) => {} // a gateway has noted that it was seen
+                written => return Ok(written?),
+            }
+        }
+    }
+
+    async fn changed(&self, mut thing: Thing, change: &ThingChange) -> Result<Thing, RegistryError> {
+        if let Some(Some(policy)) = change.policy.as_ref().filter(|policy| policy.as_deref() != Some(ALL_TOPICS)) {
+            self.get::<PolicyText>(policy).await?;
+        }
+        thing.policy = change.policy.clone().unwrap_or(thing.policy);
+        thing.certificate = change.certificate.clone().unwrap_or(thing.certificate);
+        thing.attributes.extend(change.attributes.iter().cloned());
+        thing.attributes.retain(|_, value| !value.is_empty());
+        let bytes: usize = thing.attributes.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if bytes > ATTRIBUTES_BYTES_MAX {
+            let why = format!("the attributes have {bytes} bytes; the limit is {ATTRIBUTES_BYTES_MAX}");
+            return Err(RegistryError::Invalid(why));
+        }
+        Ok(thing)
+    }
+
+    /// Deletes its shadows, sessions and retained messages too. It is revoked first, so that it stores no new ones.
+    pub async fn delete_thing(&self, name: &str) -> Result<(), RegistryError> {
+        let revoke = ThingChange { certificate: Some(None), silent_after_s: Some(None), ..ThingChange::default() };
+        self.update_thing(name, &revoke).await?;
+        let owned = self.table.get::<Owned>(name).await?.map(|stored| stored.document).unwrap_or_default();
+        for (kind, item) in &owned.0 {
+            self.table.write([Write::delete(kind, item)]).await?;
+        }
+        Ok(self.table.write([Thing::KIND, Owned::KIND].map(|kind| Write::delete(kind, name))).await?)
+    }
+
+    pub async fn put_rule(&self, name: &str, spec: &RuleSpec, replace: bool) -> Result<(), RegistryError> {
+        check_name(name).map_err(RegistryError::Invalid)?;
+        Rule::compile(name, spec).map_err(RegistryError::Invalid)?;
+        for target in spec.actions.iter().chain(&spec.error_action) {
+            if let Target::Stream { stream, .. } | Target::Delivery { stream, .. } = target {
+                self.client.describe_stream(stream).await?;
+            }
+        }
+        self.prepare().await?;
+        if self.list::<RuleSpec>().await?.iter().filter(|rule| rule.name != name).count() >= RULES_MAX {
+            return Err(RegistryError::Refused(format!("the cluster has {RULES_MAX} rules, which is the limit")));
+        }
+        let put = if replace { Write::put(name, spec) } else { Write::put(name, spec).if_still(None) };
+        self.announce([put]).await.map_err(|error| exists(error, RuleSpec::KIND, name))
+    }
+
+    pub async fn put_policy(&self, name: &str, text: &str) -> Result<(), RegistryError> {
+        check_name(name).map_err(RegistryError::Invalid)?;
+        if name == ALL_TOPICS {
+            return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in: choose another name")));
+        }
+        Policy::parse(text).map_err(RegistryError::Invalid)?;
+        self.prepare().await?;
+        Ok(self.announce([Write::put(name, &PolicyText { text: text.into() })]).await?)
+    }
+
+    pub async fn delete_policy(&self, name: &str) -> Result<(), RegistryError> {
+        let things = self.list::<Thing>().await?;
+        if let Some(user) = things.iter().find(|thing| thing.document.policy.as_deref() == Some(name)) {
+            return Err(RegistryError::Refused(format!("the thing {} still has the policy {name}", user.name)));
+        }
+        self.delete::<PolicyText>(name).await
+    }
+
+    pub async fn delete_rule(&self, name: &str) -> Result<(), RegistryError> {
+        self.delete::<RuleSpec>(name).await
+    }
+
+    async fn delete<D: Document>(&self, name: &str) -> Result<(), RegistryError> {
+        self.get::<D>(name).await?;
+        Ok(self.announce([Write::delete(D::KIND, name)]).await?)
+    }
+
+    /// Returns when every gateway obeys the writes.
+    async fn announce(&self, writes: impl IntoIterator<Item = Write>) -> Result<(), TableError> {
+        self.table.write(writes.into_iter().chain([Write::announce(Revision::RIGHTS)])).await?;
+        tokio::time::sleep(LEASE).await;
+        Ok(())
+    }
+}
+
+fn watch(name: &str, change: &ThingChange) -> Vec<Write> {
+    let write = match change.silent_after_s {
+        Some(Some(silent_after_s)) => Write::put(name, &Watch { silent_after_s, reported_s: None }),
+        Some(None) => Write::delete(Watch::KIND, name),
+        None => return Vec::new(),
+    };
+    vec![write, Write::announce(Revision::WATCHES)]
+}
+
+fn exists(error: TableError, kind: &str, name: &str) -> RegistryError {
+    match error {
+        TableError::Conflict => RegistryError::Refused(format!("the {kind} {name} exists already")),
+        error => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_documents_keep_their_form() {
+        fn golden<D: Document>(text: &str) {
+            assert_eq!(serde_json::to_string(&serde_json::from_str::<D>(text).unwrap()).unwrap(), text);
+        }
+        golden::<Thing>(r#"{"cert":"ab","created":1,"seen":2,"policy":"p","attributes":{"a":"b"}}"#);
+        golden::<Thing>(r#"{"cert":null,"created":1,"seen":null}"#);
+        golden::<Watch>(r#"{"silent_after_s":60,"reported_s":null}"#);
+        golden::<Owned>(r#"[["shadow","a/"]]"#);
+        golden::<Authority>(r#"{"certificate":"c","key":"k"}"#);
+        golden::<PolicyText>(r#"{"text":"{}"}"#);
+        golden::<crate::shadow::Shadow>(r#"{"state":{},"metadata":{},"version":3,"deleted_s":9}"#);
+        golden::<RuleSpec>(concat!(
+            r#"{"sql":"s","actions":[{"stream":{"stream":"a","key":"k"}},{"delivery":{"delivery":"d","stream":"e"}}],"#,
+            r#""error_action":{"republish":{"topic":"t"}}}"#
+        ));
+    }
+}

@@ -1,0 +1,137 @@
+//! AWS IoT's SQL: one message in, at most one out.
+//!
+//! `parse` turns text into an `Expr`, `expr` evaluates it, and `functions` has the table of functions. A missing field or
+//! a failed conversion is *Undefined*, which is `None` here. It is not null, and is left out of a result.
+
+mod expr;
+mod functions;
+mod parse;
+#[cfg(test)]
+mod tests;
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+use serde_json::{Map, Value};
+
+use self::expr::{Expr, boolean, text};
+
+/// A message, as a rule sees it.
+pub struct Input<'a> {
+    pub topic: &'a str,
+    pub payload: &'a Bytes,
+    pub client_id: Option<&'a str>,
+    pub principal: &'a str,
+    pub timestamp_ms: u64,
+    /// Parsed when the first rule needs it.
+    json: OnceLock<Option<Value>>,
+}
+
+impl<'a> Input<'a> {
+    pub fn new(
+        topic: &'a str,
+        payload: &'a Bytes,
+        client_id: Option<&'a str>,
+        principal: &'a str,
+        timestamp_ms: u64,
+    ) -> Input<'a> {
+        Input { topic, payload, client_id, principal, timestamp_ms, json: OnceLock::new() }
+    }
+
+    fn json(&self) -> Option<&Value> {
+        let payload = self.payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.payload);
+        self.json.get_or_init(|| serde_json::from_slice(payload).ok()).as_ref()
+    }
+}
+
+pub struct Query {
+    /// `None` without FROM: only `$aws/rules/RULE` reaches it.
+    pub filter: Option<String>,
+    columns: Vec<Column>,
+    condition: Option<Expr>,
+}
+
+enum Column {
+    All,
+    /// The path of its name has several parts for `AS a.b`.
+    Named(Vec<String>, Expr),
+}
+
+impl Query {
+    pub fn parse(sql: &str) -> Result<Query, String> {
+        parse::query(sql)
+    }
+
+    /// `None` if WHERE drops the message.
+    pub fn evaluate(&self, input: &Input) -> Result<Option<Bytes>, String> {
+        let passes = |condition: &Expr| condition.evaluate(input).as_ref().and_then(boolean) == Some(true);
+        if !self.condition.as_ref().is_none_or(passes) {
+            return Ok(None);
+        }
+        if let [Column::All] = self.columns[..] {
+            return Ok(Some(input.payload.clone()));
+        }
+        let mut result = Map::new();
+        for column in &self.columns {
+            match column {
+                Column::All => {
+                    let fields = input.json().and_then(Value::as_object);
+                    let fields =
+                        fields.ok_or("the payload is not a JSON object: select * alone, or encode(*, 'base64')")?;
+                    // A device must not overwrite `topic(2) AS id`.
+                    for (name, value) in fields {
+                        result.entry(name).or_insert_with(|| value.clone());
+                    }
+                }
+                Column::Named(path, expr) => set(&mut result, path, expr.evaluate(input)),
+            }
+        }
+        Ok(Some(Value::Object(result).to_string().into()))
+    }
+}
+
+fn set(object: &mut Map<String, Value>, path: &[String], value: Option<Value>) {
+    match (path, value) {
+        ([name], Some(value)) => drop(object.insert(name.clone(), value)),
+        ([name, rest @ ..], Some(value)) => {
+            let mut inner = if let Some(Value::Object(inner)) = object.remove(name) { inner } else { Map::new() };
+            set(&mut inner, rest, Some(value));
+            object.insert(name.clone(), inner.into());
+        }
+        _ => {}
+    }
+}
+
+/// Text with `${expression}` in it.
+pub struct Template {
+    /// Plain text, then an expression with its source.
+    parts: Vec<(String, Expr, String)>,
+    tail: String,
+}
+
+impl Template {
+    pub fn parse(mut rest: &str) -> Result<Template, String> {
+        let mut parts = Vec::new();
+        while let Some((plain, after)) = rest.split_once("${") {
+            let (source, after) = after.split_once('}').ok_or_else(|| format!("{rest:?} lacks a closing brace"))?;
+            parts.push((plain.to_owned(), parse::expression(source)?, source.to_owned()));
+            rest = after;
+        }
+        Ok(Template { parts, tail: rest.to_owned() })
+    }
+
+    pub fn render(&self, input: &Input) -> Result<String, String> {
+        let mut rendered = String::new();
+        for (plain, expr, source) in &self.parts {
+            rendered += plain;
+            rendered +=
+                &expr.evaluate(input).as_ref().and_then(text).ok_or_else(|| format!("${{{source}}} has no value"))?;
+        }
+        Ok(rendered + &self.tail)
+    }
+
+    /// The text with a letter in place of each expression.
+    pub fn outline(&self) -> String {
+        self.parts.iter().flat_map(|(plain, ..)| [plain.as_str(), "x"]).chain([self.tail.as_str()]).collect()
+    }
+}

@@ -1,0 +1,92 @@
+use serde_json::json;
+
+use super::*;
+
+fn run(sql: &str, payload: impl Into<Bytes>) -> Result<Option<Bytes>, String> {
+    Query::parse(sql)?.evaluate(&Input::new("farm/pump/temp", &payload.into(), Some("pump.1"), "ab12", 1_700))
+}
+
+fn select(sql: &str, payload: Value) -> Option<Value> {
+    run(sql, payload.to_string()).unwrap().map(|result| serde_json::from_slice(&result).unwrap())
+}
+
+#[test]
+fn where_runs_first_and_sees_no_aliases() {
+    let sql = "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30";
+    assert_eq!(select(sql, json!({ "temp": 31, "id": "forged" })), Some(json!({ "temp": 31, "id": "pump" })));
+    assert_eq!(select(sql, json!({ "temp": "30.5" })), Some(json!({ "temp": "30.5", "id": "pump" })));
+    for dropped in [json!({ "temp": 30 }), json!({ "temp": "warm" }), json!({ "temp": null }), json!({}), json!(7)] {
+        assert_eq!(select(sql, dropped), None);
+    }
+    assert_eq!(select("SELECT a AS b FROM '#' WHERE b = 1", json!({ "a": 1 })), None);
+    assert_eq!(select("SELECT clientid() AS id, * FROM '#'", json!({ "id": 1 })), Some(json!({ "id": "pump.1" })));
+}
+
+#[test]
+fn expressions_have_iots_values() {
+    let payload = json!({ "a": { "b": [10, { "c": 2.5 }] }, "s": "Héllo", "n": null, "interval": 3, "odd-name": 1 });
+    for (expression, expected) in [
+        ("a.b[1].c * 2", json!(5.0)),
+        ("get(a.b, 0) / 4", json!(2.5)),
+        ("interval + `odd-name` - -1", json!(5)),
+        ("10 / 5 + 7 % 4", json!(5)),
+        ("s + 1", json!("Héllo1")),
+        ("'2' * 3", json!(6)),
+        ("'2' = 2 OR 2.0 <> 2", json!(false)),
+        ("missing > 1 OR interval >= 3", json!(true)),
+        ("NOT (missing > 1 AND false)", json!(true)),
+        ("interval IN (1, 3)", json!(true)),
+        ("[isUndefined(missing), isUndefined(n), isNull(n)]", json!([true, false, true])),
+        ("{'k': \"text\", 'gone': missing}", json!({ "k": "text" })),
+        ("CASE interval WHEN 1 THEN 'a' WHEN 3 THEN 'b' END", json!("b")),
+        ("CASE WHEN interval > 5 THEN 1 ELSE 2 END", json!(2)),
+        ("[cast('2.6' AS Int), cast(1 AS String), cast(0 AS Boolean)]", json!([3, "1", false])),
+        ("[substring(s, 1, 3), substring(s, 3), upper(s), length(s)]", json!(["él", "lo", "HÉLLO", 5])),
+        ("concat(replace(s, 'l', 'L'), '-', trim(' x '))", json!("HéLLo-x")),
+        ("[floor(-1.5), ceil(1.2), round(2.5), abs(-3), power(2, 3), sqrt(4)]", json!([-2, 2, 3, 3, 8.0, 2.0])),
+        ("regexp_matches(s, '^H.l+o$') AND startswith(s, 'H') AND endswith(s, 'o')", json!(true)),
+        ("decode(encode(a, 'base64'), 'base64').b[0]", json!(10)),
+        ("[topic(), principal(), timestamp(), length(newuuid())]", json!(["farm/pump/temp", "ab12", 1_700, 36])),
+        ("9223372036854775807 + 1", json!(9.223372036854776e18)),
+    ] {
+        let result = select(&format!("SELECT {expression} AS x FROM '#'"), payload.clone());
+        assert_eq!(result, Some(json!({ "x": expected })), "{expression}");
+    }
+    for undefined in
+        ["missing", "a.b[2]", "s.x", "1 / 0", "1 % 0", "s * 2", "topic(0)", "topic(4)", "sqrt(-1)", "n + 1"]
+    {
+        assert_eq!(select(&format!("SELECT {undefined} AS x"), payload.clone()), Some(json!({})), "{undefined}");
+    }
+    let nested = select("SELECT s AS p.q, interval AS p.r, a.b", payload.clone());
+    assert_eq!(nested, Some(json!({ "p": { "q": "Héllo", "r": 3 }, "b": payload["a"]["b"] })));
+}
+
+#[test]
+fn binary_payloads_pass_whole_or_encoded() {
+    let bytes = &[0xff, 0, 1][..];
+    assert_eq!(run("SELECT * FROM '#'", bytes), Ok(Some(bytes.into())));
+    assert_eq!(run("SELECT encode(*, 'base64') AS data FROM '#'", bytes), Ok(Some(r#"{"data":"/wAB"}"#.into())));
+    assert!(run("SELECT *, topic() AS topic FROM '#'", bytes).unwrap_err().contains("not a JSON object"));
+}
+
+#[test]
+fn mistakes_are_named() {
+    for (sql, expected) in [
+        ("SELECT FROM 'a'", "Expected: an expression, found: FROM"),
+        ("SELECT * FROM a/b", "a topic filter in single quotes"),
+        ("SELECT * FROM 'a/#/b'", "`#` the last one"),
+        ("SELECT * FROM 'a' GROUP BY b", "Expected: the end, found: GROUP"),
+        ("SELECT a + 1 FROM 'a'", "needs a name"),
+        ("SELECT avg(a) AS b FROM 'a'", "no function avg()"),
+        ("SELECT abs(DISTINCT a) AS b FROM 'a'", "not supported"),
+        ("SELECT topic(1, 2) AS b FROM 'a'", "takes 0 to 1 arguments"),
+        ("SELECT * FROM 'a' WHERE a LIKE 'b'", "not supported"),
+        ("SELECT * FROM 'a' WHERE regexp_matches(a, '(')", "unclosed group"),
+        (&format!("SELECT * WHERE {}1{}", "(".repeat(500), ")".repeat(500)), "nests deeper"),
+        (&format!("SELECT * WHERE 1{}", "+1".repeat(2_000)), "more than 100 operators"),
+        (&" ".repeat(5_000), "the limit is 4096"),
+    ] {
+        let error = run(sql, "{}").unwrap_err();
+        assert!(error.contains(expected), "{sql}: {error}");
+    }
+}

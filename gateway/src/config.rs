@@ -1,0 +1,144 @@
+//! The gateway's configuration file (docs/devices.md).
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use braid_client::AccessKey;
+use braid_devices::topic::check_name;
+use braid_env::text;
+use serde::Deserialize;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use crate::Fatal;
+use crate::tls::Identity;
+
+/// The list of a thing's items is one item itself, of at most 64 KiB.
+const STORED_ITEMS_MAX: u32 = 100;
+
+#[derive(Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Config {
+    pub mqtt_listen: SocketAddr,
+    pub https_listen: Option<SocketAddr>,
+    pub http_listen: Option<SocketAddr>,
+    pub tcp_listen: Option<SocketAddr>,
+    pub udp_listen: Option<SocketAddr>,
+    pub metrics_listen: Option<SocketAddr>,
+    /// The names and addresses under which devices reach it.
+    pub hosts: Vec<String>,
+    tls_certificate: Option<PathBuf>,
+    tls_key: Option<PathBuf>,
+    pub anonymous_policy: Option<String>,
+    keys: Vec<KeyEntry>,
+    pub connections: u32,
+    pub connections_per_thing: u32,
+    pub publishes_per_s: u32,
+    pub bytes_per_s: u32,
+    pub stored_items_per_thing: u32,
+    packet_timeout_s: u32,
+    /// From `tls_certificate` and `tls_key`.
+    #[serde(skip)]
+    pub identity: Option<Identity>,
+    /// From `keys`, each with its policy.
+    #[serde(skip)]
+    pub access_keys: Vec<(AccessKey, String)>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct KeyEntry {
+    key_file: PathBuf,
+    policy: String,
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            mqtt_listen: ([127, 0, 0, 1], 8883).into(),
+            https_listen: None,
+            http_listen: None,
+            tcp_listen: None,
+            udp_listen: None,
+            metrics_listen: None,
+            hosts: vec!["localhost".into(), "127.0.0.1".into()],
+            tls_certificate: None,
+            tls_key: None,
+            anonymous_policy: None,
+            keys: Vec::new(),
+            connections: 20_000,
+            connections_per_thing: 16,
+            // AWS's quotas.
+            publishes_per_s: 100,
+            bytes_per_s: 512 << 10,
+            stored_items_per_thing: 32,
+            packet_timeout_s: 10,
+            identity: None,
+            access_keys: Vec::new(),
+        }
+    }
+}
+
+impl Config {
+    pub fn load(file: Option<&Path>) -> Result<Config, Fatal> {
+        let Some(file) = file else { return Ok(Config::default()) };
+        let parse = || {
+            let text = text::read_blocking(file)?;
+            let mut config: Config = toml::from_str(&text).map_err(|error| {
+                let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
+                format!("line {line}: {}", error.message())
+            })?;
+            config.check()?;
+            config.read_files(file.parent().unwrap_or(file))?;
+            Ok(config)
+        };
+        parse().map_err(|error: Fatal| format!("{}: {error}", file.display()).into())
+    }
+
+    /// For a TLS handshake, for the rest of a packet or request, and for a peer that doesn't read.
+    pub fn packet_timeout(&self) -> Duration {
+        Duration::from_secs(self.packet_timeout_s.into())
+    }
+
+    fn check(&self) -> Result<(), Fatal> {
+        for (name, value, max) in [
+            ("connections", self.connections, 1_000_000),
+            ("connections_per_thing", self.connections_per_thing, 1_000_000),
+            ("publishes_per_s", self.publishes_per_s, u32::MAX),
+            ("bytes_per_s", self.bytes_per_s, u32::MAX),
+            ("stored_items_per_thing", self.stored_items_per_thing, STORED_ITEMS_MAX),
+            ("packet_timeout_s", self.packet_timeout_s, 3_600),
+        ] {
+            if !(1..=max).contains(&value) {
+                return Err(format!("{name} must be 1 to {max}").into());
+            }
+        }
+        if self.hosts.is_empty() || self.hosts.iter().any(|host| ServerName::try_from(host.as_str()).is_err()) {
+            return Err("hosts must list names or addresses, without ports".into());
+        }
+        if self.anonymous_policy.is_some() && self.http_listen.is_none() {
+            return Err("anonymous_policy needs http_listen".into());
+        }
+        if !self.keys.is_empty() && self.https_listen.is_none() {
+            return Err("keys need https_listen".into());
+        }
+        let mut policies = self.anonymous_policy.iter().chain(self.keys.iter().map(|key| &key.policy));
+        Ok(policies.try_for_each(|policy| check_name(policy))?)
+    }
+
+    fn read_files(&mut self, directory: &Path) -> Result<(), Fatal> {
+        let read = |file: &Path| {
+            text::read_blocking(directory.join(file)).map_err(|error| format!("{}: {error}", file.display()))
+        };
+        self.identity = match (&self.tls_certificate, &self.tls_key) {
+            (Some(certificate), Some(key)) => Some(Identity::parse(&read(certificate)?, &read(key)?)?),
+            (None, None) => None,
+            _ => return Err("set both tls_certificate and tls_key, or neither".into()),
+        };
+        for KeyEntry { key_file, policy } in &self.keys {
+            let key = read(key_file)?.parse().map_err(|error| format!("{}: {error}", key_file.display()))?;
+            self.access_keys.push((key, policy.clone()));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,141 @@
+//! The calls of AWS's `iot-data`: Publish, and the shadows.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use braid_devices::policy::Action;
+use braid_devices::shadow::{Operation, Request, Shadow};
+use braid_devices::topic::check_name;
+use bytes::Bytes;
+use hyper::http::request::Parts;
+use percent_encoding::percent_decode_str;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::{HttpError, Response, header, respond};
+use crate::gateway::Gateway;
+use crate::message::{Message, Properties};
+use crate::principal::Principal;
+use crate::refusal::Refusal;
+use crate::router::{self, Route};
+
+/// AWS's default.
+const PAGE_SIZE: usize = 25;
+
+pub async fn call(
+    gateway: &Arc<Gateway>,
+    caller: &Principal,
+    head: &Parts,
+    body: Bytes,
+) -> Result<Response, HttpError> {
+    let path = percent_decode_str(head.uri.path()).decode_utf8().map_err(|_| invalid("the path is not UTF-8"))?;
+    let shadow_of = path.strip_prefix("/things/").and_then(|rest| rest.strip_suffix("/shadow"));
+    let list_of = path.strip_prefix("/api/things/shadow/ListNamedShadowsForThing/");
+    let (thing, operation, action) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
+        ("POST", Some(topic), ..) => {
+            router::publish(gateway, caller, message(topic, head, body)?).await.await?;
+            return Ok(respond(200, &json!({ "message": "OK" })));
+        }
+        ("GET", _, _, Some(thing)) => return list_shadows(gateway, caller, thing, query(head)?).await,
+        ("GET", _, Some(thing), _) => (thing, Operation::Get, Action::GetThingShadow),
+        ("POST", _, Some(thing), _) => (thing, Operation::Update, Action::UpdateThingShadow),
+        ("DELETE", _, Some(thing), _) => (thing, Operation::Delete, Action::DeleteThingShadow),
+        _ => return Err(invalid("the gateway serves POST /, POST /topics/TOPIC, /things/THING/shadow and /mqtt")),
+    };
+    let request = Request::new(thing, query::<ShadowQuery>(head)?.name.as_deref(), operation).map_err(invalid)?;
+    caller.authorize(&*gateway.rights().await?, action, thing)?;
+    // As on AWS, reading over HTTP tells no subscriber.
+    let response = if operation == Operation::Get {
+        crate::stored::shadow(gateway, &request, &body).await?
+    } else {
+        let (response, receipt) = Route::new(gateway, caller.id()).await?.shadow(&request, &body).await?;
+        receipt.await?;
+        response
+    };
+    match response.body["message"].as_str().filter(|_| response.code != 200) {
+        Some(message) => Err(HttpError::new(response.code, message)),
+        None => Ok(respond(200, &response.body)),
+    }
+}
+
+fn invalid(message: impl Into<String>) -> HttpError {
+    HttpError::new(400, message)
+}
+
+fn query<T: DeserializeOwned>(head: &Parts) -> Result<T, HttpError> {
+    serde_urlencoded::from_str(head.uri.query().unwrap_or_default())
+        .map_err(|error| invalid(format!("the query: {error}")))
+}
+
+#[derive(Deserialize)]
+struct ShadowQuery {
+    name: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PublishQuery {
+    #[serde(default)]
+    qos: u8,
+    #[serde(default)]
+    retain: bool,
+    content_type: Option<String>,
+    response_topic: Option<String>,
+    message_expiry: Option<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct ListQuery {
+    next_token: Option<String>,
+    page_size: Option<std::num::NonZeroUsize>,
+}
+
+fn message(topic: &str, head: &Parts, payload: Bytes) -> Result<Message, HttpError> {
+    let query: PublishQuery = query(head)?;
+    if query.qos > 1 {
+        return Err(invalid("qos must be 0 or 1"));
+    }
+    let decode = |name: &str| {
+        let decoded = header(head, name).map(|text| BASE64_STANDARD.decode(text)).transpose();
+        decoded.map_err(|_| invalid(format!("{name} must be base64")))
+    };
+    let user = decode("x-amz-mqtt5-user-properties")?.unwrap_or_else(|| "[]".into());
+    let user: Vec<BTreeMap<String, String>> =
+        serde_json::from_slice(&user).map_err(|_| invalid(r#"user properties are a list like [{"name": "value"}]"#))?;
+    let properties = Properties {
+        expires_ms: query.message_expiry.filter(|seconds| *seconds > 0).map(Properties::expiry_after),
+        is_utf8: header(head, "x-amz-mqtt5-payload-format-indicator") == Some("UTF8_DATA"),
+        content_type: query.content_type,
+        response_topic: query.response_topic,
+        correlation_data: decode("x-amz-mqtt5-correlation-data")?.map(Bytes::from),
+        user: user.into_iter().flatten().collect(),
+    };
+    Ok(Message { qos: query.qos, retain: query.retain, properties, ..Message::new(topic.to_owned(), payload) })
+}
+
+async fn list_shadows(
+    gateway: &Gateway,
+    caller: &Principal,
+    thing: &str,
+    query: ListQuery,
+) -> Result<Response, HttpError> {
+    check_name(thing).map_err(invalid)?;
+    caller.authorize(&*gateway.rights().await?, Action::ListNamedShadowsForThing, thing)?;
+    let prefix = format!("{thing}/");
+    let shadows = gateway.table().list::<Shadow>(&prefix).await.map_err(Refusal::from)?;
+    // The classic shadow's empty name sorts first, and is left out with it.
+    let after = query.next_token.unwrap_or_default();
+    let names =
+        shadows.iter().filter(|shadow| !shadow.document.is_deleted()).map(|shadow| &shadow.name[prefix.len()..]);
+    let mut names = names.filter(|name| *name > after.as_str());
+    let page = Vec::from_iter(names.by_ref().take(query.page_size.map_or(PAGE_SIZE, usize::from)));
+    let mut body = json!({ "results": page, "timestamp": braid_devices::now_s() });
+    if names.next().is_some() {
+        body["nextToken"] = json!(page.last());
+    }
+    Ok(respond(200, &body))
+}

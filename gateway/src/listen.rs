@@ -1,0 +1,155 @@
+//! Opens the ports, and starts a task for each connection.
+
+use std::convert::Infallible;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_devices::authority::Authority;
+use futures_util::FutureExt;
+use futures_util::future::select_all;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use metrics_exporter_prometheus::PrometheusBuilder;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+use tracing::{info, warn};
+
+use crate::gateway::Gateway;
+use crate::principal::Credential;
+use crate::tls::{self, Identity};
+use crate::{Fatal, funnel, http, mqtt, presence};
+
+/// A fleet reconnects at once when a gateway dies.
+const BACKLOG: u32 = 4_096;
+const SCRAPES_MAX: usize = 16;
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub async fn serve(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Infallible, Fatal> {
+    let config = &gateway.config;
+    raise_file_limit(config.connections);
+    let identity = match &config.identity {
+        Some(identity) => identity.clone(),
+        None => {
+            authority.certify_gateway(config.hosts.clone()).map(|it| Identity::parse(&it.certificate, &it.key))??
+        }
+    };
+    let (listener, acceptor) = (bind("mqtt_listen", config.mqtt_listen)?, identity.acceptor(authority, true)?);
+    let mqtt_port = listener.local_addr()?.port();
+    let slots = || gateway.slots.clone();
+    let mqtt = move |socket, address| serve_mqtt(gateway.clone(), acceptor.clone(), socket, address);
+    let mut loops = vec![accept(listener, slots(), mqtt).boxed()];
+    if let Some(address) = config.https_listen {
+        let acceptor = identity.acceptor(authority, false)?;
+        let https = move |socket, address| serve_https(gateway.clone(), acceptor.clone(), socket, address);
+        loops.push(accept(bind("https_listen", address)?, slots(), https).boxed());
+    }
+    if let Some(address) = config.http_listen {
+        let anonymous = || Some(Credential::Anonymous { policy: config.anonymous_policy.clone() });
+        let http = move |socket, address| http::serve(gateway.clone(), socket, anonymous(), address);
+        loops.push(accept(bind("http_listen", address)?, slots(), http).boxed());
+    }
+    if let Some(address) = config.tcp_listen {
+        let lines = |socket, address| funnel::serve_lines(gateway.clone(), socket, address);
+        loops.push(accept(bind("tcp_listen", address)?, slots(), lines).boxed());
+    }
+    if let Some(address) = config.udp_listen {
+        let socket = UdpSocket::bind(address).await.map_err(|error| format!("udp_listen {address}: {error}"))?;
+        info!("udp_listen: {}", socket.local_addr()?);
+        loops.push(funnel::serve_datagrams(gateway.clone(), socket).boxed());
+    }
+    loops.push(presence::report_self(gateway, mqtt_port).boxed());
+    info!("{} is ready", gateway.name);
+    Ok(select_all(loops).await.0)
+}
+
+async fn serve_mqtt(gateway: Arc<Gateway>, acceptor: TlsAcceptor, socket: TcpStream, address: IpAddr) {
+    let Some(stream) = Box::pin(handshake(&gateway, acceptor, socket, address)).await else { return };
+    if let Some(credential) = tls::credential(stream.get_ref().1) {
+        mqtt::serve(gateway, stream, credential, address).await;
+    }
+}
+
+async fn serve_https(gateway: Arc<Gateway>, acceptor: TlsAcceptor, socket: TcpStream, address: IpAddr) {
+    let Some(stream) = Box::pin(handshake(&gateway, acceptor, socket, address)).await else { return };
+    let credential = tls::credential(stream.get_ref().1);
+    http::serve(gateway, stream, credential, address).await;
+}
+
+async fn handshake(
+    gateway: &Gateway,
+    acceptor: TlsAcceptor,
+    socket: TcpStream,
+    address: IpAddr,
+) -> Option<Box<TlsStream<TcpStream>>> {
+    let accepted = timeout(gateway.config.packet_timeout(), acceptor.accept(socket)).await.ok()?;
+    // Health checks of load balancers end without a word, and are not worth a line.
+    let is_news = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidData;
+    accepted.map_err(|error| is_news(&error).then(|| info!("no TLS with {address}: {error}"))).ok().map(Box::new)
+}
+
+fn bind(setting: &str, address: SocketAddr) -> Result<TcpListener, Fatal> {
+    let listen = || {
+        let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(address)?;
+        socket.listen(BACKLOG)
+    };
+    let listener = listen().map_err(|error| format!("{setting} {address}: {error}"))?;
+    info!("{setting}: {}", listener.local_addr()?);
+    Ok(listener)
+}
+
+/// Closes a connection at once if no slot is free, so that the device tries another gateway.
+async fn accept<F>(listener: TcpListener, slots: Arc<Semaphore>, serve: impl Fn(TcpStream, IpAddr) -> F) -> Infallible
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    loop {
+        let Ok((socket, peer)) = listener.accept().await.inspect_err(|error| warn!("can't accept: {error}")) else {
+            sleep(Duration::from_secs(1)).await; // out of file descriptors
+            continue;
+        };
+        let Ok(slot) = slots.clone().try_acquire_owned() else {
+            metrics::counter!("braid_gateway_disconnects_total", "reason" => "THROTTLED").increment(1);
+            continue;
+        };
+        let _ = socket.set_nodelay(true);
+        tokio::spawn(serve(socket, peer.ip().to_canonical()).map(|()| drop(slot)));
+    }
+}
+
+fn raise_file_limit(connections: u32) {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    if let Some(files) = getrlimit(Resource::Nofile).current.filter(|files| *files < u64::from(connections)) {
+        warn!("the process may open {files} files, too few for {connections} connections: raise LimitNOFILE");
+    }
+}
+
+pub async fn metrics(address: SocketAddr) -> Result<(), Fatal> {
+    let recorder = PrometheusBuilder::new().install_recorder()?;
+    metrics::gauge!("braid_gateway_ready").set(0);
+    let service = service_fn(move |request: Request<_>| {
+        let (status, text) = match request.uri().path() {
+            "/metrics" => (StatusCode::OK, recorder.render()),
+            _ => (StatusCode::NOT_FOUND, "see /metrics\n".to_owned()),
+        };
+        std::future::ready(
+            Response::builder().status(status).header("content-type", "text/plain; version=0.0.4").body(text),
+        )
+    });
+    let scrape = move |socket, _| {
+        let connection =
+            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), service.clone());
+        timeout(SCRAPE_TIMEOUT, connection).map(drop)
+    };
+    tokio::spawn(accept(bind("metrics_listen", address)?, Arc::new(Semaphore::new(SCRAPES_MAX)), scrape));
+    Ok(())
+}

@@ -1,0 +1,123 @@
+//! `braid gateway`: connects devices to a cluster. It keeps nothing durable, so any number may run, and any may die.
+//!
+//! ```text
+//! mqtt/, http/, funnel ─▶ router ─▶ rules ─▶ streams
+//!                            ├────▶ stored: shadows, retained messages
+//!                            └────▶ the bus, a stream ─▶ hub/ of every gateway ─▶ mqtt/ ─▶ subscribers
+//! ```
+//! Start with `router.rs`, which decides when a message is acknowledged. ADR 24 has the design.
+
+// Nested futures exceed the default in optimized builds first, which the tests would not show.
+#![recursion_limit = "256"]
+// The gateway never runs in the simulator.
+#![allow(clippy::disallowed_methods)]
+
+mod config;
+mod funnel;
+mod gateway;
+mod http;
+mod hub;
+mod listen;
+mod message;
+mod mqtt;
+mod presence;
+mod principal;
+mod producers;
+mod quota;
+mod refusal;
+mod router;
+mod snapshot;
+mod stored;
+mod tls;
+
+use std::error::Error;
+use std::io::{self, IsTerminal};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::oneshot;
+use tracing_subscriber::EnvFilter;
+
+use crate::config::Config;
+use crate::gateway::Gateway;
+
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+/// An error that ends the process.
+type Fatal = Box<dyn Error + Send + Sync>;
+
+/// Connects MQTT devices to a cluster. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
+#[derive(Parser)]
+#[command(version)]
+struct Arguments {
+    /// The configuration file
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// Only check the configuration
+    #[arg(long)]
+    check: bool,
+
+    /// Stop when standard input is closed
+    #[arg(long)]
+    exit_with_stdin: bool,
+}
+
+fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let (error, code) = match Config::load(arguments.config.as_deref()) {
+        Ok(_) if arguments.check => {
+            println!("the configuration is valid");
+            return ExitCode::SUCCESS;
+        }
+        Ok(config) => match run(config, arguments.exit_with_stdin) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => (error, 1),
+        },
+        Err(error) => (error, 2),
+    };
+    eprintln!("{}", error.to_string().replace(char::is_control, " "));
+    ExitCode::from(code)
+}
+
+#[tokio::main]
+async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,braid_gateway=info".into());
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).log_internal_errors(false);
+    log.with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).init();
+    if let Some(address) = config.metrics_listen {
+        listen::metrics(address).await?;
+    }
+    let mut stop = std::pin::pin!(termination(exit_with_stdin));
+    let (gateway, authority) = tokio::select! {
+        started = Gateway::start(config) => started?,
+        () = &mut stop => return Ok(()),
+    };
+    let bus = tokio::spawn(hub::bus::follow(gateway.clone()));
+    tokio::spawn(snapshot::refresh_forever(gateway.clone()));
+    tokio::spawn(presence::record_last_seen(gateway.clone()));
+    tokio::spawn(presence::report_silence(gateway.clone()));
+    let result = tokio::select! {
+        Err(error) = listen::serve(&gateway, &authority) => Err(error),
+        error = bus => Err(error?),
+        () = stop => Ok(()),
+    };
+    gateway.stop().await;
+    result
+}
+
+async fn termination(with_stdin: bool) {
+    let (closed, stdin_closed) = oneshot::channel();
+    if with_stdin {
+        std::thread::spawn(move || closed.send(io::copy(&mut io::stdin(), &mut io::sink())));
+    }
+    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
+    tokio::select! {
+        _ = terminate.recv() => {}
+        _ = tokio::signal::ctrl_c() => {}
+        _ = stdin_closed, if with_stdin => {}
+    }
+}

@@ -1,0 +1,117 @@
+//! The gateway's copy of the rules and policies, and the lease on it.
+//!
+//! Invariant: no message is taken on a copy that was last found current more than [`LEASE`] ago. `braid rule create` and
+//! `braid thing revoke` wait that long, so what they changed holds on every gateway when they return.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_devices::policy::{Action, Policy, PolicyText};
+use braid_devices::registry::{LEASE, Thing};
+use braid_devices::rule::{Rule, RuleSpec};
+use braid_devices::table::{Revision, Table, Tag};
+use braid_tables::BATCH_MAX;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{Instant, sleep_until, timeout};
+use tracing::{info, warn};
+
+use crate::Fatal;
+use crate::gateway::Gateway;
+use crate::mqtt::End;
+use crate::refusal::Refusal;
+
+const POLL: Duration = Duration::from_millis(200);
+/// How long a message waits for the lease. An election takes less.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(10);
+const BATCHES_AT_ONCE: usize = 8;
+
+#[derive(Default)]
+pub struct Rights {
+    pub rules: BTreeMap<String, Arc<Rule>>,
+    pub policies: BTreeMap<String, Policy>,
+}
+
+pub struct Snapshot {
+    pub rights: Arc<Rights>,
+    valid_until: Instant,
+}
+
+impl Snapshot {
+    pub fn expired() -> Snapshot {
+        Snapshot { rights: Arc::default(), valid_until: Instant::now() }
+    }
+
+    fn is_current(&self) -> bool {
+        Instant::now() < self.valid_until
+    }
+}
+
+impl Gateway {
+    /// Waits for the lease.
+    pub async fn rights(&self) -> Result<Arc<Rights>, Refusal> {
+        let mut snapshots = self.snapshot.subscribe();
+        match timeout(LEASE_TIMEOUT, snapshots.wait_for(Snapshot::is_current)).await {
+            Ok(Ok(snapshot)) => Ok(snapshot.rights.clone()),
+            _ => Err(Refusal::Unavailable("the gateway can't read its rules from the cluster".into())),
+        }
+    }
+}
+
+pub async fn refresh_forever(gateway: Arc<Gateway>) {
+    let (mut loaded, mut problem) = (None, None);
+    loop {
+        let started = Instant::now();
+        let result = refresh(&gateway, &mut loaded, started).await.err().map(|error| error.to_string());
+        match (&problem, &result) {
+            (None, Some(why)) => warn!("acknowledging nothing: {why}"),
+            (Some(_), None) => info!("the rules are current again"),
+            _ => {}
+        }
+        metrics::gauge!("braid_gateway_ready").set(u8::from(result.is_none()));
+        problem = result;
+        sleep_until(started + POLL).await;
+    }
+}
+
+async fn refresh(gateway: &Gateway, loaded: &mut Option<Option<Tag>>, started: Instant) -> Result<(), Fatal> {
+    let revision = Some(gateway.table().revision(Revision::RIGHTS).await?);
+    if revision != *loaded {
+        let rights = Arc::new(load(gateway.table()).await?);
+        gateway.snapshot.send_modify(|snapshot| snapshot.rights = rights.clone());
+        recheck_connections(gateway, &rights).await?;
+        *loaded = revision;
+    }
+    gateway.snapshot.send_modify(|snapshot| snapshot.valid_until = started + LEASE);
+    Ok(())
+}
+
+async fn load(table: &Table) -> Result<Rights, Fatal> {
+    let mut rights = Rights::default();
+    for rule in table.list::<RuleSpec>("").await? {
+        let compiled = Rule::compile(&rule.name, &rule.document).map_err(|why| format!("rule {}: {why}", rule.name))?;
+        rights.rules.insert(rule.name, Arc::new(compiled));
+    }
+    for policy in table.list::<PolicyText>("").await? {
+        let parsed = Policy::parse(&policy.document.text).map_err(|why| format!("policy {}: {why}", policy.name))?;
+        rights.policies.insert(policy.name, parsed);
+    }
+    Ok(rights)
+}
+
+/// A connection joins the hub before it looks its thing up, so either it or this function sees a revocation.
+async fn recheck_connections(gateway: &Gateway, rights: &Rights) -> Result<(), Fatal> {
+    let links = gateway.hub.links();
+    let names = BTreeSet::from_iter(links.iter().filter_map(|link| link.principal.thing()));
+    let names = Vec::from_iter(names.into_iter().map(str::to_owned));
+    let batches = Vec::from_iter(names.chunks(BATCH_MAX).map(|names| gateway.table().get_many::<Thing>(names)));
+    let found = stream::iter(batches).buffer_unordered(BATCHES_AT_ONCE).try_concat().await?;
+    let things = BTreeMap::from_iter(found.into_iter().map(|stored| (stored.name, stored.document)));
+    for link in links {
+        link.principal.update(link.principal.thing().and_then(|name| things.get(name)));
+        if !link.principal.allows(rights, Action::Connect, link.client_id()) {
+            link.end(End::Refused(Refusal::Denied("its certificate or its right to connect is revoked".into())));
+        }
+    }
+    Ok(())
+}
