@@ -1,0 +1,209 @@
+//! Measures a gateway on a cluster of its own: what the registry costs the streams, the memory of connections, and the
+//! rate of durable messages beside mosquitto's in-memory rate. `run` builds and starts it.
+
+// It runs real programs.
+#![allow(clippy::disallowed_methods)]
+
+mod mqtt;
+
+use std::error::Error;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
+use braid_devices::authority::{Authority, Credentials};
+use braid_devices::registry::{Registry, ThingChange};
+use braid_devices::rule::{RuleSpec, Target};
+use braid_jepsen::cluster::{Cluster, NODES, command, cpu_time, reserve_address};
+use clap::Parser;
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::TcpStream;
+use tokio::process::{Child, Command};
+
+use crate::mqtt::Device;
+
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+const AT_ONCE: usize = 64;
+const PUTS: usize = 1_000;
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Parser)]
+struct Arguments {
+    /// The directory with braid and braid-gateway
+    programs: PathBuf,
+    /// How many things to register
+    #[arg(long, default_value_t = 100_000)]
+    things: usize,
+    /// How many of them connect, for the gateway's memory
+    #[arg(long, default_value_t = 10_000)]
+    connections: usize,
+    /// How many of them publish
+    #[arg(long, default_value_t = 1_000)]
+    publishers: usize,
+    /// Each publisher's messages in flight; one run for each
+    #[arg(long, value_delimiter = ',', default_value = "1,20")]
+    windows: Vec<u64>,
+    /// The length of each run
+    #[arg(long, default_value_t = 10)]
+    seconds: u64,
+}
+
+struct Fleet {
+    authority: Authority,
+    things: Vec<(String, Credentials)>,
+}
+
+struct Broker {
+    address: String,
+    process: Child,
+}
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let arguments = Arguments::parse();
+    if arguments.things < arguments.connections.max(arguments.publishers) {
+        return Err("--things must be at least --connections and --publishers".into());
+    }
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let cluster = Cluster::start(&arguments.programs.join("braid"), r#"throttle = "off""#).await;
+    let (client, home) = (cluster.client().await, tempfile::tempdir()?);
+    for stream in ["probes", "farm"] {
+        client.create_and_wait_active(stream, 4, StreamSettings::default()).await?;
+    }
+
+    let before = put_latency(&client).await?;
+    let fleet = register(&client, arguments.things).await?;
+    let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
+    let after = put_latency(&client).await?;
+    for (name, before, after) in [("median", before.0, after.0), ("99th percentile", before.1, after.1)] {
+        let ratio = after.div_duration_f64(before);
+        println!("put, {name}: {before:.2?} without things, {after:.2?} with {}: {ratio:.2} times", arguments.things);
+    }
+
+    let mosquitto = start_mosquitto(&fleet.authority, home.path()).await?;
+    let mut promised = 0;
+    for &window in &arguments.windows {
+        let nodes_cpu = || (0..NODES).map(|node| cluster.cpu(node)).sum::<Duration>();
+        let (_, theirs, their_cpu) = publish(&mosquitto, &fleet, &arguments, window).await?;
+        let nodes_before = nodes_cpu();
+        let (messages, ours, our_cpu) = publish(&gateway, &fleet, &arguments, window).await?;
+        let nodes = (nodes_cpu() - nodes_before) / messages as u32;
+        println!(
+            "{} publishers, {window} in flight: {ours:.0} messages/s, mosquitto {theirs:.0}: {:.0} %; \
+             CPU time per message: gateway {our_cpu:.1?}, nodes {nodes:.1?}, mosquitto {their_cpu:.1?}",
+            arguments.publishers,
+            100.0 * ours / theirs
+        );
+        promised += messages;
+    }
+    let stored: u64 = client.stream_contents("farm", None).await?.shards.iter().map(|shard| shard.records).sum();
+    if stored < promised {
+        return Err(format!("{promised} messages were acknowledged, and the stream has {stored}").into());
+    }
+
+    drop(gateway);
+    let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
+    let started = Instant::now();
+    let devices = connect(&gateway, &fleet, arguments.connections).await?;
+    let status = fs::read_to_string(format!("/proc/{}/status", gateway.id()))?;
+    let peak_kib: u64 =
+        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).ok_or("no VmHWM")?.parse()?;
+    println!("{} connections in {:.1?}: the gateway has {} MiB", devices.len(), started.elapsed(), peak_kib >> 10);
+    Ok(())
+}
+
+/// The median and the 99th percentile of puts, one at a time.
+async fn put_latency(client: &Client) -> Result<(Duration, Duration)> {
+    let producer = client.producer("probes", ProducerOptions::default().linger(Duration::ZERO)).await?;
+    let mut times = Vec::new();
+    for key in 0..PUTS {
+        let started = Instant::now();
+        producer.put(PutRecord::new(key.to_string(), "probe")).await?;
+        times.push(started.elapsed());
+    }
+    times.sort();
+    Ok((times[PUTS / 2], times[PUTS * 99 / 100]))
+}
+
+async fn register(client: &Client, count: usize) -> Result<Fleet> {
+    let registry = &Registry::new(client.clone())?;
+    let (authority, started) = (registry.prepare().await?, Instant::now());
+    let create = async |name: String| -> Result<_> {
+        let credentials = authority.certify_thing(&name)?;
+        let certificate = Some(Some(credentials.fingerprint.clone()));
+        registry.create_thing(&name, &ThingChange { certificate, ..ThingChange::default() }).await?;
+        Ok((name, credentials))
+    };
+    let things =
+        stream::iter(0..count).map(|n| create(format!("sensor-{n:06}"))).buffered(AT_ONCE).try_collect().await?;
+    println!("{count} things registered in {:.1?}", started.elapsed());
+    let sql = "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30".into();
+    let actions = vec![Target::Stream { stream: "farm".into(), key: "${topic()}".into() }];
+    registry.put_rule("hot", &RuleSpec { sql, actions, error_action: None }, false).await?;
+    Ok(Fleet { authority, things })
+}
+
+async fn start_gateway(programs: &Path, cluster: &Cluster, home: &Path) -> Result<Broker> {
+    let (address, config) = (reserve_address()?, home.join("gateway.toml"));
+    fs::write(&config, format!("mqtt_listen = {address:?}\npublishes_per_s = 1000000\nbytes_per_s = 1000000000"))?;
+    let mut gateway = Command::from(command(programs.join("braid-gateway")));
+    gateway.arg("--config").arg(config).env("BRAID_ENDPOINT", cluster.endpoints().join(",")).env("RUST_LOG", "warn");
+    Broker::start(&mut gateway, address).await
+}
+
+/// With the same certificates, and without persistence.
+async fn start_mosquitto(authority: &Authority, home: &Path) -> Result<Broker> {
+    let (address, own) = (reserve_address()?, authority.certify_gateway(vec!["localhost".into()])?);
+    let (host, port) = address.rsplit_once(':').expect("a port");
+    // `user root` keeps it from becoming a user who can't read these files. It has no effect for others.
+    let config = format!(
+        "user root\nlog_type error\nset_tcp_nodelay true\nlistener {port} {host}\ncafile ca.pem\ncertfile own.pem\n\
+         keyfile own.key\nrequire_certificate true\nuse_identity_as_username true\n"
+    );
+    let files =
+        [("ca.pem", &authority.certificate), ("own.pem", &own.certificate), ("own.key", &own.key), ("m.conf", &config)];
+    files.iter().try_for_each(|(name, text)| fs::write(home.join(name), text))?;
+    Broker::start(Command::new("mosquitto").args(["-c", "m.conf"]).current_dir(home).stderr(Stdio::null()), address)
+        .await
+}
+
+impl Broker {
+    async fn start(command: &mut Command, address: String) -> Result<Broker> {
+        let (mut process, started) = (command.kill_on_drop(true).spawn()?, Instant::now());
+        while TcpStream::connect(&address).await.is_err() {
+            if process.try_wait()?.is_some() || started.elapsed() > START_TIMEOUT {
+                return Err(format!("{:?} does not listen", command.as_std().get_program()).into());
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        Ok(Broker { address, process })
+    }
+
+    fn id(&self) -> u32 {
+        self.process.id().expect("it runs")
+    }
+}
+
+async fn connect(broker: &Broker, fleet: &Fleet, count: usize) -> Result<Vec<Device>> {
+    let ca = &fleet.authority.certificate;
+    let devices =
+        fleet.things[..count].iter().map(|(name, credentials)| Device::connect(&broker.address, ca, name, credentials));
+    Ok(stream::iter(devices).buffer_unordered(AT_ONCE).try_collect().await?)
+}
+
+/// The acknowledged messages, their rate, and the broker's CPU time for each.
+async fn publish(broker: &Broker, fleet: &Fleet, arguments: &Arguments, window: u64) -> Result<(u64, f64, Duration)> {
+    let devices = connect(broker, fleet, arguments.publishers).await?;
+    let (started, cpu_before) = (Instant::now(), cpu_time(broker.id()));
+    let deadline = started + Duration::from_secs(arguments.seconds);
+    let counts = try_join_all(devices.into_iter().map(|device| tokio::spawn(device.publish(window, deadline)))).await?;
+    let messages = counts.into_iter().sum::<std::io::Result<u64>>()?;
+    let cpu = (cpu_time(broker.id()) - cpu_before) / messages as u32;
+    Ok((messages, messages as f64 / started.elapsed().as_secs_f64(), cpu))
+}

@@ -1,0 +1,89 @@
+//! The least of an MQTT 3.1.1 client, so that the load takes little CPU time from the brokers.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use braid_devices::authority::Credentials;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+
+const PAYLOAD_BYTES: usize = 100;
+const PUBACK_BYTES: usize = 4;
+
+pub struct Device {
+    name: String,
+    stream: TlsStream<TcpStream>,
+}
+
+impl Device {
+    /// Connects, and subscribes to its commands.
+    pub async fn connect(address: &str, ca: &str, name: &str, credentials: &Credentials) -> io::Result<Device> {
+        let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
+        let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes()).expect("a key");
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate(ca)).expect("a CA");
+        let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+            .with_safe_default_protocol_versions()
+            .and_then(|config| {
+                config
+                    .with_root_certificates(roots)
+                    .with_client_auth_cert(vec![certificate(&credentials.certificate)], key)
+            });
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let connector = TlsConnector::from(Arc::new(config.map_err(io::Error::other)?));
+        let stream = connector.connect("localhost".try_into().expect("a name"), socket).await?;
+        let mut device = Device { name: name.to_owned(), stream };
+        device.call(packet(0x10, &[b"\0\x04MQTT\x04\x02\x04\xb0", &text(name)]), b"\x20\x02\0\0").await?;
+        let filter = text(&format!("command/{name}/#"));
+        device.call(packet(0x82, &[b"\0\x01", &filter, b"\x01"]), b"\x90\x03\0\x01\x01").await?;
+        Ok(device)
+    }
+
+    async fn call(&mut self, request: Vec<u8>, expected: &[u8]) -> io::Result<()> {
+        self.stream.write_all(&request).await?;
+        let mut response = vec![0; expected.len()];
+        self.stream.read_exact(&mut response).await?;
+        if response == expected { Ok(()) } else { Err(io::Error::other(format!("{}: got {response:?}", self.name))) }
+    }
+
+    /// Keeps `window` messages with QoS 1 in flight until the deadline. Returns when all are acknowledged, with their number.
+    pub async fn publish(mut self, window: u64, deadline: Instant) -> io::Result<u64> {
+        let topic = text(&format!("farm/{}/temp", self.name));
+        let payload = format!("{:<PAYLOAD_BYTES$}", r#"{"temp": 31}"#);
+        let (mut sent, mut received_bytes, mut buffer) = (0, 0, [0; 512]);
+        loop {
+            let (acknowledged, mut packets) = ((received_bytes / PUBACK_BYTES) as u64, Vec::new());
+            while sent < acknowledged + window && Instant::now() < deadline {
+                let id = (sent % 65_535 + 1) as u16;
+                packets.extend(packet(0x32, &[&topic, &id.to_be_bytes(), payload.as_bytes()]));
+                sent += 1;
+            }
+            if sent == acknowledged {
+                return Ok(sent);
+            }
+            self.stream.write_all(&packets).await?;
+            match self.stream.read(&mut buffer).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => received_bytes += bytes,
+            }
+        }
+    }
+}
+
+fn text(text: &str) -> Vec<u8> {
+    [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
+}
+
+/// Up to 16 KiB.
+fn packet(kind: u8, parts: &[&[u8]]) -> Vec<u8> {
+    let body = parts.concat();
+    let (low, high) = ((body.len() & 0x7f) as u8, (body.len() >> 7) as u8);
+    [if high == 0 { vec![kind, low] } else { vec![kind, low | 0x80, high] }, body].concat()
+}
