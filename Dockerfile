@@ -1,4 +1,4 @@
-# An image with the programs braid and braid-worker, and DuckDB, on Debian. There are two ways to build it:
+# An image with the programs braid, braid-worker, braid-gateway and DuckDB, on Debian. There are two ways to build it:
 #
 #   ./scripts/package                 uses the program that this script has just compiled for the other packages
 #   docker build -t braid .           compiles braid in a container: about 20 minutes on two cores
@@ -9,8 +9,8 @@ ARG PROGRAM=compiled
 FROM rust:1-bookworm AS compiled
 WORKDIR /src
 COPY . .
-RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker' && \
-    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker && \
+RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker --bin braid-gateway' && \
+    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker target/dist/braid-gateway && \
     install -D -t /program/usr/lib/braid "$(scripts/duckdb)" && \
     install -Dm644 -t /program/usr/share/doc/braid packaging/duckdb-LICENSE
 

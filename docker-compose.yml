@@ -1,10 +1,11 @@
-# Three nodes in three zones, each with its own volume, and a worker for deliveries, triggers and queries.
+# Three nodes in three zones, each with its own volume, a worker for deliveries, triggers and queries, and a gateway for devices.
 #
 #   ./scripts/package                                   # builds the image; or: docker compose build
 #   docker compose up -d --wait
 #   aws kinesis list-streams --endpoint-url http://localhost:7070
 #   docker compose exec node-1 braid cluster status
 #   docker compose exec node-1 braid delivery create lake --stream STREAM --to file:///var/lib/braid-worker/lake
+#   docker compose run --rm -u "$(id -u)" -v "$PWD:/keys" gateway thing create pump --dir /keys
 #
 # The ports are published only on this machine's loopback address, because the nodes don't authenticate clients
 # (docs/configuration.md). A Kinesis client may use any of the three nodes. Run the `braid` command inside a container:
@@ -68,6 +69,18 @@ services:
       - ./packaging/compose-worker.toml:/etc/braid/worker.toml:ro
       - /etc/ssl/certs:/etc/ssl/certs:ro # the image has no CAs of its own
       - worker:/var/lib/braid-worker
+
+  gateway:
+    <<: *node
+    command: [gateway, --config, /etc/braid/gateway.toml]
+    environment: { BRAID_ENDPOINT: "node-1:7070,node-2:7070,node-3:7070" }
+    depends_on: [node-1, node-2, node-3] # so it stops first, and can save its sessions
+    mem_limit: 1g
+    healthcheck:
+      test: [CMD, bash, -c, ": </dev/tcp/127.0.0.1/7074"] # its other ports open with the first thing or rule
+      interval: 5s
+    volumes: ["./packaging/compose-gateway.toml:/etc/braid/gateway.toml:ro"]
+    ports: ["127.0.0.1:8883:8883", "127.0.0.1:8443:8443"]
 
   prometheus:
     profiles: [watch]
