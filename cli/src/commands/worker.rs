@@ -124,5 +124,5 @@ async fn ask(subcommand: &str, input: &[u8]) -> Result<Output, Failure> {
         child.stdin.take().expect("it is piped").write_all(input).await?;
         child.wait_with_output().await
     };
-    run.await.map_err(|error| Failure::failed(format!("can't run {PROGRAM} {subcommand}: {error}")))
+    run.await.map_err(|error| Failure::failed(format!("can't run braid-worker {subcommand}: {error}")))
 }

@@ -20,6 +20,7 @@ const OTHERS: &[&str] = &[
     "BRAID_KEY",
     "BRAID_KEY_FILE",
     "BRAID_KINESIS_ENDPOINT",
+    "BRAID_DUCKDB",
 ];
 
 /// The text of every setting that was given, with its source.
