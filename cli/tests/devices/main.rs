@@ -31,3 +31,15 @@ fn no_acknowledged_mqtt_message_is_lost_in_kills() {
 fn mqtt_works_on_a_secured_cluster() {
     run("test_secured.py");
 }
+
+#[test]
+fn the_farm_waters_only_its_dry_bed_with_mqtt_python_and_duckdb() {
+    let mut farm = command(Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/farm/run"));
+    farm.env("BRAID", env!("CARGO_BIN_EXE_braid")).env("FARM_PORT", "20770").stderr(Stdio::inherit());
+    let output = farm.output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{printed}");
+    let (north, south) = printed.split_once("south-sprinkler (active)").expect(&printed);
+    assert!(north.contains(r#""reported":{"on":true}"#) && !south.contains("Shadow"), "{printed}");
+    assert!(south.ends_with("bed,moisture\nnorth,12.0\nsouth,40.0\n"), "{printed}");
+}
