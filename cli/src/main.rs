@@ -24,9 +24,9 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor, gateway,
-    generate, get, group, kcl, man, members, node, put, query, resource, rule, scale, shard, sql, stream, tail, thing, trigger,
-    worker,
+    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor,
+    gateway, generate, get, group, kcl, man, members, node, put, query, resource, rule, scale, shard, sql, stream,
+    tail, thing, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};

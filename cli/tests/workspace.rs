@@ -43,7 +43,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-tables", &["braid-client", "braid-env"], &[]),
     (
         "braid-console",
-        &["braid-client", "braid-pipeline", "braid-sql", "braid-stream", "braid-tables", "braid-env"],
+        &["braid-client", "braid-devices", "braid-pipeline", "braid-sql", "braid-stream", "braid-tables", "braid-env"],
         &[],
     ),
     (

@@ -9,10 +9,12 @@ use std::time::Duration;
 use braid_client::{Client, LimitSettings, Reason, StreamSettings};
 use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_MS_MIN};
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::authority::Authority;
 use crate::policy::{ALL_TOPICS, Policy, PolicyText};
 use crate::rule::{Rule, RuleSpec, Target};
+use crate::shadow::Shadow;
 use crate::table::{Document, Revision, Stored, Table, TableError, Write};
 use crate::topic::check_name;
 
@@ -38,6 +40,21 @@ pub struct Thing {
     pub policy: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub attributes: BTreeMap<String, String>,
+}
+
+impl Thing {
+    /// What the `braid` command and the console show.
+    pub fn to_json(&self, name: &str) -> Value {
+        json!({
+            "name": name,
+            "revoked": self.certificate.is_none(),
+            "certificate_id": self.certificate,
+            "policy": self.policy,
+            "attributes": self.attributes,
+            "created_ms": self.created_s * 1000,
+            "last_seen_ms": self.seen_s.map(|seen_s| seen_s * 1000),
+        })
+    }
 }
 
 impl Document for Thing {
@@ -168,6 +185,12 @@ impl Registry {
             Err(TableError::NoTable) => Ok(Vec::new()),
             listed => listed,
         }
+    }
+
+    /// The thing's classic shadow.
+    pub async fn shadow(&self, thing: &str) -> Result<Option<Shadow>, TableError> {
+        let stored = self.table.get::<Shadow>(&format!("{thing}/")).await?;
+        Ok(stored.map(|stored| stored.document).filter(|shadow| !shadow.is_deleted()))
     }
 
     pub async fn create_thing(&self, name: &str, change: &ThingChange) -> Result<(), RegistryError> {

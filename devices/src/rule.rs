@@ -1,5 +1,7 @@
 //! A rule: a query, and the actions that take its result. This file says what they write; a gateway writes it.
 
+use std::fmt;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_stream::limits::{PARTITION_KEY_CHARS_MAX, RECORD_BYTES_MAX};
@@ -45,6 +47,16 @@ pub enum Target {
     Republish {
         topic: String,
     },
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Target::Stream { stream, key } => write!(f, "stream {stream}, key {key}"),
+            Target::Delivery { delivery, stream } => write!(f, "delivery {delivery}, through stream {stream}"),
+            Target::Republish { topic } => write!(f, "topic {topic}"),
+        }
+    }
 }
 
 impl Target {

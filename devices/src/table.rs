@@ -53,6 +53,9 @@ pub enum TableError {
     /// Nothing was done.
     #[error("{0}")]
     Refused(String),
+    /// The user may not do it. Nothing was done.
+    #[error("{0}")]
+    Denied(String),
     /// A write may have been made.
     #[error("no node answered for the table {TABLE}: {0}")]
     Unavailable(String),
@@ -166,6 +169,17 @@ impl Table {
 
     /// All documents whose names begin with `prefix`, sorted by name.
     pub async fn list<D: Document>(&self, prefix: &str) -> Result<Vec<Stored<D>>, TableError> {
+        decode_all(&self.tables.items("Query", Table::query::<D>(prefix)).await?.into())
+    }
+
+    /// The first `most` of those, or fewer if some have expired.
+    pub async fn list_first<D: Document>(&self, prefix: &str, most: usize) -> Result<Vec<Stored<D>>, TableError> {
+        let mut request = Table::query::<D>(prefix);
+        request["Limit"] = json!(most);
+        decode_all(&self.call("Query", request).await?["Items"])
+    }
+
+    fn query<D: Document>(prefix: &str) -> Value {
         let mut request = json!({
             "TableName": TABLE,
             "ConsistentRead": true,
@@ -176,7 +190,7 @@ impl Table {
             request["KeyConditionExpression"] = json!("k = :k AND begins_with(n, :n)");
             request["ExpressionAttributeValues"][":n"] = json!({ "S": prefix });
         }
-        decode_all(&self.tables.items("Query", request).await?.into())
+        request
     }
 
     /// Makes all writes or none.
@@ -217,6 +231,7 @@ impl From<CallError> for TableError {
             CallError::Unavailable(why) => TableError::Unavailable(why),
             _ if error.is("ResourceNotFoundException") => TableError::NoTable,
             _ if error.is("TransactionCanceledException") || error.is("ResourceInUseException") => TableError::Conflict,
+            _ if error.is_denied() => TableError::Denied(error.to_string()),
             CallError::Refused { message, .. } => TableError::Refused(message),
         }
     }

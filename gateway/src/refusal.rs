@@ -54,7 +54,7 @@ impl Refusal {
 impl From<TableError> for Refusal {
     fn from(error: TableError) -> Refusal {
         match error {
-            TableError::NoTable | TableError::Refused(_) => Refusal::Failed(error.to_string()),
+            TableError::NoTable | TableError::Refused(_) | TableError::Denied(_) => Refusal::Failed(error.to_string()),
             TableError::Conflict | TableError::Unavailable(_) => Refusal::Unavailable(error.to_string()),
         }
     }

@@ -127,7 +127,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }
             let mut rows = table(&["rule", "actions", "sql"]);
             for rule in rules {
-                let actions = Vec::from_iter(rule.document.actions.iter().map(target_text)).join("\n");
+                let actions = Vec::from_iter(rule.document.actions.iter().map(Target::to_string)).join("\n");
                 rows.add_row([rule.name, actions, rule.document.sql]);
             }
             Ok(print_table(&rows)?)
@@ -154,23 +154,15 @@ fn rule_json(name: &str, spec: &RuleSpec) -> Value {
     json!({ "name": name, "sql": spec.sql, "actions": spec.actions, "error_action": spec.error_action })
 }
 
-fn target_text(target: &Target) -> String {
-    match target {
-        Target::Stream { stream, key } => format!("stream {stream}, key {key}"),
-        Target::Delivery { delivery, stream } => format!("delivery {delivery}, through stream {stream}"),
-        Target::Republish { topic } => format!("topic {topic}"),
-    }
-}
-
 fn describe(name: &str, spec: &RuleSpec, format: Format) -> Result<(), Failure> {
     if format == Format::Json {
         return Ok(print_json(&rule_json(name, spec))?);
     }
     print_line(&format!("Rule       {name}\nSQL        {}", spec.sql))?;
     for action in &spec.actions {
-        print_line(&format!("To         {}", target_text(action)))?;
+        print_line(&format!("To         {action}"))?;
     }
-    let on_error = spec.error_action.as_ref().map_or("the message is not acknowledged".into(), target_text);
+    let on_error = spec.error_action.as_ref().map_or("the message is not acknowledged".into(), Target::to_string);
     Ok(print_line(&format!("On error   {on_error}"))?)
 }
 
@@ -191,7 +183,7 @@ async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(
     let result = result.ok_or_else(|| Failure::new(Exit::Refused, "WHERE is not true for this message"))?;
     let (effects, failures) = rule.evaluate(&input);
     if let Some(ActionFailure { action, message }) = failures.first() {
-        return Err(Failure::failed(format!("{}: {message}", target_text(&spec.actions[*action]))));
+        return Err(Failure::failed(format!("{}: {message}", spec.actions[*action])));
     }
     let writes = effects.into_iter().map(|(_, effect)| match effect {
         Effect::Append { stream, key, .. } => Target::Stream { stream, key },
@@ -202,7 +194,7 @@ async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(
         return Ok(print_json(&json!({ "result": result, "writes": Vec::from_iter(writes) }))?);
     }
     print_data(&result)?;
-    writes.for_each(|write| note(format, &format!("to {}", target_text(&write))));
+    writes.for_each(|write| note(format, &format!("to {write}")));
     Ok(())
 }
 

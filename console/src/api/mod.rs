@@ -4,6 +4,7 @@
 
 mod cluster;
 mod consumers;
+mod devices;
 mod extract;
 mod kcl;
 mod pipelines;
@@ -73,6 +74,9 @@ pub fn router(sessions: Sessions, reports: Arc<dyn Reports>, command_flags: Vec<
         .route("/consumers", get(consumers::list))
         .route("/consumer", get(consumers::describe))
         .route("/consumer/reset", post(consumers::reset))
+        .route("/devices", get(devices::list))
+        .route("/device", get(devices::describe))
+        .route("/device/revoke", post(devices::revoke))
         .route("/kcl", get(kcl::describe))
         .route("/kcl/reset", post(kcl::reset))
         .route("/pipelines", get(pipelines::list))

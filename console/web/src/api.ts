@@ -184,6 +184,33 @@ export interface KclApplication {
   leases: { shard: string; worker: string | null; checkpoint: string; checkpoint_arrival_ms: number | null }[];
 }
 
+export interface Thing {
+  name: string;
+  revoked: boolean;
+  certificate_id: string | null;
+  policy: string | null;
+  attributes: Record<string, string>;
+  created_ms: number;
+  last_seen_ms: number | null;
+}
+
+export interface ThingDetails extends Thing {
+  /** Its state, as JSON text. */
+  shadow: string | null;
+}
+
+export interface Devices {
+  things: Thing[];
+  has_more: boolean;
+  rules: { name: string; sql: string; actions: string[] }[];
+  gateways: {
+    host: string;
+    mqtt_port: number;
+    connections: number;
+    fights: { client_id: string; takeovers: number; rivals: string[] }[];
+  }[];
+}
+
 export interface Counts {
   delivered: number;
   failed: number;
@@ -192,6 +219,9 @@ export interface Counts {
 }
 
 export interface Pipeline {
+  /** Only a query has these two. */
+  results?: number;
+  watermark_ms?: number | null;
   kind: string;
   name: string;
   state: "running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden";
@@ -239,6 +269,8 @@ export interface Reads {
   consumers: Record<string, Report<{ consumers: Consumer[]; missing_shards: number }>>;
   consumer: ConsumerDetails;
   kcl: KclApplication;
+  devices: Devices;
+  device: ThingDetails;
   pipelines: { pipelines: Pipeline[]; denied_kinds: string[] };
   pipeline: Pipeline;
   "pipeline/last-failure": { message: string; at_ms: number } | null;

@@ -14,6 +14,8 @@ import { events } from "./api";
 import { ClusterPage } from "./pages/cluster/ClusterPage";
 import { ConsumerPage } from "./pages/consumers/ConsumerPage";
 import { ConsumersPage, StreamConsumers } from "./pages/consumers/ConsumersPage";
+import { DevicePage } from "./pages/devices/DevicePage";
+import { DevicesPage } from "./pages/devices/DevicesPage";
 import { PipelinePage } from "./pages/pipelines/PipelinePage";
 import { PipelinesPage, StreamPipelines } from "./pages/pipelines/PipelinesPage";
 import { RecordsTab } from "./pages/records/RecordsTab";
@@ -42,6 +44,8 @@ const PAGES: Record<string, FunctionComponent> = {
   "/consumer": ConsumerPage,
   "/pipelines": PipelinesPage,
   "/pipeline": PipelinePage,
+  "/devices": DevicesPage,
+  "/device": DevicePage,
 };
 
 function App() {

@@ -12,6 +12,7 @@ const stream = "orders";
 const env = fixture(Cluster.secured, async (cluster) => {
   await cluster.braid("stream", "create", stream, "--shards", 2);
   await cluster.createLeaseTable("ledger");
+  await cluster.braid("thing", "create", "pump");
   await cluster.braid("put", stream, "not JSON", "--key", "ann");
   await cluster.readAsGroup(stream, "billing", /not JSON/);
   await cluster.braid(
@@ -116,6 +117,7 @@ test("a read-only user sees everything and can change nothing", async () => {
     "record/put": { stream, key: "key", data: "data" },
     "consumer/reset": { stream, group: "billing", to: "oldest", force: true },
     "kcl/reset": { stream, table: "ledger", to: "oldest", force: true },
+    "device/revoke": { name: "pump" },
     "pipeline/pause": lake,
     "pipeline/resume": lake,
     "pipeline/replay": lake,

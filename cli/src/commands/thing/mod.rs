@@ -11,7 +11,7 @@ use braid_devices::registry::{Registry, RegistryError, Thing, ThingChange, Watch
 use braid_devices::shadow::Shadow;
 use braid_devices::table::TableError;
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::stream::confirm;
 use crate::connect::Endpoints;
@@ -165,18 +165,6 @@ pub fn print_deleted(kind: &str, name: &str, format: Format) -> Result<(), Failu
     }?)
 }
 
-fn thing_json(name: &str, thing: &Thing) -> Value {
-    json!({
-        "name": name,
-        "revoked": thing.certificate.is_none(),
-        "certificate_id": thing.certificate,
-        "policy": thing.policy,
-        "attributes": thing.attributes,
-        "created_ms": thing.created_s * 1000,
-        "last_seen_ms": thing.seen_s.map(|seen_s| seen_s * 1000),
-    })
-}
-
 /// Its state, when it was last seen, its rights and its attributes.
 fn cells(thing: &Thing) -> [String; 4] {
     [
@@ -190,7 +178,7 @@ fn cells(thing: &Thing) -> [String; 4] {
 async fn list(registry: &Registry, format: Format) -> Result<(), Failure> {
     let things = registry.list::<Thing>().await?;
     if format == Format::Json {
-        let things = Vec::from_iter(things.iter().map(|thing| thing_json(&thing.name, &thing.document)));
+        let things = Vec::from_iter(things.iter().map(|thing| thing.document.to_json(&thing.name)));
         return Ok(print_json(&json!({ "things": things }))?);
     }
     let mut rows = table(&["thing", "state", "last seen", "policy", "attributes"]);
@@ -201,10 +189,9 @@ async fn list(registry: &Registry, format: Format) -> Result<(), Failure> {
 async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(), Failure> {
     let thing = registry.get::<Thing>(name).await?.document;
     let silent_after_s = registry.table.get::<Watch>(name).await?.map(|watch| watch.document.silent_after_s);
-    let shadow = registry.table.get::<Shadow>(&format!("{name}/")).await?.map(|shadow| shadow.document);
-    let shadow = shadow.filter(|shadow| !shadow.is_deleted()).map(|shadow| shadow.with_delta());
+    let shadow = registry.shadow(name).await?.as_ref().map(Shadow::with_delta);
     if format == Format::Json {
-        let mut json = thing_json(name, &thing);
+        let mut json = thing.to_json(name);
         json["silent_after_ms"] = json!(silent_after_s.map(|seconds| seconds.saturating_mul(1000)));
         json["shadow"] = json!(shadow);
         return Ok(print_json(&json)?);
@@ -228,7 +215,9 @@ impl From<TableError> for Failure {
     fn from(error: TableError) -> Failure {
         match error {
             TableError::NoTable => Failure::new(Exit::NotFound, error.to_string()),
-            TableError::Conflict | TableError::Refused(_) => Failure::new(Exit::Refused, error.to_string()),
+            TableError::Conflict | TableError::Refused(_) | TableError::Denied(_) => {
+                Failure::new(Exit::Refused, error.to_string())
+            }
             TableError::Unavailable(_) => {
                 Failure::new(Exit::Unknown, error.to_string()).hint("Look before you try again.")
             }

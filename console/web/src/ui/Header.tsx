@@ -13,6 +13,7 @@ const SECTIONS = [
   { name: "SQL", href: "/sql", key: "q", paths: /^\/sql/ },
   { name: "Consumers", href: "/consumers", key: "o", paths: /^\/consumer/ },
   { name: "Pipelines", href: "/pipelines", key: "p", paths: /^\/pipeline/ },
+  { name: "Devices", href: "/devices", key: "d", paths: /^\/device/ },
 ];
 
 const THEMES = ["system", "light", "dark"];

@@ -38,6 +38,15 @@ export async function populate(cluster, scale) {
   cluster.offer("orders", 20, (n) => [`customer-${n % 50}`, JSON.stringify({ order: 19 + n, total: 5 + (n % 90) })]);
   await braid(`delivery create lake --stream orders --to file://${cluster.directory}/lake --every 1s`);
   await braid("trigger create notify --stream orders --function notify --no-wait");
+  await braid("thing create pump valve --attribute site=north");
+  await cluster.braid(
+    "rule",
+    "create",
+    "readings",
+    "SELECT *, topic(2) AS id FROM 'farm/+/temp'",
+    "--stream",
+    "sensors",
+  );
   cluster.start(["tail", "orders", "--group", "billing", "--member", "billing-1"]);
   await cluster.readAsGroup("orders", "audit", /total/);
 }
@@ -82,6 +91,8 @@ export const TOUR = [
   ["reset", "/consumer?stream=orders&name=billing&kind=group", "billing-1", opens("Reset")],
   ["pipelines", "/pipelines", "Waiting"],
   ["pipeline", "/pipeline?kind=delivery&name=lake", "order 17"],
+  ["devices", "/devices", "site=north"],
+  ["device", "/device?name=pump", "Its own topics"],
   ["no-pipelines", "/stream/pipelines?stream=sensors", "No deliveries"],
   ["missing", "/stream?stream=missing", "no stream"],
 ];

@@ -1,4 +1,4 @@
-// One delivery or trigger: its state, lag and failures; pause and resume.
+// One delivery, trigger or query: its state, lag and failures; pause and resume.
 
 import { useState } from "preact/hooks";
 import { change, type Pipeline } from "../../api";
@@ -54,7 +54,7 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
       <div class="stats">
         <LagStats {...lag} />
         <Stat
-          label="Delivered"
+          label={kind === "query" ? "Processed" : "Delivered"}
           value={totals ? number(totals.delivered) : "Unknown"}
           detail={totals && `${number(totals.failed)} failed, ${number(totals.filtered)} filtered`}
         />
@@ -67,6 +67,8 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
             Kind: kind,
             Source: <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
             "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
+            Results: pipeline.results !== undefined && counted(pipeline.results, "row"),
+            Watermark: typeof pipeline.watermark_ms === "number" && dateTime(Math.max(0, pipeline.watermark_ms)),
             Workers: pipeline.workers
               .map((worker) => `${visible(worker.name)} (${counted(worker.shards, "shard")})`)
               .join(", "),

@@ -1,4 +1,4 @@
-// Deliveries, triggers and channels: all of them, or those of one stream.
+// Deliveries, triggers, queries and channels: all of them, or those of one stream.
 
 import type { Pipeline, Stream } from "../../api";
 import { dateTime, number, visible } from "../../format";
