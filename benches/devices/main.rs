@@ -29,7 +29,6 @@ use crate::mqtt::Device;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const AT_ONCE: usize = 64;
-const PUTS: usize = 1_000;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Parser)]
@@ -77,10 +76,10 @@ async fn main() -> Result<()> {
         client.create_and_wait_active(stream, 4, StreamSettings::default()).await?;
     }
 
-    let before = put_latency(&client).await?;
+    let before = put_latency(&client, arguments.seconds).await?;
     let fleet = register(&client, arguments.things).await?;
     let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
-    let after = put_latency(&client).await?;
+    let after = put_latency(&client, arguments.seconds).await?;
     for (name, before, after) in [("median", before.0, after.0), ("99th percentile", before.1, after.1)] {
         let ratio = after.div_duration_f64(before);
         println!("put, {name}: {before:.2?} without things, {after:.2?} with {}: {ratio:.2} times", arguments.things);
@@ -119,16 +118,16 @@ async fn main() -> Result<()> {
 }
 
 /// The median and the 99th percentile of puts, one at a time.
-async fn put_latency(client: &Client) -> Result<(Duration, Duration)> {
+async fn put_latency(client: &Client, seconds: u64) -> Result<(Duration, Duration)> {
     let producer = client.producer("probes", ProducerOptions::default().linger(Duration::ZERO)).await?;
-    let mut times = Vec::new();
-    for key in 0..PUTS {
+    let (mut times, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(seconds));
+    while times.is_empty() || Instant::now() < deadline {
         let started = Instant::now();
-        producer.put(PutRecord::new(key.to_string(), "probe")).await?;
+        producer.put(PutRecord::new(times.len().to_string(), "probe")).await?;
         times.push(started.elapsed());
     }
     times.sort();
-    Ok((times[PUTS / 2], times[PUTS * 99 / 100]))
+    Ok((times[times.len() / 2], times[times.len() * 99 / 100]))
 }
 
 async fn register(client: &Client, count: usize) -> Result<Fleet> {

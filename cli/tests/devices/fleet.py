@@ -117,7 +117,13 @@ class Fleet:
     def run(self, line, exit_code=0):
         """Returns stdout, or stderr if the command is expected to fail. `exit_code=None` takes any."""
         done = subprocess.run(
-            shlex.split(line), cwd=self.home, env=self.environment, capture_output=True, text=True, timeout=BOUND_S, check=False
+            shlex.split(line),
+            cwd=self.home,
+            env=self.environment,
+            capture_output=True,
+            text=True,
+            timeout=BOUND_S,
+            check=False,
         )
         assert exit_code in (done.returncode, None), f"{line}: {done.returncode}\n{done.stdout}{done.stderr}"
         return done.stderr if exit_code else done.stdout
@@ -153,7 +159,9 @@ class Device:
         self.acks = {}
         version = {"protocol": mqtt.MQTTv5} if v5 else {"clean_session": clean}
         options = {"reconnect_on_failure": False, **version, **(options or {})}
-        self.client = mqtt.Client(mqtt.CallbackAPIVersion.VERSION2, thing if client_id is None else client_id, **options)
+        self.client = mqtt.Client(
+            mqtt.CallbackAPIVersion.VERSION2, thing if client_id is None else client_id, **options
+        )
         self.client.tls_set_context(fleet.tls(thing))
         self.client.on_connect = lambda _client, _data, flags, code, _properties: self.connacks.put((flags, code))
         self.client.on_disconnect = lambda _client, _data, _flags, code, _properties: self.ends.put(code)

@@ -140,9 +140,15 @@ def a_policy_replaces_the_default_at_once():
         statements = [
             {"Effect": "Allow", "Action": "iot:Connect", "Resource": f"{arn}:client/*"},
             {"Effect": "Allow", "Action": "iot:Subscribe", "Resource": f"{arn}:topicfilter/d/#"},
-            {"Effect": "Allow", "Action": ["iot:Publish", "iot:Receive"], "Resource": [f"{arn}:topic/{t}" for t in topics]},
+            {
+                "Effect": "Allow",
+                "Action": ["iot:Publish", "iot:Receive"],
+                "Resource": [f"{arn}:topic/{t}" for t in topics],
+            },
         ]
-        (fleet.home / "policy.json").write_text("\ufeff" + json.dumps({"Statement": statements}, indent=1), newline="\r\n")
+        (fleet.home / "policy.json").write_text(
+            "\ufeff" + json.dumps({"Statement": statements}, indent=1), newline="\r\n"
+        )
         run("braid thing policy set meters policy.json")
 
     write("d/${iot:ClientId}/*")
@@ -194,7 +200,9 @@ def retained_messages_are_kept_within_a_quota():
         equal(lamp.publish(topic, topic, retain=True), "Success")
     equal(lamp.publish("room/lamp/c", "x", retain=True), "Quota exceeded")
     equal(lamp.publish("room/lamp/a", "x" * 40_000, retain=True), "Quota exceeded")
-    equal([lamp.publish("room/lamp/b", "", retain=True), lamp.publish("room/lamp/c", "c", retain=True)], ["Success"] * 2)
+    equal(
+        [lamp.publish("room/lamp/b", "", retain=True), lamp.publish("room/lamp/c", "c", retain=True)], ["Success"] * 2
+    )
     for topic_filter in "+/lamp/#", "room/#":
         flags = fleet.mosquitto_flags("reader", first)
         printed = run(f"mosquitto_sub {flags} -q 1 -t {topic_filter} -C 3 -F '%r %p'")
@@ -203,7 +211,9 @@ def retained_messages_are_kept_within_a_quota():
 
 def a_will_is_sent_unless_the_device_says_goodbye_or_returns():
     def will(text, **values):
-        return lambda client: client.will_set("will/buoy", text, 1, properties=properties(PacketTypes.WILLMESSAGE, **values))
+        return lambda client: client.will_set(
+            "will/buoy", text, 1, properties=properties(PacketTypes.WILLMESSAGE, **values)
+        )
 
     heir, lasting = watcher("heir", "will/buoy"), properties(PacketTypes.CONNECT, SessionExpiryInterval=60)
     thing("buoy", prepare=will("closed")).close()
@@ -223,7 +233,9 @@ def a_session_resumes_on_another_gateway():
     valve.drop()
     equal(events.next_json()["disconnectReason"], "CONNECTION_LOST")
     expired = properties(PacketTypes.PUBLISH, MessageExpiryInterval=1)
-    equal([boss.publish("do/valve", "expired", properties=expired), boss.publish("do/valve", "queued")], ["Success"] * 2)
+    equal(
+        [boss.publish("do/valve", "expired", properties=expired), boss.publish("do/valve", "queued")], ["Success"] * 2
+    )
     time.sleep(1)  # the message's own lifetime
     valve = Device(fleet, "valve", second.mqtt, v5=False, clean=False)
     equal((valve.session_present, boss.publish("do/valve", "live")), (True, "Success"))
@@ -278,7 +290,10 @@ def bad_packets_end_the_connection():
         raise AssertionError(f"no alert without a certificate: {nameless.recv(1)}")
     many = [Device(fleet, "broken", second.mqtt, f"broken.{n}") for n in range(5)]
     equal(many[4].connack, "Quota exceeded")
-    equal([many[0].publish("a/broken", "x" * size) for size in (131_072, 131_073)], ["Success", "Implementation specific error"])
+    equal(
+        [many[0].publish("a/broken", "x" * size) for size in (131_072, 131_073)],
+        ["Success", "Implementation specific error"],
+    )
 
 
 def a_failing_action_is_not_acknowledged_without_an_error_action():
@@ -290,7 +305,9 @@ def a_failing_action_is_not_acknowledged_without_an_error_action():
     equal(probe.publish("doomed/probe", {}), None)
     run("braid stream create doomed")
     run("braid stream create errors")
-    run("""braid rule create doomed "SELECT a FROM 'doomed/#'" --stream doomed --key ${a} --error-stream errors --replace""")
+    run(
+        """braid rule create doomed "SELECT a FROM 'doomed/#'" --stream doomed --key ${a} --error-stream errors --replace"""
+    )
     probe = Device(fleet, "probe", first)
     equal([probe.publish("doomed/probe", payload) for payload in ({"a": 1}, {"b": 2})], ["Success"] * 2)
     equal(fleet.records("doomed"), [{"a": 1}])
@@ -386,7 +403,11 @@ def boto3_publishes_and_keeps_shadows():
     equal(len(json.load(own.get_thing_shadow(thingName="door:1", shadowName="a")["payload"])["state"]["delta"]), 8)
     backend.update_thing_shadow(thingName="door:1", shadowName="b", payload='{"state": {}}')
     page = backend.list_named_shadows_for_thing(thingName="door:1", pageSize=1)
-    equal(page["results"] + backend.list_named_shadows_for_thing(thingName="door:1", nextToken=page["nextToken"])["results"], ["a", "b"])
+    equal(
+        page["results"]
+        + backend.list_named_shadows_for_thing(thingName="door:1", nextToken=page["nextToken"])["results"],
+        ["a", "b"],
+    )
     with refused("ConflictException"):
         backend.update_thing_shadow(thingName="door:1", shadowName="a", payload='{"state": {}, "version": 1}')
     backend.delete_thing_shadow(thingName="door:1", shadowName="a")
@@ -424,7 +445,10 @@ def bodies_lines_and_datagrams_get_an_envelope():
     run("braid thing create modem")
     equal(post(f"https://localhost:{second.https}/", b'{"n": 1}', fleet.tls("modem")), 204)
     plain = f"http://127.0.0.1:{second.http}/"
-    equal([post(plain, b"2"), post(plain, b"0", Origin="http://page.example"), post(plain, b"0", Host="page.example")], [204, 403, 403])
+    equal(
+        [post(plain, b"2"), post(plain, b"0", Origin="http://page.example"), post(plain, b"0", Host="page.example")],
+        [204, 403, 403],
+    )
     equal(post(plain, b"0", **{"Content-Length": "131073"}), 413)
     with socket.create_connection(("127.0.0.1", second.tcp), BOUND_S) as lines:
         lines.sendall(b'{"n": 3}\r\ntext\ncut off')
