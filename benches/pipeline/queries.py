@@ -22,8 +22,8 @@ def window_delay(cluster: Cluster, scale: float, *, options: tuple[str, ...]) ->
 
     A window is timed from that moment until `braid tail` has printed its last row.
     """
-    rate, warm_up_s = 1000, 10
-    records = rate * (warm_up_s + math.ceil(60 * scale) + LATE_S + 2)
+    rate, warm_up_s = math.ceil(1000 * scale), 10
+    records = rate * (warm_up_s + 20 + LATE_S + 2)
     create(cluster, "--tumble=1s", f"--late={LATE_S}s", *options)
     printed: dict[int, float] = {}
     counted: list[int] = []
