@@ -27,7 +27,7 @@ pub enum Command {
     ///   braid rule create all "SELECT * FROM 'farm/#'" --stream farm
     ///   braid rule create hot --stream hot --republish 'alarm/${topic(2)}' \
     ///     "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30"
-    #[command(verbatim_doc_comment)]
+    #[command(verbatim_doc_comment, override_usage = "braid rule create [OPTIONS] <NAME> <SQL>")]
     Create(CreateArgs),
     /// List the rules
     List,
