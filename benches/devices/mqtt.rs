@@ -2,11 +2,12 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use braid_devices::authority::Credentials;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
@@ -15,6 +16,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 const PAYLOAD_BYTES: usize = 100;
 const PUBACK_BYTES: usize = 4;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Device {
     name: String,
@@ -38,7 +40,8 @@ impl Device {
         let socket = TcpStream::connect(address).await?;
         socket.set_nodelay(true)?;
         let connector = TlsConnector::from(Arc::new(config.map_err(io::Error::other)?));
-        let stream = connector.connect("localhost".try_into().expect("a name"), socket).await?;
+        let stream =
+            within("the TLS handshake", connector.connect("localhost".try_into().expect("a name"), socket)).await?;
         let mut device = Device { name: name.to_owned(), stream };
         device.call(packet(0x10, &[b"\0\x04MQTT\x04\x02\x04\xb0", &text(name)]), b"\x20\x02\0\0").await?;
         let filter = text(&format!("command/{name}/#"));
@@ -48,8 +51,10 @@ impl Device {
 
     async fn call(&mut self, request: Vec<u8>, expected: &[u8]) -> io::Result<()> {
         self.stream.write_all(&request).await?;
+        self.stream.flush().await?;
         let mut response = vec![0; expected.len()];
-        self.stream.read_exact(&mut response).await?;
+        within(if expected[0] == 0x20 { "a CONNACK" } else { "a SUBACK" }, self.stream.read_exact(&mut response))
+            .await?;
         if response == expected { Ok(()) } else { Err(io::Error::other(format!("{}: got {response:?}", self.name))) }
     }
 
@@ -69,12 +74,17 @@ impl Device {
                 return Ok(sent);
             }
             self.stream.write_all(&packets).await?;
-            match self.stream.read(&mut buffer).await? {
+            self.stream.flush().await?;
+            match within("a PUBACK", self.stream.read(&mut buffer)).await? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 bytes => received_bytes += bytes,
             }
         }
     }
+}
+
+async fn within<T>(what: &str, response: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(RESPONSE_TIMEOUT, response).await.map_err(|_| io::Error::other(format!("waited in vain for {what}")))?
 }
 
 fn text(text: &str) -> Vec<u8> {
