@@ -23,6 +23,7 @@ fn mqtt_clients_work_unchanged_and_keep_to_their_rights() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
 fn no_acknowledged_mqtt_message_is_lost_in_kills() {
     run("test_kills.py");
 }
