@@ -146,7 +146,7 @@ impl Statement {
         let allows = match statement["Effect"].as_str() {
             Some("Allow") => true,
             Some("Deny") => false,
-            _ => return Err("Effect must be Allow or Deny".into()),
+            _ => return Err(format!("Effect must be Allow or Deny, not {}", statement["Effect"])),
         };
         let mut actions = Vec::new();
         for pattern in texts(statement, "Action")? {
@@ -158,7 +158,11 @@ impl Statement {
                 return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
             }
         }
-        let resources = texts(statement, "Resource")?.into_iter().map(parse_resource).collect::<Result<_, _>>()?;
+        let arns = texts(statement, "Resource")?;
+        if let Some(arn) = arns.iter().find(|arn| !allows && arn.contains(":topic/") && arn.contains(['+', '#'])) {
+            return Err(format!("{arn:?} would deny nothing: in a policy, + and # are plain text; use *"));
+        }
+        let resources = arns.into_iter().map(parse_resource).collect::<Result<_, _>>()?;
         let is_attached = statement.get("Condition").map(parse_condition).transpose()?;
         Ok(Statement { allows, actions, resources, is_attached })
     }
@@ -317,6 +321,15 @@ mod tests {
         assert!(!allows("", "a", Action::Publish, "d/a/secret") && !allows("", "a", Action::Receive, "d/a/x"));
         assert!(!allows("", "+", Action::Subscribe, "d/+/x") && !allows("", "*", Action::Publish, "d/b/x"));
         assert!(!allows("#", "a", Action::Subscribe, "site/#"));
+    }
+
+    #[test]
+    fn a_deny_with_an_mqtt_wildcard_is_refused() {
+        let deny = |resource| {
+            policy(json!({ "Effect": "Deny", "Action": "iot:*", "Resource": format!("arn:aws:iot:*:*:{resource}") }))
+        };
+        assert!(deny("topic/farm/#").is_err_and(|why| why.contains("use *")));
+        assert!(deny("topicfilter/farm/#").is_ok());
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod parse;
 mod tests;
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -24,7 +25,9 @@ pub struct Input<'a> {
     pub principal: &'a str,
     pub timestamp_ms: u64,
     /// Parsed when the first rule needs it.
-    json: OnceLock<Option<Value>>,
+    json: OnceLock<Result<Value, String>>,
+    /// Whether the query that is being evaluated has asked for the JSON.
+    is_json_wanted: AtomicBool,
 }
 
 impl<'a> Input<'a> {
@@ -35,12 +38,21 @@ impl<'a> Input<'a> {
         principal: &'a str,
         timestamp_ms: u64,
     ) -> Input<'a> {
-        Input { topic, payload, client_id, principal, timestamp_ms, json: OnceLock::new() }
+        Input {
+            topic,
+            payload,
+            client_id,
+            principal,
+            timestamp_ms,
+            json: OnceLock::new(),
+            is_json_wanted: false.into(),
+        }
     }
 
     fn json(&self) -> Option<&Value> {
         let payload = self.payload.strip_prefix("\u{feff}".as_bytes()).unwrap_or(self.payload);
-        self.json.get_or_init(|| serde_json::from_slice(payload).ok()).as_ref()
+        self.is_json_wanted.store(true, Ordering::Relaxed);
+        self.json.get_or_init(|| serde_json::from_slice(payload).map_err(|error| error.to_string())).as_ref().ok()
     }
 }
 
@@ -62,8 +74,20 @@ impl Query {
         parse::query(sql)
     }
 
-    /// `None` if WHERE drops the message.
+    /// `None` if WHERE drops the message. It fails if it needs a field of a payload that is not JSON. Otherwise, a sensor that
+    /// prints `nan` would get a PUBACK for a message that is stored nowhere. An empty payload only has no fields.
     pub fn evaluate(&self, input: &Input) -> Result<Option<Bytes>, String> {
+        input.is_json_wanted.store(false, Ordering::Relaxed);
+        let result = self.select(input)?;
+        match input.json.get() {
+            Some(Err(why)) if input.is_json_wanted.load(Ordering::Relaxed) && !input.payload.is_empty() => {
+                Err(format!("the rule reads fields, but the payload is not JSON: {why}"))
+            }
+            _ => Ok(result),
+        }
+    }
+
+    fn select(&self, input: &Input) -> Result<Option<Bytes>, String> {
         let passes = |condition: &Expr| condition.evaluate(input).as_ref().and_then(boolean) == Some(true);
         if !self.condition.as_ref().is_none_or(passes) {
             return Ok(None);

@@ -62,6 +62,18 @@ fn expressions_have_iots_values() {
 }
 
 #[test]
+fn a_payload_that_is_not_json_fails_only_the_queries_that_read_its_fields() {
+    let payload = Bytes::from(r#"{"temp": 45, "humidity": nan}"#);
+    let input = Input::new("farm/pump/temp", &payload, None, "ab12", 1_700);
+    let evaluate = |sql| Query::parse(sql).unwrap().evaluate(&input);
+    for sql in ["SELECT temp FROM '#'", "SELECT * FROM '#' WHERE temp > 30"] {
+        assert!(evaluate(sql).is_err_and(|why| why.contains("not JSON") && why.contains("column")), "{sql}");
+    }
+    assert_eq!(evaluate("SELECT * FROM '#' WHERE topic(2) = 'pump'"), Ok(Some(payload.clone())));
+    assert_eq!(run("SELECT * FROM '#' WHERE temp > 30", ""), Ok(None));
+}
+
+#[test]
 fn binary_payloads_pass_whole_or_encoded() {
     let bytes = &[0xff, 0, 1][..];
     assert_eq!(run("SELECT * FROM '#'", bytes), Ok(Some(bytes.into())));

@@ -138,7 +138,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             Ok(match format {
                 Format::Json => print_json(&json!({ "thing": name, "revoked": true })),
                 Format::Table => {
-                    print_line(&format!("Revoked {name}. For a new certificate: braid thing certify {name}"))
+                    print_line(&format!("Revoked {name}. For a new certificate: braid thing certify {name} --dir DIR"))
                 }
             }?)
         }
