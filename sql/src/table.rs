@@ -35,10 +35,10 @@ pub struct Report {
 /// Records that are not in the table as they are in the stream.
 #[derive(Clone, Debug, Serialize)]
 pub struct Warning {
-    /// `not_json`, `mismatch` or `expired`.
+    /// `not_json`, `mismatch`, `renamed` or `expired`.
     pub kind: &'static str,
     pub records: u64,
-    /// For a mismatch.
+    /// For a mismatch or a renamed field.
     pub column: Option<String>,
     /// The sequence number of one of the records.
     pub example: Option<String>,
@@ -115,6 +115,16 @@ impl Table {
             let sql_type = sql_type.split('(').next().unwrap_or_default();
             let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
             warn("mismatch", tally, Some(name), problem);
+        }
+        // `WHERE temp > 30` would read only the records that spell it `Temp`, if one of those came first.
+        let needed = self.contents.fields.iter().filter(|(_, field)| field.key.is_some());
+        for ((spelled, field), (name, ..)) in needed.zip(self.columns()) {
+            let is_twin = |other: &String| other != spelled && other.eq_ignore_ascii_case(spelled);
+            if name != *spelled && self.contents.fields.keys().any(is_twin) {
+                let tally = field.kinds.into_iter().fold(Tally::default(), Tally::plus);
+                let problem = format!("{spelled:?} of {} is the column {name:?}: SQL ignores case", share(tally));
+                warn("renamed", tally, Some(name), problem);
+            }
         }
         let problem = format!("retention removed {} of the records before they were read", self.expired);
         warn("expired", Tally { records: self.expired, example: None }, None, problem);
