@@ -112,7 +112,12 @@ fn fit_member(fields: &mut Vec<Field>, name: &str, value: &mut Value, mode: Mode
     let index = match position(fields, name) {
         _ if value.is_null() => return Ok(()),
         Some(index) if fields[index].name == name => index,
-        Some(index) => return Err(format!("the fields {name:?} and {:?} differ only in case", fields[index].name)),
+        Some(index) => {
+            return Err(format!(
+                "the fields {name:?} and {:?} differ only in case; choose one with --schema",
+                fields[index].name
+            ));
+        }
         None if mode == Mode::Given => return Ok(()),
         None if mode == Mode::Widen && fields.len() < COLUMNS_MAX => {
             fields.push(Field { name: name.to_owned(), data_type: first_type(value, depth) });
@@ -132,6 +137,12 @@ fn fit(data_type: &mut Type, value: &mut Value, mode: Mode, depth: usize) -> Res
         }
         (Type::Array(element), Value::Array(items)) => {
             return items.iter_mut().try_for_each(|item| fit(element, item, mode, depth + 1));
+        }
+        // As a double, it would lose digits, and so would all other integers of its column.
+        (Type::Scalar(Scalar::Bigint | Scalar::Double), Value::Number(number))
+            if number.is_u64() && !number.is_i64() && mode != Mode::Given =>
+        {
+            return Err(format!("{number} is too large for a bigint"));
         }
         (Type::Scalar(scalar @ Scalar::Bigint), Value::Number(number)) if !number.is_i64() && mode == Mode::Widen => {
             *scalar = Scalar::Double;

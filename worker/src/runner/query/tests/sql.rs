@@ -59,6 +59,13 @@ async fn a_window_has_its_bounds_and_its_fields_widen() {
 }
 
 #[tokio::test]
+async fn an_integer_beyond_bigint_rounds_no_other() {
+    let records = [r#"{"id":9007199254740993}"#, r#"{"id":18446744073709551615}"#];
+    let refusal = r#"field "id": 18446744073709551615 is too large for a bigint"#;
+    assert_eq!(run(spec("FROM s", None), &records).await, [records[0], refusal]);
+}
+
+#[tokio::test]
 async fn aliases_stars_and_attributes_mean_what_they_do_in_a_batch() {
     let records = [r#"{"a":1,"l":[1,2],"it's \"odd\"":{"x y":true}}"#, r#"{"a":2,"l":[]}"#, r#"{"a":2}"#];
     for (spec, expected) in [
@@ -95,7 +102,7 @@ async fn given_types_are_checked_and_never_widen() {
             r#"{"n":1,"hour":13,"year":2026}"#,
             r#"field "n": 1.5 is not of type int"#,
             r#"field "day": "today" is not of type date"#,
-            r#"the fields "N" and "n" differ only in case"#,
+            r#"the fields "N" and "n" differ only in case; choose one with --schema"#,
         ]
     );
 }
