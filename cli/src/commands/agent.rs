@@ -116,6 +116,9 @@ async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Form
         }
         tokio::time::sleep(POLL).await;
     };
+    if statuses.is_empty() {
+        crate::output::note(format, "No file matches a filePattern.");
+    }
     let is_sent = statuses.iter().all(|file| file.verdict == Verdict::Sent);
     let (mut rows, mut documents) = (table(&["FILE", "DESTINATION", "STATE", "DETAIL"]), Vec::<Value>::new());
     for FileStatus { path, destination, verdict } in &statuses {
