@@ -25,10 +25,15 @@ pub enum Command {
     /// one JSON record, exactly once. `errors` shows the records that were late or unreadable (docs/queries.md).
     ///
     /// Examples:
-    ///   braid query create hot --stream sensors --into alerts "SELECT * FROM sensors WHERE temp > 30"
-    ///   braid query create per-minute --stream sensors --tumble 1m --time-field ts --late 10s \
-    ///     --into averages "SELECT window_start, device, avg(temp) FROM sensors GROUP BY ALL"
-    #[command(verbatim_doc_comment)]
+    ///   braid query create hot --stream sensors --into alerts \
+    ///     "SELECT * FROM sensors WHERE temp > 30"
+    ///   braid query create per-minute --stream sensors --into averages \
+    ///     --tumble 1m --time-field ts --late 10s \
+    ///     "SELECT window_start, device, avg(temp) FROM sensors GROUP BY ALL"
+    #[command(
+        verbatim_doc_comment,
+        override_usage = "braid query create [OPTIONS] --stream <S> --into <S> <NAME> [SQL]"
+    )]
     Create {
         #[command(flatten)]
         creation: Creation,
