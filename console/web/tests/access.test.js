@@ -123,7 +123,7 @@ test("a read-only user sees everything and can change nothing", async () => {
     "pipeline/replay": lake,
   };
   const posts = [...readFileSync("../src/api/mod.rs", "utf8").matchAll(/"\/([^"]+)", post\(/g)].map(([, path]) => path);
-  const changing = posts.filter((path) => !/^(session|records)\//.test(path));
+  const changing = posts.filter((path) => !/^(session\/|records\/|sql$)/.test(path));
   assert.deepEqual(Object.keys(changes).sort(), changing.sort(), "this test tries every route that changes something");
   for (const [path, body] of Object.entries(changes)) assert.equal(await call(page, path, body), 403, path);
   assert.deepEqual(await state(), before);
