@@ -61,8 +61,8 @@ test("a user creates, merges, scales, changes and deletes a stream", async () =>
   await page.goto("/streams");
   await button(page, "Create stream").click();
   await page.getByLabel("Name", { exact: true }).fill("no spaces");
-  await button(page, "Create").click();
-  await shows(page.getByRole("alert"), /name/);
+  await shows(page.getByRole("dialog"), "A name has up to 128 characters");
+  assert.ok(await button(page, "Create").isDisabled());
   // A browser would resolve this name if it were part of a path.
   await page.getByLabel("Name", { exact: true }).fill("..");
   await page.getByLabel("Shards").fill("3");
