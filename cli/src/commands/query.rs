@@ -8,7 +8,7 @@ use braid_pipeline::{Message, Query, Spec, Window};
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
 use super::resource::secrets::Source;
-use super::resource::{self, Change, Verb};
+use super::resource::{self, Verb};
 use super::worker;
 use crate::connect::Endpoints;
 use crate::exit::Failure;
@@ -53,15 +53,7 @@ pub enum Command {
     /// Example:
     ///   braid query update per-minute --late 30s --schema 'temp double'
     #[command(verbatim_doc_comment)]
-    Update {
-        #[command(flatten)]
-        change: Change,
-        /// Reset these settings to their defaults, before the other flags apply
-        #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = Flags::unset_parser())]
-        unset: Vec<String>,
-        #[command(flatten)]
-        flags: Box<Flags>,
-    },
+    Update(edit::Update<Flags>),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -121,7 +113,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
         }
-        Command::Update { change, unset, flags } => edit::update(change, &unset, &*flags, endpoints, format).await,
+        Command::Update(update) => edit::update(update, endpoints, format).await,
         Command::Shared(verb) => resource::run(Query::KIND, verb, endpoints, format).await,
     }
 }

@@ -7,7 +7,7 @@ use braid_pipeline::{Handler, Spec, Trigger};
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
 use super::resource::secrets::Source;
-use super::resource::{self, Change, Verb};
+use super::resource::{self, Verb};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::Format;
@@ -45,15 +45,7 @@ pub enum Command {
     /// Example:
     ///   braid trigger update alerts --batch-size 500 --unset filter
     #[command(verbatim_doc_comment)]
-    Update {
-        #[command(flatten)]
-        change: Change,
-        /// Reset these settings to their defaults, before the other flags apply
-        #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = Flags::unset_parser())]
-        unset: Vec<String>,
-        #[command(flatten)]
-        flags: Box<Flags>,
-    },
+    Update(edit::Update<Flags>),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -113,7 +105,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
         }
-        Command::Update { change, unset, flags } => edit::update(change, &unset, &*flags, endpoints, format).await,
+        Command::Update(update) => edit::update(update, endpoints, format).await,
         Command::Shared(verb) => resource::run(Trigger::KIND, verb, endpoints, format).await,
     }
 }

@@ -7,8 +7,8 @@ mod flags;
 use braid_pipeline::{Delivery, Spec};
 
 use super::get::Start;
-use super::resource::edit::{self, Creation, Settings};
-use super::resource::{self, Change, Verb};
+use super::resource::edit::{self, Creation};
+use super::resource::{self, Verb};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::Format;
@@ -42,15 +42,7 @@ pub enum Command {
     /// Example:
     ///   braid delivery update lake --every 1m --unset jq
     #[command(verbatim_doc_comment)]
-    Update {
-        #[command(flatten)]
-        change: Change,
-        /// Reset these settings to their defaults, before the other flags apply
-        #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = Flags::unset_parser())]
-        unset: Vec<String>,
-        #[command(flatten)]
-        flags: Box<Flags>,
-    },
+    Update(edit::Update<Flags>),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -89,9 +81,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
         }
-        Command::Update { change, unset, flags } => {
-            flags.check_jq().await?;
-            edit::update(change, &unset, &*flags, endpoints, format).await
+        Command::Update(update) => {
+            update.settings.check_jq().await?;
+            edit::update(update, endpoints, format).await
         }
         Command::Shared(verb) => resource::run(Delivery::KIND, verb, endpoints, format).await,
     }

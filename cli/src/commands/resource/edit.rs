@@ -56,6 +56,17 @@ pub struct Creation {
     tags: Vec<(String, String)>,
 }
 
+#[derive(clap::Args)]
+pub struct Update<S: Settings + clap::Args> {
+    #[command(flatten)]
+    change: Change,
+    /// Reset these settings to their defaults, before the other flags apply
+    #[arg(long, value_name = "FLAG", value_delimiter = ',', value_parser = S::unset_parser())]
+    unset: Vec<String>,
+    #[command(flatten)]
+    pub settings: Box<S>,
+}
+
 pub async fn create<S: Settings>(
     creation: Creation,
     mut spec: S::Spec,
@@ -77,10 +88,8 @@ pub async fn create<S: Settings>(
     admin.conclude(created, "Created", creation.change.no_wait).await
 }
 
-pub async fn update<S: Settings>(
-    Change { name, no_wait }: Change,
-    unset: &[String],
-    settings: &S,
+pub async fn update<S: Settings + clap::Args>(
+    Update { change: Change { name, no_wait }, unset, settings }: Update<S>,
     endpoints: &Endpoints,
     format: Format,
 ) -> Result<(), Failure> {
@@ -88,7 +97,7 @@ pub async fn update<S: Settings>(
     let resource = admin.fetch(&name).await?;
     let old = S::Spec::from_bytes(&resource.spec).map_err(too_new)?;
     let mut spec = old.clone();
-    let secrets = edit(&mut spec, settings, unset)?;
+    let secrets = edit(&mut spec, &*settings, &unset)?;
     // Any update makes the caller the owner, which may end a denial.
     if spec == old && secrets.is_empty() && resource.denied.is_none() {
         return admin.conclude(resource, "Nothing to change in", no_wait).await;
