@@ -110,15 +110,23 @@ impl Start {
         }
     }
 
-    /// The start position in one shard. A sequence number belongs to a single shard; the other shards
-    /// start at the time when that record arrived.
-    pub fn in_shard(self, shard: ShardId) -> Position {
+    pub fn position(self) -> Position {
         match self {
             Start::TrimHorizon => Position::TrimHorizon,
             Start::Latest => Position::Latest,
             Start::Time(time) => time.position(),
-            Start::Sequence(number) if ShardId(number.shard_index) == shard => Position::AtSequence(number),
-            Start::Sequence(number) => Position::AtTimestamp(from_unix_ms(number.arrival_s * 1_000)),
+            Start::Sequence(number) => Position::AtSequence(number),
+        }
+    }
+
+    /// The start position in one shard. A sequence number belongs to a single shard; the other shards
+    /// start at the time when that record arrived.
+    pub fn in_shard(self, shard: ShardId) -> Position {
+        match self {
+            Start::Sequence(number) if ShardId(number.shard_index) != shard => {
+                Position::AtTimestamp(from_unix_ms(number.arrival_s * 1_000))
+            }
+            start => start.position(),
         }
     }
 }

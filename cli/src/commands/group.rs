@@ -83,17 +83,15 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Reset { stream, group, from, since, after, force } => {
             let after = after.map(|number| SequenceNumber::parse(&number)).transpose();
             let after = after.map_err(|e| Failure::usage(format!("--after: {e}")))?;
-            let to = match (after, since, from) {
-                (Some(after), ..) => Position::AfterSequence(after),
-                (_, Some(since), _) | (.., Some(Start::Time(since))) => since.position(),
-                (.., Some(Start::Latest)) => Position::Latest,
-                (.., Some(Start::TrimHorizon) | None) => Position::TrimHorizon,
-                (.., Some(Start::Sequence(_))) => {
+            let to = match (after, since.map(Start::Time).or(from)) {
+                (Some(after), _) => Position::AfterSequence(after),
+                (_, Some(Start::Sequence(_))) => {
                     return Err(Failure::usage(
                         "--from: a consumer group begins at trim-horizon or latest, or --since a time; --after NUMBER \
                          is for one shard",
                     ));
                 }
+                (_, start) => start.unwrap_or(Start::TrimHorizon).position(),
             };
             client.reset_consumer_group(&stream, &group, to, force).await.map_err(|e| refused(e, &stream))?;
             if format == Format::Json {

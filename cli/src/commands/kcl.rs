@@ -1,6 +1,5 @@
 //! `braid kcl`: the workers and checkpoints of a Kinesis Client Library application.
 
-use braid_client::Position;
 use braid_tables::CallError;
 use braid_tables::kcl::{Application, KclError};
 use serde_json::json;
@@ -53,12 +52,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     let Named { stream, application: name } = named;
     let application = Application::read(&endpoints.connect().await?, stream, name).await?;
     let Command::Reset { from, since, force, .. } = &command else { return describe(&application, format) };
-    let to = match (since, from) {
-        (Some(time), _) | (_, Some(Start::Time(time))) => time.position(),
-        (_, Some(Start::Latest)) => Position::Latest,
-        (_, Some(Start::Sequence(number))) => Position::AtSequence(*number),
-        (_, Some(Start::TrimHorizon) | None) => Position::TrimHorizon,
-    };
+    let to = since.map(Start::Time).or(*from).expect("clap requires one of them").position();
     application.reset(to, *force).await?;
     if format == Format::Json {
         return Ok(print_json(&json!({ "stream": stream, "application": name, "reset": true }))?);
