@@ -45,6 +45,16 @@ pub struct Warning {
     pub message: String,
 }
 
+/// A field that the query needs.
+struct Column<'a> {
+    name: String,
+    /// Its name in the records.
+    spelled: &'a str,
+    /// Its name in a spooled line.
+    key: &'a str,
+    field: &'a Field,
+}
+
 /// How a column is read from a line.
 struct Reading {
     sql_type: String,
@@ -59,7 +69,7 @@ impl Table {
             selected.push(format!("{expression} AS {}", identifier(name)));
             inputs.push(format!("{}: {}", literal(key), literal(input_type)));
         };
-        for (name, key, field) in self.columns() {
+        for Column { name, key, field, .. } in self.columns() {
             let value = identifier(key);
             match Reading::new(field) {
                 None => add(&name, key, "JSON", "NULL".to_owned()),
@@ -106,7 +116,8 @@ impl Table {
         let share = |tally: Tally| format!("{} of {records} records", tally.records);
         let problem = if rows == records { "no fields in" } else { "left out" };
         warn("not_json", not_json, None, format!("{problem} {}: not a JSON object", share(not_json)));
-        for (name, _, field) in self.columns() {
+        let columns = self.columns();
+        for Column { name, field, .. } in &columns {
             let reading = Reading::new(field);
             let only = reading.as_ref().and_then(|reading| reading.only);
             let others = Kind::ALL.into_iter().filter(|kind| only.is_some_and(|only| only != *kind));
@@ -114,13 +125,12 @@ impl Table {
             let sql_type = reading.map_or("JSON".to_owned(), |reading| reading.sql_type);
             let sql_type = sql_type.split('(').next().unwrap_or_default();
             let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
-            warn("mismatch", tally, Some(name), problem);
+            warn("mismatch", tally, Some(name.clone()), problem);
         }
         // `WHERE temp > 30` would read only the records that spell it `Temp`, if one of those came first.
-        let needed = self.contents.fields.iter().filter(|(_, field)| field.key.is_some());
-        for ((spelled, field), (name, ..)) in needed.zip(self.columns()) {
+        for Column { name, spelled, field, .. } in columns {
             let is_twin = |other: &String| other != spelled && other.eq_ignore_ascii_case(spelled);
-            if name != *spelled && self.contents.fields.keys().any(is_twin) {
+            if name != spelled && self.contents.fields.keys().any(is_twin) {
                 let tally = field.kinds.into_iter().fold(Tally::default(), Tally::plus);
                 let problem = format!("{spelled:?} of {} is the column {name:?}: SQL ignores case", share(tally));
                 warn("renamed", tally, Some(name), problem);
@@ -142,19 +152,20 @@ impl Table {
         }
     }
 
-    /// The needed fields, each with its column's name and its key in a line. A name that is taken gets `_1`, `_2`, ….
-    fn columns(&self) -> Vec<(String, &str, &Field)> {
+    /// A name that is taken gets `_1`, `_2`, ….
+    fn columns(&self) -> Vec<Column<'_>> {
         let fields = &self.contents.fields;
         let mut taken: HashSet<String> = Attribute::ALL.map(|attribute| attribute.definition().0.to_owned()).into();
         taken.insert(String::new());
-        let spelled: HashSet<String> = fields.keys().map(|name| name.to_ascii_lowercase()).collect();
+        let in_records: HashSet<String> = fields.keys().map(|name| name.to_ascii_lowercase()).collect();
         let needed = fields.iter().filter_map(|(name, field)| Some((name, field.key.as_deref()?, field)));
-        let named = needed.map(|(name, key, field)| {
-            let name = name.replace('\0', "\u{fffd}");
+        let named = needed.map(|(spelled, key, field)| {
+            let name = spelled.replace('\0', "\u{fffd}");
             let numbered = (1..).map(|number| format!("{name}_{number}"));
-            let numbered = numbered.filter(|candidate| !spelled.contains(&candidate.to_ascii_lowercase()));
+            let numbered = numbered.filter(|candidate| !in_records.contains(&candidate.to_ascii_lowercase()));
             let mut candidates = std::iter::once(name.clone()).chain(numbered);
-            (candidates.find(|candidate| taken.insert(candidate.to_ascii_lowercase())).expect("endless"), key, field)
+            let free = candidates.find(|candidate| taken.insert(candidate.to_ascii_lowercase())).expect("endless");
+            Column { name: free, spelled, key, field }
         });
         named.collect()
     }
