@@ -199,7 +199,10 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
     let names = r#"{"t":1,"T":2,"_key":3,"":4,"a'\"\n.b":18446744073709551615,"none":null,"e":"\u001b[2J"}"#;
     scene.create("names", 1, &[names]).await;
     let expected = json!({"t": 1, "T_1": 2, "_key_1": 3, "_1": 4, "a'\"\n.b": u64::MAX, "none": null, "e": "\u{1b}[2J", "_key": "k0"});
-    assert_eq!(scene.json("SELECT * EXCLUDE (_shard, _sequence_number, _arrival) FROM names", &[]).0, [expected]);
+    let (rows, warnings) = scene.json("SELECT * EXCLUDE (_shard, _sequence_number, _arrival) FROM names", &[]);
+    assert_eq!(rows, [expected]);
+    let warned = warnings.iter().map(|line| json!([line["warning"]["kind"], line["warning"]["column"]]));
+    assert_eq!(Vec::from_iter(warned), [json!(["renamed", "T_1"])]);
     assert_fails(&scene.sql("SELECT t FROM names", &["--strict"]), 1, r#""T" of 1 of 1 records is the column "T_1""#);
     assert_eq!(stdout(&scene.sql("SELECT T_1, e FROM names", &[])), "T_1  e\n  2  \\u{1b}[2J\n");
 

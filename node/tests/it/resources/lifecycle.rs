@@ -165,7 +165,7 @@ async fn bad_requests_are_refused_and_retries_are_recognized() {
     create_streams(&client, &["clicks"]).await;
     let good = || delivery("clicks", URL);
     for (kind, name, resource, says) in [
-        ("rule", "a", new(good()), "must be one of delivery, trigger"),
+        ("rule", "a", new(good()), "must be one of delivery, trigger, query, channel"),
         ("delivery", "a b", new(good()), "name"),
         ("delivery", "team/a", new(good()), "same namespace"),
         ("delivery", "braid/a", new(delivery("braid/audit", URL)), "the cluster's own"),
