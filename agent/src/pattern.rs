@@ -54,7 +54,7 @@ impl FilePattern {
         self.globs.iter().any(|(_, names)| names.matches_with(&name(path), OPTIONS))
     }
 
-    /// Whether the name is a rotated form of one that the glob matches.
+    /// Whether the name is that of a rotated file, such as `app.log.1`, whose original name matches the glob.
     pub fn is_generation(&self, path: &Path) -> bool {
         let original = original_name(path);
         original != name(path) && self.matches_name(Path::new(&original))

@@ -96,7 +96,7 @@ struct Watched {
     settled: Option<Option<u64>>,
 }
 
-/// Every gateway hears all things on the bus. A conditional write picks the one that reports a silence.
+/// Every gateway sees each thing's messages on the bus. A conditional write decides which gateway reports a silence.
 pub async fn report_silence(gateway: Arc<Gateway>) {
     let (mut watched, mut loaded) = (HashMap::new(), None);
     loop {

@@ -149,7 +149,7 @@ impl Director {
         }
         // In the header of the batch's first frame.
         let byte = last_batch.start + (fault.amount >> 8) % (last_batch.end - last_batch.start).min(FRAME);
-        // Recovery first reads a segment only to find its end. The second read is the one that decodes frames.
+        // Recovery reads a segment twice: first to find its end, then to decode its frames.
         for _ in 0..2 {
             self.misread_byte(number, &segment, byte, fault.amount);
         }
