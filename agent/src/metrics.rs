@@ -1,20 +1,13 @@
 //! A flow's metrics, and the port that serves them to Prometheus.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use http::{Request, Response, StatusCode, header::CONTENT_TYPE};
-use hyper_util::rt::TokioIo;
+use braid_transport::serve_metrics;
 use metrics::{Counter, Gauge};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
-use tokio::net::TcpListener;
+use metrics_exporter_prometheus::PrometheusBuilder;
 
 use crate::Error;
 use crate::config::Destination;
-
-/// Scrapes are served one at a time, so a stalled one must end soon.
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
 pub struct Metrics {
@@ -61,30 +54,8 @@ impl Metrics {
 
 pub async fn serve(address: SocketAddr) -> Result<(), Error> {
     let failed = |error| Error::Io(format!("can't serve metrics at {address} (metrics.listen)"), error);
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
     let recorder = PrometheusBuilder::new().install_recorder().map_err(|error| failed(std::io::Error::other(error)))?;
+    let address = serve_metrics(address, move || recorder.render()).await.map_err(failed)?;
     tracing::info!("serving metrics for Prometheus at http://{address}/metrics");
-    tokio::spawn(async move {
-        let service = hyper::service::service_fn(|request| std::future::ready(respond(&request, &recorder)));
-        let mut http = hyper::server::conn::http1::Builder::new();
-        http.keep_alive(false);
-        loop {
-            match listener.accept().await {
-                Ok((socket, _)) => {
-                    let scrape = http.serve_connection(TokioIo::new(socket), &service);
-                    let _ = tokio::time::timeout(SCRAPE_TIMEOUT, scrape).await; // the scraper reports its own failures
-                }
-                Err(_) => tokio::time::sleep(SCRAPE_TIMEOUT).await,
-            }
-        }
-    });
     Ok(())
-}
-
-fn respond<B>(request: &Request<B>, recorder: &PrometheusHandle) -> Result<Response<String>, Infallible> {
-    let (status, body) = match request.uri().path() {
-        "/metrics" => (StatusCode::OK, recorder.render()),
-        _ => (StatusCode::NOT_FOUND, "see /metrics\n".into()),
-    };
-    Ok(Response::builder().status(status).header(CONTENT_TYPE, "text/plain; version=0.0.4").body(body).expect("valid"))
 }

@@ -6,12 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::authority::Authority;
+use braid_transport::serve_metrics;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Request, Response, StatusCode};
-use hyper_util::rt::TokioIo;
 use metrics_exporter_prometheus::PrometheusBuilder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
@@ -28,8 +25,6 @@ use crate::{Fatal, funnel, http, mqtt, presence};
 
 /// A fleet reconnects at once when a gateway dies.
 const BACKLOG: u32 = 4_096;
-const SCRAPES_MAX: usize = 16;
-const SCRAPE_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn serve(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Infallible, Fatal> {
     let config = &gateway.config;
@@ -136,20 +131,8 @@ fn raise_file_limit(connections: u32) {
 pub async fn metrics(address: SocketAddr) -> Result<(), Fatal> {
     let recorder = PrometheusBuilder::new().install_recorder()?;
     metrics::gauge!("braid_gateway_ready").set(0);
-    let service = service_fn(move |request: Request<_>| {
-        let (status, text) = match request.uri().path() {
-            "/metrics" => (StatusCode::OK, recorder.render()),
-            _ => (StatusCode::NOT_FOUND, "see /metrics\n".to_owned()),
-        };
-        std::future::ready(
-            Response::builder().status(status).header("content-type", "text/plain; version=0.0.4").body(text),
-        )
-    });
-    let scrape = move |socket, _| {
-        let connection =
-            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), service.clone());
-        timeout(SCRAPE_TIMEOUT, connection).map(drop)
-    };
-    tokio::spawn(accept(bind("metrics_listen", address)?, Arc::new(Semaphore::new(SCRAPES_MAX)), scrape));
+    let served = serve_metrics(address, move || recorder.render()).await;
+    let address = served.map_err(|error| format!("metrics_listen {address}: {error}"))?;
+    info!("metrics_listen: {address}");
     Ok(())
 }

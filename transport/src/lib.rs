@@ -18,6 +18,7 @@ mod channel;
 mod fingerprint;
 mod node_name;
 mod node_tls;
+mod scrape;
 mod serve;
 mod simulated;
 mod tls;
@@ -26,6 +27,7 @@ pub use channel::{Channel, ChannelOptions, ConnectError, InvalidAddress, never_s
 pub use fingerprint::Fingerprint;
 pub use node_name::{NoNodeName, NodeCertificate, NodeName};
 pub use node_tls::{NodeTls, OtherEnd};
+pub use scrape::serve_metrics;
 pub use serve::{ServeError, ServeOptions, serve};
 pub use tls::{ClientTls, ServerTls, TlsError};
 

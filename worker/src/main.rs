@@ -15,7 +15,6 @@ mod config;
 mod context;
 mod egress;
 mod functions;
-mod metrics;
 mod runner;
 mod sinks;
 mod stall;
@@ -28,7 +27,9 @@ use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
 use braid_stream::name::MemberName;
+use braid_transport::serve_metrics;
 use clap::{Parser, Subcommand};
+use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing_subscriber::EnvFilter;
@@ -108,7 +109,9 @@ async fn run(arguments: Arguments) -> Result<(), Stall> {
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).log_internal_errors(false);
     log.with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).init();
     if let Some(address) = worker.config.metrics_listen {
-        metrics::serve(address).await?;
+        let recorder = PrometheusBuilder::new().install_recorder().expect("the only recorder");
+        let served = serve_metrics(address, move || recorder.render()).await;
+        served.map_err(|error| Stall::caused_by(format!("metrics_listen {address}"), &error))?;
     }
     let name = arguments.name.map_or_else(default_name, |name| name.to_string());
     let mut supervisor = Supervisor::new(name, arguments.source, worker);
