@@ -4,7 +4,7 @@ use std::io::Read;
 use std::path::PathBuf;
 
 use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, RuleSpec, Target};
-use braid_devices::sql::Input;
+use braid_devices::sql::{Input, warnings};
 use braid_devices::topic::{check_topic, matches};
 use braid_env::time::wall_ms;
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::thing::{open_registry, print_deleted};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, note, print_data, print_json, print_line, print_table, table};
+use crate::output::{Format, note, print_data, print_json, print_line, print_stderr, print_table, table};
 
 /// Send the messages of devices to streams, by rules in AWS IoT's SQL
 #[derive(Subcommand)]
@@ -110,6 +110,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 spec.actions.push(Target::Delivery { delivery, stream });
             }
             registry.put_rule(&args.name, &spec, args.replace).await?;
+            warn(&spec);
             describe(&args.name, &spec, format)
         }
         Command::Describe { name } => {
@@ -150,6 +151,10 @@ impl CreateArgs {
     }
 }
 
+fn warn(spec: &RuleSpec) {
+    warnings(&spec.sql).iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+}
+
 fn rule_json(name: &str, spec: &RuleSpec) -> Value {
     json!({ "name": name, "sql": spec.sql, "actions": spec.actions, "error_action": spec.error_action })
 }
@@ -175,6 +180,7 @@ async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(
         open_registry(endpoints).await?.get(&args.rule).await?.document
     };
     let rule = Rule::compile(&args.rule, &spec).map_err(Failure::usage)?;
+    warn(&spec);
     if let Some(filter) = rule.query.filter.as_ref().filter(|filter| !matches(filter, &args.topic)) {
         return Err(Failure::new(Exit::Refused, format!("the topic does not match FROM '{filter}'")));
     }

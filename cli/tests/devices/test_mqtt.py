@@ -103,6 +103,7 @@ def commands_show_and_refuse():
     equal(run("""braid rule test "SELECT a + 1 AS b FROM '#'" t '{"a": 1}' --endpoint 127.0.0.1:1"""), '{"b":2}\n')
     for line, exit_code, text in (
         ("""rule test hot farm/a/temp '{"temp": 1}'""", 4, "WHERE is not true"),
+        ("""rule test "SELECT * FROM 'a/*'" a/b {}""", 4, "warning: * in 'a/*' matches only itself"),
         ("rule test hot farm/a {}", 4, "does not match"),
         ("""rule create hot "SELECT * FROM 'a'" --stream hot""", 4, "exists already"),
         ("""rule create r "SELECT * FROM 'a'" --stream missing""", 3, "missing"),

@@ -5,6 +5,7 @@
 
 mod expr;
 mod functions;
+mod lint;
 mod parse;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use self::expr::{Expr, boolean, text};
+pub use self::lint::warnings;
 
 /// A message, as a rule sees it.
 pub struct Input<'a> {

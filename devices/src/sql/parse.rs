@@ -20,7 +20,7 @@ const NESTING_MAX: usize = 16;
 const DEPTH_MAX: usize = 100;
 
 #[derive(Debug)]
-struct Iot;
+pub struct Iot;
 
 impl Dialect for Iot {
     fn is_identifier_start(&self, c: char) -> bool {
@@ -75,6 +75,9 @@ pub fn query(sql: &str) -> Result<Query, String> {
             _ if !alias.is_empty() => alias,
             ast::Expr::Identifier(field) => vec![field.value.clone()],
             ast::Expr::CompoundIdentifier(path) => Vec::from_iter(path.last().map(|field| field.value.clone())),
+            ast::Expr::BinaryOp { op: BinaryOperator::Minus, .. } => {
+                return Err(format!("`{source}` needs a name: add AS NAME, or put a field with `-` in backquotes"));
+            }
             _ => return Err(format!("`{source}` needs a name: add AS NAME")),
         };
         Ok(Column::Named(path, convert(&source, 0)?))
@@ -175,6 +178,9 @@ fn convert(source: &ast::Expr, depth: usize) -> Result<Expr, String> {
                 arms: arms.collect::<Result<_, String>>()?,
                 otherwise: else_result.as_deref().map(boxed).transpose()?,
             }
+        }
+        ast::Expr::IsNull(_) | ast::Expr::IsNotNull(_) => {
+            return Err(format!("{}: use isNull(…), or isUndefined(…) for a missing field", unsupported(source)));
         }
         ast::Expr::Function(function) => call(function, depth + 1)?,
         _ => return Err(unsupported(source)),

@@ -89,6 +89,8 @@ fn mistakes_are_named() {
         ("SELECT * FROM 'a/#/b'", "`#` the last one"),
         ("SELECT * FROM 'a' GROUP BY b", "Expected: the end, found: GROUP"),
         ("SELECT a + 1 FROM 'a'", "needs a name"),
+        ("SELECT device-id FROM 'a'", "in backquotes"),
+        ("SELECT * FROM 'a' WHERE a IS NOT NULL", "use isNull"),
         ("SELECT avg(a) AS b FROM 'a'", "no function avg()"),
         ("SELECT abs(DISTINCT a) AS b FROM 'a'", "not supported"),
         ("SELECT topic(1, 2) AS b FROM 'a'", "takes 0 to 1 arguments"),
@@ -100,5 +102,23 @@ fn mistakes_are_named() {
     ] {
         let error = run(sql, "{}").unwrap_err();
         assert!(error.contains(expected), "{sql}: {error}");
+    }
+}
+
+#[test]
+fn valid_sql_that_would_drop_every_message_gets_a_warning() {
+    for (sql, expected) in [
+        ("SELECT * FROM 'farm/*'", "* in 'farm/*' matches only itself"),
+        ("SELECT * FROM '#' WHERE device-id = 1", "`device-id`"),
+        ("SELECT c * 1.8 + 32 AS f FROM '#' WHERE f > 90", "field f, not the alias"),
+    ] {
+        assert!(matches!(&warnings(sql)[..], [warning] if warning.contains(expected)), "{:?}", warnings(sql));
+    }
+    for sql in [
+        "SELECT *, a - b AS c, `x-y`, a-1 AS d, '*' AS e FROM 'farm/#' WHERE a > 1",
+        "SELECT temp * 2 AS temp FROM '#' WHERE temp > 1",
+        "SELECT topic() AS topic, 1 AS id FROM '#' WHERE topic(2) = 'a' AND sensor.id = 1",
+    ] {
+        assert_eq!(warnings(sql), [""; 0], "{sql}");
     }
 }
