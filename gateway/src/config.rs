@@ -86,7 +86,9 @@ impl Config {
             let text = text::read_blocking(file)?;
             let mut config: Config = toml::from_str(&text).map_err(|error| {
                 let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-                format!("line {line}: {}", error.message())
+                let is_address = error.message().contains("socket address");
+                let hint = if is_address { ": write IP:PORT, such as 127.0.0.1:8883 or 0.0.0.0:8883" } else { "" };
+                format!("line {line}: {}{hint}", error.message())
             })?;
             config.check()?;
             config.read_files(file.parent().unwrap_or(file))?;
@@ -113,6 +115,7 @@ impl Config {
                 return Err(format!("{name} must be 1 to {max}").into());
             }
         }
+        self.check_ports()?;
         if self.hosts.is_empty() || self.hosts.iter().any(|host| ServerName::try_from(host.as_str()).is_err()) {
             return Err("hosts must list names or addresses, without ports".into());
         }
@@ -124,6 +127,29 @@ impl Config {
         }
         let mut policies = self.anonymous_policy.iter().chain(self.keys.iter().map(|key| &key.policy));
         Ok(policies.try_for_each(|policy| check_name(policy))?)
+    }
+
+    fn check_ports(&self) -> Result<(), Fatal> {
+        let tcp = [
+            ("mqtt_listen", Some(self.mqtt_listen)),
+            ("https_listen", self.https_listen),
+            ("http_listen", self.http_listen),
+            ("tcp_listen", self.tcp_listen),
+            ("metrics_listen", self.metrics_listen),
+        ];
+        let fixed = tcp.into_iter().filter_map(|(name, address)| Some((name, address.filter(|at| at.port() > 0)?)));
+        let fixed = Vec::from_iter(fixed);
+        for (index, (name, address)) in fixed.iter().enumerate() {
+            let overlaps = |other: &SocketAddr| {
+                let is_wildcard = other.ip().is_unspecified() || address.ip().is_unspecified();
+                other == address
+                    || other.port() == address.port() && other.is_ipv4() == address.is_ipv4() && is_wildcard
+            };
+            if let Some((other, _)) = fixed[..index].iter().find(|(_, other)| overlaps(other)) {
+                return Err(format!("{other} and {name} both use port {}", address.port()).into());
+            }
+        }
+        Ok(())
     }
 
     fn read_files(&mut self, directory: &Path) -> Result<(), Fatal> {

@@ -64,6 +64,8 @@ class Secured(unittest.TestCase):
             ("\ufeff# a comment\r\nmqtt_port = 1", "line 2: unknown field `mqtt_port`"),
             ("publishes_per_s = 0", "publishes_per_s must be 1 to"),
             ('hosts = ["a.example:8883"]', "without ports"),
+            ('mqtt_listen = "localhost:8883"', "write IP:PORT"),
+            ('tcp_listen = "0.0.0.0:8883"', "mqtt_listen and tcp_listen both use port 8883"),
             ('tls_key = "key.pem"', "both tls_certificate and tls_key"),
             ('anonymous_policy = "all-topics"', "needs http_listen"),
         ):
