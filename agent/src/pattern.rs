@@ -35,7 +35,10 @@ pub struct Listed {
 
 impl FilePattern {
     pub fn new(text: &str, directory: &Path) -> Result<FilePattern, String> {
-        if text.is_empty() || text.ends_with('/') || text.starts_with('~') {
+        if text.starts_with('~') {
+            return Err(format!("{text:?}: ~ is not expanded; write the home directory's path"));
+        }
+        if text.is_empty() || text.ends_with('/') {
             return Err(format!("{text:?} must be a path that ends with the files' names, such as /var/log/app/*.log"));
         }
         let base = PathBuf::from(Pattern::escape(&directory.to_string_lossy()));

@@ -151,7 +151,7 @@ async fn streams_join_with_each_other_and_with_files_in_every_format() {
 
     let unknown = scene.sql("SELECT 1,\n  tmep FROM sensors", &[]);
     assert_fails(&unknown, 2, "(line 2, column 3)\n  sensors has the fields \"device\", \"temp\"");
-    assert_fails(&scene.sql("FROM 'missing.csv'", &[]), 3, "a stream or an existing file");
+    assert_fails(&scene.sql("FROM 'missing.csv'", &[]), 3, "No file has that name either");
     scene.create("empty", 1, &[""; 0]).await;
     assert_eq!(scene.rows("SELECT count(*) AS n FROM empty", &[]), json!([{"n": 0}]));
     assert_fails(&scene.sql("SELECT temp FROM empty", &[]), 2, "empty has no JSON fields");
@@ -217,6 +217,7 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
 fn mistakes_are_refused_before_the_cluster_is_asked() {
     for (query, flags, message) in [
         ("SELECT 1 FROM a WHERE WHERE", &[][..], "line 1, column 23"),
+        ("FROM page-views", &[], "in double quotes"),
         ("DELETE FROM a", &[], "only a SELECT"),
         ("SHOW TABLES", &[], "braid stream list"),
         ("FROM a, \"A\"", &[], "the same name in SQL"),

@@ -35,7 +35,13 @@ def test_bad_records_are_refused_and_the_others_stored(stream):
 
 @pytest.mark.parametrize(
     "options",
-    [{"linger": -1}, {"max_in_flight": 0}, {"delivery_timeout": 0}, {"exactly_once": "a", "retry_unknown": True}],
+    [
+        {"linger": -1},
+        {"max_in_flight": 0},
+        {"delivery_timeout": 0},
+        {"exactly_once": True},
+        {"exactly_once": "a", "retry_unknown": True},
+    ],
 )
 def test_bad_options_are_refused(stream, options):
     with pytest.raises(ValueError, match=next(iter(options))):

@@ -26,6 +26,9 @@ pub enum Error {
 impl From<braid_duckdb::Error> for Error {
     fn from(error: braid_duckdb::Error) -> Error {
         match error {
+            braid_duckdb::Error::Sql(error) if error.kind == "parser" && error.message.ends_with("near \"-\"") => {
+                Error::Query(format!("{error}\nPut a name such as \"page-views\" in double quotes."))
+            }
             braid_duckdb::Error::Sql(error) if error.kind == "parser" => Error::Query(error.to_string()),
             other => Error::Duckdb(other),
         }

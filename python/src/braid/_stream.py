@@ -73,6 +73,8 @@ class AsyncStream:
             max_in_flight: Concurrent calls, each for its own share of the shards.
             max_buffered_bytes: The size of unacknowledged records at which `put` waits.
         """
+        if exactly_once is not None and not isinstance(exactly_once, str):
+            raise ValueError(f'exactly_once takes the producer\'s name, such as "billing", not {exactly_once!r}')
         if exactly_once is not None and retry_unknown:
             raise ValueError("give exactly_once or retry_unknown, not both")
         options = ProducerOptions(retry_unknown, linger, delivery_timeout, max_in_flight, max_buffered_bytes)

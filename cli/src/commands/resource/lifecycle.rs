@@ -127,7 +127,7 @@ impl Admin {
                 Ok(count) => counted(count, "failure"),
                 Err(_) => "any failures".to_owned(),
             };
-            losses.push(format!("{lost} never replayed"));
+            losses.push(if self.kind == "query" { lost } else { format!("{lost} never replayed") });
         }
         losses
     }

@@ -166,7 +166,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         match error {
             Error::Cluster(error) if error.reason() == Some(Reason::StreamNotFound) => Failure::from(error)
-                .hint("A table is a stream or an existing file. `braid stream list` shows the streams there are."),
+                .hint("No file has that name either. `braid stream list` shows the streams there are."),
             Error::Cluster(error) => error.into(),
             Error::Query(_) | Error::TooManyColumns => Failure::usage(error.to_string()),
             Error::Duckdb(DuckdbError::Memory(_)) => Failure::failed(error.to_string()).hint("Raise it with --memory."),
