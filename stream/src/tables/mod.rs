@@ -11,6 +11,7 @@
 //! | `value` | the values of attributes |
 //! | `expression` | conditions and updates |
 //! | `command` | commands, reads, and their results |
+//! | `scan` | scans and queries |
 //! | `settings` | tags, capacity and time to live |
 //! | `tokens` | idempotency tokens of transactions |
 //!
@@ -18,6 +19,7 @@
 
 mod command;
 mod expression;
+mod scan;
 mod settings;
 mod tokens;
 mod value;
@@ -348,63 +350,8 @@ impl Tables {
                 };
                 keys.iter().map(get).collect::<Result<_, _>>().map(TableAnswer::Items)
             }
-            TableRead::Scan(scan) => self.scan(scan),
+            TableRead::Scan(scan) => self.table(&scan.table)?.scan(scan),
         }
-    }
-
-    fn scan(&self, scan: &Scan) -> Result<TableAnswer, TableError> {
-        let table = self.table(&scan.table)?;
-        let schema = &table.spec.schema;
-        let index =
-            match &scan.index {
-                Some(name) => Some(table.spec.indexes.get(name).ok_or_else(|| {
-                    TableError::Invalid(format!("The table does not have the specified index: {name}"))
-                })?),
-                None => None,
-            };
-        let place = |item: &Item| match index {
-            Some(index) => Some((index.schema.key(item)?, schema.key(item)?)),
-            None => schema.key(item).map(|key| (key.clone(), key)),
-        };
-        let wrong = || TableError::Invalid("The provided starting key is invalid".into());
-        let after = scan.after.as_ref().map(|it| place(it).ok_or_else(wrong)).transpose()?;
-        let is_next = |place: &(Key, Key)| match &after {
-            Some(after) if scan.backwards => place < after,
-            Some(after) => place > after,
-            None => true,
-        };
-        let is_wanted = |item: &&Item| scan.keys.as_ref().is_none_or(|keys| keys.holds(item));
-        let found = table.items.values().filter(is_wanted).filter_map(|item| Some((place(item)?, item)));
-        let mut found: Vec<_> = found.filter(|(place, _)| is_next(place)).collect();
-        if index.is_some() {
-            found.sort_by(|a, b| a.0.cmp(&b.0));
-        }
-        if scan.backwards {
-            found.reverse();
-        }
-        let (mut items, mut seen, mut bytes, mut last) = (Vec::new(), 0, 0, None);
-        for (_, item) in found {
-            if seen > 0 && (seen == scan.limit || bytes >= scan.bytes) {
-                return Ok(TableAnswer::Page { items, seen, last });
-            }
-            (seen, bytes) = (seen + 1, bytes + item_bytes(item));
-            let mut keys = schema.only(item);
-            keys.extend(index.iter().flat_map(|index| index.schema.only(item)));
-            if scan.filter.holds(item) {
-                let shown = index.and_then(|index| index.attributes.as_ref());
-                items.push(match shown {
-                    Some(shown) => {
-                        let more = shown.iter().filter_map(|name| item.get_key_value(name));
-                        keys.clone().into_iter().chain(more.map(|(a, b)| (a.clone(), b.clone()))).collect()
-                    }
-                    None => item.clone(),
-                });
-            }
-            last = Some(keys);
-        }
-        // As in DynamoDB: a page that ends with the limit names its last item, even if nothing follows.
-        let last = last.filter(|_| seen == scan.limit);
-        Ok(TableAnswer::Page { items, seen, last })
     }
 
     /// A state that breaks a rule.
