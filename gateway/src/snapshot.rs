@@ -50,6 +50,9 @@ impl Snapshot {
 impl Gateway {
     /// Waits for the lease.
     pub async fn rights(&self) -> Result<Arc<Rights>, Refusal> {
+        if let Some(current) = Some(self.snapshot.borrow()).filter(|snapshot| snapshot.is_current()) {
+            return Ok(current.rights.clone());
+        }
         let mut snapshots = self.snapshot.subscribe();
         match timeout(LEASE_TIMEOUT, snapshots.wait_for(Snapshot::is_current)).await {
             Ok(Ok(snapshot)) => Ok(snapshot.rights.clone()),

@@ -1,15 +1,12 @@
 //! An open connection. One task reads its packets, acknowledges them in order, and sends it its messages.
 
 use std::convert::Infallible;
-use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::policy::Action;
 use braid_devices::topic::check_filter;
-use futures_util::future::BoxFuture;
-use futures_util::stream::FuturesOrdered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use rmqtt_codec::v5::{
     DisconnectReasonCode, LastWill, Packet, RetainHandling, Subscribe, SubscribeAck, SubscribeAckReason,
     SubscriptionOptions, Unsubscribe, UnsubscribeAck, UnsubscribeAckReason,
@@ -18,6 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{debug, info};
 
 use super::handshake::Accepted;
+use super::in_flight::{InFlight, Published};
 use super::outbox::{Outbox, Outgoing};
 use super::session::{SAVE_EVERY_S, Session};
 use super::wire::Wire;
@@ -31,21 +29,16 @@ use crate::{router, stored};
 /// Unacknowledged messages, each way. AWS's limit, as is the number of subscriptions.
 pub const IN_FLIGHT_MAX: usize = 100;
 const SUBSCRIPTIONS_MAX: usize = 50;
-const IN_FLIGHT_BYTES_MAX: usize = 256 << 10;
 /// Messages are gathered up to this size for one write.
 const WRITE_BYTES: usize = 16 << 10;
 /// After a gateway's crash, a client gets again what it acknowledged within this time.
 const SAVE_AFTER_ACK: Duration = Duration::from_secs(1);
 
-/// The outcome of a PUBLISH, with its packet id and its size.
-type Published = (Option<NonZeroU16>, usize, Result<(), Refusal>);
-
 pub struct Connection {
     gateway: Arc<Gateway>,
     session: Session,
     outbox: Outbox,
-    in_flight: FuturesOrdered<BoxFuture<'static, Published>>,
-    in_flight_bytes: usize,
+    in_flight: InFlight,
     quota: Quota,
     will: Option<Box<LastWill>>,
     idle_timeout: Duration,
@@ -58,8 +51,7 @@ impl Connection {
             outbox: Outbox::new(Feed::new(gateway.clone(), session.link().clone(), session.start), window),
             gateway,
             session,
-            in_flight: FuturesOrdered::new(),
-            in_flight_bytes: 0,
+            in_flight: InFlight::default(),
             quota: Quota::new(),
             will,
             idle_timeout,
@@ -72,13 +64,12 @@ impl Connection {
         loop {
             wire.flush().await?;
             let paused_until = self.quota.paused_until();
-            let has_room = self.in_flight.len() < IN_FLIGHT_MAX && self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
-            let reads = has_room && paused_until.is_none();
+            let reads = self.in_flight.has_room() && paused_until.is_none();
             tokio::select! {
                 Some(published) = self.in_flight.next() => {
-                    self.acknowledge(wire, published)?;
+                    acknowledge(wire, published)?;
                     while let Some(Some(published)) = self.in_flight.next().now_or_never() {
-                        self.acknowledge(wire, published)?;
+                        acknowledge(wire, published)?;
                     }
                 }
                 outgoing = self.outbox.next(&self.session) => self.send(wire, outgoing?)?,
@@ -116,8 +107,7 @@ impl Connection {
             Packet::Publish(publish) => {
                 let (packet_id, message) = (publish.packet_id, packets::to_message(*publish)?);
                 let receipt = router::publish(&self.gateway, &self.session.link().principal, message).await;
-                self.in_flight.push_back(receipt.map(move |result| (packet_id, bytes, result)).boxed());
-                self.in_flight_bytes += bytes;
+                self.in_flight.push(packet_id, bytes, receipt);
                 Ok(())
             }
             // For a message of an earlier connection.
@@ -135,15 +125,6 @@ impl Connection {
                 Err(End::Disconnected)
             }
             _ => Err(packets::unexpected()),
-        }
-    }
-
-    /// Where a refusal has no packet, ending the connection is the only way to tell the client.
-    fn acknowledge(&mut self, wire: &mut Wire, (packet_id, bytes, result): Published) -> Result<(), End> {
-        self.in_flight_bytes -= bytes;
-        match packet_id {
-            Some(packet_id) if result.is_ok() || wire.is_v5() => wire.reply(packets::puback(packet_id, result)?),
-            _ => Ok(result?),
         }
     }
 
@@ -228,8 +209,16 @@ impl Connection {
         if let Err(refusal) = session.save(position, false).await {
             debug!("the session of {} is not saved: {refusal}", session.link().client_id());
         }
-        in_flight.count().await;
+        in_flight.drain().await;
         Closed { gateway, session, will }
+    }
+}
+
+/// Where a refusal has no packet, ending the connection is the only way to tell the client.
+fn acknowledge(wire: &mut Wire, (packet_id, result): Published) -> Result<(), End> {
+    match packet_id {
+        Some(packet_id) if result.is_ok() || wire.is_v5() => wire.reply(packets::puback(packet_id, result)?),
+        _ => Ok(result?),
     }
 }
 

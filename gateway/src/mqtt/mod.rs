@@ -2,6 +2,7 @@
 
 mod connection;
 mod handshake;
+mod in_flight;
 mod outbox;
 mod packets;
 mod session;
