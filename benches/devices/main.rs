@@ -21,6 +21,7 @@ use clap::Parser;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
@@ -62,6 +63,15 @@ struct Broker {
     process: Child,
 }
 
+/// A cluster with registered things, and its gateway.
+struct Site {
+    cluster: Cluster,
+    client: Client,
+    fleet: Fleet,
+    gateway: Broker,
+    home: TempDir,
+}
+
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
@@ -70,28 +80,20 @@ async fn main() -> Result<()> {
     }
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
-    let cluster = Cluster::start(&arguments.programs.join("braid"), r#"throttle = "off""#).await;
-    let (client, home) = (cluster.client().await, tempfile::tempdir()?);
-    for stream in ["probes", "farm"] {
-        client.create_and_wait_active(stream, 4, StreamSettings::default()).await?;
-    }
-
-    let before = put_latency(&client, arguments.seconds).await?;
-    let fleet = register(&client, arguments.things).await?;
-    let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
-    let after = put_latency(&client, arguments.seconds).await?;
-    for (name, before, after) in [("median", before.0, after.0), ("99th percentile", before.1, after.1)] {
-        let ratio = after.div_duration_f64(before);
-        println!("put, {name}: {before:.2?} without things, {after:.2?} with {}: {ratio:.2} times", arguments.things);
-    }
+    let Site { cluster, client, fleet, gateway, home } = {
+        let (bare, full) = (Site::start(&arguments, 1).await?, Site::start(&arguments, arguments.things).await?);
+        compare_puts(&bare.client, &full.client, &arguments).await?;
+        full
+    };
 
     let mosquitto = start_mosquitto(&fleet.authority, home.path()).await?;
     let mut promised = 0;
     for &window in &arguments.windows {
         let nodes_cpu = || (0..NODES).map(|node| cluster.cpu(node)).sum::<Duration>();
-        let (_, theirs, their_cpu) = publish(&mosquitto, &fleet, &arguments, window).await?;
-        let nodes_before = nodes_cpu();
-        let (messages, ours, our_cpu) = publish(&gateway, &fleet, &arguments, window).await?;
+        let devices = connect(&mosquitto, &fleet, arguments.publishers).await?;
+        let (_, theirs, their_cpu) = publish(&mosquitto, devices, &arguments, window).await?;
+        let (devices, nodes_before) = (connect(&gateway, &fleet, arguments.publishers).await?, nodes_cpu());
+        let (messages, ours, our_cpu) = publish(&gateway, devices, &arguments, window).await?;
         let nodes = (nodes_cpu() - nodes_before) / messages as u32;
         println!(
             "{} publishers, {window} in flight: {ours:.0} messages/s, mosquitto {theirs:.0}: {:.0} %; \
@@ -117,17 +119,38 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// The median and the 99th percentile of puts, one at a time.
-async fn put_latency(client: &Client, seconds: u64) -> Result<(Duration, Duration)> {
-    let producer = client.producer("probes", ProducerOptions::default().linger(Duration::ZERO)).await?;
-    let (mut times, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(seconds));
-    while times.is_empty() || Instant::now() < deadline {
-        let started = Instant::now();
-        producer.put(PutRecord::new(times.len().to_string(), "probe")).await?;
-        times.push(started.elapsed());
+impl Site {
+    async fn start(arguments: &Arguments, things: usize) -> Result<Site> {
+        let cluster = Cluster::start(&arguments.programs.join("braid"), r#"throttle = "off""#).await;
+        let (client, home) = (cluster.client().await, tempfile::tempdir()?);
+        for stream in ["probes", "farm"] {
+            client.create_and_wait_active(stream, 4, StreamSettings::default()).await?;
+        }
+        let fleet = register(&client, things).await?;
+        let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
+        Ok(Site { cluster, client, fleet, gateway, home })
     }
-    times.sort();
-    Ok((times[times.len() / 2], times[times.len() * 99 / 100]))
+}
+
+/// Puts one record at a time, to the two clusters by turns, because a disk's latency drifts.
+async fn compare_puts(bare: &Client, full: &Client, arguments: &Arguments) -> Result<()> {
+    let options = || ProducerOptions::default().linger(Duration::ZERO);
+    let producers = [bare.producer("probes", options()).await?, full.producer("probes", options()).await?];
+    let (mut times, deadline) = ([Vec::new(), Vec::new()], Instant::now() + 2 * Duration::from_secs(arguments.seconds));
+    while times[0].is_empty() || Instant::now() < deadline {
+        for (producer, times) in producers.iter().zip(&mut times) {
+            let started = Instant::now();
+            producer.put(PutRecord::new(times.len().to_string(), "probe")).await?;
+            times.push(started.elapsed());
+        }
+    }
+    times.iter_mut().for_each(|times| times.sort());
+    for percent in [50, 99] {
+        let [bare, full] = times.each_ref().map(|times| times[times.len() * percent / 100]);
+        let ratio = full.div_duration_f64(bare);
+        println!("put, p{percent}: {bare:.2?} with one thing, {full:.2?} with {}: {ratio:.2} times", arguments.things);
+    }
+    Ok(())
 }
 
 async fn register(client: &Client, count: usize) -> Result<Fleet> {
@@ -197,8 +220,12 @@ async fn connect(broker: &Broker, fleet: &Fleet, count: usize) -> Result<Vec<Dev
 }
 
 /// The acknowledged messages, their rate, and the broker's CPU time for each.
-async fn publish(broker: &Broker, fleet: &Fleet, arguments: &Arguments, window: u64) -> Result<(u64, f64, Duration)> {
-    let devices = connect(broker, fleet, arguments.publishers).await?;
+async fn publish(
+    broker: &Broker,
+    devices: Vec<Device>,
+    arguments: &Arguments,
+    window: u64,
+) -> Result<(u64, f64, Duration)> {
     let (started, cpu_before) = (Instant::now(), cpu_time(broker.id()));
     let deadline = started + Duration::from_secs(arguments.seconds);
     let counts = try_join_all(devices.into_iter().map(|device| tokio::spawn(device.publish(window, deadline)))).await?;
