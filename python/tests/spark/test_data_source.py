@@ -37,8 +37,11 @@ def test_a_repeated_batch_write_stores_nothing_twice_under_a_name(spark, cluster
     for _ in range(2):
         writer.option("producer", "job").save()
     assert sorted(stored(stream)) == sorted(2 * list(range(1000)))
+    other = frame.selectExpr("partition_key", "'other' data").write.format("braid").mode("append")
+    with pytest.raises(Exception, match=r"producer job: .*stored other input.*raise the option inputNumber"):
+        other.options(**options(cluster, stream, producer="job")).save()
     nulls = spark.sql("SELECT 'key' partition_key, string(NULL) data")
-    with pytest.raises(Exception, match="data is null in 1 rows"):
+    with pytest.raises(Exception, match="data is null in a row"):
         nulls.write.format("braid").mode("append").options(**options(cluster, stream)).save()
 
 
@@ -65,9 +68,6 @@ def test_the_examples_run_and_a_repeated_micro_batch_stores_nothing_twice(spark,
         ("reader", {"path": "other"}, "name one stream"),
         ("reader", {"since": "2026-01-31"}, "a time with a zone"),
         ("reader", {"maxRecordsPerBatch": "5"}, "a batch read has no option maxrecordsperbatch"),
-        ("streamReader", {"until": "1h"}, "a streaming read has no option until"),
-        ("streamReader", {"maxRecordsPerBatch": "0"}, "maxRecordsPerBatch must be between 1"),
-        ("streamReader", {"failOnDataLoss": "no"}, "true or false"),
         ("writer", {"inputNumber": "1"}, "needs the option producer"),
         ("streamWriter", {"producer": "a/b"}, "producer must have"),
     ],
@@ -77,6 +77,21 @@ def test_bad_options_are_refused(operation, given, message):
     arguments = [False] if operation.lower().endswith("writer") else []
     with pytest.raises(ValueError, match=re.escape(message)):
         getattr(source, operation)(source.schema(), *arguments)
+
+
+@pytest.mark.parametrize(
+    ("given", "trigger", "message"),
+    [
+        ({"until": "1h"}, {"availableNow": True}, "a streaming read has no option until"),
+        ({"maxRecordsPerBatch": "0"}, {"processingTime": "1 second"}, "maxRecordsPerBatch must be between 1"),
+        ({"failOnDataLoss": "no"}, {"availableNow": True}, "true or false"),
+    ],
+)
+def test_a_bad_option_is_the_only_error_of_a_streaming_read(spark, cluster, stream, given, trigger, message):
+    frame = spark.readStream.format("braid").options(**options(cluster, stream, **given)).load()
+    with pytest.raises(Exception, match=message) as raised:
+        frame.writeStream.format("noop").trigger(**trigger).start().awaitTermination(120)
+    assert "UnboundLocalError" not in str(raised.value)
 
 
 def test_bad_schemas_and_overwriting_are_refused():

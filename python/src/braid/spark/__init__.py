@@ -18,7 +18,7 @@ from pyspark.sql.datasource import (
 from pyspark.sql.types import StructType
 
 from braid.spark._options import Options
-from braid.spark._read import SCHEMA, BatchReader, StreamReader
+from braid.spark._read import SCHEMA, BatchReader, RefusedStreamReader, StreamReader
 from braid.spark._write import BatchWriter, StreamWriter
 
 __all__ = ["BraidDataSource", "register"]
@@ -43,7 +43,10 @@ class BraidDataSource(DataSource):
         return BatchReader(Options(self.options), schema)
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:
-        return StreamReader(Options(self.options), schema)
+        try:
+            return StreamReader(Options(self.options), schema)
+        except (ValueError, OSError) as error:
+            return RefusedStreamReader(error)
 
     def writer(self, schema: StructType, overwrite: bool) -> DataSourceWriter:
         return BatchWriter(Options(self.options), schema, overwrite)

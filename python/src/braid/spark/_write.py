@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import abc
 from collections.abc import Iterator
+from typing import ClassVar
 
 import pyarrow as pa
 from pyspark import TaskContext
@@ -15,6 +16,7 @@ from pyspark.sql.datasource import DataSourceArrowWriter, DataSourceStreamArrowW
 from pyspark.sql.types import BinaryType, StringType, StructType
 
 from braid._blocking import Stream
+from braid._errors import BraidError
 from braid._options import check_count, check_name
 from braid._producer import Data
 from braid._stream import AsyncStream
@@ -27,9 +29,12 @@ _PRODUCER_CHARACTERS = 100
 class _PartitionWriter(abc.ABC):
     """What both kinds of write do in a task. Spark pickles it."""
 
+    # For a producer that has stored other rows.
+    _REMEDY: ClassVar[str]
+
     def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
         if overwrite:
-            raise ValueError('a stream cannot be overwritten: use the mode "append" or "update"')
+            raise ValueError('a stream cannot be overwritten: use the mode "append"')
         types = {field.name: field.dataType for field in schema}
         has_key = isinstance(types.get("partition_key"), StringType)
         if not has_key or not isinstance(types.get("data"), (StringType, BinaryType)):
@@ -51,13 +56,17 @@ class _PartitionWriter(abc.ABC):
                     for partition_key, data in _rows(iterator):
                         producer.put(partition_key, data)
             else:
-                stream.import_records(
-                    _rows(iterator),
-                    producer=f"{self._producer}.{task.partitionId()}",
-                    input_number=self._input_number(task),
-                    delivery_timeout=timeout,
-                )
+                self._import(stream, f"{self._producer}.{task.partitionId()}", self._input_number(task), iterator)
         return WriterCommitMessage()
+
+    def _import(self, stream: Stream, producer: str, number: int, batches: Iterator[pa.RecordBatch]) -> None:
+        timeout = self._target.settings.timeout
+        try:
+            stream.import_records(_rows(batches), producer=producer, input_number=number, delivery_timeout=timeout)
+        except BraidError as error:
+            if error.reason != "NUMBER_PASSED":
+                raise
+            raise BraidError(f"producer {self._producer}: {error}. {self._REMEDY}", reason=error.reason) from None
 
     @abc.abstractmethod
     def _input_number(self, task: TaskContext) -> int: ...
@@ -65,6 +74,8 @@ class _PartitionWriter(abc.ABC):
 
 class BatchWriter(_PartitionWriter, DataSourceArrowWriter):
     """Appends a DataFrame."""
+
+    _REMEDY = "For new data, raise the option inputNumber"
 
     def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
         super().__init__(options, schema, overwrite)
@@ -79,6 +90,8 @@ class BatchWriter(_PartitionWriter, DataSourceArrowWriter):
 
 class StreamWriter(_PartitionWriter, DataSourceStreamArrowWriter):
     """Appends each micro-batch."""
+
+    _REMEDY = "A new checkpoint needs a new name, and a repeated micro-batch needs the same rows in the same order"
 
     def __init__(self, options: Options, schema: StructType, overwrite: bool) -> None:
         super().__init__(options, schema, overwrite)
@@ -97,5 +110,5 @@ def _rows(batches: Iterator[pa.RecordBatch]) -> Iterator[tuple[str, Data]]:
     for batch in batches:
         for name in ("partition_key", "data"):
             if batch.column(name).null_count:
-                raise ValueError(f"{name} is null in {batch.column(name).null_count} rows: a record needs both columns")
+                raise ValueError(f"{name} is null in a row: a record needs both columns")
         yield from zip(batch.column("partition_key").to_pylist(), batch.column("data").to_pylist())
