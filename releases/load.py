@@ -14,7 +14,8 @@ from typing import Any
 
 import grpc
 from botocore.exceptions import BotoCoreError, ClientError
-from braid.v1 import braid_pb2, braid_pb2_grpc
+from braid.v1 import braid_pb2
+from braid.v1.braid_pb2_grpc import BraidStub
 from cluster import TIMEOUT_S, Cluster, has_command, wait_for
 
 STREAM = "load"
@@ -32,7 +33,7 @@ def grpc_call(cluster: Cluster, node: int, method: str, metadata: dict[str, str]
     if metadata is None:
         metadata = {"authorization": "Basic " + base64.b64encode(cluster.key.encode()).decode()}
     with channel:
-        call = getattr(braid_pb2_grpc.BraidStub(channel), method)
+        call = getattr(BraidStub(channel), method)
         return call(getattr(braid_pb2, f"{method}Request")(**fields), metadata=list(metadata.items()), timeout=30)
 
 
