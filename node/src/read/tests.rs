@@ -200,6 +200,13 @@ fn no_slice_is_needed_that_is_newer_than_the_read() {
 }
 
 #[test]
+fn a_trimmed_position_continues_at_the_oldest_record() {
+    let mut extent = extent(13);
+    extent.shard.trimmed = Offset(10);
+    assert_eq!([0, 9, 10, 11, 13].map(|from| extent.readable(Offset(from)).0), [10, 10, 10, 11, 13]);
+}
+
+#[test]
 fn a_closed_shard_ends_at_its_end_only() {
     let mut closed = extent(3);
     closed.shard.state = ShardState::Closed { last: Some(Offset(2)), at_ms: 0, children: vec![4, 5] };

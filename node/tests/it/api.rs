@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use crate::support::calls::{
     Client, client, detail, entry, get, get_once, iterator, put, settle, settle_as, shards, texts,
 };
-use crate::support::{BOUND, TestCluster};
+use crate::support::{BOUND, TestCluster, eventually};
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
+use braid_stream::ids::GroupId;
 use tonic::{Code, Status};
 
 async fn create(client: &mut Client, name: &str, shards: u32) {
@@ -659,5 +660,39 @@ async fn attributes_and_consumers_are_the_same_through_every_node() {
         clients[2].subscribe_to_shard(other).await.unwrap();
     }
     drop(first);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn results_follow_the_order_of_the_request_across_raft_groups() {
+    let mut cluster = TestCluster::start_nodes(1, |config| config.throttle = false).await;
+    let mut client = client(&cluster, 0).await;
+    create(&mut client, "s", 6).await;
+    let records = Vec::from_iter((0..60).map(|n| entry(&format!("k{n}"), &n.to_string())));
+    let request = v1::PutRecordsRequest { stream_name: "s".into(), records, ..Default::default() };
+    let results = client.put_records(request).await.unwrap().into_inner().records;
+    assert_eq!(results.len(), 60);
+    for (n, result) in results.iter().enumerate() {
+        let at = iterator(&mut client, "s", &result.shard_id, Kind::AtSequenceNumber, &result.sequence_number, 0).await;
+        assert_eq!(texts(&get(&mut client, &at, 1).await.unwrap().records), [n.to_string()]);
+    }
+    cluster.stop_all().await;
+}
+
+/// The others may have elected a leader and acknowledged more. A backup that ended here would lack those records.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_quorum_gives_no_end_of_its_log() {
+    let mut cluster = TestCluster::start_with(|config| config.data_groups = 1).await;
+    let mut client = client(&cluster, 0).await;
+    let group = || cluster.node(0).groups().get(GroupId(1)).filter(|group| group.is_leader());
+    eventually("node 1 to lead", group).await;
+    let request = v1::ReadLogRequest { group: 1, ..Default::default() };
+    client.read_log(request).await.unwrap();
+    for follower in [1, 2] {
+        cluster.stop(follower).await;
+    }
+    // Until its read lease ends, it can be sure.
+    braid_env::time::sleep(Duration::from_millis(300)).await;
+    client.read_log(request).await.unwrap_err();
     cluster.stop_all().await;
 }

@@ -13,6 +13,7 @@ mod bad_start;
 mod certificates;
 mod doors;
 mod encryption;
+mod forgetting;
 mod forwarding;
 mod groups;
 mod healing;

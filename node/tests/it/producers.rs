@@ -316,3 +316,19 @@ async fn other_data_fails_for_good_and_bookmarks_wait_for_their_level() {
     }
     cluster.stop_all().await;
 }
+
+/// A producer that was told "refused" would send the record again under a new number.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_that_races_its_repetition_is_acknowledged_twice_and_stored_once() {
+    let mut cluster = TestCluster::start_nodes(1, |config| config.throttle = false).await;
+    let (mut first, mut second) = (client(&cluster, 0).await, client(&cluster, 0).await);
+    create(&mut first, "s", 1).await;
+    let epoch = open(&mut first).await.epoch;
+    for number in 1..=50 {
+        let call = request(epoch, &[(number, "key", &number.to_string())]);
+        let (one, other) = tokio::join!(put(&mut first, &call), put(&mut second, &call));
+        assert_eq!([one[0].outcome(), other[0].outcome()], [Outcome::Appended; 2], "{one:?} {other:?}");
+    }
+    assert_eq!(stored(&mut first).await, Vec::from_iter((1..=50).map(|number| number.to_string())));
+    cluster.stop_all().await;
+}
