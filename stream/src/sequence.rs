@@ -29,10 +29,6 @@ pub const SECOND_MAX: u64 = (1 << 36) - 1;
 const DIGITS: usize = 56;
 /// 47 hex digits are 188 bits, which need six 32-bit limbs.
 const LIMBS: usize = 6;
-/// Every record that is put or read has its number converted. So digits are converted eight at a time, in one word.
-const CHUNK_DIGITS: usize = 8;
-const CHUNK_BASE: u64 = 100_000_000;
-const ASCII_ZEROS: u64 = 0x3030_3030_3030_3030;
 
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct SequenceNumber {
@@ -69,7 +65,7 @@ impl SequenceNumber {
     /// Parses the output of [`fmt::Display`]: exactly 56 digits, with every fixed digit in place.
     pub fn parse(text: &str) -> Result<SequenceNumber, SequenceNumberError> {
         let refused = |reason| SequenceNumberError { text: text.chars().take(64).collect(), reason };
-        if text.len() != DIGITS || !is_decimal(text) {
+        if text.len() != DIGITS || !text.bytes().all(|b| b.is_ascii_digit()) {
             return Err(refused("not 56 decimal digits"));
         }
         let words = words_of_decimal(text.as_bytes()).ok_or_else(|| refused("out of range"))?;
@@ -121,10 +117,15 @@ impl fmt::Display for SequenceNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut limbs = limbs_of_words(self.words());
         let mut digits = [b'0'; DIGITS];
-        for (done, chunk) in digits.rchunks_exact_mut(CHUNK_DIGITS).enumerate() {
-            // Each division removes more than 26 bits, so the leading limbs become zero.
-            let rest = divide(&mut limbs[done * 26 / 32..], CHUNK_BASE);
-            chunk.copy_from_slice(&chunk_to_ascii(rest));
+        let mut end = DIGITS;
+        // Converts nine digits at a time: the remainder of a division by 10^9 fits into a limb.
+        while end > 0 {
+            let mut rest = divide(&mut limbs, 1_000_000_000);
+            for digit in digits[end.saturating_sub(9)..end].iter_mut().rev() {
+                *digit = b'0' + (rest % 10) as u8;
+                rest /= 10;
+            }
+            end = end.saturating_sub(9);
         }
         f.write_str(std::str::from_utf8(&digits).expect("digits are ascii"))
     }
@@ -154,24 +155,23 @@ fn words_of_decimal(digits: &[u8]) -> Option<(u64, u64, u128)> {
 /// The hex digits of any decimal number, without leading zeros. `None` if `text` is not decimal, or if the number is
 /// 2^192 or more.
 pub fn hex_of_decimal(text: &str) -> Option<String> {
-    let padded = "0".repeat(text.len().next_multiple_of(CHUNK_DIGITS) - text.len()) + text;
-    let limbs = is_decimal(text).then(|| limbs_of_decimal(padded.as_bytes()))??;
+    let limbs = limbs_of_decimal(text.as_bytes())?;
     let hex: String = limbs.iter().map(|limb| format!("{limb:08x}")).collect();
     Some(hex.trim_start_matches('0').to_string())
 }
 
-/// Without an early exit, so that the compiler can vectorize it.
-fn is_decimal(text: &str) -> bool {
-    text.bytes().fold(true, |all, byte| all & byte.is_ascii_digit())
-}
-
-/// Takes whole chunks of digits. Returns the most significant limb first.
+/// Returns the most significant limb first.
 fn limbs_of_decimal(digits: &[u8]) -> Option<[u32; LIMBS]> {
     let mut limbs = [0u32; LIMBS];
-    for chunk in digits.as_chunks().0 {
-        let mut carry = chunk_from_ascii(*chunk);
+    // Nine digits at a time: they fit into a limb.
+    for chunk in digits.chunks(9) {
+        let (mut carry, mut scale) = (0u64, 1u64);
+        for digit in chunk {
+            carry = carry * 10 + u64::from(digit.checked_sub(b'0').filter(|it| *it < 10)?);
+            scale *= 10;
+        }
         for limb in limbs.iter_mut().rev() {
-            carry += u64::from(*limb) * CHUNK_BASE;
+            carry += u64::from(*limb) * scale;
             *limb = carry as u32;
             carry >>= 32;
         }
@@ -182,25 +182,8 @@ fn limbs_of_decimal(digits: &[u8]) -> Option<[u32; LIMBS]> {
     Some(limbs)
 }
 
-/// Each step joins neighbouring lanes of the word: eight digits, four pairs, two halves, one number.
-fn chunk_from_ascii(digits: [u8; CHUNK_DIGITS]) -> u64 {
-    let ones = u64::from_be_bytes(digits) - ASCII_ZEROS;
-    let pairs = ((ones >> 8) & 0x00ff_00ff_00ff_00ff) * 10 + (ones & 0x00ff_00ff_00ff_00ff);
-    let halves = ((pairs >> 16) & 0x0000_ffff_0000_ffff) * 100 + (pairs & 0x0000_ffff_0000_ffff);
-    (halves >> 32) * 10_000 + (halves & 0xffff_ffff)
-}
-
-/// The reverse. Within a lane's range, `* 10_486 >> 20` divides by 100, and `* 103 >> 10` by 10.
-fn chunk_to_ascii(chunk: u64) -> [u8; CHUNK_DIGITS] {
-    let halves = ((chunk / 10_000) << 32) | (chunk % 10_000);
-    let hundreds = ((halves * 10_486) >> 20) & 0x0000_007f_0000_007f;
-    let pairs = (hundreds << 16) | (halves - hundreds * 100);
-    let tens = ((pairs * 103) >> 10) & 0x000f_000f_000f_000f;
-    ((tens << 8) | (pairs - tens * 10) | ASCII_ZEROS).to_be_bytes()
-}
-
 /// Divides in place and returns the remainder.
-fn divide(limbs: &mut [u32], by: u64) -> u64 {
+fn divide(limbs: &mut [u32; LIMBS], by: u64) -> u64 {
     let mut rest = 0u64;
     for limb in limbs {
         let value = (rest << 32) | u64::from(*limb);
@@ -216,17 +199,4 @@ pub struct SequenceNumberError {
     /// The refused text, cut to 64 characters.
     pub text: String,
     pub reason: &'static str,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_half_of_a_chunk_is_converted_in_both_places() {
-        for chunk in (0..10_000).flat_map(|half| [half * 10_000 + 9_999, 99_990_000 + half, half]) {
-            assert_eq!(chunk_to_ascii(chunk), format!("{chunk:08}").as_bytes());
-            assert_eq!(chunk_from_ascii(chunk_to_ascii(chunk)), chunk);
-        }
-    }
 }
