@@ -682,7 +682,8 @@ async fn results_follow_the_order_of_the_request_across_raft_groups() {
 /// The others may have elected a leader and acknowledged more. A backup that ended here would lack those records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_gives_no_end_of_its_log() {
-    let mut cluster = TestCluster::start_with(|config| config.data_groups = 1).await;
+    // With a read lease, it could be sure for a moment longer.
+    let mut cluster = TestCluster::start_with(|config| (config.data_groups, config.read_lease) = (1, false)).await;
     let mut client = client(&cluster, 0).await;
     let group = || cluster.node(0).groups().get(GroupId(1)).filter(|group| group.is_leader());
     eventually("node 1 to lead", group).await;
@@ -691,8 +692,6 @@ async fn a_leader_without_a_quorum_gives_no_end_of_its_log() {
     for follower in [1, 2] {
         cluster.stop(follower).await;
     }
-    // Until its read lease ends, it can be sure.
-    braid_env::time::sleep(Duration::from_millis(300)).await;
     client.read_log(request).await.unwrap_err();
     cluster.stop_all().await;
 }
