@@ -247,7 +247,11 @@ impl Connectivity {
 
     /// Whether this node has a faulty link, and `peer` is clearly better connected. Then `peer` should lead.
     pub fn prefers(&self, peer: NodeId) -> bool {
-        self.of(self.me).any(LinkState::is_faulty) && self.penalty(peer) + MARGIN <= self.penalty(self.me)
+        let faulty = |node| self.of(node).filter(|state| state.is_faulty()).count();
+        // Several faulty links point to this node. The peer's probation after an earlier fault must not hold up the move.
+        let is_to_blame = faulty(self.me) > faulty(peer).max(1);
+        let margin = if is_to_blame { 1 } else { MARGIN };
+        faulty(self.me) > 0 && self.penalty(peer) + margin <= self.penalty(self.me)
     }
 
     /// Whether `peer` is connected at least as well as this node. Then it may get a leadership back.
@@ -353,7 +357,13 @@ mod tests {
     }
 
     #[test]
+    fn a_lossy_node_hands_over_while_the_link_between_the_others_is_on_probation() {
+        assert_eq!(moves(&[(1, 3, Lossy), (2, 3, Lossy), (1, 2, Recovering)]), [(3, 1), (3, 2)]);
+    }
+
+    #[test]
     fn leaders_stay_if_no_node_is_better_off() {
+        assert_eq!(moves(&[(1, 3, Lossy), (2, 3, Recovering)]), [], "node 3's loss comes and goes");
         assert_eq!(moves(&[(1, 2, Lossy), (2, 3, Lossy), (1, 3, Lossy)]), []);
         assert_eq!(moves(&[(1, 2, Recovering), (2, 3, Recovering)]), []);
     }
