@@ -102,8 +102,29 @@ impl Service {
             self.in_force(Level::PRODUCERS).await?;
         }
         let _permit = self.shed_or_admit(call, &routes, &records)?;
+        let mut judged = self.put_across_reshards(call, routes, &records, options).await?;
+        if !planted(Bug::VerdictsShifted) {
+            judged.sort_by_cached_key(|(nth, _)| *nth);
+        }
+        assert!(judged.len() == records.len(), "every record has one verdict");
+        let mut verdicts: Vec<Verdict> = judged.into_iter().map(|(_, verdict)| verdict).collect();
+        if let Some(numbers) = options.numbers.as_ref().filter(|_| !call.is_forwarded()) {
+            find_repeated(&records, numbers, &mut verdicts);
+        }
+        self.note_use(call, "PutRecords", name, Some(verdicts.iter().filter(|it| it.outcome.is_ok()).count()));
+        Ok(verdicts)
+    }
+
+    /// Sends each record to its shard, and on to that shard's children if it was just closed. The verdicts are in no order.
+    async fn put_across_reshards(
+        &self,
+        call: &Call,
+        routes: Arc<StreamRoutes>,
+        records: &[Record],
+        options: &PutOptions,
+    ) -> Result<Judged, Error> {
         let mut put = Put { routes, options: Cow::Borrowed(options), call };
-        let mut judged: Judged = Vec::with_capacity(records.len());
+        let mut judged = Judged::new();
         let mut held: Vec<usize> = (0..records.len()).collect();
         let until = call.deadline.min(Instant::now() + RESHARD_WAIT);
         loop {
@@ -129,18 +150,18 @@ impl Service {
                 break;
             }
             let groups = by_group.into_iter().map(|(group, items)| self.put_group(&put, group, items));
-            let round: Judged = join_all(groups).await.into_iter().flatten().collect();
+            let mut round = Judged::with_capacity(held.len());
+            join_all(groups).await.into_iter().for_each(|verdicts| round.extend(verdicts));
             // Records that a just-closed shard refused wait for its children, and then go to them.
             let may_wait = !call.is_forwarded() && Instant::now() < until;
             let outdated = self.is_outdated(&round, &put.routes);
-            let (moved, settled): (Judged, Judged) =
-                round.into_iter().partition(|(_, verdict)| may_wait && is_moved(verdict, outdated));
-            judged.extend(settled);
+            let moved: Judged = round.extract_if(.., |(_, verdict)| may_wait && is_moved(verdict, outdated)).collect();
+            append(&mut judged, round);
             if moved.is_empty() {
                 break;
             }
             reachable!(Mark::PutHeld);
-            put.options = for_the_rest(options, &records, &moved);
+            put.options = for_the_rest(options, records, &moved);
             match self.follow(&put.routes, &moved, until).await {
                 Some(routes) => put.routes = routes,
                 None => {
@@ -155,16 +176,7 @@ impl Service {
                 held.reverse();
             }
         }
-        if !planted(Bug::VerdictsShifted) {
-            judged.sort_unstable_by_key(|(nth, _)| *nth);
-        }
-        assert!(judged.len() == records.len(), "every record has one verdict");
-        let mut verdicts: Vec<Verdict> = judged.into_iter().map(|(_, verdict)| verdict).collect();
-        if let Some(numbers) = options.numbers.as_ref().filter(|_| !call.is_forwarded()) {
-            find_repeated(&records, numbers, &mut verdicts);
-        }
-        self.note_use(call, "PutRecords", name, Some(verdicts.iter().filter(|it| it.outcome.is_ok()).count()));
-        Ok(verdicts)
+        Ok(judged)
     }
 
     /// Refuses the whole call if its stream overloads this node. Another node has already admitted a call that it forwards.
@@ -177,7 +189,7 @@ impl Service {
         if call.is_forwarded() {
             return Ok(None);
         }
-        self.shedder.admit(routes.stream.id, records, Instant::now()).map_err(|retry_after| {
+        self.shedder.admit(routes.stream.id, records, Instant::now()).map(Some).map_err(|retry_after| {
             self.metrics.requests.shed.increment(1);
             let why = format!("stream {} gets more records than the cluster can write; try again", routes.stream.name);
             Error::new(Reason::Overloaded, why).retry(retry_after)
@@ -240,7 +252,7 @@ impl Service {
                     return judged;
                 }
             };
-            let round = match &target {
+            let mut round = match &target {
                 Target::Here => self.put_here(put, group, &items).await,
                 Target::There { node, address } => self.put_there(put, group, (*node, address), &items).await,
             };
@@ -250,15 +262,15 @@ impl Service {
             let outdated = self.is_outdated(&round, &put.routes);
             let mut again = BTreeSet::new();
             let mut hint = None;
-            for (nth, verdict) in round {
-                match &verdict.outcome {
-                    Err(why) if may_retry && !outdated && why.is_elsewhere() => {
-                        hint = why.leader().and_then(|address| self.router.node_at(address)).or(hint);
-                        again.insert(nth);
-                    }
-                    _ => judged.push((nth, verdict)),
+            round.retain(|(nth, verdict)| match &verdict.outcome {
+                Err(why) if may_retry && !outdated && why.is_elsewhere() => {
+                    hint = why.leader().and_then(|address| self.router.node_at(address)).or(hint);
+                    again.insert(*nth);
+                    false
                 }
-            }
+                _ => true,
+            });
+            append(&mut judged, round);
             items.retain(|item| again.contains(&item.nth));
             if items.is_empty() {
                 return judged;
@@ -405,6 +417,14 @@ impl Service {
             Err(CallError::Silent(node)) => all_failed(items, &silent(group, node)),
             Err(CallError::Refused(why)) => all_failed(items, &why),
         }
+    }
+}
+
+/// Verdicts are large, and most puts need only one round, which is then not copied.
+fn append(judged: &mut Judged, round: Judged) {
+    match judged.is_empty() {
+        true => *judged = round,
+        false => judged.extend(round),
     }
 }
 
