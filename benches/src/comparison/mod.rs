@@ -6,6 +6,7 @@
 mod braid;
 mod disk;
 mod load;
+mod machine;
 mod nats;
 mod reads;
 mod results;
@@ -19,6 +20,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use self::braid::{Braid, SHARDS};
+use self::machine::CpuTime;
 use self::nats::{Nats, STREAMS};
 use self::results::{Column, Results};
 
@@ -96,13 +98,14 @@ pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
         return Err("--setting does not reach the cluster of the part overload: name the others with --parts".into());
     }
     let mut results = Results::default();
-    results.setup.insert("machine".into(), machine()?);
+    results.setup.insert("machine".into(), machine::describe()?);
     results.setup.insert("rounds".into(), format!("{} of {} s per measurement", args.rounds, args.seconds));
     let contenders = contenders(program, args, &plan);
     for (name, contender) in &contenders {
         results.setup.insert(name.clone(), contender.describe()?);
     }
     std::fs::create_dir_all(&args.out).map_err(|error| format!("{}: {error}", args.out.display()))?;
+    let before = CpuTime::now()?;
     for round in 1..=args.rounds {
         for (name, contender) in &contenders {
             eprintln!("round {round}: {name}");
@@ -112,6 +115,8 @@ pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
         }
         plan.is_first = false;
     }
+    let stolen = CpuTime::now()?.stolen_since(&before);
+    results.setup.insert("steal time".into(), format!("the hypervisor took {:.0} % of the CPU time", 100.0 * stolen));
     let setup: String = results.setup.iter().map(|(name, text)| format!("- {name}: {text}\n")).collect();
     let report = format!("{setup}\n{}\n", results.table());
     print!("{report}");
@@ -196,11 +201,4 @@ fn version(program: &Path) -> Result<String, Box<dyn Error>> {
     let output = Command::new(program).arg("--version").output();
     let output = output.map_err(|error| format!("{} does not run: {error}", program.display()))?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
-fn machine() -> Result<String, Box<dyn Error>> {
-    let cpus = std::fs::read_to_string("/proc/cpuinfo")?;
-    let model = cpus.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':')).map(|(_, model)| model);
-    let cores = std::thread::available_parallelism()?;
-    Ok(format!("{cores} cores ({}), shared by three servers and the load", model.unwrap_or("unknown model").trim()))
 }
