@@ -17,22 +17,46 @@ use braid_stream::record::Record;
 /// The least that a record counts: small records take time too.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
 
-/// Smaller puts are neither counted nor refused. `max_concurrent_requests` limits them.
+/// Smaller puts are timed, but neither counted nor refused. `max_concurrent_requests` limits them.
 const PUT_BYTES_MIN: u64 = 16 << 10;
 
-/// A stream may always have this much in progress, however slow the disks are. It is enough for one producer at full speed.
-const IN_PROGRESS_BYTES: u64 = 8 << 20;
+/// A stream may have this much in progress, however slow the disks are. It is enough for one producer at full speed.
+const ALLOWANCE_MAX: u64 = 8 << 20;
 
-/// Beyond that, a put that began within this time must have ended already. The oldest put's age would be no sign of overload:
-/// that put may wait for one group's election while the other groups are idle.
+/// The allowance just after another stream's small put was slow. On a node that is short of CPU time, that put waits behind
+/// everything in progress, in queues that know nothing of streams.
+const ALLOWANCE_MIN: u64 = 2 << 20;
+
+/// The allowance grows back by this much per second. All at once, it would make the next small puts slow again.
+const ALLOWANCE_GROWTH: f64 = (1 << 20) as f64;
+
+/// A small put that takes longer is slow.
+const SLOW: Duration = Duration::from_millis(100);
+
+/// Beyond its allowance, a put that began within this time must have ended already. The oldest put's age would be no sign of
+/// overload: that put may wait for one group's election while the other groups are idle.
 const DELAY_MAX: Duration = Duration::from_millis(50);
 
 /// The longest retry time.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// The streams that have large puts in progress.
 #[derive(Default)]
-pub(super) struct Shedder(Mutex<BTreeMap<StreamId, InProgress>>);
+pub(super) struct Shedder(Mutex<Load>);
+
+#[derive(Default)]
+struct Load {
+    /// The streams that have large puts in progress.
+    streams: BTreeMap<StreamId, InProgress>,
+    /// When the last slow put of any other stream ended.
+    slow_at: Option<Instant>,
+}
+
+impl Load {
+    fn allowance(&self, now: Instant) -> u64 {
+        let grown = |at: Instant| ALLOWANCE_MIN + ((now - at).as_secs_f64() * ALLOWANCE_GROWTH) as u64;
+        self.slow_at.map_or(ALLOWANCE_MAX, grown).min(ALLOWANCE_MAX)
+    }
+}
 
 struct InProgress {
     bytes: u64,
@@ -44,35 +68,49 @@ struct InProgress {
 pub(super) struct PutPermit<'a> {
     shedder: &'a Shedder,
     stream: StreamId,
+    /// 0 for a small put.
     bytes: u64,
     began: Instant,
 }
 
 impl Shedder {
     /// Counts a put, if it is large. The error is the time after which to try again.
-    pub fn admit(&self, stream: StreamId, records: &[Record], now: Instant) -> Result<Option<PutPermit<'_>>, Duration> {
+    pub fn admit(&self, stream: StreamId, records: &[Record], now: Instant) -> Result<PutPermit<'_>, Duration> {
         let bytes = records.iter().map(|record| record.size().max(RECORD_BYTES_MIN)).sum();
         if bytes < PUT_BYTES_MIN {
-            return Ok(None);
+            return Ok(PutPermit { shedder: self, stream, bytes: 0, began: now });
         }
-        let mut streams = self.lock();
-        let in_progress = streams.entry(stream).or_insert(InProgress { bytes: 0, newest_ended: now });
+        let mut load = self.lock();
+        let allowance = load.allowance(now);
+        let in_progress = load.streams.entry(stream).or_insert(InProgress { bytes: 0, newest_ended: now });
         let delay = now - in_progress.newest_ended;
-        if in_progress.bytes >= IN_PROGRESS_BYTES && delay > DELAY_MAX {
+        if in_progress.bytes >= allowance && delay > DELAY_MAX {
             return Err(delay.min(RETRY_MAX));
         }
         in_progress.bytes += bytes;
-        Ok(Some(PutPermit { shedder: self, stream, bytes, began: now }))
+        Ok(PutPermit { shedder: self, stream, bytes, began: now })
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<StreamId, InProgress>> {
+    fn small_put_ended(&self, stream: StreamId, began: Instant, now: Instant) {
+        if now - began > SLOW {
+            let mut load = self.lock();
+            if !load.streams.contains_key(&stream) {
+                load.slow_at = Some(now);
+            }
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Load> {
         self.0.lock().expect("no panic while locked")
     }
 }
 
 impl Drop for PutPermit<'_> {
     fn drop(&mut self) {
-        let mut streams = self.shedder.lock();
+        if self.bytes == 0 {
+            return self.shedder.small_put_ended(self.stream, self.began, Instant::now());
+        }
+        let streams = &mut self.shedder.lock().streams;
         let in_progress = streams.get_mut(&self.stream).expect("it counts this put");
         in_progress.bytes -= self.bytes;
         in_progress.newest_ended = in_progress.newest_ended.max(self.began);
@@ -84,6 +122,8 @@ impl Drop for PutPermit<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::mem;
+
     use braid_stream::name::PartitionKey;
 
     use super::*;
@@ -98,7 +138,7 @@ mod tests {
     }
 
     fn flood(shedder: &Shedder, now: Instant) -> Vec<PutPermit<'_>> {
-        (0..20).map(|_| shedder.admit(FLOOD, &records(500), now).unwrap().unwrap()).collect()
+        (0..20).map(|_| shedder.admit(FLOOD, &records(500), now).unwrap()).collect()
     }
 
     #[test]
@@ -112,7 +152,22 @@ mod tests {
         permits.truncate(10);
         assert!(shedder.admit(FLOOD, &records(500), later).is_ok());
         drop(permits);
-        assert!(shedder.lock().is_empty());
+        assert!(shedder.lock().streams.is_empty());
+    }
+
+    #[test]
+    fn a_flood_gets_less_for_some_seconds_after_it_has_slowed_another_stream() {
+        let (shedder, began) = (Shedder::default(), Instant::now());
+        let mut permits = flood(&shedder, began);
+        permits.truncate(10);
+        let now = began + 2 * SLOW;
+        let admits =
+            |seconds| shedder.admit(FLOOD, &records(500), now + Duration::from_secs(seconds)).map(mem::forget).is_ok();
+        shedder.small_put_ended(FLOOD, began, now);
+        shedder.small_put_ended(StreamId(2), now - SLOW, now);
+        assert!(admits(0), "only its own put was slow");
+        shedder.small_put_ended(StreamId(2), began, now);
+        assert_eq!([0, 3, 4].map(admits), [false, false, true]);
     }
 
     #[test]
