@@ -80,10 +80,14 @@ async fn main() -> ExitCode {
     let cli = Cli::parse();
     let sibling = || std::env::current_exe().ok().map(|path| path.with_file_name("braid"));
     let given = cli.braid.map(|path| if path.is_dir() { path.join("braid") } else { path });
-    let Some(binary) = given.or_else(sibling).filter(|path| path.is_file()) else {
-        eprintln!("no program braid beside this one: cargo build --release --bin braid, or --braid PATH");
+    let binary = given.or_else(sibling).unwrap_or_default();
+    if !binary.is_file() {
+        eprintln!(
+            "error: there is no program {}: cargo build --release --bin braid, or --braid PATH",
+            binary.display()
+        );
         return ExitCode::FAILURE;
-    };
+    }
     match cli.command {
         Command::Compare(args) => {
             if let Err(error) = comparison::run(&binary, &args).await {

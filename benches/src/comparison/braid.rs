@@ -1,11 +1,12 @@
 //! Three Braid nodes without throttling, written to by this checkout's client.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, Producer, ProducerOptions, PutRecord, StreamSettings};
-use braid_jepsen::cluster::{BOUND, Cluster, NODES};
+use braid_jepsen::cluster::{BOUND, Cluster, NODES, command};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -20,10 +21,29 @@ pub struct Braid {
     pub client: Client,
 }
 
+fn unthrottled(settings: &str) -> String {
+    format!("throttle = \"off\"\n{settings}")
+}
+
 impl Braid {
+    /// Fails with the program's own words, unless it can run a node with these settings.
+    pub fn check(program: &Path, settings: &str) -> Result<(), Box<dyn Error>> {
+        let dir = tempfile::tempdir()?;
+        let data_dirs = (1..=NODES).map(|id| dir.path().join(format!("node-{id}"))).collect();
+        let cluster = Cluster::configure(program, &unthrottled(settings), dir, data_dirs);
+        let output = command(program).args(["node", "--check", "--config"]).arg(cluster.config(0)).output()?;
+        match output.status.success() {
+            true => Ok(()),
+            false => {
+                let why = String::from_utf8_lossy(&output.stderr);
+                Err(format!("{} can't run a node: {}", program.display(), why.trim()).into())
+            }
+        }
+    }
+
     /// Returns once the leaders are spread over the nodes: a leader that moves would show in a percentile.
     pub async fn start(program: &Path, settings: &str) -> Braid {
-        let cluster = Cluster::start(program, &format!("throttle = \"off\"\n{settings}")).await;
+        let cluster = Cluster::start(program, &unthrottled(settings)).await;
         let client = cluster.client().await;
         let began = Instant::now();
         loop {

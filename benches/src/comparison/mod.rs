@@ -44,7 +44,7 @@ pub struct Args {
     /// A line for the configuration of this checkout's nodes, such as 'batch_delay_ms = 10'; not with the part overload
     #[arg(long, value_name = "LINE")]
     setting: Vec<String>,
-    /// Where to write comparison.json, comparison.md and latency.svg
+    /// Where to write comparison.json, comparison.md and, with the part rates, latency.svg
     #[arg(long, value_name = "DIRECTORY", default_value = "target/comparison")]
     out: PathBuf,
 }
@@ -146,17 +146,22 @@ fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String
 }
 
 impl Contender<'_> {
-    /// Its version and settings. Fails if its program does not run.
+    /// Its version and settings. Fails if its program would not serve.
     fn describe(&self) -> Result<String, Box<dyn Error>> {
         Ok(match self {
             Contender::Braid { program, settings } => {
-                format!("{}; {SHARDS} shards; throttle = off\n{settings}", version(program)?).trim().replace('\n', "; ")
+                let version = version(program)?;
+                Braid::check(program, settings)?;
+                format!("{version}; {SHARDS} shards; throttle = off\n{settings}").trim().replace('\n', "; ")
             }
             Contender::Nats { program, sync_interval } => {
-                format!(
-                    "{}; {STREAMS} file streams with 3 replicas; sync_interval = {sync_interval}",
-                    version(program)?
-                )
+                let version = version(program)?;
+                if !nats::can_sync_always(&version) {
+                    return Err(
+                        format!("{} is not nats-server 2.10 or newer, but {version:?}", program.display()).into()
+                    );
+                }
+                format!("{version}; {STREAMS} file streams with 3 replicas; sync_interval = {sync_interval}")
             }
             Contender::Disk => "direct writes with fdatasync; one copy of a lone put, three of batched records".into(),
         })

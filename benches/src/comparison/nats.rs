@@ -108,3 +108,18 @@ async fn retry<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(what: 
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
+
+/// Whether the output of `--version` is that of a nats-server with `sync_interval`.
+pub fn can_sync_always(version: &str) -> bool {
+    let numbers = version.strip_prefix("nats-server: v").unwrap_or_default().split('.');
+    numbers.map_while(|number| number.parse::<u32>().ok()).ge([2, 10])
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn older_servers_and_other_programs_are_told_by_their_version() {
+        let versions = ["nats-server: v2.10.27", "nats-server: v3.0.0-beta", "nats-server: v2.9.10", "braid 3.0.0"];
+        assert_eq!(versions.map(super::can_sync_always), [true, true, false, false]);
+    }
+}
