@@ -37,7 +37,7 @@ enum Command {
     Faults,
     /// Check the history of a failed run again
     Check {
-        /// The run's history.json.zst
+        /// The run's directory, or its history.json.zst
         history: PathBuf,
     },
     /// Serves a node's drive for `run`

@@ -127,13 +127,13 @@ pub struct Options {
     /// The cluster's size [default: 3; with --random-for, 3 and 5 in turn]
     #[arg(long, value_parser = PossibleValuesParser::new(["3", "5"]).try_map(|text| text.parse::<usize>()))]
     nodes: Option<usize>,
-    /// The time between two calls of a client, and so the resolution of outages, such as 200ms
+    /// The time between two calls of a client, and so the resolution of outages, from 10ms to 2s
     #[arg(long, value_parser = humantime::parse_duration, value_name = "DURATION")]
     pace: Option<Duration>,
     /// The most records per second of the bulk workload
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     rate: Option<u64>,
-    /// Multiply the allowed outages by this, for a slow machine [default: 1]
+    /// Multiply the allowed outages by this, for a slow machine; 1 to 100 [default: 1]
     #[arg(long, value_name = "FACTOR")]
     slack: Option<f64>,
     /// The seed of the nemesis's choices [default: random]
@@ -304,9 +304,9 @@ impl Plan {
         match fault {
             Fault::Ring if self.nodes < 5 => Some("--nodes 5"),
             Fault::Rollback if self.released.is_none() => Some("--released"),
-            Fault::Mtu | Fault::Loss if self.rootless => Some("root, for nftables"),
-            Fault::NoMemory if self.rootless => Some("root, for control groups"),
-            _ if fault.needs_disks() && self.rootless => Some("root, for loop devices"),
+            Fault::Mtu | Fault::Loss if self.rootless => Some("root without --rootless, for nftables"),
+            Fault::NoMemory if self.rootless => Some("root without --rootless, for control groups"),
+            _ if fault.needs_disks() && self.rootless => Some("root without --rootless, for loop devices"),
             _ => None,
         }
     }
@@ -357,7 +357,7 @@ mod tests {
             ("partitions --slack 0.5", "--slack must be from 1 to 100, not 0.5"),
             ("partitions --faults ring --nodes 3", "the fault ring needs --nodes 5"),
             ("partitions --faults rollback", "the fault rollback needs --released"),
-            ("partitions --faults kill+mtu --rootless", "the fault mtu needs root, for nftables"),
+            ("partitions --faults kill+mtu --rootless", "the fault mtu needs root without --rootless, for nftables"),
         ] {
             assert_eq!(plans(line).unwrap_err().to_string(), cause, "{line}");
         }

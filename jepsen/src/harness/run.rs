@@ -23,6 +23,9 @@ use super::{checker, workload};
 /// The workloads run for this time before the first fault.
 const WARM_UP: Duration = Duration::from_secs(3);
 
+/// The file in which a failed round leaves its history.
+const HISTORY: &str = "history.json.zst";
+
 /// Runs all rounds, and prints their results. Returns whether all were valid.
 ///
 /// As root, this starts the program again in a [`sandbox`], so it must be called from `braid-jepsen run`.
@@ -49,9 +52,10 @@ pub async fn run(options: &Options, braid: &Path) -> Result<bool> {
 
 /// Checks a stored history again, and prints the result. Returns whether it is valid.
 pub fn check(path: &Path) -> Result<bool> {
+    let path = &if path.is_dir() { path.join(HISTORY) } else { path.to_owned() };
     let file = File::open(path).with_context(|| format!("can't open {}", path.display()))?;
     let history: History = serde_json::from_reader(BufReader::new(zstd::Decoder::new(file)?))
-        .with_context(|| format!("{} is not a history", path.display()))?;
+        .with_context(|| format!("{} is not a history, compressed with zstd", path.display()))?;
     let verdict = checker::check(&history);
     print!("{}", report::text(&history, &verdict));
     Ok(verdict.is_valid())
@@ -72,7 +76,7 @@ async fn rounds(plans: &[Plan], scratch: &Path, out: &Path) -> Result<bool> {
         let (command, page) = (plan.command(&played), out.join("report.html"));
         std::fs::write(&page, report::html(plan, &command, &history, &verdict))?;
         if !verdict.is_valid() {
-            let mut file = BufWriter::new(zstd::Encoder::new(File::create(out.join("history.json.zst"))?, 1)?);
+            let mut file = BufWriter::new(zstd::Encoder::new(File::create(out.join(HISTORY))?, 1)?);
             serde_json::to_writer(&mut file, &history)?;
             file.into_inner().map_err(IntoInnerError::into_error)?.finish()?;
         }

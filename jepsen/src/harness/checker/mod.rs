@@ -86,6 +86,14 @@ pub struct Finding {
     pub examples: Vec<String>,
 }
 
+impl Finding {
+    /// The examples, and how many violations they leave out.
+    pub fn lines(&self) -> impl Iterator<Item = String> {
+        let others = self.count - self.examples.len() as u64;
+        self.examples.iter().cloned().chain((others > 0).then(|| format!("and {others} more")))
+    }
+}
+
 /// The violations in a history.
 #[derive(Debug, Default)]
 pub struct Findings(pub BTreeMap<Anomaly, Finding>);

@@ -61,7 +61,8 @@ fn compare(op: &Op, shard: Shard, first: u64, records: &[Seen], log: &[Seen], fi
             Some(Seen { id: kept, arrival_ms, .. }) => findings.add(
                 Anomaly::Divergence,
                 format_args!(
-                    "at {offset} of {shard}, {op} got {id} of {} ms, but a final read got {kept} of {arrival_ms} ms",
+                    "at offset {offset} of {shard}, {op} got {id} (arrival {}), but a final read got {kept} \
+                     (arrival {arrival_ms})",
                     record.arrival_ms
                 ),
             ),

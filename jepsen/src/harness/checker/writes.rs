@@ -8,7 +8,10 @@ use crate::harness::record::RecordId;
 pub(super) fn check(history: &History, ledger: &Ledger<'_>, findings: &mut Findings) {
     for (id, fate) in ledger.acknowledged() {
         if let (None, Some(op)) = (fate.found, fate.acknowledged) {
-            findings.add(Anomaly::Lost, format_args!("{id} is not in {}, but was acknowledged in {op}", fate.stream));
+            findings.add(
+                Anomaly::Lost,
+                format_args!("{id} is not in stream {}, but was acknowledged in {op}", fate.stream),
+            );
         }
     }
     positions(history, ledger, findings);

@@ -40,12 +40,12 @@ fn rules(fault: Fault, nodes: &[NodeId]) -> (Vec<Rule>, String) {
         Fault::Mute => (one_way(victim, others, Packets::All), one),
         Fault::Mtu => (both_ways(victim, others, Packets::LongerThan { bytes: 1_200 }), one),
         Fault::Loss => (both_ways(victim, others, Packets::Random { percent: 20 }), one),
-        Fault::Link => (both_ways(victim, &others[..1], Packets::All), format!("nodes {} | {}", nodes[0], nodes[1])),
+        Fault::Link => (both_ways(victim, &others[..1], Packets::All), format!("nodes {} from {}", nodes[0], nodes[1])),
         Fault::Halves => {
-            (both_ways(minority, majority, Packets::All), format!("nodes {} | {}", list(minority), list(majority)))
+            (both_ways(minority, majority, Packets::All), format!("nodes {} from {}", list(minority), list(majority)))
         }
         Fault::Bridge => {
-            let target = format!("nodes {} | {}, bridged by {}", list(minority), list(&majority[1..]), majority[0]);
+            let target = format!("nodes {} from {}, bridged by {}", list(minority), list(&majority[1..]), majority[0]);
             (both_ways(minority, &majority[1..], Packets::All), target)
         }
         Fault::Ring => {

@@ -29,11 +29,11 @@ impl fmt::Display for Table {
     }
 }
 
-const FAULTS: &str =
-    "Faults, with times in seconds. The write outage is that of the worst shard through the best node.";
+const FAULTS: &str = "Faults, with times in seconds. The last two columns need the probe workload, and count until the \
+                      cluster has settled. The write outage is that of the worst shard through the best node.";
 
 const OUTAGES: &str = "Outages in seconds: the longest time in which a shard served no such call through a node. \
-                       A star marks a node that need not serve.";
+                       A star marks a node that need not serve. The limit excludes one --pace.";
 
 /// The result of a round, for the terminal.
 pub fn text(history: &History, verdict: &Verdict) -> String {
@@ -44,7 +44,7 @@ pub fn text(history: &History, verdict: &Verdict) -> String {
     }
     for (anomaly, finding) in &verdict.findings.0 {
         text += &format!("VIOLATION {anomaly}: {}\n", finding.count);
-        text.extend(finding.examples.iter().map(|example| format!("  {example}\n")));
+        text.extend(finding.lines().map(|line| format!("  {line}\n")));
     }
     text + &summary(history, verdict) + "\n"
 }
@@ -67,7 +67,7 @@ fn seconds(time: Duration) -> String {
 fn outages(history: &History, verdict: &Verdict) -> Table {
     let mut header = vec!["fault", "limit", "node"];
     header.extend(Service::ALL.map(Service::name));
-    header.extend(["after repair", "unready after", "refuses in", "elected"]);
+    header.extend(["any, after the repair", "/readyz fails after", "then refuses in", "times elected"]);
     let mut rows = Vec::new();
     for (injection, availability) in history.faults.iter().zip(&verdict.availability) {
         let Some(promise) = injection.promise else { continue };

@@ -24,6 +24,7 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
             body {
                 h1 { (title) }
                 p.verdict.valid[verdict.is_valid()] { (summary(history, verdict)) }
+                @if plan.skip_fsync { p { strong { "The nodes skipped fsync on purpose, so this run must find lost records." } } }
                 p {
                     (plan.nodes) " nodes with TLS, "
                     @if plan.rootless { "behind loopback proxies" } @else { "in network namespaces" }
@@ -32,7 +33,10 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
                 }
                 @for (anomaly, finding) in &verdict.findings.0 {
                     h3.violation { (anomaly) ": " (finding.count) }
-                    ul { @for example in &finding.examples { li { (example) } } }
+                    ul { @for line in finding.lines() { li { (line) } } }
+                }
+                @if !verdict.is_valid() {
+                    p { "docs/testing.md defines each violation. The nodes' logs are in this file's directory." }
                 }
                 h2 { "Timeline" }
                 (timeline::figure(history))
