@@ -7,7 +7,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_env::{task, time, watch};
+use braid_env::time::{self, Instant};
+use braid_env::{task, watch};
 use braid_log::LogOptions;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Settings;
@@ -35,6 +36,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
 /// Jobs that follow from the catalog run when it changes, and at least this often.
 const CHANGED: When = When::Changed(Duration::from_millis(500));
+
+/// How long a node waits for more Raft groups than the catalog has. The catalog's leader creates them, and its `data_groups`
+/// may be lower than this node's.
+const NEXT_GROUP_WITHIN: Duration = Duration::from_secs(10);
 
 /// An event is in the audit log after about this time.
 const AUDIT: Duration = Duration::from_millis(200);
@@ -256,13 +261,18 @@ impl Background {
     /// Reports when every group on this node is open and has a leader.
     async fn watch_ready(&self, catalog: &CatalogHandle, groups: &Groups, me: NodeId) {
         let wanted = self.config.data_groups as usize;
+        let (mut known, mut grew_at) = (0, Instant::now());
         loop {
-            let mine = catalog.state(|c| {
+            let (count, mine) = catalog.state(|c| {
                 let mine = c.groups().iter().filter(|(_, replicas)| replicas.contains(&me));
-                (c.groups().len() >= wanted).then(|| mine.map(|(g, _)| *g).collect::<Vec<_>>())
+                (c.groups().len(), mine.map(|(g, _)| *g).collect::<Vec<_>>())
             });
+            if count > known {
+                (known, grew_at) = (count, Instant::now());
+            }
+            let has_all = count >= wanted || count > 0 && grew_at.elapsed() > NEXT_GROUP_WITHIN;
             let led = |g| groups.get(g).is_some_and(|h| h.leader().is_some());
-            if mine.is_some_and(|mine| mine.into_iter().all(led)) {
+            if has_all && mine.into_iter().all(led) {
                 let _ = self.readiness.send(Readiness::Ready);
                 return;
             }

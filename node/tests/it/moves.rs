@@ -280,6 +280,14 @@ async fn a_lag_that_nobody_knows_is_not_a_number() {
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_is_set_to_more_groups_than_the_cluster_has_becomes_ready() {
+    let mut cluster = TestCluster::start_with(|config| config.data_groups = 1).await;
+    cluster.add_node_with(4, &crate::support::zone(2), |config| config.data_groups = 6).await;
+    assert_eq!(cluster.node(3).ready(BOUND).await, Ok(()));
+    cluster.stop_all().await;
+}
+
 /// Such a learner once stayed for ever. When its node got a replica of the group again, the leader sent it nothing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_that_shall_not_vote_is_removed() {
