@@ -84,28 +84,46 @@ impl Cut {
     /// Reads the catalog, then the end of each log. If the catalog has not changed in the meantime, no group knows more
     /// than it.
     async fn take(client: &Client) -> Result<Cut, BackupError> {
-        let until = Instant::now() + CUT_WITHIN;
-        loop {
-            let catalog = client.read_catalog().await?;
-            let end = async |group: &GroupId| {
-                let end = client.read_log(*group, 0..0, false).await?.committed;
-                Ok::<_, BackupError>((*group, end))
-            };
+        let end = async |group: &GroupId| {
+            let end = client.read_log(*group, 0..0, false).await?.committed;
+            Ok::<_, BackupError>((*group, end))
+        };
+        let ends = |groups: Vec<GroupId>| async move {
             // Places first: otherwise, restored consumers could be ahead of the restored records, and skip new ones.
-            let (places, records): (Vec<_>, Vec<_>) =
-                catalog.groups.iter().partition(|group| **group == GroupId::PLACES);
+            let (places, records): (Vec<_>, Vec<_>) = groups.iter().partition(|group| **group == GroupId::PLACES);
             let mut ends = try_join_all(places.into_iter().map(end)).await?;
             ends.extend(try_join_all(records.into_iter().map(end)).await?);
-            if planted(Bug::CatalogReadOnce) || client.read_catalog().await?.revision == catalog.revision {
-                return Ok(Cut { catalog, ends });
-            }
-            reachable!(Mark::CutRepeated);
-            if Instant::now() >= until {
-                let why = "the cluster's streams changed all the time for a minute; nothing was copied: try again";
-                return Err(BackupError::Refused(why.into()));
-            }
-            time::sleep(LOOK_AGAIN).await;
+            Ok(ends)
+        };
+        let read = || async { Ok(client.read_catalog().await?) };
+        let (catalog, ends) = while_unchanged(read, |it| it.revision, |it| ends(it.groups.clone())).await?;
+        Ok(Cut { catalog, ends })
+    }
+}
+
+/// Reads the catalog and runs `between`, again and again, until the catalog's revision is still the same afterwards.
+async fn while_unchanged<Catalog, T, Read, Between>(
+    read: impl Fn() -> Read,
+    revision: impl Fn(&Catalog) -> u64,
+    between: impl Fn(&Catalog) -> Between,
+) -> Result<(Catalog, T), BackupError>
+where
+    Read: Future<Output = Result<Catalog, BackupError>>,
+    Between: Future<Output = Result<T, BackupError>>,
+{
+    let until = Instant::now() + CUT_WITHIN;
+    loop {
+        let catalog = read().await?;
+        let (before, found) = (revision(&catalog), between(&catalog).await?);
+        if planted(Bug::CatalogReadOnce) || read().await.map(|now| revision(&now))? == before {
+            return Ok((catalog, found));
         }
+        reachable!(Mark::CutRepeated);
+        if Instant::now() >= until {
+            let why = "the cluster's streams changed all the time for a minute; nothing was copied: try again";
+            return Err(BackupError::Refused(why.into()));
+        }
+        time::sleep(LOOK_AGAIN).await;
     }
 }
 
@@ -197,4 +215,25 @@ fn checked(mut entries: Bytes, mut next: u64) -> Result<Option<Place>, String> {
 
 fn place(it: LogPosition) -> Place {
     Place { term: it.term, index: it.index }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_ends_of_the_logs_are_read_again_if_the_catalog_has_changed_meanwhile() {
+        let take = async |changes: u64| {
+            let revision = Cell::new(0);
+            let ends = |_: &u64| async {
+                revision.set(changes.min(revision.get() + 1));
+                Ok(revision.get())
+            };
+            while_unchanged(|| async { Ok(revision.get()) }, |it| *it, ends).await
+        };
+        assert_eq!(take(2).await.unwrap(), (2, 2), "the catalog knows every change that the logs have");
+        assert!(matches!(take(u64::MAX).await, Err(BackupError::Refused(_))));
+    }
 }

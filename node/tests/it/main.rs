@@ -22,6 +22,7 @@ mod lease_tables;
 mod leases;
 mod memory;
 mod moves;
+mod old_catalog;
 mod producers;
 mod readers;
 mod reads;

@@ -1,8 +1,14 @@
 //! Producers that number their records, against real nodes: a call that is repeated stores nothing twice.
 
+use std::time::Duration;
+
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
 use braid_stream::Level;
+use braid_stream::command::{GroupCommand, SealShard};
+use braid_stream::ids::{GroupId, ShardId};
+use braid_stream::name::StreamName;
+use tonic::Code;
 
 use crate::support::TestCluster;
 use crate::support::calls::{Client, client, detail, entry, get, iterator, settle_as, shards, texts};
@@ -330,5 +336,25 @@ async fn a_call_that_races_its_repetition_is_acknowledged_twice_and_stored_once(
         assert_eq!([one[0].outcome(), other[0].outcome()], [Outcome::Appended; 2], "{one:?} {other:?}");
     }
     assert_eq!(stored(&mut first).await, Vec::from_iter((1..=50).map(|number| number.to_string())));
+    cluster.stop_all().await;
+}
+
+/// A split is held after its first step. The children would not hear of the new run, and take the old one's records.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_producer_is_not_opened_while_some_hash_keys_have_no_open_shard() {
+    let mut cluster = TestCluster::start_nodes(1, |config| config.data_groups = 1).await;
+    let mut client = client(&cluster, 0).await;
+    create(&mut client, "s", 2).await;
+    open(&mut client).await;
+    let groups = cluster.node(0).groups();
+    let stream = groups.catalog().unwrap().state(|it| it.stream(&StreamName::parse("s").unwrap()).unwrap().id);
+    let seal = SealShard { at_ms: 0, shard: ShardId { stream, index: 0 }, children: vec![2, 3] };
+    groups.get(GroupId(1)).unwrap().propose(GroupCommand::SealShard(seal)).await.unwrap();
+
+    let mut again =
+        tonic::Request::new(v1::OpenProducerRequest { stream_name: "s".into(), producer: "billing".into() });
+    again.set_timeout(Duration::from_secs(1));
+    let status = client.open_producer(again).await.unwrap_err();
+    assert!(matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled), "{status:?}");
     cluster.stop_all().await;
 }

@@ -8,8 +8,11 @@ use std::iter::repeat_n;
 use std::ops::Range;
 
 use braid_env::disk;
+use braid_log::LogIndex;
+use braid_node::index::{Content, IndexEntry};
+use braid_node::replication::GroupHandle;
 use braid_proto::v1::ShardIteratorType as Kind;
-use braid_stream::ids::{GroupId, ShardId};
+use braid_stream::ids::{GroupId, Offset, ShardId, StreamId};
 use braid_stream::name::{PartitionKey, StreamName};
 use braid_stream::record::Record;
 use futures_util::future::join_all;
@@ -56,13 +59,17 @@ async fn read(mut client: Client, shard: u32) -> usize {
     }
 }
 
-/// Restarts the node, so that it has nothing in memory, and reads these shards at the same time. Returns the bytes read
-/// from disk for each byte of records.
-async fn cost(cluster: &mut TestCluster, what: &str, shards: Range<u32>) -> f64 {
+/// Restarts the node, so that it has nothing in memory.
+async fn restart(cluster: &mut TestCluster) -> GroupHandle {
     cluster.stop(0).await;
     cluster.restart(0).await;
     cluster.ready().await;
-    eventually("the group", || cluster.node(0).groups().get(GROUP).filter(|it| it.is_leader())).await;
+    eventually("the group", || cluster.node(0).groups().get(GROUP).filter(|it| it.is_leader())).await
+}
+
+/// Restarts the node, and reads these shards at the same time. Returns the bytes read from disk for each byte of records.
+async fn cost(cluster: &mut TestCluster, what: &str, shards: Range<u32>) -> f64 {
+    restart(cluster).await;
     let client = client(cluster, 0).await;
     let before = disk::counters().bytes_read;
     let records: usize = join_all(shards.map(|shard| read(client.clone(), shard))).await.into_iter().sum();
@@ -95,4 +102,31 @@ async fn readers_of_shards_in_the_same_entries_read_what_they_need_or_share_the_
         assert!(one < 2.0 && all < 2.0, "{shards} shards: {one} and {all} bytes read for each byte given");
         cluster.stop_all().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slice_that_fails_its_checksum_is_not_returned() {
+    let mut cluster = node_with(64, 4, repeat_n(0..64, 1)).await;
+    let group = cluster.node(0).groups().get(GROUP).unwrap();
+    let last = group.replica().log().last_id().unwrap().index;
+    let entries = group.read_entries(LogIndex(1)..LogIndex(last.0 + 1), usize::MAX).await.unwrap();
+    let batch = entries.iter().max_by_key(|entry| entry.payload().len()).unwrap();
+    let (log_index, bytes) = (batch.id().index, batch.payload().slice(..RECORD_BYTES));
+    drop(group);
+
+    let group = restart(&mut cluster).await;
+    let slice = |crc| IndexEntry {
+        shard: ShardId { stream: StreamId(1), index: 0 },
+        first: Offset::ZERO,
+        count: 1,
+        log_index,
+        pos: 0,
+        time_ms: 0,
+        content: Some(Content { bytes: RECORD_BYTES as u32, crc }),
+    };
+    let crc = crc32fast::hash(&bytes);
+    assert_eq!(group.read_slice(&slice(crc)).await, Some(bytes));
+    assert_eq!(group.read_slice(&slice(crc ^ 1)).await, None);
+    drop(group);
+    cluster.stop_all().await;
 }
