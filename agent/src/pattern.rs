@@ -177,6 +177,12 @@ mod tests {
     }
 
     #[test]
+    fn a_tilde_is_refused_and_not_taken_for_a_directory() {
+        let refused = FilePattern::new("~/a.log", Path::new("/etc")).err().unwrap();
+        assert!(refused.contains("~ is not expanded"), "{refused}");
+    }
+
+    #[test]
     fn only_names_that_rotation_makes_may_be_copies() {
         for (copy, source, expected) in [
             ("a.log.1", "a.log", true),

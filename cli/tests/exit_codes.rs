@@ -291,3 +291,10 @@ fn patience_bounds_the_wait_for_a_node_that_never_answers() {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(said.contains(&format!("A process listens at {endpoint}")), "{said}");
 }
+
+#[test]
+fn a_rules_warning_is_json_if_the_output_is() {
+    let output = run(&["-o", "json", "rule", "test", "SELECT a-b AS c FROM 't'", "t", r#"{"a": 3, "b": 1}"#]);
+    let line: Value = serde_json::from_slice(&output.stderr).expect("one line of JSON");
+    assert!(line["warning"]["message"].as_str().unwrap().contains("a subtraction"), "{line}");
+}

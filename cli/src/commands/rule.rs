@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::thing::{open_registry, print_deleted};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, note, print_data, print_json, print_line, print_stderr, print_table, table};
+use crate::output::{Format, note, print_data, print_json, print_line, print_stderr, print_table, table, terminal};
 
 /// Send the messages of devices to streams, by rules in AWS IoT's SQL
 #[derive(Subcommand)]
@@ -110,7 +110,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 spec.actions.push(Target::Delivery { delivery, stream });
             }
             registry.put_rule(&args.name, &spec, args.replace).await?;
-            warn(&spec);
+            warn(&spec, format);
             describe(&args.name, &spec, format)
         }
         Command::Describe { name } => {
@@ -151,8 +151,13 @@ impl CreateArgs {
     }
 }
 
-fn warn(spec: &RuleSpec) {
-    warnings(&spec.sql).iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
+fn warn(spec: &RuleSpec, format: Format) {
+    for message in warnings(&spec.sql) {
+        match format {
+            Format::Json => eprintln!("{}", terminal::json(&json!({ "warning": { "message": message } }))),
+            Format::Table => print_stderr(&format!("warning: {message}")),
+        }
+    }
 }
 
 fn rule_json(name: &str, spec: &RuleSpec) -> Value {
@@ -180,7 +185,7 @@ async fn test(args: TestArgs, endpoints: &Endpoints, format: Format) -> Result<(
         open_registry(endpoints).await?.get(&args.rule).await?.document
     };
     let rule = Rule::compile(&args.rule, &spec).map_err(Failure::usage)?;
-    warn(&spec);
+    warn(&spec, format);
     if let Some(filter) = rule.query.filter.as_ref().filter(|filter| !matches(filter, &args.topic)) {
         return Err(Failure::new(Exit::Refused, format!("the topic does not match FROM '{filter}'")));
     }
