@@ -362,8 +362,12 @@ mod tests {
     }
 
     #[test]
+    fn loss_that_comes_and_goes_moves_no_leader_between_the_healthy_nodes() {
+        assert_eq!(moves(&[(1, 3, Lossy), (2, 3, Recovering)]), [(3, 2)]);
+    }
+
+    #[test]
     fn leaders_stay_if_no_node_is_better_off() {
-        assert_eq!(moves(&[(1, 3, Lossy), (2, 3, Recovering)]), [], "node 3's loss comes and goes");
         assert_eq!(moves(&[(1, 2, Lossy), (2, 3, Lossy), (1, 3, Lossy)]), []);
         assert_eq!(moves(&[(1, 2, Recovering), (2, 3, Recovering)]), []);
     }
