@@ -1,49 +1,16 @@
 //! A stream's shards over time: how the cluster scales them, lists them by time, forgets them and reports their load.
-//! Single splits and merges are in `api.rs`.
+//! Single splits and merges are in `api/streams.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use crate::support::calls::{
-    Client, client, describe, detail, entry, get, get_once, iterator, put, settle, settle_as, shards, texts,
+    Client, client, create, describe, detail, entry, get, get_once, iterator, put, settle, settle_as, shards, texts,
+    whole,
 };
 use crate::support::{BOUND, TestCluster};
 use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, ShardIteratorType as Kind};
-
-/// Reads a shard to its end or its tip. Returns its records, and its children's names if it has ended.
-async fn whole(client: &mut Client, name: &str, shard: &str) -> (Vec<v1::Record>, Option<Vec<String>>) {
-    let mut next = iterator(client, name, shard, Kind::TrimHorizon, "", 0).await;
-    let mut records = Vec::new();
-    let start = Instant::now();
-    loop {
-        match get_once(client, &next, 0).await {
-            Ok(page) => {
-                let at_tip = page.records.is_empty() && page.millis_behind_latest == 0;
-                records.extend(page.records);
-                if page.next_shard_iterator.is_empty() {
-                    return (records, Some(page.child_shards.into_iter().map(|it| it.shard_id).collect()));
-                }
-                if at_tip {
-                    return (records, None);
-                }
-                next = page.next_shard_iterator;
-            }
-            Err(status) if detail(&status).reason() == ErrorReason::Throttled => {
-                braid_env::time::sleep(Duration::from_millis(250)).await;
-            }
-            Err(status) => panic!("{status:?}"),
-        }
-        assert!(start.elapsed() < BOUND, "{shard} was not read to its end");
-    }
-}
-
-async fn create(client: &mut Client, name: &str, shards: u32) {
-    let request =
-        v1::CreateStreamRequest { stream_name: name.into(), shard_count: shards, ..v1::CreateStreamRequest::default() };
-    client.create_stream(request).await.unwrap();
-    settle(client, name).await;
-}
 
 fn equal_shares(shards: &[v1::Shard]) -> bool {
     let open = shards.iter().filter(|it| it.sequence_number_range.as_ref().unwrap().ending_sequence_number.is_empty());

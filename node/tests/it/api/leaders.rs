@@ -9,8 +9,7 @@ use braid_proto::v1::{ErrorReason, ShardIteratorType as Kind};
 use braid_stream::ids::GroupId;
 use tonic::Code;
 
-use super::create;
-use crate::support::calls::{client, detail, get, iterator, put, shards, texts};
+use crate::support::calls::{client, create, detail, get, iterator, put, shards, texts};
 use crate::support::{BOUND, TestCluster, eventually};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

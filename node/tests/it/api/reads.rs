@@ -6,9 +6,8 @@ use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, ShardIteratorType as Kind};
 use tonic::Code;
 
-use super::create;
 use crate::support::TestCluster;
-use crate::support::calls::{client, detail, entry, get, get_once, iterator, put, texts};
+use crate::support::calls::{client, create, detail, entry, get, get_once, iterator, put, texts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_five_kinds_of_iterator_and_limits_of_a_read() {

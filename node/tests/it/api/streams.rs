@@ -7,8 +7,7 @@ use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
 use tonic::{Code, Status};
 
-use super::create;
-use crate::support::calls::{Client, client, detail, entry, get_once, iterator, settle_as, shards};
+use crate::support::calls::{client, create, detail, entry, settle_as, shards, whole};
 use crate::support::{BOUND, TestCluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -60,33 +59,6 @@ async fn streams_are_listed_described_and_deleted_through_any_node() {
         braid_env::time::sleep(Duration::from_millis(20)).await;
     }
     cluster.stop_all().await;
-}
-
-/// Reads a shard to its end or its tip. Returns its records, and its children's names if it has ended.
-async fn whole(client: &mut Client, name: &str, shard: &str) -> (Vec<v1::Record>, Option<Vec<String>>) {
-    let mut next = iterator(client, name, shard, Kind::TrimHorizon, "", 0).await;
-    let mut records = Vec::new();
-    let start = Instant::now();
-    loop {
-        match get_once(client, &next, 0).await {
-            Ok(page) => {
-                let at_tip = page.records.is_empty() && page.millis_behind_latest == 0;
-                records.extend(page.records);
-                if page.next_shard_iterator.is_empty() {
-                    return (records, Some(page.child_shards.into_iter().map(|it| it.shard_id).collect()));
-                }
-                if at_tip {
-                    return (records, None);
-                }
-                next = page.next_shard_iterator;
-            }
-            Err(status) if detail(&status).reason() == ErrorReason::Throttled => {
-                braid_env::time::sleep(Duration::from_millis(250)).await;
-            }
-            Err(status) => panic!("{status:?}"),
-        }
-        assert!(start.elapsed() < BOUND, "{shard} was not read to its end");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,9 +7,8 @@ use braid_proto::v1;
 use braid_proto::v1::{ErrorReason, Outcome, ShardIteratorType as Kind};
 use tonic::{Code, Status};
 
-use super::create;
 use crate::support::TestCluster;
-use crate::support::calls::{client, detail, entry, get, iterator, put, shards, texts};
+use crate::support::calls::{client, create, detail, entry, get, iterator, put, shards, texts};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn any_node_writes_and_reads_any_shard() {

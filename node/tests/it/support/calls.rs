@@ -22,6 +22,13 @@ pub fn detail(status: &Status) -> ErrorDetail {
     ErrorDetail::decode(envelope.details[0].value.as_slice()).unwrap()
 }
 
+pub async fn create(client: &mut Client, name: &str, shards: u32) {
+    let request =
+        v1::CreateStreamRequest { stream_name: name.into(), shard_count: shards, ..v1::CreateStreamRequest::default() };
+    client.create_stream(request).await.unwrap();
+    settle(client, name).await;
+}
+
 /// Waits until a stream is ACTIVE: it has been created, or a change of it is complete.
 pub async fn settle(client: &mut Client, name: &str) -> v1::StreamDescription {
     let start = Instant::now();
@@ -111,4 +118,31 @@ pub fn texts(records: &[v1::Record]) -> Vec<String> {
 pub async fn shards(client: &mut Client, name: &str) -> Vec<v1::Shard> {
     let request = v1::ListShardsRequest { stream_name: name.into(), ..v1::ListShardsRequest::default() };
     client.list_shards(request).await.unwrap().into_inner().shards
+}
+
+/// Reads a shard to its end or its tip. Returns its records, and its children's names if it has ended.
+pub async fn whole(client: &mut Client, name: &str, shard: &str) -> (Vec<v1::Record>, Option<Vec<String>>) {
+    let mut next = iterator(client, name, shard, Kind::TrimHorizon, "", 0).await;
+    let mut records = Vec::new();
+    let start = Instant::now();
+    loop {
+        match get_once(client, &next, 0).await {
+            Ok(page) => {
+                let at_tip = page.records.is_empty() && page.millis_behind_latest == 0;
+                records.extend(page.records);
+                if page.next_shard_iterator.is_empty() {
+                    return (records, Some(page.child_shards.into_iter().map(|it| it.shard_id).collect()));
+                }
+                if at_tip {
+                    return (records, None);
+                }
+                next = page.next_shard_iterator;
+            }
+            Err(status) if detail(&status).reason() == v1::ErrorReason::Throttled => {
+                braid_env::time::sleep(Duration::from_millis(250)).await;
+            }
+            Err(status) => panic!("{status:?}"),
+        }
+        assert!(start.elapsed() < BOUND, "{shard} was not read to its end");
+    }
 }
