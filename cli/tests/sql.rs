@@ -1,6 +1,9 @@
 //! `braid sql` against real nodes and the real DuckDB.
 #![allow(clippy::disallowed_methods)] // real processes and files
 
+#[path = "sql/quoting.rs"]
+mod quoting;
+
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};

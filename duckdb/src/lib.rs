@@ -1,8 +1,8 @@
 //! Runs DuckDB as a child process, so that a query can be limited and killed.
 //!
 //! [`Program::find`] finds the program, and [`Session::start`] starts it. A session runs *scripts*, which are trusted:
-//! they may hold several statements and the shell's dot commands. Text from a user enters a script only through
-//! [`identifier`], [`literal`] and [`subquery`]. This crate knows nothing of streams.
+//! they may hold several statements. A user's SQL, and SQL that quotes a record with [`identifier`] or [`literal`], enters
+//! a script only through [`subquery`] and [`create_view`]. This crate reads no streams.
 
 // A child process never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
@@ -16,5 +16,5 @@ mod session;
 pub use error::{Error, Position, SqlError};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use program::{Program, VERSION};
-pub use quote::{identifier, literal, subquery};
+pub use quote::{create_view, identifier, literal, subquery};
 pub use session::{Access, Limits, OUTPUT_BYTES_MAX, Session};

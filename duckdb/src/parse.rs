@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Error, Session, SqlError, literal};
+use crate::quote::encoded;
+use crate::{Error, Session, SqlError};
 
 /// Bounds the parser's time and the size of the syntax tree.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
@@ -29,7 +30,7 @@ impl Session {
         if query.contains('\0') {
             return Err(refusal("the query contains a NUL character"));
         }
-        let row = self.run(&format!("SELECT json_serialize_sql({}) AS parsed", literal(query))).await?;
+        let row = self.run(&format!("SELECT json_serialize_sql({}) AS parsed", encoded(query))).await?;
         // serde_json stops at 128 levels, which also bounds the recursion below.
         let row: Value = serde_json::from_slice(&row).map_err(|_| refusal("the query is nested too deeply"))?;
         match SqlError::from_json(&row["parsed"]) {

@@ -1,5 +1,8 @@
 //! One DuckDB process with a database in memory. It reads scripts from stdin and prints rows as JSON lines.
 //!
+//! Invariant: no script runs a command. A session refuses a script that the shell could take for one, and the shell is in
+//! its safe mode.
+//!
 //! The first error ends the process, so no statement runs on the result of a failed one. Dropping the session kills
 //! the process and removes its directory.
 
@@ -26,6 +29,8 @@ pub const OUTPUT_BYTES_MAX: u64 = 256 * MIB;
 const STDERR_BYTES_MAX: u64 = 16 * MIB;
 /// Printed after each script. No line of JSON looks like it.
 const END: &str = "end-of-script";
+/// How the shell begins its complaint about a setting that its safe mode could not change.
+const SAFE_MODE_NOTICE: &str = "Failed to execute query \"SET ";
 
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -43,6 +48,7 @@ pub struct Limits {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     /// For the user's own SQL: that user's files, and the extensions that the user has installed. Downloads none.
+    /// Settings are locked.
     User,
     /// For the SQL of others: no files outside [`Session::directory`], no network, no extensions, no environment
     /// variables, and a locked configuration.
@@ -86,7 +92,7 @@ impl Session {
             output_bytes_max: OUTPUT_BYTES_MAX,
             directory,
         };
-        session.run(&settings).await?;
+        session.exchange(&format!("{settings}.safe_mode")).await?;
         session.limits = limits;
         Ok(session)
     }
@@ -106,6 +112,11 @@ impl Session {
     /// DuckDB prints `DECIMAL` and `HUGEINT` as strings, and `NaN` and `Infinity` bare. `to_json(row)` prints the
     /// former as numbers. After an error, or if the future is dropped, the session is closed.
     pub async fn run(&mut self, script: &str) -> Result<Vec<u8>, Error> {
+        check(script)?;
+        self.exchange(script).await
+    }
+
+    async fn exchange(&mut self, script: &str) -> Result<Vec<u8>, Error> {
         let mut stdin = self.stdin.take().ok_or_else(closed)?;
         let input = format!("{script}\n;\n.print {END}\n");
         let time = self.limits.time;
@@ -134,6 +145,7 @@ impl Session {
 
     /// Runs a last script, and copies its output, of any size and format, to `sink`.
     pub async fn finish(mut self, script: &str, sink: &mut (impl AsyncWrite + Unpin)) -> Result<(), Error> {
+        check(script)?;
         let mut stdin = self.stdin.take().ok_or_else(closed)?;
         let write = async move { Ok(stdin.write_all(format!("{script}\n;\n").as_bytes()).await.is_ok()) };
         let time = self.limits.time;
@@ -153,6 +165,7 @@ impl Session {
         }
         let stderr = self.stderr.take().ok_or_else(closed)?.await.unwrap_or_default();
         let stderr = String::from_utf8_lossy(&stderr);
+        let stderr = Vec::from_iter(stderr.lines().filter(|line| !line.starts_with(SAFE_MODE_NOTICE))).join("\n");
         let reported = stderr.lines().find_map(|line| SqlError::from_json(&serde_json::from_str(line).ok()?));
         let out_of_memory = Error::Memory(self.limits.memory_bytes);
         Err(match reported {
@@ -162,6 +175,14 @@ impl Session {
             None => Error::Stopped(format!("{status}: {:.500}", stderr.trim())),
         })
     }
+}
+
+/// Refuses what the shell would act on itself: a dot command, and a control character such as Ctrl-C.
+fn check(script: &str) -> Result<(), Error> {
+    if script.split('\n').any(|line| line.trim_start().starts_with('.') || line.contains(char::is_control)) {
+        return Err(Error::Io(io::Error::other("a script has a control character or a command of the shell")));
+    }
+    Ok(())
 }
 
 fn closed() -> Error {
@@ -197,8 +218,9 @@ fn settings(limits: &Limits, access: Access, directory: &Path) -> String {
         settings.push(format!("allowed_directories = [{}]", path(directory)));
         let switches = ["autoload_known_extensions", "allow_persistent_secrets", "enable_external_access"];
         settings.extend(switches.map(|switch| format!("{switch} = false")));
-        settings.push("lock_configuration = true".to_owned());
     }
+    // Safe mode also tries to turn off access to files, which the user's own SQL needs. The lock keeps it from that.
+    settings.push("lock_configuration = true".to_owned());
     settings.iter().map(|setting| format!("SET {setting};\n")).collect()
 }
 
@@ -231,4 +253,21 @@ async fn read_stderr(mut stderr: ChildStderr) -> Vec<u8> {
     let _ = (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut kept).await;
     let _ = tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await;
     kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_shell_refuses_a_command_that_gets_past_the_check() {
+        let limits = Limits { memory_bytes: 64 * MIB, spill_bytes: None, time: None, threads: 1 };
+        for access in [Access::User, Access::Sandbox] {
+            let mut session = Session::start(&Program::find().unwrap(), limits, access).await.unwrap();
+            let marker = session.directory().join("marker");
+            let error = session.exchange(&format!(".shell touch {}", marker.display())).await.unwrap_err().to_string();
+            assert!(error.contains("-safe mode") && !error.contains("SET"), "{error}");
+            assert!(!marker.exists());
+        }
+    }
 }

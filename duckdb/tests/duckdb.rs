@@ -31,11 +31,29 @@ fn the_script_installs_the_version_that_errors_name() {
 #[tokio::test]
 async fn quoted_text_stays_text() {
     let mut session = start(LIMITS, Access::Sandbox).await;
-    for text in ["a'b\"c\\", "';\n.print x\n", "\";\n.print x\n", "é\u{a0}\u{2003}--", "/* $$", "end-of-script\n"] {
-        let rows = session.rows(&format!("SELECT {} AS {}", literal(text), identifier(text))).await.unwrap();
+    for text in [
+        "a'b\"c\\",
+        "';\n.print x\n",
+        "\";\n.print x\n",
+        "x\n\u{3}\n.print x\n",
+        "é\u{a0}\u{2003}--",
+        "/* $$",
+        "end-of-script\n",
+    ] {
+        let query = format!("SELECT {} AS {}", literal(text), identifier(text));
+        let rows = session.rows(&format!("FROM {}", subquery(&query))).await.unwrap();
         assert_eq!(rows, [json!({ text: text })]);
     }
     assert_eq!(session.rows(&format!("SELECT {} AS a", literal("\0\r\n"))).await.unwrap(), [json!({"a": "\0\r\n"})]);
+}
+
+#[tokio::test]
+async fn a_script_that_the_shell_would_act_on_is_refused() {
+    let mut session = start(LIMITS, Access::User).await;
+    for script in [".print x", "SELECT 1;\n .print x", "SELECT 1 AS \"\n\u{3}\""] {
+        let error = session.run(script).await.unwrap_err().to_string();
+        assert!(error.contains("a command of the shell"), "{script:?}: {error}");
+    }
 }
 
 #[tokio::test]

@@ -128,7 +128,7 @@ impl Statement {
             FileFormat::Parquet => "FORMAT parquet",
         };
         let (query, target) = (subquery(&self.text), literal(&path.to_string_lossy()));
-        let output = self.run(&format!("COPY (FROM {query}) TO {target} ({options}, RETURN_FILES)")).await?;
+        let output = self.run(&format!("COPY (FROM {query}) TO ({target}) ({options}, RETURN_FILES)")).await?;
         let rows = serde_json::from_slice::<Value>(&output).ok().and_then(|row| row["Count"].as_u64());
         let rows = rows.ok_or_else(|| braid_duckdb::Error::Stopped("it did not count the rows".to_owned()))?;
         Ok((File::open(path)?, rows))

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use braid_duckdb::{identifier, literal};
+use braid_duckdb::{create_view, identifier, literal};
 use serde::Serialize;
 
 use crate::projection::Projection;
@@ -92,15 +92,15 @@ impl Table {
             );
         }
         let files = self.files.iter().map(|file| literal(&file.to_string_lossy())).collect::<Vec<_>>();
-        format!(
-            "CREATE VIEW {} AS SELECT {} FROM read_ndjson([{}], columns = {{{}}}, maximum_object_size = {}, \
-             records = true, hive_partitioning = false)",
-            identifier(&self.stream),
+        let query = format!(
+            "SELECT {} FROM read_ndjson([{}], columns = {{{}}}, maximum_object_size = {}, records = true, \
+             hive_partitioning = false)",
             selected.join(", "),
             files.join(", "),
             inputs.join(", "),
             self.contents.line_bytes_max.max(LINE_BYTES_MIN),
-        )
+        );
+        create_view(&self.stream, &query)
     }
 
     pub fn report(&self) -> Report {

@@ -6,7 +6,7 @@
 use std::io::{self, Read};
 use std::ops::Range;
 
-use braid_duckdb::{Access, Error, Limits, Program, Session, identifier, literal, subquery};
+use braid_duckdb::{Access, Error, Limits, Program, Session, create_view, identifier, literal, subquery};
 use braid_pipeline::schema::Schema;
 use braid_pipeline::{Query, Spec};
 use braid_stream::limits::MIB;
@@ -130,13 +130,13 @@ impl Engine {
         let bounds = bounds.filter(|(name, _)| columns.has(name));
         let bounds: String = bounds.map(|(name, ms)| format!(", make_timestamptz({}) AS {name}", ms * 1_000)).collect();
         let line_bytes = table.lines.iter().map(|line| line.len() + 1).fold(LINE_BYTES_MIN, usize::max);
-        Ok(format!(
-            "CREATE OR REPLACE VIEW {} AS SELECT *{bounds} FROM read_ndjson({}, columns = {{{}}}, records = true, \
-             hive_partitioning = false, maximum_object_size = {line_bytes});\n{select}",
-            identifier(&self.table_name),
+        let rows = format!(
+            "SELECT *{bounds} FROM read_ndjson({}, columns = {{{}}}, records = true, hive_partitioning = false, \
+             maximum_object_size = {line_bytes})",
             literal(&path.to_string_lossy()),
             Vec::from_iter(types).join(", "),
-        ))
+        );
+        Ok(format!("{};\nFROM {}", create_view(&self.table_name, &rows), subquery(select)))
     }
 
     fn explain(&self, error: Error, table: &Table) -> Stall {

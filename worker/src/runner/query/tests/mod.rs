@@ -1,5 +1,6 @@
 //! `recovery` and `watermark` test the pure part with seeded inputs. `sql` tests the engine with the real DuckDB.
 
+mod quoting;
 mod recovery;
 mod sql;
 mod watermark;

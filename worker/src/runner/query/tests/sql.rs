@@ -33,7 +33,7 @@ async fn run_within(spec: Query, limits: QueryLimits, records: &[&str]) -> Resul
     Ok(results.into_iter().map(|result| result.key.unwrap_or_default() + &result.row).chain(refusals).collect())
 }
 
-async fn run(spec: Query, records: &[&str]) -> Vec<String> {
+pub(super) async fn run(spec: Query, records: &[&str]) -> Vec<String> {
     run_within(spec, QueryLimits::default(), records).await.unwrap()
 }
 
