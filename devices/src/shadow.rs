@@ -215,9 +215,19 @@ fn check_update(body: &Object) -> Result<Object, String> {
             return Err(format!("The {name} node must be an object"));
         } else if depth(part) > DEPTH_MAX {
             return Err(format!("JSON contains too many levels of nesting; maximum is {DEPTH_MAX}"));
+        } else if has_null_item(part) {
+            return Err("Arrays can't contain null values".into());
         }
     }
     Ok(patch)
+}
+
+fn has_null_item(value: &Value) -> bool {
+    match value {
+        Value::Object(members) => members.values().any(has_null_item),
+        Value::Array(items) => items.iter().any(|item| item.is_null() || has_null_item(item)),
+        _ => false,
+    }
 }
 
 fn depth(value: &Value) -> usize {
@@ -274,8 +284,7 @@ fn difference(desired: &Object, reported: &Value) -> Object {
             .filter(|inner| !inner.is_empty())
             .map(|inner| (name.clone(), inner.into())),
         // A device that is told 20 may report 20.0.
-        (wanted, present) if wanted.is_f64() != present.is_f64() && wanted.as_f64() == present.as_f64() => None,
-        (wanted, present) => (wanted != present).then(|| (name.clone(), wanted.clone())),
+        (wanted, present) => (!crate::sql::equal(wanted, present)).then(|| (name.clone(), wanted.clone())),
     });
     differing.collect()
 }
@@ -311,6 +320,13 @@ mod tests {
     }
 
     #[test]
+    fn equal_numbers_in_arrays_leave_no_delta() {
+        let state = json!({ "desired": { "plan": [18, { "t": 21 }] }, "reported": { "plan": [18.0, { "t": 21.0 }] } });
+        let response = call(&mut None, "update", json!({ "state": state }), 1);
+        assert_eq!((response.code, response.delta), (200, None));
+    }
+
+    #[test]
     fn versions_are_checked_and_outlive_a_deletion() {
         let (shadow, state) = (&mut None, json!({ "desired": { "a": 1 } }));
         assert_eq!(call(shadow, "get", json!({}), 1).code, 404);
@@ -330,6 +346,7 @@ mod tests {
             (json!({ "state": { "wanted": {} } }), 400),
             (json!({ "state": { "desired": 1 } }), 400),
             (json!({ "state": { "desired": deep } }), 400),
+            (json!({ "state": { "desired": { "a": { "b": [1, null] } } } }), 400),
             (json!({ "state": {}, "clientToken": "t".repeat(65) }), 400),
             (json!({ "state": { "desired": { "a": "x".repeat(8_192) } } }), 413),
         ] {

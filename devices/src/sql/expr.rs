@@ -6,7 +6,11 @@ use regex::Regex;
 use serde_json::{Number, Value};
 
 use super::Input;
+use super::arithmetic::Arithmetic;
 use super::functions::Function;
+
+/// A double holds every integer up to this.
+const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 pub enum Expr {
     Literal(Value),
@@ -26,6 +30,7 @@ pub enum Expr {
         arms: Vec<(Expr, Expr)>,
         otherwise: Option<Box<Expr>>,
     },
+    IsNull(Box<Expr>),
     IsUndefined(Box<Expr>),
     Matches(Box<Expr>, Regex),
     Call(Function, Vec<Expr>),
@@ -39,11 +44,7 @@ pub enum Operator {
     NotEqual,
     In,
     Compare(fn(Ordering) -> bool),
-    Add,
-    Subtract,
-    Multiply,
-    Divide,
-    Remainder,
+    Arithmetic(Arithmetic),
 }
 
 #[derive(Copy, Clone)]
@@ -77,6 +78,7 @@ impl Expr {
                 let arm = arms.iter().find(|(when, _)| when.evaluate(input).is_some_and(|when| equal(&when, &operand)));
                 arm.map(|(_, then)| then).or(otherwise.as_deref())?.evaluate(input)
             }
+            Expr::IsNull(inner) => Some((inner.evaluate(input) == Some(Value::Null)).into()),
             Expr::IsUndefined(inner) => Some(inner.evaluate(input).is_none().into()),
             Expr::Matches(inner, pattern) => Some(pattern.is_match(&text(&inner.evaluate(input)?)?).into()),
             Expr::Call(function, arguments) => {
@@ -96,25 +98,16 @@ impl Operator {
             return result.map(Value::from);
         }
         let (left, right) = (left?, right?);
-        let arithmetic = |whole: fn(i64, i64) -> Option<i64>, decimal: fn(f64, f64) -> f64| {
-            let (left, right) = (number(&left)?, number(&right)?);
-            match left.as_i64().zip(right.as_i64()).and_then(|(left, right)| whole(left, right)) {
-                Some(result) => Some(result.into()),
-                None => Number::from_f64(decimal(left.as_f64()?, right.as_f64()?)).map(Value::Number),
-            }
-        };
         match self {
             Operator::And | Operator::Or => unreachable!("handled above"),
             Operator::Equal => Some(equal(&left, &right).into()),
             Operator::NotEqual => Some((!equal(&left, &right)).into()),
             Operator::In => Some(right.as_array()?.iter().any(|item| equal(&left, item)).into()),
             Operator::Compare(accepts) => Some(accepts(compare(&number(&left)?, &number(&right)?)?).into()),
-            Operator::Add if left.is_string() || right.is_string() => Some((text(&left)? + &text(&right)?).into()),
-            Operator::Add => arithmetic(i64::checked_add, |a, b| a + b),
-            Operator::Subtract => arithmetic(i64::checked_sub, |a, b| a - b),
-            Operator::Multiply => arithmetic(i64::checked_mul, |a, b| a * b),
-            Operator::Divide => arithmetic(|a, b| (a.checked_rem(b)? == 0).then(|| a / b), |a, b| a / b),
-            Operator::Remainder => arithmetic(i64::checked_rem, |a, b| a % b),
+            Operator::Arithmetic(Arithmetic::Add) if left.is_string() || right.is_string() => {
+                Some((text(&left)? + &text(&right)?).into())
+            }
+            Operator::Arithmetic(arithmetic) => arithmetic.apply(&left, &right).map(Value::from),
         }
     }
 }
@@ -126,9 +119,17 @@ pub fn member<'a>(value: &'a Value, key: &Value) -> Option<&'a Value> {
     }
 }
 
-fn equal(left: &Value, right: &Value) -> bool {
+/// 20 equals 20.0, at any depth.
+pub fn equal(left: &Value, right: &Value) -> bool {
     match (left, right) {
         (Value::Number(left), Value::Number(right)) => compare(left, right) == Some(Ordering::Equal),
+        (Value::Array(left), Value::Array(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(left, right)| equal(left, right))
+        }
+        (Value::Object(left), Value::Object(right)) => {
+            left.len() == right.len()
+                && left.iter().all(|(name, left)| right.get(name).is_some_and(|right| equal(left, right)))
+        }
         _ => left == right,
     }
 }
@@ -144,29 +145,36 @@ fn cast(value: &Value, to: Type) -> Option<Value> {
     match (to, value) {
         (Type::String, _) => text(value).map(Value::from),
         (Type::Int | Type::Decimal, Value::Bool(truth)) => Some(i64::from(*truth).into()),
-        (Type::Int, _) => integer(value).map(Value::from),
-        (Type::Decimal, _) => number(value).map(Value::from),
+        (Type::Int, _) => whole(value, f64::floor),
+        (Type::Decimal, _) => number(value).map(to_decimal).map(Value::from),
         (Type::Boolean, Value::Number(number)) => Some((number.as_f64()? != 0.0).into()),
         (Type::Boolean, _) => boolean(value).map(Value::from),
     }
 }
 
 pub fn parse_number(text: &str) -> Option<Number> {
-    text.parse::<i64>().ok().map(Number::from).or_else(|| Number::from_f64(text.parse().ok()?))
+    text.parse().ok().and_then(Number::from_i128).or_else(|| Number::from_f64(text.parse().ok()?))
+}
+
+/// An integer that a double would round stays an integer.
+fn to_decimal(number: Number) -> Number {
+    let exact = number.as_i64().filter(|whole| whole.unsigned_abs() <= EXACT_INTEGER_MAX);
+    exact.and_then(|whole| Number::from_f64(whole as f64)).unwrap_or(number)
 }
 
 pub fn number(value: &Value) -> Option<Number> {
     value.as_number().cloned().or_else(|| parse_number(value.as_str()?))
 }
 
+/// An argument that must be an Int: a number is rounded, and a string loses its fraction.
 pub fn integer(value: &Value) -> Option<i64> {
-    whole(value, f64::round)
+    whole(value, if value.is_string() { f64::trunc } else { f64::round })?.as_i64()
 }
 
-/// `None` if the result doesn't fit.
-pub fn whole(value: &Value, round: fn(f64) -> f64) -> Option<i64> {
+/// `None` if the result doesn't fit 64 bits.
+pub fn whole(value: &Value, round: fn(f64) -> f64) -> Option<Value> {
     let number = number(value)?;
-    number.as_i64().or_else(|| number.as_f64().map(round).filter(|it| it.abs() < i64::MAX as f64).map(|it| it as i64))
+    Number::from_i128(number.as_i128().or_else(|| Some(round(number.as_f64()?) as i128))?).map(Value::from)
 }
 
 pub fn boolean(value: &Value) -> Option<bool> {
@@ -177,6 +185,8 @@ pub fn text(value: &Value) -> Option<String> {
     match value {
         Value::Null => None,
         Value::String(text) => Some(text.clone()),
+        // A whole number is an Int.
+        Value::Number(number) => Some(number.to_string().trim_end_matches(".0").to_owned()),
         _ => Some(value.to_string()),
     }
 }

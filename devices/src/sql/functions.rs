@@ -20,8 +20,7 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("principal", 0..=0, |input, _| Some(input.principal.into())),
     ("timestamp", 0..=0, |input, _| Some(input.timestamp_ms.into())),
     ("newuuid", 0..=0, |_, _| Some(crate::new_uuid().into())),
-    ("get", 2..=2, |_, args| member(&args[0], &args[1]).cloned()),
-    ("isnull", 1..=1, |_, args| Some(args[0].is_null().into())),
+    ("get", 2..=2, get),
     ("encode", 2..=2, |_, args| Some(base64(text(&args[0])?.as_bytes()))),
     ("decode", 2..=2, decode),
     ("concat", 1..=32, concat),
@@ -34,9 +33,9 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("startswith", 2..=2, |_, args| Some(text(&args[0])?.starts_with(&text(&args[1])?).into())),
     ("endswith", 2..=2, |_, args| Some(text(&args[0])?.ends_with(&text(&args[1])?).into())),
     ("abs", 1..=1, abs),
-    ("round", 1..=1, |_, args| integer(&args[0]).map(Value::from)),
-    ("floor", 1..=1, |_, args| whole(&args[0], f64::floor).map(Value::from)),
-    ("ceil", 1..=1, |_, args| whole(&args[0], f64::ceil).map(Value::from)),
+    ("round", 1..=1, |_, args| whole(&args[0], f64::round)),
+    ("floor", 1..=1, |_, args| whole(&args[0], f64::floor)),
+    ("ceil", 1..=1, |_, args| whole(&args[0], f64::ceil)),
     ("sqrt", 1..=1, |_, args| Number::from_f64(decimal(&args[0])?.sqrt()).map(Value::from)),
     ("power", 2..=2, |_, args| Number::from_f64(decimal(&args[0])?.powf(decimal(&args[1])?)).map(Value::from)),
 ];
@@ -47,7 +46,8 @@ pub fn bind(name: &str, mut arguments: Vec<Expr>) -> Result<Expr, String> {
     let is_base64 = matches!(&arguments[..], [_, Expr::Literal(scheme)] if scheme == "base64");
     match (name.as_str(), &arguments[..]) {
         ("isundefined", [_]) => return Ok(Expr::IsUndefined(Box::new(arguments.remove(0)))),
-        ("isundefined", _) => return Err("isUndefined() takes one argument".into()),
+        ("isnull", [_]) => return Ok(Expr::IsNull(Box::new(arguments.remove(0)))),
+        ("isundefined" | "isnull", _) => return Err(format!("{name}() takes one argument")),
         ("regexp_matches", [_, Expr::Literal(Value::String(pattern))]) => {
             let pattern = Regex::new(pattern).map_err(|error| error.to_string())?;
             return Ok(Expr::Matches(Box::new(arguments.remove(0)), pattern));
@@ -59,7 +59,9 @@ pub fn bind(name: &str, mut arguments: Vec<Expr>) -> Result<Expr, String> {
     }
     let Some((_, count, function)) = FUNCTIONS.iter().find(|row| row.0 == name) else {
         let names = Vec::from_iter(FUNCTIONS.iter().map(|row| row.0)).join(", ");
-        return Err(format!("there is no function {name}(); there are {names}, isundefined, regexp_matches and cast"));
+        return Err(format!(
+            "there is no function {name}(); there are {names}, isnull, isundefined, regexp_matches and cast"
+        ));
     };
     if !count.contains(&arguments.len()) {
         return Err(format!("{name}() takes {} to {} arguments, not {}", count.start(), count.end(), arguments.len()));
@@ -81,9 +83,15 @@ fn topic(input: &Input, args: &[Value]) -> Option<Value> {
     input.topic.split('/').nth(usize::try_from(integer(level)?).ok()?.checked_sub(1)?).map(Value::from)
 }
 
-/// JSON if the bytes are JSON, otherwise text.
+/// A string's characters count from 0, as an array's items do.
+fn get(_: &Input, args: &[Value]) -> Option<Value> {
+    let Value::String(text) = &args[0] else { return member(&args[0], &args[1]).cloned() };
+    Some(text.chars().nth(usize::try_from(integer(&args[1])?).ok()?)?.to_string().into())
+}
+
+/// JSON if the bytes are JSON, otherwise text. Null if the string is not base64.
 fn decode(_: &Input, args: &[Value]) -> Option<Value> {
-    let bytes = BASE64_STANDARD.decode(args[0].as_str()?).ok()?;
+    let Ok(bytes) = BASE64_STANDARD.decode(args[0].as_str()?) else { return Some(Value::Null) };
     serde_json::from_slice(&bytes).ok().or_else(|| String::from_utf8(bytes).ok().map(Value::from))
 }
 
@@ -97,9 +105,9 @@ fn concat(_: &Input, args: &[Value]) -> Option<Value> {
     args.iter().map(text).collect::<Option<String>>().map(Value::from)
 }
 
-/// From the first index, which counts from 0, to before the second.
+/// From the first index, which counts from 0, to before the second. An index loses its fraction.
 fn substring(_: &Input, args: &[Value]) -> Option<Value> {
-    let index = |value| integer(value).map(|index| index.max(0) as usize);
+    let index = |value| decimal(value).map(|index| index as usize);
     let (start, end) = (index(&args[1])?, args.get(2).map_or(Some(usize::MAX), index)?);
     Some(text(&args[0])?.chars().take(end).skip(start).collect::<String>().into())
 }

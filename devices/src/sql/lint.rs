@@ -1,9 +1,10 @@
-//! Finds valid SQL that probably does not mean what its author thinks. Such a rule would drop messages without an error.
+//! Finds valid SQL that probably does not mean what its author thinks. Such a rule would drop messages or values without an error.
 
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, Tokenizer};
 
 use super::parse::Iot;
+use super::{Column, Query};
 
 /// One sentence for each probable mistake in a query that has been parsed.
 pub fn warnings(sql: &str) -> Vec<String> {
@@ -11,6 +12,8 @@ pub fn warnings(sql: &str) -> Vec<String> {
     let mut warnings = Vec::from_iter(tokens.windows(3).filter_map(hyphenated));
     tokens.retain(|token| !matches!(token, Token::Whitespace(_)));
     warnings.extend(tokens.windows(2).filter_map(starred_filter));
+    warnings.extend(repeated_names(sql));
+    warnings.extend((0..tokens.len()).find_map(|at| integer_division(&tokens, at)));
     if let Some(at) = tokens.iter().position(|token| is_keyword(token, Keyword::WHERE)) {
         warnings.extend(aliases_in_condition(&tokens[..at], &tokens[at..]));
     }
@@ -19,8 +22,46 @@ pub fn warnings(sql: &str) -> Vec<String> {
 }
 
 fn hyphenated(tokens: &[Token]) -> Option<String> {
-    let [Token::Word(left), Token::Minus, Token::Word(right)] = tokens else { return None };
+    let [Token::Word(left), Token::Minus, right] = tokens else { return None };
+    match right {
+        Token::Word(_) => {}
+        // A sensor's name, such as `DS18B20-1`.
+        Token::Number(..) if left.value.contains(|character: char| character.is_ascii_digit()) => {}
+        _ => return None,
+    }
     Some(format!("{left}-{right} is a subtraction; a field of that name needs backquotes: `{left}-{right}`"))
+}
+
+fn repeated_names(sql: &str) -> Vec<String> {
+    let columns = Query::parse(sql).map(|query| query.columns).unwrap_or_default();
+    let names = Vec::from_iter(columns.iter().filter_map(|column| match column {
+        Column::Named(path, _) => Some(path),
+        Column::All => None,
+    }));
+    let repeated = names.iter().enumerate().filter(|(index, name)| names[..*index].contains(name));
+    repeated
+        .map(|(_, name)| format!("two columns are named {}, so one value is lost: rename one with AS", name.join(".")))
+        .collect()
+}
+
+/// The `/` at this index, unless its expression shows what the author wants: a decimal, or rounding down.
+fn integer_division(tokens: &[Token], at: usize) -> Option<String> {
+    if tokens[at] != Token::Div {
+        return None;
+    }
+    let clauses = [Keyword::SELECT, Keyword::WHERE, Keyword::AND, Keyword::OR];
+    let continues =
+        |token: &&Token| **token != Token::Comma && !clauses.iter().any(|clause| is_keyword(token, *clause));
+    let is_explicit = |token: &Token| match token {
+        Token::Number(digits, _) => digits.parse::<u64>().is_err(),
+        _ => [Keyword::DECIMAL, Keyword::DOUBLE, Keyword::FLOAT, Keyword::FLOOR]
+            .iter()
+            .any(|word| is_keyword(token, *word)),
+    };
+    let mut seen = tokens[..at].iter().rev().take_while(continues).chain(tokens.get(at + 1));
+    (!seen.any(is_explicit)).then(|| {
+        "/ drops the remainder if both sides are integers: write a / 10.0 for a fraction, or floor(a / 10)".to_owned()
+    })
 }
 
 fn starred_filter(tokens: &[Token]) -> Option<String> {

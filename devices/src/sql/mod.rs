@@ -1,8 +1,9 @@
 //! AWS IoT's SQL: one message in, at most one out.
 //!
-//! `parse` turns text into an `Expr`, `expr` evaluates it, and `functions` has the table of functions. A missing field or
+//! `parse` turns text into an `Expr`, `expr` evaluates it with `arithmetic`, and `functions` has the table of functions. A missing field or
 //! a failed conversion is *Undefined*, which is `None` here. It is not null, and is left out of a result.
 
+mod arithmetic;
 mod expr;
 mod functions;
 mod lint;
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use serde_json::{Map, Value};
 
+pub(crate) use self::expr::equal;
 use self::expr::{Expr, boolean, text};
 pub use self::lint::warnings;
 
@@ -100,6 +102,7 @@ impl Query {
         let mut result = Map::new();
         for column in &self.columns {
             match column {
+                Column::All if input.payload.is_empty() => {}
                 Column::All => {
                     let fields = input.json().and_then(Value::as_object);
                     let fields =

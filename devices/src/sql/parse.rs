@@ -10,6 +10,7 @@ use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::Token;
 
+use super::arithmetic::Arithmetic;
 use super::expr::{Expr, Operator, Type};
 use super::{Column, Query, functions};
 use crate::topic::check_filter;
@@ -162,7 +163,7 @@ fn convert(source: &ast::Expr, depth: usize) -> Result<Expr, String> {
         }
         ast::Expr::UnaryOp { op: UnaryOperator::Not, expr } => Expr::Not(boxed(expr)?),
         ast::Expr::UnaryOp { op: UnaryOperator::Minus, expr } => {
-            Expr::Binary(Box::new(Expr::Literal(0.into())), Operator::Subtract, boxed(expr)?)
+            Expr::Binary(Box::new(Expr::Literal(0.into())), Operator::Arithmetic(Arithmetic::Subtract), boxed(expr)?)
         }
         ast::Expr::BinaryOp { left, op, right } => Expr::Binary(boxed(left)?, operator(op)?, boxed(right)?),
         ast::Expr::In { expr, target: ast::InTarget::List(list), negated, global: false } => {
@@ -222,11 +223,11 @@ fn operator(operator: &BinaryOperator) -> Result<Operator, String> {
         BinaryOperator::LtEq => Operator::Compare(std::cmp::Ordering::is_le),
         BinaryOperator::Gt => Operator::Compare(std::cmp::Ordering::is_gt),
         BinaryOperator::GtEq => Operator::Compare(std::cmp::Ordering::is_ge),
-        BinaryOperator::Plus => Operator::Add,
-        BinaryOperator::Minus => Operator::Subtract,
-        BinaryOperator::Multiply => Operator::Multiply,
-        BinaryOperator::Divide => Operator::Divide,
-        BinaryOperator::Modulo => Operator::Remainder,
+        BinaryOperator::Plus => Operator::Arithmetic(Arithmetic::Add),
+        BinaryOperator::Minus => Operator::Arithmetic(Arithmetic::Subtract),
+        BinaryOperator::Multiply => Operator::Arithmetic(Arithmetic::Multiply),
+        BinaryOperator::Divide => Operator::Arithmetic(Arithmetic::Divide),
+        BinaryOperator::Modulo => Operator::Arithmetic(Arithmetic::Remainder),
         _ => return Err(unsupported(operator)),
     })
 }

@@ -27,7 +27,7 @@ fn expressions_have_iots_values() {
     let payload = json!({ "a": { "b": [10, { "c": 2.5 }] }, "s": "Héllo", "n": null, "interval": 3, "odd-name": 1 });
     for (expression, expected) in [
         ("a.b[1].c * 2", json!(5.0)),
-        ("get(a.b, 0) / 4", json!(2.5)),
+        ("get(a.b, 0) / 4.0", json!(2.5)),
         ("interval + `odd-name` - -1", json!(5)),
         ("10 / 5 + 7 % 4", json!(5)),
         ("s + 1", json!("Héllo1")),
@@ -40,21 +40,46 @@ fn expressions_have_iots_values() {
         ("{'k': \"text\", 'gone': missing}", json!({ "k": "text" })),
         ("CASE interval WHEN 1 THEN 'a' WHEN 3 THEN 'b' END", json!("b")),
         ("CASE WHEN interval > 5 THEN 1 ELSE 2 END", json!(2)),
-        ("[cast('2.6' AS Int), cast(1 AS String), cast(0 AS Boolean)]", json!([3, "1", false])),
+        ("[cast('2.6' AS Int), cast(1 AS String), cast(0 AS Boolean)]", json!([2, "1", false])),
         ("[substring(s, 1, 3), substring(s, 3), upper(s), length(s)]", json!(["él", "lo", "HÉLLO", 5])),
         ("concat(replace(s, 'l', 'L'), '-', trim(' x '))", json!("HéLLo-x")),
         ("[floor(-1.5), ceil(1.2), round(2.5), abs(-3), power(2, 3), sqrt(4)]", json!([-2, 2, 3, 3, 8.0, 2.0])),
         ("regexp_matches(s, '^H.l+o$') AND startswith(s, 'H') AND endswith(s, 'o')", json!(true)),
         ("decode(encode(a, 'base64'), 'base64').b[0]", json!(10)),
         ("[topic(), principal(), timestamp(), length(newuuid())]", json!(["farm/pump/temp", "ab12", 1_700, 36])),
-        ("9223372036854775807 + 1", json!(9.223372036854776e18)),
+        ("9223372036854775807 + 1", json!(9_223_372_036_854_775_808_u64)),
+        ("9223372036854775807 * 4", json!(3.6893488147419103e19)),
+        ("[7 / 2, -7 / 2, 1772025600500 / 1000, 7 / 2.0, '7' / 2]", json!([3, -3, 1_772_025_600, 3.5, 3.5])),
+        ("[cast(215 AS Decimal) / 10, 215 * 1.0 / 10, -7 % 2, 7.5 % 2]", json!([21.5, 21.5, -1, 1.5])),
+        ("[0.1 + 0.2, 21.7 * 1.8 + 32, 1 / 3.0, floor(4.35 * 100)]", json!([0.3, 71.06, 1.0 / 3.0, 435])),
+        ("[cast(29.6 AS Int), cast(-0.5 AS Int), cast(true AS Int)]", json!([29, -1, 1])),
+        ("cast('18446744073709551615' AS Int)", json!(u64::MAX)),
+        ("[cast(10.0 AS String), cast(10.05 AS String), 'n' + 100.0]", json!(["10", "10.05", "n100"])),
+        ("[isNull(missing), NOT isNull(missing), isNull(0)]", json!([false, true, false])),
+        ("[substring(s, 2.9), substring(s, -1e200, '1.9'), substring(s, 1e200)]", json!(["llo", "H", ""])),
+        ("[get(s, 1), get(a.b, '0.9'), get(a.b, 0.9).c]", json!(["é", 10, 2.5])),
+        ("[[1, {'k': 2}] = [1.0, {'k': 2.0}], [1] = [1, 1], {'k': n} = {'j': n}]", json!([true, false, false])),
+        ("decode('not base64', 'base64')", json!(null)),
     ] {
         let result = select(&format!("SELECT {expression} AS x FROM '#'"), payload.clone());
         assert_eq!(result, Some(json!({ "x": expected })), "{expression}");
     }
-    for undefined in
-        ["missing", "a.b[2]", "s.x", "1 / 0", "1 % 0", "s * 2", "topic(0)", "topic(4)", "sqrt(-1)", "n + 1"]
-    {
+    for undefined in [
+        "missing",
+        "a.b[2]",
+        "s.x",
+        "1 / 0",
+        "1 % 0",
+        "1.5 / 0.0",
+        "1.5 % 0",
+        "1e308 * 10",
+        "get(s, 5)",
+        "s * 2",
+        "topic(0)",
+        "topic(4)",
+        "sqrt(-1)",
+        "n + 1",
+    ] {
         assert_eq!(select(&format!("SELECT {undefined} AS x"), payload.clone()), Some(json!({})), "{undefined}");
     }
     let nested = select("SELECT s AS p.q, interval AS p.r, a.b", payload.clone());
@@ -71,6 +96,7 @@ fn a_payload_that_is_not_json_fails_only_the_queries_that_read_its_fields() {
     }
     assert_eq!(evaluate("SELECT * FROM '#' WHERE topic(2) = 'pump'"), Ok(Some(payload.clone())));
     assert_eq!(run("SELECT * FROM '#' WHERE temp > 30", ""), Ok(None));
+    assert_eq!(run("SELECT *, topic(2) AS id FROM '#'", ""), Ok(Some(r#"{"id":"pump"}"#.into())));
 }
 
 #[test]
@@ -106,17 +132,21 @@ fn mistakes_are_named() {
 }
 
 #[test]
-fn valid_sql_that_would_drop_every_message_gets_a_warning() {
+fn valid_sql_that_would_drop_messages_or_values_gets_a_warning() {
     for (sql, expected) in [
         ("SELECT * FROM 'farm/*'", "* in 'farm/*' matches only itself"),
         ("SELECT * FROM '#' WHERE device-id = 1", "`device-id`"),
         ("SELECT c * 1.8 + 32 AS f FROM '#' WHERE f > 90", "field f, not the alias"),
+        ("SELECT DS18B20-1 AS t FROM '#'", "`DS18B20-1`"),
+        ("SELECT a.temp, b.temp FROM '#'", "two columns are named temp"),
+        ("SELECT 0.5 AS a, round(raw / 10) AS b FROM '#'", "drops the remainder"),
     ] {
         assert!(matches!(&warnings(sql)[..], [warning] if warning.contains(expected)), "{:?}", warnings(sql));
     }
     for sql in [
         "SELECT *, a - b AS c, `x-y`, a-1 AS d, '*' AS e FROM 'farm/#' WHERE a > 1",
         "SELECT temp * 2 AS temp FROM '#' WHERE temp > 1",
+        "SELECT a / 10.0 AS b, floor(a / 10) AS c, a * 1.0 / n AS d, cast(a AS Decimal) / 2 AS e FROM 'a/b'",
         "SELECT topic() AS topic, 1 AS id FROM '#' WHERE topic(2) = 'a' AND sensor.id = 1",
     ] {
         assert_eq!(warnings(sql), [""; 0], "{sql}");
