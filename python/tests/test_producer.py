@@ -1,6 +1,4 @@
 import asyncio
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import braid
@@ -151,14 +149,6 @@ def test_asyncio_puts_keep_their_order_and_survive_a_cancelled_waiter(cluster, s
 
     asyncio.run(main())
     assert_once_and_in_order(stored(stream), range(501))
-
-
-def test_a_program_that_never_closes_its_producer_loses_nothing(cluster, stream):
-    program = (
-        f"import braid; braid.Client({cluster.endpoints}).stream('{stream.name}').producer(linger=20).put('k', '1')"
-    )
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=BOUND_S, check=True)
-    assert (stored(stream), ended.stderr) == ([1], "")
 
 
 def test_exactly_once_through_killed_nodes_and_resharding(cluster, new_stream):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from google.protobuf.message import Message
 
-from braid import _portal
+from braid import _exit, _portal
 from braid._client import AsyncClient
 from braid._consumer import Consumer
 from braid._delivery import Delivery
@@ -61,7 +61,6 @@ def _opening(
 class _Handle(_Wrapper[InnerHandle_co]):
     def __init__(self, inner: InnerHandle_co) -> None:
         super().__init__(inner)
-        # Otherwise a program that forgets to close a producer would lose its buffered records without a word.
         atexit.register(self._close_at_exit)
 
     def close(self) -> None:
@@ -71,7 +70,7 @@ class _Handle(_Wrapper[InnerHandle_co]):
 
     def _close_at_exit(self) -> None:
         if not _portal.is_forked:
-            _portal.run(self._inner.close())
+            _exit.run(lambda: _portal.run(self._inner.close()))
 
     def __enter__(self) -> Self:
         return self

@@ -3,6 +3,7 @@
     put ─▶ MD5 of the key ─▶ lane: a hash range and its batches ─▶ one call at a time ─▶ Delivery
 
 Invariant: a lane has one call in flight, so each key's records keep their order, however shards are split or merged.
+`asyncio.run` cancels all tasks at its end, so a cancelled lane first sends what is queued, unless `close` has stopped it.
 `_offer` is thread-safe, so the blocking client queues records without switching to the event loop's thread.
 """
 
@@ -19,14 +20,15 @@ from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Union
 
+from braid import _exit
 from braid._delivery import Ack, Delivery, Outcome
 from braid._descriptions import Shard
-from braid._errors import BraidError, DeliveryError, OutcomeUnknownError
+from braid._errors import BraidError, DeliveryError, OutcomeUnknownError, after_unknown_outcome
 from braid._handle import Handle
 from braid._options import check_count, check_range, check_timeout
 from braid._sender import Sender, Session
 from braid._tasks import cancel, wait_for_event
-from braid._transport import Transport
+from braid._transport import Transport, log
 from braid.v1 import braid_pb2 as v1
 
 Data = Union[bytes, bytearray, memoryview, str]
@@ -92,6 +94,8 @@ class _Batch:
         self.add = request.records.add
         self.count = self.size = 0
         self.is_sealed = False
+        # An attempt to send it was cancelled.
+        self.is_in_doubt = False
         self.created_at = time.monotonic()
         self.outcomes: Future[Sequence[Outcome]] = Future()
         self.outcomes.set_running_or_notify_cancel()  # a cancelled waiter must not cancel it for the others
@@ -131,16 +135,19 @@ class AsyncProducer(Handle):
             for start, end in zip(starts, [*starts[1:], 1 << 128])
         ]
         self._loop = asyncio.get_running_loop()
-        # Guards the lanes' batches, the records' numbers, `_buffered_bytes` and `_fatal`.
+        # Guards the lanes' batches, the records' numbers, `_buffered_bytes`, `_fatal` and `_is_draining`.
         self._lock = threading.Lock()
         self._buffered_bytes = 0
         self._fatal: BraidError | None = None
+        self._is_draining = self._is_stopped = False
         self._has_room = asyncio.Event()
         self._admission = asyncio.Lock()
         self._waiting_puts = self._flushes = 0
         self._first_failure: BraidError | None = None
         self._refused = self._unknown = 0
         self._tasks = [asyncio.create_task(self._run(lane)) for lane in self._lanes]
+        self._running_lanes = len(self._lanes)
+        _exit.register(self._flush_at_exit)
 
     async def put(self, partition_key: str, data: Data) -> Awaitable[Ack]:
         """Queues a record, and waits only while the buffer is full. A str is stored as UTF-8.
@@ -165,11 +172,31 @@ class AsyncProducer(Handle):
                 await asyncio.wrap_future(outcomes)
         finally:
             self._flushes -= 1
-        first, refused, unknown = self._first_failure, self._refused, self._unknown
+        first, error = self._first_failure, self._failures()
         self._first_failure, self._refused, self._unknown = None, 0, 0
-        if first is not None:
-            message = f"{refused} records were refused, and {unknown} may or may not be stored; the first: {first}"
-            raise DeliveryError(message, reason=first.reason, refused=refused, unknown=unknown) from first
+        if error is not None:
+            raise error from first
+
+    def _failures(self) -> DeliveryError | None:
+        """The records that have failed since the last flush."""
+        first, refused, unknown = self._first_failure, self._refused, self._unknown
+        if first is None:
+            return None
+        message = f"{refused} records were refused, and {unknown} may or may not be stored; the first: {first}"
+        return DeliveryError(message, reason=first.reason, refused=refused, unknown=unknown)
+
+    def _flush_at_exit(self) -> None:
+        if self._loop.is_running():
+            asyncio.run_coroutine_threadsafe(self.flush(), self._loop).result()
+        elif not self._loop.is_closed():
+            self._loop.run_until_complete(self.close())
+        else:
+            batches = [batch for lane in self._lanes for batch in lane.batches]
+            unknown = self._unknown + sum(batch.count for batch in batches if batch.is_sealed)
+            refused = self._refused + sum(batch.count for batch in batches if not batch.is_sealed)
+            if refused or unknown:
+                message = f"its event loop is closed: {refused} records are lost, and {unknown} may or may not be stored"
+                raise DeliveryError(message, reason=None, refused=refused, unknown=unknown)
 
     def _offer(self, entry: Entry) -> Delivery | None:
         """Queues the entry if there is room."""
@@ -179,6 +206,8 @@ class AsyncProducer(Handle):
                 raise RuntimeError("the producer is closed")
             if self._fatal is not None:
                 raise self._fatal.with_traceback(None)
+            if self._is_draining:
+                raise BraidError("the producer stopped before the record was sent")
             if self._buffered_bytes and self._buffered_bytes + entry.size > self._options.max_buffered_bytes:
                 return None
             batch = lane.batches[-1] if lane.batches else None
@@ -232,21 +261,44 @@ class AsyncProducer(Handle):
         try:
             await self.flush()
         finally:
+            self._is_stopped = True
             await cancel(self._tasks)
+            # Only a cancelled flush leaves failures.
+            if error := self._failures():
+                log.warning("closing a producer was cancelled: %s", error)
 
     async def _run(self, lane: _Lane) -> None:
         try:
             while True:
-                batch = await self._next_batch(lane)
-                if self._fatal is None:
-                    await self._send(lane, batch)
-                else:
-                    self._fail(lane, self._fatal)
-        finally:
+                await self._send_next(lane)
+        except asyncio.CancelledError:
             with self._lock:
-                self._fatal = self._fatal or BraidError("the producer stopped before the record was sent")
-            while lane.batches:
-                self._fail(lane, self._fatal)
+                self._is_draining = True
+            while lane.batches and not self._is_stopped:
+                await self._send_next(lane)
+            raise
+        finally:
+            self._end_lane(lane)
+
+    def _end_lane(self, lane: _Lane) -> None:
+        if self._loop.is_closed():
+            return  # the garbage collector ends the task, after `_flush_at_exit`
+        with self._lock:
+            self._is_draining = True
+        while lane.batches:
+            self._fail(lane, self._fatal or BraidError("the producer stopped before the record was sent"))
+        self._running_lanes -= 1
+        if not self._running_lanes:
+            _exit.unregister(self._flush_at_exit)
+            if not self._closed and (error := self._failures()):
+                _exit.report(error)
+
+    async def _send_next(self, lane: _Lane) -> None:
+        batch = await self._next_batch(lane)
+        if self._fatal is None:
+            await self._send(lane, batch)
+        else:
+            self._fail(lane, self._fatal)
 
     async def _next_batch(self, lane: _Lane) -> _Batch:
         while not lane.batches:
@@ -254,7 +306,7 @@ class AsyncProducer(Handle):
             await lane.has_records.wait()
         batch = lane.batches[0]
         linger = batch.created_at + self._options.linger - time.monotonic()
-        if linger > 0 and len(lane.batches) == 1 and not (self._flushes or self._waiting_puts):
+        if linger > 0 and len(lane.batches) == 1 and not (self._flushes or self._waiting_puts or self._is_draining):
             lane.is_due.clear()
             await wait_for_event(lane.is_due, linger)
         with self._lock:
@@ -267,8 +319,14 @@ class AsyncProducer(Handle):
         try:
             outcomes, errors = await self._sender.send(batch.request, deadline)
         except BaseException:
-            self._fail(lane, OutcomeUnknownError("the producer stopped before a node responded"))
+            if self._session is None:
+                self._fail(lane, OutcomeUnknownError("the producer stopped before a node responded"))
+            else:
+                batch.is_in_doubt = True  # it is safe to send again
             raise
+        if batch.is_in_doubt:
+            outcomes = [after_unknown_outcome(each) if isinstance(each, BraidError) else each for each in outcomes]
+            errors = [each for each in outcomes if isinstance(each, BraidError)]
         if len(errors) < batch.count:
             lane.last_success = time.monotonic()
         # After an import's failed record, a higher number would make the next run skip it as stored.
@@ -280,7 +338,8 @@ class AsyncProducer(Handle):
         self._settle(lane, outcomes, errors)
 
     def _fail(self, lane: _Lane, error: BraidError) -> None:
-        errors = [error] * lane.batches[0].count
+        batch = lane.batches[0]
+        errors = [after_unknown_outcome(error) if batch.is_in_doubt else error] * batch.count
         self._settle(lane, errors, errors)
 
     def _settle(self, lane: _Lane, outcomes: Sequence[Outcome], errors: Sequence[BraidError]) -> None:

@@ -80,7 +80,9 @@ class AsyncStream:
         options = ProducerOptions(retry_unknown, linger, delivery_timeout, max_in_flight, max_buffered_bytes)
         stream, shards = await self._describe(), await self.shards()
         session = None if exactly_once is None else await Session.open(self._transport, self.name, exactly_once)
-        return AsyncProducer(self._transport, stream, shards, session, options)
+        producer = AsyncProducer(self._transport, stream, shards, session, options)
+        await asyncio.sleep(0)  # a task that is cancelled before its first step could not send what is queued
+        return producer
 
     async def import_records(
         self,
