@@ -253,15 +253,25 @@ impl GroupReplica {
     /// replica can win. So it votes in the next term, for [`NOBODY`]. It must not vote for a real node: a node that
     /// hears of a vote for itself without having asked for it believes that it is a candidate, and then does nothing
     /// more.
-    async fn resign(&self, chosen: NodeId) {
-        let group = self.id().0;
-        let term = self.raft().server_metrics().borrow_watched().vote.leader_id.term;
-        let last = self.log().last_id().map(from_log_id);
+    pub async fn resign(&self, chosen: NodeId) {
+        let vote = self.raft().server_metrics().borrow_watched().vote;
         let whom = if planted(Bug::ResignsForAnother) { chosen } else { NOBODY };
-        match self.raft().vote(VoteRequest::new(Vote::new(term + 1, whom), last)).await {
-            Ok(_) => tracing::warn!(group, chosen = chosen.0, "the leadership was not taken over: an election is held"),
-            Err(e) => tracing::warn!(group, chosen = chosen.0, "the leadership was not taken over: {e}"),
-        }
+        let mut request =
+            VoteRequest::new(Vote::new(vote.leader_id.term + 1, whom), self.log().last_id().map(from_log_id));
+        // openraft refuses any other request while a quorum's lease lasts. Only the leader may give that lease up.
+        request.leadership_transfer = vote.committed && vote.leader_id.voted_for == *self.raft().node_id();
+        let outcome = loop {
+            match self.raft().vote(request.clone()).await {
+                Ok(response) if response.vote_granted => break "an election is held".to_owned(),
+                // Raft has entries that the log has not got yet.
+                Ok(response) if response.vote == vote && response.last_log_id > request.last_log_id => {
+                    request.last_log_id = response.last_log_id
+                }
+                Ok(response) => break format!("this replica did not resign, since its vote is {}", response.vote),
+                Err(error) => break error.to_string(),
+            }
+        };
+        tracing::warn!(group = self.id().0, chosen = chosen.0, "the leadership was not taken over: {outcome}");
     }
 
     /// As the leader: the other voters as possible successors, the best-connected ones first, and among these the ones

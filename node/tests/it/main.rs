@@ -18,6 +18,7 @@ mod forwarding;
 mod groups;
 mod healing;
 mod health;
+mod leadership;
 mod lease_tables;
 mod leases;
 mod memory;

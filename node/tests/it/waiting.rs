@@ -21,7 +21,7 @@ const GROUP: GroupId = GroupId(1);
 const STREAM: &str = "s";
 
 /// A cluster with one data group and a stream in it, and the group on its leader.
-async fn cluster_with(nodes: usize, shards: u32) -> (TestCluster, GroupHandle, StreamId) {
+pub async fn cluster_with(nodes: usize, shards: u32) -> (TestCluster, GroupHandle, StreamId) {
     let cluster = TestCluster::start_nodes(nodes, |config| (config.data_groups, config.throttle) = (1, false)).await;
     sentinel::create(&mut sentinel::client(&cluster, 0), STREAM, shards).await;
     let catalog = cluster.node(0).groups().catalog().unwrap();
