@@ -1,7 +1,8 @@
-"""Nodes on loopback, each of which can run the program of any release."""
+"""Nodes on loopback, and the programs around them. Each can be of any release."""
 
 import json
 import os
+import shlex
 import socket
 import subprocess
 import time
@@ -13,8 +14,10 @@ import boto3
 from botocore.config import Config
 
 TIMEOUT_S = 120
+BASH = ("bash", "--norc", "-euo", "pipefail", "-c")
 # Below the ephemeral range, so that no outgoing connection takes a node's port while it restarts.
-PORTS = range(23000, 24000)
+FIRST_PORT = int(os.environ.get("RELEASE_FIRST_PORT", "23000"))
+PORTS = range(FIRST_PORT, FIRST_PORT + 1000)
 
 
 def wait_for(what: str, condition: Callable[[], object]) -> None:
@@ -39,17 +42,22 @@ def has_command(program: Path, *command: str) -> bool:
 
 
 class Cluster:
-    """Owns its node processes: `close` ends them."""
+    """Owns its processes: `close` ends them. All of them get `variables`."""
 
-    def __init__(self, directory: Path, size: int) -> None:
-        ports = free_ports()
+    def __init__(self, directory: Path, size: int, variables: dict[str, str] | None = None) -> None:
+        self.ports = free_ports()
         self.directory = directory
+        self.variables = dict(variables or {})
         self.nodes = range(1, size + 1)
-        self.clients, self.peers, self.metrics = ({n: f"127.0.0.1:{next(ports)}" for n in self.nodes} for _ in range(3))
+        self.clients, self.peers, self.metrics = ({n: self.free_address() for n in self.nodes} for _ in range(3))
         self.programs: dict[int, Path] = {}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
+        self.services: dict[str, subprocess.Popen[bytes]] = {}
         self.ca: Path | None = None
         self.key = "TESTKEY:test-secret"
+
+    def free_address(self) -> str:
+        return f"127.0.0.1:{next(self.ports)}"
 
     def configure(self, node: int, settings: dict[str, object]) -> None:
         data = self.directory / f"data-{node}"
@@ -74,15 +82,35 @@ class Cluster:
         self.programs[node] = program
         with (self.directory / f"node-{node}.log").open("ab") as log:
             command = [str(program), "node", "--config", f"node-{node}.toml"]
-            self.processes[node] = subprocess.Popen(command, cwd=self.directory, env={}, stdout=log, stderr=log)
+            self.processes[node] = subprocess.Popen(
+                command, cwd=self.directory, env=self.variables, stdout=log, stderr=log
+            )
 
     def stop(self, node: int) -> None:
         self.processes[node].terminate()
         if code := self.processes[node].wait(TIMEOUT_S):
             raise RuntimeError(f"node {node} stopped with exit code {code}")
 
+    def start_service(self, name: str, program: Path, script: str) -> None:
+        """Starts a worker, gateway or agent. `script` must end with `exec`."""
+        with (self.directory / f"{name}.log").open("ab") as log:
+            self.services[name] = subprocess.Popen(
+                [*BASH, script], cwd=self.directory, env=self._shell_environment(program), stdout=log, stderr=log
+            )
+
+    def stop_service(self, name: str) -> None:
+        self.services[name].terminate()
+        if code := self.services[name].wait(TIMEOUT_S):
+            raise RuntimeError(f"{name} stopped with exit code {code}")
+
+    def kill_service(self, name: str) -> None:
+        if (code := self.services[name].poll()) is not None:
+            raise RuntimeError(f"{name} had stopped with exit code {code}")
+        self.services[name].kill()
+        self.services[name].wait()
+
     def close(self) -> None:
-        for process in self.processes.values():
+        for process in [*self.services.values(), *self.processes.values()]:
             process.kill()
             process.wait()
 
@@ -106,13 +134,28 @@ class Cluster:
         scheme = "https://" if self.ca else ""
         endpoints = ",".join(scheme + self.clients[n] for n in ([node] if node else self.nodes))
         ca = {"BRAID_CA": str(self.ca)} if self.ca else {}
-        return {"PATH": os.defpath, "BRAID_ENDPOINT": endpoints, "BRAID_KEY": self.key, **ca}
+        # DuckDB is installed below the home directory.
+        paths = {"PATH": os.defpath, "HOME": str(Path.home())}
+        return {**paths, "BRAID_ENDPOINT": endpoints, "BRAID_KEY": self.key, **ca, **self.variables}
+
+    def _shell_environment(self, program: Path) -> dict[str, str]:
+        return self.environment() | {"PATH": f"{program.parent}:{os.environ['PATH']}"}
 
     def run(self, program: Path, line: str, node: int | None = None) -> subprocess.CompletedProcess[str]:
+        return self._capture([str(program), *shlex.split(line)], self.environment(node))
+
+    def shell(self, program: Path, script: str) -> list[str]:
+        """Runs a script in which `braid` is `program`. It must succeed. Returns the lines that it prints."""
+        result = self._capture([*BASH, script], self._shell_environment(program))
+        if result.returncode:
+            raise RuntimeError(f"{script}: exit code {result.returncode}\n{result.stdout}{result.stderr}")
+        return result.stdout.splitlines()
+
+    def _capture(self, command: list[str], environment: dict[str, str]) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
-            [program, *line.split()],
+            command,
             cwd=self.directory,
-            env=self.environment(node),
+            env=environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,

@@ -1,0 +1,236 @@
+"""Records a node's data directory and backup, the output of the commands that need no other program, and its metrics."""
+
+import json
+import tempfile
+from datetime import timedelta
+from pathlib import Path
+
+from cluster import Cluster, has_command
+from freezegun import freeze_time
+from recording import (
+    CLOCK_OFFSET_S,
+    single_node,
+    start_node,
+    stop_and_archive,
+    write_files,
+    write_metrics,
+    write_outputs,
+)
+
+# A number before a command is the lowest feature level of the releases that have it. No worker runs the resources.
+WRITES = """
+stream create clicks --shards 2 --retention 8760h --write-records 4000
+put clicks --file lines --key-field user
+shard split clicks shardId-000000000000
+put clicks --file lines --key-field user
+shard merge clicks shardId-000000000003 shardId-000000000001
+stream create deleted --shards 1
+put deleted gone
+stream delete deleted
+6 stream tag clicks team=web
+6 stream create ledger --shards 1 --retention 8760h
+6 stream update ledger --encrypt on
+6 stream update ledger --only-producer billing
+6 put ledger --file lines --producer billing
+6 tail ledger --group readers --from trim-horizon -n 20
+6 access user set ann --allow kinesis:Get* --stream clicks
+6 access key create ann
+6 access quota 111122223333 --streams 10 --shards 40
+7 stream update ledger --write-records 2000
+7 access user set carl --policy own-streams.json
+7 stream create events --shards 1 --retention 8760h
+7 put events --file lines --producer nightly --input-number 20260131
+7 delivery create lake --stream events --paused --tag team=web --to s3://lake/events/ --s3-key-file s3.key \
+    --s3-endpoint http://s3.invalid --s3-region north --format parquet --compression zstd --schema 'user string' \
+    --prefix 'user=!{partitionKeyFromQuery:user}/' --partition-query '{user}' --time-zone Europe/Oslo --short-names \
+    --jq 'del(.page)' --split-json --function clean --function-retries 2 --every 1m --batch-bytes 1MiB --retry-for 1h \
+    --backup-to file:///lake/raw --backup-option compression=gzip --errors-to file:///lake/errors
+7 delivery create warehouse --stream events --paused --to postgres://braid@db.invalid/shop?sslmode=require \
+    --table events --table-schema web --column body --password-file secret
+7 delivery create search --stream events --paused --to opensearch+https://search.invalid/events --rotation day \
+    --user braid --password-file secret
+7 delivery create app --stream events --paused --to https://app.invalid/in --gzip --attribute a=b --token-file secret
+7 trigger create notify --stream events --paused --function notify --filter '{"user":["user-1"]}' --batch-size 10 \
+    --window 1s --parallelism 2 --retries 3 --max-age 1h --bisect --deaggregate
+7 trigger create hook --stream events --paused --webhook https://app.invalid/hook --token-file secret
+7 query create visits --stream events --paused --into visits --window 5m --hop 1m --time-field at --late 10s --idle 2m \
+    --schema 'user string' --key user 'SELECT "user", count(*) AS visits FROM events GROUP BY ALL'
+7 thing policy set readings readings.json
+7 thing create pump --attribute site=north --policy readings --silent-after 1h
+7 rule create hot "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30" --stream events --key '${topic(2)}' \
+    --republish 'alerts/${topic(2)}' --error-topic errors
+"""
+
+# After the calls of the AWS APIs. `bulk` makes the node write a checkpoint, which then has all of the above.
+LAST_WRITES = """
+7 delivery pause direct --no-wait
+7 channel pause archive --no-wait
+stream create bulk --shards 1 --retention 8760h --write-rate 16MiB --read-rate 64MiB
+put bulk --file bulk --key bulk
+put clicks --file lines --key-field user
+6 backup create backup
+"""
+
+# A later version must print the same values for the stored data.
+READS = """
+6 put ledger --file lines --producer billing
+stream describe clicks
+shard list clicks
+get clicks
+6 stream describe ledger
+6 get ledger
+6 group describe ledger readers
+6 access user list
+6 access quota 111122223333
+6 backup verify backup
+7 put events --file lines --producer nightly --input-number 20260131
+7 delivery list
+7 trigger list
+7 query list
+7 channel list
+7 kcl describe events billing
+7 thing describe pump
+7 thing policy describe readings
+7 rule list
+"""
+
+# A later version must print the same JSON keys.
+OTHERS = """
+stream create other --shards 2
+put other hello --key me
+generate other --rate 50 --duration 100ms
+tail other --from trim-horizon -n 1
+shard top other
+shard explain other shardId-000000000000
+scale other --shards 3 --dry-run
+scale other --shards 4
+stream update other --autoscale 2..8
+stream list
+6 consumer list ledger
+6 consumer lag ledger
+6 group list ledger
+6 tail clicks --group latecomers --from trim-horizon -n 1
+6 access user set bob --allow kinesis:Get*
+6 access explain bob kinesis:GetRecords other
+6 access key create bob
+6 access key limit --allow kinesis:Get*
+6 access user delete bob
+6 audit verify
+stream delete other
+stream describe missing
+bench --duration 500ms --warm-up 0s --shards 2 --records-per-second 100
+node list
+safe-to-stop 1
+cluster status
+cluster rebalance --dry-run
+6 node ready
+6 cluster upgrade
+6 cluster health
+6 doctor
+6 cluster init certificates --node a=localhost
+6 cluster certify certificates
+6 backup create second-backup
+6 backup list backup
+7 group lag clicks latecomers
+7 group reset clicks latecomers --from latest --force
+7 group delete clicks latecomers --force
+7 kcl reset events billing --from trim-horizon --force
+7 delivery create other --stream events --paused --to file:///lake/other
+7 delivery update other --every 1m --no-wait
+7 delivery tag other team=web
+7 delivery resume other --no-wait
+7 delivery pause other --no-wait
+7 delivery delete other --yes
+7 trigger describe notify
+7 channel describe archive
+7 rule describe hot
+7 rule test hot farm/pump/temp '{"temp": 31}'
+7 rule delete hot
+7 thing list
+7 thing policy list
+7 thing policy set other readings.json
+7 thing policy delete other
+7 thing create valve
+7 thing update valve --attribute site=south
+7 thing certify valve --dir renewed
+7 thing revoke valve
+7 thing delete valve --yes
+"""
+
+
+def record(program: Path, out: Path) -> None:
+    with tempfile.TemporaryDirectory() as directory, single_node(Path(directory), program) as (cluster, settings):
+        has_levels = has_command(program, "cluster", "upgrade")
+        level = cluster.braid(program, "cluster upgrade")[0]["feature_level"] if has_levels else 1
+        write_inputs(cluster)
+        for line in commands(WRITES, level):
+            cluster.braid(program, line)
+        if level >= 7:
+            # The node checks the time of a signature.
+            with freeze_time(timedelta(seconds=CLOCK_OFFSET_S), tick=True):
+                create_lease_table(cluster)
+                create_aws_deliveries(cluster)
+        for line in commands(LAST_WRITES, level):
+            cluster.braid(program, line)
+        stop_and_archive(cluster, out, settings=settings)
+
+        start_node(cluster, program)
+        write_outputs(cluster, program, commands(READS, level), out / "values.jsonl", may_fail=False)
+        write_outputs(cluster, program, commands(OTHERS, level), out / "keys.jsonl", may_fail=True)
+        write_metrics(cluster.metrics[1], out / "metrics.txt")
+
+
+def commands(script: str, level: int) -> list[str]:
+    lines = [line.split() if line[0].isdigit() else ["1", *line.split()] for line in script.strip().splitlines()]
+    return [" ".join(words) for first_level, *words in lines if int(first_level) <= level]
+
+
+def write_inputs(cluster: Cluster) -> None:
+    def policy(**statement: object) -> str:
+        return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
+
+    files = {
+        "lines": "".join(f'{{"user": "user-{n % 7}", "page": "café {n}"}}\n' for n in range(20)),
+        # More than a segment.
+        "bulk": "".join(f"{n:01000000}\n" for n in range(35)),
+        "secret": "test-secret\n",
+        "s3.key": "TESTKEY:test-secret\n",
+        "own-streams.json": policy(
+            Action="kinesis:*",
+            Resource="arn:aws:kinesis:*:*:stream/${aws:username}-*",
+            Condition={"BoolIfExists": {"aws:SecureTransport": "false"}},
+        ),
+        "readings.json": policy(Action="iot:Publish", Resource="arn:aws:iot:*:*:topic/farm/${iot:ClientId}/*"),
+    }
+    write_files(cluster, files)
+
+
+def create_lease_table(cluster: Cluster) -> None:
+    """With settings, and a transaction's token."""
+    tables = cluster.aws(1, "dynamodb")
+    tables.create_table(
+        TableName="billing",
+        KeySchema=[{"AttributeName": "leaseKey", "KeyType": "HASH"}],
+        AttributeDefinitions=[{"AttributeName": "leaseKey", "AttributeType": "S"}],
+        ProvisionedThroughput={"ReadCapacityUnits": 5, "WriteCapacityUnits": 7},
+        Tags=[{"Key": "team", "Value": "web"}],
+    )
+    tables.update_time_to_live(TableName="billing", TimeToLiveSpecification={"Enabled": True, "AttributeName": "until"})
+    lease = {"leaseKey": "shardId-000000000000", "leaseOwner": "worker-1", "checkpoint": "TRIM_HORIZON"}
+    put = {"TableName": "billing", "Item": {name: {"S": value} for name, value in lease.items()}}
+    tables.transact_write_items(TransactItems=[{"Put": put}], ClientRequestToken="first")
+
+
+def create_aws_deliveries(cluster: Cluster) -> None:
+    role, bucket = "arn:aws:iam::000000000000:role/unused", "arn:aws:s3:::lake"
+    cluster.aws(1, "firehose").create_delivery_stream(
+        DeliveryStreamName="direct", ExtendedS3DestinationConfiguration={"RoleARN": role, "BucketARN": bucket}
+    )
+    source = "arn:aws:kinesis:us-east-1:000000000000:stream/events"
+    storage = {"BucketARN": bucket, "ExpectedBucketOwner": "000000000000", "CompressionType": "GZIP"}
+    cluster.aws(1).create_channel(
+        ChannelName="archive",
+        ServiceExecutionRoleARN=role,
+        StreamConfigurationList=[{"StreamARN": source, "RecordConfiguration": {"RecordFormatType": "JSON"}}],
+        S3DestinationConfiguration={"StorageConfiguration": storage},
+    )
