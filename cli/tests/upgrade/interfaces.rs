@@ -1,14 +1,16 @@
-//! Nothing that a release offered disappears from the protobuf schema or the Rust client's API.
+//! Nothing that a release offered disappears from the protobuf schemas, the Rust APIs or the console's URLs.
 //!
 //! Each interface is flattened to a set of lines. A release's set must be a subset of today's.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use crate::releases;
+use crate::{ROOT, recorded, releases};
 
 type Lines = BTreeSet<String>;
 
@@ -85,9 +87,16 @@ fn members(item: &str, body: &[&str]) -> Vec<String> {
     members.flat_map(|text| if text.contains("! {") { arguments(&text) } else { vec![text] }).collect()
 }
 
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
+}
+
 #[test]
 fn the_protobuf_schema_keeps_all_that_was_released() {
-    let now = schema(braid_proto::FILE_DESCRIPTOR_SET);
+    let include = Path::new(ROOT).join("pipeline/proto");
+    let pipeline = protox::compile(files_below(&include), [&include]).unwrap();
+    let now = &schema(braid_proto::FILE_DESCRIPTOR_SET) | &schema(&pipeline.encode_to_vec());
     for release in releases() {
         let released = schema(&fs::read(release.join("descriptor.bin")).unwrap());
         assert!(released.iter().any(|line| line.starts_with("braid.v1.PutRecordRequest.data = 2")));
@@ -102,6 +111,36 @@ fn the_rust_api_keeps_all_that_was_released() {
     for release in releases().into_iter().filter(|release| !release.ends_with("c133759")) {
         let released = rust_api(&fs::read_to_string(release.join("public-api.txt")).unwrap());
         assert!(released.is_subset(&now), "{}: removed or changed: {:#?}", release.display(), &released - &now);
+    }
+}
+
+#[test]
+fn the_rust_api_of_pipelines_keeps_all_that_was_released() {
+    let mut lister = Command::new("python3");
+    let listed = lister.args(["releases/pipeline_api.py", "pipeline/src"]).current_dir(ROOT).output().unwrap();
+    assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
+    let now = rust_api(&String::from_utf8(listed.stdout).unwrap());
+    for listing in recorded("pipeline-api.txt") {
+        let released = rust_api(&fs::read_to_string(&listing).unwrap());
+        assert!(released.iter().any(|line| line.starts_with("impl Schema: pub fn parse(text: &str)")));
+        assert!(released.is_subset(&now), "{}: removed or changed: {:#?}", listing.display(), &released - &now);
+    }
+}
+
+/// The server answers every path with the same page, so this reads the table of routes and the pages' source.
+#[test]
+fn the_console_keeps_the_paths_and_parameters_of_released_links() {
+    let web = Path::new(ROOT).join("console/web/src");
+    let routes = fs::read_to_string(web.join("main.tsx")).unwrap();
+    let pages: String = files_below(&web).iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    for listing in recorded("console-urls.txt") {
+        for line in fs::read_to_string(&listing).unwrap().lines() {
+            let is_kept = match line.strip_prefix('?') {
+                Some(name) => pages.contains(&format!("param({name:?})")),
+                None => routes.contains(&format!("\n  {line:?}:")),
+            };
+            assert!(is_kept, "{}: {line} is gone", listing.display());
+        }
     }
 }
 

@@ -2,7 +2,10 @@
 //! build with a lower feature level; `scripts/test-upgrade` uses real ones. The modules test against recordings of the releases.
 #![allow(clippy::disallowed_methods)]
 
+mod fixture;
 mod interfaces;
+mod outputs;
+mod programs;
 mod stored;
 
 use std::path::PathBuf;
@@ -17,6 +20,7 @@ use braid_node::config::NodeConfig;
 use braid_node::{Listeners, Node};
 use braid_stream::Level;
 
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 const STREAM: &str = "sensors";
 
 /// The time limit of every wait.
@@ -24,11 +28,18 @@ const BOUND: Duration = Duration::from_secs(60);
 
 /// The folder of each release.
 fn releases() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../releases")).unwrap();
+    let entries = std::fs::read_dir(format!("{ROOT}/releases")).unwrap();
     let releases: Vec<_> =
         entries.map(|entry| entry.unwrap().path()).filter(|path| path.join("stored.tar.gz").exists()).collect();
     assert!(releases.len() >= 2, "{releases:?}");
     releases
+}
+
+/// This file or folder of each release that has it.
+fn recorded(name: &str) -> Vec<PathBuf> {
+    let found = Vec::from_iter(releases().into_iter().map(|release| release.join(name)).filter(|path| path.exists()));
+    assert!(!found.is_empty(), "no release has {name}");
+    found
 }
 
 struct Cluster {
