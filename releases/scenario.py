@@ -252,7 +252,7 @@ def delivery_steps() -> list[Step]:
 
 def query_steps() -> list[Step]:
     return [
-        Step("diff expected-counts <(braid get counts --lines) | head || true", waits=True),
+        Step("diff expected-counts <(braid get counts --lines) 2>&1 | head || true", waits=True),
         Step(put("sensors", readings(0, devices=1))),
         Step("braid get sensors.counts.errors --lines", [{"errorCode": "Late"}], waits=True),
     ]
