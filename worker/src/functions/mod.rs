@@ -109,4 +109,10 @@ impl HandlerError {
         let message = format!("the response has more than {PAYLOAD_BYTES_MAX} bytes");
         HandlerError::new("Function.ResponseSizeTooLarge", &message)
     }
+
+    /// Whether the event or the response was too large, so that fewer records may succeed.
+    pub fn is_too_large(&self) -> bool {
+        ["RequestTooLarge", "Lambda.RequestTooLarge", "Function.ResponseSizeTooLarge", "Http.413"]
+            .contains(&&*self.code)
+    }
 }

@@ -27,6 +27,9 @@ use crate::stall::Stall;
 const REQUEST_DATA_BYTES_MAX: usize = 4 << 20;
 /// For all shards of a worker together, so that a large stream does not flood the endpoint.
 const REQUESTS_MAX: usize = 16;
+/// The statuses that one bad record can cause. The contract says to retry them, so only a replay looks for the record.
+const REFUSALS: [StatusCode; 3] =
+    [StatusCode::BAD_REQUEST, StatusCode::UNPROCESSABLE_ENTITY, StatusCode::INTERNAL_SERVER_ERROR];
 
 pub fn open(context: &Context, spec: &Http) -> Result<Arc<dyn Sink>, Stall> {
     Ok(Arc::new(HttpSink::new(context, Config::new(context, spec)?)))
@@ -41,6 +44,8 @@ pub struct HttpSink {
 enum Outcome {
     Accepted,
     TooLarge,
+    /// With the reason.
+    Refused(String),
 }
 
 #[async_trait]
@@ -60,8 +65,12 @@ impl Sink for HttpSink {
         while let Some(rows) = pending.pop_front() {
             match (self.send(rows).await?, rows) {
                 (Outcome::Accepted, _) => {}
+                (Outcome::Refused(reason), _) if !batch.id.replay => return Err(Stall(reason)),
+                (Outcome::Refused(reason), [row]) => {
+                    prepared.rejected.push(reject(row, "HttpEndpoint.DestinationException", reason));
+                }
                 (Outcome::TooLarge, [row]) => prepared.rejected.push(too_large(row)),
-                (Outcome::TooLarge, _) => {
+                (Outcome::TooLarge | Outcome::Refused(_), _) => {
                     let (first, second) = rows.split_at(rows.len() / 2);
                     pending.push_front(second);
                     pending.push_front(first);
@@ -100,10 +109,10 @@ impl HttpSink {
         if response.status() == StatusCode::PAYLOAD_TOO_LARGE {
             return Ok(Outcome::TooLarge);
         }
-        self.check_response(&id, response).await.map(|()| Outcome::Accepted)
+        self.check_response(&id, response).await
     }
 
-    async fn check_response(&self, id: &str, response: reqwest::Response) -> Result<(), Stall> {
+    async fn check_response(&self, id: &str, response: reqwest::Response) -> Result<Outcome, Stall> {
         let status = response.status();
         let content_type = response.headers().get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
         let content_type = content_type.unwrap_or_default().to_owned();
@@ -111,7 +120,7 @@ impl HttpSink {
         let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(|error| self.no_response(error))?;
         let body = body.ok_or_else(|| Stall(format!("{reason} and more than {RESPONSE_BYTES_MAX} bytes")))?;
         if status == StatusCode::OK {
-            let Some(violation) = protocol::violation(id, &content_type, &body) else { return Ok(()) };
+            let Some(violation) = protocol::violation(id, &content_type, &body) else { return Ok(Outcome::Accepted) };
             reason += &format!(", but the response breaks Firehose's contract: {violation}");
         } else if status.is_success() {
             reason += ", but only 200 counts as delivered";
@@ -124,7 +133,7 @@ impl HttpSink {
             }
             reason += &format!(": {}", excerpt(&message));
         }
-        Err(Stall(reason))
+        if REFUSALS.contains(&status) { Ok(Outcome::Refused(reason)) } else { Err(Stall(reason)) }
     }
 
     fn no_response(&self, error: reqwest::Error) -> Stall {
@@ -134,7 +143,11 @@ impl HttpSink {
 
 fn too_large(row: &Row) -> Rejection {
     let message = format!("the endpoint responded with 413 to this record alone, which has {} bytes", row.data.len());
-    let mut rejection = row.reject("http-endpoint-failed", "HttpEndpoint.RequestEntityTooLarge", message);
+    reject(row, "HttpEndpoint.RequestEntityTooLarge", message)
+}
+
+fn reject(row: &Row, code: &str, message: String) -> Rejection {
+    let mut rejection = row.reject("http-endpoint-failed", code, message);
     let data_id = format!("{}.{}", row.id.sequence_number, row.id.sub_sequence);
     rejection.details.insert("dataId".into(), data_id.into());
     rejection.details.insert("subsequenceNumber".into(), row.id.sub_sequence.into());

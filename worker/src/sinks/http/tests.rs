@@ -158,6 +158,29 @@ async fn status_413_drops_nothing_and_keeps_the_order() {
 }
 
 #[tokio::test]
+async fn a_replay_separates_good_records_from_one_that_is_refused() {
+    let is_good = |request: &Request<Bytes>| !records(request).contains(&b"bad".to_vec());
+    for status in [400, 422, 500, 401, 503] {
+        let refusal = json_response(status, json!({ "errorMessage": "not that" }));
+        let endpoint =
+            Endpoint::start(move |request| if is_good(request) { accept(request) } else { Some(refusal.clone()) })
+                .await;
+        let mut batch = testing::batch(0, ["1", "2", "bad", "4"]);
+        batch.id.replay = true;
+        let result = sink(endpoint.port).prepare(&batch).await;
+        if [401, 503].contains(&status) {
+            assert!(result.is_err() && endpoint.requests().len() == 1, "no record causes {status}");
+            continue;
+        }
+        let [rejection] = &result.unwrap().rejected[..] else { panic!("not one rejection") };
+        assert!(rejection.row.offset == 2 && rejection.message.ends_with("not that"), "{rejection:?}");
+        let accepted: Vec<_> =
+            endpoint.requests().iter().filter(|request| is_good(request)).flat_map(records).collect();
+        assert_eq!(accepted, [b"1", b"2", b"4"]);
+    }
+}
+
+#[tokio::test]
 async fn a_retry_after_a_timeout_has_the_same_request_id() {
     let (silent, healthy) = (Endpoint::start(|_| None).await, Endpoint::start(accept).await);
     let context = context("key");

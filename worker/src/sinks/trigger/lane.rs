@@ -59,7 +59,7 @@ impl Policy {
     pub fn new(spec: &Trigger, replay: bool) -> Policy {
         Policy {
             batch_size: spec.batch_size() as usize,
-            bisect: spec.bisect,
+            bisect: spec.bisect || replay,
             retries: spec.retries.or((replay && spec.max_age_ms.is_some()).then_some(REPLAY_RETRIES)),
             max_age_ms: spec.max_age_ms.filter(|_| !replay),
         }
@@ -88,7 +88,10 @@ impl Lane {
                 self.settle_handled(event);
                 return None;
             }
-            Outcome::Failure(error) => (event, error, policy.bisect),
+            Outcome::Failure(error) => {
+                let bisect = policy.bisect || error.is_too_large();
+                (event, error, bisect)
+            }
             // Later rows lose no attempt, even if they are listed: many handlers list all that they did not try.
             Outcome::ItemFailure(suspects) => {
                 self.settle_handled(&event[..suspects.start]);

@@ -87,6 +87,24 @@ async fn old_records_are_rejected_except_in_a_replay() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_replay_always_bisects() {
+    let (sink, _) = scripted(Trigger { retries: Some(0), ..spec() }, raises_for(2));
+    let mut batch = batch(0..4);
+    batch.id.replay = true;
+    assert_eq!(rejected(&finish(&sink, &batch).await), [(2, "ValueError", 1)]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_event_or_a_response_that_is_too_large_is_halved() {
+    for error in [HandlerError::response_too_large(), HandlerError::new("Http.413", "too large")] {
+        let script = move |records: &[Record]| if records.len() > 2 { Ok(Err(error.clone())) } else { list([]) };
+        let (sink, events) = scripted(Trigger { retries: Some(0), ..spec() }, script);
+        assert_eq!(rejected(&finish(&sink, &batch(0..4)).await), []);
+        assert_eq!(events.take(), [&[0, 1, 2, 3][..], &[0, 1], &[2, 3]]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn events_are_cut_at_the_payload_limit() {
     let (sink, events) =
         scripted(Trigger { filters: vec![r#"{"partitionKey":["k"]}"#.into()], ..spec() }, |_| list([]));
