@@ -59,43 +59,52 @@ impl Sink for OpenSearchSink {
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
         let _permit = self.requests.acquire().await.expect("never closed");
-        let mut rejected = Vec::new();
+        let mut prepared = Prepared::default();
         for rows in chunks(&batch.rows, REQUEST_DOCUMENTS_MAX, REQUEST_DATA_BYTES_MAX) {
             let (config, rows) = (self.config.clone(), rows.to_vec());
             let (documents, malformed) = self.worker.compute(move || separate_malformed(&config, rows)).await;
-            rejected.extend(malformed);
+            prepared.rejected.extend(malformed);
             if !documents.is_empty() {
-                self.write(documents, &mut rejected).await?;
+                self.write(documents, &mut prepared).await?;
             }
         }
-        rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
-        Ok(Prepared { rejected, ..Prepared::default() })
+        prepared.rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+        Ok(prepared)
     }
 }
 
 impl OpenSearchSink {
-    /// Succeeds when each row is stored or rejected.
-    async fn write(&self, rows: Vec<Row>, rejected: &mut Vec<Rejection>) -> Result<(), Stall> {
+    /// Succeeds when each row is stored, dropped or rejected.
+    async fn write(&self, rows: Vec<Row>, prepared: &mut Prepared) -> Result<(), Stall> {
+        let Prepared { rejected, filtered, .. } = prepared;
         let mut pending = vec![(rows, 0)];
         while let Some((rows, retries)) = pending.pop() {
             let Some(items) = self.bulk(&rows).await? else {
                 if let [row] = &rows[..] {
                     rejected.push(self.config.reject(row, "document_too_large", "OpenSearch responded with 413"));
                 } else {
-                    pending.extend(rows.chunks(rows.len().div_ceil(2)).rev().map(|half| (half.to_vec(), retries)));
+                    pending.extend(halves(&rows).map(|half| (half, retries)));
                 }
                 continue;
             };
-            let mut again = Vec::new();
+            let (mut again, mut suspects) = (Vec::new(), Vec::new());
             for (row, item) in rows.into_iter().zip(items) {
-                match item.outcome() {
+                match item.outcome(&self.config.document_id(&row)) {
                     Outcome::Stored => {}
+                    Outcome::Dropped => *filtered += 1,
                     Outcome::Rejected(cause) => {
                         rejected.push(self.config.reject(&row, &cause.kind, &cause.to_string()))
                     }
+                    Outcome::Suspect(cause) => suspects.push((row, cause)),
                     Outcome::Busy(_) if retries < RETRY_DELAYS_MS.len() => again.push(row),
                     Outcome::Busy(cause) | Outcome::Blocked(cause) => return Err(self.item_failed(&row, &cause)),
                 }
+            }
+            if let [(row, cause)] = &suspects[..] {
+                rejected.push(self.config.reject(row, &cause.kind, &cause.to_string()));
+            } else {
+                let rows: Vec<Row> = suspects.into_iter().map(|(row, _)| row).collect();
+                pending.extend(halves(&rows).map(|half| (half, retries)));
             }
             if !again.is_empty() {
                 tokio::time::sleep(Duration::from_millis(RETRY_DELAYS_MS[retries])).await;
@@ -112,8 +121,10 @@ impl OpenSearchSink {
         let request = self.worker.egress.http.post(format!("{url}{}", bulk::PATH));
         let (status, body) = self.call(request.header(CONTENT_TYPE, "application/x-ndjson").body(body)).await?;
         match status {
-            StatusCode::OK => match serde_json::from_slice(&body) {
-                Ok(bulk::Response { items }) if items.len() == rows.len() => Ok(Some(items)),
+            StatusCode::OK => match serde_json::from_slice::<bulk::Response>(&body) {
+                Ok(response) if response.items.len() == rows.len() => {
+                    Ok(Some(response.in_request_order(rows.iter().map(|row| self.config.document_id(row)))))
+                }
                 _ => Err(Stall(format!("the response of {url} does not have one item for each document"))),
             },
             StatusCode::PAYLOAD_TOO_LARGE => Ok(None),
@@ -143,11 +154,14 @@ impl OpenSearchSink {
     }
 
     fn item_failed(&self, row: &Row, cause: &Cause) -> Stall {
-        // The server's description of a failed request, which begins like this, may quote a document.
-        let cause = cause.to_string();
-        let cause = excerpt(cause.split("[BulkShardRequest").next().unwrap_or_default());
+        let cause = excerpt(&cause.without_document());
         Stall(format!("{} can't write to the index {}: {cause}", self.config.url, self.config.index(row)))
     }
+}
+
+/// The second comes first, for a stack.
+fn halves(rows: &[Row]) -> impl Iterator<Item = Vec<Row>> {
+    rows.chunks(rows.len().div_ceil(2).max(1)).rev().map(<[Row]>::to_vec)
 }
 
 fn separate_malformed(config: &Config, rows: Vec<Row>) -> (Vec<Row>, Vec<Rejection>) {

@@ -85,8 +85,7 @@ async fn a_record_is_one_line_of_an_authenticated_request() {
 
 #[tokio::test]
 async fn failures_inside_a_200_are_seen() {
-    let first =
-        [(201, ""), (409, "version_conflict_engine_exception"), (400, "mapper_parsing_exception"), (429, "rejected")];
+    let first = [(201, ""), (201, ""), (400, "mapper_parsing_exception"), (429, "rejected")];
     let mut responses = [items(&first), items(&[(503, "unavailable")]), items(&[(201, "")])].into_iter();
     let endpoint = Endpoint::start(move |_| responses.next()).await;
     let rejected = deliver(&*sink(endpoint.port, "logs"), &batch(0..4, 1)).await;
@@ -95,6 +94,51 @@ async fn failures_inside_a_200_are_seen() {
     let id = "0123456789abcdef-0-1772000000-2-0-0";
     assert_eq!(json!(rejection.details), json!({ "esDocumentId": id, "esIndexName": "logs", "esTypeName": "" }));
     assert_eq!(documents(&endpoint.requests()[2]), [r#"{"id":3}"#]);
+}
+
+#[tokio::test]
+async fn only_a_stored_document_counts_as_delivered() {
+    let own_id = |offset: u64| format!("0123456789abcdef-0-1772000000-{offset}-0-0");
+    let failed = |id: String, status: u16, kind: &str, reason: &str| json!({ "create": { "_id": id, "status": status, "error": { "type": kind, "reason": reason } } });
+    let conflict = |id, reason| failed(id, 409, "version_conflict_engine_exception", reason);
+    let items = [
+        conflict(own_id(0), "version conflict, document already exists"),
+        conflict("from-a-pipeline".into(), "version conflict, document already exists"),
+        conflict(own_id(2), "version conflict, required seqNo [1], but no document was found"),
+        json!({ "create": { "_id": own_id(3), "status": 200, "result": "noop" } }),
+        failed(own_id(4), 500, "fail_processor_exception", "no"),
+        failed(own_id(5), 400, "parse_exception", "Failed to parse content to map"),
+    ];
+    let prepared = always(json_response(200, json!({ "items": items }))).await.prepare(&batch(0..6, 1)).await.unwrap();
+    let rejected: Vec<_> = prepared.rejected.iter().map(|rejection| rejection.row.offset).collect();
+    assert_eq!((rejected, prepared.filtered), (vec![1, 2, 4, 5], 1));
+}
+
+#[tokio::test]
+async fn an_error_that_all_documents_share_fails_only_the_one_that_caused_it() {
+    let respond = |request: &_| match documents(request) {
+        sent if sent.contains(&r#"{"id":2}"#) => Some(items(&vec![(400, "parse_exception"); sent.len()])),
+        _ => accept(request),
+    };
+    let rejected = deliver(&*sink(Endpoint::start(respond).await.port, "logs"), &batch(0..7, 1)).await;
+    assert_eq!(rejected.iter().map(|rejection| rejection.row.offset).collect::<Vec<_>>(), [2]);
+}
+
+#[tokio::test]
+async fn items_are_matched_by_their_ids() {
+    let id = |offset: u64| format!("0123456789abcdef-0-1772000000-{offset}-0-0");
+    let failed = json!({ "create": { "_id": id(1), "status": 500, "error": { "type": "fail_processor_exception" } } });
+    let dropped = json!({ "create": { "_id": id(0), "status": 200, "result": "noop" } });
+    let rejected =
+        deliver(&*always(json_response(200, json!({ "items": [failed, dropped] }))).await, &batch(0..2, 1)).await;
+    assert_eq!(rejected.iter().map(|rejection| rejection.row.offset).collect::<Vec<_>>(), [1]);
+}
+
+#[tokio::test]
+async fn a_stall_does_not_quote_a_document() {
+    let item = json!({ "create": { "status": 400, "error": { "type": "unknown_exception", "reason": "hunter2" } } });
+    let sink = always(json_response(200, json!({ "items": [item, item, item] }))).await;
+    assert!(!expect_stall(&*sink, "unknown_exception").await.contains("hunter2"));
 }
 
 #[tokio::test]

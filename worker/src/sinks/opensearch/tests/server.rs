@@ -27,14 +27,23 @@ impl Index {
     }
 
     async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Value {
-        let url = format!("http://127.0.0.1:{}/{}{path}", SERVER.port, self.name);
-        let request = Egress::new(&testing::config()).unwrap().http.request(method, url);
-        let body = body.map(|body| body.to_string()).unwrap_or_default();
-        let response = request.header("content-type", "application/json").body(body).send().await.unwrap();
-        let (status, text) = (response.status(), response.text().await.unwrap());
-        assert!(status.is_success(), "{text}");
-        text.parse().unwrap()
+        call(method, &format!("{}{path}", self.name), body).await
     }
+
+    async fn with_pipeline(name: &'static str, processors: Value) -> Index {
+        call(Method::PUT, &format!("_ingest/pipeline/{name}"), Some(json!({ "processors": processors }))).await;
+        Index::create(name, json!({ "settings": { "index.default_pipeline": name } })).await
+    }
+}
+
+async fn call(method: Method, path: &str, body: Option<Value>) -> Value {
+    let url = format!("http://127.0.0.1:{}/{path}", SERVER.port);
+    let request = Egress::new(&testing::config()).unwrap().http.request(method, url);
+    let body = body.map(|body| body.to_string()).unwrap_or_default();
+    let response = request.header("content-type", "application/json").body(body).send().await.unwrap();
+    let (status, text) = (response.status(), response.text().await.unwrap());
+    assert!(status.is_success(), "{text}");
+    text.parse().unwrap()
 }
 
 impl Fixture for Index {
@@ -106,4 +115,46 @@ async fn opensearch_stalls_while_an_index_takes_no_writes() {
     index.call(Method::POST, "/_open", None).await;
     deliver(&*index.sink(), &batch(0..3, 2)).await;
     assert_eq!(index.ids().await, [0, 1, 2]);
+}
+
+#[tokio::test]
+#[ignore = "scripts/test-extended pipeline"]
+async fn opensearch_fails_alone_what_an_ingest_pipeline_refuses() {
+    let processors = json!([
+        { "drop": { "if": "ctx.drop != null" } },
+        { "fail": { "if": "ctx.fail != null", "message": "refused" } },
+        { "dissect": { "field": "pair", "pattern": "%{a} %{b}", "ignore_missing": true } },
+        { "sort": { "if": "ctx.list != null", "field": "list" } },
+        { "set": { "if": "ctx.index != null", "field": "_index", "value": "{{index}}" } },
+    ]);
+    let index = Index::with_pipeline("refuses", processors).await;
+    let records = [
+        r#"{"id":1}"#,
+        r#"{"id":7,"id":8}"#,
+        r#"{"fail":1}"#,
+        r#"{"pair":"single"}"#,
+        r#"{"list":[1,"a"]}"#,
+        r#"{"list":[null,1]}"#,
+        r#"{"index":"UPPER"}"#,
+        r#"{"id":9,"_if_seq_no":1}"#,
+        r#"{"id":9,"_routing":{}}"#,
+        r#"{"id":9,"drop":1}"#,
+        r#"{"id":2}"#,
+    ];
+    for _attempt in 0..2 {
+        let prepared = index.sink().prepare(&testing::batch(0, records)).await.unwrap();
+        assert!(prepared.rejected.iter().map(|rejection| rejection.row.offset).eq(1..9), "{:?}", prepared.rejected);
+        assert_eq!((index.ids().await, prepared.filtered), (vec![1, 2], 1));
+    }
+}
+
+#[tokio::test]
+#[ignore = "scripts/test-extended pipeline"]
+async fn opensearch_fails_a_document_whose_id_from_a_pipeline_is_taken_or_invalid() {
+    let index = Index::with_pipeline("keyed", json!([{ "set": { "field": "_id", "value": "{{key}}" } }])).await;
+    let keys = ["a", "a", "", "b"];
+    let records = keys.iter().zip(0..).map(|(key, id)| json!({ "id": id, "key": key }).to_string());
+    let rejected = deliver(&*index.sink(), &testing::batch(0, records)).await;
+    assert!(rejected.iter().map(|rejection| rejection.row.offset).eq(1..3), "{rejected:?}");
+    assert_eq!(index.ids().await, [0, 3]);
 }
