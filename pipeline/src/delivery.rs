@@ -51,6 +51,7 @@ impl Spec for Delivery {
         within("interval_ms", interval_ms, 0..=limits::INTERVAL_MS_MAX)?;
         within("retry_ms", self.retry_ms(), 0..=limits::RETRY_MS_MAX)?;
         within("replay_until_ms", self.replay_until_ms, 0..=TIME_MS_MAX)?;
+        within("replay_by_position_until_ms", self.replay_by_position_until_ms, 0..=self.replay_until_ms)?;
         sized("split", self.split(), limits::DELIMITER_BYTES_MAX)?;
         sized("jq", &self.jq, limits::JQ_BYTES_MAX)?;
         Ok(uses)

@@ -32,7 +32,7 @@ pub struct Failure {
     pub partition_key: String,
     /// Base64. `None` if it is too large for the error stream: then a replay reads it from the source.
     pub raw_data: Option<String>,
-    /// What the step adds, such as `esIndexName`.
+    /// What the step adds, such as `esIndexName`; and `jqOutputs`, by which a replay finds `output` again.
     #[serde(flatten)]
     pub details: BTreeMap<String, serde_json::Value>,
 }

@@ -6,6 +6,8 @@ use std::fmt;
 use braid_client::SequenceNumber;
 use bytes::Bytes;
 
+use crate::transforms::fanout::Origin;
+
 /// Consecutive records of one shard, after the transforms.
 #[derive(Clone, Debug)]
 pub struct Batch {
@@ -45,6 +47,10 @@ pub struct Row {
     pub source: Bytes,
     /// Values for a prefix, by their whole expression, such as `partitionKeyFromQuery:country`.
     pub partition_values: Vec<(String, String)>,
+    /// It has failed before, and comes from the error stream.
+    pub replayed: bool,
+    /// Set together with `id.output`.
+    pub origin: Option<Origin>,
 }
 
 /// Unique within a resource, and the same in a replay. Displays as at most 80 of `[0-9-]`.
@@ -54,7 +60,7 @@ pub struct RowId {
     pub sequence_number: SequenceNumber,
     /// The index in an aggregate, or in a record that was split.
     pub sub_sequence: u32,
-    /// The index among jq's outputs, if there are several.
+    /// The index among jq's outputs, if there are several. It stays when a changed program moves the output.
     pub output: Option<u32>,
 }
 
@@ -81,6 +87,13 @@ impl BatchId {
 impl fmt::Display for BatchId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}-{}", self.shard(), self.first.offset.0, self.last.offset.0)
+    }
+}
+
+impl RowId {
+    /// The id of the row before jq.
+    pub fn record(self) -> RowId {
+        RowId { output: None, ..self }
     }
 }
 

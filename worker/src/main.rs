@@ -24,6 +24,7 @@ mod testing;
 mod transforms;
 
 use std::io::{self, IsTerminal};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use braid_stream::name::MemberName;
@@ -80,6 +81,8 @@ enum Command {
     #[command(hide = true)]
     RunJq {
         #[arg(long)]
+        library: PathBuf,
+        #[arg(long)]
         raw_strings: bool,
     },
 }
@@ -87,9 +90,17 @@ enum Command {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let result = match arguments.command {
-        Some(Command::CheckJq) => jq::child::check(),
+        Some(Command::CheckJq) => match jq::check() {
+            Err(error @ jq::StartError::Program(_)) => Err(io::Error::other(error)),
+            Err(error) => {
+                // Not 2, which tells `braid` that the program is wrong. The workers may have what this machine lacks.
+                eprintln!("{error}");
+                return ExitCode::FAILURE;
+            }
+            Ok(()) => Ok(()),
+        },
         Some(Command::CheckQuery) => runner::query::check().map_err(io::Error::other),
-        Some(Command::RunJq { raw_strings }) => jq::child::serve(raw_strings),
+        Some(Command::RunJq { library, raw_strings }) => jq::child::serve(&library, raw_strings),
         None => run(arguments).map_err(io::Error::other),
     };
     let Err(error) = result else { return ExitCode::SUCCESS };

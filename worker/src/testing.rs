@@ -57,6 +57,8 @@ pub fn batch(first: u64, records: impl IntoIterator<Item = impl Into<Bytes>>) ->
         source: data.clone(),
         data,
         partition_values: Vec::new(),
+        replayed: false,
+        origin: None,
     };
     let rows: Vec<Row> = records.into_iter().map(Into::into).zip(first..).map(row).collect();
     let id = BatchId { replay: false, first: sequence_number(first), last: rows.last().unwrap().id.sequence_number };

@@ -89,6 +89,19 @@ pub fn failures_are_shown_and_replayed_once(shell: &Shell) {
     assert_eq!(shell.describe("replay")["replayed"]["delivered"], 5);
 }
 
+pub fn a_replay_after_a_changed_program_stores_each_output_once(shell: &Shell) {
+    shell.create_stream("fanout", &[r#"[{"id":0},{"id":1,"bad":1},{"id":2}]"#.into()]);
+    let query = r#"--partition-query '{k: (if .bad then error("bad") else "k" end)}'"#;
+    shell.create_delivery("fanout", &format!("--jq '.[]' {query} --prefix '!{{partitionKeyFromQuery:k}}/'"));
+    shell.until("braid delivery describe fanout", &[" 2 delivered, 1 failed"]);
+
+    shell.run("braid delivery update fanout --jq '.[] | {id: (.id + 2)}'");
+    shell.expect("braid delivery replay fanout", 1, "0 delivered, 1 failed again");
+    shell.expect("braid delivery errors fanout", 0, "--by-position");
+    shell.expect("braid delivery replay fanout --by-position", 0, "1 delivered");
+    shell.assert_files("fanout", &[records(0..1), records(2..4)].concat());
+}
+
 #[tokio::main(flavor = "current_thread")]
 pub async fn kpl_aggregates_are_unpacked(shell: &Shell) {
     shell.run("braid stream create packed");

@@ -37,6 +37,7 @@ fn deliveries_neither_lose_nor_duplicate_records() {
         deliveries::a_directory_outside_of_dev_waits_until_it_is_allowed,
         deliveries::drops_are_counted_exactly_and_the_backup_has_every_source_record,
         deliveries::failures_are_shown_and_replayed_once,
+        deliveries::a_replay_after_a_changed_program_stores_each_output_once,
         deliveries::kpl_aggregates_are_unpacked,
         deliveries::it_starts_at_the_given_time,
         deliveries::nothing_is_written_during_a_pause,

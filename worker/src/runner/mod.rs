@@ -9,7 +9,7 @@ mod ledger;
 mod memory;
 mod pipeline;
 pub mod query;
-mod rows;
+pub mod rows;
 mod shard;
 
 use std::sync::Arc;

@@ -33,6 +33,7 @@ pub struct Pipeline {
 pub struct Input {
     pub start_ms: u64,
     pub replay_until_ms: u64,
+    pub replay_by_position_until_ms: u64,
     pub deaggregate: bool,
     pub split: Option<Vec<u8>>,
     pub interval: Duration,
@@ -65,6 +66,7 @@ impl Pipeline {
             input: Input {
                 start_ms: spec.start_ms(),
                 replay_until_ms: spec.replay_until_ms,
+                replay_by_position_until_ms: spec.replay_by_position_until_ms,
                 deaggregate: !spec.keep_aggregates,
                 split: spec.split.clone(),
                 interval: Duration::from_millis(spec.interval_ms()),
@@ -86,6 +88,7 @@ impl Pipeline {
             input: Input {
                 start_ms: spec.start_ms(),
                 replay_until_ms: spec.replay_until_ms,
+                replay_by_position_until_ms: 0,
                 deaggregate: spec.deaggregate,
                 split: None,
                 interval: Duration::from_millis(spec.window_ms),

@@ -1,5 +1,8 @@
 //! Makes rows of a stream's records, failures of rejected rows, and rows of failures again.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::{ConsumerOptions, Position, PutRecord, Record, SequenceNumber, ShardId};
@@ -8,10 +11,11 @@ use braid_pipeline::Failure;
 use bytes::Bytes;
 
 use super::Runner;
-use super::commit::Cut;
+use super::commit::{Cut, Failures};
 use super::pipeline::Pipeline;
 use crate::batch::{BatchId, Rejection, Row, RowId};
 use crate::stall::{Stall, printable};
+use crate::transforms::fanout::{self, Fanout, Origin};
 use crate::transforms::split;
 
 pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
@@ -23,6 +27,8 @@ pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
         source: record.data.clone(),
         data: record.data,
         partition_values: Vec::new(),
+        replayed: false,
+        origin: None,
     });
     cut.rows = rows.collect();
     if pipeline.backup.is_some() {
@@ -34,19 +40,50 @@ pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
 }
 
 /// Passes over the records that others have put into a dead-letter stream.
-pub async fn from_failures(runner: &Runner, records: Vec<Record>, cut: &mut Cut) -> Result<(), Stall> {
+pub(super) async fn from_failures(runner: &Runner, records: Vec<Record>, cut: &mut Cut) -> Result<(), Stall> {
     for record in records {
         let Some((id, failure)) = parse_failure(&runner.resource.uid, &record.data) else { continue };
         let data = match failure.data() {
             Some(data) => Some(data.into()),
             None => read_source(runner, cut.id, id).await?,
         };
+        let by_position = unix_ms(record.arrival) <= runner.pipeline.input.replay_by_position_until_ms;
         match data {
-            Some(data) => cut.rows.push(failed_row(id, &failure, record.sequence_number.offset.0, data)),
+            Some(data) => cut.rows.push(replayed_row(id, &failure, record.sequence_number.offset.0, data, by_position)),
             None => cut.expired += 1,
         }
     }
     Ok(())
+}
+
+pub fn replayed_row(id: RowId, failure: &Failure, offset: u64, data: Bytes, by_position: bool) -> Row {
+    let origin = origin(failure).map(|origin| Origin { by_position, ..origin });
+    Row { replayed: true, origin, ..failed_row(id, failure, offset, data) }
+}
+
+fn origin(failure: &Failure) -> Option<Origin> {
+    Some(Origin::decode(failure.details.get(fanout::KEY), failure.output?))
+}
+
+/// Leaves out what an earlier attempt at the batch has failed. If that is some outputs of a record, the others take the
+/// record's place, as in a replay: the jq program may have changed since.
+pub fn without_failed(rows: Vec<Row>, failed: &Failures) -> Vec<Row> {
+    if failed.is_empty() {
+        return rows;
+    }
+    let remaining = |row: Row| {
+        let first = failed.range(row.id..).next().filter(|(id, _)| id.record() == row.id);
+        let fanout = first.and_then(|(_, failure)| origin(failure)).map(|origin| origin.fanout);
+        let Some(fanout) = fanout.filter(|fanout| !fanout.positions().is_empty()) else { return vec![row] };
+        let undelivered = Arc::new(fanout.with_failed(fanout.positions()));
+        let output = |position| Row {
+            id: RowId { output: Some(position), ..row.id },
+            origin: Some(Origin::new(undelivered.clone(), position)),
+            ..row.clone()
+        };
+        fanout.positions().map(output).collect()
+    };
+    rows.into_iter().flat_map(remaining).filter(|row| !failed.contains_key(&row.id)).collect()
 }
 
 /// Reads a record that was too large for the error stream. `None` if it has expired.
@@ -61,7 +98,7 @@ async fn read_source(runner: &Runner, batch: BatchId, id: RowId) -> Result<Optio
     let records = consumer.next().await.transpose()?.map(|read| read.records).unwrap_or_default();
     let mut found = Cut::new(batch, 0);
     from_source(&runner.pipeline, records, &mut found);
-    Ok(found.rows.into_iter().find(|row| row.id == RowId { output: None, ..id }).map(|row| row.data))
+    Ok(found.rows.into_iter().find(|row| row.id == id.record()).map(|row| row.data))
 }
 
 /// `None` if the record is no failure of this resource.
@@ -71,8 +108,24 @@ pub fn parse_failure(uid: &str, record: &[u8]) -> Option<(RowId, Failure)> {
     Some((RowId { sequence_number, sub_sequence: failure.sub_sequence_number, output: failure.output }, failure))
 }
 
-pub fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Failure) {
-    let Rejection { row, step, code, message, attempts, details } = rejection;
+/// Each failed output of a record also says which of the others have failed.
+pub fn to_failures(uid: &str, batch: BatchId, mut rejected: Vec<Rejection>) -> Failures {
+    let mut siblings: BTreeMap<(RowId, Arc<Fanout>), Vec<&mut Origin>> = BTreeMap::new();
+    for Rejection { row, .. } in &mut rejected {
+        if let Some(origin) = &mut row.origin {
+            siblings.entry((row.id.record(), origin.fanout.clone())).or_default().push(origin);
+        }
+    }
+    for ((_, fanout), origins) in siblings {
+        let fanout = Arc::new(fanout.with_failed(origins.iter().map(|origin| origin.position)));
+        origins.into_iter().for_each(|origin| origin.fanout = fanout.clone());
+    }
+    rejected.into_iter().map(|rejection| to_failure(uid, batch, rejection)).collect()
+}
+
+fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Failure) {
+    let Rejection { row, step, code, message, attempts, mut details } = rejection;
+    details.extend(row.origin.as_ref().and_then(Origin::encode).map(|json| (fanout::KEY.to_owned(), json)));
     let failure = Failure {
         resource: uid.to_owned(),
         batch: batch.to_string(),
@@ -95,10 +148,16 @@ pub fn to_failure(uid: &str, batch: BatchId, rejection: Rejection) -> (RowId, Fa
 
 /// A record of an error stream. It leaves out the source's data if that does not fit.
 pub fn error_record(failure: &Failure, record_bytes_max: u64) -> PutRecord {
-    let mut json = failure.to_json();
-    if (json.len() + failure.partition_key.len()) as u64 > record_bytes_max {
-        json = Failure { raw_data: None, details: Default::default(), ..failure.clone() }.to_json();
-    }
+    let fits = |json: &Vec<u8>| (json.len() + failure.partition_key.len()) as u64 <= record_bytes_max;
+    let without_data = |kept_detail: Option<&str>| {
+        let mut short = Failure { raw_data: None, ..failure.clone() };
+        short.details.retain(|key, _| Some(key.as_str()) == kept_detail);
+        short.to_json()
+    };
+    let json = Some(failure.to_json())
+        .filter(fits)
+        .or_else(|| Some(without_data(Some(fanout::KEY))).filter(fits))
+        .unwrap_or_else(|| without_data(None));
     // A record inside an aggregate may have a key that a stream would refuse.
     let valid = braid_stream::PartitionKey::parse(&failure.partition_key).is_ok();
     PutRecord::new(if valid { &failure.partition_key } else { &failure.shard_id }, json)
@@ -112,5 +171,15 @@ pub fn error_line(batch: BatchId, id: RowId, failure: &Failure) -> Row {
 
 fn failed_row(id: RowId, failure: &Failure, offset: u64, data: Bytes) -> Row {
     let (arrival_ms, partition_key) = (failure.arrival_timestamp, failure.partition_key.clone());
-    Row { id, offset, arrival_ms, partition_key, source: data.clone(), data, partition_values: Vec::new() }
+    Row {
+        id,
+        offset,
+        arrival_ms,
+        partition_key,
+        source: data.clone(),
+        data,
+        partition_values: Vec::new(),
+        replayed: false,
+        origin: None,
+    }
 }

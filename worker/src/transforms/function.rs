@@ -29,6 +29,8 @@ pub struct FunctionTransform {
     spec: Transform,
     function: Arc<Function>,
     arn: String,
+    /// Its events name no Kinesis source: handlers tell by that where to put records back.
+    direct_put: bool,
 }
 
 #[derive(Deserialize)]
@@ -55,11 +57,11 @@ struct Metadata<'a> {
 }
 
 impl FunctionTransform {
-    pub fn open(context: &Context, spec: &Transform) -> Result<FunctionTransform, Stall> {
+    pub fn open(context: &Context, spec: &Transform, direct_put: bool) -> Result<FunctionTransform, Stall> {
         let account = context.account();
         let arn = format!("arn:aws:lambda:{}:{account}:function:{}", context.region(), spec.function);
         let function = context.worker.functions.get(&spec.function)?;
-        Ok(FunctionTransform { context: context.clone(), spec: spec.clone(), function, arn })
+        Ok(FunctionTransform { context: context.clone(), spec: spec.clone(), function, arn, direct_put })
     }
 
     pub async fn check(&self) -> Result<(), Stall> {
@@ -74,16 +76,36 @@ impl FunctionTransform {
                 bytes <= self.spec.batch_bytes()
             });
             let (event_rows, rest) = rows.split_at(fitting.count().max(1));
-            if let Err((error, attempts)) = self.invoke(event_rows, result).await? {
-                result.rejected.extend(event_rows.iter().map(|row| self.reject(row, &error, attempts)));
-            }
+            self.transform(event_rows, result).await?;
             rows = rest;
         }
         Ok(())
     }
 
+    /// Halves an event that is too large. A replay halves any event that fails, until the bad records are alone.
+    async fn transform(&self, rows: &[Row], result: &mut Transformed) -> Result<(), Stall> {
+        let mut pending = vec![(rows, self.spec.retries())];
+        while let Some((rows, retries)) = pending.pop() {
+            let Err((error, attempts)) = self.invoke(rows, retries, result).await? else { continue };
+            if rows.len() > 1 && (error.is_too_large() || rows[0].replayed) {
+                // Otherwise a function that always fails would wait through the back-off for every record.
+                let retries = if error.is_too_large() { retries } else { 0 };
+                let (first, second) = rows.split_at(rows.len() / 2);
+                pending.extend([(second, retries), (first, retries)]);
+            } else {
+                result.rejected.extend(rows.iter().map(|row| self.reject(row, &error, attempts)));
+            }
+        }
+        Ok(())
+    }
+
     /// The inner error fails all rows, after that many attempts.
-    async fn invoke(&self, rows: &[Row], result: &mut Transformed) -> Result<Result<(), (HandlerError, u32)>, Stall> {
+    async fn invoke(
+        &self,
+        rows: &[Row],
+        retries: u32,
+        result: &mut Transformed,
+    ) -> Result<Result<(), (HandlerError, u32)>, Stall> {
         let event = self.event(rows);
         if event.len() as u64 > limits::PAYLOAD_BYTES_MAX {
             let message = format!("the event has {} bytes; the limit is {}", event.len(), limits::PAYLOAD_BYTES_MAX);
@@ -94,7 +116,9 @@ impl FunctionTransform {
             attempts += 1;
             let response = self.function.invoke(&self.arn, event.clone(), timeout).await?;
             match response.and_then(|response| self.take(rows, &response, attempts, result)) {
-                Err(_) if attempts <= self.spec.retries() => tokio::time::sleep(BACKOFF * (1 << attempts.min(5))).await,
+                Err(error) if attempts <= retries && (rows.len() == 1 || !error.is_too_large()) => {
+                    tokio::time::sleep(BACKOFF * (1 << attempts.min(5))).await
+                }
                 outcome => return Ok(outcome.map_err(|error| (error, attempts))),
             }
         }
@@ -102,25 +126,30 @@ impl FunctionTransform {
 
     fn event(&self, rows: &[Row]) -> Bytes {
         let record = |row: &Row| {
-            json!({
+            let mut record = json!({
                 "recordId": row.id.to_string(),
                 "approximateArrivalTimestamp": row.arrival_ms,
                 "data": BASE64_STANDARD.encode(&row.data),
-                "kinesisRecordMetadata": {
+            });
+            if !self.direct_put {
+                record["kinesisRecordMetadata"] = json!({
                     "shardId": ShardId(row.id.sequence_number.shard_index).to_string(),
                     "partitionKey": row.partition_key,
                     "sequenceNumber": row.id.sequence_number.to_string(),
                     "subsequenceNumber": row.id.sub_sequence,
                     "approximateArrivalTimestamp": row.arrival_ms,
-                },
-            })
+                });
+            }
+            record
         };
         let mut event = json!({
             "invocationId": format!("{:016x}{:016x}", random::u64(), random::u64()),
             "deliveryStreamArn": self.context.arn,
-            "sourceKinesisStreamArn": self.context.source_arn,
             "region": self.context.region(),
         });
+        if !self.direct_put {
+            event["sourceKinesisStreamArn"] = self.context.source_arn.clone().into();
+        }
         event["records"] = rows.iter().map(record).collect();
         event.to_string().into()
     }

@@ -1,5 +1,6 @@
 //! What a delivery does to its rows before it writes them: jq, a function, and the query for partition values.
 
+pub mod fanout;
 mod function;
 pub mod jq;
 pub mod split;
@@ -15,15 +16,20 @@ use serde_json::value::RawValue;
 use crate::batch::{Rejection, Row, RowId};
 use crate::context::Context;
 use crate::stall::Stall;
+use fanout::{Alignment, Ambiguous, Digest, Fanout, Selected};
 use function::FunctionTransform;
-use jq::Jq;
+use jq::{Jq, Outputs};
 
 /// Firehose's name for a failure of any of these steps.
 const STEP: &str = "processing-failed";
+const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay can't tell which of them were not \
+    delivered. Change the program so that it makes the delivered ones as before; or, if it makes as many as before and in \
+    the same order, replay with --by-position";
 
 #[derive(Default)]
 pub struct Transforms {
     jq: Option<Jq>,
+    jq_digest: Digest,
     function: Option<FunctionTransform>,
     partition_query: Option<Jq>,
     /// The most that one step may make of one batch.
@@ -47,10 +53,11 @@ impl Transforms {
         let writes_text = matches!(&spec.destination, Some(Destination::Files(files)) if matches!(files.format(), Format::Raw | Format::Lines));
         Ok(Transforms {
             jq: jq(&spec.jq, writes_text),
+            jq_digest: fanout::digest(spec.jq.as_bytes()),
             function: spec
                 .transform
                 .as_ref()
-                .map(|transform| FunctionTransform::open(context, transform))
+                .map(|transform| FunctionTransform::open(context, transform, spec.direct_put))
                 .transpose()?,
             partition_query: jq(&spec.partition_query, false),
             output_bytes_max: config.memory_bytes / 2,
@@ -59,7 +66,7 @@ impl Transforms {
 
     pub async fn check(&self) -> Result<(), Stall> {
         for jq in self.jq.iter().chain(&self.partition_query) {
-            jq.run(&[], |_, _| {}).await?;
+            jq.run::<Row>(&[], |row| &row.data, |_, _| {}).await?;
         }
         match &self.function {
             Some(function) => function.check().await,
@@ -69,27 +76,22 @@ impl Transforms {
 
     pub async fn apply(&self, rows: Vec<Row>) -> Result<Transformed, Stall> {
         let mut result = Transformed { rows, ..Transformed::default() };
-        if let Some(jq) = &self.jq {
+        if self.jq.is_some() || result.rows.iter().any(|row| row.origin.is_some()) {
             let rows = result.next_step(self.output_bytes_max);
-            jq.run(&rows, |row, outputs| match outputs {
-                Ok(outputs) => result.keep_outputs(row, outputs),
-                Err(message) => result.rejected.push(row.reject(STEP, "Jq.Failed", message)),
-            })
-            .await?;
+            let records: Vec<&[Row]> = rows.chunk_by(are_siblings).collect();
+            let mut take = |rows: &&[Row], outputs| result.keep_outputs(rows, self.jq_digest, outputs);
+            match &self.jq {
+                Some(jq) => jq.run(&records, |rows| &rows[0].data, take).await?,
+                // The program was removed after some of its outputs had failed.
+                None => records.iter().for_each(|rows| take(rows, Ok(vec![rows[0].data.clone()]))),
+            }
         }
         if let Some(function) = &self.function {
             function.apply(&result.next_step(self.output_bytes_max), &mut result).await?;
         }
         if let Some(query) = &self.partition_query {
             let rows = result.next_step(self.output_bytes_max);
-            query
-                .run(&rows, |row, outputs| match outputs.and_then(|outputs| with_query_values(row, &outputs)) {
-                    Ok(row) => result.keep(row),
-                    Err(message) => {
-                        result.rejected.push(row.reject(STEP, "DynamicPartitioning.MetadataExtractionFailed", message));
-                    }
-                })
-                .await?;
+            query.run(&rows, |row| &row.data, |row, outputs| result.keep_partitioned(row, outputs)).await?;
         }
         Ok(result)
     }
@@ -108,23 +110,44 @@ impl Transformed {
         }
     }
 
-    fn keep_outputs(&mut self, row: &Row, outputs: Vec<Bytes>) {
-        if let Some(index) = row.id.output.filter(|index| !outputs.is_empty() && outputs.len() <= *index as usize) {
-            let message = format!("output {index} of this record had failed, and the jq program no longer makes it");
-            return self.rejected.push(row.reject(STEP, "Jq.MissingOutput", message));
+    fn keep_partitioned(&mut self, row: &Row, outputs: Outputs) {
+        match outputs.and_then(|outputs| with_query_values(row, &outputs)) {
+            Ok(row) => self.keep(row),
+            Err(cause) => self.rejected.push(row.reject(STEP, "DynamicPartitioning.MetadataExtractionFailed", cause)),
         }
-        if !self.take_room(row, outputs.iter().map(|data| size_of::<Row>() + data.len()).sum()) {
+    }
+
+    /// `rows` is a whole record, or the failed outputs of one.
+    fn keep_outputs(&mut self, rows: &[Row], program: Digest, outputs: Outputs) {
+        match (outputs, &rows[0].origin) {
+            (Err(message), _) => self.rejected.extend(rows.iter().map(|row| row.reject(STEP, "Jq.Failed", &message))),
+            (Ok(outputs), Some(origin)) => {
+                let alignment = Alignment::new(&origin.fanout, Fanout::new(program, &outputs));
+                rows.iter().for_each(|row| self.keep_replacements(row, &alignment, &outputs));
+            }
+            (Ok(outputs), None) => self.keep_selected(&rows[0], &outputs, fanout::select_all(program, &outputs)),
+        }
+    }
+
+    fn keep_replacements(&mut self, row: &Row, alignment: &Alignment, outputs: &[Bytes]) {
+        let (origin, index) = row.origin.as_ref().zip(row.id.output).expect("the row stands for one output");
+        match alignment.replacements(origin, index) {
+            Ok(selected) => self.keep_selected(row, outputs, selected),
+            Err(Ambiguous) => self.rejected.push(row.reject(STEP, "Jq.MissingOutput", AMBIGUOUS)),
+        }
+    }
+
+    fn keep_selected(&mut self, row: &Row, outputs: &[Bytes], selected: Vec<Selected>) {
+        let bytes = selected.iter().map(|output| size_of::<Row>() + outputs[output.position as usize].len());
+        if !self.take_room(row, bytes.sum()) {
             return;
         }
-        let (before, several) = (self.rows.len(), outputs.len() > 1);
-        // A replayed row may stand for one output alone: the others were delivered.
-        for (data, index) in
-            outputs.into_iter().zip(0..).filter(|(_, index)| row.id.output.is_none_or(|only| only == *index))
-        {
-            let id = RowId { output: row.id.output.or(several.then_some(index)), ..row.id };
-            self.rows.push(Row { id, data, ..row.clone() });
+        self.filtered += u64::from(selected.is_empty());
+        for Selected { position, identity } in selected {
+            let (output, origin) = identity.unzip();
+            let (id, data) = (RowId { output, ..row.id }, outputs[position as usize].clone());
+            self.rows.push(Row { id, origin, data, ..row.clone() });
         }
-        self.filtered += u64::from(self.rows.len() == before);
     }
 
     /// Rejects the row if its result does not fit, because a worker that runs out of memory stops every resource.
@@ -139,6 +162,12 @@ impl Transformed {
         self.room = room;
         true
     }
+}
+
+/// Whether both are failed outputs of the same run of jq, so that one more run serves both.
+fn are_siblings(a: &Row, b: &Row) -> bool {
+    let same_fanout = a.origin.as_ref().zip(b.origin.as_ref()).is_some_and(|(a, b)| a.fanout == b.fanout);
+    same_fanout && a.id.record() == b.id.record()
 }
 
 fn with_query_values(row: &Row, outputs: &[Bytes]) -> Result<Row, String> {

@@ -56,7 +56,7 @@ pub enum Verb {
     ///
     /// Waits, and says how many were delivered. Exit code 1 if some failed again: the next replay sends only those.
     /// Queries have no replay.
-    Replay(Change),
+    Replay(replay::Args),
     /// Set and remove its tags
     Tag {
         /// Its name
@@ -129,7 +129,7 @@ pub async fn run(kind: &'static str, verb: Verb, endpoints: &Endpoints, format: 
             admin.conclude(resumed, "Resumed", change.no_wait).await
         }
         Verb::Errors { name, limit } => admin.errors(&name, limit).await,
-        Verb::Replay(change) => admin.replay(&change).await,
+        Verb::Replay(args) => admin.replay(&args).await,
         Verb::Tag { name, tags, remove } => {
             admin.resources.tag(&name, tags.into_iter().collect(), remove).await?;
             admin.describe(&name, None).await

@@ -16,6 +16,18 @@ use crate::commands::describe::counted;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line, waiting};
 
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    change: Change,
+    /// For a delivery whose jq program makes several outputs of a record: find a failed one by its position
+    ///
+    /// Use it only if the program makes as many outputs as when they failed, in the same order. Otherwise, some are
+    /// stored twice and others never.
+    #[arg(long)]
+    by_position: bool,
+}
+
 /// A replay that the workers were asked for.
 pub struct Requested {
     pub failures: u64,
@@ -27,7 +39,14 @@ pub struct Requested {
 
 /// Asks the workers to replay the failures that wait now. Changes nothing if there are none.
 pub async fn request(client: &Client, resource: &Resource) -> Result<Requested, Failure> {
+    request_with(client, resource, false).await
+}
+
+async fn request_with(client: &Client, resource: &Resource, by_position: bool) -> Result<Requested, Failure> {
     let Resource { kind, name, .. } = resource;
+    if by_position && kind != Delivery::KIND {
+        return Err(Failure::usage(format!("--by-position applies only to deliveries: a {kind} has no jq program")));
+    }
     if kind == Query::KIND {
         let message = "a query can't replay its failures: the results of their windows are final";
         return Err(
@@ -47,17 +66,17 @@ pub async fn request(client: &Client, resource: &Resource) -> Result<Requested, 
     })
     .await?;
     if failures > 0 {
-        let spec = with_replay(resource, newest_ms).map_err(too_new)?;
+        let spec = with_replay(resource, newest_ms, by_position).map_err(too_new)?;
         client.resources(kind).update(name, ResourceUpdate::new(resource.version, spec)).await?;
     }
     Ok(Requested { failures, before: before.totals, last_records: last_by_shard.into_values().collect() })
 }
 
 impl Admin {
-    pub(super) async fn replay(&self, Change { name, no_wait }: &Change) -> Result<(), Failure> {
-        let kind = self.kind;
+    pub(super) async fn replay(&self, Args { change, by_position }: &Args) -> Result<(), Failure> {
+        let (kind, Change { name, no_wait }) = (self.kind, change);
         let Requested { failures: count, before, last_records } =
-            request(&self.client, &self.fetch(name).await?).await?;
+            request_with(&self.client, &self.fetch(name).await?, *by_position).await?;
         if count == 0 {
             return self.print_replay(name, 0, Some(Counts::default()));
         }
@@ -115,12 +134,15 @@ impl Admin {
     }
 }
 
-fn with_replay(resource: &Resource, until_ms: u64) -> Result<Vec<u8>, SpecError> {
+fn with_replay(resource: &Resource, until_ms: u64, by_position: bool) -> Result<Vec<u8>, SpecError> {
     if resource.kind == Trigger::KIND {
         let spec = Trigger::from_bytes(&resource.spec)?;
         Ok(Trigger { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
     } else {
-        let spec = Delivery::from_bytes(&resource.spec)?;
-        Ok(Delivery { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
+        let mut spec = Delivery::from_bytes(&resource.spec)?;
+        spec.replay_until_ms = until_ms.max(spec.replay_until_ms);
+        // Workers of an earlier release refuse a spec with this field, so it stays no longer than it is needed.
+        spec.replay_by_position_until_ms = if by_position { spec.replay_until_ms } else { 0 };
+        Ok(spec.encode_to_vec())
     }
 }

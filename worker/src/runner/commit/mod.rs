@@ -192,12 +192,12 @@ impl<'a, L: Ledger> Committer<'a, L> {
     async fn prepare_data(
         &self,
         id: BatchId,
-        mut rows: Vec<Row>,
+        rows: Vec<Row>,
         failed: &Failures,
         pending: &PendingBatch,
     ) -> Result<(Prepared, u64), Stall> {
         // Before the transforms for whole records, and after them for single outputs of jq.
-        rows.retain(|row| !failed.contains_key(&row.id));
+        let rows = rows::without_failed(rows, failed);
         let mut transformed = self.pipeline.transforms.apply(rows).await?;
         transformed.rows.retain(|row| !failed.contains_key(&row.id));
         transformed.rejected.retain(|rejection| !failed.contains_key(&rejection.row.id));
@@ -238,8 +238,7 @@ impl<'a, L: Ledger> Committer<'a, L> {
     }
 
     async fn fail(&self, id: BatchId, rejected: Vec<Rejection>, pending: &mut PendingBatch) -> Result<Failures, Stall> {
-        let failures: Failures =
-            rejected.into_iter().map(|rejection| rows::to_failure(&self.pipeline.uid, id, rejection)).collect();
+        let failures = rows::to_failures(&self.pipeline.uid, id, rejected);
         if !failures.is_empty() {
             // Storing after opening proves that the writer is older than any successor's, which thus fences it.
             let writer = self.ledger.open_failures(id).await?;

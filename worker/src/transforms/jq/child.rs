@@ -1,49 +1,59 @@
-//! The jq process. It aborts when a record exceeds its time or memory.
+//! The jq process. It can open no file, and it aborts when a record exceeds its time or memory.
 
 use std::io::{self, BufWriter, Read, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use braid_stream::limits::{MIB, RECORD_BYTES_CEILING};
-use jaq_core::data::JustLut;
-use jaq_core::load::{self, Arena, File, Loader};
-use jaq_core::{Compiler, Ctx, Vars};
-use jaq_json::Val;
+use braid_stream::limits::MIB;
 use rustix::process::{Resource, Rlimit, setrlimit};
 
+use super::evaluator::Evaluator;
+use super::library::Library;
 use super::{DONE, FAILED, OUTPUT};
 use crate::stall::printable;
 
 pub const SECONDS_MAX: u64 = 5;
 pub const MEMORY_BYTES_MAX: u64 = 512 * MIB;
-const OUTPUTS_MAX: usize = 10_000;
 
-type Filter = jaq_core::Filter<JustLut<Val>>;
-
-pub fn check() -> io::Result<()> {
-    compile(&io::read_to_string(io::stdin())?).map(drop).map_err(io::Error::other)
+unsafe extern "C" {
+    safe fn tzset();
 }
 
-pub fn serve(raw_strings: bool) -> io::Result<()> {
-    for (resource, limit) in [(Resource::Core, 0), (Resource::Data, MEMORY_BYTES_MAX)] {
+pub fn serve(library: &Path, raw_strings: bool) -> io::Result<()> {
+    let (mut stdin, mut stdout) = (io::stdin().lock(), BufWriter::new(io::stdout().lock()));
+    let library = match Library::load(library) {
+        Ok(library) => library,
+        Err(message) => return reply(&mut stdout, Err(message)),
+    };
+    // Reads the time zone for `localtime`, while that is still possible.
+    tzset();
+    for (resource, limit) in [(Resource::Core, 0), (Resource::Data, MEMORY_BYTES_MAX), (Resource::Nofile, 0)] {
         setrlimit(resource, Rlimit { current: Some(limit), maximum: Some(limit) })?;
     }
     std::panic::set_hook(Box::new(|_| std::process::abort()));
     let busy_ticks = watchdog();
-    let (mut stdin, mut stdout) = (io::stdin().lock(), BufWriter::new(io::stdout().lock()));
-    let filter = match compile(&String::from_utf8_lossy(&receive(&mut stdin)?)) {
-        Ok(filter) => filter,
+    reply(&mut stdout, Ok(Vec::new()))?;
+
+    let program = receive(&mut stdin)?;
+    let compile = || Evaluator::compile(&library, &String::from_utf8_lossy(&program), raw_strings);
+    let mut evaluator = match watched(&busy_ticks, compile) {
+        Ok(evaluator) => evaluator,
         Err(message) => return reply(&mut stdout, Err(message)),
     };
     reply(&mut stdout, Ok(Vec::new()))?;
     loop {
         let record = receive(&mut stdin)?;
-        busy_ticks.store(1, Ordering::Relaxed);
-        let outputs = evaluate(&filter, &record, raw_strings);
-        busy_ticks.store(0, Ordering::Relaxed);
-        reply(&mut stdout, outputs)?;
+        reply(&mut stdout, watched(&busy_ticks, || evaluator.evaluate(&record)))?;
     }
+}
+
+fn watched<T>(busy_ticks: &AtomicU64, work: impl FnOnce() -> T) -> T {
+    busy_ticks.store(1, Ordering::Relaxed);
+    let result = work();
+    busy_ticks.store(0, Ordering::Relaxed);
+    result
 }
 
 /// Counts up while the counter is not 0. It counts its own sleeps, so a frozen machine fails no record.
@@ -61,45 +71,6 @@ fn watchdog() -> Arc<AtomicU64> {
         }
     });
     ticks
-}
-
-fn compile(program: &str) -> Result<Filter, String> {
-    let expected = |what: &str, found: &str| format!("expected {what} at byte {}", load::span(program, found).start);
-    let arena = Arena::default();
-    let loader = Loader::new(jaq_core::defs().chain(jaq_std::defs()).chain(jaq_json::defs()));
-    let modules = loader.load(&arena, File { code: program, path: () }).map_err(|errors| match &errors[0].1 {
-        load::Error::Io(_) => "modules can't be imported".to_owned(),
-        load::Error::Lex(errors) => expected(errors[0].0.as_str(), errors[0].1),
-        load::Error::Parse(errors) => expected(errors[0].0.as_str(), errors[0].1),
-    })?;
-    load::import(&modules, |_| Err(String::new())).map_err(|_| "data can't be imported")?;
-    let compiler = Compiler::default().with_funs(jaq_core::funs().chain(jaq_std::funs()).chain(jaq_json::funs()));
-    compiler.compile(modules).map_err(|errors| {
-        let (name, kind) = &errors[0].1[0];
-        format!("undefined {} `{name}`", kind.as_str())
-    })
-}
-
-fn evaluate(filter: &Filter, record: &[u8], raw_strings: bool) -> Result<Vec<Vec<u8>>, String> {
-    let input = jaq_json::read::parse_single(record).map_err(|error| format!("the record is not JSON: {error}"))?;
-    let (mut outputs, mut bytes) = (Vec::new(), 0);
-    for value in filter.id.run((Ctx::<JustLut<Val>>::new(&filter.lut, Vars::new([])), input)) {
-        let mut output = Vec::new();
-        match value
-            .map_err(|exception| exception.get_err().map_or("the program halted".into(), |error| error.to_string()))?
-        {
-            Val::TStr(text) if raw_strings => output.extend_from_slice(&text),
-            value => {
-                jaq_json::write::write(&mut output, &Default::default(), 0, &value).expect("a vector takes any bytes")
-            }
-        }
-        bytes += output.len() as u64;
-        if outputs.len() == OUTPUTS_MAX || bytes > RECORD_BYTES_CEILING {
-            return Err(format!("a record may have {OUTPUTS_MAX} outputs, with {RECORD_BYTES_CEILING} bytes in all"));
-        }
-        outputs.push(output);
-    }
-    Ok(outputs)
 }
 
 fn receive(stdin: &mut impl Read) -> io::Result<Vec<u8>> {

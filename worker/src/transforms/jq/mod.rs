@@ -1,14 +1,19 @@
 //! Runs a user's jq program in child processes, where it can loop, recurse or allocate without hurting the worker.
 //!
-//! The worker sends the program, then the records, each after its length. The child replies to each with any number
-//! of `OUTPUT` frames, then `DONE` or `FAILED`. A frame is a tag, a length and that many bytes.
+//! The worker sends the program, then the records, each after its length. The child replies once it has loaded libjq,
+//! and then to each of these: with any number of `OUTPUT` frames, then `DONE` or `FAILED`. A frame is a tag, a length
+//! and that many bytes.
 
 pub mod child;
+mod evaluator;
+mod library;
+#[cfg(test)]
+mod tests;
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::sync::Mutex;
 
 use bytes::Bytes;
@@ -17,7 +22,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, BufWriter};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio::sync::Semaphore;
 
-use crate::batch::Row;
 use crate::stall::Stall;
 
 const OUTPUT: u8 = 0;
@@ -41,13 +45,35 @@ struct Process {
     stdout: BufReader<ChildStdout>,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The program is at fault.
+    #[error("{0}")]
+    Program(String),
+    #[error("{0}")]
+    Library(String),
+    #[error(transparent)]
+    Process(#[from] io::Error),
+}
+
+/// Compiles the program on standard input, as a delivery would.
+#[tokio::main(flavor = "current_thread")]
+pub async fn check() -> Result<(), StartError> {
+    Jq::new(&io::read_to_string(io::stdin())?, false, 1).start().await.map(drop)
+}
+
 impl Jq {
     pub fn new(program: &str, raw_strings: bool, processes: usize) -> Jq {
         Jq { program: program.to_owned(), raw_strings, processes: Semaphore::new(processes), idle: Mutex::default() }
     }
 
-    /// Calls `take` once for each row, in order.
-    pub async fn run(&self, mut rows: &[Row], mut take: impl FnMut(&Row, Outputs)) -> Result<(), Stall> {
+    /// Calls `take` once for each item, in order, with the outputs for its `record`.
+    pub async fn run<T>(
+        &self,
+        mut items: &[T],
+        record: fn(&T) -> &[u8],
+        mut take: impl FnMut(&T, Outputs),
+    ) -> Result<(), Stall> {
         let _turn = self.processes.acquire().await;
         loop {
             let idle = self.idle.lock().expect("no panic while locked").pop();
@@ -55,55 +81,68 @@ impl Jq {
                 Some(process) => process,
                 None => self.start().await.map_err(|error| Stall::caused_by("jq", &error))?,
             };
-            let done = process.exchange(rows, &mut take).await;
-            let Some(fatal) = rows.get(done) else {
+            let done = process.exchange(items, record, &mut take).await;
+            let Some(fatal) = items.get(done) else {
                 self.idle.lock().expect("no panic while locked").push(process);
                 return Ok(());
             };
             let status = process.child.wait().await.map_err(|error| Stall::caused_by("jq", &error))?;
-            // Any other end, such as an operator's signal, is not the record's fault.
-            if ![Signal::ABORT, Signal::SEGV].iter().any(|signal| status.signal() == Some(signal.as_raw())) {
+            if !exceeded_limits(status) {
                 return Err(Stall(format!("the jq process has ended: {status}")));
             }
-            let limits = format!("{} s, {} MiB", child::SECONDS_MAX, child::MEMORY_BYTES_MAX >> 20);
-            take(fatal, Err(format!("jq exceeded its limits for one record: {limits}, or the depth of recursion")));
-            rows = &rows[done + 1..];
+            take(fatal, Err(format!("jq exceeded its limits for one record: {}", limits())));
+            items = &items[done + 1..];
         }
     }
 
-    async fn start(&self) -> io::Result<Process> {
+    async fn start(&self) -> Result<Process, StartError> {
         let mut command = Command::new(own_program()?);
-        command.arg0("braid-worker").arg("run-jq").args(self.raw_strings.then_some("--raw-strings"));
+        command.arg0("braid-worker").arg("run-jq").arg("--library").arg(library::find());
+        command.args(self.raw_strings.then_some("--raw-strings"));
         // jq's `env` would show the worker's key.
         command.env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.process_group(0).kill_on_drop(true).spawn()?;
         let mut stdin = BufWriter::new(child.stdin.take().expect("piped"));
         let mut stdout = BufReader::new(child.stdout.take().expect("piped"));
+        receive(&mut stdout).await?.map_err(StartError::Library)?;
         send(&mut stdin, self.program.as_bytes()).await?;
         stdin.flush().await?;
-        receive(&mut stdout).await?.map_err(io::Error::other)?;
+        let compiled = receive(&mut stdout).await;
+        if compiled.is_err() && exceeded_limits(child.wait().await?) {
+            return Err(StartError::Program(format!("compiling the program exceeds jq's limits: {}", limits())));
+        }
+        compiled?.map_err(StartError::Program)?;
         Ok(Process { child, stdin, stdout })
     }
 }
 
 impl Process {
-    /// Returns the number of rows that the child has finished. If that is not all, it has died on the next one.
-    async fn exchange(&mut self, rows: &[Row], take: &mut impl FnMut(&Row, Outputs)) -> usize {
+    /// Returns the number of items that the child has finished. If that is not all, it has died on the next one.
+    async fn exchange<T>(&mut self, items: &[T], record: fn(&T) -> &[u8], take: &mut impl FnMut(&T, Outputs)) -> usize {
         let sending = async {
-            for row in rows {
-                send(&mut self.stdin, &row.data).await?;
+            for item in items {
+                send(&mut self.stdin, record(item)).await?;
             }
             self.stdin.flush().await
         };
         let receiving = async {
-            for (done, row) in rows.iter().enumerate() {
+            for (done, item) in items.iter().enumerate() {
                 let Ok(outputs) = receive(&mut self.stdout).await else { return done };
-                take(row, outputs);
+                take(item, outputs);
             }
-            rows.len()
+            items.len()
         };
         tokio::join!(sending, receiving).1
     }
+}
+
+/// Any other end, such as an operator's signal, is not the fault of a record or a program.
+fn exceeded_limits(status: ExitStatus) -> bool {
+    [Signal::ABORT, Signal::SEGV].iter().any(|signal| status.signal() == Some(signal.as_raw()))
+}
+
+fn limits() -> String {
+    format!("{} s, {} MiB, or the depth of recursion", child::SECONDS_MAX, child::MEMORY_BYTES_MAX >> 20)
 }
 
 async fn send(stdin: &mut BufWriter<ChildStdin>, bytes: &[u8]) -> io::Result<()> {
