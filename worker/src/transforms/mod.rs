@@ -23,8 +23,8 @@ use jq::{Jq, Outputs};
 /// Firehose's name for a failure of any of these steps.
 const STEP: &str = "processing-failed";
 const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay can't tell which of them were not \
-    delivered. Change the program so that it makes the delivered ones as before; or, if it makes as many as before and in \
-    the same order, replay with --by-position";
+    delivered. Make the program repair only the failed ones. If that does not help, check that it makes as many as \
+    before, in the same order, and replay with --by-position";
 
 #[derive(Default)]
 pub struct Transforms {

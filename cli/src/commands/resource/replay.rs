@@ -141,7 +141,7 @@ fn with_replay(resource: &Resource, until_ms: u64, by_position: bool) -> Result<
     } else {
         let mut spec = Delivery::from_bytes(&resource.spec)?;
         spec.replay_until_ms = until_ms.max(spec.replay_until_ms);
-        // Workers of an earlier release refuse a spec with this field, so it stays no longer than it is needed.
+        // Workers of an earlier release refuse a spec with this field, so the next plain replay removes it.
         spec.replay_by_position_until_ms = if by_position { spec.replay_until_ms } else { 0 };
         Ok(spec.encode_to_vec())
     }
