@@ -3,6 +3,7 @@
 //! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
 //! so end a struct literal with `..Default::default()`.
 
+mod blocker;
 mod delivery;
 mod failure;
 mod iam;
@@ -20,12 +21,14 @@ mod generated {
     include!(concat!(env!("OUT_DIR"), "/braid.pipeline.v1.rs"));
 }
 
+pub use blocker::Blocker;
 pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, PendingStep, Postgres,
-    Progress, Query, QueryProgress, QueryShard, RecordMark, Rotation, Transform, Trigger, Window,
+    Compression, Counts, Decision, Delivery, Files, Format, Http, Loaded, OpenSearch, PendingBatch, PendingStep,
+    Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark, Resolutions, Rotation, Transform, Trigger,
+    Window,
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};

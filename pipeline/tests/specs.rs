@@ -72,14 +72,29 @@ fn stored_specs_keep_their_bytes() {
 #[test]
 fn stored_progress_keeps_its_bytes() {
     let counts = Counts { delivered: 1, failed: 2, filtered: 3, expired: 4 };
-    let decision = Decision { receipts: [("data".into(), vec![9])].into(), counts: Some(Counts::default()) };
+    let receipts = [("data".into(), vec![9])].into();
+    let decision = Decision { receipts, counts: Some(Counts::default()), ..Decision::default() };
     let (first, last) = ("1".into(), "2".into());
     let pending = PendingBatch { first, last, bytes: 5, begun_ms: 6, has_failures: true, decision: Some(decision) };
     let golden = b"\n\x08\x08\x01\x10\x02\x18\x03\x20\x04\x12\x1b\n\x011\x12\x012\x18\x05\x20\x06\x28\x01\
                    \x32\x0d\n\x09\n\x04data\x12\x01\x09\x12\x00";
     assert_eq!(
         Progress::decode(&golden[..]).unwrap(),
-        Progress { counts: Some(counts), pending: Some(pending), query: None }
+        Progress { counts: Some(counts), pending: Some(pending), ..Progress::default() }
+    );
+}
+
+#[test]
+fn loaded_offsets_and_resolutions_keep_their_bytes() {
+    let loaded = Some(Loaded { database: 1, table: 2, first_offset: 3, last_offset: 4 });
+    let bytes = b"\x16\x09\x01\0\0\0\0\0\0\0\x11\x02\0\0\0\0\0\0\0\x18\x03\x20\x04";
+    assert_eq!(Progress { loaded, ..Progress::default() }.encode_to_vec(), [b"\x22", &bytes[..]].concat());
+    let decision = Decision { loaded, version: 5, ..Decision::default() };
+    assert_eq!(decision.encode_to_vec(), [b"\x1a", &bytes[..], b"\x20\x05"].concat());
+    let resolutions = Some(Resolutions { accept_loss_version: 1, reload_version: 2, abandon_batch_version: 3 });
+    assert_eq!(
+        Delivery { resolutions, ..Delivery::default() }.encode_to_vec(),
+        b"\xc2\x02\x06\x08\x01\x10\x02\x18\x03"
     );
 }
 

@@ -19,6 +19,8 @@ const COMMIT_STALL: Duration = Duration::from_secs(5);
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Destination,
+    /// The search for rows that a database has lost, and their reload.
+    Reload,
     ConsumerGroup {
         replay: bool,
     },

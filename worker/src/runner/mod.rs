@@ -4,11 +4,13 @@
 
 mod buffer;
 mod commit;
+mod error_stream;
 mod health;
 mod ledger;
 mod memory;
 mod pipeline;
 pub mod query;
+mod reload;
 mod rows;
 mod shard;
 
@@ -20,7 +22,7 @@ use braid_client::{Assignment, Client, GroupOptions, Position, Resource, WorkerR
 use braid_env::time::from_unix_ms;
 use braid_pipeline::{Query, Spec};
 use bytes::Bytes;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, info, info_span};
@@ -54,6 +56,8 @@ struct Runner {
     memory: Share,
     /// Shards take turns at the error stream, which may have a thousandth of their throughput.
     error_stream_turns: Semaphore,
+    /// A shard has found that the database lacks rows.
+    reload_wanted: Notify,
     health: Arc<Health>,
     stop: watch::Receiver<bool>,
 }
@@ -91,10 +95,20 @@ impl RunnerHandle {
                 pipeline = open(&context, &resource, &health) => pipeline,
                 () = stopped(&stop) => return,
             };
-            let error_stream_turns = Semaphore::new(4);
-            Arc::new(Runner { client, member, resource, pipeline, memory, error_stream_turns, health, stop })
-                .run()
-                .await;
+            let (error_stream_turns, reload_wanted) = (Semaphore::new(4), Notify::new());
+            Arc::new(Runner {
+                client,
+                member,
+                resource,
+                pipeline,
+                memory,
+                error_stream_turns,
+                reload_wanted,
+                health,
+                stop,
+            })
+            .run()
+            .await;
         };
         RunnerHandle { version, uid, health: reported, stop: stopper, task: tokio::spawn(run.instrument(span)) }
     }
@@ -144,6 +158,7 @@ impl Runner {
         tokio::select! {
             _ = async { tokio::join!(self.consume(false), replay) } => info!("stopped"),
             () = self.check_destination() => {}
+            () = Box::pin(reload::run(&self)) => {}
         }
     }
 

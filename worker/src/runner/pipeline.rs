@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_pipeline::{Delivery, Destination, Spec, Trigger, limits};
+use braid_pipeline::{Delivery, Destination, Resolutions, Spec, Trigger, limits};
 
 use crate::context::Context;
+use crate::sinks::postgres::PostgresSink;
 use crate::sinks::{self, Sink};
 use crate::stall::Stall;
 use crate::transforms::Transforms;
@@ -17,9 +18,14 @@ pub const ERRORS: &str = "errors";
 
 pub struct Pipeline {
     pub uid: String,
+    /// Of the resource.
+    pub version: u64,
+    pub resolutions: Resolutions,
     pub input: Input,
     pub transforms: Transforms,
     pub data: Arc<dyn Sink>,
+    /// The same as `data`, if that is a database.
+    pub postgres: Option<Arc<PostgresSink>>,
     pub backup: Option<Arc<dyn Sink>>,
     pub errors: Option<Arc<dyn Sink>>,
     /// Every attempt at a batch has the same bounds. It costs a commit, which a trigger saves.
@@ -50,9 +56,13 @@ impl Pipeline {
     }
 
     fn delivery(context: &Context, spec: &Delivery) -> Result<Pipeline, Stall> {
+        let mut postgres = None;
         let (data, step) = match spec.destination.as_ref().expect("the spec is checked") {
             Destination::Files(files) => (sinks::files::open(context, files, DATA)?, "delivery-failed"),
-            Destination::Postgres(postgres) => (sinks::postgres::open(context, postgres)?, "postgres-failed"),
+            Destination::Postgres(table) => {
+                let sink = postgres.insert(sinks::postgres::open(context, table)?).clone();
+                (sink as Arc<dyn Sink>, "postgres-failed")
+            }
             Destination::OpenSearch(index) => {
                 (sinks::opensearch::open(context, index)?, "AmazonOpenSearchService-failed")
             }
@@ -72,7 +82,10 @@ impl Pipeline {
                 batch_records: usize::MAX,
             },
             transforms: Transforms::open(context, spec)?,
+            version: context.version,
+            resolutions: spec.resolutions.unwrap_or_default(),
             data,
+            postgres,
             backup: spec.backup.as_ref().map(|files| open(files, BACKUP)).transpose()?,
             errors: spec.error_files.as_ref().map(|files| open(files, ERRORS)).transpose()?,
             stable_bounds: true,
@@ -93,7 +106,10 @@ impl Pipeline {
                 batch_records: (spec.batch_size() * spec.parallelism()) as usize,
             },
             transforms: Transforms::default(),
+            version: context.version,
+            resolutions: Resolutions::default(),
             data: sinks::trigger::open(context, spec)?,
+            postgres: None,
             backup: None,
             errors: None,
             stable_bounds: false,
@@ -115,7 +131,7 @@ impl Pipeline {
     }
 }
 
-fn name_output(output: &str, stall: Stall) -> Stall {
+pub(super) fn name_output(output: &str, stall: Stall) -> Stall {
     if output == DATA { stall } else { Stall(format!("the {output} output (--{output}-to): {stall}")) }
 }
 

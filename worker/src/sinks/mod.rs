@@ -8,6 +8,7 @@
 //! other workers have written later batches. Sinks don't retry an unavailable destination: they return a [`Stall`].
 //! Every wait for a destination has a timeout.
 
+mod claim;
 #[cfg(test)]
 pub mod conformance;
 pub mod files;
@@ -20,10 +21,12 @@ mod test_servers;
 pub mod trigger;
 
 use async_trait::async_trait;
+use braid_pipeline::Loaded;
 use futures_util::future::BoxFuture;
 
 use crate::batch::{Attempt, Batch, BatchId, Rejection};
 use crate::stall::Stall;
+pub use claim::Claim;
 
 /// One destination of one resource. All of a worker's shards share it; each has one batch in progress at most.
 #[async_trait]
@@ -34,11 +37,28 @@ pub trait Sink: Send + Sync {
     /// Writes the rows, without making them visible if the destination allows that. Needs at most twice their memory.
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall>;
 
+    /// Like `prepare`. A destination that stores positions first checks that it still has what `claim` says.
+    async fn prepare_after(&self, batch: &Batch, _claim: Option<Claim>) -> Result<Continuation, Stall> {
+        Ok(Continuation::Prepared(self.prepare(batch).await?, None))
+    }
+
     /// Settles the earlier attempts at a batch: publishes the one with this `receipt` if it can, and discards the others.
     /// Idempotent. Without a receipt, the result is `Lost`.
     async fn recover(&self, _batch: BatchId, _attempt: Attempt, _receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
         Ok(Recovered::Lost)
     }
+
+    /// Where `recover` publishes this receipt's attempt, if an update has named another destination since.
+    fn former_destination(&self, _receipt: &[u8]) -> Option<String> {
+        None
+    }
+}
+
+pub enum Continuation {
+    /// With what the destination has of the shard once the batch is published.
+    Prepared(Prepared, Option<Loaded>),
+    /// The destination lacks earlier rows of the shard. Nothing was written.
+    Behind,
 }
 
 /// Rows that are neither rejected nor filtered count as delivered.

@@ -1,7 +1,7 @@
 //! Servers on loopback for the sinks' tests: real ones, a scripted HTTP endpoint, and a link that can be cut.
 
 use std::convert::Infallible;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 /// From `scripts/pipeline-server`. It stops when its input closes, so a static one ends with the test program.
 pub struct Server {
     pub port: u16,
-    _script: Child,
+    script: Child,
 }
 
 impl Server {
@@ -26,7 +26,13 @@ impl Server {
         let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/pipeline-server"));
         let mut script = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let line = BufReader::new(script.stdout.as_mut().unwrap()).lines().next().expect("the server did not start");
-        Server { port: line.unwrap().parse().unwrap(), _script: script }
+        Server { port: line.unwrap().parse().unwrap(), script }
+    }
+
+    /// Waits until the script has carried it out.
+    pub fn command(&mut self, command: &str) {
+        writeln!(self.script.stdin.as_mut().unwrap(), "{command}").unwrap();
+        BufReader::new(self.script.stdout.as_mut().unwrap()).lines().next().expect("the server runs").unwrap();
     }
 }
 

@@ -11,7 +11,8 @@
 //! Only the lease's holder can store. So a worker that was frozen past its lease can stage rows or repeat step 5, and
 //! neither changes what readers see. Outputs without transactions write in step 2, under ids that every attempt shares.
 //!
-//! Invariant: each record is published once, or is in the error stream once, or was filtered.
+//! Invariant: each record is published once, or is in the error stream once, or was filtered. Only an operator breaks
+//! it, by abandoning a decided attempt that a former destination may have published in part.
 
 #[cfg(test)]
 mod tests;
@@ -21,13 +22,14 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use braid_client::SequenceNumber;
 use braid_env::time::wall_ms;
-use braid_pipeline::{Counts, Decision, Failure, PendingBatch, Progress};
+use braid_pipeline::{Blocker, Counts, Decision, Failure, Loaded, PendingBatch, Progress};
 
-use super::pipeline::{BACKUP, DATA, ERRORS, Pipeline};
+use super::pipeline::{BACKUP, DATA, ERRORS, Pipeline, name_output};
 use super::rows;
 use crate::batch::{Attempt, Batch, BatchId, Rejection, Row, RowId};
-use crate::sinks::{Prepared, Recovered, Sink, Transaction};
+use crate::sinks::{Claim, Continuation, Prepared, Recovered, Sink, Transaction};
 use crate::stall::Stall;
+use crate::transforms::Transformed;
 
 pub type Failures = BTreeMap<RowId, Failure>;
 
@@ -37,6 +39,12 @@ pub trait Ledger: Sync {
     type Writer: Send;
 
     fn progress(&self) -> Result<Progress, Stall>;
+
+    /// The offset of the last record before the pending batch.
+    fn position(&self) -> Option<u64>;
+
+    /// Says that the destination lacks rows before the position.
+    fn request_reload(&self);
 
     /// Fails unless the lease is held. After a failure, the lease is lost.
     async fn store(&self, progress: Progress) -> Result<(), Stall>;
@@ -71,6 +79,8 @@ pub struct Committer<'a, L> {
     ledger: L,
     attempt: Attempt,
     replay: bool,
+    /// The outputs, other than the data, whose part of the decided attempt is to be written again.
+    abandoned: Vec<&'static str>,
 }
 
 impl Cut {
@@ -81,7 +91,7 @@ impl Cut {
 
 impl<'a, L: Ledger> Committer<'a, L> {
     pub fn new(pipeline: &'a Pipeline, ledger: L, epoch: u64, replay: bool) -> Committer<'a, L> {
-        Committer { pipeline, ledger, attempt: Attempt { epoch, number: 0 }, replay }
+        Committer { pipeline, ledger, attempt: Attempt { epoch, number: 0 }, replay, abandoned: Vec::new() }
     }
 
     /// Settles what earlier attempts have left. Returns the batch that must be written next, if any, and its memory.
@@ -90,9 +100,13 @@ impl<'a, L: Ledger> Committer<'a, L> {
         let parse = |text| SequenceNumber::parse(text).map_err(|error| Stall::caused_by("the stored batch", &error));
         let id = BatchId { replay: self.replay, first: parse(&pending.first)?, last: parse(&pending.last)? };
         self.attempt.number += 1;
+        self.abandoned.clear();
         if let Some(decision) = pending.decision.take() {
-            if self.republish(id, &decision).await? == Recovered::Published {
-                self.advance(Advance::After(id.last), decision.counts.unwrap_or_default()).await?;
+            if self.republish(id, &decision, &mut pending).await? == Recovered::Published {
+                if !self.abandoned.is_empty() {
+                    return Ok(Some((id, pending.bytes)));
+                }
+                self.advance(Advance::After(id.last), decision.counts.unwrap_or_default(), decision.loaded).await?;
                 return Ok(None);
             }
             self.store(&pending).await?;
@@ -112,18 +126,44 @@ impl<'a, L: Ledger> Committer<'a, L> {
     }
 
     /// A database rolls back when its worker dies, so a decided attempt can be lost. Then no other output has
-    /// published it, because the data comes first.
-    async fn republish(&self, id: BatchId, decision: &Decision) -> Result<Recovered, Stall> {
-        for (output, sink) in self.pipeline.outputs() {
+    /// published it, because the data comes first. After a failover, one may have: the same version then replaces its files.
+    async fn republish(
+        &mut self,
+        id: BatchId,
+        decision: &Decision,
+        pending: &mut PendingBatch,
+    ) -> Result<Recovered, Stall> {
+        let pipeline = self.pipeline;
+        let may_abandon = pipeline.resolutions.abandon_batch_version >= decision.version.max(1);
+        for (output, sink) in pipeline.outputs() {
             let Some(receipt) = decision.receipts.get(output) else { continue };
-            match (sink.recover(id, self.attempt, Some(receipt)).await?, output) {
-                (Recovered::Published, _) => {}
-                (Recovered::Lost, DATA) => return Ok(Recovered::Lost),
-                (Recovered::Lost, _) => {
+            let stall = match (sink.recover(id, self.attempt, Some(receipt)).await, output) {
+                (Ok(Recovered::Published), _) => continue,
+                (Ok(Recovered::Lost), DATA) => return Ok(Recovered::Lost),
+                (Ok(Recovered::Lost), _) => {
                     return Err(Stall(format!(
                         "the {output} files of batch {id} are lost: to go on, unset that output"
                     )));
                 }
+                (Err(stall), _) => name_output(output, stall),
+            };
+            match sink.former_destination(receipt) {
+                Some(former) if may_abandon => {
+                    tracing::warn!("abandoning batch {id} at {former}, which may hold some of its records");
+                    if output == DATA {
+                        // The new destination has not been unavailable all this time.
+                        pending.begun_ms = wall_ms();
+                        return Ok(Recovered::Lost);
+                    }
+                    self.abandoned.push(output);
+                }
+                Some(former) => return Err(Stall(format!("{} ({former}): {stall}", Blocker::FormerDestination))),
+                None if self.gives_up(pending).is_some() => {
+                    return Err(Stall(format!(
+                        "--retry-for can't fail a batch that may be published already: {stall}"
+                    )));
+                }
+                None => return Err(stall),
             }
         }
         Ok(Recovered::Published)
@@ -141,33 +181,49 @@ impl<'a, L: Ledger> Committer<'a, L> {
             failures = self.ledger.read_failures(id).await?;
         }
 
-        let backup = self.prepare_all(self.pipeline.backup.as_deref(), id, backup).await?;
-        let (data, delivered) = self.prepare_data(id, rows, &failures, &pending).await?;
+        let is_due = |output| pending.decision.is_none() || self.abandoned.contains(&output);
+        let backup = self.prepare_all(self.pipeline.backup.as_deref().filter(|_| is_due(BACKUP)), id, backup).await?;
+        if let Some(decision) = pending.decision.clone() {
+            // The data is published, and so are the other outputs that were not abandoned.
+            let errors = if is_due(ERRORS) { self.prepare_errors(id, failures).await? } else { None };
+            return self.conclude(id, pending, decision, [(DATA, None), (BACKUP, backup), (ERRORS, errors)]).await;
+        }
+        let (data, delivered, loaded) = self.prepare_data(id, rows, &failures, &pending).await?;
         failures.append(&mut self.fail(id, data.rejected, &mut pending).await?);
         let counts = Counts { delivered, failed: failures.len() as u64, filtered: data.filtered, expired };
-        let lines = failures.into_iter().map(|(row, failure)| rows::error_line(id, row, &failure));
-        let errors = self.prepare_all(self.pipeline.errors.as_deref(), id, lines).await?;
+        let errors = self.prepare_errors(id, failures).await?;
+        let decision = Decision { counts: Some(counts), loaded, ..Decision::default() };
+        self.conclude(id, pending, decision, [(DATA, data.transaction), (BACKUP, backup), (ERRORS, errors)]).await
+    }
 
-        let (mut receipts, mut publications) = (BTreeMap::new(), Vec::new());
-        for (output, transaction) in [(DATA, data.transaction), (BACKUP, backup), (ERRORS, errors)] {
+    /// Steps 4 to 6.
+    async fn conclude(
+        &self,
+        id: BatchId,
+        mut pending: PendingBatch,
+        mut decision: Decision,
+        transactions: [(&str, Option<Transaction>); 3],
+    ) -> Result<(), Stall> {
+        let (counts, loaded, mut publications) = (decision.counts.unwrap_or_default(), decision.loaded, Vec::new());
+        for (output, transaction) in transactions {
             if let Some(Transaction { receipt, publish }) = transaction {
-                receipts.insert(output.to_owned(), receipt);
+                decision.receipts.insert(output.to_owned(), receipt);
                 publications.push(publish);
             }
         }
-        if !receipts.is_empty() {
-            pending.decision = Some(Decision { receipts, counts: Some(counts) });
+        if !publications.is_empty() {
+            pending.decision = Some(Decision { version: self.pipeline.version, ..decision });
             self.store(&pending).await?;
         }
         for publish in publications {
             publish.await?;
         }
-        self.advance(Advance::After(id.last), counts).await
+        self.advance(Advance::After(id.last), counts, loaded).await
     }
 
     /// The shard is closed and written to its end, so its children may begin.
     pub async fn finish(&self, expired: u64) -> Result<(), Stall> {
-        self.advance(Advance::End, Counts { expired, ..Counts::default() }).await
+        self.advance(Advance::End, Counts { expired, ..Counts::default() }, None).await
     }
 
     async fn begin(&self, id: BatchId, bytes: u64) -> Result<PendingBatch, Stall> {
@@ -175,7 +231,7 @@ impl<'a, L: Ledger> Committer<'a, L> {
         let progress = self.ledger.progress()?;
         if let Some(pending) = progress.pending {
             assert!(
-                pending.last == last && pending.decision.is_none(),
+                pending.last == last && (pending.decision.is_none() || !self.abandoned.is_empty()),
                 "the stored batch is recovered and written first"
             );
             return Ok(pending);
@@ -188,34 +244,43 @@ impl<'a, L: Ledger> Committer<'a, L> {
         Ok(pending)
     }
 
-    /// Also returns the number of rows that are delivered.
+    /// Also returns the number of rows that are delivered, and what a database has with them.
     async fn prepare_data(
         &self,
         id: BatchId,
-        mut rows: Vec<Row>,
+        rows: Vec<Row>,
         failed: &Failures,
         pending: &PendingBatch,
-    ) -> Result<(Prepared, u64), Stall> {
-        // Before the transforms for whole records, and after them for single outputs of jq.
-        rows.retain(|row| !failed.contains_key(&row.id));
-        let mut transformed = self.pipeline.transforms.apply(rows).await?;
-        transformed.rows.retain(|row| !failed.contains_key(&row.id));
-        transformed.rejected.retain(|rejection| !failed.contains_key(&rejection.row.id));
-
+    ) -> Result<(Prepared, u64, Option<Loaded>), Stall> {
+        let mut transformed = transform(self.pipeline, rows, failed).await?;
+        let claim = Claim::new(&self.ledger.progress()?, self.ledger.position(), self.pipeline.version);
         let batch = Batch { id, attempt: self.attempt, rows: transformed.rows };
-        let result =
-            if batch.rows.is_empty() { Ok(Prepared::default()) } else { self.pipeline.data.prepare(&batch).await };
-        let mut prepared = match (result, self.gives_up(pending)) {
+        let result = if batch.rows.is_empty() {
+            Ok(Continuation::Prepared(Prepared::default(), None))
+        } else {
+            self.pipeline.data.prepare_after(&batch, claim).await
+        };
+        let (mut prepared, loaded) = match (result, self.gives_up(pending)) {
+            (Ok(Continuation::Prepared(prepared, loaded)), _) => (prepared, loaded),
+            (Ok(Continuation::Behind), _) => {
+                self.ledger.request_reload();
+                return Err(Stall("the database has lost rows, which must be loaded again first".into()));
+            }
             (Err(stall), Some(step)) => {
                 let rejected = batch.rows.iter().map(|row| row.reject(step, "DestinationUnavailable", &stall));
-                Prepared { rejected: rejected.collect(), ..Prepared::default() }
+                (Prepared { rejected: rejected.collect(), ..Prepared::default() }, None)
             }
-            (result, _) => result?,
+            (Err(stall), None) => return Err(stall),
         };
         let delivered = (batch.rows.len() - prepared.rejected.len()) as u64 - prepared.filtered;
         prepared.rejected.append(&mut transformed.rejected);
         prepared.filtered += transformed.filtered;
-        Ok((prepared, delivered))
+        Ok((prepared, delivered, loaded))
+    }
+
+    async fn prepare_errors(&self, id: BatchId, failures: Failures) -> Result<Option<Transaction>, Stall> {
+        let lines = failures.into_iter().map(|(row, failure)| rows::error_line(id, row, &failure));
+        self.prepare_all(self.pipeline.errors.as_deref(), id, lines).await
     }
 
     /// Prepares an output that has nowhere to send a rejection.
@@ -238,8 +303,7 @@ impl<'a, L: Ledger> Committer<'a, L> {
     }
 
     async fn fail(&self, id: BatchId, rejected: Vec<Rejection>, pending: &mut PendingBatch) -> Result<Failures, Stall> {
-        let failures: Failures =
-            rejected.into_iter().map(|rejection| rows::to_failure(&self.pipeline.uid, id, rejection)).collect();
+        let failures = to_failures(&self.pipeline.uid, id, rejected);
         if !failures.is_empty() {
             // Storing after opening proves that the writer is older than any successor's, which thus fences it.
             let writer = self.ledger.open_failures(id).await?;
@@ -260,8 +324,23 @@ impl<'a, L: Ledger> Committer<'a, L> {
         self.ledger.store(Progress { pending: Some(pending.clone()), ..self.ledger.progress()? }).await
     }
 
-    async fn advance(&self, to: Advance, added: Counts) -> Result<(), Stall> {
-        let counts = self.ledger.progress()?.counts.unwrap_or_default() + added;
-        self.ledger.advance(to, Progress { counts: Some(counts), ..Progress::default() }, added).await
+    async fn advance(&self, to: Advance, added: Counts, loaded: Option<Loaded>) -> Result<(), Stall> {
+        let before = self.ledger.progress()?;
+        let (counts, loaded) = (Some(before.counts.unwrap_or_default() + added), loaded.or(before.loaded));
+        self.ledger.advance(to, Progress { counts, loaded, ..Progress::default() }, added).await
     }
+}
+
+/// Applies the transforms, and leaves out what is in the error stream.
+pub async fn transform(pipeline: &Pipeline, mut rows: Vec<Row>, failed: &Failures) -> Result<Transformed, Stall> {
+    // Before the transforms for whole records, and after them for single outputs of jq.
+    rows.retain(|row| !failed.contains_key(&row.id));
+    let mut transformed = pipeline.transforms.apply(rows).await?;
+    transformed.rows.retain(|row| !failed.contains_key(&row.id));
+    transformed.rejected.retain(|rejection| !failed.contains_key(&rejection.row.id));
+    Ok(transformed)
+}
+
+pub fn to_failures(uid: &str, id: BatchId, rejected: Vec<Rejection>) -> Failures {
+    rejected.into_iter().map(|rejection| rows::to_failure(uid, id, rejection)).collect()
 }

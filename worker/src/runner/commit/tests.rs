@@ -99,6 +99,14 @@ impl Ledger for ModelLedger {
         Ok(self.known.lock().unwrap().1.clone())
     }
 
+    fn position(&self) -> Option<u64> {
+        self.known.lock().unwrap().0.checked_sub(1)
+    }
+
+    fn request_reload(&self) {
+        panic!("the model's destinations lose nothing");
+    }
+
     async fn store(&self, progress: Progress) -> Result<(), Stall> {
         self.commit(None, progress).await
     }
@@ -206,9 +214,12 @@ fn worker(world: &Shared, destination: Destination) -> Fuse<LocalBoxFuture<'stat
     let sink = |output, destination| Arc::new(ModelSink { world: world.clone(), output, destination });
     let pipeline = Pipeline {
         uid: "0".into(),
+        version: 1,
+        resolutions: Default::default(),
         input: Default::default(),
         transforms: Default::default(),
         data: sink(DATA, destination),
+        postgres: None,
         backup: None,
         errors: Some(sink(ERRORS, Destination::Files)),
         stable_bounds: !world.has(Bug::BoundsNotStored),

@@ -96,6 +96,10 @@ impl Sink for FileSink {
     async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
         self.staging.recover(batch, attempt, receipt).await
     }
+
+    fn former_destination(&self, receipt: &[u8]) -> Option<String> {
+        self.staging.former_destination(receipt)
+    }
 }
 
 impl FileSink {

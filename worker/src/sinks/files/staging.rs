@@ -120,6 +120,12 @@ impl Staging {
         Ok(Recovered::Published)
     }
 
+    pub fn former_destination(&self, receipt: &[u8]) -> Option<String> {
+        let Location { url, endpoint, .. } =
+            Receipt::read(receipt).ok().filter(|receipt| receipt.location != self.location)?.location;
+        Some(if endpoint.is_empty() { url } else { format!("{url} at {endpoint}") })
+    }
+
     async fn publish(self: Arc<Self>, receipt: Receipt, has_manifest: bool) -> Result<(), Stall> {
         let absent = receipt.move_files(&*self.store).await?;
         let missing = receipt.count_unpublished(&*self.store, absent).await?;

@@ -2,15 +2,17 @@
 //! what it has.
 //!
 //! ```text
-//! prepare   BEGIN ─▶ lock the shard ─▶ read the columns and the position ─▶ COPY later rows ─▶ store the position
+//! prepare   BEGIN ─▶ lock the shard ─▶ read the columns, check the position ─▶ COPY later rows ─▶ store the position
 //! publish   COMMIT
-//! recover   BEGIN ─▶ lock the shard ─▶ read the position ─▶ ROLLBACK
+//! recover   BEGIN ─▶ lock the shard ─▶ read the position ─▶ store it again ─▶ COMMIT
 //! ```
 //! `PREPARE TRANSACTION` is not used: it is off by default, and a forgotten prepared transaction blocks vacuum for good.
 
 mod config;
 mod copy;
 mod encode;
+mod gaps;
+mod locks;
 mod pool;
 mod positions;
 mod sink;
@@ -19,7 +21,9 @@ mod table;
 mod tests;
 mod value;
 
-pub use sink::open;
+pub use gaps::GapTransaction;
+pub use positions::Gap;
+pub use sink::{PostgresSink, open};
 
 /// The error output type of rejected rows.
 const STEP: &str = "postgres-failed";

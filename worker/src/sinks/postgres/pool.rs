@@ -2,6 +2,8 @@
 //!
 //! A connection returns only after its transaction has ended cleanly. Otherwise it is closed, which rolls back.
 
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Error, Row};
+use tokio_postgres::{AsyncMessage, Client, Error, Row};
 
 use super::config::Config;
 use crate::sinks::requests::excerpt;
@@ -26,13 +28,22 @@ const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// - Immediate constraints: at the commit, it is too late to reject a row.
 /// - The idle timeout frees the locks of a frozen worker that has no successor.
 /// - The runner advances after the commit, so the commit must be durable.
+/// - Only a warning says that a commit's wait for a synchronous standby was cancelled.
 const BEGIN: &str = "
     BEGIN ISOLATION LEVEL READ COMMITTED;
     SET CONSTRAINTS ALL IMMEDIATE;
     SET LOCAL lock_timeout = '30s';
     SET LOCAL statement_timeout = '120s';
     SET LOCAL idle_in_transaction_session_timeout = '5min';
+    SET LOCAL client_min_messages = warning;
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') = 'off'";
+
+pub const STANDBY_WAIT: &str = "a commit waits for a synchronous standby: see synchronous_standby_names";
+/// A backend that waits for a standby outlives its connection. If each timeout led to a new one, they would fill the server.
+const WAITING_BACKENDS: &str = "
+    SELECT 1 FROM pg_stat_activity
+    WHERE wait_event = 'SyncRep' AND query_start < now() - interval '60 seconds'
+        AND starts_with(application_name, 'braid') AND datname = current_database() AND usename = session_user";
 
 pub struct Pool {
     config: Config,
@@ -50,6 +61,7 @@ pub struct Session {
 struct Connection {
     client: Client,
     driver: AbortHandle,
+    standby_wait_cancelled: Arc<AtomicBool>,
 }
 
 impl Pool {
@@ -65,13 +77,34 @@ impl Pool {
             if let Some(connection) = idle
                 && connection.client.batch_execute(BEGIN).await.is_ok()
             {
-                return Ok(connection);
+                return Ok(Some(connection));
             }
-            let (client, driver) = self.config.client.connect(self.config.tls.clone()).await?;
-            let connection = Connection { client, driver: tokio::spawn(driver).abort_handle() };
-            connection.client.batch_execute(BEGIN).await.map(|()| connection)
+            let connection = self.connect().await?;
+            let waiting = connection.client.query_typed(WAITING_BACKENDS, &[]).await?;
+            connection.client.batch_execute(BEGIN).await.map(|()| waiting.is_empty().then_some(connection))
         };
-        Ok(Session { connection: self.call(BEGIN_TIMEOUT, begin).await?, pool: self.clone(), _permit: permit })
+        let connection = self.call(BEGIN_TIMEOUT, begin).await?.ok_or_else(|| self.stall(STANDBY_WAIT))?;
+        Ok(Session { connection, pool: self.clone(), _permit: permit })
+    }
+
+    async fn connect(&self) -> Result<Connection, Error> {
+        let (client, mut driver) = self.config.client.connect(self.config.tls.clone()).await?;
+        let standby_wait_cancelled = Arc::<AtomicBool>::default();
+        let cancelled = standby_wait_cancelled.clone();
+        // The driver returns a notice before it passes on the rest of the response.
+        let driver = tokio::spawn(async move {
+            while let Some(Ok(message)) = poll_fn(|context| driver.poll_message(context)).await {
+                // The warning has no code of its own, and its text depends on the server's locale.
+                if matches!(message, AsyncMessage::Notice(notice) if notice.file() == Some("syncrep.c")) {
+                    cancelled.store(true, Ordering::SeqCst);
+                }
+            }
+        });
+        Ok(Connection { client, driver: driver.abort_handle(), standby_wait_cancelled })
+    }
+
+    fn stall(&self, reason: &str) -> Stall {
+        Stall(format!("PostgreSQL at {}: {reason}", self.config.address))
     }
 
     async fn call<T>(&self, limit: Duration, call: impl Future<Output = Result<T, Error>>) -> Result<T, Stall> {
@@ -80,7 +113,7 @@ impl Pool {
         let result = result.map_err(|_| Stall(format!("{} did not respond within {limit:?}", server())))?;
         result.map_err(|error| match error.as_db_error() {
             // Without the error's detail and context, which quote rows.
-            Some(error) => Stall(format!("{}: {}", server(), excerpt(error.message()))),
+            Some(error) => self.stall(&excerpt(error.message())),
             None => Stall::caused_by(server(), &error),
         })
     }
@@ -97,6 +130,11 @@ impl Session {
         self.pool.call(RESPONSE_TIMEOUT, call).await
     }
 
+    /// Names the server.
+    pub fn stall(&self, reason: &str) -> Stall {
+        self.pool.stall(reason)
+    }
+
     pub async fn execute(&self, statements: &str) -> Result<(), Stall> {
         self.call(self.client().batch_execute(statements)).await
     }
@@ -110,6 +148,9 @@ impl Session {
     /// Runs statements that end with `COMMIT` or `ROLLBACK`.
     pub async fn end(self, statements: &str) -> Result<(), Stall> {
         self.execute(statements).await?;
+        if self.connection.standby_wait_cancelled.load(Ordering::SeqCst) {
+            return Err(self.stall("a commit's wait for a synchronous standby was cancelled"));
+        }
         self.pool.idle.lock().expect("no holder panics").push(self.connection);
         Ok(())
     }

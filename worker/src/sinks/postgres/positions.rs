@@ -1,30 +1,24 @@
-//! The table `braid_positions`, and the lock that fences a shard's earlier attempts.
+//! The table `braid_positions`. It fails over and is restored together with the rows, so it says what the database has.
 //!
-//! A transaction holds an advisory lock on its shard, and shows its attempt in `application_name`. A later attempt
-//! terminates the holder; an earlier one gives up. So once an attempt has the lock, every earlier transaction has
-//! committed or never will.
+//! ```text
+//! delivery          shard                          last_offset
+//! UID               SHARD                          of the shard's last batch
+//! UID.databases     HASH                           0; the delivery has written to this database under that name
+//! UID.gaps.SHARD    TABLE.LAST.VERSION[.unsure]    rows after this offset and up to LAST are missing
+//! ```
+//! Older workers use only the first kind of row. No row is ever deleted, since the user may lack that privilege.
 //!
 //! The table stores no epoch. A restored cluster counts epochs from an earlier value, and would be locked out.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
 
-use sha2::{Digest, Sha256};
+use tokio_postgres::Row;
 
+use super::locks::lock_key;
 use super::pool::Session;
 use super::table::quote;
-use crate::batch::{Attempt, BatchId};
+use crate::sinks::claim::Identity;
 use crate::stall::Stall;
-
-/// A terminated backend exits within milliseconds. One of another user can't be terminated.
-const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
-const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Terminates the shard's transactions up to our attempt, and returns NULL for each later one.
-const FENCE: &str = r#"
-    SELECT CASE WHEN application_name COLLATE "C" <= $2 THEN pg_terminate_backend(pid) END
-    FROM pg_stat_activity
-    WHERE starts_with(application_name, $1) AND pid <> pg_backend_pid()
-        AND datname = current_database() AND usename = session_user"#;
 
 /// One delivery's rows in the table, which is in the destination's schema.
 pub struct Positions<'a> {
@@ -32,32 +26,26 @@ pub struct Positions<'a> {
     uid: &'a str,
 }
 
-/// Locks the batch's shard until the transaction ends.
-pub async fn lock_shard(session: &Session, uid: &str, batch: BatchId, attempt: Attempt) -> Result<(), Stall> {
-    let key = lock_key(&format!("{uid} {}", batch.shard()));
-    let prefix = format!("braid {key:016x} ");
-    // Fixed widths make names sort as attempts do. The server keeps 63 bytes.
-    let name = format!("{prefix}{:016x}.{:016x}", attempt.epoch, attempt.number);
-    let try_lock = format!(
-        "SELECT pg_try_advisory_xact_lock({key}), set_config('application_name', $1, true), pg_stat_clear_snapshot()"
-    );
-    let started = Instant::now();
-    while !session.query(&try_lock, &[&name]).await?.iter().any(|row| row.get(0)) {
-        let others = session.query(FENCE, &[&prefix, &name]).await?;
-        let superseded = others.iter().any(|row| row.get::<_, Option<bool>>(0).is_none());
-        if superseded || started.elapsed() > LOCK_TIMEOUT {
-            return Err(Stall(format!(
-                "another worker has an open transaction for the shard: its application_name begins with {prefix:?}"
-            )));
-        }
-        tokio::time::sleep(LOCK_POLL_INTERVAL).await;
-    }
-    Ok(())
+/// What the database says that it has.
+pub struct Stored {
+    pub identity: Identity,
+    /// By shard.
+    pub positions: BTreeMap<String, u64>,
+    /// Those of the delivery's current table that still lack rows.
+    pub gaps: Vec<Gap>,
 }
 
-/// Workers of all versions must agree on it.
-fn lock_key(name: &str) -> i64 {
-    i64::from_be_bytes(*Sha256::digest(name).first_chunk().expect("a hash has 32 bytes"))
+/// Offsets before a shard's position whose rows the database has lost.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Gap {
+    /// As in [`BatchId::shard`](crate::batch::BatchId::shard).
+    pub shard: String,
+    pub first: u64,
+    pub last: u64,
+    /// The version of the resource that found it.
+    pub version: u64,
+    /// The table may have the rows after all: the database had lost all positions, but not all rows.
+    pub unsure: bool,
 }
 
 impl<'a> Positions<'a> {
@@ -80,32 +68,86 @@ impl<'a> Positions<'a> {
         })
     }
 
+    /// Stores the name of the database, by which a copy of it is recognized. Commits in the same message, as `create` does.
+    pub async fn register(&self, session: Session, database: u64) -> Result<(), Stall> {
+        let row = format!("('{}.databases', '{database:016x}', 0)", self.uid.replace('\'', "''"));
+        let insert = format!("INSERT INTO {} (delivery, shard, last_offset) VALUES {row}", self.table);
+        session.end(&format!("{insert} ON CONFLICT DO NOTHING; COMMIT")).await
+    }
+
     /// Planning checks the privileges, and locks no row.
     pub async fn check(&self, session: &Session) -> Result<(), Stall> {
-        session.query(&format!("EXPLAIN {}", self.upsert(0)), &[self.uid, ""]).await.map(drop)
+        session.query(&format!("EXPLAIN {}", self.upsert(0, "0")), &[self.uid, ""]).await.map(drop)
     }
 
-    /// The last offset of the shard's last committed batch. Lock the shard first.
-    pub async fn load(&self, session: &Session, batch: BatchId) -> Result<Option<u64>, Stall> {
-        let select = format!("SELECT last_offset::bigint FROM {} WHERE delivery = $1 AND shard = $2", self.table);
-        let rows = session.query(&select, &[self.uid, &batch.shard()]).await?;
-        Ok(rows.first().and_then(|row| row.get::<_, Option<i64>>(0)?.try_into().ok()))
+    /// Adds the rows about one shard, or about all, to `stored`. The table must exist.
+    pub async fn load(&self, session: &Session, shard: Option<&str>, stored: &mut Stored) -> Result<(), Stall> {
+        let select = format!("SELECT delivery, shard, last_offset::bigint FROM {} WHERE", self.table);
+        let rows = if let Some(shard) = shard {
+            let keys = "delivery = $1 AND shard = $2 OR delivery IN ($1 || '.databases', $1 || '.gaps.' || $2)";
+            session.query(&format!("{select} {keys}"), &[self.uid, shard]).await?
+        } else {
+            session.query(&format!("{select} starts_with(delivery, $1)"), &[self.uid]).await?
+        };
+        for row in &rows {
+            stored.add(self.uid, row);
+        }
+        Ok(())
     }
 
-    /// Moves the position to the batch's end, but never back.
-    pub async fn advance(&self, session: &Session, batch: BatchId) -> Result<(), Stall> {
-        if session.query(&self.upsert(batch.last.offset.0), &[self.uid, &batch.shard()]).await?.is_empty() {
+    /// Moves the shard's position to `offset`, but never back.
+    pub async fn advance(&self, session: &Session, shard: &str, offset: u64) -> Result<(), Stall> {
+        let upsert = self.upsert(offset.cast_signed(), "greatest(stored.last_offset, excluded.last_offset)");
+        self.store(session, &upsert, [self.uid, shard]).await
+    }
+
+    /// Creates a gap of this `table`, or moves its beginning. It is closed once that is past its end.
+    pub async fn store_gap(&self, session: &Session, table: u64, gap: &Gap) -> Result<(), Stall> {
+        let name = format!("{table:016x}.{}.{}{}", gap.last, gap.version, if gap.unsure { ".unsure" } else { "" });
+        let upsert = self.upsert(gap.first.cast_signed() - 1, "excluded.last_offset");
+        self.store(session, &upsert, [&format!("{}.gaps.{}", self.uid, gap.shard), &name]).await
+    }
+
+    async fn store(&self, session: &Session, upsert: &str, key: [&str; 2]) -> Result<(), Stall> {
+        if session.query(upsert, &key).await?.is_empty() {
             return Err(Stall(format!("PostgreSQL did not store the position in {}", self.table)));
         }
         Ok(())
     }
 
-    fn upsert(&self, offset: u64) -> String {
+    fn upsert(&self, offset: i64, update: &str) -> String {
         format!(
             "INSERT INTO {} AS stored (delivery, shard, last_offset) VALUES ($1, $2, {offset})
-             ON CONFLICT (delivery, shard) DO UPDATE SET last_offset = greatest(stored.last_offset, {offset})
+             ON CONFLICT (delivery, shard) DO UPDATE SET last_offset = {update}
              RETURNING 1",
             self.table
         )
+    }
+}
+
+impl Stored {
+    pub fn position(&self, shard: &str) -> Option<u64> {
+        self.positions.get(shard).copied()
+    }
+
+    /// Passes over a row of an unknown kind, which a later version may have written.
+    fn add(&mut self, uid: &str, row: &Row) -> Option<()> {
+        let (delivery, name, offset): (&str, &str, Option<i64>) = (row.get(0), row.get(1), row.get(2));
+        match delivery.strip_prefix(uid)? {
+            "" => _ = self.positions.insert(name.to_owned(), offset?.try_into().ok()?),
+            ".databases" => _ = self.identity.known_as.insert(u64::from_str_radix(name, 16).ok()?),
+            kind => {
+                let mut parts = name.strip_prefix(&format!("{:016x}.", self.identity.table))?.split('.');
+                let gap = Gap {
+                    shard: kind.strip_prefix(".gaps.")?.to_owned(),
+                    first: offset?.checked_add(1)?.try_into().ok()?,
+                    last: parts.next()?.parse().ok()?,
+                    version: parts.next()?.parse().ok()?,
+                    unsure: parts.next().is_some(),
+                };
+                self.gaps.extend((gap.first <= gap.last).then_some(gap));
+            }
+        }
+        Some(())
     }
 }

@@ -1,20 +1,23 @@
 //! The steps of the commit protocol.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use braid_pipeline::Postgres;
+use braid_pipeline::{Loaded, Postgres};
 
 use super::config::Config;
 use super::copy;
 use super::encode::encode;
+use super::locks::{hash, lock_shard};
 use super::pool::{Pool, Session};
-use super::positions::{Positions, lock_shard};
+use super::positions::{Positions, Stored};
 use super::table::Table;
-use crate::batch::{Attempt, Batch, BatchId};
+use crate::batch::{Attempt, Batch, BatchId, Rejection, Row};
 use crate::context::Context;
+use crate::sinks::claim::{Claim, Identity};
 use crate::sinks::requests::chunks;
-use crate::sinks::{Prepared, Recovered, Sink, Transaction};
+use crate::sinks::{Continuation, Prepared, Recovered, Sink, Transaction};
 use crate::stall::Stall;
 
 /// A batch is encoded in chunks, which bounds the extra memory and the duration of a statement.
@@ -23,15 +26,18 @@ const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// A receipt is this byte and the schema of the positions, because an update of the spec may name another schema.
 const RECEIPT_VERSION: u8 = 1;
 
-pub fn open(context: &Context, spec: &Postgres) -> Result<Arc<dyn Sink>, Stall> {
-    let pool = Pool::new(Config::new(context, spec)?);
-    Ok(Arc::new(PostgresSink { context: context.clone(), spec: spec.clone(), pool }))
+pub fn open(context: &Context, spec: &Postgres) -> Result<Arc<PostgresSink>, Stall> {
+    let config = Config::new(context, spec)?;
+    let database = format!("{}/{}", config.address, config.client.get_dbname().unwrap_or_default());
+    Ok(Arc::new(PostgresSink { context: context.clone(), spec: spec.clone(), database, pool: Pool::new(config) }))
 }
 
-struct PostgresSink {
-    context: Context,
-    spec: Postgres,
-    pool: Arc<Pool>,
+pub struct PostgresSink {
+    pub(super) context: Context,
+    pub(super) spec: Postgres,
+    /// `HOST:PORT/NAME`. Its hash is stored, so another user or `sslmode` names the same database.
+    database: String,
+    pub(super) pool: Arc<Pool>,
 }
 
 #[async_trait]
@@ -49,23 +55,32 @@ impl Sink for PostgresSink {
     }
 
     async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
-        let (session, table, positions) = self.begin(batch).await?;
-        // A cluster that was restored from a backup sends rows again, in batches with other bounds.
-        let position = positions.load(&session, batch.id).await?;
-        let rows = &batch.rows[batch.rows.partition_point(|row| Some(row.offset) <= position)..];
-        let mut rejected = Vec::new();
-        for rows in chunks(rows, CHUNK_ROWS_MAX, CHUNK_BYTES_MAX) {
-            let (target, rows) = (table.clone(), rows.to_vec());
-            let (lines, unfit) = self.context.worker.compute(move || encode(&target, rows)).await;
-            rejected.extend(unfit);
-            rejected.extend(copy::write(&session, &table, &lines).await?);
+        match self.prepare_after(batch, None).await? {
+            Continuation::Prepared(prepared, _) => Ok(prepared),
+            Continuation::Behind => Err(Stall("the database lacks earlier rows of the shard".into())),
         }
-        rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+    }
+
+    async fn prepare_after(&self, batch: &Batch, claim: Option<Claim>) -> Result<Continuation, Stall> {
+        let (session, table, stored) = self.begin(batch).await?;
+        let (shard, here) = (batch.id.shard(), &stored.identity);
+        let position = stored.position(&shard);
+        if !stored.gaps.is_empty() || claim.is_some_and(|claim| claim.missing(here, position).is_some()) {
+            return session.end("ROLLBACK").await.map(|()| Continuation::Behind);
+        }
+        let earlier = claim.and_then(|claim| claim.loaded(here, position));
+        let first_offset = earlier.map_or(batch.id.first.offset.0, |earlier| *earlier.start());
+        let last_offset = batch.id.last.offset.0;
+        let loaded = Loaded { database: here.database, table: here.table, first_offset, last_offset };
+
+        // A cluster that was restored from a backup sends rows again, in batches with other bounds.
+        let rows = &batch.rows[batch.rows.partition_point(|row| Some(row.offset) <= position)..];
+        let rejected = self.copy(&session, &table, rows).await?;
         // Last, because it fails in an aborted transaction, where COMMIT would roll back without an error.
-        positions.advance(&session, batch.id).await?;
+        Positions::new(&table.schema, &self.context.uid).advance(&session, &shard, last_offset).await?;
         let receipt = [&[RECEIPT_VERSION], table.schema.as_bytes()].concat();
         let transaction = Transaction { receipt, publish: Box::pin(session.end("COMMIT")) };
-        Ok(Prepared { rejected, filtered: 0, transaction: Some(transaction) })
+        Ok(Continuation::Prepared(Prepared { rejected, filtered: 0, transaction: Some(transaction) }, Some(loaded)))
     }
 
     async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
@@ -75,27 +90,66 @@ impl Sink for PostgresSink {
             Some([RECEIPT_VERSION, schema @ ..]) => String::from_utf8_lossy(schema),
             Some(_) => return Err(Stall("the pending batch has a receipt of an unknown version".into())),
         };
-        let session = self.pool.begin().await?;
+        let (session, shard, last) = (self.pool.begin().await?, batch.shard(), batch.last.offset.0);
         lock_shard(&session, &self.context.uid, batch, attempt).await?;
-        let positions = Positions::new(&schema, &self.context.uid);
-        let position = if positions.exists(&session).await? { positions.load(&session, batch).await? } else { None };
-        session.end("ROLLBACK").await?;
-        Ok(if position >= Some(batch.last.offset.0) { Recovered::Published } else { Recovered::Lost })
+        if self.stored(&session, &schema, Some(&shard)).await?.position(&shard) < Some(last) {
+            return session.end("ROLLBACK").await.map(|()| Recovered::Lost);
+        }
+        // A commit is visible once its wait for a synchronous standby ends, even by a restart or a terminated backend.
+        // Only a transaction that writes waits for the standby, and its wait covers all earlier commits.
+        Positions::new(&schema, &self.context.uid).advance(&session, &shard, last).await?;
+        session.end("COMMIT").await.map(|()| Recovered::Published)
     }
 }
 
 impl PostgresSink {
     /// Locks the shard before the table. Otherwise we could wait behind an `ALTER TABLE` that waits for a frozen worker.
-    async fn begin(&self, batch: &Batch) -> Result<(Session, Arc<Table>, Positions<'_>), Stall> {
+    async fn begin(&self, batch: &Batch) -> Result<(Session, Arc<Table>, Stored), Stall> {
+        let mut has_registered = false;
         loop {
             let session = self.pool.begin().await?;
             lock_shard(&session, &self.context.uid, batch.id, batch.attempt).await?;
             let table = Table::lock(&session, &self.spec).await?;
-            let positions = Positions::new(&table.schema, &self.context.uid);
-            if positions.exists(&session).await? {
-                return Ok((session, Arc::new(table), positions));
+            let stored = self.stored(&session, &table.schema, Some(&batch.id.shard())).await?;
+            if has_registered || stored.identity.known_as.contains(&stored.identity.database) {
+                return Ok((session, Arc::new(table), stored));
             }
-            positions.create(session, "COMMIT").await?;
+            let positions = Positions::new(&table.schema, &self.context.uid);
+            has_registered = positions.exists(&session).await?;
+            if has_registered {
+                positions.register(session, stored.identity.database).await?;
+            } else {
+                positions.create(session, "COMMIT").await?;
+            }
         }
+    }
+
+    /// What the positions in this schema say about one shard, or about all.
+    pub(super) async fn stored(&self, session: &Session, schema: &str, shard: Option<&str>) -> Result<Stored, Stall> {
+        let (database, table) = (hash(&format!("{}\0{schema}", self.database)), hash(&self.spec.table));
+        let identity = Identity { database, table, known_as: BTreeSet::new() };
+        let mut stored = Stored { identity, positions: BTreeMap::new(), gaps: Vec::new() };
+        let positions = Positions::new(schema, &self.context.uid);
+        if positions.exists(session).await? {
+            positions.load(session, shard, &mut stored).await?;
+        }
+        Ok(stored)
+    }
+
+    pub(super) async fn copy(
+        &self,
+        session: &Session,
+        table: &Arc<Table>,
+        rows: &[Row],
+    ) -> Result<Vec<Rejection>, Stall> {
+        let mut rejected = Vec::new();
+        for rows in chunks(rows, CHUNK_ROWS_MAX, CHUNK_BYTES_MAX) {
+            let (target, rows) = (table.clone(), rows.to_vec());
+            let (lines, unfit) = self.context.worker.compute(move || encode(&target, rows)).await;
+            rejected.extend(unfit);
+            rejected.extend(copy::write(session, table, &lines).await?);
+        }
+        rejected.sort_by_key(|rejection| (rejection.row.offset, rejection.row.id));
+        Ok(rejected)
     }
 }

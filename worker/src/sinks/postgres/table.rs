@@ -51,9 +51,7 @@ pub struct Column {
 
 impl Table {
     pub async fn lock(session: &Session, spec: &Postgres) -> Result<Table, Stall> {
-        let table = quote(&spec.table);
-        let given = if spec.schema.is_empty() { table.clone() } else { format!("{}.{table}", quote(&spec.schema)) };
-        let relation = session.query(RELATION, &[&given]).await?.pop().ok_or_else(|| missing(&given, spec))?;
+        let (table, given, relation) = (quote(&spec.table), given_name(spec), relation(session, spec).await?);
         let schema: String = relation.get(0);
         let name = format!("{}.{table}", quote(&schema));
         session.execute(&format!("LOCK TABLE ONLY {name} IN ROW EXCLUSIVE MODE")).await?;
@@ -66,6 +64,21 @@ impl Table {
             table.record_column = Some(index.ok_or_else(missing)?);
         }
         Ok(table)
+    }
+
+    /// Waits for no lock on the table.
+    pub async fn schema(session: &Session, spec: &Postgres) -> Result<String, Stall> {
+        Ok(relation(session, spec).await?.get(0))
+    }
+
+    /// A user who may only insert can't tell a table whose rows were deleted, or a partitioned one, from one with rows.
+    pub async fn may_have_rows(&self, session: &Session) -> Result<bool, Stall> {
+        let select = "SELECT has_table_privilege(oid, 'SELECT'), relkind <> 'r' OR pg_relation_size(oid) > 0
+            FROM pg_class WHERE oid = to_regclass($1)";
+        match session.query(select, &[&self.name]).await?.pop() {
+            Some(table) if !table.get::<_, bool>(0) => Ok(table.get(1)),
+            _ => Ok(!session.query(&format!("SELECT 1 FROM {} LIMIT 1", self.name), &[]).await?.is_empty()),
+        }
     }
 
     /// The column of this name, or else the one that `CREATE TABLE` makes of the name without quotes.
@@ -88,6 +101,16 @@ impl Column {
 
 pub fn quote(identifier: &str) -> String {
     format!("\"{}\"", identifier.replace('"', "\"\""))
+}
+
+fn given_name(spec: &Postgres) -> String {
+    let table = quote(&spec.table);
+    if spec.schema.is_empty() { table } else { format!("{}.{table}", quote(&spec.schema)) }
+}
+
+async fn relation(session: &Session, spec: &Postgres) -> Result<tokio_postgres::Row, Stall> {
+    let given = given_name(spec);
+    session.query(RELATION, &[&given]).await?.pop().ok_or_else(|| missing(&given, spec))
 }
 
 fn missing(table: &str, spec: &Postgres) -> Stall {

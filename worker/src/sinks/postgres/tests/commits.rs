@@ -85,7 +85,8 @@ async fn receipts_positions_and_lock_names_keep_their_formats() {
     let mut replay = batch(0..1, 1);
     replay.id.replay = true;
     deliver(&*database.sink(), &replay).await;
-    let positions = database.select("SELECT braid_positions FROM braid_positions ORDER BY shard").await;
+    let query = "SELECT braid_positions FROM braid_positions WHERE delivery = '0123456789abcdef' ORDER BY shard";
+    let positions = database.select(query).await;
     assert_eq!(positions, ["(0123456789abcdef,r0-1772000000,0)", "(0123456789abcdef,s0-1772000000,2)"]);
 
     database.spec.schema = "updated".into();

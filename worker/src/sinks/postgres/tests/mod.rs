@@ -2,6 +2,7 @@
 
 mod access;
 mod commits;
+mod failover;
 mod rows;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,8 +37,12 @@ struct Database {
 
 impl Database {
     async fn new(columns: &str) -> Database {
+        Database::on(&SERVER.0, columns).await
+    }
+
+    async fn on(server: &Server, columns: &str) -> Database {
         static COUNT: AtomicU64 = AtomicU64::new(0);
-        let (number, port) = (COUNT.fetch_add(1, Ordering::Relaxed), SERVER.0.port);
+        let (number, port) = (COUNT.fetch_add(1, Ordering::Relaxed), server.port);
         let user = format!("user{number}");
         let admin = format!("postgres://braid:secret@127.0.0.1:{port}/postgres");
         let (client, driver) = tokio_postgres::connect(&admin, NoTls).await.unwrap();
