@@ -8,7 +8,7 @@ use braid_pipeline::{Delivery, Spec};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation};
-use super::resource::{self, Verb};
+use super::resource::{self, Verb, resolve};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::Format;
@@ -43,6 +43,10 @@ pub enum Command {
     ///   braid delivery update lake --every 1m --unset jq
     #[command(verbatim_doc_comment)]
     Update(edit::Update<Flags>),
+    /// Decide how a delivery goes on that can't do so by itself
+    ///
+    /// `describe` says when this is needed. The decision covers only what the delivery waits for now.
+    Resolve(resolve::Args),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -85,6 +89,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             update.settings.check_jq().await?;
             edit::update(update, endpoints, format).await
         }
+        Command::Resolve(args) => resolve::run(args, endpoints, format).await,
         Command::Shared(verb) => resource::run(Delivery::KIND, verb, endpoints, format).await,
     }
 }

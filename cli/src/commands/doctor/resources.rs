@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use braid_client::{Client, Reason, Resource};
-use braid_pipeline::{KINDS, Query, Spec};
+use braid_pipeline::{Blocker, Delivery, KINDS, Query, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -14,6 +14,7 @@ use super::words::capital;
 use crate::commands::describe::counted;
 use crate::commands::resource::failures;
 use crate::commands::resource::progress::{self, Positions};
+use crate::commands::resource::resolve::remedies;
 use crate::commands::resource::state::State;
 use crate::output::terminal::escaped;
 use crate::units::time::age_text;
@@ -108,7 +109,11 @@ impl Case {
             });
             let totals = Positions::in_source(client, resource).await.unwrap_or_default().totals;
             case.expired = totals.expired;
-            case.has_failures = totals.failed > 0 && !matches!(failures::count(client, resource, 1).await, Ok(0));
+            // A row that fails when it is loaded again stays among the delivered in the totals.
+            if totals.failed > 0 || resource.kind == Delivery::KIND {
+                let waiting = failures::count(client, resource, 1).await;
+                case.has_failures = waiting.map_or(totals.failed > 0, |count| count > 0);
+            }
         };
         // The state is worth a finding without the details.
         let _ = timeout_at(deadline, details).await;
@@ -131,6 +136,7 @@ impl Case {
         let (what, step) = self.cause(at_risk.then_some(behind))?;
         let urgency = match self.state {
             _ if lost > 0 || at_risk && lost_in.is_some_and(|left| left < LOST_SOON) => Urgency::Now,
+            _ if self.state.blocker() == Some(Blocker::LostRows) => Urgency::Now,
             State::Paused | State::Pausing if !at_risk => Urgency::Note,
             _ => Urgency::Soon,
         };
@@ -144,7 +150,11 @@ impl Case {
             None => format!("Records wait in stream {stream} until retention removes them."),
         };
         let more_time = Step::run("To gain time:", format!("braid stream update {stream} --retention DURATION"));
-        Some(Finding { urgency, what: format!("{} {what}.", self.title()), means, mend: vec![step, more_time] })
+        let mut mend = self.state.blocker().map_or(vec![step], |blocker| {
+            remedies(blocker, &self.name).into_iter().map(|(say, command)| Step::run(say, command)).collect()
+        });
+        mend.push(more_time);
+        Some(Finding { urgency, what: format!("{} {what}.", self.title()), means, mend })
     }
 
     fn cause(&self, far_behind: Option<Duration>) -> Option<(String, Step)> {
@@ -229,6 +239,15 @@ mod tests {
         let [finding] = diagnose(&[1.0, 4.0, 2.0].map(|hours| case(State::NoWorker, hours))).try_into().unwrap();
         assert_eq!(finding.what, "Delivery lake has no worker. The same goes for 2 others.");
         assert!(finding.means.ends_with("the first in 20h."), "{}", finding.means);
+    }
+
+    #[test]
+    fn lost_rows_are_urgent_and_come_with_their_command() {
+        let reason = format!("{}: offsets 10 to 19", Blocker::LostRows);
+        let finding = case(State::Waiting { reason, since: None }, 0.0).stall().unwrap();
+        assert_eq!(finding.urgency, Urgency::Now);
+        assert!(finding.what.ends_with("offsets 10 to 19."), "{}", finding.what);
+        assert_eq!(finding.mend[0].command.as_deref(), Some("braid delivery resolve lake --accept-loss"));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod lifecycle;
 pub mod progress;
 pub mod replay;
 pub mod report;
+pub mod resolve;
 pub mod secrets;
 pub mod state;
 

@@ -116,6 +116,10 @@ impl Description {
             let records = counted(expired.max(lost), "record");
             rows.push(("DATA LOST", format!("retention removed {bound}{records} before delivery")));
         }
+        let spec = spec(&self.resource).unwrap_or_default();
+        if spec["resolutions"]["accept_loss_version"].as_u64() > Some(0) {
+            rows.push(("loss accepted", "the database may lack rows that count as delivered".to_owned()));
+        }
         if let Some(since) = self.state.since() {
             let age = age_text(since.elapsed().unwrap_or_default());
             rows.push(("waiting since", format!("{} ({age})", utc(unix_ms(since)))));
@@ -180,6 +184,7 @@ pub fn start_text(start_ms: u64) -> String {
 fn flatten(path: &str, value: &Value, rows: &mut Rows) {
     let (label, text) = match (value, value.as_u64()) {
         (Value::Null | Value::Bool(false), _) => return,
+        _ if path == "resolutions" => return,
         (Value::Object(fields), _) => {
             for (name, field) in fields {
                 match (path, name.as_str()) {

@@ -6,7 +6,9 @@ use std::fmt;
 use std::time::SystemTime;
 
 use braid_client::{Resource, WorkerReport};
+use braid_pipeline::Blocker;
 
+use super::resolve::remedies;
 use crate::output::terminal::escaped;
 
 const CONFIGURATION: &str = "Create or edit worker.toml where `braid dev` runs, or the package's /etc/braid/worker.toml. \
@@ -42,8 +44,9 @@ impl State {
 
     fn from_reports(reports: &[WorkerReport], version: u64) -> State {
         let current = reports.iter().filter(|report| report.version >= version);
-        let longest_wait = current.filter_map(|report| Some((report.waiting_since, report.waiting.clone()?))).min();
-        match longest_wait {
+        let waits = current.filter_map(|report| Some((report.waiting_since, report.waiting.clone()?)));
+        // A wait that needs an operator comes first, and then the longest.
+        match waits.min_by_key(|(since, reason)| (Blocker::find(reason).is_none(), *since, reason.clone())) {
             Some((since, reason)) => State::Waiting { reason, since },
             None if reports.is_empty() => State::NoWorker,
             None if reports.iter().all(|report| report.ready && report.version >= version) => State::Running,
@@ -72,12 +75,20 @@ impl State {
         }
     }
 
+    pub fn blocker(&self) -> Option<Blocker> {
+        if let State::Waiting { reason, .. } = self { Blocker::find(reason) } else { None }
+    }
+
     pub fn since(&self) -> Option<SystemTime> {
         if let State::Waiting { since, .. } = self { *since } else { None }
     }
 
     /// The user's next step.
     pub fn advice(&self, Resource { kind, name, .. }: &Resource) -> Option<String> {
+        if let Some(blocker) = self.blocker() {
+            let remedies = remedies(blocker, name).into_iter().map(|(say, command)| format!("{say} `{command}`."));
+            return Some(Vec::from_iter(remedies).join(" "));
+        }
         Some(match self {
             State::Running | State::Pausing | State::Hidden => return None,
             State::Starting => format!("No worker has checked it yet. See: braid {kind} describe {name}"),
