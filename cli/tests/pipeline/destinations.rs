@@ -114,6 +114,23 @@ impl Destinations {
         self.servers.values_mut().for_each(|server| server.command("start"));
     }
 
+    /// A command of `scripts/pipeline-server`.
+    pub fn command_postgres(&mut self, command: &str) {
+        self.servers.get_mut(&Destination::Postgres).unwrap().command(command);
+    }
+
+    /// The number of rows in PostgreSQL with an id up to `id_max`, and the highest of these ids.
+    pub fn count_rows(&self, id_max: i64) -> (u64, i64) {
+        let row = self.sql(&format!("SELECT count(*), coalesce(max(id), -1) FROM events WHERE id <= {id_max}"));
+        let (count, id) = row.trim().split_once('|').unwrap();
+        (count.parse().unwrap(), id.parse().unwrap())
+    }
+
+    /// The gaps that workers have ever found in PostgreSQL.
+    pub fn count_gaps(&self) -> u64 {
+        self.sql("SELECT count(*) FROM braid_positions WHERE delivery LIKE '%.gaps.%'").trim().parse().unwrap()
+    }
+
     fn swap_directory(&self) {
         let [lake, obstacle] = ["lake", "obstacle"].map(|name| self.directory().join(name));
         renameat_with(CWD, lake, CWD, obstacle, RenameFlags::EXCHANGE).unwrap();

@@ -15,14 +15,19 @@ pub enum Fault {
     KillWorker,
     KillLeader(GroupId),
     DestinationsDown,
+    /// It stays behind during the next faults.
+    StandbyFallsBehind,
+    PromoteStandby,
 }
 
-pub const FAULTS: [Fault; 7] = [
+pub const FAULTS: [Fault; 9] = [
     Fault::Split,
     Fault::FreezeWorker,
     Fault::KillLeader(GroupId::PLACES),
     Fault::KillWorker,
+    Fault::StandbyFallsBehind,
     Fault::Merge,
+    Fault::PromoteStandby,
     Fault::DestinationsDown,
     Fault::KillLeader(GroupId::CATALOG),
 ];
@@ -46,6 +51,12 @@ impl Pipeline {
                 self.start_worker();
             }
             Fault::KillLeader(group) => self.kill_leader(group).await,
+            Fault::StandbyFallsBehind => {
+                self.destinations.command_postgres("start-standby");
+                self.progress().await;
+                self.destinations.command_postgres("stop-standby");
+            }
+            Fault::PromoteStandby => self.promote_standby().await,
             Fault::DestinationsDown => {
                 self.destinations.take_down();
                 for &destination in self.groups.keys() {
@@ -80,6 +91,17 @@ impl Pipeline {
                 worker.signal(Signal::CONT);
             }
             is_caught
+        })
+        .await;
+    }
+
+    async fn promote_standby(&mut self) {
+        let ((rows, id_max), gaps) = (self.destinations.count_rows(i64::MAX), self.destinations.count_gaps());
+        self.destinations.command_postgres("promote");
+        eventually("the workers have loaded the lost rows again", async || {
+            self.destinations.count_gaps() > gaps
+                && self.destinations.count_rows(id_max).0 >= rows
+                && self.describe(Destination::Postgres)["state"] == "running"
         })
         .await;
     }

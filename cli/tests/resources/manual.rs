@@ -3,7 +3,7 @@
 //! A `toml` or `python` block is added to the file that its first line names. An `sh` block must succeed. The command
 //! of a `console` block is repeated until it prints the lines below it.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Command, Stdio};
 
 use crate::dev::Dev;
@@ -53,18 +53,24 @@ impl Page {
 }
 
 /// A destination from `scripts/pipeline-server`.
-struct Server(Child);
+pub struct Server(Child);
 
 impl Server {
-    fn start(kind: &str) -> Server {
+    pub fn start(kind: &str) -> Server {
         let mut command = Command::new(format!("{ROOT}/scripts/pipeline-server"));
         Server(command.arg(kind).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
     }
 
     /// Waits until it is ready.
-    fn address(&mut self) -> String {
+    pub fn address(&mut self) -> String {
         let port = BufReader::new(self.0.stdout.as_mut().unwrap()).lines().next().expect("the server starts");
         format!("127.0.0.1:{}", port.unwrap())
+    }
+
+    /// For the commands that print the port again.
+    pub fn command(&mut self, command: &str) {
+        writeln!(self.0.stdin.as_mut().unwrap(), "{command}").unwrap();
+        self.address();
     }
 }
 
