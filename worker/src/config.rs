@@ -79,6 +79,8 @@ pub struct Bucket {
     pub key_file: Option<PathBuf>,
     /// Without a key, use the credentials of the worker's environment.
     pub ambient_credentials: bool,
+    /// Whether a put carries `x-amz-checksum-sha256`, as Object Lock requires. Default: true.
+    pub checksums: Option<bool>,
 }
 
 /// A program that speaks the Lambda Runtime API.

@@ -70,20 +70,29 @@ async fn held_backup(port: u16, create: &[&str]) -> (Child, oneshot::Sender<()>)
     });
     let mut backup = Command::new(BINARY).args(create).args(access.flags()).stderr(Stdio::piped()).spawn().unwrap();
     tokio::select! {
-        release = held.recv() => (backup, release.unwrap()),
+        Some((release, has_checksum)) = held.recv() => {
+            assert_eq!(has_checksum, !create.contains(&"--s3-no-checksums"));
+            (backup, release)
+        }
         _ = backup.wait() => panic!("{:?}", backup.wait_with_output().await),
     }
 }
 
-async fn relay(client: TcpStream, port: u16, hold: mpsc::UnboundedSender<oneshot::Sender<()>>) -> io::Result<()> {
+/// With each held PUT, `hold` learns whether it has a checksum.
+async fn relay(
+    client: TcpStream,
+    port: u16,
+    hold: mpsc::UnboundedSender<(oneshot::Sender<()>, bool)>,
+) -> io::Result<()> {
     let (mut requests, mut to_client) = client.into_split();
     let (mut responses, mut to_server) = TcpStream::connect(("127.0.0.1", port)).await?.into_split();
     tokio::spawn(async move { io::copy(&mut responses, &mut to_client).await });
     let mut bytes = Vec::with_capacity(1 << 16);
     while requests.read_buf(&mut bytes).await? > 0 {
-        if bytes.starts_with(b"PUT") && String::from_utf8_lossy(&bytes).contains(".json HTTP") {
+        let text = String::from_utf8_lossy(&bytes);
+        if text.starts_with("PUT") && text.contains(".json HTTP") {
             let (release, released) = oneshot::channel();
-            if hold.send(release).is_ok() {
+            if hold.send((release, text.contains("x-amz-checksum-sha256: "))).is_ok() {
                 released.await.map_err(io::Error::other)?;
             }
         }
@@ -121,7 +130,7 @@ async fn backups_in_seaweedfs_are_incremental_whole_and_restorable() {
     assert_fails(Access::new(port, "reader:secret").braid(&create), 1, "AccessDenied");
     assert_fails(s3.braid(&["backup", "list", "s3://absent"]), 1, "NoSuchBucket");
 
-    held_backup(port, &create).await.0.kill().await.unwrap();
+    held_backup(port, &[&create[..], &["--s3-no-checksums"]].concat()).await.0.kill().await.unwrap();
     assert_fails(s3.braid(&["backup", "verify", URL]), 4, "has no backup");
     let leftovers = s3.files();
     assert!(s3.braid(&create).unwrap()["copied_bytes"].as_u64().unwrap() > 500_000);
@@ -178,6 +187,7 @@ async fn a_redirect_and_unusable_arguments_are_refused() {
         assert_fails(s3.braid(&["backup", "list", location]), code, reason);
     }
     assert_fails(s3.braid(&["backup", "list", URL, "--s3-region", "a\nb"]), 2, "--s3-region must");
+    assert_fails(braid(&["backup", "create", "directory", "--s3-no-checksums"]), 2, "--s3-no-checksums applies only");
     assert_fails(braid(&["backup", "list", URL]), 2, "needs --s3-endpoint");
     assert_fails(braid(&["backup", "list", URL, "--s3-endpoint", &s3.endpoint]), 2, "needs --s3-key-file");
     let with_path = Access { endpoint: format!("{}/lake", s3.endpoint), ..s3 };

@@ -31,12 +31,17 @@ pub struct Location {
 impl Location {
     /// Sends no request yet.
     pub fn open(&self) -> Result<Store, Failure> {
-        match (self.location.to_string_lossy().split_once("://"), self.s3_flags().next()) {
-            (Some(("s3", bucket_and_path)), _) => self.bucket(bucket_and_path).map(Store::new),
+        self.open_with_checksums(true)
+    }
+
+    pub fn open_with_checksums(&self, checksums: bool) -> Result<Store, Failure> {
+        let s3_flag = self.s3_flags().map(|(flag, _)| flag).chain((!checksums).then_some("--s3-no-checksums")).next();
+        match (self.location.to_string_lossy().split_once("://"), s3_flag) {
+            (Some(("s3", bucket_and_path)), _) => self.bucket(bucket_and_path, checksums).map(Store::new),
             (Some((scheme, _)), _) if !scheme.contains('/') => {
                 Err(Failure::usage(format!("{scheme}:// is not supported: give a directory or s3://BUCKET/PATH")))
             }
-            (_, Some((flag, _))) => Err(Failure::usage(format!("{flag} applies only to s3://BUCKET/PATH"))),
+            (_, Some(flag)) => Err(Failure::usage(format!("{flag} applies only to s3://BUCKET/PATH"))),
             (_, None) => Ok(Store::at(&self.location)),
         }
     }
@@ -47,7 +52,7 @@ impl Location {
         shell_word(&self.location.to_string_lossy()) + &flags.collect::<String>()
     }
 
-    fn bucket(&self, bucket_and_path: &str) -> Result<Bucket, Failure> {
+    fn bucket(&self, bucket_and_path: &str, checksums: bool) -> Result<Bucket, Failure> {
         let missing = |flag| Failure::usage(format!("an s3:// URL needs {flag}"));
         let endpoint = self.s3_endpoint.as_ref().ok_or_else(|| missing("--s3-endpoint"))?;
         let names = [S3_ACCESS_KEY_ID, S3_SECRET_ACCESS_KEY];
@@ -57,7 +62,7 @@ impl Location {
             return Err(missing("--s3-key-file or --s3-key-env"));
         };
         let region = self.s3_region.as_deref().unwrap_or("us-east-1");
-        Bucket::new(bucket_and_path, endpoint, region, AwsCredential { key_id, secret_key, token: None })
+        Bucket::new(bucket_and_path, endpoint, region, AwsCredential { key_id, secret_key, token: None }, checksums)
     }
 
     fn s3_flags(&self) -> impl Iterator<Item = (&'static str, String)> {

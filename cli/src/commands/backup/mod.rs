@@ -47,6 +47,9 @@ pub enum Command {
         /// Then delete all but the newest N backups
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         keep: Option<u64>,
+        /// Send no checksum with each file, for an S3 server that refuses it; Object Lock needs one
+        #[arg(long)]
+        s3_no_checksums: bool,
     },
     /// List the backups in a directory or in S3
     List {
@@ -104,8 +107,8 @@ pub struct Restore {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { location, keep } => {
-            let store = location.open()?;
+        Command::Create { location, keep, s3_no_checksums } => {
+            let store = location.open_with_checksums(!s3_no_checksums)?;
             let client = endpoints.connect().await?;
             let bar = progress(None);
             let keep = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));

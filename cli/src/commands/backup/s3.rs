@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use braid_backup::{BackupError, Storage};
 use braid_env::disk::DirLock;
 use bytes::Bytes;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::path::Path as Key;
 use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutMode, StaticCredentialProvider};
@@ -34,7 +34,14 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn new(bucket_and_path: &str, endpoint: &str, region: &str, key: AwsCredential) -> Result<Bucket, Failure> {
+    /// `checksums`: whether a PUT carries `x-amz-checksum-sha256`, as Object Lock requires.
+    pub fn new(
+        bucket_and_path: &str,
+        endpoint: &str,
+        region: &str,
+        key: AwsCredential,
+        checksums: bool,
+    ) -> Result<Bucket, Failure> {
         let (bucket, path) = bucket_and_path.split_once('/').unwrap_or((bucket_and_path, ""));
         check_name("the bucket's name", bucket)?;
         check_name("--s3-region", region)?;
@@ -46,7 +53,9 @@ impl Bucket {
             return Err(Failure::usage("the S3 access key's id must be ASCII without spaces"));
         }
         let unusable = |error: &dyn Error| Failure::failed(format!("can't make an S3 client: {error}"));
-        let client = AmazonS3Builder::new()
+        let builder = AmazonS3Builder::new();
+        let builder = if checksums { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder };
+        let client = builder
             .with_bucket_name(bucket)
             .with_endpoint(origin(endpoint)?)
             .with_region(region)

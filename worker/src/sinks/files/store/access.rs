@@ -15,6 +15,7 @@ pub struct Access {
     pub endpoint: String,
     pub region: String,
     pub credentials: Credentials,
+    pub checksums: bool,
 }
 
 #[derive(PartialEq)]
@@ -61,7 +62,8 @@ impl Access {
                 )));
             }
         };
-        Ok(Access { endpoint, region, credentials })
+        let checksums = entry.and_then(|entry| entry.checksums).unwrap_or(true);
+        Ok(Access { endpoint, region, credentials, checksums })
     }
 }
 

@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use http_body_util::{BodyExt, Limited};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, AwsCredentialProvider, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
@@ -51,7 +51,7 @@ impl S3 {
         }
         let unusable = |error: &dyn Error| Stall::caused_by(format!("can't use {url}"), error);
         let base = Path::from_url_path(url.path()).map_err(|error| unusable(&error))?;
-        let Access { endpoint, region, credentials } = Access::choose(context, bucket, location)?;
+        let Access { endpoint, region, credentials, checksums } = Access::choose(context, bucket, location)?;
         let worker = &context.worker;
         let build = |builder: AmazonS3Builder| {
             let transport =
@@ -72,8 +72,10 @@ impl S3 {
             // Only the credentials: the environment could also name another endpoint.
             Credentials::Ambient => build(AmazonS3Builder::from_env())?.credentials().clone(),
         };
+        let builder = AmazonS3Builder::new().with_credentials(credentials);
         Ok(S3 {
-            client: build(AmazonS3Builder::new().with_credentials(credentials))?,
+            // The signature needs the same hash, so it costs nothing.
+            client: build(if checksums { builder.with_checksum_algorithm(Checksum::SHA256) } else { builder })?,
             base: base.parts().map(|part| format!("{}/", part.as_ref())).collect(),
             volume: format!("s3-{}", HEXLOWER.encode(&Sha256::digest(&endpoint)[..4])),
             description: format!("s3://{bucket} at {endpoint}"),
@@ -177,6 +179,10 @@ fn explain(error: &object_store::Error) -> String {
         "AuthorizationHeaderMalformed" | "PermanentRedirect" => "the bucket is in another region",
         "RequestTimeTooSkewed" => "the worker's clock differs from the server's",
         "SlowDown" => "the server is throttling requests",
+        "NotImplemented" | "InvalidArgument" | "InvalidRequest" => {
+            "the server refuses the request; check `checksums` in the worker's configuration, which Object Lock needs \
+             and some servers don't support"
+        }
         _ => "the server returned an error",
     };
     format!("{meaning} ({code:.64})")

@@ -149,6 +149,22 @@ async fn a_key_file_can_be_corrected_while_running() {
 }
 
 #[tokio::test]
+async fn a_put_has_a_checksum_unless_the_operator_turns_it_off() {
+    /// `printf abc | openssl sha256 -binary | base64`
+    const CHECKSUM: &str = "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=";
+    let server = Endpoint::start(|_| Response::builder().header("etag", "1").body(String::new()).ok()).await;
+    let spec = Files { format: braid_pipeline::Format::Raw.into(), ..spec("s3://lake", server.port) };
+    for (checksums, expected) in [(None, Some(CHECKSUM)), (Some(false), None)] {
+        let bucket = config::Bucket { endpoint: Some(spec.endpoint.clone()), checksums, ..Default::default() };
+        let worker = testing::context(Config { buckets: [("*".into(), bucket)].into(), ..testing::config() }).worker;
+        let sink = open(&Context { worker, ..with_key("braid", "secret") }, &spec, "data").unwrap();
+        sink.prepare(&testing::batch(0, ["abc"])).await.unwrap();
+        let put = server.requests().pop().unwrap();
+        assert_eq!(put.headers().get("x-amz-checksum-sha256").map(|value| value.to_str().unwrap()), expected);
+    }
+}
+
+#[tokio::test]
 async fn a_redirect_is_not_followed() {
     let redirect = Response::builder().status(307).header("location", "/other").body(String::new()).unwrap();
     let server = Endpoint::start(move |_| Some(redirect.clone())).await;
