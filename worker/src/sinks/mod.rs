@@ -10,6 +10,7 @@
 
 #[cfg(test)]
 pub mod conformance;
+mod decimal;
 pub mod files;
 pub mod http;
 pub mod opensearch;

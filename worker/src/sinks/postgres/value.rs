@@ -4,18 +4,16 @@
 //! cut or guess without an error.
 
 use std::borrow::Cow;
-use std::fmt::LowerExp;
-use std::str::FromStr;
 
 use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 use tokio_postgres::types::{Oid, Type};
 
+use crate::sinks::decimal::{Decimal, loses_digits};
+
 /// PostgreSQL's limit.
 const ARRAY_DIMENSIONS_MAX: usize = 6;
-/// The longest exact decimal form of a `double precision`.
-const FLOAT_DIGITS_MAX: usize = 767;
 /// The modifiers of `numeric` and of character types include the size of a value's header.
 const HEADER_BYTES: i32 = 4;
 
@@ -155,53 +153,4 @@ fn fraction_digits(time: &str) -> usize {
 fn is_time_of_day(text: &str, zoned: bool) -> bool {
     let time = text.split_once(['+', '-', 'Z']).filter(|_| zoned).map_or(text, |(time, _)| time);
     time.contains(':') && time.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b':' | b'.'))
-}
-
-/// Whether the nearest float differs in a digit that the text has. So 0.1 passes, and 2^53 + 1 does not.
-fn loses_digits<F: FromStr + LowerExp>(text: &str) -> bool {
-    let (Some(number), Ok(float)) = (Decimal::parse(text), text.trim().parse::<F>()) else { return false };
-    let differs = |printed: String| Decimal::parse(&printed).as_ref() != Some(&number);
-    let precision = number.digits.len().clamp(1, FLOAT_DIGITS_MAX) - 1;
-    differs(format!("{float:e}")) && differs(format!("{float:.precision$e}"))
-}
-
-/// `digits` × 10^`exponent`. Unlike a big number, it takes linear time for a record full of digits.
-#[derive(PartialEq, Eq, Default)]
-struct Decimal {
-    negative: bool,
-    /// Without zeros at either end, so empty for 0.
-    digits: String,
-    exponent: i64,
-}
-
-impl Decimal {
-    fn parse(text: &str) -> Option<Decimal> {
-        let text = text.trim();
-        let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
-        let (mantissa, exponent) = unsigned.split_once(['e', 'E']).unwrap_or((unsigned, "0"));
-        let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
-        let (all, exponent) = ([whole, fraction].concat(), exponent.parse::<i32>().ok()?);
-        if all.is_empty() || !all.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
-        }
-        let significant = all.trim_end_matches('0');
-        if significant.is_empty() {
-            return Some(Decimal::default());
-        }
-        Some(Decimal {
-            negative: text.starts_with('-'),
-            digits: significant.trim_start_matches('0').to_owned(),
-            exponent: i64::from(exponent) + whole.len() as i64 - significant.len() as i64,
-        })
-    }
-
-    fn exceeds_scale(&self, scale: i32) -> bool {
-        !self.digits.is_empty() && -self.exponent > i64::from(scale)
-    }
-
-    fn to_integer(&self) -> Option<i128> {
-        let digits: i128 = if self.digits.is_empty() { 0 } else { self.digits.parse().ok()? };
-        let magnitude = digits.checked_mul(10_i128.checked_pow(self.exponent.try_into().ok()?)?)?;
-        Some(if self.negative { -magnitude } else { magnitude })
-    }
 }
