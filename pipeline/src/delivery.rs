@@ -1,15 +1,16 @@
 //! The defaults and checks of a delivery.
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 
 use braid_stream::limits::TIME_MS_MAX;
 
 use crate::kind::{function_name, require, sized, start, stream_name, unchanged, url, within};
 use crate::prefix::Prefix;
-use crate::schema::Schema;
+use crate::schema::{Schema, check_name};
 use crate::{
-    Compression, Delivery, Destination, Files, Format, Http, OpenSearch, Postgres, Rotation, Spec, SpecError,
-    Transform, Uses, limits, secret,
+    Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Postgres, Rotation, Spec,
+    SpecError, Transform, Uses, limits, secret,
 };
 
 impl Spec for Delivery {
@@ -123,11 +124,35 @@ impl Files {
             require("schema", parquet, "applies only to Parquet")?;
             Schema::parse(&self.schema)?;
         }
+        require("omit_partition_columns", parquet || !self.omit_partition_columns, "applies only to Parquet")?;
+        if let Some(renaming) = &self.key_renaming {
+            require("key_renaming", parquet, "applies only to Parquet")?;
+            renaming.check()?;
+        }
         let extension = self.extension();
         sized("extension", extension, limits::EXTENSION_CHARS_MAX)?;
         let valid = extension.is_empty() || (extension.starts_with('.') && made_of(extension, "!-_.*'()"));
         require("extension", valid, "must be a dot, followed by [a-z0-9!_.*'()-]")?;
-        Prefix::parse(self.prefix.get_or_insert_with(|| "!{timestamp:yyyy/MM/dd/HH}/".to_owned()), &self.time_zone)
+        let prefix = self.prefix.get_or_insert_with(|| "!{timestamp:yyyy/MM/dd/HH}/".to_owned());
+        let prefix = Prefix::parse(prefix, &self.time_zone)?;
+        let applies = prefix.uses_partition_keys() || !self.keep_slashes;
+        require("keep_slashes", applies, "applies only to a prefix with !{partitionKeyFrom…}")?;
+        Ok(prefix)
+    }
+}
+
+impl KeyRenaming {
+    fn check(&self) -> Result<(), SpecError> {
+        const FIELD: &str = "key_renaming.mappings";
+        within(FIELD, self.mappings.len(), 0..=limits::KEY_MAPPINGS_MAX)?;
+        let mut keys = BTreeSet::new();
+        for (column, key) in &self.mappings {
+            check_name(column).map_err(|reason| SpecError::new(FIELD, reason))?;
+            sized(FIELD, key, limits::MAPPED_KEY_BYTES_MAX)?;
+            let is_new = keys.insert(if self.lowercase { key.to_lowercase() } else { key.clone() });
+            require(FIELD, is_new, format!("two columns have the key {key:?}"))?;
+        }
+        Ok(())
     }
 }
 

@@ -24,8 +24,8 @@ pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Compression, Counts, Decision, Delivery, Files, Format, Http, OpenSearch, PendingBatch, PendingStep, Postgres,
-    Progress, Query, QueryProgress, QueryShard, RecordMark, Rotation, Transform, Trigger, Window,
+    Compression, Counts, Decision, Delivery, Files, Format, Http, KeyRenaming, OpenSearch, PendingBatch, PendingStep,
+    Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark, Rotation, Transform, Trigger, Window,
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};

@@ -19,6 +19,8 @@ pub const IDENTIFIER_BYTES_MAX: usize = 63;
 pub const INDEX_CHARS_MAX: usize = 80;
 pub const EXTENSION_CHARS_MAX: usize = 128;
 pub const ATTRIBUTES_MAX: usize = 50;
+pub const KEY_MAPPINGS_MAX: usize = 1_000;
+pub const MAPPED_KEY_BYTES_MAX: usize = 1_024;
 
 pub const TRANSFORM_RETRIES_DEFAULT: u32 = 3;
 pub const TRANSFORM_RETRIES_MAX: u32 = 300;

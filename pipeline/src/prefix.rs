@@ -1,6 +1,6 @@
 //! The prefix of object keys, with Firehose's `!{namespace:value}` expressions.
 //!
-//! Only the prefix's own text makes directories. A value from a record is escaped, so it stays inside one segment.
+//! A value from a record is escaped, so it never leads out of the directory that the text before it names.
 
 use std::fmt::Write;
 
@@ -19,11 +19,13 @@ pub const SEGMENT_BYTES_MAX: usize = 255;
 pub const STAGING_DIRECTORY: &str = "_braid";
 
 const ERROR_TYPE: &str = "firehose:error-output-type";
+const PARTITION_KEY: &str = "partitionKeyFrom";
 
 #[derive(Clone, Debug)]
 pub struct Prefix {
     parts: Vec<Part>,
     time_zone: TimeZone,
+    keeps_slashes: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -42,7 +44,7 @@ impl Prefix {
         sized("prefix", text, PREFIX_BYTES_MAX)?;
         require("prefix", !text.contains(is_unprintable), "has a control character")?;
         let parts = parts(text).map_err(|message| SpecError::new("prefix", message))?;
-        let prefix = Prefix { parts, time_zone: zone(time_zone)? };
+        let prefix = Prefix { parts, time_zone: zone(time_zone)?, keeps_slashes: false };
         let sample = prefix.sample();
         let plain = sample.rsplit('/').skip(1).all(|directory| !matches!(directory, "" | "." | ".."));
         require("prefix", plain, "must not begin with /, or have //, ./ or ../")?;
@@ -53,11 +55,27 @@ impl Prefix {
         Ok(prefix)
     }
 
+    /// Whether the value of a `!{partitionKeyFrom…}` may be a path. By default, every value stays inside one segment.
+    pub fn keep_slashes(self, keeps_slashes: bool) -> Prefix {
+        Prefix { keeps_slashes, ..self }
+    }
+
     /// The expressions whose values come with a record, in order and without braces, such as `field:a.b`.
     pub fn variables(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             Part::Variable(expression) => Some(expression.as_str()),
             _ => None,
+        })
+    }
+
+    /// The top-level fields that have a directory `NAME=!{field:NAME}/`, from which readers of Hive's layout make a column.
+    pub fn partition_columns(&self) -> impl Iterator<Item = &str> {
+        self.parts.windows(3).enumerate().filter_map(|(index, window)| {
+            let [Part::Text(before), Part::Variable(expression), Part::Text(after)] = window else { return None };
+            let name = expression.strip_prefix("field:").filter(|name| !name.contains(['.', '/', '=', '%']))?;
+            let start = before.strip_suffix('=')?.strip_suffix(name)?;
+            let begins_segment = start.ends_with('/') || (start.is_empty() && index == 0);
+            (begins_segment && after.starts_with('/')).then_some(name)
         })
     }
 
@@ -80,7 +98,14 @@ impl Prefix {
                 Part::Text(text) => key.push_str(text),
                 Part::Time(format) => write!(key, "{}", time.strftime(format)).expect("the format is ours"),
                 Part::Random => key.push_str(random),
-                Part::Variable(_) => escape(values.next().expect("a value for each variable"), &mut key),
+                Part::Variable(expression) => {
+                    let value = values.next().expect("a value for each variable");
+                    if self.keeps_slashes && expression.starts_with(PARTITION_KEY) {
+                        escape_path(value, &mut key);
+                    } else {
+                        escape(value, "", &mut key);
+                    }
+                }
             }
         }
         key
@@ -104,6 +129,10 @@ impl Prefix {
 
     pub fn uses_function(&self) -> bool {
         self.uses("partitionKeyFromLambda:")
+    }
+
+    pub fn uses_partition_keys(&self) -> bool {
+        self.uses(PARTITION_KEY)
     }
 
     pub fn uses_error_type(&self) -> bool {
@@ -209,13 +238,26 @@ fn directive(letters: &str) -> Result<&'static str, String> {
     })
 }
 
+/// Keeps each slash that lies between two names. Any other would make an empty name, which a file system can't have.
+fn escape_path(mut value: &str, key: &mut String) {
+    loop {
+        let first = value.chars().next().map_or(0, char::len_utf8);
+        let Some(end) = value[first..].find('/').map(|end| first + end).filter(|end| end + 1 < value.len()) else {
+            return escape(value, "=", key);
+        };
+        escape(&value[..end], "=", key);
+        key.push('/');
+        value = &value[end + 1..];
+    }
+}
+
 /// Percent-encodes as Hive does. Text beyond ASCII stays, because Hive and Spark decode each byte as one character.
-fn escape(value: &str, key: &mut String) {
+fn escape(value: &str, kept: &str, key: &mut String) {
     // Readers would take these for a parent directory, a hidden file or a missing value.
     let special = value.starts_with(['.', '_']) || value.eq_ignore_ascii_case("null");
     for (index, character) in value.char_indices() {
         let plain = matches!(character, 'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.' | '\u{80}'..);
-        if !plain || is_unprintable(character) || (special && index == 0) {
+        if !(plain || kept.contains(character)) || is_unprintable(character) || (special && index == 0) {
             key.extend(character.encode_utf8(&mut [0; 4]).bytes().map(percent_encode_byte));
         } else {
             key.push(character);

@@ -36,6 +36,33 @@ fn variables_take_their_values_in_order() {
 }
 
 #[test]
+fn only_a_partition_key_keeps_its_inner_slashes() {
+    let prefix = Prefix::parse("!{partitionKeyFromLambda:k}/!{field:a}/", "").unwrap().keep_slashes(true);
+    for (value, expected) in
+        [("y=2026/m=02", "y=2026/m=02"), ("/é//../_b/", "%2Fé/%2F../%5Fb%2F"), ("../.", "%2E./%2E")]
+    {
+        assert_eq!(prefix.expand(ARRIVAL_MS, "", &[value, "x=/y"]), format!("{expected}/x%3D%2Fy/"));
+    }
+}
+
+#[test]
+fn a_partition_column_has_a_whole_directory_of_its_own_name() {
+    let columns = |text| Prefix::parse(text, "").unwrap().partition_columns().collect::<Vec<_>>().join(",");
+    assert_eq!(columns("a=!{field:a}/x/!{timestamp:yyyy}/b=!{field:b}/"), "a,b");
+    for other in [
+        "a=!{field:b}/",
+        "xa=!{field:a}/",
+        "!{field:x}a=!{field:a}/",
+        "a=!{field:a}x/",
+        "a=!{field:a}",
+        "a.b=!{field:a.b}/",
+        "a=!{partitionKeyFromQuery:a}/",
+    ] {
+        assert_eq!(columns(other), "", "{other}");
+    }
+}
+
+#[test]
 fn a_malformed_prefix_is_refused_with_its_cause() {
     for (text, cause) in [
         ("!{timestamp:yyyy", "no closing }"),
@@ -67,5 +94,14 @@ proptest! {
         prop_assert!(!segment.starts_with(['.', '_']) && !segment.contains(['/', '\\', '=']));
         prop_assert!(!segment.contains(char::is_control));
         prop_assert_eq!(percent_decode_str(&segment).decode_utf8().unwrap(), value);
+    }
+
+    #[test]
+    fn a_path_has_only_visible_segments(value in "(?s)([./_%=\\\\]|[./]|.){1,12}") {
+        let prefix = Prefix::parse("!{partitionKeyFromQuery:k}", "").unwrap().keep_slashes(true);
+        let path = prefix.expand(ARRIVAL_MS, "", &[&value]);
+        prop_assert!(path.split('/').all(|segment| !segment.is_empty() && !segment.starts_with(['.', '_'])));
+        prop_assert!(!path.contains(char::is_control) && !path.contains('\\'));
+        prop_assert_eq!(percent_decode_str(&path).decode_utf8().unwrap(), value);
     }
 }

@@ -29,6 +29,9 @@ fn an_option_that_cannot_be_applied_is_refused_by_name() {
         ("url", to(files("s3://id:sesame@bucket"))),
         ("endpoint", to(Files { endpoint: "http://s3.example".into(), ..files("file:///lake") })),
         ("schema", to(Files { schema: "id bigint".into(), ..files("s3://b") })),
+        ("omit_partition_columns", to(Files { omit_partition_columns: true, ..files("s3://b") })),
+        ("keep_slashes", to(Files { keep_slashes: true, ..files("s3://b") })),
+        ("key_renaming", to(Files { key_renaming: Some(KeyRenaming::default()), ..files("s3://b") })),
         ("format", to(Files { format: 99, ..files("s3://b") })),
         ("compression", to(Files { compression: Some(Compression::Snappy.into()), ..files("s3://b") })),
         ("extension", to(Files { extension: Some("./../x".into()), ..files("s3://b") })),
@@ -67,6 +70,14 @@ fn stored_specs_keep_their_bytes() {
     assert_eq!(check(&Delivery::from_bytes(golden).unwrap(), None).unwrap().spec, golden);
     let trigger = Trigger { stream: "s".into(), handler: Some(Handler::Function("f".into())), ..Trigger::default() };
     assert_eq!(check(&trigger, None).unwrap().spec, b"\n\x01s\x10\x07\x1a\x01f\x28\x64\x40\x01\x68\xe0\xd4\x03");
+}
+
+#[test]
+fn the_settings_of_columns_and_slashes_keep_their_bytes() {
+    let mappings = [("c".to_owned(), "k".to_owned())].into();
+    let key_renaming = Some(KeyRenaming { lowercase: true, dots_to_underscores: true, mappings });
+    let files = Files { omit_partition_columns: true, keep_slashes: true, key_renaming, ..Files::default() };
+    assert_eq!(files.encode_to_vec(), b"\xf0\x01\x01\xf8\x01\x01\x82\x02\x0c\x08\x01\x10\x01\x1a\x06\n\x01c\x12\x01k");
 }
 
 #[test]
