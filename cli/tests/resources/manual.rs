@@ -99,7 +99,7 @@ fn run_deliveries_page(search_address: String) -> Dev {
         ("localhost:9200", search_address),
         ("localhost:8080", endpoint.address.to_string()),
     ];
-    let dev = run_page(&Page::read("deliveries.md", &servers), &["python", "postgres"]);
+    let dev = run_page(&Page::read("deliveries.md", &servers), &["parquet", "postgres"]);
     for delivery in ["lake", "warehouse", "app"] {
         dev.shell.until(&format!("braid delivery describe {delivery}"), &[" 3 delivered, 0 failed"]);
     }

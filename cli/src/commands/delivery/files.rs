@@ -1,5 +1,6 @@
 //! The flags of an output of files: a destination, the backup, or the error files.
 
+use braid_pipeline::prefix::Prefix;
 use braid_pipeline::{Compression, Files, Format};
 use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
@@ -32,6 +33,12 @@ pub struct FileFlags {
     /// Short for --prefix 'FIELD=!{field:FIELD}/'; repeat it for nested folders
     #[arg(long, value_name = "FIELD", value_delimiter = ',', value_parser = partition, conflicts_with = "prefix")]
     partition_by: Option<Vec<String>>,
+    /// Also store the fields of --partition-by in Parquet's files; pandas and pyarrow then need partitioning=None
+    #[arg(long)]
+    keep_partition_columns: bool,
+    /// Let the slashes in the value of a !{partitionKeyFrom…} make folders, as the Firehose API does
+    #[arg(long)]
+    keep_slashes: bool,
     /// The time zone of timestamps in paths, such as Europe/Paris [default: UTC]
     #[arg(long, value_name = "ZONE")]
     time_zone: Option<String>,
@@ -54,6 +61,8 @@ impl FileFlags {
                 ("compression", self.compression.is_some()),
                 ("prefix", self.prefix.is_some()),
                 ("partition-by", self.partition_by.is_some()),
+                ("keep-partition-columns", self.keep_partition_columns),
+                ("keep-slashes", self.keep_slashes),
                 ("time-zone", self.time_zone.is_some()),
                 ("extension", self.extension.is_some()),
                 ("schema", self.schema.is_some()),
@@ -61,6 +70,7 @@ impl FileFlags {
             ];
             return refuse(&given, "file:// and s3:// destinations");
         };
+        let was_parquet = files.format() == Format::Parquet;
         set(&mut files.format, &self.format);
         set(&mut files.compression, &self.compression);
         set(&mut files.prefix, &self.prefix);
@@ -69,8 +79,30 @@ impl FileFlags {
         set(&mut files.extension, &self.extension);
         set(&mut files.schema, &self.schema);
         files.short_names |= self.short_names;
-        Ok(())
+        // The spec's check reports a malformed prefix.
+        let Ok(prefix) = Prefix::parse(files.prefix(), "") else { return Ok(()) };
+        files.keep_slashes = self.keep_slashes || (files.keep_slashes && prefix.uses_partition_keys());
+        self.apply_columns(files, &prefix, was_parquet)
     }
+
+    /// A delivery that writes Parquet already keeps its choice: some readers refuse a mix of both kinds of file. And
+    /// only a delivery that has partition columns omits them, because older workers refuse that setting.
+    fn apply_columns(&self, files: &mut Files, prefix: &Prefix, was_parquet: bool) -> Result<(), Failure> {
+        if files.format() != Format::Parquet {
+            (files.omit_partition_columns, files.key_renaming) = (false, None);
+        } else if prefix.partition_columns().next().is_some() {
+            let omits = files.omit_partition_columns || !was_parquet;
+            files.omit_partition_columns = omits && !self.keep_partition_columns;
+            return Ok(());
+        }
+        refuse(&[("keep-partition-columns", self.keep_partition_columns)], "--format parquet with --partition-by")
+    }
+}
+
+/// For `--unset keep-partition-columns`. Returns whether the files are Parquet.
+pub fn omit_partition_columns(files: &mut Files) -> bool {
+    files.omit_partition_columns = files.format() == Format::Parquet;
+    files.omit_partition_columns
 }
 
 #[derive(Parser)]

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use braid_pipeline::{Delivery, Files};
 
 use super::destination::{ServerFlags, apply_url, buckets, files, http, postgres, search};
-use super::files::{FileFlags, apply_copy};
+use super::files::{FileFlags, apply_copy, omit_partition_columns};
 use super::refuse;
 use crate::commands::resource::edit::{Reset, Settings, clear, parse_ms, set};
 use crate::commands::resource::secrets::Source;
@@ -118,6 +118,8 @@ impl Settings for Flags {
         ("compression", |spec| files(spec).is_some_and(|files| clear(&mut files.compression))),
         ("prefix", |spec| files(spec).is_some_and(|files| clear(&mut files.prefix))),
         ("partition-by", |spec| files(spec).is_some_and(|files| clear(&mut files.prefix))),
+        ("keep-partition-columns", |spec| files(spec).is_some_and(omit_partition_columns)),
+        ("keep-slashes", |spec| files(spec).is_some_and(|files| clear(&mut files.keep_slashes))),
         ("time-zone", |spec| files(spec).is_some_and(|files| clear(&mut files.time_zone))),
         ("extension", |spec| files(spec).is_some_and(|files| clear(&mut files.extension))),
         ("schema", |spec| files(spec).is_some_and(|files| clear(&mut files.schema))),

@@ -35,7 +35,7 @@ fn example(flag: &str) -> &'static str {
         "rotation" => "week",
         "backup-to" | "errors-to" => "file:///copy",
         "attribute" | "backup-option" | "errors-option" => "format=raw",
-        "gzip" | "short-names" => "",
+        "gzip" | "short-names" | "keep-partition-columns" | "keep-slashes" => "",
         _ => "x",
     }
 }
@@ -76,6 +76,29 @@ fn an_update_keeps_what_it_does_not_name() {
     assert_eq!(new, created(&format!("{change} {settings} --prefix a=!{{field:a}}/b=!{{field:b}}/")).unwrap());
     assert_eq!(new.backup.unwrap().compression(), braid_pipeline::Compression::Gzip);
     assert!(updated(&old, "--to https://app.example").unwrap_err().contains("can't be changed"));
+}
+
+#[test]
+fn partition_columns_are_omitted_from_the_first_parquet_file_or_not_at_all() {
+    let omits = |spec: Result<Delivery, String>| files(&mut spec.unwrap()).unwrap().omit_partition_columns;
+    let line = "--to file:///lake --partition-by page --format parquet";
+    let (omitting, keeping) = (created(line).unwrap(), created(&format!("{line} --keep-partition-columns")).unwrap());
+    for change in ["--every 3s", "--partition-by page,day --format parquet"] {
+        assert!(omits(updated(&omitting, change)) && !omits(updated(&keeping, change)), "{change}");
+    }
+    assert_eq!(updated(&keeping, "--unset keep-partition-columns").unwrap(), omitting);
+    let lines = updated(&omitting, "--format jsonl").unwrap();
+    assert_eq!(updated(&lines, "--format parquet").unwrap(), omitting);
+    // Older workers can run these.
+    assert!(!omits(Ok(lines)) && !omits(created("--to file:///lake --format parquet")));
+}
+
+#[test]
+fn slashes_are_kept_while_the_prefix_has_partition_keys() {
+    let keeps = |spec: Result<Delivery, String>| files(&mut spec.unwrap()).unwrap().keep_slashes;
+    let spec = created("--to s3://lake --function f --prefix !{partitionKeyFromLambda:k}/ --keep-slashes").unwrap();
+    assert!(keeps(updated(&spec, "--every 3s")));
+    assert!(!keeps(updated(&spec, "--unset keep-slashes")) && !keeps(updated(&spec, "--prefix flat/")));
 }
 
 #[test]

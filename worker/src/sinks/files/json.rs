@@ -7,6 +7,9 @@ use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
+/// Every document costs time in every column, however short it is.
+const DOCUMENTS_MAX: usize = 100_000;
+
 /// A JSON string, borrowed unless it has escapes.
 #[derive(Deserialize)]
 #[serde(transparent)]
@@ -48,6 +51,18 @@ pub fn malformed(error: impl fmt::Display) -> String {
 
 pub fn string(value: &str) -> Option<Cow<'_, str>> {
     serde_json::from_str(value).ok().map(|Text(text)| text)
+}
+
+/// The JSON values in a record, which may follow each other with or without space. At least one.
+pub fn documents(record: &str) -> Result<Vec<&str>, String> {
+    let values = serde_json::Deserializer::from_str(record).into_iter::<&RawValue>().take(DOCUMENTS_MAX + 1);
+    let documents: Vec<&str> =
+        values.map(|value| value.map(RawValue::get)).collect::<Result<_, _>>().map_err(malformed)?;
+    match documents.len() {
+        0 => Err(malformed("it is empty")),
+        1..=DOCUMENTS_MAX => Ok(documents),
+        _ => Err(format!("the record has more than {DOCUMENTS_MAX} JSON documents")),
+    }
 }
 
 /// An object's names and values, in order.

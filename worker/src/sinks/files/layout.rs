@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use braid_pipeline::prefix::{Prefix, SEGMENT_BYTES_MAX};
+use braid_pipeline::prefix::{Prefix, SEGMENT_BYTES_MAX, STAGING_DIRECTORY};
 use braid_pipeline::{Compression, Files, Format};
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -15,8 +15,15 @@ use crate::batch::{Batch, Row};
 use crate::context::Context;
 use crate::stall::Stall;
 
+/// pyarrow and polars read this directory as null, however it is escaped. pandas then refuses the whole dataset.
+const HIVE_NULL: &str = "__HIVE_DEFAULT_PARTITION__";
+const UUID_BYTES: usize = 36;
+
 pub struct Layout {
     prefix: Prefix,
+    keeps_slashes: bool,
+    /// The fields whose values are only in a file's path.
+    omitted_columns: Vec<String>,
     /// `NAME-VERSION`, or `None` for short names.
     label: Option<String>,
     extension: String,
@@ -33,8 +40,12 @@ pub struct Partition {
 
 impl Layout {
     pub fn new(context: &Context, spec: &Files, output: &str, key_bytes_max: usize) -> Result<Layout, Stall> {
+        let prefix = Prefix::parse(spec.prefix(), &spec.time_zone)?.keep_slashes(spec.keep_slashes);
+        let omitted_columns = prefix.partition_columns().filter(|_| spec.omit_partition_columns);
         let layout = Layout {
-            prefix: Prefix::parse(spec.prefix(), &spec.time_zone)?,
+            omitted_columns: omitted_columns.map(str::to_owned).collect(),
+            prefix,
+            keeps_slashes: spec.keep_slashes,
             label: (!spec.short_names).then(|| format!("{}-{}", context.name, context.version)),
             extension: spec.extension.clone().unwrap_or_else(|| default_extension(spec)),
             namespace: format!("{}/{output}", context.uid),
@@ -45,6 +56,10 @@ impl Layout {
             Ok(_) => Ok(layout),
             Err(reason) => Err(Stall(format!("{reason}: shorten the URL, the prefix or the extension"))),
         }
+    }
+
+    pub fn omitted_columns(&self) -> &[String] {
+        &self.omitted_columns
     }
 
     /// Also returns the rows that have no valid key.
@@ -75,16 +90,43 @@ impl Layout {
     }
 
     fn values<'a>(&self, row: &'a Row) -> Result<Vec<Cow<'a, str>>, String> {
-        let members = if self.prefix.uses_fields() { json::members(json::utf8(&row.data)?)? } else { Vec::new() };
+        if !self.prefix.uses_fields() {
+            return self.document_values(row, &[]);
+        }
+        let record = json::utf8(&row.data)?;
+        if let Ok(members) = json::members(record) {
+            return self.document_values(row, &members);
+        }
+        // A record is delivered or fails as a whole, so all its documents go to one file.
+        let documents = json::documents(record)?;
+        let values = self.document_values(row, &json::members(documents[0])?)?;
+        for document in &documents[1..] {
+            if self.document_values(row, &json::members(document)?)? != values {
+                return Err("the record's JSON documents belong to different prefixes: \
+                            only a delivery with --split-json separates them"
+                    .into());
+            }
+        }
+        Ok(values)
+    }
+
+    fn document_values<'a>(
+        &self,
+        row: &'a Row,
+        members: &[(Cow<'a, str>, &'a str)],
+    ) -> Result<Vec<Cow<'a, str>>, String> {
         let value = |variable: &str| {
-            let value = match variable.strip_prefix("field:") {
-                Some(path) => field(&members, path),
+            let path = variable.strip_prefix("field:");
+            let is_omitted = || self.omitted_columns.iter().any(|column| Some(column.as_str()) == path);
+            let value = match path {
+                Some(path) => field(members, path),
                 None => row.partition_values.iter().find(|(name, _)| name == variable).map(|(_, value)| value.into()),
             };
             let problem = match value {
                 None => "is missing, or is not a string, a number or a boolean",
                 Some(value) if value.is_empty() => "is empty",
                 Some(value) if value.len() > SEGMENT_BYTES_MAX => "is too long for a file's name",
+                Some(value) if value == HIVE_NULL && is_omitted() => "is Hive's name for null",
                 Some(value) => return Ok(value),
             };
             Err(format!("the value for !{{{variable}}} in the prefix {problem}"))
@@ -108,7 +150,20 @@ impl Layout {
         if key.split('/').any(|segment| segment.len() > SEGMENT_BYTES_MAX) {
             return Err(format!("a name in the file's path is too long: the limit is {SEGMENT_BYTES_MAX} bytes"));
         }
+        if key.split_once('/').is_some_and(|(first, _)| first == STAGING_DIRECTORY) {
+            return Err(format!("{STAGING_DIRECTORY}/ is reserved for unfinished files"));
+        }
+        // A file of that name would keep the directory from being made, and the shard would wait for ever.
+        if self.keeps_slashes && prefix.split('/').any(|directory| self.is_file_name(directory)) {
+            return Err("a partition key names a directory like one of the delivery's files".into());
+        }
         Ok(key)
+    }
+
+    /// Whether a name ends with a result of [`uuid`] and the extension.
+    fn is_file_name(&self, name: &str) -> bool {
+        let uuid = name.strip_suffix(&self.extension).and_then(|stem| stem.as_bytes().last_chunk::<UUID_BYTES>());
+        uuid.is_some_and(|uuid| [8, 13, 18, 23].iter().all(|index| uuid[*index] == b'-') && uuid[14] == b'8')
     }
 }
 

@@ -31,12 +31,14 @@ use crate::stall::Stall;
 /// `output` is `data`, `backup` or `errors`. They may share a location. Does no network I/O.
 pub fn open(context: &Context, spec: &Files, output: &'static str) -> Result<Arc<dyn Sink>, Stall> {
     let staging = Staging::open(context, spec, output)?;
+    let layout = Layout::new(context, spec, output, staging.key_bytes_max())?;
+    let table = (spec.format() == Format::Parquet).then(|| Table::new(context, spec, layout.omitted_columns()));
     Ok(Arc::new(FileSink {
         worker: context.worker.clone(),
-        layout: Arc::new(Layout::new(context, spec, output, staging.key_bytes_max())?),
+        layout: Arc::new(layout),
         format: spec.format(),
         compression: spec.compression(),
-        table: (spec.format() == Format::Parquet).then(|| Table::new(context, spec)).transpose()?,
+        table: table.transpose()?,
         staging: Arc::new(staging),
         buffers: Semaphore::new(store::SINK_CALLS_MAX),
     }))

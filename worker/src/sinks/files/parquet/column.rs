@@ -10,6 +10,7 @@ use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
 use parquet::data_type::DataType;
 use parquet::errors::Result as ParquetResult;
 
+use crate::sinks::decimal::loses_digits;
 use crate::sinks::files::json::{self, Kind};
 
 /// A double holds every integer below this.
@@ -20,6 +21,8 @@ const CHUNK_ENTRIES: usize = 1_024;
 pub struct Column {
     pub path: String,
     scalar: Scalar,
+    /// Whether a fraction may lose digits.
+    may_round: bool,
     /// The definition level of an entry that has a value.
     defined: u8,
     rows: usize,
@@ -37,13 +40,13 @@ struct Run {
 }
 
 impl Column {
-    pub fn new(path: String, scalar: Scalar, defined: u8) -> Column {
-        Column { path, scalar, defined, rows: 0, levels: Vec::new(), values: Vec::new(), text: Vec::new() }
+    pub fn new(path: String, scalar: Scalar, may_round: bool, defined: u8) -> Column {
+        Column { path, scalar, may_round, defined, rows: 0, levels: Vec::new(), values: Vec::new(), text: Vec::new() }
     }
 
     /// Leaves the column empty.
     pub fn take(&mut self) -> Column {
-        std::mem::replace(self, Column::new(self.path.clone(), self.scalar, self.defined))
+        std::mem::replace(self, Column::new(self.path.clone(), self.scalar, self.may_round, self.defined))
     }
 
     pub fn bytes(&self) -> usize {
@@ -77,7 +80,7 @@ impl Column {
         if value == "null" {
             self.push_levels(self.defined - 1, repetition);
         } else if self.scalar != Scalar::Json {
-            self.values.push(convert(self.scalar, value)?);
+            self.values.push(convert(self.scalar, value, self.may_round)?);
             self.push_levels(self.defined, repetition);
         } else if json::has_lone_surrogate(value) {
             return Err("text with half of a surrogate pair");
@@ -147,13 +150,13 @@ impl Column {
 }
 
 /// Works on the text, because a JSON parser turns an integer beyond 64 bits into a double without saying so.
-fn convert(scalar: Scalar, value: &str) -> Result<i64, &'static str> {
+fn convert(scalar: Scalar, value: &str, may_round: bool) -> Result<i64, &'static str> {
     match (scalar, json::kind(value)) {
         (Scalar::Boolean, Kind::Boolean) => Ok((value == "true").into()),
         (Scalar::Int, Kind::Integer) => value.parse::<i32>().map(i64::from).or(Err("an integer beyond 32 bits")),
         (Scalar::Bigint, Kind::Integer) => value.parse().or(Err("an integer beyond 64 bits")),
         (Scalar::Double, kind @ (Kind::Integer | Kind::Float)) => {
-            double(value, kind).map(|number| number.to_bits() as i64)
+            double(value, kind, may_round).map(|number| number.to_bits() as i64)
         }
         (Scalar::Timestamp, Kind::String) => timestamp(value),
         (Scalar::Date, Kind::String) => date(value).ok_or("not a date like 2026-02-25"),
@@ -167,7 +170,7 @@ fn convert(scalar: Scalar, value: &str) -> Result<i64, &'static str> {
     }
 }
 
-fn double(value: &str, kind: Kind) -> Result<f64, &'static str> {
+fn double(value: &str, kind: Kind, may_round: bool) -> Result<f64, &'static str> {
     let number: f64 = value.parse().expect("Rust reads every JSON number");
     let nonzero = || value.trim_start_matches(['-', '0', '.']).starts_with(|digit: char| digit.is_ascii_digit());
     if number.is_infinite() || (number == 0.0 && nonzero()) {
@@ -175,6 +178,10 @@ fn double(value: &str, kind: Kind) -> Result<f64, &'static str> {
     }
     if kind == Kind::Integer && number.abs() >= EXACT_INTEGERS as f64 && format!("{number:.0}") != value {
         return Err("an integer that a double would round");
+    }
+    let is_short = value.len() <= f64::DIGITS as usize && !number.is_subnormal();
+    if kind == Kind::Float && !may_round && !is_short && loses_digits::<f64>(value) {
+        return Err("a number that a double would round, which only a declared double may do");
     }
     Ok(number)
 }

@@ -11,6 +11,7 @@ use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::{Type as Node, TypePtr};
 
 use super::Plan;
+use super::rules::Rules;
 use super::shred::{Misfit, Shredder};
 use crate::sinks::files::{Encoded, Reasons, Record};
 
@@ -24,10 +25,11 @@ pub enum Outcome {
     UnknownField,
 }
 
-pub fn write(plan: &Plan, records: &[Record], compression: Compression) -> Result<Outcome> {
-    let root = Node::group_type_builder("schema").with_fields(nodes(&plan.schema.fields)?).build()?;
+pub fn write(plan: &Plan, rules: &Rules, records: &[Record], compression: Compression) -> Result<Outcome> {
+    let written = plan.schema.fields.iter().filter(|field| rules.writes(field));
+    let root = Node::group_type_builder("schema").with_fields(nodes(written)?).build()?;
     let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(root), Arc::new(properties(compression)))?;
-    let mut shredder = Shredder::new(&plan.schema);
+    let mut shredder = Shredder::new(&plan.schema, rules);
     let mut rejected = Reasons::new();
     for (index, data) in records {
         match plan.rejected.get(index).map_or_else(|| shredder.push(data), |reason| Err(reason.clone().into())) {
@@ -64,8 +66,8 @@ fn properties(compression: Compression) -> WriterProperties {
     WriterProperties::builder().set_compression(codec).set_dictionary_page_size_limit(DICTIONARY_BYTES_MAX).build()
 }
 
-fn nodes(fields: &[Field]) -> Result<Vec<TypePtr>> {
-    fields.iter().map(|field| node(&field.name, &field.data_type)).collect()
+fn nodes<'a>(fields: impl IntoIterator<Item = &'a Field>) -> Result<Vec<TypePtr>> {
+    fields.into_iter().map(|field| node(&field.name, &field.data_type)).collect()
 }
 
 fn node(name: &str, data_type: &Type) -> Result<TypePtr> {

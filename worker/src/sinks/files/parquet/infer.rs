@@ -11,6 +11,7 @@ use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type
 use serde_json::value::RawValue;
 
 use super::Plan;
+use super::rules::Rules;
 use super::shred::{Misfit, Shredder, element_path, member_path};
 use crate::sinks::files::Record;
 use crate::sinks::files::json::{self, Kind};
@@ -45,14 +46,17 @@ fn merge_types(given: &mut Type, stored: &Type) {
 }
 
 /// A rejected record adds nothing.
-pub fn extend(schema: Schema, records: &[&Record]) -> Plan {
-    let mut draft = Draft { shredder: Shredder::new(&schema), schema, widenable: BTreeSet::new() };
+pub fn extend(schema: Schema, rules: &Rules, records: &[&Record]) -> Plan {
+    let mut draft = Draft { rules, shredder: Shredder::new(&schema, rules), schema, widenable: BTreeSet::new() };
     let mut rejected: BTreeMap<usize, String> =
         records.iter().filter_map(|(index, data)| Some((*index, draft.admit(data).err()?))).collect();
-    if draft.schema.fields.is_empty() {
+    // A file without columns can't hold rows.
+    if !draft.schema.fields.iter().any(|field| rules.writes(field)) {
+        let beside = if draft.schema.fields.is_empty() { "" } else { ", beside its partition columns" };
         for (index, _) in records {
-            let reason = "the record has no value to infer a column from: give a schema, then replay";
-            rejected.entry(*index).or_insert_with(|| reason.into());
+            let reason =
+                || format!("the record has no value to infer a column from{beside}: give a schema, then replay");
+            rejected.entry(*index).or_insert_with(reason);
         }
     }
     draft.schema.fields.iter_mut().for_each(|field| close(&mut field.data_type));
@@ -69,14 +73,15 @@ fn close(data_type: &mut Type) {
     }
 }
 
-struct Draft {
+struct Draft<'r> {
+    rules: &'r Rules,
     schema: Schema,
-    shredder: Shredder,
+    shredder: Shredder<'r>,
     /// The paths of the new bigint columns whose values so far would be exact as doubles.
     widenable: BTreeSet<String>,
 }
 
-impl Draft {
+impl<'r> Draft<'r> {
     fn admit(&mut self, data: &[u8]) -> Result<(), String> {
         if self.shredder.push(data).is_err() {
             *self = self.extended_for(data)?;
@@ -88,14 +93,18 @@ impl Draft {
         Ok(())
     }
 
-    fn extended_for(&self, data: &[u8]) -> Result<Draft, String> {
-        let mut schema = self.schema.clone();
-        let mut proposal = Proposal { widenable: self.widenable.clone(), added: Vec::new() };
-        proposal.object(&mut schema.fields, "", json::utf8(data)?, 0)?;
+    fn extended_for(&self, data: &[u8]) -> Result<Draft<'r>, String> {
+        let (rules, mut schema) = (self.rules, self.schema.clone());
+        let mut proposal = Proposal { rules, widenable: self.widenable.clone(), added: Vec::new() };
+        let documents = json::documents(json::utf8(data)?)?;
+        // The shredder refuses the others, and says which document it was.
+        for document in documents.into_iter().take_while(|document| json::kind(document) == Kind::Object) {
+            proposal.object(&mut schema.fields, "", document, 0)?;
+        }
         schema.check().map_err(|reason| proposal.refusal(&reason))?;
-        let mut shredder = Shredder::new(&schema);
+        let mut shredder = Shredder::new(&schema, rules);
         match shredder.push(data) {
-            Ok(()) => Ok(Draft { schema, shredder, widenable: proposal.widenable }),
+            Ok(()) => Ok(Draft { rules, schema, shredder, widenable: proposal.widenable }),
             Err(Misfit::Invalid(reason)) => Err(reason),
             Err(Misfit::UnknownField) => unreachable!("the proposal has every field of the record"),
         }
@@ -103,17 +112,20 @@ impl Draft {
 }
 
 /// Changes a schema for one record. It passes over values that conflict with their type.
-struct Proposal {
+struct Proposal<'r> {
+    rules: &'r Rules,
     widenable: BTreeSet<String>,
     /// The paths of the new fields.
     added: Vec<String>,
 }
 
-impl Proposal {
+impl Proposal<'_> {
     fn object(&mut self, fields: &mut Vec<Field>, path: &str, object: &str, depth: usize) -> Result<(), String> {
-        for (name, value) in json::members(object)?.into_iter().filter(|(_, value)| *value != "null") {
-            let path = member_path(path, &name);
-            let index = fields.iter().position(|field| field.name == name).unwrap_or(fields.len());
+        let rules = self.rules;
+        for (key, value) in json::members(object)?.into_iter().filter(|(_, value)| *value != "null") {
+            let name = rules.column_name(&key);
+            let index = fields.iter().position(|field| rules.fold(&field.name) == name).unwrap_or(fields.len());
+            let path = member_path(path, fields.get(index).map_or(&*name, |field| &field.name));
             if index == fields.len() {
                 self.added.push(path.clone());
                 // Stops early, before a huge record costs quadratic time or memory.

@@ -2,10 +2,13 @@
 //!
 //! A record is parsed once, straight into columns. Only when one has an unknown field is its batch read again, to infer
 //! the new columns. They are stored before a file uses them, so two files never disagree about an inferred type.
+//!
+//! Each JSON document of a record is a row. If one doesn't fit, the whole record fails, so its replay repeats no row.
 
 mod column;
 mod file;
 mod infer;
+mod rules;
 mod shred;
 
 use std::collections::BTreeMap;
@@ -16,6 +19,7 @@ use braid_pipeline::{Compression, Files};
 use tokio::sync::OnceCell;
 
 use self::file::Outcome;
+use self::rules::Rules;
 use super::layout::Partition;
 use super::{Encoded, Record};
 use crate::context::Context;
@@ -27,6 +31,7 @@ const STORE_ATTEMPTS_MAX: usize = 20;
 pub struct Table {
     context: Context,
     given: Schema,
+    rules: Arc<Rules>,
     compression: Compression,
     /// Empty at first. It may lack columns that other workers have added.
     known: Mutex<Arc<Schema>>,
@@ -49,10 +54,12 @@ struct Plan {
 }
 
 impl Table {
-    pub fn new(context: &Context, spec: &Files) -> Result<Table, Stall> {
+    pub fn new(context: &Context, spec: &Files, omitted_keys: &[String]) -> Result<Table, Stall> {
+        let given = parse(&spec.schema)?;
         Ok(Table {
             context: context.clone(),
-            given: parse(&spec.schema)?,
+            rules: Arc::new(Rules::new(spec, &given, omitted_keys)),
+            given,
             compression: if spec.compression.is_some() { spec.compression() } else { Compression::Snappy },
             known: Mutex::default(),
             inferring: tokio::sync::Mutex::default(),
@@ -72,12 +79,12 @@ impl Table {
         for _ in 0..STORE_ATTEMPTS_MAX {
             let (version, stored) = self.context.state.load().await?;
             let stored = parse(&String::from_utf8_lossy(&stored))?;
-            let (given, base) = (self.given.clone(), stored.clone());
+            let (given, base, rules) = (self.given.clone(), stored.clone(), self.rules.clone());
             let groups: Vec<_> = partitions.iter().map(|partition| partition.records.clone()).collect();
             let infer = move || {
                 let mut records: Vec<&Record> = groups.iter().flat_map(|records| records.iter()).collect();
                 records.sort_by_key(|(index, _)| *index);
-                infer::extend(infer::overlay(given, base), &records)
+                infer::extend(infer::overlay(given, base), &rules, &records)
             };
             let plan = self.context.worker.compute(infer).await;
             if *plan.schema == stored || self.context.state.store(version, plan.schema.to_string().into()).await? {
@@ -95,7 +102,7 @@ impl Conversion<'_> {
         let mut may_reuse = true;
         while !self.inferred.initialized() {
             let schema = table.known();
-            if !schema.fields.is_empty() {
+            if schema.fields.iter().any(|field| table.rules.writes(field)) {
                 let plan = Plan { schema: schema.clone(), rejected: Arc::default() };
                 if let Outcome::Encoded(encoded) = self.write(plan, records.clone()).await? {
                     return Ok(encoded);
@@ -114,8 +121,9 @@ impl Conversion<'_> {
     }
 
     async fn write(&self, plan: Plan, records: Arc<[Record]>) -> Result<Outcome, Stall> {
-        let compression = self.table.compression;
-        let outcome = self.table.context.worker.compute(move || file::write(&plan, &records, compression)).await;
+        let (rules, compression) = (self.table.rules.clone(), self.table.compression);
+        let write = move || file::write(&plan, &rules, &records, compression);
+        let outcome = self.table.context.worker.compute(write).await;
         outcome.map_err(|error| Stall::caused_by("can't encode a Parquet file", &error))
     }
 }

@@ -14,14 +14,15 @@ use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::column::Column;
+use super::rules::Rules;
 use crate::sinks::files::json::{self, Text};
 
 /// Each element of an array makes an entry in every column below it, so a small record could fill the memory.
 const ARRAY_ENTRIES_MAX: usize = 1_000_000;
 
-pub struct Shredder {
+pub struct Shredder<'r> {
     root: Node,
-    output: Output,
+    output: Output<'r>,
     rows: usize,
 }
 
@@ -31,10 +32,12 @@ pub enum Misfit {
     Invalid(String),
 }
 
-#[derive(Default)]
-struct Output {
+struct Output<'r> {
+    rules: &'r Rules,
     columns: Vec<Column>,
-    /// Of the current row.
+    /// The indexes of the columns that files have.
+    written: Vec<usize>,
+    /// Of the current record.
     array_entries: usize,
     /// Why the current row failed. serde's errors carry only text.
     misfit: Option<Misfit>,
@@ -55,31 +58,54 @@ enum Shape {
 }
 
 struct Member {
+    /// Folded.
     name: String,
     node: Node,
     /// In the object that is being read.
     seen: bool,
 }
 
-impl Shredder {
-    pub fn new(schema: &Schema) -> Shredder {
-        let mut output = Output::default();
+impl<'r> Shredder<'r> {
+    pub fn new(schema: &Schema, rules: &'r Rules) -> Shredder<'r> {
+        let mut output = Output { rules, columns: Vec::new(), written: Vec::new(), array_entries: 0, misfit: None };
         let shape = output.add_struct("", &schema.fields, 0, 0);
+        let Shape::Struct { members, .. } = &shape else { unreachable!("a row is a struct") };
+        let written = members.iter().zip(&schema.fields).filter(|(_, field)| rules.writes(field));
+        output.written = written.flat_map(|(member, _)| member.node.columns.clone()).collect();
         let root = Node { path: String::new(), null_level: 0, columns: 0..output.columns.len(), shape };
         Shredder { root, output, rows: 0 }
     }
 
-    /// Adds a row, or changes nothing.
+    /// Adds a row for each of a record's documents, or changes nothing.
     pub fn push(&mut self, data: &[u8]) -> Result<(), Misfit> {
-        let mut parser = serde_json::Deserializer::from_str(json::utf8(data)?);
+        let rows = self.rows;
+        self.push_documents(json::utf8(data)?).inspect_err(|_| self.truncate(rows))
+    }
+
+    /// Most records have one document, and are parsed once.
+    fn push_documents(&mut self, record: &str) -> Result<(), Misfit> {
         self.output.array_entries = 0;
-        let slot = Slot { node: &mut self.root, output: &mut self.output, repetition: 0 };
-        let Err(error) = parser.deserialize_map(slot).and_then(|()| parser.end()) else {
-            self.rows += 1;
+        if self.push_first(record)? {
             return Ok(());
-        };
-        self.truncate(self.rows);
-        Err(self.output.misfit.take().unwrap_or_else(|| json::not_an_object(error).into()))
+        }
+        for (document, number) in json::documents(record)?.into_iter().zip(1..).skip(1) {
+            self.push_first(document).map_err(|misfit| match misfit {
+                Misfit::Invalid(reason) => Misfit::Invalid(format!("in document {number}: {reason}")),
+                Misfit::UnknownField => misfit,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Adds the first document of a text. Returns whether the text ends with it.
+    fn push_first(&mut self, text: &str) -> Result<bool, Misfit> {
+        let mut parser = serde_json::Deserializer::from_str(text);
+        let slot = Slot { node: &mut self.root, output: &mut self.output, repetition: 0 };
+        if let Err(error) = parser.deserialize_map(slot) {
+            return Err(self.output.misfit.take().unwrap_or_else(|| json::not_an_object(error).into()));
+        }
+        self.rows += 1;
+        Ok(parser.end().is_ok())
     }
 
     pub fn truncate(&mut self, rows: usize) {
@@ -99,10 +125,11 @@ impl Shredder {
         &self.output.columns
     }
 
-    /// In the schema's order. Leaves the shredder empty.
+    /// The columns that a file has, in the schema's order. Leaves the shredder empty.
     pub fn take_columns(&mut self) -> Vec<Column> {
-        self.rows = 0;
-        self.output.columns.iter_mut().map(Column::take).collect()
+        let columns = self.output.written.iter().map(|index| self.output.columns[*index].take()).collect();
+        self.truncate(0);
+        columns
     }
 }
 
@@ -120,22 +147,23 @@ impl From<String> for Misfit {
     }
 }
 
-impl Output {
+impl Output<'_> {
     fn add_struct(&mut self, path: &str, fields: &[Field], level: u8, depth: u8) -> Shape {
         let member = |Field { name, data_type }: &Field| Member {
-            name: name.clone(),
+            name: self.rules.fold(name).into(),
             node: self.add_node(member_path(path, name), data_type, level, depth),
             seen: false,
         };
-        let by_name = fields.iter().map(|field| field.name.clone()).zip(0..).collect();
-        Shape::Struct { members: fields.iter().map(member).collect(), by_name }
+        let members: Vec<Member> = fields.iter().map(member).collect();
+        let by_name = members.iter().map(|member| member.name.clone()).zip(0..).collect();
+        Shape::Struct { members, by_name }
     }
 
     fn add_node(&mut self, path: String, data_type: &Type, null_level: u8, depth: u8) -> Node {
         let first = self.columns.len();
         let shape = match data_type {
             Type::Scalar(scalar) => {
-                self.columns.push(Column::new(path.clone(), *scalar, null_level + 1));
+                self.columns.push(Column::new(path.clone(), *scalar, self.rules.may_round(&path), null_level + 1));
                 Shape::Scalar(*scalar)
             }
             Type::Array(element) => {
@@ -159,13 +187,13 @@ impl Output {
 }
 
 /// Where the next JSON value goes.
-struct Slot<'a> {
+struct Slot<'a, 'r> {
     node: &'a mut Node,
-    output: &'a mut Output,
+    output: &'a mut Output<'r>,
     repetition: u8,
 }
 
-impl Slot<'_> {
+impl Slot<'_, '_> {
     #[cold]
     fn mismatch<E: Error>(self, found: &str) -> Result<(), E> {
         let expected = match self.node.shape {
@@ -181,7 +209,7 @@ impl Slot<'_> {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Slot<'_> {
+impl<'de> DeserializeSeed<'de> for Slot<'_, '_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
@@ -196,7 +224,7 @@ impl<'de> DeserializeSeed<'de> for Slot<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Slot<'_> {
+impl<'de> Visitor<'de> for Slot<'_, '_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -234,8 +262,9 @@ impl<'de> Visitor<'de> for Slot<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
         let Shape::Struct { members, by_name } = &mut self.node.shape else { return self.mismatch("an object") };
         members.iter_mut().for_each(|member| member.seen = false);
-        let mut next = 0;
-        while let Some(Text(name)) = object.next_key()? {
+        let (rules, mut next) = (self.output.rules, 0);
+        while let Some(Text(key)) = object.next_key()? {
+            let name = rules.column_name(&key);
             // Producers mostly keep their fields in one order, which saves the hashing.
             let in_order = members.get(next).is_some_and(|member| member.name == name);
             let Some(index) = in_order.then_some(next).or_else(|| by_name.get(&*name).copied()) else {

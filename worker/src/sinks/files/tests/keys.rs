@@ -33,6 +33,24 @@ async fn a_prefix_takes_the_values_of_transforms() {
 }
 
 #[tokio::test]
+async fn a_partition_key_makes_directories_only_below_its_prefix() {
+    let mut lake = Lake::with_prefix("_!{partitionKeyFromQuery:k}/");
+    lake.spec.keep_slashes = true;
+    let write = async |first: u64, values: &[&str]| {
+        let mut batch = numbered(first..first + values.len() as u64, 1);
+        for (row, value) in batch.rows.iter_mut().zip(values) {
+            row.partition_values = vec![("partitionKeyFromQuery:k".into(), value.to_string())];
+        }
+        deliver(&*lake.open(), &batch).await
+    };
+    assert_rejected(&write(0, &["2026/02/25", "a/../../../b", "braid/x"]).await, &["reserved"]);
+    let keys = lake.keys();
+    let directories = Vec::from_iter(keys.iter().map(|key| key.rsplit_once('/').unwrap().0));
+    assert_eq!(directories, ["_2026/02/25", "_a/%2E./%2E./%2E./b"]);
+    assert_rejected(&write(3, &[&keys[0][1..]]).await, &["like one of the delivery's files"]);
+}
+
+#[tokio::test]
 async fn duckdb_reads_partition_values_back_as_they_were() {
     let lake = Lake::with_prefix("!{field:a.b}/value=!{field:a.b}/");
     let values =

@@ -5,6 +5,7 @@ mod directory;
 mod formats;
 mod keys;
 mod parquet;
+mod readers;
 mod s3;
 
 use std::fs;

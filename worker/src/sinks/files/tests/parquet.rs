@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use async_trait::async_trait;
-use braid_pipeline::Format;
+use braid_pipeline::{Format, KeyRenaming};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -106,6 +106,70 @@ async fn only_an_update_changes_a_type_and_duckdb_reads_across_it() {
         without_null_fields(lake.query("FROM read_parquet('*.parquet', union_by_name = true) ORDER BY id")),
         expected
     );
+}
+
+#[tokio::test]
+async fn only_a_declared_double_rounds_and_duckdb_reads_the_others_exactly() {
+    let lake = lake("s struct<declared: array<double>>");
+    let exact = ["0.1", "0.30000000000000004", "0.10000000000000001", "1.50000000000000000000", "5e-324", "-0.0"];
+    let rounded = ["12345678901234567.89", "0.1234567890123456789", "9007199254740993.0", "1.2345e-323"];
+    let records = Vec::from_iter(exact.iter().chain(&rounded).map(|value| format!(r#"{{"v":{value}}}"#)));
+    assert_rejected(&lake.write(0, &records).await, &["a number that a double would round"; 4]);
+    let declared = rounded.map(|value| format!(r#"{{"s":{{"declared":[{value}]}}}}"#));
+    assert_rejected(&lake.write(10, &declared).await, &[]);
+    let read = lake.query("SELECT list(v) FILTER (v IS NOT NULL) AS v, max(s.declared[1]) AS max FROM '*.parquet'");
+    assert_eq!(read, json!([{"v": exact.map(|value| value.parse::<f64>().unwrap()), "max": 12345678901234568.0}]));
+}
+
+#[tokio::test]
+async fn duckdb_sees_all_documents_of_a_record_or_none() {
+    let mut lake = lake("");
+    let mixed = r#"{"id":4} {"id":5,"v":"text"} {"id":6}"#;
+    let records = [
+        "{\"id\":1}\n{\"id\":2,\"v\":1}{\"id\":3,\"v\":1.5}\n",
+        mixed,
+        r#"{"id":7}{"id":"#,
+        r#"{"id":7,"unwanted":1}[]"#,
+        r#"[{"id":7},{"id":8}]"#,
+        &"{}".repeat(100_001),
+    ];
+    let causes =
+        ["in document 2: field v", "not valid JSON", "in document 2: ", "not a JSON object", "more than 100000"];
+    // Once with inference, and once under the stored schema.
+    let sink = lake.open();
+    assert_rejected(&deliver(&*sink, &testing::batch(0, records.map(str::to_owned))).await, &causes);
+    assert_rejected(&deliver(&*sink, &testing::batch(6, [mixed])).await, &causes[..1]);
+    assert_eq!(stored(&lake).await, "id bigint, v double");
+    lake.spec.schema = "v json".into();
+    assert_rejected(&lake.write(7, &[mixed]).await, &[]);
+    assert_eq!(lake.query("SELECT list(id ORDER BY id) AS ids FROM '*.parquet'")[0]["ids"], json!([1, 2, 3, 4, 5, 6]));
+}
+
+#[tokio::test]
+async fn the_documents_of_a_record_must_share_their_prefix() {
+    let mut lake = lake("");
+    lake.spec.prefix = Some("!{field:p}/".into());
+    let records = [r#"{"p":"a"}{"p":"a"}"#, r#"{"p":"b"}{"p":"c"}"#, r#"{"p":"d"}{}"#];
+    assert_rejected(&lake.write(0, &records).await, &["different prefixes", "is missing"]);
+    assert!(matches!(&lake.keys()[..], [key] if key.starts_with("a/")));
+}
+
+#[tokio::test]
+async fn duckdb_sees_keys_renamed_at_every_depth() {
+    let mut lake = lake("userId bigint, Raw json");
+    let mappings = [("ts".to_owned(), "TimeStamp".to_owned())].into();
+    lake.spec.key_renaming = Some(KeyRenaming { lowercase: true, dots_to_underscores: true, mappings });
+    let records = [
+        r#"{"USERID":1,"raw":{"A.b":1},"TIMESTAMP":5,"Été.X":[{"In.Ner":true}]}"#,
+        r#"{"userid":2,"timestamp":6,"été_x":[{"in_ner":false}]}"#,
+        r#"{"new":1,"NEW":2}"#,
+    ];
+    assert_rejected(&lake.write(0, &records).await, &["field new occurs twice"]);
+    let expected = json!([
+        {"userId": 1, "Raw": {"A.b": 1}, "ts": 5, "été_x": [{"in_ner": true}]},
+        {"userId": 2, "Raw": null, "ts": 6, "été_x": [{"in_ner": false}]},
+    ]);
+    assert_eq!(lake.query("FROM '*.parquet'"), expected);
 }
 
 /// Another worker stores its schema just before the first compare-and-set.
