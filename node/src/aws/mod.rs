@@ -16,6 +16,7 @@ pub mod dynamodb;
 mod firehose;
 mod http;
 mod kinesis;
+mod lambda;
 mod names;
 mod sigv4;
 mod sts;
@@ -64,6 +65,7 @@ const SERVICES: &[AwsService] = &[
     },
     AwsService { accepts: sts::accepts, serve: |api, call| sts::serve(api, call).boxed() },
     AwsService { accepts: firehose::accepts, serve: |api, call| firehose::serve(api, call).boxed() },
+    AwsService { accepts: lambda::accepts, serve: |_, call| lambda::serve(call).boxed() },
     AwsService { accepts: |_| true, serve: |api, call| kinesis::endpoint::serve(api, call).boxed() },
 ];
 
