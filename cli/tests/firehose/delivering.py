@@ -118,6 +118,67 @@ def test_partitioned_parquet(fixture):
     equal(raw_data(fixture.lines("sales/errors/", 1)), [b'{"n":3}'])
 
 
+def open_x(**options):
+    return {"InputFormatConfiguration": {"Deserializer": {"OpenXJsonSerDe": options}}}
+
+
+def parquet_rows(fixture, prefix):
+    """The column names and the sorted rows of the objects."""
+    names = []
+    for key, data in fixture.objects(prefix).items():
+        names.append(key.replace("/", "-"))
+        Path(names[-1]).write_bytes(data)
+    database = duckdb.connect(config={"autoinstall_known_extensions": False})
+    rows = database.read_parquet(names, union_by_name=True)
+    return rows.columns, sorted(rows.fetchall())
+
+
+def test_a_functions_documents_become_rows_once_also_after_a_replay(fixture):
+    # Terraform sends the first two for an empty block.
+    options = {"CaseInsensitive": True, "ConvertDotsInJsonKeysToUnderscores": False, "ColumnToJsonKeyMappings": {"n": "id"}}
+    steps = processors(Lambda={"LambdaArn": "shout"})
+    destination = s3("docs/out/", ErrorOutputPrefix="docs/errors/", ProcessingConfiguration=steps)
+    hose = fixture.firehose("docs").create({**destination, "DataFormatConversionConfiguration": open_x(**options)})
+    described = hose.destination()["DataFormatConversionConfiguration"]
+    equal(described["InputFormatConfiguration"], open_x(**options)["InputFormatConfiguration"])
+    hose.put_all(b'{"id":1,"v":1}\n{"id":2}{"id":3}\n')
+    equal(parquet_rows(fixture, "docs/out/"), (["n", "v"], [(1, 1), (2, None), (3, None)]))
+    mixed = b'{"id":4}{"id":5,"v":0.5}'
+    hose.put_all(mixed)
+    equal(raw_data(fixture.lines("docs/errors/", 1)), [mixed])
+    fixture.shell("braid delivery update docs --schema 'v double'; braid delivery replay docs")
+    equal(parquet_rows(fixture, "docs/out/")[1], [(1, 1), (2, None), (3, None), (4, None), (5, 0.5)])
+    twice = open_x(ColumnToJsonKeyMappings={"a": "k", "b": "K"})
+    assert "ColumnToJsonKeyMappings: two" in refused(INVALID, hose.update, DataFormatConversionConfiguration=twice)
+
+
+def test_a_partition_key_is_a_path_and_keys_are_lowercase_by_default(fixture):
+    query = {"MetadataExtractionQuery": '{day: (.Time | strftime("%Y/%m/%d"))}', "JsonParsingEngine": "JQ-1.6"}
+    destination = s3(
+        "days/!{partitionKeyFromQuery:day}/",
+        ErrorOutputPrefix="days-errors/",
+        DynamicPartitioningConfiguration={"Enabled": True},
+        ProcessingConfiguration=processors(MetadataExtraction=query),
+        DataFormatConversionConfiguration=open_x(),
+    )
+    fixture.firehose("days").create(destination).put_all(b'{"Time":1772025600}')
+    equal(parquet_rows(fixture, "days/2026/02/25/days-1-"), (["time"], [(1772025600,)]))
+
+
+def test_a_bucket_with_object_lock_takes_a_delivery_and_a_backup(fixture):
+    def retained(prefix):
+        listed = eventually(prefix, lambda: fixture.s3.list_objects_v2(Bucket="locked", Prefix=prefix).get("Contents"))
+        found = fixture.s3.get_object(Bucket="locked", Key=listed[0]["Key"])
+        equal(found["ObjectLockMode"], "COMPLIANCE")
+        return found["Body"].read()
+
+    fixture.firehose("locked").create(s3("records/", BucketARN="arn:aws:s3:::locked")).put_all(b"kept")
+    equal(retained("records/"), b"kept")
+    location = f"s3://locked/backups --s3-endpoint {fixture.s3_endpoint} --s3-key-file lake.key"
+    fixture.shell(f"braid backup create {location}; braid backup verify {location}")
+    assert retained("backups/")
+
+
 class Endpoint(BaseHTTPRequestHandler):
     """Follows Firehose's HTTP contract, and wants the access key `right-key`."""
 

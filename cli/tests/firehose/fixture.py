@@ -117,12 +117,19 @@ class Fixture:
 
     def start_worker(self, stack):
         here = {"https://s3.internal": self.s3_endpoint, "logs.internal": "127.0.0.1"}
-        Path("worker.toml").write_text(recipe("firehose.md", "toml", here))
+        Path("worker.toml").write_text(recipe("firehose.md", "toml", here) + self.locked_bucket())
         Path("lake.key").write_text(S3_KEY)
         Path("handler.py").write_text(Path(__file__).with_name("handler.py").read_text())
         command = ["braid-worker", "--config", "worker.toml", "--exit-with-stdin"]
         with open("worker.log", "w") as log:
             stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stderr=log))
+
+    def locked_bucket(self):
+        """Creates the bucket `locked`, which retains every object. Returns its part of the worker's configuration."""
+        self.s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+        lock = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}}
+        self.s3.put_object_lock_configuration(Bucket="locked", ObjectLockConfiguration=lock)
+        return f"[buckets.locked]\nendpoint = '{self.s3_endpoint}'\nkey_file = 'lake.key'\n"
 
     def new_client(self, service, key=None, region=REGION, endpoint=None):
         key_id, secret = (key or self.key).split(":")

@@ -35,9 +35,8 @@ SAMPLES = {
 DESCRIBED_AS = {"S3Update": "S3DestinationDescription", "S3BackupUpdate": "S3BackupDescription"}
 REFUSED = {
     *("CompressionFormat", "KMSEncryptionConfig", "Enabled", "VpcConfiguration", "SecretARN", "RoleARN"),
-    *("DomainARN", "TypeName", "DefaultDocumentIdFormat", "OrcSerDe", "TimestampFormats", "CaseInsensitive"),
-    *("ConvertDotsInJsonKeysToUnderscores", "ColumnToJsonKeyMappings", "BlockSizeBytes", "PageSizeBytes"),
-    *("EnableDictionaryCompression", "MaxPaddingBytes", "WriterVersion"),
+    *("DomainARN", "TypeName", "DefaultDocumentIdFormat", "OrcSerDe", "TimestampFormats"),
+    *("BlockSizeBytes", "PageSizeBytes", "EnableDictionaryCompression", "MaxPaddingBytes", "WriterVersion"),
 }
 
 
@@ -127,6 +126,24 @@ def test_other_destinations_sources_and_processors(fixture):
     assert "one destination" in refused(INVALID, hose.create)
     assert "second" in refused(INVALID, hose.create, extended_s3=s3(""), S3DestinationConfiguration=s3(""))
     equal(hose.describe()["VersionId"], "1")
+
+
+def test_a_description_has_no_options_that_terraform_would_remove(fixture):
+    hose = fixture.firehose("ids")
+    hose.create(AmazonopensearchserviceDestinationConfiguration={**SEARCH, "S3Configuration": s3("ids/")})
+    assert "DocumentIdOptions" not in hose.destination("Amazonopensearchservice")
+    hose.delete_delivery_stream()
+
+
+def test_event_source_mappings_point_to_triggers(fixture):
+    client = fixture.client("lambda")
+    for call, members in (
+        (client.create_event_source_mapping, {"FunctionName": "shout", "StartingPosition": "LATEST"}),
+        (client.list_event_source_mappings, {}),
+        (client.delete_event_source_mapping, {"UUID": "0"}),
+        (client.get_account_settings, {}),
+    ):
+        assert "braid trigger" in refused("UnsupportedOperationException", call, **members)
 
 
 def test_defaults_lists_and_tags_in_another_region(fixture):

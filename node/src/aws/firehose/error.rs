@@ -13,6 +13,7 @@ const MEMBERS: &[(&str, &str)] = &[
     ("extension", "FileExtension"),
     ("function", "LambdaArn"),
     ("index", "IndexName"),
+    ("key_renaming.mappings", "ColumnToJsonKeyMappings"),
     ("partition_query", "MetadataExtractionQuery"),
     ("prefix", "Prefix"),
     ("split", "RecordDeAggregation"),

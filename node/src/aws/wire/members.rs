@@ -103,6 +103,13 @@ impl<'a> Member<'a> {
         Ok(self.items().collect())
     }
 
+    /// The entries of a map; none if it is absent.
+    pub fn map(&self, count: RangeInclusive<usize>) -> Result<Vec<(&'a str, Member<'a>)>, Fault> {
+        let valid = |value: &'a Value| value.as_object().filter(|map| count.contains(&map.len()));
+        let map = self.read(valid, format_args!("a map of {} to {} entries", count.start(), count.end()))?;
+        Ok(map.into_iter().flat_map(|map| map.keys()).map(|key| (key.as_str(), self.get(key))).collect())
+    }
+
     /// The meaning of an enum's value. `choices` has the supported ones.
     pub fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Result<Option<T>, Fault> {
         let Some(given) = self.text(1..=64)? else { return Ok(None) };

@@ -16,7 +16,7 @@ impl Draft {
     pub(super) fn apply_s3(&mut self, config: &Member, mut files: Files) -> Result<Files, Fault> {
         let old = if self.is_new { Bucket::default() } else { bucket(&self.spec, &files) };
         let new = old.merge(&mut self.spec, DESTINATION, config)?;
-        let parquet = conversion::merge(&mut self.spec, config, &files)?;
+        let parquet = conversion::merge(&mut self.spec, config, &mut files)?;
         new.update_records(&old, &mut files);
         new.update_errors(&old, &mut self.spec.error_files, &files)?;
         let newline = processors::apply(&mut self.spec, config)?;
@@ -29,6 +29,8 @@ impl Draft {
         }
         self.apply_buffering(config, BUFFER_MIB_MAX)?;
         self.apply_partitioning(config, &old, &new)?;
+        // A delivery that partitions already keeps the names of its directories.
+        files.keep_slashes = new.has_partition_keys() && (files.keep_slashes || !old.has_partition_keys());
         let copies = config.get("S3BackupMode").choice(BACKUP_MODES)?;
         self.apply_backup(&self.section(config, "S3Backup"), copies, Failures::InDestination)?;
         if let Some(extension) = config.get("FileExtension").text(0..=limits::EXTENSION_CHARS_MAX)? {
@@ -67,6 +69,7 @@ fn set_format(files: &mut Files, bucket: &Bucket, parquet: Option<Compression>, 
     }
     if files.format() == Format::Parquet {
         (files.schema, files.compression) = (String::new(), bucket.explicit_compression());
+        (files.omit_partition_columns, files.key_renaming) = (false, None);
     }
     if !newline {
         files.set_format(Format::Raw);

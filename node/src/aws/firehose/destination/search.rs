@@ -3,6 +3,7 @@
 use braid_pipeline::{Delivery, OpenSearch, Rotation, limits};
 use serde_json::{Value, json};
 
+use super::annotations::DESTINATION;
 use super::bucket::{Failures, describe_backup};
 use super::{Draft, describe_retry, processors, read_retry_ms, replace};
 use crate::aws::wire::fault::Fault;
@@ -29,7 +30,7 @@ impl Draft {
         replace(&mut search.index, self.required_if_new(config.get("IndexName"))?.text(1..=limits::INDEX_CHARS_MAX)?);
         replace(&mut search.rotation, config.get("IndexRotationPeriod").choice(ROTATIONS)?);
         config.get("TypeName").only("")?;
-        config.get("DocumentIdOptions").get("DefaultDocumentIdFormat").only(ID_FORMAT)?;
+        DESTINATION.keep(&mut self.spec, config, "DocumentIdOptions").get("DefaultDocumentIdFormat").only(ID_FORMAT)?;
         self.apply_buffering(config, BUFFER_MIB_MAX)?;
         replace(&mut self.spec.retry_ms, read_retry_ms(config)?);
         processors::apply_without_newline(&mut self.spec, config)?;
@@ -44,7 +45,8 @@ pub fn describe(spec: &Delivery, search: &OpenSearch) -> Value {
         "ClusterEndpoint": search.url,
         "IndexName": search.index,
         "IndexRotationPeriod": word(ROTATIONS, search.rotation()),
-        "DocumentIdOptions": {"DefaultDocumentIdFormat": ID_FORMAT},
+        // Only if it was given: Terraform has no default for it, and would plan to remove it for ever.
+        "DocumentIdOptions": DESTINATION.get(spec, "DocumentIdOptions"),
         "RetryOptions": describe_retry(spec),
         "ProcessingConfiguration": processors::describe(spec),
         "S3BackupMode": word(BACKUP_MODES, spec.backup.is_some()),
