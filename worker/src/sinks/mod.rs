@@ -11,6 +11,7 @@
 mod claim;
 #[cfg(test)]
 pub mod conformance;
+mod decimal;
 pub mod files;
 pub mod http;
 pub mod opensearch;
