@@ -4,6 +4,7 @@
 //!  "BRAIDAG" version=1 | length, hash, header (postcard) | length, hash, records: (length, data)…
 //! ```
 //! Lengths have 4 bytes and hashes (XXH64) 8, little-endian. Keys are not stored, so the way they are derived is part of the format.
+//! Version 2 keeps this layout and its version byte, and adds an extension inside the header (`extension.rs`).
 
 use bytes::{Buf, Bytes};
 use data_encoding::HEXLOWER;
@@ -12,10 +13,17 @@ use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
 use crate::config::Destination;
+use crate::extension;
 use crate::tail::FileState;
+use crate::tracker::History;
 
 const MAGIC: &[u8] = b"BRAIDAG";
 const VERSION: u8 = 1;
+
+/// The bytes before a frame's content.
+const FRAME_START_BYTES: usize = 12;
+
+pub const LATER_RELEASE: &str = "it is corrupt, or a later release has written it";
 
 /// A batch is full at either size: large enough to make its three fsyncs cheap, small enough to keep five in memory.
 const BATCH_BYTES: usize = 1 << 20;
@@ -31,6 +39,11 @@ pub struct Header {
     pub count: u64,
     pub keys: Keys,
     pub files: Vec<FileState>,
+    /// When the scan started that has found the files. `None`: the batch has no extension.
+    #[serde(skip)]
+    pub scanned_ns: Option<u64>,
+    #[serde(skip)]
+    pub history: History,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -91,8 +104,15 @@ impl Batch {
 
     /// The file's content up to the records, which follow it.
     pub fn encode_start(&self) -> Vec<u8> {
-        let header = postcard::to_stdvec(&self.header).expect("a header can be encoded");
+        let header = postcard::to_stdvec(&extension::embed(&self.header)).expect("a header can be encoded");
         [MAGIC, &[VERSION], &frame_start(&header), &header, &frame_start(&self.records)].concat()
+    }
+
+    /// The length of that start in a file. It may have been written by another release, which encodes the header otherwise.
+    pub fn start_length(file: &mut impl std::io::Read) -> std::io::Result<u64> {
+        let mut start = [0; MAGIC.len() + 1 + 4];
+        file.read_exact(&mut start)?;
+        Ok((MAGIC.len() + 1 + 2 * FRAME_START_BYTES) as u64 + u64::from((&start[MAGIC.len() + 1..]).get_u32_le()))
     }
 
     pub fn decode(sequence: u64, mut bytes: Bytes) -> Result<Batch, &'static str> {
@@ -106,10 +126,10 @@ impl Header {
     pub fn decode(bytes: &mut Bytes) -> Result<Header, &'static str> {
         match bytes.strip_prefix(MAGIC) {
             Some([VERSION, ..]) => bytes.advance(MAGIC.len() + 1),
-            Some([_, ..]) => return Err("it is corrupt, or a later release has written it"),
+            Some([_, ..]) => return Err(LATER_RELEASE),
             _ => return Err("it does not start like a checkpoint"),
         }
-        postcard::from_bytes(&frame(bytes)?).map_err(|_| "its header is malformed")
+        extension::extract(postcard::from_bytes(&frame(bytes)?).map_err(|_| "its header is malformed")?)
     }
 
     pub fn producer(&self) -> String {
@@ -150,6 +170,8 @@ pub mod tests {
             count: buffer.count,
             keys: Keys::Random,
             files: vec![state],
+            scanned_ns: None,
+            history: History::default(),
         };
         Batch { sequence, header, records: buffer.bytes.into() }
     }

@@ -11,15 +11,22 @@ use rustix::fs::OFlags;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash64;
 
+use crate::pattern::is_gzip;
+
 /// A position keeps this many of the file's first bytes. They identify a copy that ends before the position.
-const HEAD_BYTES: usize = 128;
+pub const HEAD_BYTES: usize = 128;
 
 /// A position has a hash of this many bytes before it. They tell files with equal beginnings apart.
 const WINDOW_BYTES: u64 = 4_096;
 
+/// The step in which the padding at a file's end is searched.
+static PADDING: [u8; 16 << 10] = [0; 16 << 10];
+
 pub struct Content {
     file: File,
     gzip: Option<Gzip>,
+    /// If the file ended with NUL bytes at the last look: where they started and ended.
+    padding: Option<(u64, u64)>,
 }
 
 /// A decoder, and its latest output: reads overlap.
@@ -33,7 +40,7 @@ struct Gzip {
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Position {
     pub offset: u64,
-    head: Vec<u8>,
+    pub head: Vec<u8>,
     window_hash: u64,
 }
 
@@ -48,7 +55,14 @@ impl Content {
     pub fn open(path: &Path) -> io::Result<Content> {
         // The name may have become a FIFO since it was listed.
         let file = OpenOptions::new().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path)?;
-        Ok(Content { file, gzip: None })
+        Ok(Content { file, gzip: None, padding: None })
+    }
+
+    /// Decompresses the file if its name says so.
+    pub fn open_text(path: &Path) -> io::Result<Content> {
+        let mut content = Content::open(path)?;
+        content.decompress(is_gzip(path))?;
+        Ok(content)
     }
 
     /// From now on, offsets count decompressed bytes, or the file's own again.
@@ -65,9 +79,49 @@ impl Content {
         self.file.metadata()
     }
 
-    /// The file's present name, where the system tells it.
+    /// The file's present name, or its last one if it is deleted, where the system tells it.
     pub fn path(&self) -> Option<PathBuf> {
-        std::fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()
+        let path = std::fs::read_link(format!("/proc/self/fd/{}", self.file.as_raw_fd())).ok()?;
+        let deleted = path.to_str().and_then(|path| path.strip_suffix(" (deleted)")).filter(|_| !path.exists());
+        Some(deleted.map_or_else(|| path.clone(), PathBuf::from))
+    }
+
+    /// The size of a plain file without the NUL bytes at its end. A writer that preallocates will overwrite or trim them.
+    pub fn size(&mut self) -> io::Result<u64> {
+        let (length, known) = (self.metadata()?.len(), self.padding.take());
+        if length == 0 || self.read(length - 1, 1)? != [0] {
+            return Ok(length);
+        }
+        let text_bytes = |block: Vec<u8>| {
+            let last = (!PADDING.starts_with(&block)).then(|| block.iter().rposition(|byte| *byte != 0));
+            last.flatten().map(|last| last as u64 + 1)
+        };
+        let size = match known {
+            // The padding may be huge, so each poll looks only at its start.
+            Some((mut size, end)) if end == length && (size == 0 || self.read(size - 1, 1)? != [0]) => {
+                while let Some(count) = text_bytes(self.read(size, PADDING.len())?) {
+                    size += count;
+                }
+                size
+            }
+            _ => {
+                let mut end = length;
+                loop {
+                    let from = end.saturating_sub(PADDING.len() as u64);
+                    match text_bytes(self.read(from, (end - from) as usize)?) {
+                        None if from > 0 => end = from,
+                        count => break from + count.unwrap_or(0),
+                    }
+                }
+            }
+        };
+        self.padding = Some((size, length));
+        Ok(size)
+    }
+
+    /// Writes to a memory-mapped file need not change its length or its times.
+    pub fn is_padded(&self) -> bool {
+        self.padding.is_some()
     }
 
     /// Returns fewer than `length` bytes only at the end.
@@ -88,7 +142,7 @@ impl Content {
     pub fn end(&mut self) -> io::Result<Position> {
         const STEP: usize = 1 << 20;
         if !self.is_gzip() {
-            let size = self.metadata()?.len();
+            let size = self.size()?;
             return self.position(size);
         }
         let mut position = Position::default();

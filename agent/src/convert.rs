@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use regex::Regex;
 
+use crate::csv_header;
 use crate::split::RECORD_BYTES_MAX;
 
 pub struct Converter {
@@ -16,7 +17,7 @@ pub struct Converter {
 
 pub enum Step {
     SingleLine { trims: bool, separator: &'static str },
-    Csv { fields: Fields, delimiter: char },
+    Csv { fields: Fields, names: Vec<String>, delimiter: char, checks_header: bool },
     Log { pattern: Regex, fields: Fields, dash_is_null: bool },
     Metadata { metadata: String, has_timestamp: bool },
 }
@@ -62,6 +63,16 @@ impl Converter {
         outcome
     }
 
+    /// Fails if a file that starts with these bytes has a header that contradicts the conversion.
+    pub fn check_header(&self, start: &[u8], skipped_lines: u32) -> Result<(), String> {
+        match self.steps.iter().find(|step| !matches!(step, Step::SingleLine { .. })) {
+            Some(Step::Csv { names, delimiter, checks_header: true, .. }) => {
+                csv_header::check(start, skipped_lines as usize, names, *delimiter)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Shortens the input until the output fits, so that JSON stays valid. Returns whether it had to.
     fn apply_to_fit(&self, whole: &str) -> Result<(String, bool), &'static str> {
         let mut text = whole;
@@ -95,14 +106,13 @@ impl Step {
             Step::SingleLine { trims, separator } => {
                 Ok(text.lines().map(|line| if *trims { line.trim() } else { line }).collect::<Vec<_>>().join(separator))
             }
-            Step::Csv { fields, delimiter } => {
+            Step::Csv { fields, names, delimiter, .. } => {
                 let columns = columns(text, *delimiter)?;
                 if columns.iter().all(|column| column.is_empty()) {
                     return Ok(String::new());
                 }
-                if columns.len() == fields.0.len()
-                    && fields.0.iter().zip(&columns).all(|(key, name)| key[1..key.len() - 1] == **name)
-                {
+                let is_name = |(name, column): (&String, &Cow<str>)| name.eq_ignore_ascii_case(column.trim());
+                if columns.len() == names.len() && names.iter().zip(&columns).all(is_name) {
                     return Err("it is a header: see skipHeaderLines");
                 }
                 if columns.iter().skip(fields.0.len()).any(|column| !column.is_empty()) {
@@ -128,7 +138,7 @@ impl Step {
 }
 
 /// The columns of one row, quoted as in RFC 4180. The csv crate accepts any quoting, which would hide a broken row.
-fn columns(mut rest: &str, delimiter: char) -> Result<Vec<Cow<'_, str>>, &'static str> {
+pub fn columns(mut rest: &str, delimiter: char) -> Result<Vec<Cow<'_, str>>, &'static str> {
     let mut columns = Vec::new();
     loop {
         let (column, after) = if let Some(quoted) = rest.strip_prefix('"') {

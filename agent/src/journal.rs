@@ -4,10 +4,11 @@
 //!  lock
 //!  FLOW/7.stored     the newest batch that the cluster has acknowledged, without its records
 //!  FLOW/8.pending    batches to send, without gaps
+//!  FLOW/ID.acknowledged   an operator has accepted this gap (`gaps.rs`)
 //! ```
 //! A file appears by a rename after its fsync, so a damaged one is corruption, and is refused.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -19,9 +20,11 @@ use twox_hash::XxHash64;
 use crate::Error;
 use crate::batch::{Batch, Header};
 use crate::config::Flow;
+use crate::tail::modified_ns;
 
 const STORED: &str = "stored";
 const PENDING: &str = "pending";
+const ACKNOWLEDGED: &str = "acknowledged";
 
 /// The directory, locked against other agents.
 pub struct Store {
@@ -40,6 +43,8 @@ pub struct Journal {
 pub struct Recovered {
     /// The header of the last batch, stored or not.
     pub newest: Option<Header>,
+    /// The modification time of its file.
+    pub written_ns: u64,
     pub pending: VecDeque<Batch>,
 }
 
@@ -136,6 +141,11 @@ impl Journal {
             (journal.next_sequence, recovered.newest) = (sequence + 1, Some(batch.header.clone()));
             recovered.pending.push_back(batch);
         }
+        if recovered.newest.is_some() {
+            let path =
+                journal.path(journal.next_sequence - 1, if recovered.pending.is_empty() { STORED } else { PENDING });
+            recovered.written_ns = modified_ns(&path.metadata().map_err(Error::at(&path))?);
+        }
         Ok((journal, recovered))
     }
 
@@ -171,9 +181,26 @@ impl Journal {
             fs::rename(self.path(batch.sequence, PENDING), &stored)?;
         }
         sync_directory(&self.directory)?;
-        OpenOptions::new().write(true).open(stored)?.set_len(batch.encode_start().len() as u64)?;
+        let mut file = OpenOptions::new().read(true).write(true).open(stored)?;
+        let length = Batch::start_length(&mut file)?;
+        file.set_len(length)?;
         let older = self.list(STORED).map_err(io::Error::other)?;
         older.range(..batch.sequence).try_for_each(|(_, path)| fs::remove_file(path))
+    }
+
+    /// The IDs of acknowledged gaps. Needs no lock.
+    pub fn acknowledged(&self) -> Result<BTreeSet<u64>, Error> {
+        Ok(self.list(ACKNOWLEDGED)?.into_keys().collect())
+    }
+
+    /// Acknowledges the gaps `ids`, and removes the files of `obsolete` ones. Needs no lock.
+    pub fn acknowledge(&self, ids: &[u64], obsolete: &[u64]) -> Result<(), Error> {
+        let created = ids.iter().try_for_each(|&id| File::create(self.path(id, ACKNOWLEDGED)).map(drop));
+        created.and_then(|()| sync_directory(&self.directory)).map_err(Error::at(&self.directory))?;
+        for &id in obsolete {
+            let _ = fs::remove_file(self.path(id, ACKNOWLEDGED)); // a leftover does no harm
+        }
+        Ok(())
     }
 
     pub fn directory(&self) -> &Path {

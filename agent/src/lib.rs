@@ -14,8 +14,13 @@ mod batch;
 mod config;
 mod content;
 mod convert;
+mod csv_header;
+mod extension;
+mod gaps;
+mod java_regex;
 mod journal;
 mod metrics;
+mod naming;
 mod pattern;
 mod reader;
 mod sender;
@@ -40,7 +45,7 @@ use journal::Store;
 use metrics::Metrics;
 use reader::Reader;
 use sender::Sender;
-pub use status::{FileStatus, Verdict, status};
+pub use status::{FileStatus, Verdict, acknowledge, status};
 
 /// Why the agent can't start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +92,8 @@ pub async fn run(config: Config, connection: Connection, stop: impl Future<Outpu
         let metrics = Metrics::new(&flow.pattern.text, &flow.destination);
         let (batches, inbox) = mpsc::channel(1);
         let sender = Sender::new(&connection, journal.clone(), flow.delivery.clone(), metrics.clone());
-        let reader = Reader::new(flow, store.path(), journal, recovered.newest, metrics);
+        let newest = recovered.newest.map(|header| (header, recovered.written_ns));
+        let reader = Reader::new(flow, store.path(), journal, newest, metrics);
         let stopping = Arc::clone(&stopping);
         tasks.spawn(sender.run(recovered.pending, inbox));
         tasks.spawn_blocking(move || reader.run(&batches, &stopping));

@@ -1,5 +1,6 @@
 //! Which files belong to a flow: those that match its glob, and their rotated generations.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -8,12 +9,17 @@ use std::sync::LazyLock;
 use glob::{MatchOptions, Pattern};
 use regex::Regex;
 
+use crate::tail::id;
+
 /// As in a shell. Editors and rsync keep their temporary copies under a leading dot.
 const OPTIONS: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: true };
 
 /// How many globs the braces of a pattern may stand for.
 const ALTERNATIVES_MAX: usize = 64;
+
+/// Linux follows no longer chain of symbolic links.
+const LINKS_MAX: usize = 40;
 
 /// What logrotate and logging libraries add to a name: `.1`, `-20260131`, `.2026-01-31_14`.
 const GENERATION: &str = r"(?:\.\d{1,4}|[-._]\d{4}-?\d\d-?\d\d(?:[-_.T]?\d+)*)";
@@ -28,9 +34,14 @@ pub struct FilePattern {
 }
 
 /// A regular file of a flow.
+#[derive(Clone)]
 pub struct Listed {
     pub path: PathBuf,
     pub metadata: Metadata,
+    /// It is not written under this name.
+    pub is_generation: bool,
+    /// The logs that a naming or a search has linked it to.
+    pub logs: Vec<PathBuf>,
 }
 
 impl FilePattern {
@@ -57,10 +68,35 @@ impl FilePattern {
         self.globs.iter().any(|(_, names)| names.matches_with(&name(path), OPTIONS))
     }
 
-    /// Whether the name is that of a rotated file, such as `app.log.1`, whose original name matches the glob.
-    pub fn is_generation(&self, path: &Path) -> bool {
-        let original = original_name(path);
-        original != name(path) && self.matches_name(Path::new(&original))
+    /// Whether the glob itself matches the path.
+    pub fn matches(&self, path: &Path) -> bool {
+        let directory = path.parent().unwrap_or(path);
+        self.globs.iter().any(|(directories, names)| {
+            // `a/**` includes `a`, but matches only `a/`.
+            let is_inside =
+                [directory, &directory.join("")].iter().any(|directory| directories.matches_path(directory));
+            is_inside && names.matches_with(&name(path), OPTIONS)
+        })
+    }
+
+    /// Whether [`list`](FilePattern::list) would include the path.
+    pub fn selects(&self, path: &Path) -> bool {
+        self.matches(path) || self.matches(&original_path(path))
+    }
+
+    /// A warning if the directory before the first wildcard doesn't exist, for any of the alternatives.
+    pub fn missing_directory(&self) -> Option<String> {
+        let roots = self.globs.iter().map(|(directories, _)| {
+            // The configuration's directory is escaped, as in `a[[]1[]]`.
+            let text = directories.as_str().replace("[[]", "\0").replace("[]]", "]");
+            let parts = Path::new(&text).iter().map(|part| part.to_string_lossy());
+            let literal = parts.take_while(|part| !part.contains(['*', '?', '[']));
+            literal.map(|part| part.replace('\0', "[")).collect::<PathBuf>()
+        });
+        let roots: Vec<PathBuf> = roots.collect();
+        let is_missing =
+            |root: &PathBuf| root.metadata().map_or_else(|error| is_absent(&error), |found| !found.is_dir());
+        roots.iter().all(is_missing).then(|| format!("the directory {:?} of a filePattern does not exist", roots[0]))
     }
 
     /// The flow's files. What can't be listed is added to `problems`.
@@ -68,17 +104,40 @@ impl FilePattern {
         let mut files = Vec::new();
         for (directories, names) in &self.globs {
             for directory in list_directories(directories.as_str(), problems) {
-                let selects = |path: &Path| {
-                    [name(path), original_name(path)].iter().any(|name| names.matches_with(name, OPTIONS))
-                };
-                files.extend(list_directory(&directory, selects, problems));
+                let entries = fs::read_dir(&directory).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+                for path in or_report(entries, &directory, problems).into_iter().flatten().map(|entry| entry.path()) {
+                    let (name, original) = (name(&path), original_name(&path));
+                    if names.matches_with(&name, OPTIONS) || names.matches_with(&original, OPTIONS) {
+                        let is_generation = original != name && self.matches_name(Path::new(&original));
+                        files.extend(regular_file(path, problems).map(|file| Listed { is_generation, ..file }));
+                    }
+                }
             }
+        }
+        if files.is_empty() {
+            problems.extend(self.missing_directory());
         }
         files
     }
 }
 
-fn list_directories(glob: &str, problems: &mut Vec<String>) -> Vec<PathBuf> {
+/// Adds `more` to `files`. A file that both have keeps its first name, and gets the logs of both.
+pub fn merge(files: &mut Vec<Listed>, more: Vec<Listed>) {
+    if more.is_empty() {
+        return;
+    }
+    let mut indexes: BTreeMap<_, _> =
+        files.iter().enumerate().rev().map(|(index, file)| (id(&file.metadata), index)).collect();
+    for file in more {
+        let index = *indexes.entry(id(&file.metadata)).or_insert(files.len());
+        match files.get_mut(index) {
+            Some(first) => first.logs.extend(file.logs),
+            None => files.push(file),
+        }
+    }
+}
+
+pub fn list_directories(glob: &str, problems: &mut Vec<String>) -> Vec<PathBuf> {
     // The glob crate's own rule for leading dots panics at a name that is not UTF-8.
     let found = glob::glob(glob).expect("the pattern was checked");
     // A final `**` yields only what is below its parent.
@@ -87,20 +146,49 @@ fn list_directories(glob: &str, problems: &mut Vec<String>) -> Vec<PathBuf> {
     found.chain(parents.into_iter().flatten()).collect()
 }
 
-/// The regular files in a directory, through symbolic links too.
-pub fn list_directory(directory: &Path, selects: impl Fn(&Path) -> bool, problems: &mut Vec<String>) -> Vec<Listed> {
-    let mut report = |path: &Path, error: std::io::Error| {
-        if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) {
-            problems.push(format!("can't read {path:?}: {error}"));
-        }
-    };
+/// The names in a directory that are UTF-8.
+pub fn list_names(directory: &Path, problems: &mut Vec<String>) -> BTreeSet<String> {
     let entries = fs::read_dir(directory).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let paths = entries.map_err(|error| report(directory, error)).into_iter().flatten().map(|entry| entry.path());
-    let files = paths.filter(|path| selects(path)).filter_map(|path| {
-        let metadata = fs::metadata(&path).map_err(|error| report(&path, error)).ok()?;
-        metadata.is_file().then_some(Listed { path, metadata })
-    });
-    files.collect()
+    let entries = or_report(entries, directory, problems).into_iter().flatten();
+    entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
+}
+
+/// Follows symbolic links.
+pub fn regular_file(path: PathBuf, problems: &mut Vec<String>) -> Option<Listed> {
+    let metadata = or_report(fs::metadata(&path), &path, problems).filter(Metadata::is_file)?;
+    Some(Listed { path, metadata, is_generation: false, logs: Vec::new() })
+}
+
+fn or_report<T>(result: std::io::Result<T>, path: &Path, problems: &mut Vec<String>) -> Option<T> {
+    if let Some(error) = result.as_ref().err().filter(|error| !is_absent(error)) {
+        problems.push(format!("can't read {path:?}: {error}"));
+    }
+    result.ok()
+}
+
+fn is_absent(error: &std::io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// Where the path leads, even if no file is there.
+pub fn resolve(path: &Path) -> PathBuf {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = path.read_link() else { break };
+        path = path.with_file_name("").join(target);
+    }
+    resolve_directory(&path)
+}
+
+/// An absolute path without links, except perhaps its last name.
+pub fn resolve_directory(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    let resolved = path.parent().and_then(|parent| parent.canonicalize().ok()).zip(path.file_name());
+    resolved.map_or_else(|| path.clone(), |(directory, name)| directory.join(name))
+}
+
+pub fn is_archive(path: &Path) -> bool {
+    is_gzip(path) || is_other_archive(path)
 }
 
 pub fn is_gzip(path: &Path) -> bool {
@@ -109,7 +197,8 @@ pub fn is_gzip(path: &Path) -> bool {
 
 /// Whether the name says that the file is compressed in a format that the agent can't read.
 pub fn is_other_archive(path: &Path) -> bool {
-    path.extension().is_some_and(|extension| ["bz2", "zip", "xz", "zst", "lz4"].iter().any(|known| extension == *known))
+    const EXTENSIONS: [&str; 11] = ["bz2", "zip", "xz", "zst", "lz4", "lz", "lzma", "lzo", "br", "7z", "Z"];
+    path.extension().is_some_and(|extension| EXTENSIONS.iter().any(|known| extension == *known))
 }
 
 /// Tells by their names the files that rotation may have copied or compressed to `copy`.
@@ -128,8 +217,13 @@ pub fn sources(copy: &Path) -> impl Fn(&Path) -> bool {
     }
 }
 
-fn name(path: &Path) -> String {
+pub fn name(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// `app.log` for `app.log.2.gz`
+pub fn original_path(path: &Path) -> PathBuf {
+    path.with_file_name(original_name(path))
 }
 
 fn original_name(path: &Path) -> String {
@@ -174,6 +268,16 @@ mod tests {
         assert_eq!(list("{b,x/*/c}.{txt,log}"), "b.txt c.log");
         assert_eq!(list("x/**"), "c.log");
         assert_eq!(list("missing/*"), "");
+
+        let pattern = |text| FilePattern::new(text, directory.path()).unwrap();
+        let missing = ["missing/*", "missing/*/a", "a.log/*", "x/*/z/*", "{missing,x}/*", "*.csv"];
+        assert_eq!(
+            missing.map(|text| pattern(text).missing_directory().is_some()),
+            [true, true, true, false, false, false]
+        );
+        let matches =
+            ["**/*.log", "*.log", "x/*.log"].map(|text| pattern(text).matches(&directory.path().join("a.log")));
+        assert_eq!(matches, [true, true, false]);
     }
 
     #[test]

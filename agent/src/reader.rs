@@ -19,7 +19,7 @@ use crate::convert::Outcome;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::tail::{FileState, Read};
-use crate::tracker::Tracker;
+use crate::tracker::{History, Tracker};
 
 /// Scans take at most one part in this many of the time, however many files there are.
 const SCAN_SHARE: u32 = 20;
@@ -43,7 +43,7 @@ pub struct Reader {
     next_number: u64,
     buffer: Buffer,
     /// The files of the last batch. `None` before this run's first.
-    journaled: Option<Vec<FileState>>,
+    journaled: Option<(Vec<FileState>, History)>,
     /// Since when there is something to write to the journal.
     dirty_since: Option<Instant>,
     next_scan: Instant,
@@ -59,10 +59,15 @@ struct Problems {
 }
 
 impl Reader {
-    pub fn new(flow: Flow, checkpoint: &Path, journal: Journal, newest: Option<Header>, metrics: Metrics) -> Reader {
-        let previous = newest.map(|header| (header.pattern, header.files));
+    pub fn new(
+        flow: Flow,
+        checkpoint: &Path,
+        journal: Journal,
+        newest: Option<(Header, u64)>,
+        metrics: Metrics,
+    ) -> Reader {
         Reader {
-            tracker: Tracker::new(&flow, previous, checkpoint, metrics.clone()),
+            tracker: Tracker::new(&flow, newest, checkpoint, metrics.clone()),
             flow,
             next_sequence: journal.next_sequence,
             journal,
@@ -103,6 +108,7 @@ impl Reader {
                 self.commit(batches, stopping);
             }
         }
+        self.tracker.stop(&self.flow);
         if self.is_dirty() && has_room(batches, SLEEP_MAX) {
             self.commit(batches, stopping);
         }
@@ -113,6 +119,13 @@ impl Reader {
         self.metrics.unreadable_files.set(self.problems.current.len() as f64);
         self.problems.earlier = std::mem::take(&mut self.problems.current);
         self.tracker.scan(&self.flow).into_iter().for_each(|problem| self.problems.report(problem));
+        if !self.tracker.gaps.open.is_empty() {
+            match self.journal.acknowledged() {
+                Ok(acknowledged) => self.tracker.gaps.forget(&acknowledged),
+                Err(error) => self.problems.report(error.to_string()),
+            }
+        }
+        self.metrics.open_gaps.set(self.tracker.gaps.open.len() as f64);
         let tails = &self.tracker.tails;
         self.metrics.files.set(tails.len() as f64);
         self.metrics.unread_bytes.set(tails.iter().map(|tail| tail.state.unread_bytes()).sum::<u64>() as f64);
@@ -127,7 +140,7 @@ impl Reader {
         for index in 0..self.tracker.tails.len() {
             loop {
                 let (tail, mut notable) = (&mut self.tracker.tails[index], None);
-                let read = tail.read(&self.flow.splitter, &self.flow.waits, &mut |text| {
+                let read = tail.read(&self.flow, &mut |text| {
                     let outcome = self.flow.converter.convert(text, &mut data);
                     if !data.is_empty() {
                         self.buffer.push(&data, self.flow.aggregate_bytes);
@@ -179,7 +192,7 @@ impl Reader {
     }
 
     fn is_dirty(&self) -> bool {
-        self.buffer.count > 0 || self.journaled.as_ref() != Some(&self.tracker.states())
+        self.buffer.count > 0 || self.journaled.as_ref() != Some(&(self.tracker.states(), self.tracker.history()))
     }
 
     fn is_due(&self) -> bool {
@@ -200,6 +213,8 @@ impl Reader {
             count,
             keys: self.flow.keys,
             files: self.tracker.states(),
+            scanned_ns: Some(self.tracker.scanned_ns),
+            history: self.tracker.history(),
         };
         let batch = Batch { sequence: self.next_sequence, header, records: bytes.into() };
         let mut has_failed = false;
@@ -210,13 +225,14 @@ impl Reader {
             }
             if stopping.load(Ordering::Relaxed) {
                 // Nothing follows this batch, so the next start reads its lines again.
-                self.journaled = Some(batch.header.files);
+                self.journaled = Some((batch.header.files, batch.header.history));
                 return;
             }
             sleep(SLEEP_MAX);
         }
         (self.next_sequence, self.next_number) = (self.next_sequence + 1, self.next_number + count);
-        (self.journaled, self.dirty_since) = (Some(batch.header.files.clone()), None);
+        self.journaled = Some((batch.header.files.clone(), batch.header.history.clone()));
+        self.dirty_since = None;
         self.metrics.pending_records.increment(count as f64);
         let _ = batches.blocking_send(batch); // without a sender, the agent is stopping
     }

@@ -7,7 +7,6 @@ use std::borrow::Cow;
 use std::ops::ControlFlow;
 
 use braid_env::text::BOM;
-use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 
 /// Firehose's limit. With its key, such a record also fits a stream's default limit.
@@ -18,8 +17,14 @@ const LINE_BYTES_MAX: usize = RECORD_BYTES_MAX + 8;
 
 pub struct Splitter {
     /// Matches the first line of a record. `None`: each line is a record.
-    pub start: Option<Regex>,
+    pub start: Option<StartPattern>,
     pub header_lines: u32,
+}
+
+pub enum StartPattern {
+    /// As in the Kinesis Agent, it sees the line ending, and U+FFFD for bytes that are not UTF-8.
+    Java(regex::Regex),
+    Rust(regex::bytes::Regex),
 }
 
 /// What the splitter knows about the consumed part of a file.
@@ -92,7 +97,13 @@ impl Splitter {
     }
 
     fn starts_record(&self, line: &[u8]) -> bool {
-        self.start.as_ref().is_none_or(|start| start.is_match(trim(line)))
+        match &self.start {
+            None => true,
+            Some(StartPattern::Java(start)) => {
+                start.is_match(&String::from_utf8_lossy(line.strip_prefix(BOM).unwrap_or(line)))
+            }
+            Some(StartPattern::Rust(start)) => start.is_match(trim(line)),
+        }
     }
 
     /// Counts a line.
@@ -116,7 +127,7 @@ impl Splitter {
 }
 
 /// Removes a byte order mark and the line ending.
-fn trim(line: &[u8]) -> &[u8] {
+pub fn trim(line: &[u8]) -> &[u8] {
     let line = line.strip_prefix(BOM).unwrap_or(line);
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)
@@ -128,7 +139,8 @@ mod tests {
 
     /// Offers `step` more bytes at a time, and flushes at the end.
     fn records(start: Option<&str>, header_lines: u32, text: &str, step: usize, flush: Flush) -> Vec<String> {
-        let splitter = Splitter { start: start.map(|start| Regex::new(start).unwrap()), header_lines };
+        let start = start.map(|start| StartPattern::Java(regex::Regex::new(start).unwrap()));
+        let splitter = Splitter { start, header_lines };
         let (mut records, mut progress, mut offset) = (Vec::new(), Progress::default(), 0);
         let mut emit = |text: &[u8]| {
             records.push(String::from_utf8(text.to_vec()).unwrap());

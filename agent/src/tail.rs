@@ -1,6 +1,6 @@
 //! One open file: how far it is read, and when its incomplete last record is due.
 //!
-//! Not here: which file is which after a rotation (`tracker.rs`).
+//! Not here: which file is which after a rotation (`tracker/`).
 
 use std::ffi::OsString;
 use std::fs::Metadata;
@@ -13,12 +13,16 @@ use std::time::{Duration, Instant, SystemTime};
 use braid_env::text::{self, Encoding};
 use serde::{Deserialize, Serialize};
 
-use crate::config::Waits;
+use crate::config::{Flow, Waits};
 use crate::content::{Content, Position};
-use crate::split::{Flush, Progress, Splitter};
+use crate::pattern::{Listed, is_gzip};
+use crate::split::{Flush, Progress};
 
 /// The size of a read. It doubles while it holds no complete record.
 const READ_BYTES: usize = 256 << 10;
+
+/// How much of a file's start is checked for its encoding and its header.
+pub const START_BYTES: usize = READ_BYTES;
 
 /// What the checkpoint says about a file.
 #[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -38,12 +42,38 @@ pub struct FileState {
     pub is_closed: bool,
     /// When the agent lost sight of it, in Unix milliseconds.
     pub missing_since_ms: Option<u64>,
+    /// Stored in the header's extension.
+    #[serde(skip)]
+    pub lineage: Lineage,
+}
+
+/// Which log a file is a generation of, and whether more may come from it.
+#[derive(Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Lineage {
+    /// The name in the flow under which it was written, if that is not its path.
+    pub log: Option<OsString>,
+    /// Where symbolic links led from that name.
+    pub target: Option<OsString>,
+    pub end: End,
+    /// For an orphan: the start of the last scan that found it in its place.
+    pub seen_ns: u64,
+}
+
+#[derive(Copy, Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum End {
+    /// A writer may add to the file.
+    #[default]
+    Unknown,
+    /// It ends at its `size`: the agent has seen it deleted, or rotated and quiet.
+    Seen,
+    /// It has left unseen, and this is the ID of its gap.
+    Gap(u64),
 }
 
 /// Identifies a file across restarts, which may renumber devices. The birth time, if there is one, exposes a reused inode.
-#[derive(Copy, Clone, Default, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Copy, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Identity {
-    inode: u64,
+    pub inode: u64,
     pub born_ns: u64,
 }
 
@@ -55,6 +85,8 @@ pub struct Tail {
     pub is_deleted: bool,
     /// It is not text that the agent can split.
     pub is_refused: bool,
+    /// Its header is complete, and fits the flow.
+    is_checked: bool,
     /// The size, modification time and change time that were last verified.
     stamp: Option<(u64, u64, i64)>,
     changed: Instant,
@@ -74,7 +106,8 @@ pub enum Read {
 impl Tail {
     pub fn new(mut state: FileState, path: &Path, content: Content) -> io::Result<Tail> {
         let metadata = content.metadata()?;
-        (state.path, state.identity, state.missing_since_ms) = (path.into(), Identity::new(&metadata), None);
+        state.rename(path);
+        (state.identity, state.missing_since_ms, state.lineage.seen_ns) = (Identity::new(&metadata), None, 0);
         state.modified_ns = modified_ns(&metadata);
         Ok(Tail {
             state,
@@ -82,6 +115,7 @@ impl Tail {
             id: id(&metadata),
             is_deleted: false,
             is_refused: false,
+            is_checked: false,
             stamp: None,
             changed: Instant::now(),
             drained: None,
@@ -91,43 +125,64 @@ impl Tail {
     /// Looks for changes. Returns whether the bytes that were read are still there.
     pub fn verify(&mut self) -> io::Result<bool> {
         let metadata = self.content.metadata()?;
-        let stamp = Some((metadata.len(), modified_ns(&metadata), metadata.ctime() ^ metadata.ctime_nsec()));
+        let is_text = !self.content.is_gzip() && !self.state.is_closed;
+        let mut stamp = (metadata.len(), modified_ns(&metadata), metadata.ctime() ^ metadata.ctime_nsec());
+        if is_text && (self.content.is_padded() || Some(stamp) != self.stamp) {
+            stamp.0 = self.content.size()?;
+        }
         self.is_deleted = metadata.nlink() == 0;
-        if stamp == self.stamp {
+        if Some(stamp) == self.stamp {
             return Ok(true);
         }
         if !self.content.is_gzip() {
-            if !self.content.contains(&self.state.position)? {
+            // An unread file has no fingerprint.
+            let has_shrunk = self.state.position.offset == 0 && stamp.0 < self.state.size && !self.is_refused;
+            if has_shrunk || !self.content.contains(&self.state.position)? {
                 return Ok(false);
             }
-            (self.state.size, self.state.modified_ns) = (metadata.len(), modified_ns(&metadata));
+            if stamp.0 < self.state.position.offset {
+                // Version 1 of the journal has positions behind the padding.
+                self.state.position = self.content.position(stamp.0)?;
+            }
+            self.state.resize(stamp.0);
+            self.state.modified_ns = stamp.1;
         }
-        (self.stamp, self.changed, self.drained) = (stamp, Instant::now(), None);
+        (self.stamp, self.changed, self.drained) = (Some(stamp), Instant::now(), None);
         Ok(true)
+    }
+
+    /// Notes the end of a file that is read, and that no writer should add to.
+    pub fn note_end(&mut self, waits: &Waits) {
+        let is_abandoned = self.state.is_rotated && self.is_idle(waits.rotate);
+        if is_abandoned || self.is_deleted && (self.is_refused || self.is_idle(Duration::ZERO)) {
+            self.state.lineage.end = End::Seen;
+        }
     }
 
     /// Makes the next [`verify`](Tail::verify) compare the bytes. Timestamps are too coarse to show every change.
     pub fn distrust(&mut self) {
-        self.stamp = None;
+        (self.stamp, self.is_checked) = (None, false);
     }
 
     /// Passes records to `emit`, until that breaks or one read is used up.
-    pub fn read(
-        &mut self,
-        splitter: &Splitter,
-        waits: &Waits,
-        emit: &mut impl FnMut(&[u8]) -> ControlFlow<()>,
-    ) -> io::Result<Read> {
+    pub fn read(&mut self, flow: &Flow, emit: &mut impl FnMut(&[u8]) -> ControlFlow<()>) -> io::Result<Read> {
+        let Flow { splitter, waits, .. } = flow;
         if self.state.is_closed || self.drained == Some(self.flush(waits)) {
             return Ok(Read::End);
         }
         let mut length = READ_BYTES;
         loop {
-            let Some(chunk) = self.content.read_at(&self.state.position, length)? else { return Ok(Read::Truncated) };
-            if self.state.position.offset == 0 {
-                let checked = check_encoding(chunk.bytes());
+            // The size comes first: padding that was read before it would pass for a hole.
+            let size = if self.content.is_gzip() { u64::MAX } else { self.content.size()? };
+            let available = size.saturating_sub(self.state.position.offset).min(length as u64) as usize;
+            let Some(chunk) = self.content.read_at(&self.state.position, available)? else {
+                return Ok(Read::Truncated);
+            };
+            if !self.is_checked {
+                let checked = check_start(flow, &self.content.read(0, START_BYTES)?);
                 self.is_refused = checked.is_err();
                 checked?;
+                self.is_checked = self.state.progress.is_past_header && self.state.position.offset > 0;
             }
             // The file may have grown since it was verified, and is then not quiet.
             let end = self.state.position.offset + chunk.bytes().len() as u64;
@@ -142,7 +197,8 @@ impl Tail {
             });
             self.state.position.advance(&chunk, consumed);
             if end > self.state.size {
-                (self.state.size, self.changed) = (end, Instant::now());
+                self.state.resize(end);
+                self.changed = Instant::now();
                 self.state.modified_ns = modified_ns(&self.content.metadata()?);
             }
             if is_end && !is_stopped {
@@ -162,7 +218,8 @@ impl Tail {
     /// Ends the reading of an archive. Its own bytes identify it from now on, so that a restart needn't decompress it.
     pub fn close(&mut self) -> io::Result<()> {
         self.content.decompress(false)?;
-        self.state.position = self.content.end()?;
+        let length = self.content.metadata()?.len();
+        self.state.position = self.content.position(length)?;
         (self.state.size, self.state.is_closed) = (self.state.position.offset, true);
         Ok(())
     }
@@ -185,8 +242,14 @@ impl Tail {
     }
 }
 
+/// Refuses a file that the flow would misread.
+pub fn check_start(flow: &Flow, start: &[u8]) -> io::Result<()> {
+    check_encoding(start)?;
+    flow.converter.check_header(start, flow.splitter.header_lines).map_err(io::Error::other)
+}
+
 /// Records are split at the byte 0x0A, which would tear other encodings and formats apart.
-pub fn check_encoding(start: &[u8]) -> io::Result<()> {
+fn check_encoding(start: &[u8]) -> io::Result<()> {
     text::decode(start, None)?;
     if memchr::memchr(b'\n', start).is_none() && start.trim_ascii_end().contains(&b'\r') {
         return Err(io::Error::other("its lines end with CR alone, and the agent needs LF or CRLF"));
@@ -200,6 +263,50 @@ pub fn check_encoding(start: &[u8]) -> io::Result<()> {
 impl FileState {
     pub fn path(&self) -> &Path {
         Path::new(&self.path)
+    }
+
+    pub fn log(&self) -> &Path {
+        self.lineage.log.as_ref().map_or(self.path(), Path::new)
+    }
+
+    pub fn target(&self) -> &Path {
+        self.lineage.target.as_ref().map_or(self.log(), Path::new)
+    }
+
+    /// The file stays a generation of its log.
+    pub fn rename(&mut self, path: &Path) {
+        let log = self.log().as_os_str().to_owned();
+        self.lineage.log = Some(log).filter(|log| !log.is_empty() && log != path.as_os_str());
+        self.path = path.into();
+    }
+
+    pub fn resize(&mut self, size: u64) {
+        if std::mem::replace(&mut self.size, size) != size {
+            self.lineage.end = End::Unknown;
+        }
+    }
+
+    /// Whether this orphan was under its log's name when it was truncated, or when the agent stopped.
+    pub fn was_live(&self) -> bool {
+        self.lineage.log.is_none() && (!self.is_rotated || self.identity == Identity::default())
+    }
+
+    /// Whether `file` is this file, with the bytes that were read.
+    pub fn is_in(&self, file: &Listed) -> bool {
+        // An archive that is being read doesn't change, and would have to be decompressed.
+        let contains = || Content::open(&file.path)?.contains(&self.position);
+        Identity::new(&file.metadata) == self.identity
+            && (is_gzip(&file.path) && is_gzip(self.path()) || contains().unwrap_or(false))
+    }
+
+    /// Whether the agent has read all that will ever be in the file.
+    pub fn has_ended(&self) -> bool {
+        self.is_closed || self.lineage.end == End::Seen && self.unread_bytes() == 0
+    }
+
+    /// Whether lines may be lost if the file is gone, and no gap says so.
+    pub fn is_unexplained(&self) -> bool {
+        !self.has_ended() && !matches!(self.lineage.end, End::Gap(_))
     }
 
     pub fn unread_bytes(&self) -> u64 {

@@ -2,6 +2,7 @@
 
 mod object;
 mod processing;
+mod syntax;
 #[cfg(test)]
 mod tests;
 
@@ -12,7 +13,6 @@ use std::time::Duration;
 
 use braid_client::AccessKey;
 use braid_stream::limits::{PUT_BYTES_MAX, PUT_RECORDS_MAX, STREAM_NAME_CHARS_MAX};
-use regex::bytes::Regex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -22,6 +22,7 @@ use crate::convert::Converter;
 use crate::pattern::FilePattern;
 use crate::split::{RECORD_BYTES_MAX, Splitter};
 use object::{Mistakes, Object};
+use syntax::Syntax;
 
 /// Each flow has a thread.
 const FLOWS_MAX: usize = 256;
@@ -31,6 +32,9 @@ const WAIT_MS_MAX: u64 = 900_000;
 
 /// Far below the smallest record limit of a stream.
 const TERMINATOR_BYTES_MAX: usize = 256;
+
+/// Each is walked at every search for a rotated file.
+const ROTATED_DIRECTORIES_MAX: usize = 16;
 
 const METRICS_LISTEN: ([u8; 4], u16) = ([127, 0, 0, 1], 7076);
 
@@ -48,6 +52,8 @@ pub struct Config {
 
 pub(crate) struct Flow {
     pub pattern: FilePattern,
+    /// Globs. Relative ones start at each log's directory, as logrotate's `olddir` does.
+    pub rotated_directories: Vec<String>,
     pub destination: Destination,
     /// Whether the files that exist at the flow's first start are read from their start.
     pub from_start: bool,
@@ -103,6 +109,11 @@ impl Config {
         self.flows.iter().map(|flow| format!("{} -> {}", flow.pattern.text, flow.destination)).collect()
     }
 
+    /// What is valid, but may be a mistake.
+    pub fn warnings(&self) -> Vec<String> {
+        self.flows.iter().filter_map(|flow| flow.pattern.missing_directory()).collect()
+    }
+
     fn parse(text: &str, file: &Path) -> Result<Config, Vec<String>> {
         let Value::Object(map) = object::parse(text).map_err(|error| vec![error.to_string()])? else {
             return Err(vec!["must be a JSON object with \"flows\"".into()]);
@@ -144,13 +155,16 @@ impl Flow {
         let destination = Destination::read(flow);
         let from_start = flow.choice("initialPosition", &[("END_OF_FILE", false), ("START_OF_FILE", true)]);
         let keys = flow.choice("partitionKeyOption", &[("RANDOM", Keys::Random), ("DETERMINISTIC", Keys::Md5)]);
+        let rotated_directories = rotated_directories(flow);
+        let syntax =
+            flow.choice("regexSyntax", &[("JAVA", Syntax::Java), ("RUST", Syntax::Rust)]).unwrap_or(Syntax::Java);
         let splitter = Splitter {
-            start: flow.parsed("multiLineStartPattern", start_pattern).flatten(),
+            start: flow.parsed("multiLineStartPattern", |text| syntax.start_pattern(text)).flatten(),
             header_lines: flow.number("skipHeaderLines", 0..=1_000_000).unwrap_or(0) as u32,
         };
         let delivery = Delivery::read(flow);
         let converter = Converter {
-            steps: flow.objects("dataProcessingOptions", processing::read),
+            steps: flow.objects("dataProcessingOptions", |option| processing::read(option, syntax)),
             drops_unconverted: flow.choice("unconvertedRecords", &[("KEEP", false), ("DROP", true)]).unwrap_or(false),
             terminator: delivery.terminator.clone(),
         };
@@ -166,6 +180,7 @@ impl Flow {
         };
         Some(Flow {
             pattern: pattern?,
+            rotated_directories,
             destination: destination?,
             from_start: from_start.unwrap_or(false),
             splitter,
@@ -262,8 +277,17 @@ fn metrics_listen(top: &mut Object) -> Option<SocketAddr> {
     listen.or(emits.then(|| METRICS_LISTEN.into()))
 }
 
-/// As in the Kinesis Agent, it has to match at the start of a line, and an empty one means none.
-fn start_pattern(text: &str) -> Result<Option<Regex>, regex::Error> {
-    Regex::new(text)?;
-    (!text.is_empty()).then(|| Regex::new(&format!("^(?:{text})"))).transpose()
+fn rotated_directories(flow: &mut Object) -> Vec<String> {
+    const OPTION: &str = "rotatedDirectories";
+    let globs = flow.texts(OPTION).unwrap_or_default();
+    if globs.len() > ROTATED_DIRECTORIES_MAX {
+        flow.refuse(OPTION, format_args!("must have at most {ROTATED_DIRECTORIES_MAX} directories"));
+    }
+    for glob in &globs {
+        let is_unexpanded = glob.is_empty() || glob.starts_with('~') || glob.contains('{') || glob.contains("**");
+        if is_unexpanded || glob.split('/').any(|part| glob::Pattern::new(part).is_err()) {
+            flow.refuse(OPTION, format_args!("{glob:?} must be a path, whose only wildcards are *, ? and [a-z]"));
+        }
+    }
+    globs
 }

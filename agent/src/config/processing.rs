@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use regex::Regex;
 
 use super::object::Object;
+use super::syntax::Syntax;
 use crate::convert::{Fields, Step};
 
 #[derive(Copy, Clone)]
@@ -67,17 +68,17 @@ const LOG_FORMATS: &[(&str, LogFormat)] = &[
     ),
 ];
 
-type Read = fn(&mut Object) -> Option<Step>;
+type Read = fn(&mut Object, Syntax) -> Option<Step>;
 
-pub fn read(option: &mut Object) -> Option<Step> {
+pub fn read(option: &mut Object, syntax: Syntax) -> Option<Step> {
     let readers: [(&str, Read); 4] =
         [("SINGLELINE", single_line), ("CSVTOJSON", csv), ("LOGTOJSON", log), ("ADDMETADATA", metadata)];
     option.require("optionName");
     option.choice("jsonFormat", &[("COMPACT", ())]);
-    option.choice("optionName", &readers)?(option)
+    option.choice("optionName", &readers)?(option, syntax)
 }
 
-fn single_line(option: &mut Object) -> Option<Step> {
+fn single_line(option: &mut Object, _: Syntax) -> Option<Step> {
     let (mut trims, mut separator) = (true, "");
     for word in option.texts("parseOptions").unwrap_or_default() {
         match word.as_str() {
@@ -89,7 +90,7 @@ fn single_line(option: &mut Object) -> Option<Step> {
     Some(Step::SingleLine { trims, separator })
 }
 
-fn csv(option: &mut Object) -> Option<Step> {
+fn csv(option: &mut Object, _: Syntax) -> Option<Step> {
     option.require("customFieldNames");
     // The Kinesis Agent takes a regular expression, so its users escape `|` and write `\t`.
     let delimiter = option.parsed("delimiter", |text| match text.chars().collect::<Vec<_>>()[..] {
@@ -98,13 +99,14 @@ fn csv(option: &mut Object) -> Option<Step> {
         [single] if single != '"' => Ok(single),
         _ => Err(format!("{text:?} is not one character: for a regular expression, use LOGTOJSON's matchPattern")),
     });
-    Some(Step::Csv { fields: Fields::new(&field_names(option)?), delimiter: delimiter.unwrap_or(',') })
+    let checks_header = option.flag("checkHeader").unwrap_or(true);
+    let names = field_names(option)?;
+    Some(Step::Csv { fields: Fields::new(&names), names, delimiter: delimiter.unwrap_or(','), checks_header })
 }
 
-fn log(option: &mut Object) -> Option<Step> {
+fn log(option: &mut Object, syntax: Syntax) -> Option<Step> {
     let format = option.choice("logFormat", LOG_FORMATS);
-    let custom =
-        option.parsed("matchPattern", |text| Regex::new(text).and_then(|_| Regex::new(&format!("^(?:{text})$"))));
+    let custom = option.parsed("matchPattern", |text| syntax.match_pattern(text));
     let names = field_names(option);
     let (pattern, names) = match (custom, format) {
         (Some(pattern), _) => (pattern, names.unwrap_or_default()),
@@ -128,7 +130,7 @@ fn log(option: &mut Object) -> Option<Step> {
     })
 }
 
-fn metadata(option: &mut Object) -> Option<Step> {
+fn metadata(option: &mut Object, _: Syntax) -> Option<Step> {
     let metadata = option.value("metadata").unwrap_or_default().to_string();
     Some(Step::Metadata { metadata, has_timestamp: option.flag("timestamp").unwrap_or(false) })
 }

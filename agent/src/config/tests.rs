@@ -42,7 +42,7 @@ fn all_mistakes_are_named_at_once() {
         "assumeRoleARN": "x", "kinesis.endpoint": "kinesis.us-east-1.amazonaws.com", "awsAccessKeyId": "ID",
         "flows": [
             {"filepattern": "a", "kinesisStream": "s", "deliveryStream": "d", "maxBufferSizeRecords": 501},
-            {"filePattern": "a[", "kinesisStream": "a b", "multiLineStartPattern": "(?!x)", "dataProcessingOptions": [
+            {"filePattern": "a[", "kinesisStream": "a b", "multiLineStartPattern": "(?!x)", "rotatedDirectories": ["~/old"], "dataProcessingOptions": [
                 {"optionName": "ADDEC2METADATA"},
                 {"optionName": "CSVTOJSON", "customFieldNames": ["a", "a"], "delimiter": "\\s+"},
                 {"optionName": "LOGTOJSON", "logFormat": "SYSLOG", "customFieldNames": ["a"], "jsonFormat": "PRETTYPRINT"},
@@ -59,7 +59,8 @@ fn all_mistakes_are_named_at_once() {
         "flows[0].filepattern: unknown option; did you mean filePattern?",
         "flows[1].filePattern: \"/etc/braid/a[\"",
         "flows[1].kinesisStream: \"a b\" is not",
-        "flows[1].multiLineStartPattern: regex parse error",
+        "flows[1].rotatedDirectories: \"~/old\" must be a path",
+        "flows[1].multiLineStartPattern: look-around is not supported",
         "flows[1].dataProcessingOptions[0].optionName: \"ADDEC2METADATA\" is not one of",
         "flows[1].dataProcessingOptions[1].delimiter:",
         "flows[1].dataProcessingOptions[1].customFieldNames: must have at least one name, and none twice",
@@ -126,11 +127,43 @@ fn csv_is_converted_or_kept_as_it_is() {
     assert_eq!(convert(csv("\\t"), "1\t\t3\t").0, "{\"b\":\"1\",\"a\":\"\",\"c\":\"3\"}\n");
     assert_eq!(convert(csv("\\|"), " "), (String::new(), None));
     assert_eq!(convert(csv(","), ",,"), (String::new(), None));
-    for line in ["b,a,c", "1,2,3,4", "1;2;3", "1,\"2", "\"1\"x,2", "1,2\r3,4"] {
+    for line in ["b,a,c", "B, a, c", "1,2,3,4", "1;2;3", "1,\"2", "\"1\"x,2", "1,2\r3,4"] {
         let (data, why) = convert(csv(","), line);
         assert_eq!((data, why.is_some()), (format!("{line}\n"), true));
     }
     assert_eq!(convert(csv(","), b"1,\xe9").1, Some("it is not UTF-8"));
+}
+
+#[test]
+fn patterns_are_javas_unless_the_flow_or_their_syntax_says_otherwise() {
+    let fields = |syntax: Option<&str>, pattern: &str, text: &str| {
+        let options = json!([{"optionName": "LOGTOJSON", "matchPattern": pattern, "customFieldNames": ["a"]}]);
+        let flow =
+            json!({"filePattern": "a", "kinesisStream": "s", "regexSyntax": syntax, "dataProcessingOptions": options});
+        let mut data = Vec::new();
+        match parse(&json!({"flows": [flow]}).to_string()) {
+            Ok(config) => drop(config.flows[0].converter.convert(text.as_bytes(), &mut data)),
+            Err(mistakes) => return mistakes[0].clone(),
+        }
+        String::from_utf8(data).unwrap()
+    };
+    assert_eq!(fields(None, r"^\<(\d+)\>.*", "<13>hello"), "{\"a\":\"13\"}\n");
+    assert_eq!(fields(None, r"(\w+).*", "café"), "{\"a\":\"caf\"}\n");
+    assert_eq!(fields(None, r"(?P<a>\w+).*", "café"), "{\"a\":\"café\"}\n");
+    assert_eq!(fields(Some("RUST"), r"\<([[:alpha:]]\w+)\>.*", "café"), "{\"a\":\"café\"}\n");
+    assert!(fields(None, "([[:alpha:]])", "").ends_with("set the flow's \"regexSyntax\" to \"RUST\""));
+}
+
+#[test]
+fn a_java_start_pattern_sees_the_line_ending_and_bytes_that_are_not_utf_8() {
+    let flow = json!({"filePattern": "a", "kinesisStream": "s", "multiLineStartPattern": r"\<e.\>$|-\s"});
+    let (config, mut records) = (parse(&json!({"flows": [flow]}).to_string()).unwrap(), Vec::new());
+    let text = b"<e1>\ne2\n<e\xe9>\r\n<e4> x\n-\n";
+    config.flows[0].splitter.split(text, &mut Default::default(), crate::split::Flush::Lines, &mut |record| {
+        records.push(record.to_vec());
+        std::ops::ControlFlow::Continue(())
+    });
+    assert_eq!(records, [&b"<e1>\ne2"[..], b"<e\xe9>\n<e4> x", b"-"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::interrupt::stopped;
-use crate::output::{Format, print_json, print_line, print_table, table};
+use crate::output::{Format, print_json, print_line, print_stderr, print_table, table};
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -24,6 +24,7 @@ const POLL: Duration = Duration::from_millis(100);
 ///   braid agent --config agent.json --check
 ///   braid agent --config agent.json
 ///   braid agent status --config agent.json app.log.1 && rm app.log.1
+///   braid agent acknowledge --config agent.json app.log
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -48,18 +49,30 @@ pub enum Command {
         #[arg(long, value_name = "DURATION", value_parser = crate::units::time::parse_limit)]
         wait: Option<Duration>,
     },
+    /// Accept the gaps that `status` shows, so that it stops reporting them
+    Acknowledge {
+        /// The files whose gaps to accept [default: all gaps of all flows]
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
+    },
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let config = Config::load(&args.config)?;
-    if let Some(Command::Status { files, wait }) = args.command {
-        if args.check {
+    match args.command {
+        Some(Command::Status { .. }) if args.check => {
             return Err(Failure::usage("--check can't be combined with status"));
         }
-        return status(&config, &files, wait.unwrap_or_default(), format).await;
+        Some(_) if args.check => return Err(Failure::usage("--check can't be combined with acknowledge")),
+        Some(Command::Status { files, wait }) => {
+            return status(&config, &files, wait.unwrap_or_default(), format).await;
+        }
+        Some(Command::Acknowledge { files }) => return acknowledge(&config, &files, format),
+        None => {}
     }
     let connection = connection(&config, endpoints).await?;
     if args.check {
+        config.warnings().iter().for_each(|warning| print_stderr(&format!("warning: {warning}")));
         return Ok(match format {
             Format::Json => print_json(&json!({ "valid": true })),
             Format::Table => config.describe_flows().iter().try_for_each(|flow| print_line(flow)),
@@ -107,8 +120,9 @@ fn warn_of_overrides(config: &Config, endpoints: &Endpoints, file: &Path) -> Res
 
 async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Format) -> Result<(), Failure> {
     let started = Instant::now();
-    let may_change =
-        |file: &FileStatus| matches!(file.verdict, Verdict::Unsent { .. } | Verdict::UnfinishedLine { .. });
+    let may_change = |file: &FileStatus| {
+        matches!(file.verdict, Verdict::Unsent { .. } | Verdict::UnfinishedLine { .. } | Verdict::Moved)
+    };
     let statuses = loop {
         let statuses = braid_agent::status(config, files)?;
         if started.elapsed() >= wait || !statuses.iter().any(may_change) {
@@ -120,18 +134,35 @@ async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Form
         crate::output::note(format, "No file matches a filePattern.");
     }
     let is_sent = statuses.iter().all(|file| file.verdict == Verdict::Sent);
+    let printed = print_files(&statuses, format, |files| json!({ "sent": is_sent, "files": files }));
+    if statuses.iter().any(|file| matches!(file.verdict, Verdict::Gap { .. })) {
+        crate::output::note(format, "A gap stays until its file turns up, or `braid agent acknowledge` accepts it.");
+    }
+    // A closed pipe counts as success, and must not turn a no into a yes.
+    if is_sent { Ok(printed?) } else { Err(Failure::new(Exit::Refused, "")) }
+}
+
+fn acknowledge(config: &Config, files: &[PathBuf], format: Format) -> Result<(), Failure> {
+    let gaps = braid_agent::acknowledge(config, files)?;
+    print_files(&gaps, format, |files| json!({ "acknowledged": files }))?;
+    crate::output::note(format, &format!("Gaps acknowledged: {}.", gaps.len()));
+    match files.iter().find(|file| gaps.iter().all(|gap| gap.path != **file)) {
+        Some(file) => Err(Failure::new(Exit::NotFound, format!("{file:?} has no open gap: see `braid agent status`"))),
+        None => Ok(()),
+    }
+}
+
+fn print_files(statuses: &[FileStatus], format: Format, document: impl Fn(Vec<Value>) -> Value) -> std::io::Result<()> {
     let (mut rows, mut documents) = (table(&["FILE", "DESTINATION", "STATE", "DETAIL"]), Vec::<Value>::new());
-    for FileStatus { path, destination, verdict } in &statuses {
+    for FileStatus { path, destination, verdict } in statuses {
         let (path, (state, bytes, detail)) = (path.to_string_lossy(), describe(verdict));
         rows.add_row([&path, destination.as_deref().unwrap_or("-"), state, &detail]);
         documents.push(json!({ "path": path, "destination": destination, "state": state, "unsent_bytes": bytes, "detail": detail }));
     }
-    let printed = match format {
-        Format::Json => print_json(&json!({ "sent": is_sent, "files": documents })),
+    match format {
+        Format::Json => print_json(&document(documents)),
         Format::Table => print_table(&rows),
-    };
-    // A closed pipe counts as success, and must not turn a no into a yes.
-    if is_sent { Ok(printed?) } else { Err(Failure::new(Exit::Refused, "")) }
+    }
 }
 
 fn describe(verdict: &Verdict) -> (&'static str, Option<u64>, String) {
@@ -144,6 +175,10 @@ fn describe(verdict: &Verdict) -> (&'static str, Option<u64>, String) {
         Verdict::Skipped { bytes } => {
             ("skipped", Some(bytes), format!("its first {bytes} bytes predate the flow; the rest is sent"))
         }
+        Verdict::Moved => {
+            ("unsent", None, "it was rotated, truncated or deleted, and the agent has yet to find its end".into())
+        }
+        Verdict::Gap { bytes, ref why } => ("gap", bytes, why.clone()),
         Verdict::Unreadable(ref why) => ("unreadable", None, why.clone()),
         Verdict::NotTailed => ("untailed", None, "no filePattern matches it".into()),
     }

@@ -35,7 +35,15 @@ async fn a_spreadsheet_becomes_json_and_other_encodings_are_named() {
 
     host.append("b.csv", b"\xff\xfea\0\n\0b\0\n\0");
     host.append("c.csv", "id;name\r3;C\r");
-    host.wait_for_metric("unreadable_files", 2.0);
+    host.append("d.csv", "Name;ID\nD;4\n");
+    host.append("e.csv", "id,name\n5,\"E; F\"\n");
+    host.wait_for_metric("unreadable_files", 4.0);
+    assert_eq!(host.status("d.csv"), (Some(4), "unreadable".into()));
+    assert!(
+        host.log().contains("has \"id\" in column 2") && host.log().contains("has the delimiter ','"),
+        "{}",
+        host.log()
+    );
     assert_eq!(host.status("c.csv"), (Some(4), "unreadable".into()));
     assert_eq!(host.status("b.csv"), (Some(4), "unreadable".into()));
     assert_eq!(host.log().matches("it is UTF-16LE text").count(), 1, "{}", host.log());

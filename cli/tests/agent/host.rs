@@ -68,8 +68,13 @@ impl Host {
 
     /// Rotates `app.log` once, with these directives.
     pub fn logrotate(&self, directives: &str) {
+        self.logrotate_files(&[self.path("app.log")], directives);
+    }
+
+    pub fn logrotate_files(&self, logs: &[PathBuf], directives: &str) {
         let directives = directives.replace(", ", "\n");
-        let config = format!("{} {{\nrotate 50\n{directives}\n}}\n", self.path("app.log").display());
+        let config: String =
+            logs.iter().map(|log| format!("{} {{\nrotate 50\n{directives}\n}}\n", log.display())).collect();
         fs::write(self.path("rotate.conf"), config).unwrap();
         fs::set_permissions(self.path("rotate.conf"), std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
         let mut logrotate = Command::new("logrotate");
@@ -86,12 +91,13 @@ impl Host {
         agent
     }
 
-    /// Starts the agent, and waits for its first checkpoint.
+    /// Starts the agent, and waits for each flow's first checkpoint.
     pub fn start(&mut self) {
         let starts = |host: &Host| host.log().matches(" files\n").count();
         let before = starts(self);
         self.agent = Some(Agent(self.command(&[]).stderr(self.open("agent.out")).spawn().unwrap()));
-        self.wait_until("the agent starts", || starts(self) > before);
+        let flows = fs::read_to_string(self.path("agent.json")).unwrap().matches("filePattern").count();
+        self.wait_until("the agent starts", || starts(self) >= before + flows);
     }
 
     /// `kill -9`
@@ -141,6 +147,16 @@ impl Host {
         let report = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success(), "{report}{}{}", String::from_utf8_lossy(&output.stderr), self.log());
         self.records("s")
+    }
+
+    /// Waits until no file is unsent, and returns the relative path and the state of each.
+    pub fn settled(&self) -> Vec<(String, String)> {
+        let output = self.command(&["status", "--wait", "60s", "-o", "json"]).output().unwrap();
+        let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!(output.status.code(), Some(if report["sent"] == true { 0 } else { 4 }));
+        let root = format!("{}/", self.path("").canonicalize().unwrap().display());
+        let text = |file: &Value, key: &str| file[key].as_str().unwrap().replace(&root, "");
+        report["files"].as_array().unwrap().iter().map(|file| (text(file, "path"), text(file, "state"))).collect()
     }
 
     pub fn records(&self, stream: &str) -> Vec<String> {

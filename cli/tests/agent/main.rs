@@ -3,5 +3,7 @@
 
 mod faults;
 mod formats;
+mod gaps;
+mod generations;
 mod host;
 mod rotation;

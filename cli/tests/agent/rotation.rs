@@ -89,8 +89,9 @@ async fn a_copy_that_ends_before_the_offset_is_not_sent_again() {
     host.wait_for_metric("stored_records_total", 10.0);
     host.open("app.log").set_len(0).unwrap();
     host.append("app.log", lines(10..12));
-    assert_eq!(host.sent().concat(), lines(0..12));
     host.wait_for_metric("lost_bytes_total", 4.0);
+    assert!(host.settled().contains(&("app.log".into(), "gap".into())));
+    assert_eq!(host.records("s").concat(), lines(0..12));
 }
 
 #[tokio::test]
@@ -103,6 +104,22 @@ async fn logrotate_leaves_a_hole_if_the_writer_does_not_append() {
         assert_eq!(host.sent().concat(), lines(0..round * 900 + 900));
         host.logrotate("copytruncate");
     }
+}
+
+/// As log4j2's MemoryMappedFile appender does.
+#[tokio::test]
+async fn a_preallocated_file_is_read_once_while_it_is_filled_extended_and_trimmed() {
+    let mut host = Host::new(1, json!({})).await;
+    host.start();
+    let mut writer = fs::File::create(host.path("app.log")).unwrap();
+    for (round, length) in (0..).zip([1 << 20, 1 << 20, 2 << 20]) {
+        writer.set_len(length).unwrap();
+        writer.write_all(lines(round * 10..round * 10 + 10).as_bytes()).unwrap();
+        assert_eq!(host.sent().concat(), lines(0..round * 10 + 10));
+    }
+    writer.set_len(lines(0..30).len() as u64).unwrap();
+    writer.write_all(lines(30..40).as_bytes()).unwrap();
+    assert_eq!(host.sent().concat(), lines(0..40));
 }
 
 #[tokio::test]
@@ -163,7 +180,9 @@ async fn short_files_equal_files_and_reused_inodes_are_all_read() {
     write(&host, "e.log", banner() + "e\nand more\n");
     write(&host, "d.log", banner() + "D\nand more\n");
     host.start();
-    host.assert_once(&host.sent(), &expected);
+    let gaps = host.settled().into_iter().filter(|(_, state)| state != "sent");
+    assert_eq!(gaps.collect::<Vec<_>>(), ["c.log", "d.log"].map(|name| (name.into(), "gap".into())));
+    host.assert_once(&host.records("s"), &expected);
 }
 
 #[tokio::test]
