@@ -7,7 +7,7 @@ use std::io::{BufRead, Cursor, Read};
 use braid_env::text::BOM;
 use braid_stream::limits::RECORD_BYTES_CEILING;
 
-use super::{Row, Sink, Text, TextOptions, too_long, unreadable};
+use super::{Row, Sink, Text, TextOptions, malformed, too_long, unreadable};
 use crate::exit::Failure;
 
 /// The longest record, and CRLF.
@@ -41,6 +41,9 @@ pub(super) fn read(mut text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row
         if !options.raw && data.trim_ascii().is_empty() {
             blank += 1;
         } else {
+            if line == blank + 1 && options.format.is_none() && !options.raw && !options.growing {
+                notes.extend(check_first_line(data.trim_ascii(), line)?);
+            }
             sink(Row { position: line, line, data })?;
         }
         // If the file has grown meanwhile, the rest of this line must not become a record.
@@ -53,6 +56,20 @@ pub(super) fn read(mut text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row
         first_binary.map(|line| format!("Line {line} is not UTF-8; its bytes are kept. --encoding converts text.")),
     );
     Ok(notes)
+}
+
+/// JSON that is spread over lines would be stored in fragments. A log may begin in the middle of an object, so only an
+/// array is refused.
+fn check_first_line(data: &[u8], line: u64) -> Result<Option<String>, Failure> {
+    let elements = data.strip_prefix(b"[").map(<[u8]>::trim_ascii_start);
+    if let Some([] | [b'{'] | [b'{', .., b',' | b'{' | b'[']) = elements {
+        let hint = "--format json puts each element; --format lines puts each line.";
+        return Err(
+            malformed(format_args!("line {line}"), "a JSON array starts here, and spans several lines").hint(hint)
+        );
+    }
+    let note = "warning: the input looks like JSON that spans lines, but each line became a record. See --format json.";
+    Ok((data == b"{").then(|| note.to_owned()))
 }
 
 fn read_line(text: &mut Text<'_>, terminator: u8, line: u64) -> Result<Vec<u8>, Failure> {

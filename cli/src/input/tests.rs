@@ -43,6 +43,17 @@ fn lines_lose_only_their_endings() {
 }
 
 #[test]
+fn an_array_that_spans_lines_is_not_stored_in_fragments() {
+    for text in ["\n[\n 1\n]", "[{\n\"a\":1}]", "[{\"a\":1},\n{}]"] {
+        assert!(read(&TextOptions::default(), text).unwrap_err().contains("spans several lines"), "{text}");
+        assert!(read(&format(TextFormat::Lines), text).unwrap().len() > 1);
+    }
+    assert_eq!(read(&TextOptions::default(), "[INFO] a,\n[\n").unwrap(), ["[INFO] a,", "["]);
+    let notes = TextOptions::default().read(&b"{\n}"[..], &Keys::Random, &mut |_| Ok(())).unwrap();
+    assert!(notes[0].contains("--format json"));
+}
+
+#[test]
 fn csv_rows_become_objects_of_strings() {
     let (csv, rows) = (format(TextFormat::Csv), [r#"{"zip":"007","city":"Zürich"}"#, r#"{"zip":"1.10","city":""}"#]);
     for delimiter in [",", ";", "\t", "|"] {
