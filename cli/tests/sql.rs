@@ -213,6 +213,48 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
     assert_eq!(scene.rows("SELECT f999 FROM wide", &[]), json!([{"f999": 999}]));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_answer_is_right_or_comes_with_a_warning() {
+    let scene = Scene::start().await;
+    let warned = |query: &str| {
+        let (rows, warnings) = scene.json(query, &[]);
+        let warnings = warnings.iter().map(|line| json!([line["warning"]["kind"], line["warning"]["column"]]));
+        (Value::from(rows), Value::from_iter(warnings))
+    };
+    let times = ["2026-10-25 00:20:00+00", "2026-10-25T02:10:00+0100", "2026-10-25T02:30:00+0200", "2026-10-25T00:40Z"];
+    scene.create("times", 1, &[0, 1, 2, 3].map(|id| json!({"id": id, "t": times[id]}).to_string())).await;
+    let since = "SELECT STREAM list(id ORDER BY t) AS ids FROM times WHERE t >= '2026-10-25T00:30:00Z'";
+    assert_eq!(scene.rows(since, &["--strict"]), json!([{"ids": [2, 3, 1]}]));
+
+    let weather = [
+        r#"{"id":0,"wind":"9.2","zip":"007","o":{"n":9,"m":9}}"#,
+        r#"{"id":1,"wind":"37.9","zip":"010","o":{"n":10,"m":10}}"#,
+        r#"{"id":2,"wind":"NA","zip":"100","o":{"m":"n/a"}}"#,
+    ];
+    scene.create("weather", 2, &weather).await;
+    for (expression, column) in [("wind", "wind"), ("o.m", "o.m"), ("o->>'n'", "o.n"), ("_data->>'id'", "id")] {
+        let (_, warnings) = warned(&format!("SELECT max({expression}) FROM weather"));
+        assert_eq!(warnings, json!([["text_order", column]]), "{expression}");
+    }
+    assert_fails(&scene.sql("SELECT id FROM weather ORDER BY wind", &["--strict"]), 1, r#"TRY_CAST("wind" AS DOUBLE)"#);
+    let right =
+        "SELECT max(TRY_CAST(wind AS DOUBLE)) AS wind, min(zip) AS zip, max(o.n) AS n FROM weather ORDER BY wind";
+    assert_eq!(scene.rows(right, &["--strict"]), json!([{"wind": 37.9, "zip": "007", "n": 10}]));
+    assert_fails(&scene.sql("SELECT avg(wind) FROM weather", &[]), 2, "avg(wind): No function matches");
+
+    scene.create("python", 1, &[r#"{"t":NaN,"l":[1,-Infinity],"h":5,"unread":NaN}"#]).await;
+    let warnings = json!([["non_finite", "t"], ["non_finite", "l"]]);
+    assert_eq!(warned("SELECT t, l, h FROM python"), (json!([{"t": null, "l": [1, null], "h": 5}]), warnings));
+
+    scene.create("sites", 1, &[r#"{"id":1,"site":"Oslo"}"#]).await;
+    assert_eq!(
+        scene.rows("SELECT site, wind FROM sites NATURAL JOIN weather", &[]),
+        json!([{"site": "Oslo", "wind": "37.9"}])
+    );
+    let (_, warnings) = warned("SELECT sites._key FROM sites NATURAL JOIN weather");
+    assert_eq!(warnings, json!([["natural_join", "_key"], ["natural_join", "_key"]]));
+}
+
 #[test]
 fn mistakes_are_refused_before_the_cluster_is_asked() {
     for (query, flags, message) in [

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use bytesize::ByteSize;
-use serde_json::Value;
+use serde_json::{Value, from_str};
 
 use crate::VERSION;
 
@@ -45,7 +45,8 @@ pub struct SqlError {
     pub message: String,
     /// Set by [`SqlError::locate`].
     pub position: Option<Position>,
-    offset_bytes: Option<usize>,
+    pub(crate) offset_bytes: Option<usize>,
+    length_bytes: Option<usize>,
 }
 
 /// A position in a query. Both count from 1, and the column counts characters.
@@ -63,7 +64,8 @@ impl fmt::Display for Position {
 
 impl SqlError {
     pub(crate) fn parser(message: impl Into<String>) -> SqlError {
-        SqlError { kind: "parser".to_owned(), message: message.into(), position: None, offset_bytes: None }
+        let kind = "parser".to_owned();
+        SqlError { kind, message: message.into(), position: None, offset_bytes: None, length_bytes: None }
     }
 
     /// Reads an error of the shell (`exception_…`) or of `json_serialize_sql` (`error_…`).
@@ -75,6 +77,10 @@ impl SqlError {
             message: text("message")?.trim().to_owned(),
             position: None,
             offset_bytes: error["position"].as_str().and_then(|offset| offset.parse().ok()),
+            length_bytes: error["location"]
+                .as_str()
+                .and_then(|span| from_str::<[usize; 2]>(span).ok())
+                .map(|span| span[1]),
         })
     }
 
@@ -86,5 +92,23 @@ impl SqlError {
             column: before.chars().rev().take_while(|character| *character != '\n').count() + 1,
         });
         self
+    }
+
+    /// For an error about types, quotes the expression in place of the list of a function's overloads. Also locates it.
+    #[must_use]
+    pub fn summarize(mut self, query: &str) -> SqlError {
+        if self.kind == "binder" && self.message.contains("explicit") && self.message.contains("cast") {
+            let span = self.offset_bytes.zip(self.length_bytes);
+            let expression = span.and_then(|(offset, length)| query.get(offset..)?.get(..length));
+            let mut message = self.message.lines().next().unwrap_or_default().trim_end_matches('.').to_owned();
+            if let Some(expression) = expression {
+                message = format!("{expression:.100}: {message}");
+            }
+            if self.message.lines().next().is_some_and(|line| line.contains("VARCHAR")) {
+                message += "; to read text as a number or a time, use TRY_CAST(column AS DOUBLE) or AS TIMESTAMPTZ";
+            }
+            self.message = message;
+        }
+        self.locate(query)
     }
 }

@@ -8,13 +8,22 @@
 #![allow(clippy::disallowed_methods)]
 
 mod error;
+mod non_finite;
+mod ordering;
 mod parse;
 mod program;
 mod quote;
 mod session;
+#[cfg(test)]
+mod tests;
+mod text;
+mod tokens;
 
 pub use error::{Error, Position, SqlError};
+pub use non_finite::non_finite_to_null;
+pub use ordering::{Origin, ordered_values};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use program::{Program, VERSION};
 pub use quote::{identifier, literal, subquery};
 pub use session::{Access, Limits, OUTPUT_BYTES_MAX, Session};
+pub use text::TextTally;

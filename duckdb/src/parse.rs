@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{Error, Session, SqlError, literal};
+use crate::tokens::{Token, replace, tokens};
+use crate::{Error, Session, SqlError, identifier, literal};
 
 /// Bounds the parser's time and the size of the syntax tree.
 pub const QUERY_BYTES_MAX: usize = 64 * 1024;
@@ -12,6 +13,8 @@ pub const QUERY_BYTES_MAX: usize = 64 * 1024;
 /// One `SELECT` statement with valid syntax. Its names are not checked.
 #[derive(Clone, Debug)]
 pub struct Query {
+    /// The SQL to run: the user's, with spaces for the `STREAM` of `SELECT STREAM`, so that positions stay the same.
+    pub text: String,
     /// The tables and files that it names after `FROM` and `JOIN`, as they are spelled, without its common table
     /// expressions. The parts of a qualified name are joined with dots.
     pub tables: BTreeSet<String>,
@@ -21,7 +24,53 @@ pub struct Query {
 
 impl Session {
     /// Parses `query`. A refusal is an [`Error::Sql`], with the position of a syntax error. The session stays usable.
+    ///
+    /// It also takes Kinesis Analytics' `SELECT STREAM`. Where that could be a column with an alias, as in
+    /// `SELECT stream name`, only `STREAM` in capitals is the keyword.
     pub async fn parse(&mut self, query: &str) -> Result<Query, Error> {
+        let parsed = self.parse_exactly(query).await;
+        let tokens = tokens(query);
+        let is_keyword = |[select, stream, next]: &[Token<'_>; 3]| {
+            let starts_operand = next.text.starts_with(['"', '\'', '(']) || next.is_word();
+            let is_column = next.is("as") || next.is("from") || !starts_operand && next.text != "*";
+            let is_meant = parsed.is_err() || stream.text == "STREAM" && starts_operand;
+            select.is("select") && stream.is("stream") && !is_column && is_meant
+        };
+        let triples = tokens.windows(3).map(|three| [three[0], three[1], three[2]]);
+        let keywords = Vec::from_iter(triples.filter(is_keyword).map(|[_, stream, _]| stream));
+        let mut text = query.to_owned();
+        let parsed = if keywords.is_empty() {
+            parsed
+        } else {
+            text = replace(query, &keywords, |word| " ".repeat(word.len()));
+            self.parse_exactly(&text).await.or_else(|error| parsed.map_err(|_| error))
+        };
+        match parsed {
+            Err(Error::Sql(error)) => Err(self.name_reserved_word(&text, error).await.into()),
+            parsed => parsed,
+        }
+    }
+
+    /// Adds a hint if the query is valid once the word at the error, or the one before it, is in quotes.
+    async fn name_reserved_word(&mut self, query: &str, mut error: SqlError) -> SqlError {
+        let tokens = tokens(query);
+        let Some(at) = tokens.iter().position(|token| Some(token.offset) == error.offset_bytes) else { return error };
+        for suspect in &tokens[at.saturating_sub(1)..=at] {
+            // In quotes, the start of an unfinished clause would pass for an alias.
+            if !suspect.is_word() || suspect.is("from") || suspect.is("where") {
+                continue;
+            }
+            let occurrences = Vec::from_iter(tokens.iter().copied().filter(|token| token.is(suspect.text)));
+            if self.parse_exactly(&replace(query, &occurrences, identifier)).await.is_ok() {
+                let word = suspect.text;
+                error.message += &format!("; {word} is a keyword: for a column or a table, write {}", identifier(word));
+                break;
+            }
+        }
+        error
+    }
+
+    async fn parse_exactly(&mut self, query: &str) -> Result<Query, Error> {
         let refusal = |message: &str| Error::Sql(SqlError::parser(message));
         if query.len() > QUERY_BYTES_MAX {
             return Err(refusal(&format!("the query has {} bytes; the limit is {QUERY_BYTES_MAX}", query.len())));
@@ -44,7 +93,7 @@ impl Session {
             [statement] => {
                 let mut tables = BTreeSet::new();
                 collect_tables(&statement["node"], &mut Vec::new(), &mut tables);
-                Ok(Query { tables, tree: statement["node"].clone() })
+                Ok(Query { text: query.to_owned(), tables, tree: statement["node"].clone() })
             }
             several => Err(refusal(&format!("expected one statement, found {}", several.len()))),
         }

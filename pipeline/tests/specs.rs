@@ -133,10 +133,14 @@ fn a_stored_query_and_its_checkpoint_keep_their_bytes() {
         closed_ms: Some(8),
         step: 9,
         pending: Some(PendingStep { id: 1, closed_ms: Some(2) }),
+        ..QueryProgress::default()
     };
     let golden = b"\x1a\x2f\n\x00\x10\x02\x18\x03\"\x16\x08\x01\x10\x02\x1a\x04\x08\x03\x10\x01\"\x04\x08\x04\x10\x01\
                    \x2a\x04\x08\x05\x10\x01\x2a\x01\x05\x30\x06\x38\x07\x40\x08\x48\x09\x52\x04\x08\x01\x10\x02";
     assert_eq!(Progress::decode(&golden[..]).unwrap(), Progress { query: Some(query), ..Progress::default() });
+
+    let warned = QueryProgress { warnings: vec!["w".into()], rules: 1, ..QueryProgress::default() };
+    assert_eq!(QueryProgress::decode(&b"\x5a\x01w\x60\x01"[..]).unwrap(), warned);
 }
 
 #[test]

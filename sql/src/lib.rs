@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod error;
+mod pitfalls;
 mod projection;
 mod scan;
 mod shape;

@@ -2,7 +2,7 @@
 //!
 //! Invariant: it errs only towards more columns. It resolves no names, so every string in the tree counts as one.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use serde_json::Value;
 
@@ -12,6 +12,11 @@ pub struct Projection {
     all: bool,
     /// In lowercase, because SQL ignores the case of ASCII letters.
     names: HashSet<String>,
+    has_natural_join: bool,
+    /// How often it names each table.
+    reads: HashMap<String, usize>,
+    /// A `NATURAL JOIN` may have a stream on each side.
+    pub joins_streams_naturally: bool,
 }
 
 /// A table's name in place of a column's is the whole row.
@@ -22,15 +27,22 @@ struct RowReferences {
 }
 
 impl Projection {
-    pub fn new(tree: &Value) -> Projection {
+    pub fn new(tree: &Value, streams: &[String]) -> Projection {
         let (mut projection, mut rows) = (Projection::default(), RowReferences::default());
         projection.collect(tree, &mut rows);
         projection.all |= !rows.tables.is_disjoint(&rows.values);
+        let reads: usize = streams.iter().filter_map(|stream| projection.reads.get(stream)).sum();
+        projection.joins_streams_naturally = projection.has_natural_join && reads > 1;
         projection
     }
 
     pub fn includes(&self, column: &str) -> bool {
         self.all || self.names(column)
+    }
+
+    /// A `NATURAL JOIN` would also match the arrival times and sequence numbers, and so find nothing.
+    pub fn hides_attribute(&self, name: &str) -> bool {
+        self.joins_streams_naturally && !self.names(name)
     }
 
     /// Whether the query spells out this name.
@@ -49,6 +61,11 @@ impl Projection {
             Value::Array(items) => items.iter().for_each(|item| self.collect(item, rows)),
             Value::Object(fields) => {
                 self.all |= reaches_unnamed_columns(node);
+                self.has_natural_join |= node["ref_type"] == "NATURAL";
+                if node["type"] == "BASE_TABLE" {
+                    let path = node["qualified_name"]["path"].as_array().into_iter().flatten();
+                    *self.reads.entry(Vec::from_iter(path.filter_map(Value::as_str)).join(".")).or_default() += 1;
+                }
                 rows.note(node);
                 fields.values().for_each(|child| self.collect(child, rows));
             }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use braid_duckdb::identifier;
+use braid_duckdb::{TextTally, identifier};
 use chrono::DateTime;
 use indexmap::IndexMap;
 use serde::Deserialize;
@@ -39,6 +39,8 @@ pub struct Shape {
     has_fraction: bool,
     exceeds_bigint: bool,
     has_plain_text: bool,
+    /// Its numbers and strings.
+    pub tally: TextTally,
     /// Its objects or lists are too wide or too deep, or a struct cannot have their keys.
     is_irregular: bool,
     fields: IndexMap<String, Shape>,
@@ -71,6 +73,7 @@ impl Shape {
         self.has_fraction |= other.has_fraction;
         self.exceeds_bigint |= other.exceeds_bigint;
         self.has_plain_text |= other.has_plain_text;
+        self.tally += other.tally;
         self.is_irregular |= other.is_irregular;
         if let Some(element) = other.element {
             self.element.get_or_insert_default().merge(*element, budget);
@@ -111,6 +114,26 @@ impl Shape {
         }
     }
 
+    /// The shapes on the way to a nested field, without this one. A list stands for its elements.
+    pub fn descend(&self, mut path: &[String]) -> Option<Vec<&Shape>> {
+        let (mut shapes, mut shape) = (Vec::new(), self);
+        loop {
+            let field = |name: &str| shape.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+            shape = match (path.first().map(|name| field(name)), &shape.element) {
+                (Some(Some((_, field))), _) => {
+                    path = &path[1..];
+                    field
+                }
+                (None, _) if shape.seen[Kind::Number as usize] || shape.seen[Kind::Text as usize] => {
+                    return Some(shapes);
+                }
+                (_, Some(element)) => element,
+                (_, None) => return None,
+            };
+            shapes.push(shape);
+        }
+    }
+
     /// Adds the field if it is new. `None` if the shape is irregular now.
     fn field_index(&mut self, name: &str, expected: usize, budget: &mut FieldBudget) -> Option<usize> {
         if self.is_irregular {
@@ -136,15 +159,25 @@ pub fn find<T>(fields: &IndexMap<String, T>, name: &str, expected: usize) -> Opt
     }
 }
 
-/// RFC 3339, also with a space for the `T` or without an offset. DuckDB refuses a leap second and lowercase letters.
+/// RFC 3339, also with a space for the `T`, without seconds, and with no offset or one such as `+01` and `+0100`. DuckDB
+/// refuses a leap second and lowercase letters.
 fn is_timestamp(text: &str) -> bool {
     let bytes = text.as_bytes();
-    (19..=35).contains(&bytes.len())
-        && matches!(bytes[10], b'T' | b' ')
-        && bytes[17] != b'6'
-        && text.is_ascii()
-        && !text.ends_with('z')
-        && (DateTime::parse_from_rfc3339(text).is_ok() || DateTime::parse_from_rfc3339(&format!("{text}Z")).is_ok())
+    let is_candidate = (16..=35).contains(&bytes.len()) && matches!(bytes[10], b'T' | b' ') && text.is_ascii();
+    if !is_candidate || bytes[16..].starts_with(b":6") || text.ends_with('z') {
+        return false;
+    }
+    DateTime::parse_from_rfc3339(text).is_ok() || {
+        let (local, offset) = text.split_at(text[16..].find(['Z', '+', '-']).map_or(text.len(), |at| 16 + at));
+        let seconds = if local.len() == 16 { ":00" } else { "" };
+        let offset = match offset.len() {
+            0 => "Z".to_owned(),
+            3 => format!("{offset}:00"),
+            5 => format!("{}:{}", &offset[..3], &offset[3..]),
+            _ => offset.to_owned(),
+        };
+        DateTime::parse_from_rfc3339(&format!("{local}{seconds}{offset}")).is_ok()
+    }
 }
 
 /// Reads an object's key, and passes it to a function without copying it.
@@ -179,6 +212,9 @@ struct Observer<'a> {
 impl Observer<'_> {
     fn saw<E>(self, kind: Kind) -> Result<Option<Kind>, E> {
         self.shape.seen[kind as usize] = true;
+        if kind == Kind::Number {
+            self.shape.tally.add_number();
+        }
         Ok(Some(kind))
     }
 }
@@ -226,6 +262,7 @@ impl<'de> Visitor<'de> for Observer<'_> {
 
     fn visit_str<E>(self, text: &str) -> Result<Option<Kind>, E> {
         self.shape.has_plain_text = self.shape.has_plain_text || !is_timestamp(text);
+        self.shape.tally.add_text(text);
         self.saw(Kind::Text)
     }
 
@@ -274,6 +311,12 @@ mod tests {
             (&["-1", "18446744073709551615"], "HUGEINT"),
             (&[r#""2026-01-31T12:00:00.5+01:00""#, r#""2026-01-31 12:00:00""#], "TIMESTAMPTZ"),
             (&[r#""2026-01-31T12:00:00Z""#, r#""2026-02-30T12:00:00Z""#], "VARCHAR"),
+            (&[r#""2026-02-25 13:20:00+00""#, r#""2026-10-25T02:10:00.5-0130""#], "TIMESTAMPTZ"),
+            (&[r#""2026-02-25T13:20Z""#, r#""2026-02-25 13:20""#, r#""2026-02-25T13:20+01:00""#], "TIMESTAMPTZ"),
+            (&[r#""2026-02-25T13:20:00+1""#], "VARCHAR"),
+            (&[r#""2026-02-25T13:20:00+2500""#], "VARCHAR"),
+            (&[r#""2026-02-25T13:20:60Z""#], "VARCHAR"),
+            (&[r#""2026-02-25T13:20.5Z""#], "VARCHAR"),
             (&["[]", "[[1]]"], "BIGINT[][]"),
             (&["[1]", "[true]"], "JSON[]"),
             (&[r#"{"a":1}"#, r#"{"b\"":"x","a":2}"#], r#"STRUCT("a" BIGINT, "b""" VARCHAR)"#),

@@ -8,6 +8,7 @@ use std::io::Write;
 use std::sync::Arc;
 
 use braid_client::{Record, SequenceNumber};
+use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
 use indexmap::IndexMap;
 use serde::Deserializer;
@@ -99,6 +100,8 @@ pub struct Field {
     pub kinds: [Tally; 5],
     /// Values that [`Shape::observe`] refused. They are not in the lines.
     pub unreadable: Tally,
+    /// Values that were or held `NaN` or an infinity, which the lines have as null.
+    pub non_finite: Tally,
     /// The number of the last record that had it.
     last_record: u64,
 }
@@ -131,6 +134,7 @@ impl Contents {
             ours.shape.merge(theirs.shape, &mut self.budget);
             ours.kinds = Kind::ALL.map(|kind| ours.kinds[kind as usize].plus(theirs.kinds[kind as usize]));
             ours.unreadable = ours.unreadable.plus(theirs.unreadable);
+            ours.non_finite = ours.non_finite.plus(theirs.non_finite);
         }
         self.check_width()
     }
@@ -180,27 +184,46 @@ impl Encoder {
         let mut values = Vec::new();
         for record in records {
             self.contents.records += 1;
-            if !self.split(&record.data, &mut values) {
+            let start = lines.len();
+            let text = std::str::from_utf8(&record.data).unwrap_or_default();
+            if self.split(text, &mut values) {
+                self.write_line(record, &values, lines);
+            } else if !self.write_without_non_finite(record, text, lines) {
                 self.contents.not_json.count(record);
-                values.clear();
                 if !self.keeps_non_json {
                     continue;
                 }
+                self.write_line(record, &[], lines);
             }
-            let start = lines.len();
-            self.write_line(record, &values, lines);
             self.contents.rows += 1;
             self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
         }
         self.contents.check_width()
     }
 
-    /// Lists the fields by index, with the values of the needed ones. False unless `data` is one JSON object.
-    fn split<'a>(&mut self, data: &'a [u8], values: &mut Vec<(usize, Option<&'a str>)>) -> bool {
+    /// Lists the fields by index, with the values of the needed ones. False unless `text` is one JSON object.
+    fn split<'a>(&mut self, text: &'a str, values: &mut Vec<(usize, Option<&'a str>)>) -> bool {
         values.clear();
-        let Ok(text) = std::str::from_utf8(data) else { return false };
         let mut parser = serde_json::Deserializer::from_str(text.strip_prefix('\u{feff}').unwrap_or(text));
         parser.deserialize_map(Splitter { encoder: self, values }).and_then(|()| parser.end()).is_ok()
+    }
+
+    /// False unless `text` is a JSON object but for Python's `NaN` and `Infinity`.
+    fn write_without_non_finite(&mut self, record: &Record, text: &str, line: &mut Vec<u8>) -> bool {
+        let Some((text, offsets)) = non_finite_to_null(text) else { return false };
+        let mut values = Vec::new();
+        if !self.split(&text, &mut values) {
+            return false;
+        }
+        for (index, value) in values.iter().filter_map(|(index, value)| Some((*index, (*value)?))) {
+            let start = value.as_ptr().addr() - text.as_ptr().addr();
+            let next = offsets.get(offsets.partition_point(|offset| *offset < start));
+            if next.is_some_and(|offset| *offset < start + value.len()) {
+                self.contents.fields[index].non_finite.count(record);
+            }
+        }
+        self.write_line(record, &values, line);
+        true
     }
 
     fn write_line(&mut self, record: &Record, values: &[(usize, Option<&str>)], line: &mut Vec<u8>) {

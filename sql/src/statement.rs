@@ -11,10 +11,10 @@ use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::Error;
 use crate::projection::Projection;
 use crate::scan::{Progress, Scan, Source};
 use crate::table::{Report, Table};
+use crate::{Error, pitfalls};
 
 /// Each stream costs calls to all of its shards.
 const STREAMS_MAX: usize = 16;
@@ -25,6 +25,7 @@ const THREAD_MEMORY_BYTES: u64 = 128 << 20;
 pub struct Statement {
     session: Session,
     text: String,
+    tree: Value,
     streams: Vec<String>,
     projection: Arc<Projection>,
     tables: Vec<Table>,
@@ -73,8 +74,8 @@ impl Statement {
         let streams: Vec<String> =
             query.tables.into_iter().filter(|name| StreamName::parse(name).is_ok() && !is_file(name)).collect();
         check_streams(&streams)?;
-        let projection = Arc::new(Projection::new(&query.tree));
-        Ok(Statement { session, text: text.to_owned(), streams, projection, tables: Vec::new() })
+        let projection = Arc::new(Projection::new(&query.tree, &streams));
+        Ok(Statement { session, text: query.text, tree: query.tree, streams, projection, tables: Vec::new() })
     }
 
     /// The streams that [`Statement::load`] reads. With none, the query needs no cluster.
@@ -88,7 +89,9 @@ impl Statement {
         let mut reports = Vec::new();
         for (number, scan) in try_join_all(plans).await?.into_iter().map(Arc::new).enumerate() {
             let mut table = scan.clone().run(&self.session.directory().join(format!("stream-{number}"))).await?;
-            reports.push(table.report());
+            let mut report = table.report();
+            report.warnings.extend(pitfalls::warnings(&self.tree, &self.projection, &table));
+            reports.push(report);
             if table.contents.records == 0 {
                 table.contents.merge(scan.sample().await?)?;
             }
@@ -144,7 +147,7 @@ impl Statement {
         if matches!(error.kind.as_str(), "io" | "internal" | "fatal") {
             return Error::Duckdb(error.into());
         }
-        let mut error = error.locate(&self.text);
+        let mut error = error.summarize(&self.text);
         let is_unknown_column = ["not found in FROM clause", "does not have a column named"];
         if self.tables.is_empty() || !is_unknown_column.iter().any(|words| error.message.contains(words)) {
             return Error::Query(error.to_string());

@@ -32,13 +32,13 @@ pub struct Report {
     pub warnings: Vec<Warning>,
 }
 
-/// Records that are not in the table as they are in the stream.
+/// Records that are not in the table as they are in the stream, or that the query probably misreads.
 #[derive(Clone, Debug, Serialize)]
 pub struct Warning {
-    /// `not_json`, `mismatch`, `renamed` or `expired`.
+    /// `not_json`, `mismatch`, `non_finite`, `renamed`, `expired`, `text_order` or `natural_join`.
     pub kind: &'static str,
     pub records: u64,
-    /// For a mismatch or a renamed field.
+    /// Unless it is about whole records.
     pub column: Option<String>,
     /// The sequence number of one of the records.
     pub example: Option<String>,
@@ -83,6 +83,9 @@ impl Table {
         }
         for attribute in Attribute::selected(projection) {
             let (name, key, input_type) = attribute.definition();
+            if projection.hides_attribute(name) && !self.contents.fields.is_empty() {
+                continue;
+            }
             let is_time = attribute == Attribute::Arrival;
             add(
                 name,
@@ -126,6 +129,8 @@ impl Table {
             let sql_type = sql_type.split('(').next().unwrap_or_default();
             let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
             warn("mismatch", tally, Some(name.clone()), problem);
+            let problem = format!("{name:?} has NULL for NaN or Infinity in {}", share(field.non_finite));
+            warn("non_finite", field.non_finite, Some(name.clone()), problem);
         }
         // `WHERE temp > 30` would read only the records that spell it `Temp`, if one of those came first.
         for Column { name, spelled, field, .. } in columns {
@@ -139,6 +144,12 @@ impl Table {
         let problem = format!("retention removed {} of the records before they were read", self.expired);
         warn("expired", Tally { records: self.expired, example: None }, None, problem);
         Report { stream: self.stream.clone(), records, warnings }
+    }
+
+    /// The name, the field and the type of each column that is a field.
+    pub fn typed_columns(&self) -> Vec<(String, &Field, String)> {
+        let sql_type = |field| Reading::new(field).map(|reading| reading.sql_type).unwrap_or_default();
+        self.columns().into_iter().map(|Column { name, field, .. }| (name, field, sql_type(field))).collect()
     }
 
     /// For the error about an unknown column. DuckDB would suggest only the columns that the query has named.

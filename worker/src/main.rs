@@ -78,6 +78,8 @@ enum Command {
     #[command(hide = true)]
     CheckQuery,
     #[command(hide = true)]
+    PreviewQuery,
+    #[command(hide = true)]
     RunJq {
         #[arg(long)]
         raw_strings: bool,
@@ -89,6 +91,7 @@ fn main() -> ExitCode {
     let result = match arguments.command {
         Some(Command::CheckJq) => jq::child::check(),
         Some(Command::CheckQuery) => runner::query::check().map_err(io::Error::other),
+        Some(Command::PreviewQuery) => runner::query::preview().map_err(io::Error::other),
         Some(Command::RunJq { raw_strings }) => jq::child::serve(raw_strings),
         None => run(arguments).map_err(io::Error::other),
     };

@@ -22,6 +22,7 @@ use crate::units::time::{self, parse_duration};
 ///   {"device":"sensor-007","n":41,"at":"2026-01-31T12:00:00.000Z",
 ///    "temperature_c":21.4,"pressure_hpa":1013.1,"battery":0.97}
 /// with the device as its partition key. `n` counts a device's records from 0 without gaps.
+/// In SQL, write "at" in double quotes: it is a keyword.
 ///
 /// A shard that is at its write limit slows this down. After --duration, what could not be put is
 /// counted, and the exit code is 4.

@@ -1,8 +1,9 @@
 //! `braid query`: the flags that make a continuous query's spec.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use braid_client::{Client, Reason, StreamSettings};
+use braid_client::{Client, Position, Reason, Record, StreamSettings};
 use braid_pipeline::{Message, Query, Spec, Window};
 
 use super::get::Start;
@@ -14,6 +15,11 @@ use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::terminal::escaped;
 use crate::output::{Format, note};
+
+/// `create` and `update` look for warnings in this much of the source's oldest records.
+const SAMPLE_SHARDS: usize = 4;
+const SAMPLE_SHARD_BYTES: u64 = 64 << 10;
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Run SQL on a stream continuously, and write the results to another
 #[derive(clap::Subcommand)]
@@ -186,6 +192,24 @@ impl Settings for Flags {
         if !fields.is_empty() {
             note(format, &format!("The SQL reads: {}", escaped(&fields)));
         }
+        // The caller need not be allowed to read the stream, and `describe` has the warnings too.
+        if let Ok(Ok(records)) = tokio::time::timeout(SAMPLE_TIMEOUT, sample(client, &spec.stream)).await
+            && !records.is_empty()
+        {
+            for warning in worker::query_warnings(&spec.encode_to_vec(), &records).await {
+                note(format, &format!("warning: in the oldest records of {}, {}", spec.stream, escaped(&warning)));
+            }
+        }
         Ok(())
     }
+}
+
+async fn sample(client: &Client, stream: &str) -> Result<Vec<String>, braid_client::Error> {
+    let mut records = Vec::new();
+    for shard in client.list_shards(stream).await?.iter().take(SAMPLE_SHARDS) {
+        let fetched = client.fetch(stream, shard, Position::TrimHorizon, SAMPLE_SHARD_BYTES, "braid-sql").await?;
+        let unpacked = fetched.records.into_iter().flat_map(Record::unpack);
+        records.extend(unpacked.filter_map(|record| String::from_utf8(record.data.into()).ok()));
+    }
+    Ok(records)
 }

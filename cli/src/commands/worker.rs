@@ -116,6 +116,13 @@ pub async fn check_query(spec: &[u8]) -> Result<String, Failure> {
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
+/// The warnings of an encoded query for these records. If this machine can't tell, the worker that runs it will.
+pub async fn query_warnings(spec: &[u8], records: &[String]) -> Vec<String> {
+    let sample = serde_json::json!({ "spec": spec, "records": records }).to_string();
+    let output = ask("preview-query", sample.as_bytes()).await.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&output).lines().map(str::to_owned).collect()
+}
+
 async fn ask(subcommand: &str, input: &[u8]) -> Result<Output, Failure> {
     let mut command = tokio::process::Command::new(program()?);
     command.arg(subcommand).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -8,6 +8,7 @@ fn the_page_on_queries_works_and_mistakes_lose_nothing() {
     let dev = run_page(&Page::read("queries.md", &[]), &[]);
     mistakes_are_refused_at_creation(&dev.shell);
     sql_that_fails_on_a_record_waits_for_an_update(&dev.shell);
+    numbers_held_as_text_are_warned_of(&dev.shell);
     it_is_listed_paused_and_deleted_like_the_other_kinds(&dev.shell);
 }
 
@@ -34,7 +35,7 @@ fn mistakes_are_refused_at_creation(shell: &Shell) {
     shell.expect(
         "braid query create days --stream sensors --into days --tumble 2d 'FROM sensors'",
         0,
-        "extend its retention",
+        "braid stream update sensors --retention 3d",
     );
     shell.run("braid query delete days");
 }
@@ -44,12 +45,29 @@ fn sql_that_fails_on_a_record_waits_for_an_update(shell: &Shell) {
     shell.run("braid query create small --stream ids --into small 'SELECT id::TINYINT AS id FROM ids' --no-wait");
     shell.until(
         "braid query describe small",
-        &["waiting: the SQL fails on a batch: conversion error at line 1", "Nothing is lost"],
+        &[
+            "waiting: the SQL fails on a batch: conversion error at line 1",
+            "braid get ids -n 1 --from",
+            "Nothing is lost",
+        ],
     );
     shell.expect("braid doctor", 4, "Query small has been waiting");
     shell.run("braid query update small 'SELECT TRY(id::TINYINT) AS id FROM ids'");
     shell.until("braid query describe small", &["10 delivered, 0 failed", "10 rows", "id bigint"]);
     shell.until("braid query describe small -o json", &[r#""unread_records":0"#]);
+}
+
+fn numbers_held_as_text_are_warned_of(shell: &Shell) {
+    let since = "SELECT count(*) AS n FROM averages WHERE window_start = '2026-02-25T13:20:00Z'";
+    shell.expect(&format!("braid sql --strict -o json \"{since}\""), 0, r#"{"n":1}"#);
+
+    shell.run("braid stream create weather && printf 'wind\\n9.2\\n37.9\\n' | braid put weather --format csv");
+    let create = "braid query create gusts --stream weather --into gusts \"FROM weather WHERE wind > '30'\"";
+    shell.expect(create, 0, r#"TRY_CAST("wind" AS DOUBLE)"#);
+    shell.until("braid query describe gusts", &["warning", r#"TRY_CAST("wind" AS DOUBLE)"#]);
+    shell.run("braid query update gusts 'FROM weather WHERE wind::DOUBLE > 30'");
+    shell.until("braid query describe gusts -o json", &[r#""warnings":[]"#]);
+    shell.run("braid query delete gusts");
 }
 
 fn it_is_listed_paused_and_deleted_like_the_other_kinds(shell: &Shell) {

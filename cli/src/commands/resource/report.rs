@@ -84,6 +84,7 @@ impl Description {
         if let Some(query) = &self.query {
             value["results"] = json!(query.results);
             value["watermark_ms"] = json!(query.watermark_ms);
+            value["warnings"] = json!(query.warnings);
         }
         value
     }
@@ -128,6 +129,7 @@ impl Description {
         if let Some(query) = &self.query {
             rows.push(("results", counted(query.results, "row")));
             rows.extend(query.watermark_ms.map(|ms| ("watermark", utc(ms.max(0) as u64))));
+            rows.extend(query.warnings.iter().map(|warning| ("warning", warning.clone())));
         }
         match &self.replayed {
             Ok(replayed) if *replayed == Counts::default() => {}

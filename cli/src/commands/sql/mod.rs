@@ -70,7 +70,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "strict")]
     keep_non_json: bool,
 
-    /// Fail if a record is left out or a value does not fit its column
+    /// Fail at a warning: a record is left out, a value does not fit its column, or numbers are compared as text
     #[arg(long)]
     strict: bool,
 }
@@ -112,7 +112,7 @@ async fn query(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), 
         let reports = load(&mut statement, &source).await?;
         warn(&reports, format);
         if args.strict && reports.iter().any(|report| !report.warnings.is_empty()) {
-            return Err(Failure::failed("--strict: some records are missing from the tables, or don't fit them"));
+            return Err(Failure::failed("--strict: the warnings above are errors"));
         }
     } else if args.since.or(args.until).is_some() {
         return Err(Failure::usage("--since and --until select records of streams, and the query reads none"));

@@ -1,20 +1,21 @@
 //! The columns of a query's table, and the line that a record becomes. Pure.
 //!
 //! A field's first value decides its type, unless the spec gives one. Types only widen: a bigint becomes a double, and a
-//! struct gains fields.
+//! struct gains fields. A field that the SQL only passes on widens to json, which every value fits.
 //!
 //! Invariant: a record that fits the schema fits every later one, and a record that does not fit never will. So a successor
 //! that judges old records by the newest schema comes to the same verdicts.
 
 use std::sync::Arc;
 
-use braid_duckdb::identifier;
+use braid_duckdb::{identifier, ordered_values};
 use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::record::{self, Input, MISFIT, Object, Refusal};
 use super::statement::Reads;
+use super::warnings::Warnings;
 
 /// Name, type, and value for a record and its time.
 type Attribute = (&'static str, &'static str, fn(&Input, i64) -> Value);
@@ -38,6 +39,7 @@ pub struct Columns {
     taken: Vec<&'static str>,
     given: Schema,
     inferred: Schema,
+    pub warnings: Warnings,
 }
 
 /// Whether a check may change the type.
@@ -53,7 +55,23 @@ impl Columns {
         let attributes = Vec::from_iter(ATTRIBUTES.into_iter().filter(|(name, ..)| reads.names(name)));
         let of_window = WINDOW_COLUMNS.into_iter().filter(|name| has_windows && reads.names(name));
         let taken = attributes.iter().map(|(name, ..)| *name).chain(of_window).collect();
-        Columns { reads, attributes, taken, given, inferred }
+        let mut columns = Columns { reads, attributes, taken, given, inferred, warnings: Warnings::default() };
+        columns.watch_ordered();
+        columns
+    }
+
+    /// Also refuses a record for a field that the SQL only passes on.
+    pub fn check_all_fields(&mut self) {
+        (self.reads.passes_on, self.reads.row) = (false, None);
+    }
+
+    pub fn reads_all(&self) -> bool {
+        self.reads.all || self.reads_row()
+    }
+
+    pub fn warnings(&self) -> Vec<String> {
+        let read = self.reads.required.iter().filter(|path| self.wants(&path[0]));
+        self.warnings.list(read, [&self.given.fields, &self.inferred.fields])
     }
 
     pub fn inferred(&self) -> &Schema {
@@ -65,25 +83,42 @@ impl Columns {
     }
 
     /// The fields that the SQL reads, and the attributes.
-    pub fn line(&mut self, input: &Input, mut object: Object, time_ms: i64) -> Result<Arc<str>, Refusal> {
+    pub fn line(&mut self, input: &Input, object: Object, time_ms: i64) -> Result<Arc<str>, Refusal> {
+        let mut object = self.fields(object)?;
+        object.extend(self.attributes.iter().map(|(name, _, value)| (name.to_string(), value(input, time_ms))));
+        Ok(Value::Object(object).to_string().into())
+    }
+
+    /// The fields that the SQL reads.
+    pub fn fields(&mut self, mut object: Object) -> Result<Object, Refusal> {
+        self.warnings.observe(&object);
         object.retain(|name, value| !value.is_null() && self.wants(name));
         if self.fit(&mut object, Mode::Check).is_err() {
             let before = self.inferred.clone();
             // What a misfit has added stays: an array of mixed types must conflict with the same type next time.
             let fitted = self.fit(&mut object, Mode::Widen);
+            let columns_before = before.fields.len();
             let checked = self.inferred.check().inspect_err(|_| self.inferred = before);
+            if self.inferred.fields.len() != columns_before {
+                self.watch_ordered();
+            }
             fitted.and(checked).map_err(|message| Refusal { code: MISFIT, message })?;
         }
-        object.extend(self.attributes.iter().map(|(name, _, value)| (name.to_string(), value(input, time_ms))));
-        Ok(Value::Object(object).to_string().into())
+        Ok(object)
     }
 
     /// Names and SQL types. A field that the SQL names is there even if no record has had it, with the type of NULL.
     pub fn definitions(&self) -> Vec<(String, String)> {
         let is_given = |name: &str| position(&self.given.fields, name).is_some();
         let mut inferred = self.inferred.fields.clone();
+        let passes_on = self.reads.passes_on && !self.reads_row();
+        // As JSON, an integer keeps its digits beside fractions, and an object gains no null members.
+        for field in inferred.iter_mut().filter(|field| passes_on && !self.reads.names(&field.name)) {
+            field.data_type = Type::Scalar(Scalar::Json);
+        }
         let null = Type::Scalar(Scalar::Null);
-        self.reads.lists.iter().for_each(|path| pad(&mut inferred, path, &Type::Array(Box::new(null.clone()))));
+        let lists = self.reads.lists.intersection(&self.reads.required);
+        lists.for_each(|path| pad(&mut inferred, path, &Type::Array(Box::new(null.clone()))));
         self.reads.required.iter().for_each(|path| pad(&mut inferred, path, &null));
         let fields = self.given.fields.iter().chain(inferred.iter().filter(|field| !is_given(&field.name)));
         let fields = fields.filter(|field| self.wants(&field.name));
@@ -91,14 +126,43 @@ impl Columns {
         fields.map(|field| (field.name.clone(), sql_type(&field.data_type))).chain(attributes).collect()
     }
 
+    /// The stream's name means its whole row, unless a field has that name.
+    fn reads_row(&self) -> bool {
+        let is_field =
+            |name: &str| position(&self.given.fields, name).or(position(&self.inferred.fields, name)).is_some();
+        self.reads.row.as_deref().is_some_and(|name| !is_field(name))
+    }
+
+    fn watch_ordered(&mut self) {
+        let names = self.definitions().into_iter().map(|(name, _)| name).collect();
+        self.warnings.watch(ordered_values(&self.reads.tree, &[(self.reads.table.as_str(), names)]));
+    }
+
     fn wants(&self, name: &str) -> bool {
-        (self.reads.all || self.reads.names(name)) && !self.taken.iter().any(|taken| taken.eq_ignore_ascii_case(name))
+        (self.reads_all() || self.reads.names(name)) && !self.taken.iter().any(|taken| taken.eq_ignore_ascii_case(name))
     }
 
     fn fit(&mut self, object: &mut Object, mode: Mode) -> Result<(), String> {
+        let takes_anything = self.reads.passes_on || self.reads.row.is_some() && !self.reads.all;
         object.iter_mut().try_for_each(|(name, value)| match position(&self.given.fields, name) {
             Some(_) => fit_member(&mut self.given.fields, name, value, Mode::Given, 0),
+            None if mode == Mode::Widen && takes_anything && !self.reads.names(name) => self.widen_to_fit(name, value),
             None => fit_member(&mut self.inferred.fields, name, value, mode, 0),
+        })
+    }
+
+    /// Fails only if the name can't be a column's.
+    fn widen_to_fit(&mut self, name: &str, value: &mut Value) -> Result<(), String> {
+        if fit_member(&mut self.inferred.fields, name, value, Mode::Check, 0).is_ok() {
+            return Ok(());
+        }
+        let fitted = fit_member(&mut self.inferred.fields, name, value, Mode::Widen, 0);
+        let is_nested = value.is_object() || value.is_array();
+        let fitted = fitted.and_then(|()| if is_nested { self.inferred.check() } else { Ok(()) });
+        fitted.or_else(|reason| {
+            let field = self.inferred.fields.iter_mut().find(|field| field.name == name).ok_or(reason)?;
+            field.data_type = Type::Scalar(Scalar::Json);
+            Ok(())
         })
     }
 }

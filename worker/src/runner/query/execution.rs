@@ -21,11 +21,13 @@ use braid_client::{Position, PutRecord, ShardId, ShardLease};
 use braid_pipeline::limits::{QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
 use braid_pipeline::schema::Schema;
 use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress};
-use braid_stream::limits::{MIB, PARTITION_KEY_CHARS_MAX};
+use braid_stream::limits::{COMMIT_METADATA_BYTES_MAX, MIB, PARTITION_KEY_CHARS_MAX};
+use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 use tokio::sync::watch;
 use tokio::task::block_in_place;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::QueryRunner;
 use super::engine::Engine;
@@ -63,6 +65,18 @@ pub struct Execution<'a> {
 impl<'a> Execution<'a> {
     /// Restores the open windows, and completes the pending step.
     pub async fn recover(
+        runner: &'a QueryRunner,
+        lease: &'a ShardLease,
+        stored: &'a watch::Sender<QueryProgress>,
+    ) -> Result<Execution<'a>, Stall> {
+        if state::has_older_step(&stored.borrow()) {
+            // Its windows lack records that a successor would restore, so they serve for this step only.
+            Execution::resume(runner, lease, stored).boxed().await?;
+        }
+        Execution::resume(runner, lease, stored).boxed().await
+    }
+
+    async fn resume(
         runner: &'a QueryRunner,
         lease: &'a ShardLease,
         stored: &'a watch::Sender<QueryProgress>,
@@ -230,7 +244,14 @@ impl<'a> Execution<'a> {
         if checkpoint.shards.len() > QUERY_SHARDS_MAX {
             return Err(too_many_shards(checkpoint.shards.len()));
         }
-        let progress = Progress { query: Some(checkpoint.clone()), ..Progress::default() };
+        for warning in checkpoint.warnings.iter().filter(|warning| !self.stored.borrow().warnings.contains(warning)) {
+            warn!("{warning}");
+        }
+        let mut progress = Progress { query: Some(checkpoint.clone()), ..Progress::default() };
+        // The positions of the most shards leave no room for warnings.
+        while progress.encoded_len() > COMMIT_METADATA_BYTES_MAX
+            && progress.query.as_mut().and_then(|query| query.warnings.pop()).is_some()
+        {}
         let committed = self.lease.commit(None, false, progress.encode_to_vec().into()).await;
         committed.map_err(Stall::from).inspect_err(|stall| self.runner.health.stall(Part::Commit, stall))?;
         let after = checkpoint.counts.unwrap_or_default();

@@ -6,7 +6,10 @@
 //! | `execution` | the exactly-once protocol, over `source`, `engine` and `output` |
 //! | `state` | the pure part, over `windows`, `watermark`, `columns` and `record` |
 //! | `statement` | which SQL is allowed |
+//! | `warnings` | why results may not be what the SQL's author means |
+//! | `check` | what `braid query create` asks before it stores a query |
 
+mod check;
 mod columns;
 mod engine;
 mod execution;
@@ -18,6 +21,7 @@ mod state;
 mod statement;
 #[cfg(test)]
 mod tests;
+mod warnings;
 mod watermark;
 mod windows;
 
@@ -36,8 +40,8 @@ use super::pipeline::decode;
 use super::{RETRY_INTERVAL, stopped};
 use crate::context::Context;
 use crate::stall::Stall;
+pub use check::{check, preview};
 use engine::Engine;
-pub use engine::check;
 
 struct QueryRunner {
     client: Client,
@@ -87,10 +91,11 @@ async fn open(client: &Client, context: &Context, resource: &Resource) -> Result
         let open_for = Duration::from_millis(window.size_ms + window.late_ms() + window.idle_ms());
         let retention = client.stream(&resource.source).describe().await?.retention;
         if retention <= open_for {
+            let (stream, days) = (&resource.source, open_for.as_secs() / 86_400 + 1);
             return Err(Stall(format!(
-                "a window is open for up to {}, but stream {} keeps its records for only {}: extend its retention",
+                "a window is open for up to {}, but stream {stream} keeps its records for only {}: extend its retention \
+                 with `braid stream update {stream} --retention {days}d`",
                 format_duration(open_for),
-                resource.source,
                 format_duration(retention),
             )));
         }

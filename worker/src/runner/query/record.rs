@@ -1,6 +1,7 @@
 //! A source record as a query sees it: its JSON, its event time, and why it may be refused.
 
 use braid_client::{Record, SequenceNumber};
+use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
 use bytes::Bytes;
 use jiff::Timestamp;
@@ -64,7 +65,15 @@ impl Refusal {
     }
 }
 
+/// Python's bare `NaN` and `Infinity` are null.
 pub fn parse(data: &[u8]) -> Result<Object, Refusal> {
+    parse_strictly(data).or_else(|refusal| match str::from_utf8(data).ok().and_then(non_finite_to_null) {
+        Some((text, _)) => parse_strictly(text.as_bytes()),
+        None => Err(refusal),
+    })
+}
+
+pub fn parse_strictly(data: &[u8]) -> Result<Object, Refusal> {
     let message = match serde_json::from_slice(data.strip_prefix(braid_env::text::BOM).unwrap_or(data)) {
         Ok(Value::Object(object)) => return Ok(object),
         Ok(_) => "the record is not a JSON object".to_owned(),
@@ -141,7 +150,7 @@ mod tests {
     #[test]
     fn only_a_json_object_is_a_row() {
         assert!(parse(b"\xef\xbb\xbf{\"a\":1}\r\n").is_ok());
-        for data in [&b""[..], b"7", b"[{}]", b"{}{}", b"{\"a\":NaN}", b"{\"a\":\"\\ud800\"}", b"{\"a\":\"\xff\"}"] {
+        for data in [&b""[..], b"7", b"[{}]", b"{}{}", b"{\"a\":-NaN}", b"{\"a\":\"\\ud800\"}", b"{\"a\":\"\xff\"}"] {
             assert_eq!(parse(data).unwrap_err().code, "NotJson", "{data:?}");
         }
     }

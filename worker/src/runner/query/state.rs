@@ -20,8 +20,12 @@ use super::windows::{Table, Windows};
 const STEP_WINDOWS_MAX: usize = 64;
 const STEP_ROWS_MAX: usize = 100_000;
 
+/// The newest value of [`QueryProgress::rules`].
+const RULES: u32 = 1;
+
 pub struct State {
     pub columns: Columns,
+    rules: u32,
     time_field: String,
     windows: Option<(Windows, Watermark)>,
     /// Each shard's last record that was processed.
@@ -54,13 +58,21 @@ pub struct Step {
 
 impl State {
     /// Its windows are empty until [`restore`](State::restore) has got their records.
-    pub fn new(spec: &Query, version: u64, columns: Columns, stored: &QueryProgress) -> State {
+    pub fn new(spec: &Query, version: u64, mut columns: Columns, stored: &QueryProgress) -> State {
+        let rules = if has_older_step(stored) { stored.rules } else { RULES };
+        if rules == 0 {
+            columns.check_all_fields();
+        }
+        if stored.version == version {
+            columns.warnings.inherit(&stored.warnings);
+        }
         let windows = spec.window.as_ref().map(|window| {
             let watermark = Watermark::new(window, stored.watermark_ms, stored.frontier_ms as i64);
             (Windows::new(window, stored.closed_ms), watermark)
         });
         State {
             columns,
+            rules,
             time_field: spec.window.as_ref().map(|window| window.time_field.clone()).unwrap_or_default(),
             windows,
             read: stored.shards.iter().filter_map(|shard| Some((shard.index, number(shard, shard.read?)))).collect(),
@@ -96,7 +108,7 @@ impl State {
 
     /// Takes a record that an earlier step has counted and, if need be, reported.
     pub fn restore(&mut self, input: Input) {
-        if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Vec::new())
+        if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Table::default())
             && let Some(misfits) = &mut self.misfits
         {
             misfits.push((input, refusal));
@@ -111,19 +123,19 @@ impl State {
     /// `inputs` continue each shard where it was, and are ordered by shard. The id of a new step is at least `now_ms`, so that
     /// ids also grow if the checkpoint comes from a backup.
     pub fn step(&mut self, inputs: Vec<Input>, closing: Closing, now_ms: u64) -> Step {
-        let (mut lines, mut failures) = (Vec::new(), Vec::new());
+        let (mut batch, mut failures) = (Table::default(), Vec::new());
         for input in inputs {
             if let Some(last) = self.read.insert(input.number.shard_index, input.number) {
                 self.counts.expired += input.number.offset.0.saturating_sub(last.offset.0 + 1);
             }
-            match self.admit(&input, &mut lines) {
+            match self.admit(&input, &mut batch) {
                 Ok(()) => self.counts.delivered += 1,
                 Err(refusal) => failures.push((input, refusal)),
             }
         }
         failures.extend(self.misfits.take().into_iter().flatten());
         self.counts.failed += failures.len() as u64;
-        let mut tables = Vec::from_iter((!lines.is_empty()).then_some(Table { window_ms: None, lines }));
+        let mut tables = Vec::from_iter((!batch.lines.is_empty()).then_some(batch));
         match closing {
             Closing::Frontier(frontier_ms) => {
                 self.frontier_ms = self.frontier_ms.max(frontier_ms);
@@ -179,6 +191,8 @@ impl State {
             closed_ms: self.closed_ms(),
             step: self.step,
             pending: None,
+            warnings: self.columns.warnings(),
+            rules: self.rules,
         }
     }
 
@@ -190,15 +204,16 @@ impl State {
             shard.pending = Some(mark(read)).filter(|last| shard.read != Some(*last));
         }
         let pending = Some(PendingStep { id: self.step, closed_ms: self.closed_ms() });
-        QueryProgress { shards: shards.into_values().collect(), pending, ..before }
+        QueryProgress { shards: shards.into_values().collect(), pending, rules: self.rules, ..before }
     }
 
-    /// Puts the record into its open windows, or without windows into `lines`. A record that has missed only some of its
+    /// Puts the record into its open windows, or without windows into `batch`. A record that has missed only some of its
     /// windows is put into the others, and refused too.
-    fn admit(&mut self, input: &Input, lines: &mut Vec<std::sync::Arc<str>>) -> Result<(), Refusal> {
-        let (object, arrival_ms) = (record::parse(&input.data)?, input.arrival_ms as i64);
+    fn admit(&mut self, input: &Input, batch: &mut Table) -> Result<(), Refusal> {
+        let parse = if self.rules == 0 { record::parse_strictly } else { record::parse };
+        let (object, arrival_ms) = (parse(&input.data)?, input.arrival_ms as i64);
         let Some((windows, watermark)) = &mut self.windows else {
-            lines.push(self.columns.line(input, object, arrival_ms)?);
+            batch.push(input.number, self.columns.line(input, object, arrival_ms)?);
             return Ok(());
         };
         let time_ms = if self.time_field.is_empty() { arrival_ms } else { record::time_ms(&object, &self.time_field)? };
@@ -237,6 +252,11 @@ impl State {
     fn oldest_open(&self) -> BTreeMap<u32, SequenceNumber> {
         self.windows.as_ref().map(|(windows, _)| windows.oldest()).unwrap_or_default()
     }
+}
+
+/// Whether an older worker has begun the pending step. Its numbered output repeats only by that worker's rules.
+pub fn has_older_step(stored: &QueryProgress) -> bool {
+    stored.pending.is_some() && stored.rules < RULES
 }
 
 /// The records to [`restore`](State::restore), for each shard that has some.

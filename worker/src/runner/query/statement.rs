@@ -1,6 +1,7 @@
 //! What a query's syntax tree says: which fields it reads, and whether it can run continuously. Pure.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use braid_duckdb::Position;
 use serde_json::Value;
@@ -44,44 +45,72 @@ pub struct Functions {
     aggregates: BTreeSet<String>,
 }
 
+/// Each guess starts a DuckDB process.
+const GUESSES_MAX: usize = 32;
+
 /// The fields that a query may read. It errs on the side of too many.
 #[derive(Clone, Debug, Default)]
 pub struct Reads {
-    /// It has a `*`.
+    pub tree: Arc<Value>,
+    /// The stream's name in the SQL.
+    pub table: String,
+    /// It reaches fields without naming them, as `*` does.
     pub all: bool,
+    /// It does nothing with the fields that it does not name, but copy them to its result or to its `row`.
+    pub passes_on: bool,
+    /// The stream's name, if the query uses it as a value.
+    pub row: Option<String>,
     /// The first name of every reference to a column.
     pub named: BTreeSet<String>,
-    /// The references that can't mean one of the query's own aliases.
+    /// The references that can't mean one of the query's own aliases or tables.
     pub required: BTreeSet<Vec<String>>,
-    /// The same for the arguments of `unnest`, which must be lists.
+    /// The other references.
+    pub doubtful: BTreeSet<Vec<String>>,
+    /// The arguments of `unnest`, which must be lists.
     pub lists: BTreeSet<Vec<String>>,
 }
 
 impl Reads {
-    pub fn new(tree: &Value) -> Reads {
-        let nodes = descendants(tree);
+    pub fn new(tree: Value, table: String) -> Reads {
+        let tree = Arc::new(tree);
+        let nodes = descendants(&tree);
         let of_type = |name: &'static str| nodes.iter().filter(move |node| node["type"] == name);
         let rows = BTreeSet::from_iter(of_type("BASE_TABLE").flat_map(|table| texts(&table["alias"])));
         let streams = of_type("BASE_TABLE").flat_map(|table| texts(&table["table_name"])).chain(rows.clone());
         let streams = BTreeSet::from_iter(streams);
+        let unaliased = of_type("BASE_TABLE").filter(|table| table["alias"] == "");
+        let unaliased = BTreeSet::from_iter(unaliased.flat_map(|table| texts(&table["table_name"])));
         let others = nodes.iter().filter(|node| node["class"].is_null()).flat_map(|table| texts(&table["alias"]));
         let (others, aliases) =
             (BTreeSet::from_iter(others), BTreeSet::from_iter(nodes.iter().flat_map(|node| aliases(node))));
         let unnests = of_type("FUNCTION").filter(|function| function["function_name"] == "unnest");
         let unnested = Vec::from_iter(unnests.flat_map(|function| references(&function["arguments"][0]["expression"])));
 
-        let mut reads = Reads { all: of_type("STAR").next().is_some(), ..Reads::default() };
+        let all = count_stars(&nodes) > 0 || nodes.iter().any(|node| reads_by_position(node));
+        let mut reads = Reads { tree: tree.clone(), table, all, passes_on: passes_on(&tree), ..Reads::default() };
         for mut path in nodes.iter().flat_map(|node| references(node)) {
             let (first, is_list) = (path[0].to_ascii_lowercase(), unnested.contains(&path));
             let is_qualified = path.len() > 1 && (streams.contains(&first) || others.contains(&first));
             path.drain(..usize::from(is_qualified));
             let name = path[0].to_ascii_lowercase();
+            // A table's name or alias alone is its whole row.
+            let is_table = !is_qualified && (unaliased.contains(&name) || others.contains(&name));
+            reads.lists.extend(is_list.then(|| path.clone()));
             if !is_qualified && rows.contains(&name) {
-                reads.all = true; // a table's alias alone is its whole row
-            } else if is_qualified && streams.contains(&first) || !aliases.contains(&name) {
-                if is_list { &mut reads.lists } else { &mut reads.required }.insert(path);
+                (reads.all, reads.passes_on) = (true, false);
+            } else if is_qualified && streams.contains(&first) || !is_table && !aliases.contains(&name) {
+                reads.required.insert(path);
+            } else if !is_qualified {
+                reads.doubtful.insert(path);
+            }
+            if is_table && reads.table.eq_ignore_ascii_case(&name) {
+                reads.row = Some(name.clone());
             }
             reads.named.insert(name);
+        }
+        // A natural join accepts a wrong guess, and then matches nothing.
+        if nodes.iter().any(|node| node["ref_type"] == "NATURAL") {
+            reads.doubtful.clear();
         }
         reads
     }
@@ -89,11 +118,71 @@ impl Reads {
     pub fn names(&self, name: &str) -> bool {
         self.named.iter().any(|named| named.eq_ignore_ascii_case(name))
     }
+
+    /// Makes `path` a field.
+    pub fn require(&mut self, path: Vec<String>) {
+        self.row.take_if(|row| row.eq_ignore_ascii_case(&path[0]));
+        self.named.insert(path[0].to_ascii_lowercase());
+        self.required.insert(path);
+    }
+
+    /// These reads, and then the same with ever more of the doubtful references as fields. The fewest come first, because
+    /// a field hides an alias of its name.
+    pub fn guesses(&self) -> Vec<Reads> {
+        let (mut guesses, doubtful) = (vec![(self.clone(), 0)], Vec::from_iter(&self.doubtful));
+        for index in 0..GUESSES_MAX {
+            let Some((base, next)) = guesses.get(index).cloned() else { break };
+            for (position, path) in doubtful.iter().enumerate().skip(next).take(GUESSES_MAX - guesses.len()) {
+                let mut guess = base.clone();
+                guess.require(path.to_vec());
+                guesses.push((guess, position + 1));
+            }
+        }
+        guesses.into_iter().map(|(guess, _)| guess).collect()
+    }
+}
+
+/// Without the `*` that the parser puts around each `VALUES`.
+fn count_stars(nodes: &[&Value]) -> usize {
+    let count = |name: &str| nodes.iter().filter(|node| node["type"] == name).count();
+    count("STAR").saturating_sub(count("EXPRESSION_LIST"))
+}
+
+/// Whether the node reaches columns without a name or a `*`.
+fn reads_by_position(node: &Value) -> bool {
+    let is_filled = |key: &str| node[key].as_array().is_some_and(|items| !items.is_empty());
+    node["type"] == "POSITIONAL_REFERENCE"
+        || node["ref_type"] == "NATURAL"
+        || node["type"] == "PIVOT" && !is_filled("groups")
+        || node["type"] == "BASE_TABLE" && is_filled("column_name_alias")
+}
+
+/// Whether each `*` is in the outermost select list, and nothing compares the columns that it stands for.
+fn passes_on(tree: &Value) -> bool {
+    let nodes = descendants(tree);
+    let selected = tree["select_list"].as_array().into_iter().flatten();
+    let copying = selected.filter(|item| item["type"] == "STAR" && item["columns"] == false).count();
+    let compares = |modifier: &Value| {
+        let mut keys = modifier["orders"].as_array().into_iter().flatten();
+        modifier["distinct_on_targets"]
+            .as_array()
+            .is_some_and(|targets| targets.is_empty() || targets.iter().any(is_constant))
+            || keys.any(|key| is_constant(&key["expression"]))
+    };
+    copying > 0
+        && copying == count_stars(&nodes)
+        && !nodes.iter().any(|node| reads_by_position(node) || node["type"] == "PIVOT")
+        && !tree["modifiers"].as_array().into_iter().flatten().any(compares)
+        && tree["aggregate_handling"] == "STANDARD_HANDLING"
+        && tree["group_expressions"].as_array().is_some_and(Vec::is_empty)
+}
+
+fn is_constant(expression: &Value) -> bool {
+    expression["class"] == "CONSTANT"
 }
 
 /// Checks that the results depend on the records alone, and not on when a worker reads them. Returns the table's name.
 pub fn check(
-    sql: &str,
     query: &braid_duckdb::Query,
     functions: &Functions,
     stream: &str,
@@ -118,9 +207,8 @@ pub fn check(
         let refusal = refusal.or_else(|| unrepeatable(node, functions));
         let refusal = refusal.or_else(|| across_records(node, functions).filter(|_| !has_windows));
         if let Some(refusal) = refusal {
-            return Err(
-                position(sql, node).map_or_else(|| refusal.clone(), |position| format!("{refusal} ({position})"))
-            );
+            return Err(position(&query.text, node)
+                .map_or_else(|| refusal.clone(), |position| format!("{refusal} ({position})")));
         }
     }
     table.cloned().ok_or_else(|| format!("the query does not read its stream: add FROM {local:?}"))
@@ -184,6 +272,7 @@ fn aliases(node: &Value) -> Vec<String> {
             names = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"].map(String::from).into();
         }
     }
+    names.extend(node["rename_list"].as_array().into_iter().flatten().flat_map(|renaming| texts(&renaming["value"])));
     // In `round(temp) AS temp`, the name is a field too.
     let is_read = |alias: &String| {
         descendants(node).into_iter().flat_map(references).flatten().any(|name| name.eq_ignore_ascii_case(alias))
@@ -206,6 +295,9 @@ fn references(node: &Value) -> Vec<Vec<String>> {
     }
     paths.extend([&node["using_columns"], &node["exclude_list"]].into_iter().flat_map(spelled).map(|name| vec![name]));
     paths.extend(node["replace_list"].as_array().into_iter().flatten().map(|replaced| texts(&replaced["key"])));
+    let qualified = node["qualified_exclude_list"].as_array().into_iter().flatten();
+    let renamed = node["rename_list"].as_array().into_iter().flatten().map(|renaming| &renaming["key"]);
+    paths.extend(qualified.chain(renamed).filter_map(|column| Some(vec![column["column"].as_str()?.to_owned()])));
     paths.retain(|path| !path.is_empty());
     paths
 }

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use braid_client::SequenceNumber;
 use braid_pipeline::Window;
+use braid_stream::Offset;
 
 /// The structs that hold a row, and the allocator's share.
 const ROW_OVERHEAD_BYTES: u64 = 80;
@@ -35,17 +36,29 @@ struct Pane {
 }
 
 struct Row {
-    /// Time, shard and offset: an order that does not depend on how the shards' reads were interleaved.
-    order: (i64, u32, u64),
+    time_ms: i64,
+    shard: u32,
+    offset: Offset,
+    /// Since the arrival of its shard's first record in the pane. This keeps a row smaller than a sequence number would.
+    later_s: u32,
     line: Arc<str>,
 }
 
 /// What the SQL sees in one run.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Table {
     pub window_ms: Option<Range<i64>>,
     /// JSON objects.
     pub lines: Vec<Arc<str>>,
+    /// The record of each line.
+    pub numbers: Vec<SequenceNumber>,
+}
+
+impl Table {
+    pub fn push(&mut self, number: SequenceNumber, line: Arc<str>) {
+        self.numbers.push(number);
+        self.lines.push(line);
+    }
 }
 
 impl Windows {
@@ -82,8 +95,9 @@ impl Windows {
         assert!(self.missed(time_ms) < self.overlap(), "the row has an open window");
         let pane = self.panes.entry(self.floor(time_ms)).or_default();
         let bytes = line.len() as u64 + ROW_OVERHEAD_BYTES + if pane.rows.is_empty() { PANE_OVERHEAD_BYTES } else { 0 };
-        pane.firsts.entry(number.shard_index).or_insert(number);
-        pane.rows.push(Row { order: (time_ms, number.shard_index, number.offset.0), line });
+        let first = pane.firsts.entry(number.shard_index).or_insert(number);
+        let later_s = number.arrival_s.saturating_sub(first.arrival_s) as u32;
+        pane.rows.push(Row { time_ms, shard: number.shard_index, offset: number.offset, later_s, line });
         pane.bytes += bytes;
         self.bytes += bytes;
     }
@@ -101,12 +115,19 @@ impl Windows {
             return None;
         };
         let start_ms = end_ms - self.size_ms;
-        let mut rows = Vec::from_iter(self.panes.range(start_ms..end_ms).flat_map(|(_, pane)| &pane.rows));
-        rows.sort_by_key(|row| row.order);
-        let lines = rows.into_iter().map(|row| row.line.clone()).collect();
+        let panes = self.panes.range(start_ms..end_ms).map(|(_, pane)| pane);
+        let mut rows = Vec::from_iter(panes.flat_map(|pane| pane.rows.iter().map(move |row| (pane, row))));
+        // An order that does not depend on how the shards' reads were interleaved.
+        rows.sort_by_key(|(_, row)| (row.time_ms, row.shard, row.offset.0));
+        let mut table = Table { window_ms: Some(start_ms..end_ms), ..Table::default() };
+        for (pane, row) in rows {
+            let first = pane.firsts[&row.shard];
+            let arrival_s = first.arrival_s + u64::from(row.later_s);
+            table.push(SequenceNumber { offset: row.offset, arrival_s, ..first }, row.line.clone());
+        }
         self.bytes -= self.panes.remove(&start_ms).map_or(0, |pane| pane.bytes);
         self.closed_ms = Some(end_ms);
-        Some(Table { window_ms: Some(start_ms..end_ms), lines })
+        Some(table)
     }
 
     /// Where to read each shard again to restore the rows.

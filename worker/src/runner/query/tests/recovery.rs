@@ -10,8 +10,10 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::Value;
 
+use super::super::columns::Columns;
 use super::super::record::{Input, MISFIT};
 use super::super::state::{self, Closing, State, Step};
+use super::super::statement::Reads;
 use super::{START_MS, input, seeded, spec, state, window};
 
 const SHARDS: u32 = 3;
@@ -133,7 +135,8 @@ proptest! {
         for step in &cluster.output {
             for table in &step.tables {
                 let window_ms = table.window_ms.clone().unwrap();
-                for line in &table.lines {
+                for (line, number) in table.lines.iter().zip(&table.numbers) {
+                    prop_assert_eq!(*number, cluster.records[field(line.as_bytes(), "id").unwrap() as usize].number);
                     prop_assert!(window_ms.contains(&field(line.as_bytes(), "t").unwrap()));
                     windows_by_id.entry(field(line.as_bytes(), "id").unwrap()).or_default().push(window_ms.end);
                 }
@@ -187,6 +190,31 @@ fn gaps_count_as_expired_and_an_update_reports_new_misfits() {
 }
 
 #[test]
+fn a_pending_step_is_repeated_by_the_rules_of_the_worker_that_began_it() {
+    let records = [r#"{"fw":1}"#, r#"{"fw":"1.2"}"#, r#"{"t":NaN}"#];
+    let inputs = Vec::from_iter((0..).zip(records).map(|(offset, data)| input(0, offset, START_MS, "k", data)));
+    let pending = PendingStep { id: 7, closed_ms: None };
+    for (rules, rows, codes) in [(0, 1, &[MISFIT, "NotJson"][..]), (1, 3, &[])] {
+        let stored = QueryProgress { version: 1, pending: Some(pending), rules, ..QueryProgress::default() };
+        let reads = Reads { all: true, passes_on: true, ..Reads::default() };
+        let columns = Columns::new(reads, false, Schema::default(), Schema::parse("fw bigint").unwrap());
+        let mut state = State::new(&spec("FROM s", None), 1, columns, &stored);
+        let step = state.step(inputs.clone(), Closing::Repeat(pending), 0);
+        assert_eq!(step.tables[0].lines.len(), rows);
+        assert_eq!(Vec::from_iter(step.failures.iter().map(|(_, refusal)| refusal.code)), codes);
+        assert_eq!(state.pending(stored).rules, rules);
+    }
+}
+
+#[test]
+fn a_successor_keeps_the_warnings_of_the_same_version() {
+    for (version, kept) in [(1, 1), (0, 0)] {
+        let stored = QueryProgress { version, warnings: vec!["a holds numbers".into()], ..QueryProgress::default() };
+        assert_eq!(state(&spec("FROM s", None), Schema::default(), &stored).checkpoint().warnings.len(), kept);
+    }
+}
+
+#[test]
 fn the_largest_checkpoint_fits_into_a_commit() {
     let mark = Some(RecordMark { offset: 1 << 41, arrival_s: 1 << 32 });
     let shard = QueryShard { index: 16_000, created_s: 1 << 32, read: mark, oldest_open: mark, pending: mark };
@@ -201,6 +229,8 @@ fn the_largest_checkpoint_fits_into_a_commit() {
         closed_ms: Some(-1),
         step: u64::MAX,
         pending: Some(PendingStep { id: u64::MAX, closed_ms: Some(-1) }),
+        warnings: Vec::new(),
+        rules: 1,
     };
     let bytes = Progress { query: Some(query), ..Progress::default() }.encoded_len();
     assert!(bytes <= COMMIT_METADATA_BYTES_MAX, "{bytes}");

@@ -16,21 +16,23 @@ fn windowed(sql: &str) -> Query {
     spec(sql, Some(window(60_000, 60_000, 0)))
 }
 
-/// The results of one table, and then the reasons for the records that were refused.
+/// The results of one table, then the reasons for the records that were refused, and then the warnings.
 async fn run_within(spec: Query, limits: QueryLimits, records: &[&str]) -> Result<Vec<String>, String> {
     let mut engine = Engine::start(&spec, &limits).await.map_err(|stall| stall.0)?;
     let mut columns = engine.columns(Schema::default()).unwrap();
-    let mut table = Table { window_ms: spec.window.map(|_| START_MS..START_MS + 60_000), lines: Vec::new() };
+    let mut table = Table { window_ms: spec.window.map(|_| START_MS..START_MS + 60_000), ..Table::default() };
     let mut refusals = Vec::new();
     for (offset, data) in (0..).zip(records) {
         let object = record::parse(data.as_bytes()).unwrap();
-        match columns.line(&input(7, offset, START_MS + 1, "key", data), object, START_MS + 2) {
-            Ok(line) => table.lines.push(line),
+        let input = input(7, offset, START_MS + 1, "key", data);
+        match columns.line(&input, object, START_MS + 2) {
+            Ok(line) => table.push(input.number, line),
             Err(refusal) => refusals.push(refusal.message),
         }
     }
     let results = engine.evaluate(&columns, &table).await.map_err(|stall| stall.0)?;
-    Ok(results.into_iter().map(|result| result.key.unwrap_or_default() + &result.row).chain(refusals).collect())
+    let rows = results.into_iter().map(|result| result.key.unwrap_or_default() + &result.row);
+    Ok(rows.chain(refusals).chain(columns.warnings()).collect())
 }
 
 async fn run(spec: Query, records: &[&str]) -> Vec<String> {
@@ -54,6 +56,7 @@ async fn a_window_has_its_bounds_and_its_fields_widen() {
             format!(r#"a{bounds},"device":"a","temp":null,"n":null,"x":null}}"#),
             format!(r#"b{bounds},"device":"b","temp":20.75,"n":9007199254740993,"x":null}}"#),
             r#"field "at": field "temp": "hot" is not a number"#.to_owned(),
+            r#"no record has had a value for "unseen.x", so it is null: check its spelling"#.to_owned(),
         ]
     );
 }
@@ -62,7 +65,83 @@ async fn a_window_has_its_bounds_and_its_fields_widen() {
 async fn an_integer_beyond_bigint_rounds_no_other() {
     let records = [r#"{"id":9007199254740993}"#, r#"{"id":18446744073709551615}"#];
     let refusal = r#"field "id": 18446744073709551615 is too large for a bigint"#;
-    assert_eq!(run(spec("FROM s", None), &records).await, [records[0], refusal]);
+    assert_eq!(run(spec("SELECT id FROM s", None), &records).await, [records[0], refusal]);
+}
+
+#[tokio::test]
+async fn a_filter_passes_on_the_fields_that_it_does_not_name() {
+    let records = [
+        r#"{"fw":1,"id":9007199254740993,"o":{"a":1},"temp":31}"#,
+        r#"{"fw":"1.2","id":0.5,"o":{"":[1,"x"],"A":2},"temp":35}"#,
+        r#"{"fw":[],"id":18446744073709551615,"o":true,"temp":36}"#,
+    ];
+    assert_eq!(run(spec("SELECT * FROM s WHERE temp > 30", None), &records).await, records);
+    let joined = "SELECT s.* FROM s JOIN (VALUES (30)) limits(high) ON temp > high";
+    let mut rows = run(spec(joined, None), &records).await;
+    rows.sort_by_key(|row| records.iter().position(|record| record == row));
+    assert_eq!(rows, records);
+    let keyed = Query { key_column: "device".into(), ..spec("FROM s", None) };
+    assert_eq!(run(keyed, &[r#"{"device":"a"}"#]).await, [r#"a{"device":"a"}"#]);
+
+    let records = [r#"{"n":10}"#, r#"{"n":9}"#, r#"{"n":"8"}"#];
+    for sql in ["FROM s ORDER BY 1", "FROM s ORDER BY ALL", "SELECT * FROM (FROM s) ORDER BY 1"] {
+        assert_eq!(run(windowed(sql), &records).await, [records[1], records[0], r#"field "n": "8" is not a number"#]);
+    }
+}
+
+#[tokio::test]
+async fn sql_that_works_in_a_batch_works_as_a_query() {
+    let records = [r#"{"device":"a","email":"x","price":2,"temp":NaN,"total":5}"#];
+    let row = r#"{"j":{"device":"a","email":"x","price":2,"total":5}}"#;
+    let sites = "(VALUES ('a', 'Oslo')) d(device, site)";
+    for (sql, expected) in [
+        ("SELECT STREAM device, price FROM s WHERE price > 1", r#"{"device":"a","price":2}"#),
+        ("SELECT to_json(s) AS j FROM s", row),
+        ("SELECT to_json(t) AS j FROM (FROM s) t", row),
+        ("SELECT count(DISTINCT s) AS n FROM s", r#"{"n":1}"#),
+        ("SELECT * EXCLUDE (email, total) FROM s", r#"{"device":"a","price":2}"#),
+        (&format!("SELECT price, site FROM s JOIN {sites} USING (device)"), r#"{"price":2,"site":"Oslo"}"#),
+        ("SELECT sum(price) AS total, sum(total) AS gross FROM s", r#"{"total":2,"gross":5}"#),
+        ("SELECT max(COLUMNS('to.*')) FROM s", r#"{"total":5}"#),
+    ] {
+        assert_eq!(run(windowed(sql), &records).await, [expected], "{sql}");
+    }
+}
+
+#[tokio::test]
+async fn a_field_with_the_name_of_the_stream_is_that_field() {
+    let records = [r#"{"s":1,"fw":1}"#, r#"{"s":2,"fw":"a"}"#];
+    assert_eq!(run(windowed("SELECT max(s) AS n FROM s"), &records).await, [r#"{"n":2}"#]);
+    assert_eq!(run(windowed("SELECT avg(s) AS n FROM s"), &records).await, [r#"{"n":1.5}"#]);
+    assert_eq!(run(spec("FROM s WHERE s > 1", None), &records).await, [r#"{"fw":"a","s":2}"#]);
+}
+
+#[tokio::test]
+async fn ordering_numbers_or_times_as_text_is_a_warning() {
+    let records = [r#"{"o":{"wind":"9.2"},"t":"2026-02-25 13:20:00+00"}"#, r#"{"o":{"wind":"37.9"}}"#];
+    let since = "SELECT count(*) AS n FROM s WHERE t >= '2026-02-25T13:20:00Z'";
+    for (spec, row, warning) in [
+        (windowed("SELECT max(o.wind) AS n FROM s"), r#"{"n":"9.2"}"#, Some(r#"TRY_CAST("o"."wind" AS DOUBLE)"#)),
+        (windowed("SELECT max(o.wind::DOUBLE) AS n FROM s"), r#"{"n":37.9}"#, None),
+        (windowed(since), r#"{"n":0}"#, Some(r#"TRY_CAST("t" AS TIMESTAMPTZ)"#)),
+        (Query { schema: "t timestamp".into(), ..windowed(since) }, r#"{"n":1}"#, None),
+        (windowed("SELECT STREAM max(ROWTIME) AS n FROM s"), r#"{"n":null}"#, Some("use _time")),
+    ] {
+        let output = run(spec, &records).await;
+        assert_eq!((output[0].as_str(), output.len()), (row, 1 + usize::from(warning.is_some())), "{output:?}");
+        assert!(warning.is_none_or(|warning| output[1].contains(warning)), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_failed_cast_names_its_record() {
+    for failing in [0, 3, 4] {
+        let mut records = [r#"{"a":"1"}"#; 5];
+        records[failing] = r#"{"a":"x"}"#;
+        let failure = run_within(spec("SELECT a::INT FROM s", None), QueryLimits::default(), &records).await;
+        let number = input(7, failing as u64, START_MS + 1, "", "").number;
+        assert!(failure.as_ref().unwrap_err().ends_with(&format!("braid get s -n 1 --from {number}")), "{failure:?}");
+    }
 }
 
 #[tokio::test]
