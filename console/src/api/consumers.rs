@@ -116,6 +116,11 @@ pub async fn reset(User(client): User, Json(Reset { stream, group, to, force }):
     done()
 }
 
+/// A query has a second consumer group, on its error stream. That one reads nothing: it only stores the checkpoint.
+fn is_query_lease(group: &ConsumerGroup) -> bool {
+    group.name.starts_with("braid.query.") && group.shards.iter().any(|shard| !shard.metadata.is_empty())
+}
+
 /// What the cluster knows about the readers of one stream.
 struct Readers {
     contents: StreamContents,
@@ -144,6 +149,9 @@ impl Readers {
         for group in &self.groups {
             let is_group = |summary: &Value| summary["kind"] == "program" && summary["consumer"] == group.name;
             let measured = summaries.iter().position(is_group).map(|index| summaries.remove(index));
+            if is_query_lease(group) {
+                continue;
+            }
             let mut summary = measured.unwrap_or_else(|| json!({ "consumer": group.name, "shards": 0 }));
             summary["kind"] = json!("group");
             summary["members"] = json!(group.members);

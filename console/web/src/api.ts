@@ -219,8 +219,9 @@ export interface Counts {
 }
 
 export interface Pipeline {
-  /** Only a query has these two. */
+  /** Only a query has these three. */
   results?: number;
+  warnings?: string[];
   watermark_ms?: number | null;
   kind: string;
   name: string;

@@ -129,6 +129,30 @@ test("a user pauses and resumes a delivery, and replays its failures", async () 
   await eventually("the replayed record", () => delivered().includes("<b>no JSON</b>"));
 });
 
+test("a query shows its warnings, and is one consumer", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "weather");
+  await cluster.put("weather", [["oslo", '{"wind":"9.2"}']]);
+  await cluster.braid(
+    "query",
+    "create",
+    "gusts",
+    "--stream",
+    "weather",
+    "--into",
+    "gusts",
+    "FROM weather WHERE wind > '30'",
+  );
+  await page.goto("/stream/pipelines?stream=weather");
+  await page.getByRole("link", { name: "gusts" }).first().click();
+  await shows(page, '"wind" holds numbers');
+  await shows(page, "No late or unreadable records");
+  await page.goto("/stream/consumers?stream=weather");
+  await shows(page, "Pipeline (query)");
+  await page.goto("/stream/consumers?stream=weather.gusts.errors");
+  await shows(page, "Nobody reads yet");
+});
+
 test("a trigger that is stuck shows why", async () => {
   const { cluster, page } = env;
   await cluster.braid("stream", "create", "alerts");

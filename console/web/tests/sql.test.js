@@ -74,6 +74,17 @@ test("times get a line for each group, and the time range applies", async () => 
   await shows(page, "“yesterday” is not a time");
 });
 
+test("a chart rounds no integer and says what it lacks, and numbers held as text get a warning", async () => {
+  const { page } = env;
+  await page.goto("/sql");
+  await run(page, "SELECT 'id', 9007199254740993");
+  await shows(page.locator(".bars"), "9,007,199,254,740,993");
+  await run(page, "SELECT range AS x, range AS y FROM range(1001)");
+  await shows(page.locator("figure"), "The chart shows only the first 1,000 rows");
+  await run(page, "SELECT max(_data->>'temp') FROM sensors");
+  await shows(page, '"temp" holds numbers, but the SQL compares them as text');
+});
+
 test("errors say where, and a query gets neither files nor unlimited memory or rows", async () => {
   const { cluster, page } = env;
   const file = `${cluster.directory}/private.csv`;

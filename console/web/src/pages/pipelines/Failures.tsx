@@ -30,7 +30,9 @@ export function Failures({ pipeline }: { pipeline: Pipeline }) {
         {({ failures, has_more }) => (
           <>
             {failures.length === 0 ? (
-              <p class="muted">No failures wait for a replay.</p>
+              <p class="muted">
+                {kind === "query" ? "No late or unreadable records." : "No failures wait for a replay."}
+              </p>
             ) : (
               <FailureTable failures={failures} onOpen={setOpened} />
             )}

@@ -51,6 +51,11 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
       {totals && totals.expired > 0 && (
         <Notice tone="bad">Retention removed {counted(totals.expired, "record")} before delivery.</Notice>
       )}
+      {pipeline.warnings?.map((warning) => (
+        <Notice key={warning} tone="warn">
+          {sentence(warning)}
+        </Notice>
+      ))}
       <div class="stats">
         <LagStats {...lag} />
         <Stat

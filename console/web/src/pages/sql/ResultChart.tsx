@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import { dateTime, visible } from "../../format";
 import { theme } from "../../ui/Chart";
-import { COLORS, type Chart } from "./chart";
+import { COLORS, type Chart, type Series } from "./chart";
 
 type Of<Kind> = { chart: Extract<Chart, { kind: Kind }> };
 
@@ -13,6 +13,11 @@ const digits = new Intl.NumberFormat("en-US", { maximumFractionDigits: 2, maximu
 const exact = new Intl.NumberFormat("en-US", { maximumFractionDigits: 2 });
 const format = (value: number | null | undefined) =>
   typeof value === "number" ? (Math.abs(value) < 100 ? digits : exact).format(value) : "–";
+
+function valueLabel({ values, texts }: Series, index: number): string {
+  const text = texts[index];
+  return text && /^-?\d+$/.test(text) ? exact.format(BigInt(text)) : format(values[index]);
+}
 
 export function ResultChart({ chart }: { chart: Chart }) {
   const [hovered, setHovered] = useState<number | null>(null);
@@ -23,10 +28,10 @@ export function ResultChart({ chart }: { chart: Chart }) {
       <figcaption>
         <strong>{visible(chart.title)}</strong>
         {point !== undefined && <span class="muted">{isTime ? dateTime(point * 1000) : format(point)}</span>}
-        {chart.series.map(({ name, values }, index) => (
-          <span key={name}>
-            <i class={`swatch ${COLORS[index]}`} /> {visible(name)}{" "}
-            {hovered !== null && <b>{format(values[hovered])}</b>}
+        {chart.series.map((line, index) => (
+          <span key={line.name}>
+            <i class={`swatch ${COLORS[index]}`} /> {visible(line.name)}{" "}
+            {hovered !== null && <b>{valueLabel(line, hovered)}</b>}
           </span>
         ))}
       </figcaption>
@@ -43,10 +48,10 @@ function Bars({ chart: { labels, series } }: Of<"bars">) {
   return (
     <div class="bars" aria-hidden="true">
       {labels.map((label, row) =>
-        series.map(({ name, values }, index) => {
-          const value = values[row] ?? 0;
+        series.map((bars, index) => {
+          const value = bars.values[row] ?? 0;
           return (
-            <div key={`${row} ${name}`} class={index === 0 ? "first" : ""}>
+            <div key={`${row} ${bars.name}`} class={index === 0 ? "first" : ""}>
               <span>{index === 0 && visible(label)}</span>
               <span>
                 <i
@@ -54,7 +59,7 @@ function Bars({ chart: { labels, series } }: Of<"bars">) {
                   style={{ marginLeft: share(Math.min(value, 0) - low), width: share(Math.abs(value)) }}
                 />
               </span>
-              <span class="number">{format(values[row])}</span>
+              <span class="number">{valueLabel(bars, row)}</span>
             </div>
           );
         }),
