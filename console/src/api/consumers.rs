@@ -116,11 +116,6 @@ pub async fn reset(User(client): User, Json(Reset { stream, group, to, force }):
     done()
 }
 
-/// A query has a second consumer group, on its error stream. That one reads nothing: it only stores the checkpoint.
-fn is_query_lease(group: &ConsumerGroup) -> bool {
-    group.name.starts_with("braid.query.") && group.shards.iter().any(|shard| !shard.metadata.is_empty())
-}
-
 /// What the cluster knows about the readers of one stream.
 struct Readers {
     contents: StreamContents,
@@ -140,7 +135,28 @@ impl Readers {
             Err(error) if error.reason() == Some(Reason::Unsupported) => Ok(Vec::new()),
             groups => groups,
         };
-        Ok(Readers { contents: contents?, registered: registered?, groups: groups? })
+        let mut readers = Readers { contents: contents?, registered: registered?, groups: groups? };
+        if stream.ends_with(".errors") {
+            readers.leave_out_query_lease(client, stream).await?;
+        }
+        Ok(readers)
+    }
+
+    /// A query has a second consumer group, on its error stream. That one reads nothing: it only stores the checkpoint.
+    async fn leave_out_query_lease(&mut self, client: &Client, stream: &str) -> Result<(), ApiError> {
+        for name in Vec::from_iter(self.groups.iter().map(|group| group.name.clone())) {
+            if !name.starts_with("braid.query.") {
+                continue;
+            }
+            // Only a request by name has the metadata.
+            let described = client.consumer_groups(stream, Some(&name)).await?;
+            if described.iter().flat_map(|group| &group.shards).any(|shard| !shard.metadata.is_empty()) {
+                self.groups.retain(|group| group.name != name);
+                let reader = Reader::Client(name);
+                self.contents.shards.iter_mut().for_each(|shard| shard.readers.retain(|lag| lag.reader != reader));
+            }
+        }
+        Ok(())
     }
 
     /// One for each reader. Consumer groups also have their members, and no lag until the shards' leaders have measured it.
@@ -149,9 +165,6 @@ impl Readers {
         for group in &self.groups {
             let is_group = |summary: &Value| summary["kind"] == "program" && summary["consumer"] == group.name;
             let measured = summaries.iter().position(is_group).map(|index| summaries.remove(index));
-            if is_query_lease(group) {
-                continue;
-            }
             let mut summary = measured.unwrap_or_else(|| json!({ "consumer": group.name, "shards": 0 }));
             summary["kind"] = json!("group");
             summary["members"] = json!(group.members);
