@@ -79,6 +79,8 @@ enum Command {
     #[command(hide = true)]
     CheckQuery,
     #[command(hide = true)]
+    PreviewQuery,
+    #[command(hide = true)]
     RunJq {
         #[arg(long)]
         library: PathBuf,
@@ -100,6 +102,7 @@ fn main() -> ExitCode {
             Ok(()) => Ok(()),
         },
         Some(Command::CheckQuery) => runner::query::check().map_err(io::Error::other),
+        Some(Command::PreviewQuery) => runner::query::preview().map_err(io::Error::other),
         Some(Command::RunJq { library, raw_strings }) => jq::child::serve(&library, raw_strings),
         None => run(arguments).map_err(io::Error::other),
     };

@@ -135,7 +135,28 @@ impl Readers {
             Err(error) if error.reason() == Some(Reason::Unsupported) => Ok(Vec::new()),
             groups => groups,
         };
-        Ok(Readers { contents: contents?, registered: registered?, groups: groups? })
+        let mut readers = Readers { contents: contents?, registered: registered?, groups: groups? };
+        if stream.ends_with(".errors") {
+            readers.leave_out_query_lease(client, stream).await?;
+        }
+        Ok(readers)
+    }
+
+    /// A query has a second consumer group, on its error stream. That one reads nothing: it only stores the checkpoint.
+    async fn leave_out_query_lease(&mut self, client: &Client, stream: &str) -> Result<(), ApiError> {
+        for name in Vec::from_iter(self.groups.iter().map(|group| group.name.clone())) {
+            if !name.starts_with("braid.query.") {
+                continue;
+            }
+            // Only a request by name has the metadata.
+            let described = client.consumer_groups(stream, Some(&name)).await?;
+            if described.iter().flat_map(|group| &group.shards).any(|shard| !shard.metadata.is_empty()) {
+                self.groups.retain(|group| group.name != name);
+                let reader = Reader::Client(name);
+                self.contents.shards.iter_mut().for_each(|shard| shard.readers.retain(|lag| lag.reader != reader));
+            }
+        }
+        Ok(())
     }
 
     /// One for each reader. Consumer groups also have their members, and no lag until the shards' leaders have measured it.
