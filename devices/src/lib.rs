@@ -1,15 +1,19 @@
 //! What gateways and the `braid` command share: the registry of things, and the rules, policies and shadows in it.
 //!
-//! `registry` is the entry. It stores documents through `table`, in one of the cluster's lease tables (ADR 24). All
-//! other modules are pure.
+//! `registry` is the entry. It stores documents through `table`, in one of the cluster's lease tables (ADR 24).
+//! `health` and `set_aside` use the table too. All other modules are pure.
 
 // Nothing here runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
 pub mod authority;
+pub mod features;
+pub mod health;
 pub mod policy;
 pub mod registry;
+pub mod retained;
 pub mod rule;
+pub mod set_aside;
 pub mod shadow;
 pub mod sql;
 pub mod table;

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use braid_client::{Client, LimitSettings, Reason, StreamSettings};
 use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_MS_MIN};
+use braid_tables::BATCH_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::authority::Authority;
+use crate::features::{self, Features};
 use crate::policy::{ALL_TOPICS, Policy, PolicyText};
-use crate::rule::{Rule, RuleSpec, Target};
+use crate::retained::{self, Usage};
+use crate::rule::{Rule, RuleSpec};
 use crate::shadow::Shadow;
-use crate::table::{Document, Revision, Stored, Table, TableError, Write};
+use crate::table::{Document, Listing, Revision, Stored, Table, TableError, Tag, Write};
 use crate::topic::check_name;
 
 /// The stream that carries messages between gateways, and queues them for persistent sessions.
@@ -73,7 +76,8 @@ impl Document for Watch {
     const KIND: &'static str = "watch";
 }
 
-/// The kinds and names of the shadows, sessions and retained messages that count against a thing's quota.
+/// The kinds and names of the shadows and sessions that count against a thing's quota. Gateways of the release 0c94f23 add
+/// its retained messages.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Owned(pub BTreeSet<(String, String)>);
 
@@ -89,6 +93,36 @@ pub struct GatewayReport {
     pub connections: usize,
     pub fights: Vec<Fight>,
     pub expires_s: u64,
+    /// `None`: it is of the release 0c94f23, and acknowledges nothing while one rule or policy is beyond it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub features: Option<Features>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub checked: Option<Checked>,
+}
+
+/// What a gateway has found wrong with the rules: some names, each with a reason.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Checked {
+    /// Of the rules that it has checked.
+    pub revision: Option<Tag>,
+    pub unparsable_rules: BTreeMap<String, String>,
+    pub refused_streams: BTreeMap<String, String>,
+}
+
+impl GatewayReport {
+    /// Why the gateway can't parse this rule, as far as its features tell.
+    pub fn lack(&self, spec: &RuleSpec) -> Option<String> {
+        let understood = self.features.clone().unwrap_or_else(features::unannounced);
+        let lacking = Vec::from_iter(features::needed_by(spec).difference(&understood).cloned());
+        (!lacking.is_empty()).then(|| format!("its version lacks {}", lacking.join(", ")))
+    }
+}
+
+impl Stored<GatewayReport> {
+    /// How messages name the gateway.
+    pub fn title(&self) -> String {
+        format!("{} at {}:{}", self.name, self.document.host, self.document.mqtt_port)
+    }
 }
 
 impl Document for GatewayReport {
@@ -162,13 +196,18 @@ impl Registry {
 
     /// Does nothing if it exists.
     pub async fn create_bus(&self) -> Result<(), braid_client::Error> {
+        self.create_own_stream(BUS, Duration::from_millis(RETENTION_MS_MIN)).await
+    }
+
+    /// One shard, with the highest limits. Does nothing if it exists.
+    pub async fn create_own_stream(&self, name: &str, retention: Duration) -> Result<(), braid_client::Error> {
         let (bytes, count) = (Some(OWN_BYTES_PER_S_MAX), Some(OWN_COUNT_PER_S_MAX));
         let limits =
             LimitSettings::default().write_bytes_per_s(bytes).write_records_per_s(count).read_bytes_per_s(bytes);
-        let settings = StreamSettings::of_limits(limits).retention(Duration::from_millis(RETENTION_MS_MIN));
-        match self.client.create_stream(BUS, 1, settings).await {
+        let settings = StreamSettings::of_limits(limits).retention(retention);
+        match self.client.create_stream(name, 1, settings).await {
             Err(error) if error.reason() != Some(Reason::StreamExists) => Err(error),
-            _ => self.client.wait_active(BUS).await.map(drop),
+            _ => self.client.wait_active(name).await.map(drop),
         }
     }
 
@@ -180,9 +219,23 @@ impl Registry {
         }
     }
 
+    /// Succeeds also for an item that this version can't read.
+    pub async fn require<D: Document>(&self, name: &str) -> Result<(), RegistryError> {
+        check_name(name).map_err(RegistryError::Invalid)?;
+        match self.table.exists(D::KIND, name).await {
+            Ok(false) | Err(TableError::NoTable) => Err(RegistryError::NotFound(D::KIND, name.into())),
+            found => Ok(found.map(drop)?),
+        }
+    }
+
+    /// Those that this version can read.
     pub async fn list<D: Document>(&self) -> Result<Vec<Stored<D>>, TableError> {
-        match self.table.list("").await {
-            Err(TableError::NoTable) => Ok(Vec::new()),
+        Ok(self.list_each().await?.readable)
+    }
+
+    pub async fn list_each<D: Document>(&self) -> Result<Listing<D>, TableError> {
+        match self.table.list_each("").await {
+            Err(TableError::NoTable) => Ok(Listing::default()),
             listed => listed,
         }
     }
@@ -204,7 +257,7 @@ impl Registry {
     pub async fn update_thing(&self, name: &str, change: &ThingChange) -> Result<(), RegistryError> {
         loop {
             let old = self.get::<Thing>(name).await?;
-            let put = Write::put(name, &self.changed(old.document, change).await?).if_still(Some(&old.tag));
+            let put = Write::replace(&old, &self.changed(old.document.clone(), change).await?);
             match self.announce([put].into_iter().chain(watch(name, change))).await {
                 Err(TableError::Conflict) => {} // a gateway has noted that it was seen
                 written => return Ok(written?),
@@ -214,7 +267,7 @@ impl Registry {
 
     async fn changed(&self, mut thing: Thing, change: &ThingChange) -> Result<Thing, RegistryError> {
         if let Some(Some(policy)) = change.policy.as_ref().filter(|policy| policy.as_deref() != Some(ALL_TOPICS)) {
-            self.get::<PolicyText>(policy).await?;
+            self.require::<PolicyText>(policy).await?;
         }
         thing.policy = change.policy.clone().unwrap_or(thing.policy);
         thing.certificate = change.certificate.clone().unwrap_or(thing.certificate);
@@ -231,20 +284,36 @@ impl Registry {
     /// Deletes its shadows, sessions and retained messages too. It is revoked first, so that it stores no new ones.
     pub async fn delete_thing(&self, name: &str) -> Result<(), RegistryError> {
         let revoke = ThingChange { certificate: Some(None), silent_after_s: Some(None), ..ThingChange::default() };
-        self.update_thing(name, &revoke).await?;
+        match self.update_thing(name, &revoke).await {
+            // It is unreadable, or the table has no room.
+            Err(RegistryError::Table(TableError::Refused(_))) => {
+                self.announce([Write::delete(Thing::KIND, name)].into_iter().chain(watch(name, &revoke))).await?;
+            }
+            revoked => revoked?,
+        }
         let owned = self.table.get::<Owned>(name).await?.map(|stored| stored.document).unwrap_or_default();
         for (kind, item) in &owned.0 {
             self.table.write([Write::delete(kind, item)]).await?;
         }
-        Ok(self.table.write([Thing::KIND, Owned::KIND].map(|kind| Write::delete(kind, name))).await?)
+        let usage = self.table.get::<Usage>(name).await?.map(|stored| stored.document).unwrap_or_default();
+        for topics in Vec::from_iter(usage.topics.into_keys()).chunks(BATCH_MAX) {
+            let deletes =
+                Vec::from_iter(topics.iter().map(|topic| Write::delete(retained::KIND, &retained::name(topic))));
+            self.table.write(deletes).await?;
+        }
+        Ok(self.table.write([Thing::KIND, Owned::KIND, Usage::KIND].map(|kind| Write::delete(kind, name))).await?)
     }
 
     pub async fn put_rule(&self, name: &str, spec: &RuleSpec, replace: bool) -> Result<(), RegistryError> {
         check_name(name).map_err(RegistryError::Invalid)?;
         Rule::compile(name, spec).map_err(RegistryError::Invalid)?;
-        for target in spec.actions.iter().chain(&spec.error_action) {
-            if let Target::Stream { stream, .. } | Target::Delivery { stream, .. } = target {
-                self.client.describe_stream(stream).await?;
+        for stream in spec.streams() {
+            self.client.describe_stream(stream).await?;
+        }
+        for gateway in self.list::<GatewayReport>().await? {
+            if let Some(lack) = gateway.document.lack(spec) {
+                let why = format!("{} can't parse the rule: {lack}; upgrade or stop it first", gateway.title());
+                return Err(RegistryError::Refused(why));
             }
         }
         self.prepare().await?;
@@ -278,7 +347,7 @@ impl Registry {
     }
 
     async fn delete<D: Document>(&self, name: &str) -> Result<(), RegistryError> {
-        self.get::<D>(name).await?;
+        self.require::<D>(name).await?;
         Ok(self.announce([Write::delete(D::KIND, name)]).await?)
     }
 
@@ -319,6 +388,15 @@ mod tests {
         golden::<Thing>(r#"{"cert":null,"created":1,"seen":null}"#);
         golden::<Watch>(r#"{"silent_after_s":60,"reported_s":null}"#);
         golden::<Owned>(r#"[["shadow","a/"]]"#);
+        golden::<Usage>(r#"{"topics":{"a/b":256},"recounted_s":1}"#);
+        golden::<GatewayReport>(r#"{"host":"h","mqtt_port":1,"connections":2,"fights":[],"expires_s":3}"#);
+        golden::<GatewayReport>(concat!(
+            r#"{"host":"h","mqtt_port":1,"connections":2,"fights":[],"expires_s":3,"features":["abs()"],"#,
+            r#""checked":{"revision":"t","unparsable_rules":{"r":"why"},"refused_streams":{"s":"why"}}}"#
+        ));
+        golden::<crate::set_aside::Tally>(r#"{"count":1,"first_s":2,"last_s":3,"last_reason":"why"}"#);
+        golden::<crate::set_aside::BacklogSize>(r#"{"messages":1,"bytes":2}"#);
+        golden::<crate::set_aside::Part>(r#"{"key":"k","parts":2,"text":"{"}"#);
         golden::<Authority>(r#"{"certificate":"c","key":"k"}"#);
         golden::<PolicyText>(r#"{"text":"{}"}"#);
         golden::<crate::shadow::Shadow>(r#"{"state":{},"metadata":{},"version":3,"deleted_s":9}"#);

@@ -1,5 +1,6 @@
 //! A rule: a query, and the actions that take its result. This file says what they write; a gateway writes it.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use base64::Engine;
@@ -7,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use braid_stream::limits::{PARTITION_KEY_CHARS_MAX, RECORD_BYTES_MAX};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::sql::{Input, Query, Template};
 use crate::table::Document;
@@ -29,6 +30,17 @@ pub struct RuleSpec {
 
 impl Document for RuleSpec {
     const KIND: &'static str = "rule";
+}
+
+impl RuleSpec {
+    /// The streams that its actions and its error action append to.
+    pub fn streams(&self) -> BTreeSet<&str> {
+        let streams = self.actions.iter().chain(&self.error_action).filter_map(|target| match target {
+            Target::Stream { stream, .. } | Target::Delivery { stream, .. } => Some(stream.as_str()),
+            Target::Republish { .. } => None,
+        });
+        streams.collect()
+    }
 }
 
 /// `key` and `topic` are templates.
@@ -124,23 +136,30 @@ impl Rule {
         (effects, failures)
     }
 
-    /// What the error action writes about these failures, or why they remain.
-    pub fn report(&self, input: &Input, failures: &[ActionFailure]) -> Result<Effect, String> {
-        let first = format!("rule {}: {}", self.name, failures[0].message);
-        let Some(error_action) = &self.error_action else { return Err(first) };
+    /// The error document about these failures.
+    pub fn report(&self, input: &Input, failures: &[ActionFailure]) -> Value {
         let describe = |failure: &ActionFailure| {
             let (action, resource) = self.actions[failure.action].target.describe();
             json!({ "failedAction": action, "failedResource": resource, "errorMessage": failure.message })
         };
-        let report = json!({
-            "ruleName": self.name,
-            "topic": input.topic,
-            "clientId": input.client_id,
-            "base64OriginalPayload": BASE64_STANDARD.encode(input.payload),
-            "failures": Vec::from_iter(failures.iter().map(describe)),
-        });
-        error_action.effect(input, report.to_string().into()).map_err(|why| format!("{first}; error action: {why}"))
+        error_document(Some(&self.name), input, failures.iter().map(describe).collect())
     }
+
+    /// What the error action writes, if there is one.
+    pub fn error_effect(&self, input: &Input, report: &Value) -> Option<Result<Effect, String>> {
+        Some(self.error_action.as_ref()?.effect(input, report.to_string().into()))
+    }
+}
+
+/// AWS's document about a message that could not be stored.
+pub fn error_document(rule: Option<&str>, input: &Input, failures: Vec<Value>) -> Value {
+    json!({
+        "ruleName": rule,
+        "topic": input.topic,
+        "clientId": input.client_id,
+        "base64OriginalPayload": BASE64_STANDARD.encode(input.payload),
+        "failures": failures,
+    })
 }
 
 impl Action {

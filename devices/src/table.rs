@@ -1,6 +1,9 @@
 //! JSON documents in one of the cluster's lease tables.
 //!
 //! Invariant: every write is a transaction with a token, so a retry after a lost response is applied once.
+//!
+//! Other versions of Braid share the table. So an item that this one can't read fails alone, and a change of an item keeps the
+//! fields and attributes that this one doesn't know.
 
 use std::time::{Duration, Instant};
 
@@ -8,9 +11,9 @@ use crate::now_s;
 use braid_client::Client;
 use braid_env::random;
 use braid_tables::{CallError, Tables};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 
 pub const TABLE: &str = "braid-devices";
 
@@ -32,16 +35,70 @@ pub trait Document: Serialize + DeserializeOwned {
     fn expires_s(&self) -> Option<u64> {
         None
     }
+
+    /// Whether it takes over the unknown fields of the document that it replaces.
+    fn continues_stored(&self) -> bool {
+        true
+    }
 }
 
 pub struct Stored<D> {
     pub name: String,
     pub document: D,
     pub tag: Tag,
+    /// The document as it is stored.
+    text: String,
+    unknown_attributes: Map<String, Value>,
+}
+
+/// An item that a later version wrote, or that is corrupt.
+#[derive(Debug, thiserror::Error)]
+#[error("this version of Braid can't read the {kind} {name:?}: {why}")]
+pub struct Unreadable {
+    kind: String,
+    pub name: String,
+    pub why: String,
+    text: String,
+}
+
+impl Unreadable {
+    /// A text field of the document, if it is JSON.
+    pub fn field(&self, name: &str) -> Option<String> {
+        Some(serde_json::from_str::<Value>(&self.text).ok()?[name].as_str()?.to_owned())
+    }
+}
+
+impl From<Box<Unreadable>> for TableError {
+    fn from(unreadable: Box<Unreadable>) -> TableError {
+        TableError::Refused(unreadable.to_string())
+    }
+}
+
+pub struct Listing<D> {
+    pub readable: Vec<Stored<D>>,
+    pub unreadable: Vec<Unreadable>,
+}
+
+impl<D> Default for Listing<D> {
+    fn default() -> Listing<D> {
+        Listing { readable: Vec::new(), unreadable: Vec::new() }
+    }
+}
+
+impl<D: DeserializeOwned> Listing<D> {
+    fn with(mut self, items: &Value) -> Listing<D> {
+        for item in items.as_array().into_iter().flatten() {
+            match decode(item) {
+                Ok(stored) => self.readable.extend(stored),
+                Err(unreadable) => self.unreadable.push(*unreadable),
+            }
+        }
+        self
+    }
 }
 
 /// Changes with every write of an item.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Tag(String);
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -67,6 +124,25 @@ pub struct Write(Value);
 impl Write {
     pub fn put<D: Document>(name: &str, document: &D) -> Write {
         Write::put_text(D::KIND, name, serde_json::to_string(document).expect("it is JSON"), document.expires_s())
+    }
+
+    /// Fails with `Conflict` if the item has changed since `old` was read.
+    pub fn replace<D: Document>(old: &Stored<D>, new: &D) -> Write {
+        if !new.continues_stored() {
+            return Write::put(&old.name, new).if_still(Some(&old.tag));
+        }
+        let mut text = serde_json::to_string(new).expect("it is JSON");
+        if serde_json::to_string(&old.document).expect("it is JSON") != old.text {
+            let mut merged = json!(new);
+            let stored = serde_json::from_str(&old.text).unwrap_or_default();
+            keep_unknown(&mut merged, &json!(old.document), &stored);
+            text = merged.to_string();
+        }
+        let mut put = Write::put_text(D::KIND, &old.name, text, new.expires_s());
+        for (name, value) in &old.unknown_attributes {
+            put.0["Put"]["Item"][name] = value.clone();
+        }
+        put.if_still(Some(&old.tag))
     }
 
     pub fn announce(revision: Revision) -> Write {
@@ -99,6 +175,18 @@ impl Write {
             write["ExpressionAttributeValues"] = json!({ ":now": { "N": (now_s() + 1).to_string() } });
         }
         self
+    }
+}
+
+/// Adds to `new` the fields that `stored` has beyond `known`, which is what this version made of it.
+fn keep_unknown(new: &mut Value, known: &Value, stored: &Value) {
+    let (Value::Object(new), Value::Object(known), Value::Object(stored)) = (new, known, stored) else { return };
+    for (name, value) in stored {
+        match (known.get(name), new.get_mut(name)) {
+            (Some(known), Some(new)) => keep_unknown(new, known, value),
+            (None, None) => drop(new.insert(name.clone(), value.clone())),
+            _ => {}
+        }
     }
 }
 
@@ -147,36 +235,47 @@ impl Table {
     }
 
     async fn get_any<D: DeserializeOwned>(&self, kind: &str, name: &str) -> Result<Option<Stored<D>>, TableError> {
+        Ok(decode(&self.item(kind, name).await?)?)
+    }
+
+    async fn item(&self, kind: &str, name: &str) -> Result<Value, TableError> {
         let request = json!({ "TableName": TABLE, "Key": key(kind, name), "ConsistentRead": true });
-        decode(&self.call("GetItem", request).await?["Item"])
+        Ok(self.call("GetItem", request).await?["Item"].take())
     }
 
     /// Returns those that exist, of at most [`braid_tables::BATCH_MAX`] distinct names.
-    pub async fn get_many<D: Document>(&self, names: &[String]) -> Result<Vec<Stored<D>>, TableError> {
+    pub async fn get_many<D: Document>(&self, names: &[String]) -> Result<Listing<D>, TableError> {
         let keys = Vec::from_iter(names.iter().map(|name| key(D::KIND, name)));
-        let (mut wanted, mut found) = (json!({ TABLE: { "Keys": keys, "ConsistentRead": true } }), Vec::new());
+        let (mut wanted, mut found) = (json!({ TABLE: { "Keys": keys, "ConsistentRead": true } }), Listing::default());
         while !wanted[TABLE].is_null() {
             let mut response = self.call("BatchGetItem", json!({ "RequestItems": wanted })).await?;
-            found.extend(decode_all(&response["Responses"][TABLE])?);
+            found = found.with(&response["Responses"][TABLE]);
             wanted = response["UnprocessedKeys"].take();
         }
         Ok(found)
     }
 
+    /// An item exists also if it is unreadable.
     pub async fn exists(&self, kind: &str, name: &str) -> Result<bool, TableError> {
-        Ok(self.get_any::<Value>(kind, name).await?.is_some())
+        Ok(is_live(&self.item(kind, name).await?))
     }
 
     /// All documents whose names begin with `prefix`, sorted by name.
+    pub async fn list_each<D: Document>(&self, prefix: &str) -> Result<Listing<D>, TableError> {
+        Ok(Listing::default().with(&self.tables.items("Query", Table::query::<D>(prefix)).await?.into()))
+    }
+
+    /// The same, but it fails if one is unreadable.
     pub async fn list<D: Document>(&self, prefix: &str) -> Result<Vec<Stored<D>>, TableError> {
-        decode_all(&self.tables.items("Query", Table::query::<D>(prefix)).await?.into())
+        let Listing { readable, unreadable } = self.list_each(prefix).await?;
+        unreadable.first().map_or(Ok(readable), |first| Err(TableError::Refused(first.to_string())))
     }
 
     /// The first `most` of those, or fewer if some have expired.
-    pub async fn list_first<D: Document>(&self, prefix: &str, most: usize) -> Result<Vec<Stored<D>>, TableError> {
+    pub async fn list_first<D: Document>(&self, prefix: &str, most: usize) -> Result<Listing<D>, TableError> {
         let mut request = Table::query::<D>(prefix);
         request["Limit"] = json!(most);
-        decode_all(&self.call("Query", request).await?["Items"])
+        Ok(Listing::default().with(&self.call("Query", request).await?["Items"]))
     }
 
     fn query<D: Document>(prefix: &str) -> Value {
@@ -206,12 +305,26 @@ impl Table {
         name: &str,
         mut change: impl FnMut(Option<D>) -> (Option<D>, T),
     ) -> Result<T, TableError> {
+        let alone = |old| {
+            let (new, result) = change(old);
+            (new.map(|new| (new, Vec::new())), result)
+        };
+        self.update_with(name, alone).await
+    }
+
+    /// The same, with more writes in the transaction.
+    pub async fn update_with<D: Document, T>(
+        &self,
+        name: &str,
+        mut change: impl FnMut(Option<D>) -> (Option<(D, Vec<Write>)>, T),
+    ) -> Result<T, TableError> {
         let started = Instant::now();
         loop {
-            let (old, tag) = self.get::<D>(name).await?.map(|stored| (stored.document, stored.tag)).unzip();
-            let (new, result) = change(old);
-            let Some(new) = new else { return Ok(result) };
-            match self.write([Write::put(name, &new).if_still(tag.as_ref())]).await {
+            let old = self.get::<D>(name).await?;
+            let (new, result) = change(old.as_ref().map(|old| serde_json::from_str(&old.text).expect("it was read")));
+            let Some((new, mut writes)) = new else { return Ok(result) };
+            writes.push(old.map_or_else(|| Write::put(name, &new).if_still(None), |old| Write::replace(&old, &new)));
+            match self.write(writes).await {
                 Err(TableError::Conflict) if started.elapsed() < self.timeout => {
                     tokio::time::sleep(Duration::from_millis(random::below(20))).await;
                 }
@@ -237,19 +350,38 @@ impl From<CallError> for TableError {
     }
 }
 
-/// `None` if the item is absent, or has expired and is not deleted yet.
-fn decode<D: DeserializeOwned>(item: &Value) -> Result<Option<Stored<D>>, TableError> {
+/// An item that has expired may not be deleted yet.
+fn is_live(item: &Value) -> bool {
     let expires_s = item["x"]["N"].as_str().and_then(|text| text.parse::<u64>().ok());
-    if item.is_null() || expires_s.is_some_and(|expires_s| expires_s <= now_s()) {
-        return Ok(None);
-    }
-    let text = |attribute: &str| item[attribute]["S"].as_str().unwrap_or_default();
-    let document = serde_json::from_str(text("d")).map_err(|error| {
-        TableError::Refused(format!("this version of Braid can't read the {} {:?}: {error}", text("k"), text("n")))
-    })?;
-    Ok(Some(Stored { name: text("n").into(), document, tag: Tag(text("t").into()) }))
+    !item.is_null() && expires_s.is_none_or(|expires_s| expires_s > now_s())
 }
 
-fn decode_all<D: DeserializeOwned>(items: &Value) -> Result<Vec<Stored<D>>, TableError> {
-    items.as_array().into_iter().flatten().filter_map(|item| decode(item).transpose()).collect()
+fn decode<D: DeserializeOwned>(item: &Value) -> Result<Option<Stored<D>>, Box<Unreadable>> {
+    if !is_live(item) {
+        return Ok(None);
+    }
+    let attribute = |name: &str| item[name]["S"].as_str().unwrap_or_default().to_owned();
+    let (name, text) = (attribute("n"), attribute("d"));
+    let document = match serde_json::from_str(&text) {
+        Ok(document) => document,
+        Err(error) => return Err(Box::new(Unreadable { kind: attribute("k"), name, why: error.to_string(), text })),
+    };
+    let attributes = item.as_object().into_iter().flatten();
+    let unknown = attributes.filter(|(name, _)| !matches!(name.as_str(), "k" | "n" | "d" | "t" | "x"));
+    let unknown_attributes = unknown.map(|(name, value)| (name.clone(), value.clone())).collect();
+    Ok(Some(Stored { name, document, tag: Tag(attribute("t")), text, unknown_attributes }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_keeps_unknown_fields_unless_it_removes_their_parent() {
+        let stored = json!({ "a": 1, "later": [2], "kept": { "b": 1, "later": 3 }, "removed": { "later": 4 } });
+        let known = json!({ "a": 1, "kept": { "b": 1 }, "removed": {} });
+        let mut new = json!({ "kept": { "b": 2 }, "added": 5 });
+        keep_unknown(&mut new, &known, &stored);
+        assert_eq!(new, json!({ "later": [2], "kept": { "b": 2, "later": 3 }, "added": 5 }));
+    }
 }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use braid_client::AccessKey;
+use braid_devices::retained::Quota;
 use braid_devices::topic::check_name;
 use braid_env::text;
 use serde::Deserialize;
@@ -15,6 +16,9 @@ use crate::tls::Identity;
 
 /// The list of a thing's items is one item itself, of at most 64 KiB.
 const STORED_ITEMS_MAX: u32 = 100;
+const STORED_ITEMS_DEFAULT: u32 = 32;
+/// Room for 32 of the largest retained messages, with their properties.
+const RETAINED_BYTES_DEFAULT: u32 = 1_280 << 10;
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -35,7 +39,8 @@ pub struct Config {
     pub connections_per_thing: u32,
     pub publishes_per_s: u32,
     pub bytes_per_s: u32,
-    pub stored_items_per_thing: u32,
+    stored_items_per_thing: Option<u32>,
+    retained_bytes_per_thing: Option<u32>,
     packet_timeout_s: u32,
     /// From `tls_certificate` and `tls_key`.
     #[serde(skip)]
@@ -71,7 +76,8 @@ impl Default for Config {
             // AWS's quotas.
             publishes_per_s: 100,
             bytes_per_s: 512 << 10,
-            stored_items_per_thing: 32,
+            stored_items_per_thing: None,
+            retained_bytes_per_thing: None,
             packet_timeout_s: 10,
             identity: None,
             access_keys: Vec::new(),
@@ -102,13 +108,27 @@ impl Config {
         Duration::from_secs(self.packet_timeout_s.into())
     }
 
+    /// A thing's shadows and sessions.
+    pub fn stored_items_per_thing(&self) -> u32 {
+        self.stored_items_per_thing.unwrap_or(STORED_ITEMS_DEFAULT)
+    }
+
+    /// `stored_items_per_thing` is the older setting. If only that is given, it limits retained messages by their number.
+    pub fn retained_quota(&self) -> Quota {
+        match (self.retained_bytes_per_thing, self.stored_items_per_thing) {
+            (None, Some(items)) => Quota { bytes: u64::MAX, messages: items as usize },
+            (bytes, _) => Quota { bytes: bytes.unwrap_or(RETAINED_BYTES_DEFAULT).into(), messages: usize::MAX },
+        }
+    }
+
     fn check(&self) -> Result<(), Fatal> {
         for (name, value, max) in [
             ("connections", self.connections, 1_000_000),
             ("connections_per_thing", self.connections_per_thing, 1_000_000),
             ("publishes_per_s", self.publishes_per_s, u32::MAX),
             ("bytes_per_s", self.bytes_per_s, u32::MAX),
-            ("stored_items_per_thing", self.stored_items_per_thing, STORED_ITEMS_MAX),
+            ("stored_items_per_thing", self.stored_items_per_thing(), STORED_ITEMS_MAX),
+            ("retained_bytes_per_thing", self.retained_bytes_per_thing.unwrap_or(RETAINED_BYTES_DEFAULT), u32::MAX),
             ("packet_timeout_s", self.packet_timeout_s, 3_600),
         ] {
             if !(1..=max).contains(&value) {

@@ -22,7 +22,7 @@ use crate::message::Message;
 use crate::principal::{Credential, Principal};
 use crate::quota::Quota;
 use crate::refusal::Refusal;
-use crate::router;
+use crate::router::{self, Sender};
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// Beyond these, datagrams wait in the socket's buffer or are lost without a reply.
@@ -41,8 +41,8 @@ pub async fn submit(gateway: &Arc<Gateway>, sender: &Principal, protocol: &str, 
     });
     let name = sender.thing().map_or_else(|| sender.address.to_string(), str::to_owned);
     let message = Message::new(format!("$braid/funnel/{protocol}/{name}"), envelope.to_string());
-    let result =
-        router::emit(gateway, sender.id(), Message { thing: sender.thing().map(str::to_owned), ..message }).await;
+    let message = Message { thing: sender.thing().map(str::to_owned), ..message };
+    let result = router::emit(gateway, sender.id(), message, Sender::Refusable).await;
     router::count(&result);
     result.inspect_err(|refusal| info!("a message from {name} over {protocol} is not stored: {refusal}"))
 }

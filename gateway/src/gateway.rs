@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use braid_client::{Client, ErrorKind, Reason};
 use braid_devices::authority::Authority;
-use braid_devices::registry::{BUS, GatewayReport, Registry, RegistryError};
+use braid_devices::registry::{BUS, Checked, GatewayReport, Registry, RegistryError};
 use braid_devices::table::{Document, Table, TableError, Write};
 use braid_env::random;
 use tokio::sync::{Semaphore, watch};
@@ -19,6 +19,7 @@ use crate::message::Frame;
 use crate::mqtt::End;
 use crate::presence::LastSeen;
 use crate::producers::Producers;
+use crate::set_aside::SetAside;
 use crate::snapshot::Snapshot;
 
 /// Longer than an election, and shorter than devices wait for a CONNACK.
@@ -35,6 +36,8 @@ pub struct Gateway {
     pub producers: Producers,
     pub hub: Hub,
     pub snapshot: watch::Sender<Snapshot>,
+    pub checked: watch::Sender<Checked>,
+    pub set_aside: SetAside,
     pub last_seen: LastSeen,
     /// Permits: one per connection.
     pub slots: Arc<Semaphore>,
@@ -74,6 +77,8 @@ impl Gateway {
             producers,
             hub,
             snapshot: watch::Sender::new(Snapshot::expired()),
+            checked: watch::Sender::default(),
+            set_aside: SetAside::default(),
             last_seen: LastSeen::default(),
         };
         Ok((Arc::new(gateway), authority))
@@ -91,6 +96,7 @@ impl Gateway {
                 links.iter().for_each(|link| link.end(End::Stopping));
                 sleep(Duration::from_millis(50)).await;
             }
+            self.set_aside.write_tallies(self.table()).await;
             self.last_seen.write(self.table()).await;
         };
         if timeout(STOP_TIMEOUT, drain).await.is_err() {

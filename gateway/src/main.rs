@@ -1,8 +1,8 @@
 //! `braid gateway`: connects devices to a cluster. It keeps nothing durable, so any number may run, and any may die.
 //!
 //! ```text
-//! mqtt/, http/, funnel ─▶ router ─▶ rules ─▶ streams
-//!                            ├────▶ stored: shadows, retained messages
+//! mqtt/, http/, funnel ─▶ router ─▶ rules ─▶ streams, or set_aside
+//!                            ├────▶ retained; stored: shadows
 //!                            └────▶ the bus, a stream ─▶ hub/ of every gateway ─▶ mqtt/ ─▶ subscribers
 //! ```
 //! Start with `router.rs`, which decides when a message is acknowledged. ADR 24 has the design.
@@ -12,6 +12,7 @@
 // The gateway never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
+mod checks;
 mod config;
 mod funnel;
 mod gateway;
@@ -25,7 +26,9 @@ mod principal;
 mod producers;
 mod quota;
 mod refusal;
+mod retained;
 mod router;
+mod set_aside;
 mod snapshot;
 mod stored;
 mod tls;
@@ -98,6 +101,9 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     };
     let bus = tokio::spawn(hub::bus::follow(gateway.clone()));
     tokio::spawn(snapshot::refresh_forever(gateway.clone()));
+    tokio::spawn(checks::check_forever(gateway.clone()));
+    tokio::spawn(checks::drain_backlog_forever(gateway.clone()));
+    tokio::spawn(set_aside::write_tallies_forever(gateway.clone()));
     tokio::spawn(presence::record_last_seen(gateway.clone()));
     tokio::spawn(presence::report_silence(gateway.clone()));
     let result = tokio::select! {

@@ -76,6 +76,17 @@ pub enum Frame {
     Heard {
         thing: String,
     },
+    /// These links, with their client ids, have a will or a session to hand over.
+    Handovers(Vec<(String, u64)>),
+    /// A later connection with the link's client id waits for its handover.
+    Awaited {
+        link: u64,
+    },
+    /// The link has saved its session and is done with its will, or it is awaited no longer.
+    HandedOver {
+        client_id: String,
+        link: u64,
+    },
 }
 
 impl Frame {
@@ -117,7 +128,7 @@ mod tests {
         };
         let (thing, client_id) = (Some("T".into()), Some("C".into()));
         let message = Message { thing, client_id, properties, ..Message::new("t".into(), "p") };
-        let golden: [(Frame, &[u8]); 5] = [
+        let golden: [(Frame, &[u8]); 8] = [
             (Frame::Start, b"\0"),
             (
                 Frame::Message(message.into()),
@@ -126,11 +137,14 @@ mod tests {
             (Frame::Claim { client_id: "C".into(), link: 7, rival: "R".into() }, b"\x02\x01C\x07\x01R"),
             (Frame::Takeover { client_id: "C".into(), rivals: ["R".into()].into() }, b"\x03\x01C\x01\x01R"),
             (Frame::Heard { thing: "T".into() }, b"\x04\x01T"),
+            (Frame::Handovers(vec![("C".into(), 7)]), b"\x05\x01\x01C\x07"),
+            (Frame::Awaited { link: 7 }, b"\x06\x07"),
+            (Frame::HandedOver { client_id: "C".into(), link: 7 }, b"\x07\x01C\x07"),
         ];
         for (frame, bytes) in golden {
             assert_eq!(frame.encode(), bytes);
             assert_eq!(Frame::decode(bytes), Some(frame));
         }
-        assert_eq!(Frame::decode(b"\x05later"), None);
+        assert_eq!(Frame::decode(b"\x7flater"), None);
     }
 }

@@ -4,19 +4,19 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use braid_devices::now_s;
 use braid_devices::registry::{GatewayReport, Thing, Watch};
 use braid_devices::table::{Revision, Table, TableError, Tag, Write};
+use braid_devices::{features, now_s};
 use braid_env::time::wall_ms;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
 
 use crate::gateway::Gateway;
 use crate::message::Message;
 use crate::refusal::Refusal;
-use crate::router;
+use crate::router::{self, Sender};
 
 const ROUND: Duration = Duration::from_secs(1);
 /// A thing's last seen costs a write, so it may be this much behind.
@@ -74,17 +74,20 @@ pub async fn record_last_seen(gateway: Arc<Gateway>) {
     }
 }
 
-/// Tells `braid thing create` where to connect, and `braid doctor` of fights.
+/// Tells `braid thing create` where to connect, `braid rule create` what it understands, and `braid doctor` what is wrong.
 pub async fn report_self(gateway: &Gateway, mqtt_port: u16) -> std::convert::Infallible {
+    let mut checks = gateway.checked.subscribe();
     loop {
         let connections = gateway.config.connections as usize - gateway.slots.available_permits();
         metrics::gauge!("braid_gateway_connections").set(connections as f64);
         let (host, fights) = (gateway.config.hosts[0].clone(), gateway.hub.fights());
-        let report = GatewayReport { host, mqtt_port, connections, fights, expires_s: now_s() + REPORT_VALID_S };
+        let (features, checked) = (Some(features::understood()), Some(checks.borrow_and_update().clone()));
+        let expires_s = now_s() + REPORT_VALID_S;
+        let report = GatewayReport { host, mqtt_port, connections, fights, expires_s, features, checked };
         if let Err(error) = gateway.table().write([Write::put(&gateway.name, &report)]).await {
             debug!("the gateway's report is not stored: {error}");
         }
-        sleep(REPORT_EVERY).await;
+        let _ = timeout(REPORT_EVERY, checks.changed()).await;
     }
 }
 
@@ -125,7 +128,7 @@ async fn load_watches(
 ) -> Result<(), TableError> {
     let revision = Some(table.revision(Revision::WATCHES).await?);
     if revision != *loaded {
-        let watches = table.list::<Watch>("").await?.into_iter().map(|watch| {
+        let watches = table.list_each::<Watch>("").await?.readable.into_iter().map(|watch| {
             let silent_after_s = watch.document.silent_after_s;
             let known = watched.remove(&watch.name).filter(|known| known.silent_after_s == silent_after_s);
             (watch.name, known.unwrap_or(Watched { silent_after_s, known_since_s: now_s(), settled: None }))
@@ -152,8 +155,8 @@ async fn report(gateway: &Arc<Gateway>, name: &str, heard_s: Option<u64>) -> Res
         "silentAfterSeconds": unreported.silent_after_s,
         "timestamp": wall_ms(),
     });
-    let emitted =
-        router::emit(gateway, "", Message::new(format!("$braid/events/silent/{name}"), event.to_string())).await;
+    let message = Message::new(format!("$braid/events/silent/{name}"), event.to_string());
+    let emitted = router::emit(gateway, "", message, Sender::Refusable).await;
     if emitted.is_err() {
         let release =
             |watch: Option<Watch>| (watch.map(|watch| Watch { reported_s: unreported.reported_s, ..watch }), ());

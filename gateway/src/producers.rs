@@ -57,7 +57,12 @@ impl Producers {
     ) -> Result<impl Future<Output = Result<Ack, Refusal>> + use<>, Refusal> {
         let key = match frame {
             Frame::Message(message) => message.topic.as_str(),
-            Frame::Claim { client_id, .. } | Frame::Takeover { client_id, .. } => client_id,
+            Frame::Claim { client_id, .. }
+            | Frame::Takeover { client_id, .. }
+            | Frame::HandedOver { client_id, .. } => client_id,
+            // The key keeps a link's announcement before its claim.
+            Frame::Handovers(links) => links.first().map_or("handovers", |(client_id, _)| client_id.as_str()),
+            Frame::Awaited { .. } => "awaited",
             Frame::Heard { thing } => thing,
             Frame::Start => "start",
         };

@@ -19,6 +19,13 @@ pub enum Refusal {
     Unavailable(String),
 }
 
+/// A reason may quote a message. Reports and tallies keep this much of it.
+const REASON_CHARS_MAX: usize = 250;
+
+pub fn shortened(reason: &str) -> String {
+    reason.chars().take(REASON_CHARS_MAX).collect()
+}
+
 impl Refusal {
     /// What a device is told. It does not learn the cluster's addresses, users and streams.
     pub fn for_client(&self) -> String {

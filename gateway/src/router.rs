@@ -1,7 +1,7 @@
 //! Takes a message to everything that it reaches: rules' streams, a shadow, the retained messages, and the bus.
 //!
-//! Invariant: a [`Receipt`] succeeds only when all these writes are on disk in two zones. The one exception is an action
-//! that can never succeed; then the rule's error action has stored the message instead.
+//! Invariant: a [`Receipt`] succeeds only when all these writes are on disk in two zones. The one exception is a write
+//! that no retry would get past. It fails alone, and the rule's error action or `set_aside` has stored the message instead.
 //!
 //! Publishing has two steps, so that a connection can have many messages in flight and still keep their order. The first
 //! hands the writes to the producers. The receipt waits for them.
@@ -11,13 +11,15 @@ use std::time::Duration;
 
 use braid_client::PutRecord;
 use braid_devices::policy::Action;
-use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule};
+use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, error_document};
+use braid_devices::set_aside::{NO_SUCH_RULE, NOT_RETAINED};
 use braid_devices::shadow::{Request, Response};
 use braid_devices::sql::Input;
 use braid_devices::topic::{check_topic, direct_to_rule, matches};
 use braid_env::time::wall_ms;
 use futures_util::future::{self, BoxFuture};
 use futures_util::{FutureExt, TryFutureExt};
+use serde_json::json;
 use tokio::time::timeout;
 
 use crate::gateway::Gateway;
@@ -25,7 +27,7 @@ use crate::message::{Frame, Message};
 use crate::principal::Principal;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
-use crate::stored;
+use crate::{retained, set_aside, stored};
 
 pub type Receipt = BoxFuture<'static, Result<(), Refusal>>;
 
@@ -36,25 +38,34 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// AWS's limit.
 const PROPERTIES_BYTES_MAX: usize = 8 << 10;
 
+/// What a refusal would lead to.
+#[derive(Copy, Clone, PartialEq)]
+pub enum Sender {
+    /// It gets the reason, and goes on: MQTT 5 with QoS 1, or a request.
+    Refusable,
+    /// It can only be disconnected, and may then send the same message for ever: MQTT 3.1.1, or QoS 0.
+    Unrefusable,
+    /// Nobody would send the message again: a will, or an event of a connection.
+    Gone,
+}
+
 /// What a message shares with those that follow from it.
 #[derive(Clone)]
 pub struct Route {
     gateway: Arc<Gateway>,
     rights: Arc<Rights>,
     principal: Arc<str>,
+    sender: Sender,
     received_ms: u64,
     hops: u8,
 }
 
-/// A rule that has matched, what its actions write, and which of them have failed already.
-type Plan = (Arc<Rule>, Vec<(usize, Effect)>, Vec<ActionFailure>);
-
 /// Publishes a client's message. A refusal comes through the receipt too.
-pub async fn publish(gateway: &Arc<Gateway>, principal: &Principal, mut message: Message) -> Receipt {
+pub async fn publish(gateway: &Arc<Gateway>, principal: &Principal, mut message: Message, sender: Sender) -> Receipt {
     message.thing = principal.thing().map(str::to_owned);
     message.client_id = principal.client_id.clone();
     let submit = async {
-        let route = Route::new(gateway, principal.id()).await?;
+        let route = Route::new(gateway, principal.id(), sender).await?;
         admit(&route.rights, principal, &message)?;
         route.submit(message).await
     };
@@ -64,8 +75,8 @@ pub async fn publish(gateway: &Arc<Gateway>, principal: &Principal, mut message:
 }
 
 /// Publishes a message that the gateway has made, and waits until it is stored.
-pub async fn emit(gateway: &Arc<Gateway>, principal: &str, message: Message) -> Result<(), Refusal> {
-    Route::new(gateway, principal).await?.submit(message).await?.await
+pub async fn emit(gateway: &Arc<Gateway>, principal: &str, message: Message, sender: Sender) -> Result<(), Refusal> {
+    Route::new(gateway, principal, sender).await?.submit(message).await?.await
 }
 
 pub fn count(result: &Result<(), Refusal>) {
@@ -84,7 +95,9 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
     let is_request = direct_to_rule(topic).is_some() || Request::from_topic(topic).is_some();
     // Nobody may forge an event, a shadow's response or an envelope.
     if topic.starts_with('$') && !is_request && !topic.starts_with("$SYS/") {
-        return Err(Refusal::Denied(format!("the topic {topic:?} is reserved")));
+        let is_job = topic.starts_with("$aws/things/") && topic.split('/').nth(3) == Some("jobs");
+        let why = if is_job { "belongs to AWS IoT Jobs, which is not supported" } else { "is reserved" };
+        return Err(Refusal::Denied(format!("the topic {topic:?} {why}")));
     }
     if message.retain && is_request {
         return Err(Refusal::Invalid(format!("a message to {topic:?} can't be retained")));
@@ -101,19 +114,25 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
 }
 
 impl Route {
-    pub async fn new(gateway: &Arc<Gateway>, principal: &str) -> Result<Route, Refusal> {
+    pub async fn new(gateway: &Arc<Gateway>, principal: &str, sender: Sender) -> Result<Route, Refusal> {
         let rights = gateway.rights().await?;
-        Ok(Route { gateway: gateway.clone(), rights, principal: principal.into(), received_ms: wall_ms(), hops: 0 })
+        Ok(Route {
+            gateway: gateway.clone(),
+            rights,
+            principal: principal.into(),
+            sender,
+            received_ms: wall_ms(),
+            hops: 0,
+        })
     }
 
     /// Boxed, because republishing makes it recursive.
     fn submit(&self, message: Message) -> BoxFuture<'_, Result<Receipt, Refusal>> {
         Box::pin(async move {
             let message = Arc::new(message);
-            let plans = self.plan(&message)?;
             let mut receipts = Vec::new();
             if message.retain {
-                Box::pin(stored::retain(&self.gateway, &message)).await?;
+                receipts.extend(Box::pin(self.retain(&message)).await?);
             }
             let frame = match (direct_to_rule(&message.topic), &message.thing) {
                 (None, _) => Some(Frame::Message(message.clone())),
@@ -126,14 +145,35 @@ impl Route {
                 let put = self.gateway.producers.broadcast(&frame).await.map_err(unavailable)?;
                 receipts.push(put.map_ok(drop).map_err(unavailable).boxed());
             }
-            for plan in plans {
-                receipts.push(self.act(plan, message.clone()).await);
+            let input = self.input(&message);
+            for rule in self.rules(&message.topic) {
+                receipts.push(self.act(rule, &input, &message).await);
             }
+            receipts.extend(self.unusable_rules(&message));
             if let Some(request) = Request::from_topic(&message.topic) {
                 receipts.push(Box::pin(self.shadow(&request, &message.payload)).await?.1);
             }
             Ok(all(receipts))
         })
+    }
+
+    /// A message that can't be retained still goes everywhere else, unless its sender can be told. The receipt sets it aside.
+    async fn retain(&self, message: &Arc<Message>) -> Result<Option<Receipt>, Refusal> {
+        let refusal = match retained::store(&self.gateway, message, self.sender == Sender::Gone).await {
+            Ok(()) => return Ok(None),
+            Err(refusal @ Refusal::Quota(_)) if self.sender == Sender::Refusable => return Err(refusal),
+            Err(refusal) if self.is_retried(&refusal) => return Err(refusal),
+            Err(refusal) => refusal,
+        };
+        // Later subscribers must not get the outdated message.
+        match retained::remove(&self.gateway, message).await {
+            Err(refusal) if self.is_retried(&refusal) => Err(refusal),
+            _ => Ok(Some(self.set_aside(NOT_RETAINED, None, message, refusal.to_string()))),
+        }
+    }
+
+    fn is_retried(&self, refusal: &Refusal) -> bool {
+        matches!(refusal, Refusal::Unavailable(_)) && self.sender != Sender::Gone
     }
 
     /// Runs a shadow's request. The receipt waits for the messages that announce the response.
@@ -148,27 +188,30 @@ impl Route {
         Ok((response, all(receipts)))
     }
 
-    /// Evaluates all rules before anything is written, so that a message which one of them can't take is stored nowhere.
-    fn plan(&self, message: &Message) -> Result<Vec<Plan>, Refusal> {
-        let rules = &self.rights.rules;
-        let matching = match direct_to_rule(&message.topic) {
-            Some((name, _)) => {
-                vec![rules.get(name).ok_or_else(|| Refusal::Failed(format!("there is no rule {name:?}")))?]
+    fn rules(&self, topic: &str) -> Vec<&Arc<Rule>> {
+        let selects = |rule: &&Arc<Rule>| rule.query.filter.as_deref().is_some_and(|filter| matches(filter, topic));
+        match direct_to_rule(topic) {
+            Some((name, _)) => Vec::from_iter(self.rights.rules.get(name)),
+            None => self.rights.rules.values().filter(selects).collect(),
+        }
+    }
+
+    /// Sets the message aside for each rule that it is meant for, but that is missing or can't be parsed.
+    fn unusable_rules(&self, message: &Message) -> Vec<Receipt> {
+        let Rights { rules, unparsable, .. } = &*self.rights;
+        let named = direct_to_rule(&message.topic).map(|(name, _)| name);
+        if let Some(name) = named.filter(|name| !rules.contains_key(*name) && !unparsable.contains_key(*name)) {
+            return vec![self.set_aside(NO_SUCH_RULE, Some(name), message, format!("there is no rule {name:?}"))];
+        }
+        let mut receipts = Vec::new();
+        for (name, rule) in unparsable {
+            if named.map_or_else(|| rule.may_select(&message.topic), |named| named == name) {
+                count_failure(name);
+                let why = format!("{} can't parse the rule: {}", self.gateway.name, rule.why);
+                receipts.push(self.set_aside(name, Some(name), message, why));
             }
-            None => {
-                let selects = |filter: &str| matches(filter, &message.topic);
-                rules.values().filter(|rule| rule.query.filter.as_deref().is_some_and(selects)).collect()
-            }
-        };
-        let input = self.input(message);
-        let plan = |rule: &Arc<Rule>| {
-            let (effects, failures) = rule.evaluate(&input);
-            if !failures.is_empty() {
-                rule.report(&input, &failures).inspect_err(|_| count_failure(rule)).map_err(Refusal::Invalid)?;
-            }
-            Ok((rule.clone(), effects, failures))
-        };
-        matching.into_iter().map(plan).collect()
+        }
+        receipts
     }
 
     fn input<'a>(&'a self, message: &'a Message) -> Input<'a> {
@@ -176,28 +219,45 @@ impl Route {
         Input::new(topic, &message.payload, message.client_id.as_deref(), &self.principal, self.received_ms)
     }
 
-    async fn act(&self, (rule, effects, mut failures): Plan, message: Arc<Message>) -> Receipt {
+    async fn act(&self, rule: &Arc<Rule>, input: &Input<'_>, message: &Arc<Message>) -> Receipt {
+        let (effects, mut failures) = rule.evaluate(input);
         let mut receipts = Vec::new();
         for (action, effect) in effects {
             let submitted = self.write(effect).await;
             receipts.push(async move { (action, async { submitted?.await }.await) });
         }
-        let route = self.clone();
+        let (route, rule, message) = (self.clone(), rule.clone(), message.clone());
         Box::pin(async move {
             for (action, result) in future::join_all(receipts).await {
                 match result {
                     Ok(()) => {}
-                    Err(refusal @ Refusal::Unavailable(_)) => return Err(refusal),
+                    Err(refusal) if route.is_retried(&refusal) => return Err(refusal),
                     Err(refusal) => failures.push(ActionFailure { action, message: refusal.to_string() }),
                 }
             }
-            if failures.is_empty() {
-                return Ok(());
-            }
-            count_failure(&rule);
-            let report = rule.report(&route.input(&message), &failures).map_err(Refusal::Failed)?;
-            Box::pin(route.write(report)).await?.await
+            if failures.is_empty() { Ok(()) } else { Box::pin(route.report(&rule, &message, &failures)).await }
         })
+    }
+
+    /// Gives the failures to the rule's error action. If there is none, or it fails too, the message is set aside.
+    async fn report(&self, rule: &Rule, message: &Message, failures: &[ActionFailure]) -> Result<(), Refusal> {
+        count_failure(&rule.name);
+        let input = self.input(message);
+        let mut report = rule.report(&input, failures);
+        if let Some(effect) = rule.error_effect(&input, &report) {
+            match async { self.write(effect.map_err(Refusal::Invalid)?).await?.await }.await {
+                Err(refusal) if !self.is_retried(&refusal) => report["errorActionFailure"] = refusal.to_string().into(),
+                result => return result,
+            }
+        }
+        set_aside::store(&self.gateway, &rule.name, &message.topic, &report).await
+    }
+
+    /// For a failure that belongs to no action. `cause` names its tally.
+    fn set_aside(&self, cause: &str, rule: Option<&str>, message: &Message, why: String) -> Receipt {
+        let report = error_document(rule, &self.input(message), vec![json!({ "errorMessage": why })]);
+        let (gateway, cause, key) = (self.gateway.clone(), cause.to_owned(), message.topic.clone());
+        Box::pin(async move { set_aside::store(&gateway, &cause, &key, &report).await })
     }
 
     async fn write(&self, effect: Effect) -> Result<Receipt, Refusal> {
@@ -224,6 +284,6 @@ fn all(receipts: Vec<Receipt>) -> Receipt {
     future::join_all(receipts).map(|results| results.into_iter().collect()).boxed()
 }
 
-fn count_failure(rule: &Rule) {
-    metrics::counter!("braid_gateway_rule_failures_total", "rule" => rule.name.clone()).increment(1);
+fn count_failure(rule: &str) {
+    metrics::counter!("braid_gateway_rule_failures_total", "rule" => rule.to_owned()).increment(1);
 }

@@ -2,6 +2,8 @@
 //!
 //! Invariant: no message is taken on a copy that was last found current more than [`LEASE`] ago. `braid rule create` and
 //! `braid thing revoke` wait that long, so what they changed holds on every gateway when they return.
+//!
+//! What the gateway can't parse fails alone: a rule's messages are set aside, and a policy or a thing has no rights.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +12,9 @@ use std::time::Duration;
 use braid_devices::policy::{Action, Policy, PolicyText};
 use braid_devices::registry::{LEASE, Thing};
 use braid_devices::rule::{Rule, RuleSpec};
+use braid_devices::sql::outline::{self, Topics};
 use braid_devices::table::{Revision, Table, Tag};
+use braid_devices::topic::matches;
 use braid_tables::BATCH_MAX;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -29,7 +33,26 @@ const BATCHES_AT_ONCE: usize = 8;
 #[derive(Default)]
 pub struct Rights {
     pub rules: BTreeMap<String, Arc<Rule>>,
+    pub unparsable: BTreeMap<String, UnparsableRule>,
     pub policies: BTreeMap<String, Policy>,
+    /// Those that the rules append to.
+    pub streams: BTreeSet<String>,
+    pub revision: Option<Tag>,
+}
+
+pub struct UnparsableRule {
+    topics: Topics,
+    pub why: String,
+}
+
+impl UnparsableRule {
+    pub fn may_select(&self, topic: &str) -> bool {
+        match &self.topics {
+            Topics::None => false,
+            Topics::Filter(filter) => matches(filter, topic),
+            Topics::Unknown => true,
+        }
+    }
 }
 
 pub struct Snapshot {
@@ -78,12 +101,12 @@ pub async fn refresh_forever(gateway: Arc<Gateway>) {
 }
 
 async fn refresh(gateway: &Gateway, loaded: &mut Option<Option<Tag>>, started: Instant) -> Result<(), Fatal> {
-    let revision = Some(gateway.table().revision(Revision::RIGHTS).await?);
-    if revision != *loaded {
-        let rights = Arc::new(load(gateway.table()).await?);
+    let revision = gateway.table().revision(Revision::RIGHTS).await?;
+    if Some(&revision) != loaded.as_ref() {
+        let rights = Arc::new(Rights { revision: revision.clone(), ..load(gateway.table()).await? });
         gateway.snapshot.send_modify(|snapshot| snapshot.rights = rights.clone());
         recheck_connections(gateway, &rights).await?;
-        *loaded = revision;
+        *loaded = Some(revision);
     }
     gateway.snapshot.send_modify(|snapshot| snapshot.valid_until = started + LEASE);
     Ok(())
@@ -91,13 +114,30 @@ async fn refresh(gateway: &Gateway, loaded: &mut Option<Option<Tag>>, started: I
 
 async fn load(table: &Table) -> Result<Rights, Fatal> {
     let mut rights = Rights::default();
-    for rule in table.list::<RuleSpec>("").await? {
-        let compiled = Rule::compile(&rule.name, &rule.document).map_err(|why| format!("rule {}: {why}", rule.name))?;
-        rights.rules.insert(rule.name, Arc::new(compiled));
+    let rules = table.list_each::<RuleSpec>("").await?;
+    let mut unparsable =
+        Vec::from_iter(rules.unreadable.into_iter().map(|rule| (rule.field("sql"), rule.name, rule.why)));
+    for rule in rules.readable {
+        match Rule::compile(&rule.name, &rule.document) {
+            Ok(compiled) => {
+                rights.streams.extend(rule.document.streams().into_iter().map(str::to_owned));
+                rights.rules.insert(rule.name, Arc::new(compiled));
+            }
+            Err(why) => unparsable.push((Some(rule.document.sql), rule.name, why)),
+        }
     }
-    for policy in table.list::<PolicyText>("").await? {
-        let parsed = Policy::parse(&policy.document.text).map_err(|why| format!("policy {}: {why}", policy.name))?;
-        rights.policies.insert(policy.name, parsed);
+    for (sql, name, why) in unparsable {
+        warn!("the rule {name} can't be parsed, so its messages are set aside: {why:?}");
+        let topics = sql.map_or(Topics::Unknown, |sql| outline::topics(&sql));
+        rights.unparsable.insert(name, UnparsableRule { topics, why });
+    }
+    let policies = table.list_each::<PolicyText>("").await?;
+    let readable = policies.readable.into_iter().map(|policy| (policy.name, Policy::parse(&policy.document.text)));
+    for (name, parsed) in readable.chain(policies.unreadable.into_iter().map(|policy| (policy.name, Err(policy.why)))) {
+        match parsed {
+            Ok(policy) => drop(rights.policies.insert(name, policy)),
+            Err(why) => warn!("the policy {name} can't be parsed, so it grants nothing: {why:?}"),
+        }
     }
     Ok(rights)
 }
@@ -108,8 +148,10 @@ async fn recheck_connections(gateway: &Gateway, rights: &Rights) -> Result<(), F
     let names = BTreeSet::from_iter(links.iter().filter_map(|link| link.principal.thing()));
     let names = Vec::from_iter(names.into_iter().map(str::to_owned));
     let batches = Vec::from_iter(names.chunks(BATCH_MAX).map(|names| gateway.table().get_many::<Thing>(names)));
-    let found = stream::iter(batches).buffer_unordered(BATCHES_AT_ONCE).try_concat().await?;
-    let things = BTreeMap::from_iter(found.into_iter().map(|stored| (stored.name, stored.document)));
+    let found: Vec<_> = stream::iter(batches).buffer_unordered(BATCHES_AT_ONCE).try_collect().await?;
+    found.iter().flat_map(|batch| &batch.unreadable).for_each(|thing| warn!("{thing}"));
+    let things = found.into_iter().flat_map(|batch| batch.readable);
+    let things = BTreeMap::from_iter(things.map(|stored| (stored.name, stored.document)));
     for link in links {
         link.principal.update(link.principal.thing().and_then(|name| things.get(name)));
         if !link.principal.allows(rights, Action::Connect, link.client_id()) {

@@ -1,75 +1,12 @@
-//! Shadows and retained messages in the cluster's table, and the quota that keeps one thing from filling it.
+//! Shadows in the cluster's table, and the quota that keeps one thing from filling it with shadows and sessions.
 
-use base64::Engine;
-use base64::prelude::BASE64_STANDARD;
-use braid_devices::now_s;
 use braid_devices::registry::{Owned, Thing};
 use braid_devices::shadow::{Operation, Request, Response, Shadow};
-use braid_devices::table::{Document, Write};
-use braid_devices::topic::matches;
-use serde::{Deserialize, Serialize};
-use std::sync::Arc;
+use braid_devices::table::Document;
+use braid_devices::{now_s, retained};
 
 use crate::gateway::Gateway;
-use crate::message::{Frame, Message};
 use crate::refusal::Refusal;
-
-/// With its properties and in base64, it must fit an item of 64 KiB.
-const RETAINED_BYTES_MAX: usize = 32 << 10;
-
-#[derive(Serialize, Deserialize)]
-struct Retained {
-    /// In base64.
-    frame: String,
-    expires_s: Option<u64>,
-}
-
-impl Document for Retained {
-    const KIND: &'static str = "retained";
-
-    fn expires_s(&self) -> Option<u64> {
-        self.expires_s
-    }
-}
-
-/// Begins with the second level, so that a device's `+/NAME/#` reads only its own.
-fn retained_name(topic: &str) -> String {
-    format!("{}/{topic}", topic.split('/').nth(1).unwrap_or_default())
-}
-
-/// An empty payload removes the topic's retained message.
-pub async fn retain(gateway: &Gateway, message: &Arc<Message>) -> Result<(), Refusal> {
-    let (name, bytes) = (retained_name(&message.topic), message.payload.len());
-    if bytes == 0 {
-        return Ok(gateway.table().write([Write::delete(Retained::KIND, &name)]).await?);
-    }
-    if bytes > RETAINED_BYTES_MAX {
-        return Err(Refusal::Quota(format!("a retained payload has at most {RETAINED_BYTES_MAX} bytes, not {bytes}")));
-    }
-    if let Some(thing) = &message.thing {
-        reserve::<Retained>(gateway, thing, &name).await?;
-    }
-    let frame = BASE64_STANDARD.encode(Frame::Message(message.clone()).encode());
-    let expires_s = message.properties.expires_ms.map(|ms| ms.div_ceil(1000));
-    Ok(gateway.table().write([Write::put(&name, &Retained { frame, expires_s })]).await?)
-}
-
-pub async fn retained(gateway: &Gateway, filter: &str) -> Result<Vec<Arc<Message>>, Refusal> {
-    if filter.starts_with("$aws/") {
-        return Ok(Vec::new());
-    }
-    let name = if filter == "#" { String::new() } else { retained_name(filter) };
-    let prefix = name.split(['+', '#']).next().unwrap_or_default();
-    // `a/b/#` also matches `a/b`.
-    let prefix = if filter.ends_with("/#") { prefix.strip_suffix('/').unwrap_or(prefix) } else { prefix };
-    let stored = gateway.table().list::<Retained>(prefix).await?;
-    let messages =
-        stored.iter().filter_map(|stored| match Frame::decode(&BASE64_STANDARD.decode(&stored.document.frame).ok()?) {
-            Some(Frame::Message(message)) if matches(filter, &message.topic) => Some(message),
-            _ => None,
-        });
-    Ok(messages.collect())
-}
 
 pub async fn shadow(gateway: &Gateway, request: &Request, payload: &[u8]) -> Result<Response, Refusal> {
     let key = request.key();
@@ -86,7 +23,8 @@ pub async fn shadow(gateway: &Gateway, request: &Request, payload: &[u8]) -> Res
 /// Counts an item against a thing's quota, before the item is written.
 pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str) -> Result<(), Refusal> {
     let (table, item) = (gateway.table(), (D::KIND.to_owned(), name.to_owned()));
-    let max = gateway.config.stored_items_per_thing as usize;
+    let max = gateway.config.stored_items_per_thing() as usize;
+    let count = |owned: &Owned| owned.0.iter().filter(|(kind, _)| kind != retained::KIND).count();
     let owned = table.get::<Owned>(thing).await?.map(|stored| stored.document).unwrap_or_default();
     if owned.0.contains(&item) {
         return Ok(());
@@ -95,7 +33,7 @@ pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str) ->
         return Err(Refusal::Invalid(format!("there is no thing {thing:?}")));
     }
     let mut gone = Vec::new();
-    if owned.0.len() >= max {
+    if count(&owned) >= max {
         for other in &owned.0 {
             gone.extend((!table.exists(&other.0, &other.1).await?).then_some(other));
         }
@@ -104,10 +42,10 @@ pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str) ->
         let mut owned = owned.unwrap_or_default();
         owned.0.retain(|other| !gone.contains(&other));
         owned.0.insert(item.clone());
-        if owned.0.len() <= max { (Some(owned), true) } else { (None, false) }
+        if count(&owned) <= max { (Some(owned), true) } else { (None, false) }
     };
     if table.update(thing, add).await? {
         return Ok(());
     }
-    Err(Refusal::Quota(format!("{thing} has {max} shadows, sessions and retained messages, which is the limit")))
+    Err(Refusal::Quota(format!("{thing} has {max} shadows and sessions, which is the limit")))
 }

@@ -2,10 +2,16 @@
 
 use std::io::Read;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
+use braid_client::{Client, Position, Reason};
+use braid_devices::health::{Health, Problem, RuleStatus};
+use braid_devices::registry::{BUS, GatewayReport, Registry};
 use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, RuleSpec, Target};
+use braid_devices::set_aside::{Backlog, ERRORS, Tally};
 use braid_devices::sql::{Input, warnings};
-use braid_devices::topic::{check_topic, matches};
+use braid_devices::table::{Revision, TableError};
+use braid_devices::topic::{check_name, check_topic, matches};
 use braid_env::time::wall_ms;
 use bytes::Bytes;
 use clap::Subcommand;
@@ -15,6 +21,11 @@ use super::thing::{open_registry, print_deleted};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, note, print_data, print_json, print_line, print_stderr, print_table, table, terminal};
+use crate::units::time::utc;
+
+/// For gateways to check a new rule, and for a warning that another command can do without.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const PAGE_BYTES: u64 = 1 << 20;
 
 /// Send the messages of devices to streams, by rules in AWS IoT's SQL
 #[derive(Subcommand)]
@@ -29,7 +40,7 @@ pub enum Command {
     ///     "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30"
     #[command(verbatim_doc_comment, override_usage = "braid rule create [OPTIONS] <NAME> <SQL>")]
     Create(CreateArgs),
-    /// List the rules
+    /// List the rules, with what is wrong with them
     List,
     /// Show a rule
     Describe {
@@ -45,6 +56,13 @@ pub enum Command {
     ///   braid rule test "SELECT a + 1 AS b FROM '#'" any/topic '{"a": 1}'
     #[command(verbatim_doc_comment)]
     Test(TestArgs),
+    /// Print the messages that gateways have set aside, as lines of JSON
+    ///
+    /// They were acknowledged, but a rule could not take them, or they could not be retained.
+    Errors {
+        /// Only those of this rule
+        name: Option<String>,
+    },
     /// Delete a rule
     Delete {
         /// The rule's name
@@ -71,7 +89,7 @@ pub struct CreateArgs {
     /// Publish the result to this topic, with ${EXPRESSION} in it
     #[arg(long, value_name = "TEMPLATE", group = "action")]
     republish: Vec<String>,
-    /// If an action can never succeed, store the message here and acknowledge it
+    /// If an action can never succeed, store the message here, in place of braid-mqtt-errors
     #[arg(long, value_name = "STREAM")]
     error_stream: Option<String>,
     /// The same, but publish it to this topic
@@ -111,6 +129,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }
             registry.put_rule(&args.name, &spec, args.replace).await?;
             warn(&spec, format);
+            for problem in refusals(&registry, &spec).await.unwrap_or_default() {
+                print_warning(&problem.to_string(), format);
+            }
             describe(&args.name, &spec, format)
         }
         Command::Describe { name } => {
@@ -120,19 +141,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             open_registry(endpoints).await?.delete_rule(&name).await?;
             print_deleted("rule", &name, format)
         }
-        Command::List => {
-            let rules = open_registry(endpoints).await?.list::<RuleSpec>().await?;
-            if format == Format::Json {
-                let rules = Vec::from_iter(rules.iter().map(|rule| rule_json(&rule.name, &rule.document)));
-                return Ok(print_json(&json!({ "rules": rules }))?);
-            }
-            let mut rows = table(&["rule", "actions", "sql"]);
-            for rule in rules {
-                let actions = Vec::from_iter(rule.document.actions.iter().map(Target::to_string)).join("\n");
-                rows.add_row([rule.name, actions, rule.document.sql]);
-            }
-            Ok(print_table(&rows)?)
-        }
+        Command::List => list(&open_registry(endpoints).await?.health().await?, format),
+        Command::Errors { name } => errors(&open_registry(endpoints).await?, name.as_deref()).await,
     }
 }
 
@@ -152,12 +162,101 @@ impl CreateArgs {
 }
 
 fn warn(spec: &RuleSpec, format: Format) {
-    for message in warnings(&spec.sql) {
-        match format {
-            Format::Json => eprintln!("{}", terminal::json(&json!({ "warning": { "message": message } }))),
-            Format::Table => print_stderr(&format!("warning: {message}")),
+    warnings(&spec.sql).iter().for_each(|message| print_warning(message, format));
+}
+
+pub fn print_warning(message: &str, format: Format) {
+    match format {
+        Format::Json => eprintln!("{}", terminal::json(&json!({ "warning": { "message": message } }))),
+        Format::Table => print_stderr(&format!("warning: {message}")),
+    }
+}
+
+/// The streams of a rule that has just been stored, which gateways may not write. Waits for their checks.
+async fn refusals(registry: &Registry, spec: &RuleSpec) -> Result<Vec<Problem>, TableError> {
+    let started = Instant::now();
+    loop {
+        let revision = registry.table.revision(Revision::RIGHTS).await?;
+        let gateways = registry.list::<GatewayReport>().await?;
+        let checks = Vec::from_iter(gateways.into_iter().filter_map(|gateway| gateway.document.checked));
+        if checks.iter().all(|checked| checked.revision == revision) || started.elapsed() > CHECK_TIMEOUT {
+            let refusal = |stream: &str| {
+                let why = checks.iter().find_map(|checked| checked.refused_streams.get(stream))?;
+                Some(Problem::RefusedStream { stream: stream.into(), why: why.clone() })
+            };
+            return Ok(spec.streams().into_iter().filter_map(refusal).collect());
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Names the rules that write to a stream which is about to be deleted. A user who may not read the rules gets no warning.
+pub async fn warn_of_writers(client: &Client, stream: &str, format: Format) {
+    let rules = async {
+        // Without the bus there are no rules.
+        client.describe_stream(BUS).await.ok()?;
+        Registry::new(client.clone()).ok()?.list::<RuleSpec>().await.ok()
+    };
+    let rules = tokio::time::timeout(CHECK_TIMEOUT, rules).await.ok().flatten().unwrap_or_default();
+    for rule in rules.iter().filter(|rule| rule.document.streams().contains(stream)) {
+        let name = &rule.name;
+        print_warning(&format!("the rule {name} writes to {stream}; without it, its messages fail"), format);
+    }
+}
+
+pub fn tally_text(Tally { count, first_s, last_s, last_reason }: &Tally) -> String {
+    format!("{count} set aside since {}, the last at {}: {last_reason}", utc(first_s * 1000), utc(last_s * 1000))
+}
+
+fn status_json(rule: &RuleStatus, tally: Option<&Tally>) -> Value {
+    let unreadable = || RuleSpec { sql: rule.sql.clone(), actions: Vec::new(), error_action: None };
+    let mut json = rule_json(&rule.name, &rule.spec.clone().unwrap_or_else(unreadable));
+    json["problems"] = rule.problems.iter().map(Problem::to_string).collect();
+    json["set_aside"] = tally.map_or(Value::Null, |Tally { count, first_s, last_s, last_reason }| {
+        json!({ "count": count, "first_ms": first_s * 1000, "last_ms": last_s * 1000, "last_reason": last_reason })
+    });
+    json
+}
+
+fn list(health: &Health, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        let rules = health.rules.iter().map(|rule| status_json(rule, health.tallies.get(&rule.name)));
+        return Ok(print_json(&json!({ "rules": Vec::from_iter(rules) }))?);
+    }
+    let mut rows = table(&["rule", "actions", "sql", "problems"]);
+    for rule in &health.rules {
+        let actions = Vec::from_iter(rule.spec.iter().flat_map(|spec| &spec.actions).map(Target::to_string));
+        let problems =
+            rule.problems.iter().map(Problem::to_string).chain(health.tallies.get(&rule.name).map(tally_text));
+        let problems = Vec::from_iter(problems.map(|problem| terminal::escaped(&problem)));
+        rows.add_row([rule.name.clone(), actions.join("\n"), rule.sql.clone(), problems.join("\n")]);
+    }
+    Ok(print_table(&rows)?)
+}
+
+/// The backlog is read first: a document that moves to the stream meanwhile is printed twice, and not missed.
+async fn errors(registry: &Registry, name: Option<&str>) -> Result<(), Failure> {
+    name.map(check_name).transpose().map_err(Failure::usage)?;
+    let print = |data: &[u8]| match serde_json::from_slice::<Value>(data) {
+        Ok(document) if name.is_none_or(|name| document["ruleName"] == name) => print_data(data),
+        _ => Ok(()),
+    };
+    for waiting in Backlog(&registry.table).list().await? {
+        print(waiting.text().as_bytes())?;
+    }
+    let shards = match registry.client.list_shards(ERRORS).await {
+        Err(error) if error.reason() == Some(Reason::StreamNotFound) => Vec::new(),
+        listed => listed?,
+    };
+    for shard in shards {
+        let mut from = Some(Position::TrimHorizon);
+        while let Some(position) = from {
+            let page = registry.client.fetch(ERRORS, &shard, position, PAGE_BYTES, "rule-errors").await?;
+            page.records.iter().try_for_each(|record| print(&record.data))?;
+            from = page.continuation.filter(|_| page.has_more).map(Position::AfterSequence);
         }
     }
+    Ok(())
 }
 
 fn rule_json(name: &str, spec: &RuleSpec) -> Value {
@@ -172,7 +271,7 @@ fn describe(name: &str, spec: &RuleSpec, format: Format) -> Result<(), Failure> 
     for action in &spec.actions {
         print_line(&format!("To         {action}"))?;
     }
-    let on_error = spec.error_action.as_ref().map_or("the message is not acknowledged".into(), Target::to_string);
+    let on_error = spec.error_action.as_ref().map_or(format!("set aside, in stream {ERRORS}"), Target::to_string);
     Ok(print_line(&format!("On error   {on_error}"))?)
 }
 

@@ -265,6 +265,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             Details::of(&client, &name).await?.print(format)
         }
         Command::Delete { name, yes, no_wait } => {
+            super::rule::warn_of_writers(&client, &name, format).await;
             if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
                 let holds = Details::of(&client, &name).await?.holds();
                 confirm(&format!("{holds}\nDelete it with all its records?")).await?;

@@ -116,6 +116,13 @@ class Fleet:
 
     def run(self, line, exit_code=0):
         """Returns stdout, or stderr if the command is expected to fail. `exit_code=None` takes any."""
+        done = self.execute(line, exit_code)
+        return done.stderr if exit_code else done.stdout
+
+    def stderr(self, line):
+        return self.execute(line, 0).stderr
+
+    def execute(self, line, exit_code):
         done = subprocess.run(
             shlex.split(line),
             cwd=self.home,
@@ -126,7 +133,7 @@ class Fleet:
             check=False,
         )
         assert exit_code in (done.returncode, None), f"{line}: {done.returncode}\n{done.stdout}{done.stderr}"
-        return done.stderr if exit_code else done.stdout
+        return done
 
     def records(self, stream):
         return [json.loads(line) for line in self.run(f"braid get {stream} --lines").splitlines()]

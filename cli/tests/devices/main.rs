@@ -23,6 +23,16 @@ fn mqtt_clients_work_unchanged_and_keep_to_their_rights() {
 }
 
 #[test]
+fn mqtt_keeps_the_musts_of_its_standard() {
+    run("test_standard.py");
+}
+
+#[test]
+fn one_bad_mqtt_message_rule_policy_or_thing_fails_alone() {
+    run("test_bad_items.py");
+}
+
+#[test]
 #[ignore = "slow: scripts/test-devices"]
 fn no_acknowledged_mqtt_message_is_lost_in_kills() {
     run("test_kills.py");

@@ -204,6 +204,7 @@ def retained_messages_are_kept_within_a_quota():
     equal(
         [lamp.publish("room/lamp/b", "", retain=True), lamp.publish("room/lamp/c", "c", retain=True)], ["Success"] * 2
     )
+    equal(Device(fleet, "lamp", second.mqtt, "lamp.lasting", v5=False, clean=False).connack, "Success")
     for topic_filter in "+/lamp/#", "room/#":
         flags = fleet.mosquitto_flags("reader", first)
         printed = run(f"mosquitto_sub {flags} -q 1 -t {topic_filter} -C 3 -F '%r %p'")
@@ -297,19 +298,18 @@ def bad_packets_end_the_connection():
     )
 
 
-def a_failing_action_is_not_acknowledged_without_an_error_action():
+def a_failing_action_goes_to_the_error_action_or_is_set_aside():
     rule("doomed", "SELECT *, topic(2) AS id FROM 'doomed/#'")
     probe = thing("probe")
     equal(probe.publish("doomed/probe", {}), "Success")
-    equal(probe.publish("doomed/probe", b"\xff"), "Implementation specific error")
+    equal(probe.publish("doomed/probe", b"\xff"), "Success")
     run("braid stream delete doomed")
-    equal(probe.publish("doomed/probe", {}), None)
+    equal(probe.publish("doomed/probe", {}), "Success")
     run("braid stream create doomed")
     run("braid stream create errors")
     run(
         """braid rule create doomed "SELECT a FROM 'doomed/#'" --stream doomed --key ${a} --error-stream errors --replace"""
     )
-    probe = Device(fleet, "probe", first)
     equal([probe.publish("doomed/probe", payload) for payload in ({"a": 1}, {"b": 2})], ["Success"] * 2)
     equal(fleet.records("doomed"), [{"a": 1}])
     run("braid stream delete doomed")
@@ -318,7 +318,13 @@ def a_failing_action_is_not_acknowledged_without_an_error_action():
     equal([json.loads(base64.b64decode(error["base64OriginalPayload"])) for error in errors], [{"b": 2}, {"a": 3}])
     equal(errors[0]["failures"][0]["errorMessage"], "${a} has no value")
     run("""braid rule create loop "SELECT * FROM 'loop/#'" --republish ${topic()}""")
-    equal(probe.publish("loop/probe"), None)
+    equal(probe.publish("loop/probe"), "Success")
+    assert "do the rules form a loop?" in run("braid rule errors loop")
+    run("braid stream delete errors")
+    equal(probe.publish("doomed/probe", {"a": 4}), "Success")
+    aside = [json.loads(line) for line in run("braid rule errors doomed").splitlines()]
+    equal([base64.b64decode(error["base64OriginalPayload"]) for error in aside], [b"\xff", b"{}", b'{"a": 4}'])
+    assert "errors" in aside[2]["errorActionFailure"], aside
 
 
 def rules_reach_deliveries_topics_and_shadows():
@@ -518,7 +524,7 @@ def passes(scenario):
 
 TOGETHER = [
     bad_packets_end_the_connection,
-    a_failing_action_is_not_acknowledged_without_an_error_action,
+    a_failing_action_goes_to_the_error_action_or_is_set_aside,
     a_fight_over_a_client_id_is_throttled_and_named,
     silence_is_reported_once_for_each_time,
     a_will_is_sent_unless_the_device_says_goodbye_or_returns,

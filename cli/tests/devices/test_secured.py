@@ -31,8 +31,8 @@ class Secured(unittest.TestCase):
         self.assertEqual(pump.next_json(), {"n": 1})
         self.assertEqual(fleet.records("allowed"), [{"n": 1}])
         fleet.run("braid thing update pump --attribute site=north")
-        self.assertIsNone(pump.publish("forbidden/pump", {"n": 2}))
-        gateway.wait_for("pump .* disconnected: rule forbidden")
+        self.assertEqual(pump.publish("forbidden/pump", {"n": 2}), "Success")
+        self.assertEqual([error["ruleName"] for error in fleet.records("braid-mqtt-errors")], ["forbidden"])
 
         # A node's certificate is no device's.
         for suffix in "pem", "key":

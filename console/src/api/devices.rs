@@ -3,7 +3,7 @@
 use braid_devices::registry::{GatewayReport, Registry, RegistryError, Thing, ThingChange};
 use braid_devices::rule::RuleSpec;
 use braid_devices::shadow::Shadow;
-use braid_devices::table::{Stored, TableError};
+use braid_devices::table::{Stored, TableError, Unreadable};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -32,19 +32,20 @@ pub async fn list(User(client): User, Query(Search { prefix }): Query<Search>) -
     let things = async {
         match registry.table.list_first::<Thing>(&prefix, THINGS_MAX + 1).await {
             Err(TableError::NoTable) => Ok(Vec::new()),
-            listed => listed,
+            listed => Ok(listed?.readable),
         }
     };
     let (things, rules, gateways) =
-        tokio::try_join!(things, registry.list::<RuleSpec>(), registry.list::<GatewayReport>())?;
+        tokio::try_join!(things, registry.list_each::<RuleSpec>(), registry.list::<GatewayReport>())?;
     let rule = |rule: &Stored<RuleSpec>| {
         let actions = Vec::from_iter(rule.document.actions.iter().map(ToString::to_string));
         json!({ "name": rule.name, "sql": rule.document.sql, "actions": actions })
     };
+    let unreadable = |rule: &Unreadable| json!({ "name": rule.name, "sql": rule.field("sql").unwrap_or_default(), "actions": [rule.to_string()] });
     Ok(Json(json!({
         "things": Value::from_iter(things.iter().take(THINGS_MAX).map(|thing| thing.document.to_json(&thing.name))),
         "has_more": things.len() > THINGS_MAX,
-        "rules": Value::from_iter(rules.iter().map(rule)),
+        "rules": Value::from_iter(rules.readable.iter().map(rule).chain(rules.unreadable.iter().map(unreadable))),
         "gateways": Vec::from_iter(gateways.iter().map(|gateway| &gateway.document)),
     })))
 }

@@ -6,6 +6,7 @@
 mod expr;
 mod functions;
 mod lint;
+pub mod outline;
 mod parse;
 #[cfg(test)]
 mod tests;

@@ -20,7 +20,7 @@ use crate::gateway::Gateway;
 use crate::message::{Message, Properties};
 use crate::principal::Principal;
 use crate::refusal::Refusal;
-use crate::router::{self, Route};
+use crate::router::{self, Route, Sender};
 
 /// AWS's default.
 const PAGE_SIZE: usize = 25;
@@ -36,7 +36,7 @@ pub async fn call(
     let list_of = path.strip_prefix("/api/things/shadow/ListNamedShadowsForThing/");
     let (thing, operation, action) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
         ("POST", Some(topic), ..) => {
-            router::publish(gateway, caller, message(topic, head, body)?).await.await?;
+            router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable).await.await?;
             return Ok(respond(200, &json!({ "message": "OK" })));
         }
         ("GET", _, _, Some(thing)) => return list_shadows(gateway, caller, thing, query(head)?).await,
@@ -51,7 +51,8 @@ pub async fn call(
     let response = if operation == Operation::Get {
         crate::stored::shadow(gateway, &request, &body).await?
     } else {
-        let (response, receipt) = Route::new(gateway, caller.id()).await?.shadow(&request, &body).await?;
+        let route = Route::new(gateway, caller.id(), Sender::Refusable).await?;
+        let (response, receipt) = route.shadow(&request, &body).await?;
         receipt.await?;
         response
     };
@@ -98,6 +99,9 @@ fn message(topic: &str, head: &Parts, payload: Bytes) -> Result<Message, HttpErr
     let query: PublishQuery = query(head)?;
     if query.qos > 1 {
         return Err(invalid("qos must be 0 or 1"));
+    }
+    if query.response_topic.as_ref().is_some_and(|topic| topic.contains(['+', '#'])) {
+        return Err(invalid("responseTopic may not have a wildcard"));
     }
     let decode = |name: &str| {
         let decoded = header(head, name).map(|text| BASE64_STANDARD.decode(text)).transpose();

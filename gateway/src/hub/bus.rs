@@ -10,7 +10,10 @@ use tracing::debug;
 
 use crate::Fatal;
 use crate::gateway::Gateway;
+use crate::message::Frame;
 
+/// With the longest client ids, this many take 170 KB.
+const HANDOVERS_PER_FRAME: usize = 1_000;
 const PAGE_BYTES: u64 = 512 << 10;
 /// The pause doubles while the bus is idle. It polls, because nodes pace a subscription at 2 MiB/s.
 const PAUSE_MIN: Duration = Duration::from_millis(4);
@@ -23,7 +26,10 @@ pub async fn follow(gateway: Arc<Gateway>) -> Fatal {
         match read(&gateway, gateway.hub.tip()).await {
             Ok(page) if page.end_of_shard => return format!("the stream {BUS} was split").into(),
             Ok(page) => {
-                gateway.hub.dispatch(&page.records, !page.has_more);
+                let handovers = gateway.hub.dispatch(&page.records, !page.has_more);
+                if !handovers.is_empty() {
+                    tokio::spawn(announce(gateway.clone(), handovers));
+                }
                 if page.has_more {
                     continue;
                 }
@@ -39,6 +45,14 @@ pub async fn follow(gateway: Arc<Gateway>) -> Fatal {
             }
         }
         sleep(pause).await;
+    }
+}
+
+async fn announce(gateway: Arc<Gateway>, handovers: Vec<(String, u64)>) {
+    for links in handovers.chunks(HANDOVERS_PER_FRAME) {
+        if let Err(refusal) = gateway.producers.broadcast(&Frame::Handovers(links.to_vec())).await {
+            debug!("the handovers are not announced: {refusal}");
+        }
     }
 }
 

@@ -54,6 +54,19 @@ impl Feed {
         }
     }
 
+    /// The next message, if a replay has it and it is not after `until`. Cancel-safe.
+    pub async fn next_replayed(
+        &mut self,
+        until: Option<SequenceNumber>,
+        wanted: impl Fn(&Entry) -> bool,
+    ) -> Result<Option<Entry>, Refusal> {
+        while self.replayed.is_empty() && Some(self.read_to) < until.min(Some(self.replay_to)) {
+            self.replay_page(&wanted).await?;
+        }
+        let is_due = self.replayed.front().is_some_and(|entry| Some(entry.number) <= until);
+        Ok(if is_due { self.replayed.pop_front() } else { None })
+    }
+
     /// A feed that starts here returns all that this one has not.
     pub fn position(&self) -> SequenceNumber {
         match self.replayed.front() {

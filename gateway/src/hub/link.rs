@@ -34,6 +34,7 @@ pub struct Link {
     filled: Notify,
     end: OnceLock<End>,
     ended: Notify,
+    awaited: Notify,
 }
 
 #[derive(Default)]
@@ -45,8 +46,8 @@ struct Queue {
 
 impl Link {
     pub(super) fn new(principal: Principal) -> Link {
-        let (filled, ended) = (Notify::new(), Notify::new());
-        Link { id: braid_env::random::u64(), principal, queue: Mutex::default(), filled, end: OnceLock::new(), ended }
+        let (id, [filled, ended, awaited]) = (braid_env::random::u64(), <[Notify; 3]>::default());
+        Link { id, principal, queue: Mutex::default(), filled, end: OnceLock::new(), ended, awaited }
     }
 
     pub fn client_id(&self) -> &str {
@@ -71,6 +72,15 @@ impl Link {
                 None => self.ended.notified().await,
             }
         }
+    }
+
+    /// Returns, once, when a later connection waits for this one's handover.
+    pub async fn awaited(&self) {
+        self.awaited.notified().await;
+    }
+
+    pub(super) fn set_awaited(&self) {
+        self.awaited.notify_one();
     }
 
     pub(super) fn push(&self, entry: Entry) {

@@ -6,6 +6,7 @@
 pub mod bus;
 pub mod feed;
 mod fights;
+mod handovers;
 pub mod link;
 mod trie;
 
@@ -18,9 +19,10 @@ use braid_client::{Record, SequenceNumber, Shard};
 use braid_devices::now_s;
 use braid_devices::registry::Fight;
 use braid_env::time::unix_ms;
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use self::fights::Fights;
+use self::handovers::Handovers;
 use self::link::{Entry, Link};
 use self::trie::Trie;
 use crate::message::Frame;
@@ -36,6 +38,7 @@ const OUTAGE_S: u64 = 3;
 pub struct Hub {
     shard: Shard,
     replays: Semaphore,
+    dispatched: Notify,
     state: Mutex<State>,
 }
 
@@ -48,6 +51,9 @@ struct State {
     connections_by_thing: HashMap<String, u32>,
     subscribers: Trie,
     fights: Fights,
+    handovers: Handovers,
+    /// Those of this gateway that a starting one has yet to be told of.
+    unannounced: Vec<(String, u64)>,
     /// When each thing last published, on any gateway.
     heard_s: HashMap<String, u64>,
     /// The time in which it has followed the bus without an outage.
@@ -63,10 +69,12 @@ impl Hub {
             connections_by_thing: HashMap::new(),
             subscribers: Trie::default(),
             fights: Fights::default(),
+            handovers: Handovers::default(),
+            unannounced: Vec::new(),
             heard_s: HashMap::new(),
             listening_s: now_s()..=now_s(),
         };
-        Hub { shard, replays: Semaphore::new(REPLAYS_AT_ONCE), state: Mutex::new(state) }
+        Hub { shard, replays: Semaphore::new(REPLAYS_AT_ONCE), dispatched: Notify::new(), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -133,6 +141,30 @@ impl Hub {
         link.before_first().unwrap_or(state.tip)
     }
 
+    async fn until(&self, is_reached: impl Fn(&State) -> bool) {
+        loop {
+            let dispatched = self.dispatched.notified();
+            if is_reached(&self.state()) {
+                return;
+            }
+            dispatched.await;
+        }
+    }
+
+    /// Waits until the hub has come to this claim. Returns the links whose handovers were expected before it, and still are.
+    pub async fn handovers_before(&self, client_id: &str, claim: SequenceNumber) -> Vec<u64> {
+        self.until(|state| state.tip >= claim).await;
+        self.state().handovers.before(client_id, claim)
+    }
+
+    pub async fn handed_over(&self, client_id: &str, links: &[u64]) {
+        self.until(|state| !links.iter().any(|link| state.handovers.is_expected(client_id, *link))).await;
+    }
+
+    pub fn expects_handover(&self, link: &Link) -> bool {
+        self.state().handovers.is_expected(link.client_id(), link.id)
+    }
+
     /// How long a CONNECT with this client id has to wait.
     pub fn penalty(&self, client_id: &str) -> Duration {
         self.state().fights.penalty(client_id, now_s())
@@ -153,7 +185,8 @@ impl Hub {
         self.state().heard_s.insert(thing.to_owned(), now_s()) != Some(now_s())
     }
 
-    fn dispatch(&self, records: &[Record], is_at_end: bool) {
+    /// Returns the handovers to announce again.
+    fn dispatch(&self, records: &[Record], is_at_end: bool) -> Vec<(String, u64)> {
         let frames = Vec::from_iter(records.iter().map(|record| Frame::decode(&record.data)));
         let mut state = self.state();
         for (record, frame) in records.iter().zip(frames) {
@@ -166,13 +199,23 @@ impl Hub {
             let (listening, now_s) = (&state.listening_s, now_s());
             state.listening_s = if now_s > listening.end() + OUTAGE_S { now_s } else { *listening.start() }..=now_s;
         }
+        self.dispatched.notify_waiters();
+        let mut unannounced = std::mem::take(&mut state.unannounced);
+        unannounced.retain(|(client_id, link)| state.handovers.is_expected(client_id, *link));
+        unannounced
     }
 }
 
 impl State {
     fn apply(&mut self, frame: Frame, number: SequenceNumber, arrival_s: u64) {
         match frame {
-            Frame::Start => {}
+            // Each gateway announces its links again. So the new one learns of them, and a dead one's are forgotten.
+            Frame::Start => self.unannounced = self.handovers.keep(|link| self.links.contains_key(&link)),
+            Frame::Handovers(links) => {
+                links.into_iter().for_each(|(client_id, link)| self.handovers.expect(client_id, link, number));
+            }
+            Frame::Awaited { link } => self.links.get(&link).into_iter().for_each(|link| link.set_awaited()),
+            Frame::HandedOver { client_id, link } => self.handovers.complete(&client_id, link),
             Frame::Message(message) => {
                 message.thing.iter().for_each(|thing| self.hear(thing, arrival_s));
                 for link in self.subscribers.find(&message.topic).iter().filter_map(|id| self.links.get(id)) {

@@ -17,18 +17,20 @@ use tracing::{debug, info};
 use super::handshake::Accepted;
 use super::in_flight::{InFlight, Published};
 use super::outbox::{Outbox, Outgoing};
+use super::sent::Sent;
 use super::session::{SAVE_EVERY_S, Session};
 use super::wire::Wire;
-use super::{End, packets};
+use super::{End, Unsupported, handover, packets};
 use crate::gateway::Gateway;
 use crate::hub::feed::Feed;
 use crate::quota::Quota;
 use crate::refusal::Refusal;
-use crate::{router, stored};
+use crate::retained;
+use crate::router::{self, Sender};
 
 /// Unacknowledged messages, each way. AWS's limit, as is the number of subscriptions.
 pub const IN_FLIGHT_MAX: usize = 100;
-const SUBSCRIPTIONS_MAX: usize = 50;
+pub const SUBSCRIPTIONS_MAX: usize = 50;
 /// Messages are gathered up to this size for one write.
 const WRITE_BYTES: usize = 16 << 10;
 /// After a gateway's crash, a client gets again what it acknowledged within this time.
@@ -41,25 +43,29 @@ pub struct Connection {
     in_flight: InFlight,
     quota: Quota,
     will: Option<Box<LastWill>>,
+    has_handover: bool,
     idle_timeout: Duration,
     save_at: Instant,
 }
 
 impl Connection {
-    pub fn new(gateway: Arc<Gateway>, Accepted { session, will, idle_timeout, window, .. }: Accepted) -> Connection {
+    pub fn new(gateway: Arc<Gateway>, accepted: Accepted) -> Connection {
+        let Accepted { session, sent, will, has_handover, idle_timeout, window, .. } = accepted;
         Connection {
-            outbox: Outbox::new(Feed::new(gateway.clone(), session.link().clone(), session.start), window),
+            outbox: Outbox::new(Feed::new(gateway.clone(), session.link().clone(), session.start), window, sent),
             gateway,
             session,
             in_flight: InFlight::default(),
             quota: Quota::new(),
             will,
+            has_handover,
             idle_timeout,
             save_at: Instant::now() + Duration::from_secs(SAVE_EVERY_S),
         }
     }
 
     pub async fn run(&mut self, wire: &mut Wire) -> Result<Infallible, End> {
+        Box::pin(self.outbox.resume(&self.gateway, &self.session)).await?;
         let mut heard = self.note_seen();
         loop {
             wire.flush().await?;
@@ -106,7 +112,8 @@ impl Connection {
         match packet {
             Packet::Publish(publish) => {
                 let (packet_id, message) = (publish.packet_id, packets::to_message(*publish)?);
-                let receipt = router::publish(&self.gateway, &self.session.link().principal, message).await;
+                let sender = if wire.is_v5() && packet_id.is_some() { Sender::Refusable } else { Sender::Unrefusable };
+                let receipt = router::publish(&self.gateway, &self.session.link().principal, message, sender).await;
                 self.in_flight.push(packet_id, bytes, receipt);
                 Ok(())
             }
@@ -139,8 +146,11 @@ impl Connection {
     }
 
     async fn subscribe(&mut self, wire: &mut Wire, subscribe: Subscribe) -> Result<(), End> {
-        if subscribe.id.is_some() || !(1..=SUBSCRIPTIONS_MAX).contains(&subscribe.topic_filters.len()) {
-            return Err(End::Protocol(format!("SUBSCRIBE takes 1 to {SUBSCRIPTIONS_MAX} filters, and no identifier")));
+        if subscribe.id.is_some() {
+            return Err(Unsupported::SubscriptionId.into());
+        }
+        if !(1..=SUBSCRIPTIONS_MAX).contains(&subscribe.topic_filters.len()) {
+            return Err(End::Protocol(format!("SUBSCRIBE takes 1 to {SUBSCRIPTIONS_MAX} filters")));
         }
         let mut status = Vec::new();
         for (filter, mut options) in subscribe.topic_filters {
@@ -172,22 +182,17 @@ impl Connection {
         if options.retain_handling == RetainHandling::AtSubscribe
             || is_new && options.retain_handling == RetainHandling::AtSubscribeNew
         {
-            // One copy of each is enough, however often a client subscribes without reading.
-            let messages = stored::retained(&self.gateway, filter).await?;
-            self.outbox.retained.retain(|queued| !braid_devices::topic::matches(filter, &queued.message.topic));
-            let outgoing = messages.into_iter().map(|message| Outgoing {
-                qos: qos.min(message.qos),
-                message,
-                retain: true,
-                before: None,
-            });
-            self.outbox.retained.extend(outgoing);
+            let messages = retained::matching(&self.gateway, filter).await?;
+            self.outbox.queue_retained(filter, qos, messages);
         }
         Ok(if qos == 0 { SubscribeAckReason::GrantedQos0 } else { SubscribeAckReason::GrantedQos1 })
     }
 
     async fn unsubscribe(&mut self, wire: &mut Wire, unsubscribe: Unsubscribe) -> Result<(), End> {
         use UnsubscribeAckReason::{NoSubscriptionExisted, Success};
+        if unsubscribe.topic_filters.is_empty() {
+            return Err(End::Protocol("UNSUBSCRIBE needs a filter".into()));
+        }
         let filters = unsubscribe.topic_filters.iter();
         let status =
             filters.map(|it| if self.session.unsubscribe(it) { Success } else { NoSubscriptionExisted }).collect();
@@ -198,19 +203,18 @@ impl Connection {
 
     async fn save(&mut self) -> Result<(), Refusal> {
         self.save_at = Instant::now() + Duration::from_secs(SAVE_EVERY_S);
-        let position = self.outbox.position();
-        self.session.save(position, true).await
+        let (position, sent) = (self.outbox.position(), self.outbox.sent());
+        self.session.save(position, Sent { is_final: false, ..sent }).await
     }
 
-    /// Saves the session, and lets the messages in flight reach their streams or error actions.
-    pub async fn finish(self) -> Closed {
-        let Connection { gateway, session, outbox, in_flight, will, .. } = self;
-        let position = outbox.position();
-        if let Err(refusal) = session.save(position, false).await {
+    /// Saves the session. The messages in flight must be drained, so that they reach their streams or error actions.
+    pub async fn finish(self) -> (Closed, InFlight) {
+        let Connection { gateway, session, outbox, in_flight, will, has_handover, .. } = self;
+        let (position, sent) = (outbox.position(), outbox.sent());
+        if let Err(refusal) = session.save(position, Sent { is_final: true, ..sent }).await {
             debug!("the session of {} is not saved: {refusal}", session.link().client_id());
         }
-        in_flight.drain().await;
-        Closed { gateway, session, will }
+        (Closed { gateway, session, will, has_handover }, in_flight)
     }
 }
 
@@ -226,22 +230,42 @@ pub struct Closed {
     gateway: Arc<Gateway>,
     session: Session,
     will: Option<Box<LastWill>>,
+    has_handover: bool,
 }
 
 impl Closed {
-    /// A revoked device's will is refused like its other messages.
-    pub async fn publish_will(self) {
-        let (Some(will), link) = (&self.will, self.session.link()) else { return };
-        let delay_s = will.will_delay_interval_sec.unwrap_or(0).min(self.session.expiry_s);
-        if delay_s > 0 {
-            // A stopping gateway can't wait any longer.
-            let _ = timeout(Duration::from_secs(delay_s.into()), link.ended()).await;
-            if self.session.is_superseded().await.unwrap_or(false) {
-                return;
+    /// Publishes the will, and lets the client's next connection go on. A revoked device's will is refused like its other
+    /// messages.
+    pub async fn hand_over(&self, end: &End) {
+        let link = self.session.link();
+        if let Some(will) = &self.will
+            && self.is_will_due(will, end).await
+        {
+            let message = packets::will_message(will).expect("the handshake has checked it");
+            if let Err(refusal) = router::publish(&self.gateway, &link.principal, message, Sender::Gone).await.await {
+                info!("the will of {} is not wholly published: {refusal}", link.client_id());
             }
         }
-        if let Err(refusal) = router::publish(&self.gateway, &link.principal, packets::will_message(will)).await.await {
-            info!("the will of {} is not published: {refusal}", link.client_id());
+        if self.has_handover {
+            handover::complete(&self.gateway, link.client_id(), link.id).await;
+        }
+    }
+
+    /// Waits for the will's delay. A client that returns within it has no will.
+    async fn is_will_due(&self, will: &LastWill, end: &End) -> bool {
+        let (link, delay_s) =
+            (self.session.link(), will.will_delay_interval_sec.unwrap_or(0).min(self.session.expiry_s));
+        match (end, delay_s) {
+            (End::TakenOver(_), 0) => handover::is_awaited(&self.gateway, link).await,
+            (End::TakenOver(_), _) => false,
+            (_, 0) => true,
+            _ => tokio::select! {
+                () = link.awaited() => false,
+                // A stopping gateway can't wait any longer.
+                _ = timeout(Duration::from_secs(delay_s.into()), link.ended()) => {
+                    !self.session.is_superseded().await.unwrap_or(false)
+                }
+            },
         }
     }
 }

@@ -1,10 +1,13 @@
 //! The life of an MQTT connection: `handshake`, `connection`, and what follows its end.
 
+mod conformance;
 mod connection;
+mod handover;
 mod handshake;
 mod in_flight;
 mod outbox;
 mod packets;
+mod sent;
 mod session;
 pub mod wire;
 
@@ -23,7 +26,7 @@ use crate::hub::link::Link;
 use crate::message::{Frame, Message};
 use crate::principal::Credential;
 use crate::refusal::Refusal;
-use crate::router;
+use crate::router::{self, Sender};
 
 /// Why a connection ends.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -36,6 +39,8 @@ pub enum End {
     KeepAlive,
     #[error("{0}")]
     Protocol(String),
+    #[error(transparent)]
+    Unsupported(#[from] Unsupported),
     #[error("a packet has {0} bytes; the limit is {max}", max = wire::PACKET_BYTES_MAX)]
     TooLarge(usize),
     /// With the names of both clients.
@@ -47,6 +52,21 @@ pub enum End {
     Stopping,
 }
 
+/// What the gateway lacks. MQTT has a reason code for each.
+#[derive(Copy, Clone, Debug, thiserror::Error)]
+pub enum Unsupported {
+    #[error("protocol level {0} is not supported")]
+    Version(u8),
+    #[error("enhanced authentication is not supported")]
+    Authentication,
+    #[error("QoS 2 is not supported: use QoS 1")]
+    Qos2,
+    #[error("topic aliases are not supported")]
+    TopicAlias,
+    #[error("subscription identifiers are not supported")]
+    SubscriptionId,
+}
+
 impl End {
     /// AWS's `disconnectReason`.
     fn reason(&self) -> &'static str {
@@ -54,7 +74,9 @@ impl End {
             End::Disconnected => "CLIENT_INITIATED_DISCONNECT",
             End::Lost => "CONNECTION_LOST",
             End::KeepAlive => "MQTT_KEEP_ALIVE_TIMEOUT",
-            End::Protocol(_) | End::TooLarge(_) | End::Refused(Refusal::Invalid(_)) => "CLIENT_ERROR",
+            End::Protocol(_) | End::Unsupported(_) | End::TooLarge(_) | End::Refused(Refusal::Invalid(_)) => {
+                "CLIENT_ERROR"
+            }
             End::TakenOver(_) => "DUPLICATE_CLIENTID",
             End::Refused(Refusal::Denied(_)) => "AUTH_ERROR",
             End::Refused(Refusal::Quota(_)) => "THROTTLED",
@@ -100,18 +122,21 @@ pub async fn serve(gateway: Arc<Gateway>, transport: Box<dyn Transport>, credent
             let frame = Frame::Takeover { client_id: link.client_id().to_owned(), rivals: rivals.clone() };
             drop(gateway.producers.broadcast(&frame).await);
         }
-        let ((), closed) = tokio::join!(wire.close(packets::disconnect(&end)), connection.finish());
-        let _ = connected.await;
         let event = json!({
             "eventType": "disconnected",
             "clientInitiatedDisconnect": matches!(end, End::Disconnected),
             "disconnectReason": end.reason(),
         });
-        emit_presence(gateway.clone(), link.clone(), version, event).await;
-        // After a takeover the device is back, and its will would overtake its new messages.
-        if !matches!(end, End::TakenOver(_)) {
-            closed.publish_will().await;
-        }
+        let finish = async {
+            let (closed, in_flight) = connection.finish().await;
+            let report = async {
+                in_flight.drain().await;
+                let _ = connected.await;
+                emit_presence(gateway.clone(), link.clone(), version, event).await;
+            };
+            tokio::join!(closed.hand_over(&end), report);
+        };
+        tokio::join!(wire.close(packets::disconnect(&end)), finish);
     })
     .await;
 }
@@ -125,9 +150,8 @@ async fn emit_presence(gateway: Arc<Gateway>, link: Arc<Link>, version: u64, mut
     event["timestamp"] = wall_ms().into();
     let topic =
         format!("$aws/events/presence/{}/{}", event["eventType"].as_str().unwrap_or_default(), link.client_id());
-    if let Err(refusal) =
-        router::emit(&gateway, link.principal.id(), Message::new(topic.clone(), event.to_string())).await
-    {
+    let message = Message::new(topic.clone(), event.to_string());
+    if let Err(refusal) = router::emit(&gateway, link.principal.id(), message, Sender::Gone).await {
         warn!("the event {topic:?} may be lost: {refusal}");
     }
 }

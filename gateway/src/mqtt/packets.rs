@@ -7,7 +7,8 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v3;
 use rmqtt_codec::v5::{self, ConnectAckReason, DisconnectReasonCode, Packet, PublishAckReason, SubscribeAckReason};
 
-use super::End;
+use super::sent::Attempt;
+use super::{End, Unsupported};
 use crate::message::{Message, Properties};
 use crate::refusal::Refusal;
 
@@ -60,6 +61,7 @@ pub fn to_v3(packet: Packet) -> Option<v3::Packet> {
             session_present: ack.session_present,
             return_code: match ack.reason_code {
                 ConnectAckReason::Success => v3::ConnectAckReason::ConnectionAccepted,
+                ConnectAckReason::UnsupportedProtocolVersion => v3::ConnectAckReason::UnacceptableProtocolVersion,
                 ConnectAckReason::NotAuthorized => v3::ConnectAckReason::NotAuthorized,
                 ConnectAckReason::ClientIdentifierNotValid => v3::ConnectAckReason::IdentifierRejected,
                 ConnectAckReason::ServerUnavailable | ConnectAckReason::QuotaExceeded => {
@@ -93,7 +95,10 @@ pub fn connack_refusing(end: &End) -> Option<Packet> {
         End::Refused(Refusal::Invalid(_)) => ConnectAckReason::ClientIdentifierNotValid,
         End::Refused(Refusal::Quota(_)) => ConnectAckReason::QuotaExceeded,
         End::Refused(_) | End::TakenOver(_) | End::Stopping => ConnectAckReason::ServerUnavailable,
-        End::Protocol(_) => ConnectAckReason::ProtocolError,
+        End::Unsupported(Unsupported::Version(_)) => ConnectAckReason::UnsupportedProtocolVersion,
+        End::Unsupported(Unsupported::Authentication) => ConnectAckReason::BadAuthenticationMethod,
+        End::Unsupported(Unsupported::Qos2) => ConnectAckReason::QosNotSupported,
+        End::Protocol(_) | End::Unsupported(_) => ConnectAckReason::ProtocolError,
         End::TooLarge(_) => ConnectAckReason::PacketTooLarge,
     };
     Some(v5::ConnectAck { reason_code, reason_string: Some(reason(end).into()), ..Default::default() }.into())
@@ -103,7 +108,10 @@ pub fn disconnect(end: &End) -> Option<Packet> {
     let reason_code = match end {
         End::Disconnected | End::Lost => return None,
         End::KeepAlive => DisconnectReasonCode::KeepAliveTimeout,
-        End::Protocol(_) => DisconnectReasonCode::ProtocolError,
+        End::Unsupported(Unsupported::Qos2) => DisconnectReasonCode::QosNotSupported,
+        End::Unsupported(Unsupported::TopicAlias) => DisconnectReasonCode::TopicAliasInvalid,
+        End::Unsupported(Unsupported::SubscriptionId) => DisconnectReasonCode::SubscriptionIdentifiersNotSupported,
+        End::Protocol(_) | End::Unsupported(_) => DisconnectReasonCode::ProtocolError,
         End::TooLarge(_) => DisconnectReasonCode::PacketTooLarge,
         End::TakenOver(_) => DisconnectReasonCode::SessionTakenOver,
         End::Refused(Refusal::Denied(_)) => DisconnectReasonCode::NotAuthorized,
@@ -138,10 +146,16 @@ pub fn puback(packet_id: NonZeroU16, result: Result<(), Refusal>) -> Result<Pack
 pub fn to_message(publish: Publish) -> Result<Message, End> {
     let properties = publish.properties.unwrap_or_default();
     if publish.qos == QoS::ExactlyOnce {
-        return Err(End::Protocol("QoS 2 is not supported: use QoS 1".into()));
+        return Err(Unsupported::Qos2.into());
     }
     if properties.topic_alias.is_some() {
-        return Err(End::Protocol("topic aliases are not supported".into()));
+        return Err(Unsupported::TopicAlias.into());
+    }
+    if !properties.subscription_ids.is_empty() {
+        return Err(End::Protocol("a client's PUBLISH may not have a subscription identifier".into()));
+    }
+    if properties.response_topic.as_ref().is_some_and(|topic| topic.contains(['+', '#'])) {
+        return Err(End::Protocol("a response topic may not have a wildcard".into()));
     }
     let properties = Properties {
         expires_ms: properties.message_expiry_interval.map(|seconds| Properties::expiry_after(seconds.get())),
@@ -156,7 +170,7 @@ pub fn to_message(publish: Publish) -> Result<Message, End> {
 }
 
 /// Its expiry counts from now.
-pub fn will_message(will: &v5::LastWill) -> Message {
+pub fn will_message(will: &v5::LastWill) -> Result<Message, End> {
     let will = will.clone();
     let properties = Some(v5::PublishProperties {
         correlation_data: will.correlation_data,
@@ -169,16 +183,17 @@ pub fn will_message(will: &v5::LastWill) -> Message {
     });
     let (qos, retain, topic) = (will.qos.min(QoS::AtLeastOnce), will.retain, will.topic);
     let publish = Publish { dup: false, retain, qos, topic, packet_id: None, payload: will.message, properties };
-    to_message(publish).expect("it has neither QoS 2 nor an alias")
+    to_message(publish)
 }
 
-/// With a packet id it has QoS 1. `None` if the message has expired.
-pub fn to_publish(message: &Message, packet_id: Option<NonZeroU16>, retain: bool) -> Option<Packet> {
+/// With a packet id it has QoS 1. `None` if the message has expired before its delivery began.
+pub fn to_publish(message: &Message, packet_id: Option<NonZeroU16>, retain: bool, attempt: Attempt) -> Option<Packet> {
     let from = &message.properties;
-    let message_expiry_interval = match from.expires_ms {
-        Some(expires_ms) => Some(NonZeroU32::new(expires_ms.checked_sub(wall_ms())?.div_ceil(1000) as u32)?),
-        None => None,
-    };
+    let left_s = from.expires_ms.map(|expires_ms| expires_ms.saturating_sub(wall_ms()).div_ceil(1000) as u32);
+    if left_s == Some(0) && attempt != Attempt::Repeated {
+        return None;
+    }
+    let message_expiry_interval = left_s.map(|left_s| NonZeroU32::new(left_s).unwrap_or(NonZeroU32::MIN));
     let properties = Some(v5::PublishProperties {
         message_expiry_interval,
         is_utf8_payload: from.is_utf8,
@@ -190,5 +205,6 @@ pub fn to_publish(message: &Message, packet_id: Option<NonZeroU16>, retain: bool
     });
     let qos = if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
     let (topic, payload) = (message.topic.as_str().into(), message.payload.clone());
-    Some(Publish { dup: false, retain, qos, topic, packet_id, payload, properties }.into())
+    let dup = packet_id.is_some() && attempt != Attempt::First;
+    Some(Publish { dup, retain, qos, topic, packet_id, payload, properties }.into())
 }

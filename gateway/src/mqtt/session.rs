@@ -3,7 +3,7 @@
 //!
 //! Invariant: only the connection that last opened a session saves it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use braid_client::SequenceNumber;
@@ -12,6 +12,7 @@ use braid_devices::table::{Document, Write};
 use braid_devices::topic::matches;
 use serde::{Deserialize, Serialize};
 
+use super::sent::Sent;
 use crate::gateway::Gateway;
 use crate::hub::link::{Entry, Link};
 use crate::principal::Principal;
@@ -40,6 +41,11 @@ struct Saved {
     /// The client has acknowledged all its messages up to here.
     position: SequenceNumber,
     expires_s: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sent: Option<Sent>,
+    /// It replaces a session that was not resumed.
+    #[serde(skip)]
+    is_new: bool,
 }
 
 impl Document for Saved {
@@ -47,6 +53,10 @@ impl Document for Saved {
 
     fn expires_s(&self) -> Option<u64> {
         Some(self.expires_s)
+    }
+
+    fn continues_stored(&self) -> bool {
+        !self.is_new
     }
 }
 
@@ -75,8 +85,8 @@ impl Session {
         &self.link
     }
 
-    /// Returns whether it resumes a saved session.
-    pub async fn open(&mut self, clean_start: bool, expiry_s: u32) -> Result<bool, Refusal> {
+    /// If it resumes a saved session, it returns what that has sent.
+    pub async fn open(&mut self, clean_start: bool, expiry_s: u32) -> Result<Option<Sent>, Refusal> {
         let (gateway, link) = (self.gateway.clone(), self.link.clone());
         self.set_expiry(expiry_s);
         if let Some(thing) = link.principal.thing().filter(|_| expiry_s > 0) {
@@ -86,38 +96,48 @@ impl Session {
         let take = |old: Option<Saved>| {
             let is_stored = old.is_some() || expiry_s > 0;
             let resumed = old.filter(|old| !clean_start && old.principal == link.principal.name());
+            let is_resumed = resumed.is_some();
             let (mut subscriptions, mut position) =
                 resumed.as_ref().map_or((BTreeMap::new(), tip), |old| (old.subscriptions.clone(), old.position));
+            let mut sent = resumed.and_then(|old| old.sent).unwrap_or(Sent { is_final: true, ..Sent::default() });
             // The bus was deleted and made again.
             if position.created_s != tip.created_s {
                 position = tip;
                 subscriptions.values_mut().for_each(|subscription| subscription.since = tip);
+                sent = Sent { to: None, offsets: BTreeSet::new(), maybe_to: None, ..sent };
             }
-            let new = is_stored.then(|| self.saved(subscriptions.clone(), position, true));
-            (new, (is_stored, resumed.is_some(), subscriptions, position))
+            if !sent.is_final {
+                sent.maybe_to = Some(tip);
+            }
+            let open = self.saved(subscriptions.clone(), position, Sent { is_final: false, ..sent.clone() });
+            let new = is_stored.then_some(Saved { is_new: !is_resumed, ..open });
+            (new, (is_stored, is_resumed.then_some(sent), subscriptions, position))
         };
-        let (is_saved, is_resumed, subscriptions, position) = gateway.table().update(link.client_id(), take).await?;
+        let (is_saved, sent, subscriptions, position) = gateway.table().update(link.client_id(), take).await?;
         (self.is_saved, self.subscriptions, self.opened_at) = (is_saved, subscriptions, tip);
-        self.start = if self.subscriptions.values().any(|subscription| subscription.qos > 0) { position } else { tip };
+        let has_queue = self.subscriptions.values().any(|subscription| subscription.qos > 0)
+            || sent.as_ref().is_some_and(|sent| !sent.offsets.is_empty());
+        self.start = if has_queue { position } else { tip };
         for filter in self.subscriptions.keys() {
             gateway.hub.subscribe(&link, filter);
         }
-        Ok(is_resumed)
+        Ok(sent)
     }
 
     pub fn set_expiry(&mut self, expiry_s: u32) {
         self.expiry_s = expiry_s.min(EXPIRY_MAX_S);
     }
 
-    fn saved(&self, subscriptions: BTreeMap<String, Subscription>, position: SequenceNumber, is_open: bool) -> Saved {
+    fn saved(&self, subscriptions: BTreeMap<String, Subscription>, position: SequenceNumber, sent: Sent) -> Saved {
         // If the gateway dies, the session must still last its whole time.
-        let margin_s = if is_open && self.expiry_s > 0 { 2 * SAVE_EVERY_S } else { 0 };
+        let margin_s = if !sent.is_final && self.expiry_s > 0 { 2 * SAVE_EVERY_S } else { 0 };
         let expires_s = now_s() + u64::from(self.expiry_s) + margin_s;
-        Saved { principal: self.link.principal.name(), link: self.link.id, subscriptions, position, expires_s }
+        let (principal, link) = (self.link.principal.name(), self.link.id);
+        Saved { principal, link, subscriptions, position, expires_s, sent: Some(sent), is_new: false }
     }
 
     /// Does nothing for a session that ends with its connection.
-    pub async fn save(&self, position: SequenceNumber, is_open: bool) -> Result<(), Refusal> {
+    pub async fn save(&self, position: SequenceNumber, sent: Sent) -> Result<(), Refusal> {
         let (table, name) = (self.gateway.table(), self.link.client_id());
         if !self.is_saved {
             return Ok(());
@@ -125,8 +145,8 @@ impl Session {
         let Some(own) = table.get::<Saved>(name).await?.filter(|old| old.document.link == self.link.id) else {
             return Ok(());
         };
-        let saved = self.saved(self.subscriptions.clone(), position, is_open);
-        Ok(table.write([Write::put(name, &saved).if_still(Some(&own.tag))]).await?)
+        let saved = self.saved(self.subscriptions.clone(), position, sent);
+        Ok(table.write([Write::replace(&own, &saved)]).await?)
     }
 
     /// Whether a later connection has the client id, as far as the table tells.
@@ -181,6 +201,12 @@ mod tests {
         let golden = format!(
             r#"{{"principal":"p","link":4,"subscriptions":{{"a/+":{subscription}}},"position":{number},"expires_s":5}}"#
         );
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Saved>(&golden).unwrap()).unwrap(), golden);
+        let owed = format!(r#"{{"filter":"a/+","from_topic":"a/b","after":{number}}}"#);
+        let sent = format!(
+            r#"{{"to":{number},"offsets":[2],"maybe_to":null,"retained":[{owed}],"retained_ids":[6],"is_final":true}}"#
+        );
+        let golden = format!(r#"{},"sent":{sent}}}"#, &golden[..golden.len() - 1]);
         assert_eq!(serde_json::to_string(&serde_json::from_str::<Saved>(&golden).unwrap()).unwrap(), golden);
     }
 }

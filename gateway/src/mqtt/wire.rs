@@ -12,7 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::{Decoder, Encoder};
 
-use super::{End, packets};
+use super::{End, conformance, packets};
+use crate::refusal::Refusal;
 
 /// The largest payload, with its topic and properties.
 pub const PACKET_BYTES_MAX: usize = PAYLOAD_BYTES_MAX + (9 << 10);
@@ -96,18 +97,25 @@ impl Wire {
     }
 
     fn decode(&mut self, mut frame: BytesMut) -> Result<Packet, End> {
-        let malformed = |error: DecodeError| End::Protocol(format!("malformed packet: {error}"));
+        let malformed = |error: DecodeError| match error {
+            DecodeError::InvalidClientId => Refusal::Invalid("a persistent session needs a client id".into()).into(),
+            error => End::Protocol(format!("malformed packet: {error}")),
+        };
         if matches!(self.codec, Codec::Unknown) {
-            // A bridge sets the top bit of the protocol level.
-            let level = frame.windows(6).take(5).position(|name| name == b"\0\x04MQTT").map(|name| name + 6);
-            if let Some(level) = level.and_then(|level| frame.get_mut(level)).filter(|level| **level == 0x84) {
-                (*level, self.is_bridge) = (4, true);
+            if let Some(at) = conformance::level_index(&frame).filter(|_| frame[0] == 0x10) {
+                // A bridge sets the top bit of the protocol level.
+                if frame[at] == 0x84 {
+                    (frame[at], self.is_bridge) = (4, true);
+                }
+                // An unknown level is refused with the CONNACK of 3.1.1.
+                conformance::check_level(frame[at]).inspect_err(|_| self.codec = Codec::V3(v3::Codec::default()))?;
             }
             self.codec = match VersionCodec.decode(&mut frame).map_err(malformed)? {
                 Some(ProtocolVersion::MQTT5) => Codec::V5(v5::Codec::default()),
                 _ => Codec::V3(v3::Codec::default()),
             };
         }
+        conformance::prepare(&mut frame, self.is_v5())?;
         let packet = match &mut self.codec {
             Codec::V3(codec) => {
                 codec.decode(&mut frame).map_err(malformed)?.map(|(packet, _)| packets::from_v3(packet))

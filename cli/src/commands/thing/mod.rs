@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use braid_devices::registry::{Registry, RegistryError, Thing, ThingChange, Watch};
 use braid_devices::shadow::Shadow;
-use braid_devices::table::TableError;
+use braid_devices::table::{Listing, TableError};
 use clap::Subcommand;
 use serde_json::json;
 
+use super::rule::print_warning;
 use super::stream::confirm;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -143,7 +144,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }?)
         }
         Command::Delete { name, yes } => {
-            registry.get::<Thing>(&name).await?;
+            registry.require::<Thing>(&name).await?;
             if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
                 confirm(&format!("Delete {name} with its shadows? Its certificate will never work again.")).await?;
             }
@@ -176,7 +177,8 @@ fn cells(thing: &Thing) -> [String; 4] {
 }
 
 async fn list(registry: &Registry, format: Format) -> Result<(), Failure> {
-    let things = registry.list::<Thing>().await?;
+    let Listing { readable: things, unreadable } = registry.list_each::<Thing>().await?;
+    unreadable.iter().for_each(|thing| print_warning(&thing.to_string(), format));
     if format == Format::Json {
         let things = Vec::from_iter(things.iter().map(|thing| thing.document.to_json(&thing.name)));
         return Ok(print_json(&json!({ "things": things }))?);

@@ -44,7 +44,10 @@ pub async fn run(command: Command, registry: &Registry, format: Format) -> Resul
             (json!({ "policy": name }), format!("Set. To give it to a thing: braid thing update NAME --policy {name}"))
         }
         Command::List => {
-            let names = Vec::from_iter(registry.list::<PolicyText>().await?.into_iter().map(|policy| policy.name));
+            let policies = registry.list_each::<PolicyText>().await?;
+            let mut names = Vec::from_iter(policies.readable.into_iter().map(|policy| policy.name));
+            names.extend(policies.unreadable.into_iter().map(|policy| policy.name));
+            names.sort();
             (json!({ "policies": names }), names.join("\n"))
         }
         Command::Describe { name } => {

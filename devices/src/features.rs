@@ -1,0 +1,68 @@
+//! What a rule needs of a gateway, and what gateways understand. Each gateway announces its features in its report, and the
+//! registry refuses a rule that needs more.
+//!
+//! To add a function or an action, add its name to `ADDED`. New syntax, or a new field of a rule, also needs a line in
+//! [`needed_by`].
+
+use std::collections::BTreeSet;
+
+use crate::rule::{RuleSpec, Target};
+use crate::sql::outline::functions;
+
+/// What a gateway understands if it announces nothing, as those of the release 0c94f23. Never change it.
+const UNANNOUNCED: &str = "abs() cast() ceil() clientid() concat() decode() encode() endswith() floor() get() isnull() \
+    isundefined() length() lower() newuuid() power() principal() regexp_matches() replace() round() sqrt() startswith() \
+    substring() timestamp() topic() trim() upper() --delivery --republish --stream";
+const ADDED: &str = "";
+
+pub type Features = BTreeSet<String>;
+
+pub fn unannounced() -> Features {
+    UNANNOUNCED.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Of this version.
+pub fn understood() -> Features {
+    ADDED.split_whitespace().map(str::to_owned).chain(unannounced()).collect()
+}
+
+pub fn needed_by(spec: &RuleSpec) -> Features {
+    let (mut features, mut sources) = (Features::new(), vec![spec.sql.as_str()]);
+    for target in spec.actions.iter().chain(&spec.error_action) {
+        let (flag, template) = match target {
+            Target::Stream { key, .. } => ("--stream", key.as_str()),
+            Target::Delivery { .. } => ("--delivery", ""),
+            Target::Republish { topic } => ("--republish", topic.as_str()),
+        };
+        features.insert(flag.to_owned());
+        sources.extend(template.split("${").skip(1).filter_map(|rest| rest.split('}').next()));
+    }
+    features.extend(sources.into_iter().flat_map(functions).map(|name| format!("{name}()")));
+    features
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sql::Query;
+
+    #[test]
+    fn every_function_is_announced() {
+        let refusal = Query::parse("SELECT nothing() AS a").err().unwrap();
+        let listed = refusal.split_once("there are ").unwrap().1.replace(" and ", ", ");
+        let functions = Features::from_iter(listed.split(", ").map(|name| format!("{name}()")));
+        assert_eq!(functions, Features::from_iter(understood().into_iter().filter(|name| name.ends_with("()"))));
+    }
+
+    #[test]
+    fn a_rule_needs_its_actions_and_the_functions_of_its_query_and_templates() {
+        let spec = RuleSpec {
+            sql: "SELECT Later (a) AS b, 'text(' AS c FROM 'x(' WHERE NOT (a IN (1)) AND (abs(a) > 0)".into(),
+            actions: vec![Target::Stream { stream: "s".into(), key: "it's(${upper(a)}".into() }],
+            error_action: Some(Target::Republish { topic: "e/${topic(1)}".into() }),
+        };
+        let needed = needed_by(&spec);
+        assert_eq!(Vec::from_iter(&needed), ["--republish", "--stream", "abs()", "later()", "topic()", "upper()"]);
+        assert_eq!(Vec::from_iter(needed.difference(&unannounced())), ["later()"]);
+    }
+}
