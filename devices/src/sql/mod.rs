@@ -7,6 +7,7 @@ mod arithmetic;
 mod expr;
 mod functions;
 mod lint;
+pub mod outline;
 mod parse;
 #[cfg(test)]
 mod tests;
