@@ -463,6 +463,8 @@ pub enum Note {
     LeaseRetryRefused { client: ClientId, counter: u64 },
     /// A client has looked for the tag that it had set on the lease table.
     TableTagSeen { client: ClientId, found: bool },
+    /// The devices' budget refused a table after this many. `has_room`: no budget refused a lease table after that.
+    DevicesFull { client: ClientId, tables: usize, has_room: bool },
     /// A call that began at `began_ns` or later has read or written this.
     Resource { began_ns: Ns, value: ResourceValue },
     /// The cluster said that it has this value of an exactly-once producer. Or that the record of the stream `made_from`

@@ -36,8 +36,9 @@ const CLIENT_PORT: u16 = 7101;
 /// The wall-clock time at which the simulation begins, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_750_000_000_000;
 
-/// The previous version, given by the highest feature level that it supports.
-pub const OLDER_VERSION: Level = Level(Level::NEWEST.0 - 1);
+/// An older version, given by the highest feature level that it supports. Level 8 adds no command, so an upgrade from level 7
+/// would meet no command that a node can't read, and no fallback.
+pub const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
 /// The recorded reason if a node stopped because it was told to.
 pub const STOPPED: &str = "stopped";

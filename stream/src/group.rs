@@ -252,7 +252,7 @@ impl Group {
             }
             GroupCommand::Tables(it) => {
                 reachable!(Mark::AppliedTables);
-                Applied::Tables(self.tables.apply(it))
+                Applied::Tables(self.tables.apply(it, self.head.level))
             }
             GroupCommand::OpenProducer(it) => {
                 reachable!(Mark::AppliedOpenProducer);

@@ -28,6 +28,8 @@
 //! | 7 | resources: deliveries, triggers, queries and channels |
 //! | 7 | producers' bookmarks, with which an import verifies its input |
 //! | 7 | members of consumer groups have incarnations: the newer process of a name fences the older |
+//! | 8 | the tables of devices have their own budget of bytes, tables and idempotency tokens, with a reserve for the registry |
+//! | 8 | the key of the devices' CA is stored encrypted, and a rule with its author |
 
 use std::fmt;
 
@@ -54,8 +56,10 @@ impl Level {
     pub const FENCING: Level = Level(7);
     /// See the table above.
     pub const RESOURCES: Level = Level::FENCING;
+    /// See the table above.
+    pub const BUDGETS: Level = Level(8);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::FENCING;
+    pub const NEWEST: Level = Level::BUDGETS;
 }
 
 impl Default for Level {

@@ -113,23 +113,26 @@ pub const STREAMS_MAX: usize = 10_000;
 pub const NODES_MAX: usize = 1_000;
 pub const GROUPS_MAX: usize = 10_000;
 
-/// Tables in a cluster. They are for the leases of consumer applications: two or three for each.
+/// Tables in a cluster, for each [budget](crate::tables::Budget). They are for the leases of consumer applications: two or three for each.
 pub const TABLES_MAX: usize = 1_000;
 
 /// An item of a table, in bytes. A lease has some hundred.
 pub const ITEM_BYTES_MAX: usize = 64 << 10;
 
-/// All items of all tables, in bytes. They are in the memory of three nodes, and in each checkpoint of their group.
+/// All items of one budget's tables, in bytes. They are in the memory of three nodes, and in each checkpoint of their group.
 pub const TABLES_BYTES_MAX: usize = 64 << 20;
 
 /// An account may use at most one part in this many of the tables and of their bytes, so that it can't block the consumers of
 /// other accounts.
 pub const TABLES_SHARE: usize = 2;
 
+/// Things, rules and policies may exceed the devices' budget by this, so that devices can't lock their operators out.
+pub const REGISTRY_RESERVE_BYTES: usize = 8 << 20;
+
 /// How long a transaction's idempotency token is valid, as in DynamoDB.
 pub const TABLE_TOKEN_VALID_MS: u64 = 600_000;
 
-/// Idempotency tokens that a cluster remembers. Each takes 54 bytes in every checkpoint of the tables' group.
+/// Idempotency tokens that a cluster remembers, for each budget. Each takes 54 bytes in every checkpoint of the tables' group.
 pub const TABLE_TOKENS_MAX: usize = 100_000;
 
 /// How long a group remembers a producer that numbers its records, at least. A record's number is also remembered for as

@@ -1,10 +1,11 @@
 //! A lease in a table is taken by one client at a time, and nobody sees an older state than somebody saw before.
 //!
 //! The table also keeps its tags and its transactions' tokens. A lease that expires too early shows as a counter that goes back.
+//! The devices' budget holds exactly its own number of tables, and leaves the leases theirs.
 
 use std::collections::BTreeMap;
 
-use braid_stream::limits::TABLE_TOKEN_VALID_MS;
+use braid_stream::limits::{TABLE_TOKEN_VALID_MS, TABLES_MAX, TABLES_SHARE};
 
 use super::{Bounds, Checker, Violation};
 use crate::history::{At, ClientId, History, Note, Ns};
@@ -30,7 +31,8 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
             }
             // A jump of the cluster's clock may end a token's validity between two calls.
             Note::LeaseRetryRefused { .. } if bounds.ahead_ms + bounds.behind_ms > TABLE_TOKEN_VALID_MS / 2 => continue,
-            Note::LeaseRetryRefused { .. } | Note::TableTagSeen { found: false, .. } => {
+            Note::DevicesFull { tables, has_room: true, .. } if tables == TABLES_MAX / TABLES_SHARE => continue,
+            Note::LeaseRetryRefused { .. } | Note::TableTagSeen { found: false, .. } | Note::DevicesFull { .. } => {
                 wrong.push(Violation::new(CHECKER.name, note.to_string()).at(at));
                 continue;
             }
@@ -73,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_and_tokens_are_kept() {
+    fn tags_tokens_and_budgets_are_kept() {
         let check = |note| {
             let script = Script::new(1);
             script.recorder.note(note);
@@ -83,6 +85,9 @@ mod tests {
         only(&[], check(Note::TableTagSeen { client, found: true }));
         only(&["leased"], check(Note::TableTagSeen { client, found: false }));
         only(&["leased"], check(Note::LeaseRetryRefused { client, counter: 1 }));
+        only(&[], check(Note::DevicesFull { client, tables: 500, has_room: true }));
+        only(&["leased"], check(Note::DevicesFull { client, tables: 500, has_room: false }));
+        only(&["leased"], check(Note::DevicesFull { client, tables: 499, has_room: true }));
     }
 
     #[test]

@@ -231,6 +231,10 @@ impl fmt::Display for Note {
             Note::TableTagSeen { client, found } => {
                 write!(f, "{client} {} its tag on the lease table", if *found { "finds" } else { "misses" })
             }
+            Note::DevicesFull { client, tables, has_room } => {
+                let room = if *has_room { "room" } else { "no room" };
+                write!(f, "{client} has filled the devices' budget with {tables} tables, and leases have {room}")
+            }
             Note::InputMisjudged { stream, why } => write!(f, "an import into {stream} {why}"),
             Note::LeaseSeen { client, counter, .. } => write!(f, "{client} sees the lease at counter {counter}"),
             Note::LeaseTaken { client, counter, .. } => {

@@ -1,6 +1,8 @@
 //! A client that takes one lease from others, by conditional writes to a table, as KCL's workers do.
 //!
 //! The lease's counter grows by one whenever somebody takes it. Who writes `n + 1` says that it was `n` before.
+//!
+//! A hoarder also uses up the devices' budget. It takes the number of tables, because the bytes would make every checkpoint huge.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,6 +40,8 @@ enum Answer {
     Done(Value),
     /// By its name: certainly nothing was done.
     Refused(String),
+    /// By a budget, which the message names.
+    Full(String),
     Unknown,
 }
 
@@ -67,7 +71,10 @@ impl Tables {
             Ok(Some((200, body))) => Answer::Done(body),
             Ok(Some((status, body))) if status < 500 => {
                 let kind = body["__type"].as_str().unwrap_or_default();
-                Answer::Refused(kind.rsplit('#').next().unwrap_or_default().to_owned())
+                match kind.rsplit('#').next().unwrap_or_default() {
+                    "LimitExceededException" => Answer::Full(body["message"].as_str().unwrap_or_default().to_owned()),
+                    name => Answer::Refused(name.to_owned()),
+                }
             }
             _ => Answer::Unknown,
         }
@@ -76,7 +83,7 @@ impl Tables {
 
 pub async fn work(actor: Actor, spec: LesseeSpec) {
     let tables = Tables { channels: BTreeMap::new(), deadline: Duration::from_millis(actor.spec.deadline_ms) };
-    let mut lessee = Lessee { actor, tables, is_tagged: false };
+    let mut lessee = Lessee { actor, tables, is_tagged: false, hoarded: 0 };
     let mut round = 0_u64;
     while !lessee.actor.is_over() {
         lessee.actor.rest_us(spec.interval_ms * 1_000).await;
@@ -84,6 +91,9 @@ pub async fn work(actor: Actor, spec: LesseeSpec) {
         let Some(counter) = lessee.read().await else { continue };
         if round.is_multiple_of(4) {
             lessee.tend_settings().await;
+            if spec.hoards {
+                lessee.hoard(round).await;
+            }
         }
         if lessee.is_tagged && round.is_multiple_of(2) {
             lessee.take_by_transaction(counter, round).await;
@@ -99,6 +109,8 @@ struct Lessee {
     tables: Tables,
     /// Whether its tag was acknowledged. From then on, the cluster's feature level also has idempotency tokens.
     is_tagged: bool,
+    /// How many tables of devices it knows to exist.
+    hoarded: usize,
 }
 
 impl Lessee {
@@ -118,16 +130,31 @@ impl Lessee {
                 Some(counter)
             }
             Answer::Refused(why) if why == "ResourceNotFoundException" => {
-                let table = json!({
-                    "TableName": "leases",
-                    "KeySchema": [{ "AttributeName": "lease", "KeyType": "HASH" }],
-                    "AttributeDefinitions": [{ "AttributeName": "lease", "AttributeType": "S" }],
-                    "ProvisionedThroughput": { "ReadCapacityUnits": 10, "WriteCapacityUnits": 10 },
-                });
-                self.call("CreateTable", table).await;
+                self.call("CreateTable", definition("leases")).await;
                 None
             }
-            Answer::Refused(_) | Answer::Unknown => None,
+            Answer::Refused(_) | Answer::Full(_) | Answer::Unknown => None,
+        }
+    }
+
+    /// Creates tables of devices, one in each region, until a budget is full. If that is their own, a lease table must still fit.
+    async fn hoard(&mut self, round: u64) {
+        let refusal = loop {
+            let arn = format!("arn:aws:dynamodb:xx-hoard-{}:000000000000:table/braid-devices", self.hoarded);
+            match self.call("CreateTable", definition(&arn)).await {
+                _ if self.actor.is_over() => return,
+                Answer::Done(_) => self.hoarded += 1,
+                Answer::Refused(why) if why == "ResourceInUseException" => self.hoarded += 1,
+                Answer::Full(refusal) => break refusal,
+                Answer::Refused(_) | Answer::Unknown => return,
+            }
+        };
+        if refusal.contains("\"devices\"") {
+            let name = format!("spare-{round}");
+            let has_room = !matches!(self.call("CreateTable", definition(&name)).await, Answer::Full(_));
+            let (client, tables) = (self.actor.calls.client, self.hoarded);
+            self.actor.scene.recorder.note(Note::DevicesFull { client, tables, has_room });
+            self.call("DeleteTable", json!({ "TableName": name })).await;
         }
     }
 
@@ -170,6 +197,15 @@ impl Lessee {
             self.actor.scene.recorder.note(Note::LeaseRetryRefused { client, counter });
         }
     }
+}
+
+fn definition(table: &str) -> Value {
+    json!({
+        "TableName": table,
+        "KeySchema": [{ "AttributeName": "lease", "KeyType": "HASH" }],
+        "AttributeDefinitions": [{ "AttributeName": "lease", "AttributeType": "S" }],
+        "ProvisionedThroughput": { "ReadCapacityUnits": 10, "WriteCapacityUnits": 10 },
+    })
 }
 
 fn key() -> Value {

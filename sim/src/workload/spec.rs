@@ -260,6 +260,9 @@ pub struct EditorSpec {
 pub struct LesseeSpec {
     pub client: ClientSpec,
     pub interval_ms: u64,
+    /// Whether it also uses up the devices' budget of tables.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hoards: bool,
 }
 
 impl WorkloadSpec {
@@ -438,7 +441,10 @@ impl WorkloadSpec {
         }
         if dice.percent(30) {
             let (interval_ms, id) = (dice.between(50, 2_000), self.next_id());
-            let lessee = |nth| LesseeSpec { client: draw_client(&mut dice, id + nth), interval_ms };
+            let lessee = |nth| {
+                let client = draw_client(&mut dice, id + nth);
+                LesseeSpec { hoards: nth == 0 && client.seed.is_multiple_of(4), client, interval_ms }
+            };
             self.lessees = (0..3).map(lessee).collect();
         }
         for _ in 0..*dice.one_of(&[0, 0, 1, 2]) {

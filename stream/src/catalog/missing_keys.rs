@@ -18,6 +18,9 @@ pub struct MissingClusterKey {
     pub access_keys: Vec<String>,
     /// Resources with secrets.
     pub resources: Vec<String>,
+    /// Tables with the encrypted key of a devices' CA. The catalog does not know them: see
+    /// [`Tables::missing_cluster_key`](crate::tables::Tables::missing_cluster_key).
+    pub device_authorities: Vec<String>,
 }
 
 impl Catalog {
@@ -60,6 +63,7 @@ impl fmt::Display for MissingClusterKey {
             ("formerly encrypted streams", &self.formerly_encrypted),
             ("access keys", &self.access_keys),
             ("secrets", &self.resources),
+            ("the devices' CA", &self.device_authorities),
         ];
         let lists = kinds.into_iter().filter(|(_, names)| !names.is_empty()).map(|(kind, names)| {
             match names.split_at(NAMES_SHOWN.min(names.len())) {

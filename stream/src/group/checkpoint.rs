@@ -47,7 +47,8 @@ const TABLE_SETTINGS: u8 = 10;
 const TABLE_TOKENS: u8 = 11;
 const INCARNATIONS: u8 = 12;
 const COMMITS: u8 = 13;
-const TAGS: RangeInclusive<u8> = HEAD..=COMMITS;
+const DEVICE_TOKENS: u8 = 14;
+const TAGS: RangeInclusive<u8> = HEAD..=DEVICE_TOKENS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -93,6 +94,7 @@ impl Group {
         sections::write(&mut out, TABLE_TOKENS, &tables.tokens);
         sections::write(&mut out, INCARNATIONS, &consumers.incarnations);
         sections::write(&mut out, COMMITS, &consumers.commits);
+        sections::write(&mut out, DEVICE_TOKENS, &tables.device_tokens);
         Bytes::from(out)
     }
 
@@ -118,6 +120,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
     let (shards, gone, settings) = (found.read(SHARDS)?, found.read(GONE)?, found.read(SETTINGS)?);
     let mut tables: Tables = found.read(TABLES)?;
     (tables.settings, tables.tokens) = (found.read(TABLE_SETTINGS)?, found.read(TABLE_TOKENS)?);
+    tables.device_tokens = found.read(DEVICE_TOKENS)?;
     let mut producers = found.read(PRODUCERS)?;
     let mut consumers: ConsumerGroups = found.read(CONSUMERS)?;
     consumers.idle = found.read(CONSUMERS_IDLE)?;

@@ -11,13 +11,17 @@
 //! | `value` | the values of attributes |
 //! | `expression` | conditions and updates |
 //! | `command` | commands, reads, and their results |
+//! | `budget` | the limits of tables and bytes |
+//! | `devices` | the table of devices |
 //! | `scan` | scans and queries |
 //! | `settings` | tags, capacity and time to live |
 //! | `tokens` | idempotency tokens of transactions |
 //!
 //! Not here: the API's texts (the node's `aws/dynamodb/`).
 
+mod budget;
 mod command;
+pub mod devices;
 mod expression;
 mod scan;
 mod settings;
@@ -30,13 +34,15 @@ use std::ops::Bound;
 use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
+pub use budget::{Budget, BudgetUsage};
 pub use command::{Described, Scan, TableAnswer, TableCommand, TableError, TableRead, What, Write, Written};
 pub use expression::{Action, Comparison, Condition, Operand, Path, Step, Term, Unfit, update as update_item};
 pub use settings::{Capacity, SettingChange, TableSettings};
 use tokens::{Receipt, Tokens};
 pub use value::{Item, NotANumber, Number, Value, item_bytes};
 
-use crate::limits::{ITEM_BYTES_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
+use crate::level::Level;
+use crate::limits::ITEM_BYTES_MAX;
 
 /// Counted for each item besides its own bytes.
 const ITEM_OVERHEAD: usize = 100;
@@ -92,16 +98,14 @@ pub struct Table {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Tables {
     by_name: BTreeMap<TableName, Table>,
-    /// Only those that differ from the default. This field and the next have their own checkpoint sections.
+    /// Only those that differ from the default. This field and the next ones have their own checkpoint sections.
     #[serde(skip)]
     pub(crate) settings: BTreeMap<TableName, TableSettings>,
     #[serde(skip)]
     pub(crate) tokens: Tokens,
-}
-
-/// The account in a table's name.
-fn owner(table: &str) -> &str {
-    table.split(['.', '/']).next().unwrap_or_default()
+    /// Those of [`Budget::Devices`]. Gateways put a token on every write, and would evict all others.
+    #[serde(skip)]
+    pub(crate) device_tokens: Tokens,
 }
 
 impl KeySchema {
@@ -154,22 +158,12 @@ impl Tables {
         self.by_name.get(name).ok_or_else(|| TableError::NoTable(name.into()))
     }
 
-    fn bytes(&self) -> usize {
-        self.by_name.values().map(|table| table.bytes).sum()
-    }
-
-    /// The tables of the account that owns `table`.
-    fn of_owner(&self, table: &str) -> impl Iterator<Item = &Table> {
-        let owner = owner(table);
-        self.by_name.iter().filter(move |(name, _)| self::owner(name) == owner).map(|(_, table)| table)
-    }
-
-    /// Applies a command. For `Write`, returns what each write has changed.
-    pub fn apply(&mut self, command: &TableCommand) -> Result<Vec<Written>, TableError> {
+    /// Applies a command at the group's feature level. For `Write`, returns what each write has changed.
+    pub fn apply(&mut self, command: &TableCommand, level: Level) -> Result<Vec<Written>, TableError> {
         match command {
-            TableCommand::Create { at_ms, table, spec } => self.create(*at_ms, table, spec, &[])?,
+            TableCommand::Create { at_ms, table, spec } => self.create(*at_ms, table, spec, &[], level)?,
             TableCommand::CreateWithSettings { at_ms, table, spec, settings } => {
-                self.create(*at_ms, table, spec, settings)?
+                self.create(*at_ms, table, spec, settings, level)?
             }
             TableCommand::Delete { table } => {
                 if self.table(table)?.spec.is_protected {
@@ -182,15 +176,8 @@ impl Tables {
             TableCommand::ChangeWithSettings { table, add, remove, protect, settings } => {
                 self.change(table, add, remove, *protect, settings)?;
             }
-            TableCommand::Write(writes) => return self.write(writes),
-            TableCommand::WriteOnce { at_ms, token, writes } => {
-                self.tokens.expire(*at_ms);
-                let receipt = Receipt::new(token, writes);
-                if !self.tokens.contains(&receipt)? {
-                    self.write(writes)?;
-                    self.tokens.insert(receipt, *at_ms);
-                }
-            }
+            TableCommand::Write(writes) => return self.write(writes, level),
+            TableCommand::WriteOnce { at_ms, token, writes } => self.write_once(*at_ms, token, writes, level)?,
             TableCommand::Expire { at_ms } => {
                 let expired: Vec<_> = self.expired(*at_ms).map(|(table, key)| (table.clone(), key.clone())).collect();
                 for (table, key) in expired {
@@ -218,17 +205,12 @@ impl Tables {
         table: &str,
         spec: &TableSpec,
         settings: &[SettingChange],
+        level: Level,
     ) -> Result<(), TableError> {
         if self.by_name.contains_key(table) {
             return Err(TableError::Exists(table.into()));
         }
-        if self.by_name.len() >= TABLES_MAX {
-            return Err(TableError::Full(format!("the cluster has {TABLES_MAX} tables, which is the most")));
-        }
-        if self.of_owner(table).count() >= TABLES_MAX / TABLES_SHARE {
-            let most = TABLES_MAX / TABLES_SHARE;
-            return Err(TableError::Full(format!("the account has {most} tables, which is the most")));
-        }
+        self.check_count(table, level)?;
         self.change_settings(table, spec, settings)?;
         let new = Table { created_ms: at_ms, spec: spec.clone(), items: BTreeMap::new(), bytes: 0 };
         self.by_name.insert(table.into(), new);
@@ -270,7 +252,22 @@ impl Tables {
         Ok(())
     }
 
-    fn write(&mut self, writes: &[Write]) -> Result<Vec<Written>, TableError> {
+    fn write_once(&mut self, at_ms: u64, token: &str, writes: &[Write], level: Level) -> Result<(), TableError> {
+        self.tokens.expire(at_ms);
+        self.device_tokens.expire(at_ms);
+        let receipt = Receipt::new(token, writes);
+        // Both, because the first attempt may have come before level 8.
+        if self.tokens.contains(&receipt)? || self.device_tokens.contains(&receipt)? {
+            return Ok(());
+        }
+        self.write(writes, level)?;
+        let is_devices = writes.iter().any(|write| Budget::of_table(&write.table, level) == Budget::Devices);
+        let tokens = if is_devices { &mut self.device_tokens } else { &mut self.tokens };
+        tokens.insert(receipt, at_ms);
+        Ok(())
+    }
+
+    fn write(&mut self, writes: &[Write], level: Level) -> Result<Vec<Written>, TableError> {
         let mut planned = Vec::new();
         let mut conditions = Vec::new();
         for it in writes {
@@ -302,22 +299,7 @@ impl Tables {
         if conditions.iter().any(Result::is_err) {
             return Err(TableError::Conditions(conditions));
         }
-        let bytes = |it: &Option<Item>| it.as_ref().map_or(0, item_bytes);
-        let grows: usize = planned.iter().map(|(_, _, it)| bytes(&it.after).saturating_sub(bytes(&it.before))).sum();
-        // A lease that is renewed does not grow. All items of a request belong to its caller.
-        if let Some((table, ..)) = planned.first().filter(|_| grows > 0) {
-            let full = |whose, most| {
-                Err(TableError::Full(format!("the {whose}'s tables have {most} bytes, which is the most")))
-            };
-            let (owned, most) =
-                (self.of_owner(table).map(|it| it.bytes).sum::<usize>(), TABLES_BYTES_MAX / TABLES_SHARE);
-            if self.bytes() + grows > TABLES_BYTES_MAX {
-                return full("cluster", TABLES_BYTES_MAX);
-            }
-            if owned + grows > most {
-                return full("account", most);
-            }
-        }
+        self.check_bytes(&Vec::from_iter(planned.iter().map(|(table, _, written)| (table.as_str(), written))), level)?;
         Ok(planned
             .into_iter()
             .map(|(table, key, written)| {
@@ -377,7 +359,7 @@ impl Tables {
         }
         let orphans = self.settings.keys().filter(|name| !self.by_name.contains_key(*name));
         found.extend(orphans.map(|name| format!("table {name} has settings and does not exist")));
-        if !self.tokens.is_consistent() {
+        if !self.tokens.is_consistent() || !self.device_tokens.is_consistent() {
             found.push("the two indexes of transaction tokens differ".into());
         }
         found

@@ -1,6 +1,9 @@
 use proptest::prelude::*;
 
 use super::*;
+use crate::limits::{TABLES_BYTES_MAX, TABLES_SHARE};
+
+const LEVEL: Level = Level::NEWEST;
 
 fn text(it: &str) -> Value {
     Value::S(it.into())
@@ -24,7 +27,7 @@ fn tables() -> Tables {
         is_protected: false,
     };
     let mut tables = Tables::default();
-    tables.apply(&TableCommand::Create { at_ms: 5, table: "t".into(), spec }).unwrap();
+    tables.apply(&TableCommand::Create { at_ms: 5, table: "t".into(), spec }, LEVEL).unwrap();
     tables
 }
 
@@ -88,13 +91,13 @@ fn a_lease_is_taken_by_one() {
     let mut tables = tables();
     let new = |tables: &mut Tables| {
         let missing = Condition::Not(Box::new(Condition::Exists(Path::of("key"))));
-        tables.apply(&TableCommand::Write(vec![write(What::Put(lease("a", None, 0)), missing)]))
+        tables.apply(&TableCommand::Write(vec![write(What::Put(lease("a", None, 0)), missing)]), LEVEL)
     };
     assert_eq!(new(&mut tables), Ok(vec![Written { before: None, after: Some(lease("a", None, 0)) }]));
     assert_eq!(new(&mut tables), Err(TableError::Conditions(vec![Err(Some(lease("a", None, 0)))])));
     let take = TableCommand::Write(vec![write(What::Update(key("a"), count_up()), counter_is(0))]);
-    assert!(tables.apply(&take).is_ok());
-    assert_eq!(tables.apply(&take), Err(TableError::Conditions(vec![Err(Some(lease("a", None, 1)))])));
+    assert!(tables.apply(&take, LEVEL).is_ok());
+    assert_eq!(tables.apply(&take, LEVEL), Err(TableError::Conditions(vec![Err(Some(lease("a", None, 1)))])));
     assert_eq!(tables.check(), Vec::<String>::new());
 }
 
@@ -102,14 +105,18 @@ fn a_lease_is_taken_by_one() {
 fn writes_are_made_together_or_not_at_all() {
     let mut tables = tables();
     let put = |of, condition| write(What::Put(lease(of, None, 1)), condition);
-    let refused = tables.apply(&TableCommand::Write(vec![put("a", always()), put("b", counter_is(1))]));
+    let refused = tables.apply(&TableCommand::Write(vec![put("a", always()), put("b", counter_is(1))]), LEVEL);
     assert_eq!(refused, Err(TableError::Conditions(vec![Ok(()), Err(None)])));
     assert_eq!(all(&tables, |_| ()).0, Vec::<String>::new());
-    assert_eq!(tables.apply(&TableCommand::Write(vec![put("a", always()), put("b", always())])).unwrap().len(), 2);
-    let twice = tables.apply(&TableCommand::Write(vec![put("a", always()), write(What::Delete(key("a")), always())]));
+    assert_eq!(
+        tables.apply(&TableCommand::Write(vec![put("a", always()), put("b", always())]), LEVEL).unwrap().len(),
+        2
+    );
+    let twice =
+        tables.apply(&TableCommand::Write(vec![put("a", always()), write(What::Delete(key("a")), always())]), LEVEL);
     assert!(matches!(twice, Err(TableError::Invalid(_))), "{twice:?}");
     let check = write(What::Check(key("a")), counter_is(1));
-    tables.apply(&TableCommand::Write(vec![check, write(What::Delete(key("b")), always())])).unwrap();
+    tables.apply(&TableCommand::Write(vec![check, write(What::Delete(key("b")), always())]), LEVEL).unwrap();
     assert_eq!(all(&tables, |_| ()).0, ["a"]);
 }
 
@@ -118,7 +125,7 @@ fn pages_follow_each_other() {
     let mut tables = tables();
     for (nth, of) in ["e", "a", "d", "b", "c"].iter().enumerate() {
         let item = lease(of, (nth != 3).then_some(if nth % 2 == 0 { "x" } else { "y" }), 0);
-        tables.apply(&TableCommand::Write(vec![write(What::Put(item), always())])).unwrap();
+        tables.apply(&TableCommand::Write(vec![write(What::Put(item), always())]), LEVEL).unwrap();
     }
     assert_eq!(all(&tables, |_| ()), (["a", "b", "c", "d", "e"].map(String::from).into(), 3));
     assert_eq!(all(&tables, |it| it.backwards = true).0, ["e", "d", "c", "b", "a"]);
@@ -144,20 +151,20 @@ fn limits_and_keys_are_held() {
         |of: &str| Item::from([("key".into(), text(of)), ("data".into(), Value::B(vec![0; ITEM_BYTES_MAX - 20]))]);
     let mut too_large = large("a");
     too_large.insert("more".into(), Value::B(vec![0; 100]));
-    assert!(matches!(tables.apply(&put(too_large)), Err(TableError::Invalid(_))));
+    assert!(matches!(tables.apply(&put(too_large), LEVEL), Err(TableError::Invalid(_))));
     let fits = TABLES_BYTES_MAX / TABLES_SHARE / ITEM_BYTES_MAX;
-    let stored = (0..fits + 5).take_while(|nth| tables.apply(&put(large(&nth.to_string()))).is_ok()).count();
+    let stored = (0..fits + 5).take_while(|nth| tables.apply(&put(large(&nth.to_string())), LEVEL).is_ok()).count();
     assert!((fits - 3..=fits).contains(&stored), "{stored} of {fits}");
     let spec = tables.by_name["t"].spec.clone();
-    tables.apply(&TableCommand::Create { at_ms: 0, table: "other/t".into(), spec }).unwrap();
+    tables.apply(&TableCommand::Create { at_ms: 0, table: "other/t".into(), spec }, LEVEL).unwrap();
     let theirs = Write { table: "other/t".into(), ..write(What::Put(large("0")), always()) };
-    tables.apply(&TableCommand::Write(vec![theirs])).expect("another account has room");
-    tables.apply(&TableCommand::Write(vec![write(What::Delete(key("0")), always())])).unwrap();
-    tables.apply(&put(large("0"))).unwrap();
+    tables.apply(&TableCommand::Write(vec![theirs]), LEVEL).expect("another account has room");
+    tables.apply(&TableCommand::Write(vec![write(What::Delete(key("0")), always())]), LEVEL).unwrap();
+    tables.apply(&put(large("0")), LEVEL).unwrap();
     let rename = vec![Action::Set(Path::of("key"), Term::Operand(Operand::Value(text("b"))))];
-    let refused = tables.apply(&TableCommand::Write(vec![write(What::Update(key("0"), rename), always())]));
+    let refused = tables.apply(&TableCommand::Write(vec![write(What::Update(key("0"), rename), always())]), LEVEL);
     assert!(matches!(refused, Err(TableError::Invalid(why)) if why.contains("part of the key")));
-    assert!(matches!(tables.apply(&put(Item::new())), Err(TableError::Invalid(_))));
+    assert!(matches!(tables.apply(&put(Item::new()), LEVEL), Err(TableError::Invalid(_))));
     assert_eq!(tables.check(), Vec::<String>::new());
 }
 
@@ -175,7 +182,7 @@ proptest! {
                 _ => What::Check(key(&of)),
             };
             let condition = if conditional { counter_is(counter) } else { always() };
-            let _ = tables.apply(&TableCommand::Write(vec![write(what, condition)]));
+            let _ = tables.apply(&TableCommand::Write(vec![write(what, condition)]), LEVEL);
             prop_assert_eq!(tables.check(), Vec::<String>::new());
         }
         let bytes = postcard::to_stdvec(&tables).unwrap();
@@ -198,15 +205,15 @@ fn settings_change_atomically_and_end_with_their_index_or_table() {
         |count| (0..count).map(|key: usize| SettingChange::Tag { key: key.to_string(), value: Some("v".into()) });
     let mut tables = tables();
     assert!(tables.settings.is_empty(), "an older version could not read the checkpoint");
-    tables.apply(&configure(&[], tags(50).chain([index_capacity()]).collect())).unwrap();
+    tables.apply(&configure(&[], tags(50).chain([index_capacity()]).collect()), LEVEL).unwrap();
     let before = tables.clone();
     for refused in [tags(51).collect(), vec![index_capacity()]] {
-        assert!(matches!(tables.apply(&configure(&["by-owner"], refused)), Err(TableError::Invalid(_))));
+        assert!(matches!(tables.apply(&configure(&["by-owner"], refused), LEVEL), Err(TableError::Invalid(_))));
         assert_eq!(tables, before);
     }
-    tables.apply(&configure(&["by-owner"], Vec::new())).unwrap();
+    tables.apply(&configure(&["by-owner"], Vec::new()), LEVEL).unwrap();
     assert_eq!((tables.settings("t").tags.len(), tables.settings("t").capacity.len()), (50, 0));
-    tables.apply(&TableCommand::Delete { table: "t".into() }).unwrap();
+    tables.apply(&TableCommand::Delete { table: "t".into() }, LEVEL).unwrap();
     assert_eq!(tables, Tables::default());
 }
 
@@ -215,7 +222,7 @@ fn a_token_commits_once_in_ten_minutes() {
     let mut tables = tables();
     let mut add = |at_ms, token: &str, condition| {
         let writes = vec![write(What::Update(key("a"), count_up()), condition)];
-        tables.apply(&TableCommand::WriteOnce { at_ms, token: token.into(), writes })?;
+        tables.apply(&TableCommand::WriteOnce { at_ms, token: token.into(), writes }, LEVEL)?;
         Ok(tables.by_name["t"].items[&(text("a"), None)]["counter"].clone())
     };
     assert!(matches!(add(0, "y", counter_is(1)), Err(TableError::Conditions(_))));
@@ -234,10 +241,10 @@ fn only_items_with_a_recent_past_time_expire() {
     let mut tables = tables();
     let times = [("past", NOW_S - 1), ("present", NOW_S), ("millis", (NOW_S - 1) * 1_000), ("zero", 0)];
     let items = times.map(|(name, time)| lease(name, None, time)).into_iter().chain([key("none")]);
-    tables.apply(&TableCommand::Write(items.map(|item| write(What::Put(item), always())).collect())).unwrap();
+    tables.apply(&TableCommand::Write(items.map(|item| write(What::Put(item), always())).collect()), LEVEL).unwrap();
     assert_eq!(tables.expired(NOW_S * 1_000).count(), 0);
-    tables.apply(&configure(&[], vec![SettingChange::TimeToLive(Some("counter".into()))])).unwrap();
-    tables.apply(&TableCommand::Expire { at_ms: NOW_S * 1_000 }).unwrap();
+    tables.apply(&configure(&[], vec![SettingChange::TimeToLive(Some("counter".into()))]), LEVEL).unwrap();
+    tables.apply(&TableCommand::Expire { at_ms: NOW_S * 1_000 }, LEVEL).unwrap();
     assert_eq!(all(&tables, |_| {}).0, ["millis", "none", "present", "zero"]);
     assert_eq!(tables.check(), Vec::<String>::new());
 }
@@ -246,9 +253,9 @@ fn only_items_with_a_recent_past_time_expire() {
 fn golden_settings_and_tokens() {
     use Capacity::*;
 
+    use crate::GroupId;
     use crate::command::{GroupCommand, SetLevel};
     use crate::group::Group;
-    use crate::{GroupId, Level};
 
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let kinds = [ProvisionedRead, ProvisionedWrite, OnDemandRead, OnDemandWrite, WarmRead, WarmWrite];

@@ -35,6 +35,12 @@ impl Receipt {
         let digest = |bytes: &[u8]| Digest::try_from(&Sha256::digest(bytes)[..16]).expect("16 bytes");
         Receipt { token: digest(token.as_bytes()), writes: digest(&versioned::encode(&[], &writes)) }
     }
+
+    /// Without hashing, which is slow in a debug build.
+    #[cfg(test)]
+    pub(super) fn numbered(number: usize) -> Receipt {
+        Receipt { token: (number as u128).to_be_bytes(), writes: [0; 16] }
+    }
 }
 
 impl Tokens {
@@ -79,7 +85,7 @@ mod tests {
 
     #[test]
     fn the_oldest_token_is_dropped_at_the_limit() {
-        let receipt = |index: usize| Receipt { token: (index as u128).to_be_bytes(), writes: [0; 16] };
+        let receipt = Receipt::numbered;
         let mut tokens = Tokens::default();
         for index in 0..=TABLE_TOKENS_MAX {
             tokens.insert(receipt(index), index as u64);
