@@ -28,7 +28,7 @@ pub use create::{Created, create};
 pub use restore::{Restored, restore};
 pub use storage::Storage;
 pub use store::{Backup, Store};
-pub use verify::{Contents, ShardCopy, verify};
+pub use verify::{Contents, ShardCopy, replay_tables, verify};
 
 /// Why a backup can't be made, checked or restored.
 #[derive(Debug, thiserror::Error)]

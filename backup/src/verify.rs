@@ -10,6 +10,7 @@ use braid_stream::group::Group;
 use braid_stream::ids::GroupId;
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
+use braid_stream::tables::Tables;
 use braid_stream::{Catalog, Stream};
 
 use crate::BackupError;
@@ -56,6 +57,17 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
     catalog.roll_over(&mut groups, backup.taken_ms, backup.taken_ms).map_err(RestoreError::Rollover)?;
     check(backup, &catalog, &groups)?;
     Ok(contents)
+}
+
+/// The lease tables at the backup's end.
+///
+/// # Errors
+/// The first file of their group that is missing or damaged.
+pub async fn replay_tables(store: &Store, backup: &Backup) -> Result<Tables, BackupError> {
+    match backup.groups.iter().find(|copy| GroupId(copy.group) == GroupId::PLACES) {
+        Some(copy) => Ok(replay(store, copy).await?.tables().clone()),
+        None => Ok(Tables::default()),
+    }
 }
 
 /// All data groups at the backup's end.

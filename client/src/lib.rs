@@ -46,10 +46,11 @@ pub mod testing;
 mod wire;
 
 pub use access_key::{AccessKey, KeyLimits};
-pub use admin::access::{AccessExplained, AccountUsage, Quota, User, UserKey};
+pub use admin::access::{AccessExplained, AccountUsage, Quota, UnscopedUser, User, UserKey};
 pub use admin::cluster::{
     ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
     NodeDetails, NodeLevel, NodeStanding, NodeStatus, Replacement, Replica, ReplicaMove, ReplicaRemedy, StopCheck,
+    TableBudget,
 };
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 pub use admin::copies::{CatalogCopy, LogCopy, LogPosition};

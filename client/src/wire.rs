@@ -17,10 +17,11 @@ use braid_proto::v1;
 use braid_stream::{GroupId, HashKey, HashRange, NodeId, SequenceNumber};
 
 pub(crate) use self::resources::{assignment, resource, secrets, to_worker_report};
-use crate::admin::access::{User, UserKey};
+use crate::admin::access::{UnscopedUser, User, UserKey};
 use crate::admin::cluster::{
     ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
     NodeDetails, NodeLevel, NodeStanding, NodeStatus, Replacement, Replica, ReplicaMove, ReplicaRemedy, StopCheck,
+    TableBudget,
 };
 use crate::admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 use crate::admin::copies::{CatalogCopy, LogCopy, LogPosition};
@@ -72,6 +73,10 @@ pub(crate) fn ms(span: Duration) -> u64 {
 }
 
 // ---------------------------------------------------------------- users
+
+pub(crate) fn unscoped_user(v1::UnscopedUser { account, name, action }: v1::UnscopedUser) -> UnscopedUser {
+    UnscopedUser { account, name, action }
+}
 
 pub(crate) fn user(it: v1::User) -> User {
     let key = |it: v1::AccessKey| UserKey {
@@ -484,7 +489,13 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         data_dir_bytes: wire.data_dir_bytes,
         missing_cluster_key: wire.missing_cluster_key.clone(),
         faulty_links: wire.faulty_links.iter().map(|link| (NodeId(link.node_id), link_fault(link.fault()))).collect(),
+        table_budgets: wire.table_budgets.iter().cloned().map(table_budget).collect(),
     })
+}
+
+fn table_budget(wire: v1::TableBudget) -> TableBudget {
+    let v1::TableBudget { name, account, bytes, bytes_max, tables, tables_max } = wire;
+    TableBudget { name, account, bytes, bytes_max, tables, tables_max }
 }
 
 fn link_fault(wire: v1::LinkFault) -> LinkFault {

@@ -1,7 +1,10 @@
 //! The devices' certificate authority. No node trusts it, and no gateway trusts the nodes' CA for a device.
 //!
 //! A signature alone admits nobody: a gateway also needs the certificate's fingerprint in the registry.
+//!
+//! The nodes encrypt the CA's key when it is stored. They decrypt it in a GetItem, for a caller who may write the table.
 
+use braid_stream::tables::devices::{AUTHORITY, AUTHORITY_NAME, ENCRYPTED_KEY};
 use braid_tables::sigv4::sha256;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
@@ -9,9 +12,10 @@ use rcgen::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::table::Document;
+use crate::registry::{Registry, RegistryError};
+use crate::table::{Document, TableError, Write};
 
-/// Both parts are PEM.
+/// Both parts are PEM, unless the key [is encrypted](Authority::is_encrypted).
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Authority {
     pub certificate: String,
@@ -19,7 +23,7 @@ pub struct Authority {
 }
 
 impl Document for Authority {
-    const KIND: &'static str = "authority";
+    const KIND: &'static str = AUTHORITY;
 }
 
 /// Certificate and key are PEM.
@@ -35,7 +39,7 @@ pub fn fingerprint(der: &[u8]) -> String {
 }
 
 impl Authority {
-    pub const NAME: &str = "devices";
+    pub const NAME: &str = AUTHORITY_NAME;
 
     pub fn generate() -> Result<Authority, rcgen::Error> {
         let mut params = params("Braid devices", Vec::new())?;
@@ -45,12 +49,17 @@ impl Authority {
         Ok(Authority { certificate: params.self_signed(&key)?.pem(), key: key.serialize_pem() })
     }
 
-    pub fn certify_thing(&self, name: &str) -> Result<Credentials, rcgen::Error> {
+    /// Whether the key came from the cluster encrypted. Then it can't sign.
+    pub fn is_encrypted(&self) -> bool {
+        self.key.starts_with(ENCRYPTED_KEY)
+    }
+
+    pub fn certify_thing(&self, name: &str) -> Result<Credentials, RegistryError> {
         self.issue(params(name, Vec::new())?, ExtendedKeyUsagePurpose::ClientAuth)
     }
 
     /// `hosts` are names or addresses.
-    pub fn certify_gateway(&self, hosts: Vec<String>) -> Result<Credentials, rcgen::Error> {
+    pub fn certify_gateway(&self, hosts: Vec<String>) -> Result<Credentials, RegistryError> {
         self.issue(params("Braid gateway", hosts)?, ExtendedKeyUsagePurpose::ServerAuth)
     }
 
@@ -58,7 +67,8 @@ impl Authority {
         &self,
         mut params: CertificateParams,
         usage: ExtendedKeyUsagePurpose,
-    ) -> Result<Credentials, rcgen::Error> {
+    ) -> Result<Credentials, RegistryError> {
+        self.check_decrypted()?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![usage];
@@ -67,6 +77,32 @@ impl Authority {
         let key = KeyPair::generate()?;
         let signed = params.signed_by(&key, &issuer)?;
         Ok(Credentials { certificate: signed.pem(), key: key.serialize_pem(), fingerprint: fingerprint(signed.der()) })
+    }
+
+    fn check_decrypted(&self) -> Result<(), RegistryError> {
+        let why = "the key of the devices' CA is encrypted: to use it, a user needs dynamodb:PutItem on the table \
+                   braid-devices, and the nodes need the cluster key that encrypted it";
+        if self.is_encrypted() { Err(RegistryError::Refused(why.into())) } else { Ok(()) }
+    }
+}
+
+impl Registry {
+    /// Whether the cluster has a CA whose key it stores unencrypted.
+    pub async fn has_plain_ca_key(&self) -> Result<bool, RegistryError> {
+        // A query returns the key as it is stored.
+        Ok(self.list::<Authority>().await?.iter().any(|ca| ca.name == Authority::NAME && !ca.document.is_encrypted()))
+    }
+
+    /// Stores the CA again, so that the nodes encrypt its key with their newest cluster key.
+    pub async fn encrypt_ca_key(&self) -> Result<(), RegistryError> {
+        let stored = self.table.get::<Authority>(Authority::NAME).await?.ok_or(TableError::NoTable)?;
+        stored.document.check_decrypted()?;
+        self.table.write([Write::put(Authority::NAME, &stored.document).if_still(Some(&stored.tag))]).await?;
+        if self.has_plain_ca_key().await? {
+            let why = "the key is still unencrypted: the nodes need a cluster_key and feature level 8";
+            return Err(RegistryError::Refused(why.into()));
+        }
+        Ok(())
     }
 }
 

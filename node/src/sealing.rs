@@ -146,6 +146,21 @@ impl Sealing {
         String::from_utf8(value).ok()
     }
 
+    /// Encrypts the key of a devices' CA for a table, with the newest cluster key. `None`: this node has none.
+    ///
+    /// The nonce is fixed, which this cipher allows: the retry of a transaction must have the same writes as its first attempt.
+    pub fn encrypt_ca_key(&self, table: &str, key: &str) -> Option<EncryptedSecret> {
+        let cluster_key = self.0.cluster_keys.as_ref()?.newest();
+        let cipher = self.secrets_cipher(cluster_key)?;
+        let ciphertext = seal_with([0; NONCE_BYTES], &cipher, &of_ca_key(table), Vec::new(), &[key.as_bytes()]);
+        Some(EncryptedSecret { ciphertext, cluster_key })
+    }
+
+    /// `None`: this node lacks the cluster key, or it was encrypted for another table.
+    pub fn decrypt_ca_key(&self, table: &str, secret: &EncryptedSecret) -> Option<String> {
+        String::from_utf8(open(&self.secrets_cipher(secret.cluster_key)?, &of_ca_key(table), &secret.ciphertext)?).ok()
+    }
+
     fn secrets_cipher(&self, cluster_key: ClusterKeyName) -> Option<Aes256GcmSiv> {
         Some(Aes256GcmSiv::new(&self.0.cluster_keys.as_ref()?.secrets_key(cluster_key)?.into()))
     }
@@ -178,9 +193,19 @@ impl Cipher {
 }
 
 /// Appends nonce, sealed parts and tag to `out`.
-fn seal(cipher: &Aes256GcmSiv, about: &[u8], mut out: Vec<u8>, parts: &[&[u8]]) -> Vec<u8> {
+fn seal(cipher: &Aes256GcmSiv, about: &[u8], out: Vec<u8>, parts: &[&[u8]]) -> Vec<u8> {
     let mut nonce = [0; NONCE_BYTES];
     random::fill(&mut nonce);
+    seal_with(nonce, cipher, about, out, parts)
+}
+
+fn seal_with(
+    nonce: [u8; NONCE_BYTES],
+    cipher: &Aes256GcmSiv,
+    about: &[u8],
+    mut out: Vec<u8>,
+    parts: &[&[u8]],
+) -> Vec<u8> {
     let start = out.len() + NONCE_BYTES;
     out.reserve_exact(NONCE_BYTES + parts.iter().map(|it| it.len()).sum::<usize>() + TAG_BYTES);
     out.extend(nonce);
@@ -205,6 +230,10 @@ fn of_stream(stream: StreamId) -> Vec<u8> {
 
 fn of_secret(uid: ResourceUid, name: &str) -> Vec<u8> {
     [&b"secret"[..], &uid.0.to_le_bytes(), name.as_bytes()].concat()
+}
+
+fn of_ca_key(table: &str) -> Vec<u8> {
+    [b"devices' CA ", table.as_bytes()].concat()
 }
 
 fn of_shard(shard: ShardId) -> Vec<u8> {

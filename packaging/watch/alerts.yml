@@ -69,6 +69,13 @@ groups:
         for: 5m
         annotations:
           summary: "Node {{ $labels.node }} holds almost as many bytes of {{ $labels.part }} as it may"
+      - alert: BraidTableBudgetShort
+        expr: |
+          max by (budget, account) (braid_table_budget_bytes / braid_table_budget_limit_bytes) > 0.8
+            or max by (budget, account) (braid_table_budget_tables / braid_table_budget_limit_tables) > 0.8
+        for: 5m
+        annotations:
+          summary: "The table budget {{ $labels.budget }} of account {{ $labels.account }} is {{ $value | humanizePercentage }} full"
       - alert: BraidResourceWithoutWorker
         expr: max by (kind, name) (braid_resource_workers + braid_resource_paused + braid_resource_denied) == 0
         for: 2m

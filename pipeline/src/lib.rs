@@ -8,6 +8,7 @@ mod failure;
 mod iam;
 mod kind;
 pub mod limits;
+mod location;
 pub mod pattern;
 pub mod prefix;
 mod progress;
@@ -29,4 +30,5 @@ pub use generated::{
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
+pub use location::Location;
 pub use prost::Message;

@@ -1,5 +1,7 @@
 """A gateway with the package's policy and configuration, on a cluster with certificates and access keys."""
 
+import json
+import re
 import shutil
 import socket
 import ssl
@@ -7,7 +9,60 @@ import unittest
 import urllib.error
 import urllib.request
 
-from fleet import ROOT, Device, Fleet, Gateway
+import boto3
+from botocore.config import Config
+from fleet import BRAID, ROOT, Device, Fleet, Gateway, Program, eventually, free_ports
+
+
+class OneNode(Fleet):
+    """A cluster of one node. Until `secure`, it has no cluster key and asks for no access keys."""
+
+    def __init__(self):
+        super().__init__()
+        port = free_ports(3)
+        self.run(f"braid cluster init cluster --node a=localhost:{port}")
+        self.url, self.metrics = f"https://localhost:{port}", f"http://127.0.0.1:{port + 2}/metrics"
+        self.environment.update(BRAID_ENDPOINT=self.url, BRAID_CA="cluster/ca.pem", BRAID_KEY_FILE="cluster/admin.key")
+        self.config = self.home / "cluster/node-1/node.toml"
+        self.complete = self.config.read_text()
+        self.config.write_text(re.sub("(?m)^(cluster_key|credentials) .*", "", self.complete))
+        self.node = Program(self, "node", BRAID, "node", "--config", self.config)
+
+    def secure(self):
+        self.node.stop()
+        self.config.write_text(self.complete)
+        self.node.start()
+
+    def aws(self, service, key_file="cluster/admin.key"):
+        key_id, secret = (self.home / key_file).read_text().strip().split(":")
+        session = boto3.Session(aws_access_key_id=key_id, aws_secret_access_key=secret, region_name="us-east-1")
+        ca, once = str(self.home / "cluster/ca.pem"), Config(retries={"total_max_attempts": 1})
+        return session.client(service, endpoint_url=self.url, verify=ca, config=once)
+
+    def user(self, name, flags):
+        self.run(f"braid access user set {name} {flags}")
+        (self.home / f"{name}.key").write_text(self.run(f"braid access key create {name}"))
+
+    def doctor(self):
+        return self.run("braid doctor", None)
+
+
+def is_stored(folder, text):
+    return any(text in file.read_bytes() for file in folder.rglob("*") if file.is_file())
+
+
+def retained(name, size):
+    return {"k": {"S": "retained"}, "n": {"S": name}, "d": {"S": "x" * size}}
+
+
+def fill(tables, count, size):
+    """Stores batches of retained messages until one is refused."""
+    for batch in range(100):
+        puts = [{"PutRequest": {"Item": retained(f"{count}.{size}.{batch}.{n}", size)}} for n in range(count)]
+        try:
+            tables.batch_write_item(RequestItems={"braid-devices": puts})
+        except tables.exceptions.LimitExceededException:
+            return
 
 
 class Secured(unittest.TestCase):
@@ -54,6 +109,91 @@ class Secured(unittest.TestCase):
             context.wrap_socket(socket.create_connection(("localhost", int(url.rpartition(":")[2]) + 1))) as peer,
         ):
             peer.recv(1)
+
+    def test_the_doctor_leads_to_an_encrypted_ca_and_checked_rules(self):
+        fleet = OneNode()
+        self.addCleanup(fleet.cleanup.close)
+        fleet.run("braid thing create old")
+        rule = """braid rule create echo "SELECT * FROM 'in'" --republish out"""
+        fleet.run(rule)
+        self.assertRegex(fleet.doctor(), "(?s)CA is stored unencrypted.*cluster_key.*encrypt-ca")
+        self.assertIn("still unencrypted", fleet.run("braid thing encrypt-ca", 4))
+        fleet.secure()
+        fleet.run("braid thing encrypt-ca")
+        self.assertIn("no known author: echo.", fleet.doctor())
+        fleet.run(f"{rule} --replace")
+        self.assertNotRegex(fleet.doctor(), "unencrypted|no known author")
+
+        fleet.user("viewer", "--allow dynamodb:GetItem --allow dynamodb:Query")
+        key = {"k": {"S": "authority"}, "n": {"S": "devices"}}
+        item = fleet.aws("dynamodb", "viewer.key").get_item(TableName="braid-devices", Key=key)["Item"]
+        self.assertRegex(item["d"]["S"], 'BEGIN CERTIFICATE.*"key":"braid-encrypted:')
+        self.assertIn("dynamodb:PutItem", fleet.run("braid thing create thief --key-file viewer.key", 4))
+        fleet.run("braid thing create new")
+        gateway = Gateway(fleet).ready()
+        for thing in "old", "new":
+            self.assertEqual(Device(fleet, thing, gateway.mqtt).publish(f"t/{thing}"), "Success")
+        eventually("an audit event", lambda: "keyOfDevicesCa" in fleet.run("braid audit export", None))
+
+    def test_a_new_ca_is_on_no_disk_and_in_no_backup(self):
+        fleet = OneNode()
+        self.addCleanup(fleet.cleanup.close)
+        fleet.secure()
+        fleet.run("braid thing create pump")
+        fleet.run("braid backup create backup")
+        fleet.node.stop()
+        data = next(fleet.home.glob("cluster/node-1/**/groups")).parent
+        for folder in data / "groups/1", fleet.home / "backup":
+            found = {text for text in (b"braid-encrypted:", b"PRIVATE KEY") if is_stored(folder, text)}
+            self.assertEqual(found, {b"braid-encrypted:"}, folder)
+
+        shutil.rmtree(data)
+        cluster_key = fleet.home / "cluster/node-1/cluster.key"
+        cluster_key.write_text("A" * 43 + "=")
+        restore = f"braid restore backup --config {fleet.config}"
+        self.assertIn("old cluster's key for the devices' CA", fleet.run(restore, 4))
+        fleet.run(f"{restore} --allow-missing-cluster-key")
+        fleet.node.start()
+        eventually("the doctor's finding", lambda: "lacks the key for the devices' CA" in fleet.doctor())
+        fleet.node.stop()
+        shutil.copy(fleet.home / "cluster/cluster.key", cluster_key)
+        fleet.node.start()
+        fleet.run("braid thing create valve")
+
+    def test_rules_keep_to_their_authors_rights_and_fit_into_a_full_table(self):
+        fleet = OneNode()
+        self.addCleanup(fleet.cleanup.close)
+        fleet.secure()
+        fleet.run("braid thing create pump")
+        tables = fleet.aws("dynamodb")
+        for count, size in (25, 60_000), (1, 60_000), (1, 1_000), (1, 0):
+            fill(tables, count, size)
+        with self.assertRaisesRegex(tables.exceptions.LimitExceededException, 'budget "devices" of account'):
+            tables.put_item(TableName="braid-devices", Item=retained("last", 100))
+        self.assertIn('The table budget "devices" of account 000000000000 is full', fleet.doctor())
+        page = urllib.request.urlopen(fleet.metrics).read().decode()
+        self.assertRegex(page, r'braid_table_budget_bytes{node="1",budget="devices",account="0{12}"} 3355\d{4}\n')
+        self.assertIn('braid_table_budget_limit_bytes{node="1",budget="devices",account="all"} 67108864\n', page)
+
+        fleet.run("braid stream create bob")
+        fleet.run("braid stream create ann")
+        policy = {"Statement": [{"Effect": "Allow", "Action": "*", "Resource": "*"}]}
+        policy["Statement"].append({"Effect": "Deny", "Action": "kinesis:PutRecord*", "Resource": "*:stream/bob"})
+        (fleet.home / "ann.json").write_text(json.dumps(policy))
+        fleet.user("ann", "--policy ann.json")
+        create = """braid --key-file ann.key rule create r "SELECT * FROM '#'" --stream ann"""
+        self.assertIn("stream/bob", fleet.run(f"{create} --error-stream bob", 4))
+        fleet.run(create)
+        fleet.run("braid thing revoke pump")
+
+        bucket = {"RoleARN": "arn:aws:iam::000000000000:role/unused", "BucketARN": "arn:aws:s3:::lake"}
+        fleet.aws("firehose").create_delivery_stream(DeliveryStreamName="lake", S3DestinationConfiguration=bucket)
+        reads = "--allow 'dynamodb:*' --allow '*:Describe*'"
+        fleet.user("eve", reads)
+        create = """braid --key-file eve.key rule create d "SELECT * FROM '#'" --delivery lake"""
+        self.assertIn("kinesis:PutRecords", fleet.run(create, 4))
+        fleet.run(f"braid access user set eve {reads} --allow firehose:PutRecordBatch")
+        fleet.run(create)
 
     def test_configurations_are_checked(self):
         fleet = Fleet()

@@ -58,6 +58,7 @@ async fn nobody_reads_through_a_delivery_what_they_may_not_read_themselves() {
 
     an_update_cannot_redirect_somebody_elses_delivery(&shell);
     revoking_stops_a_running_delivery(&shell);
+    the_doctors_statement_keeps_a_user_in_her_directory(&shell);
     a_query_writes_only_where_its_owner_may(&shell);
     the_doctor_works_with_a_key_that_may_not_list_resources(&shell);
 }
@@ -81,6 +82,23 @@ fn revoking_stops_a_running_delivery(shell: &Shell) {
 
     allow_streams(shell, "open*");
     shell.assert_delivered("open", &records(0..9));
+}
+
+fn the_doctors_statement_keeps_a_user_in_her_directory(shell: &Shell) {
+    shell.until("braid doctor", &["any directory that the workers reach: analyst (account 000000000000)."]);
+    shell.run("(braid doctor || true) | grep 'Allow.*file:' | sed \"s|/DIRECTORY|$PWD|\" > statement.json");
+    let mut policy: serde_json::Value = serde_json::from_str(&shell.read("analyst.json")).unwrap();
+    policy["Statement"].as_array_mut().unwrap().push(serde_json::from_str(&shell.read("statement.json")).unwrap());
+    shell.write("analyst.json", &policy.to_string());
+    shell.run("braid access user set analyst --policy analyst.json");
+    shell.until("braid delivery describe open", &["denied: ", "file:PutObject"]);
+    shell.expect(&format!("{AS_ANALYST} delivery update open --to file://$PWD/bob"), 4, "/bob/*");
+    shell.expect("braid access explain analyst file:PutObject file://$PWD/analyst/open", 0, "statement 3");
+    shell.expect(&format!("{AS_ANALYST} delivery update open --to file://$PWD/analyst/open"), 0, "");
+    shell.put("open", &records(9..10));
+    shell.until("braid delivery describe open", &[" 10 delivered"]);
+    shell.assert_files("analyst/open", &records(9..10));
+    assert!(!shell.run("braid doctor || true").contains("any directory"));
 }
 
 fn a_query_writes_only_where_its_owner_may(shell: &Shell) {

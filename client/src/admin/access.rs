@@ -40,6 +40,18 @@ pub struct UserKey {
     pub until: Option<SystemTime>,
 }
 
+/// A user whose deliveries may write to any bucket, or any directory, only because no policy says otherwise.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct UnscopedUser {
+    /// The account, twelve digits.
+    pub account: String,
+    /// The user's name.
+    pub name: String,
+    /// The action that the policy omits: `s3:PutObject` or `file:PutObject`.
+    pub action: String,
+}
+
 /// What an account may use at most. `None`: as much as the cluster allows.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -184,10 +196,20 @@ impl Client {
     /// # Errors
     /// Unavailable.
     pub async fn user(&self, name: &str) -> Result<Option<User>, Error> {
-        let v1::DescribeAccessResponse { users, home_account } = self.describe_access().await?;
+        let v1::DescribeAccessResponse { users, home_account, .. } = self.describe_access().await?;
         let is_wanted =
             |user: &v1::User| user.name == name && (home_account.is_empty() || user.account == home_account);
         Ok(users.into_iter().find(is_wanted).map(wire::user))
+    }
+
+    /// Returns the users whose policies don't restrict their deliveries' files, also those of the credentials file.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Unavailable.
+    pub async fn unscoped_users(&self) -> Result<Vec<UnscopedUser>, Error> {
+        Ok(self.describe_access().await?.unscoped_users.into_iter().map(wire::unscoped_user).collect())
     }
 
     async fn describe_access(&self) -> Result<v1::DescribeAccessResponse, Error> {

@@ -261,6 +261,26 @@ pub struct NodeDetails {
     pub data_dir_bytes: Option<u64>,
     /// Its links that have a fault now, by peer. The link to a node that does not run is down.
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
+    /// The budgets of lease tables that are at least half used. Empty on a node without a replica of Raft group 1.
+    pub table_budgets: Vec<TableBudget>,
+}
+
+/// What an account, or the whole cluster, uses of one budget of lease tables.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct TableBudget {
+    /// `leases` or `devices`; below feature level 8, `shared`.
+    pub name: String,
+    /// Twelve digits. `None`: the whole cluster.
+    pub account: Option<String>,
+    /// The size of its tables' items.
+    pub bytes: u64,
+    /// Beyond this size, writes that grow an item are refused.
+    pub bytes_max: u64,
+    /// The number of its tables.
+    pub tables: u64,
+    /// The most tables.
+    pub tables_max: u64,
 }
 
 /// What is wrong with the link between two nodes, from the mildest fault to the worst.

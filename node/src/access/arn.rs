@@ -2,6 +2,7 @@
 //!
 //! Invariant: an ARN and the cluster's name for a stream determine each other.
 
+use braid_pipeline::Location;
 use braid_stream::name::StreamName;
 
 use crate::config::{NodeConfig, is_account, is_region};
@@ -44,6 +45,13 @@ impl Home {
     pub fn arn_of(&self, stream: &StreamName) -> Option<String> {
         let (account, region) = self.owner(stream)?;
         Some(stream_arn(account, region, stream.local()))
+    }
+
+    /// `arn:aws:s3:::BUCKET/START*` or `arn:aws:file:::/START*`. The partition is the cluster's: a caller who could choose it,
+    /// by a region, could evade a Deny.
+    pub fn destination_arn(&self, Location { bucket, start }: &Location) -> String {
+        let (service, root) = bucket.as_deref().map_or(("file", ""), |bucket| ("s3", bucket));
+        format!("arn:{}:{service}:::{root}/{start}*", partition(&self.region))
     }
 }
 

@@ -237,6 +237,13 @@ impl Keys {
         in_file.cloned().or_else(|| self.0.catalog.read().expect("no panic while locked").users.get(id).cloned())
     }
 
+    /// The catalog's users, and the user of each key in the credentials file.
+    pub fn users(&self) -> Vec<Arc<User>> {
+        let file = self.0.file.read().expect("no panic while locked");
+        let catalog = self.0.catalog.read().expect("no panic while locked");
+        file.values().map(|key| &key.user).chain(catalog.users.values()).cloned().collect()
+    }
+
     /// A resource's owner, with the rights of today. The error says why there is none any more.
     ///
     /// Users rotate their keys, and temporary ones expire, so a resource outlives the key that defined it. A limited key is

@@ -44,6 +44,7 @@ use keys::within;
 pub use keys::{Key, KeyRefused, Keys, Secret, random_word};
 pub use operations::{Admission, Audit, OPERATIONS, Operation, Scope};
 pub use patterns::{granted_actions, single_action};
+use policy::destinations;
 pub use policy::{Decision, Policy};
 pub use provider::{Provider, ProviderError, TokenError};
 
@@ -274,16 +275,20 @@ pub fn authorize(
 ) -> Result<(), Denied> {
     let Who::User(user) = &principal.who else { return Ok(()) };
     let asking = Asking::of(user, principal.from, action, resource, context);
-    let (arn, at_home) = (asking.resource, resource.account == user.account);
+    // A destination belongs to no account, and has no policy of its own.
+    let is_destination = action.scope == Scope::Destination;
+    let (arn, at_home) = (asking.resource, is_destination || resource.account == user.account);
     let theirs = policy.map_or(Decision::Silent, |it| it.decide(&asking));
     let own = user.policy.as_deref();
     let denying = |policy: Option<&Policy>| policy.and_then(|it| it.deciding(&asking, Decision::Denied));
-    let limited = user.limits.iter().any(|it| !within(it, action, arn));
+    let mut limits = user.limits.iter().filter(|limits| !is_destination || !destinations::omits(limits, action));
+    let limited = limits.any(|limits| !within(limits, action, arn));
     let (because, statement) = match (own.map_or(Decision::Allowed, |it| it.decide(&asking)), theirs) {
         (Decision::Denied, _) => (Because::UserDenied, denying(own)),
         (_, Decision::Denied) => (Because::ResourceDenied, denying(policy)),
         _ if limited => (Because::KeyLimited, None),
         (Decision::Silent, Decision::Allowed) if at_home => return Ok(()),
+        (Decision::Silent, _) if is_destination && !own.is_some_and(|own| own.scopes(action)) => return Ok(()),
         (Decision::Silent, _) => (Because::UserSilent, None),
         (_, Decision::Silent) if !at_home => (Because::ResourceSilent, None),
         _ => return Ok(()),
@@ -307,7 +312,9 @@ pub fn allowed_by(
     };
     let own = match &user.policy {
         None => Some("the user has no policy, and may do everything in the account".into()),
-        Some(policy) => allowing("the user's", policy),
+        Some(policy) => allowing("the user's", policy).or_else(|| {
+            (action.scope == Scope::Destination).then(|| format!("the user's policy does not restrict {}", action.id))
+        }),
     };
     let theirs = policy.and_then(|policy| allowing("the stream's", policy));
     own.into_iter().chain(theirs).collect::<Vec<_>>().join("; ")

@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use braid_pipeline::Location;
 use braid_stream::Level;
 
-use self::Scope::{Account, Cluster, Consumer, Function, Resource, Stream, StreamOrConsumer, Table};
+use self::Scope::{Account, Cluster, Consumer, Destination, Function, Resource, Stream, StreamOrConsumer, Table};
 
 /// An operation, and the rules for it.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,6 +48,8 @@ pub enum Scope {
     /// A delivery, a trigger or the like, of this kind.
     Resource(&'static str),
     Function,
+    /// A place in a bucket or in the workers' file system that a delivery writes to.
+    Destination,
 }
 
 /// Which calls of an operation the audit log records.
@@ -173,6 +176,7 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("dynamodb:UpdateItem", Table),
     logged("dynamodb:UpdateTable", Table),
     logged("dynamodb:UpdateTimeToLive", Table).since(Level::FENCING),
+    quiet("file:PutObject", Destination).since(Level::RESOURCES),
     logged("firehose:CreateDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
     logged("firehose:DeleteDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
     quiet("firehose:DescribeDeliveryStream", Resource("delivery")).since(Level::RESOURCES),
@@ -230,6 +234,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("kinesis:UpdateStreamMode", Stream).alias(CHANGE),
     logged("kinesis:UpdateStreamWarmThroughput", Stream).alias(CHANGE),
     quiet("lambda:InvokeFunction", Function).since(Level::RESOURCES),
+    quiet("s3:PutObject", Destination).since(Level::RESOURCES),
 ];
 
 const fn row(id: &'static str, scope: Scope, audit: Audit) -> Operation {
@@ -281,6 +286,11 @@ impl Operation {
     pub fn get(id: &str) -> &'static Operation {
         let found = id.split_once(':').and_then(|(service, name)| Operation::find(service, name));
         found.unwrap_or_else(|| panic!("{id} has no row in the table of operations"))
+    }
+
+    /// The action that a delivery's owner needs for a location.
+    pub fn to_write(location: &Location) -> &'static Operation {
+        Operation::get(if location.bucket.is_some() { "s3:PutObject" } else { "file:PutObject" })
     }
 
     /// The operations that are actions, which policies can name.
@@ -347,6 +357,7 @@ mod tests {
                 Table => "table",
                 Resource(kind) => kind,
                 Function => "function",
+                Destination => "destination",
             };
             let audit = match row.audit {
                 Audit::Always => "always".into(),

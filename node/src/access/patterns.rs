@@ -3,7 +3,7 @@
 //! Invariant: a pattern of actions or resources that can't match anything is refused. In a Deny, such a mistake would deny
 //! nothing, and nobody would notice. Only actions of other AWS services pass, so that AWS's published policies do.
 
-use super::operations::{OPERATIONS, Operation};
+use super::operations::{OPERATIONS, Operation, Scope};
 use super::variables;
 
 /// The most edits by which a misspelt name differs from the right one.
@@ -73,12 +73,21 @@ fn matches_by(pattern: &str, text: &str, same: fn(u8, u8) -> bool) -> bool {
 ///
 /// Name the action that was probably meant, if there is one.
 pub fn check_action(pattern: &str) -> Result<(), String> {
-    if Operation::actions().any(|action| matches_action(pattern, action.id)) {
+    check_action_among(pattern, |_| true)
+}
+
+/// As [`check_action`], for the policy of a stream, which has no say about destinations.
+pub fn check_stream_action(pattern: &str) -> Result<(), String> {
+    check_action_among(pattern, |action| action.scope != Scope::Destination)
+}
+
+fn check_action_among(pattern: &str, is_known: fn(&Operation) -> bool) -> Result<(), String> {
+    let known = || Operation::actions().filter(|action| is_known(action));
+    if known().any(|action| matches_action(pattern, action.id)) {
         return Ok(());
     }
     let name = |action: &str| action.split_once(':').map_or(action, |(_, name)| name).to_lowercase();
-    let near =
-        Operation::actions().map(|action| (strsim::levenshtein(&name(pattern), &name(action.id)), action.id)).min();
+    let near = known().map(|action| (strsim::levenshtein(&name(pattern), &name(action.id)), action.id)).min();
     let hint = match near.filter(|(edits, action)| *edits <= TYPO_EDITS.max(name(action).len() / 4)) {
         Some((_, action)) => format!("did you mean {action}?"),
         None => "allowed are actions such as kinesis:PutRecord, also with * and ?".into(),
@@ -95,6 +104,7 @@ pub fn check_user_action(pattern: &str) -> Result<(), String> {
     };
     let is_foreign = || match pattern.split_once(':') {
         Some((service, name)) if !is_word(service, &['-']) || !is_word(name, &['*', '?']) => false,
+        Some(("file", _)) => false,
         Some(("dynamodb" | "firehose" | "lambda", _)) => !OPERATIONS.iter().any(|row| is_near(pattern, row.id)),
         Some((service, _)) => !["braid", "dynamodb", "kinesis"].iter().any(|ours| is_near(service, ours)),
         None => false,

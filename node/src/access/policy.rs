@@ -13,6 +13,8 @@
 //!
 //! Not here: how the two kinds combine (`access/mod.rs`).
 
+pub(super) mod destinations;
+
 use std::collections::BTreeMap;
 
 use braid_stream::Level;
@@ -20,8 +22,8 @@ use ipnet::IpNet;
 use serde::Deserialize;
 
 use super::condition::Condition;
-use super::patterns::{check_action, check_resource, check_user_action, grants, matches, withholds};
-use super::{Asking, Operation, variables};
+use super::patterns::{check_resource, check_stream_action, check_user_action, grants, matches, withholds};
+use super::{Asking, Operation, Scope, variables};
 use crate::config::is_account;
 
 /// Limited because every call checks every statement.
@@ -126,13 +128,13 @@ impl Policy {
     ///
     /// Say what is wrong with the document, and what is allowed.
     pub fn parse(text: &str) -> Result<Policy, String> {
-        Policy::document(text, |written| statement(written, check_action))
+        Policy::document(text, |written| statement(written, check_stream_action))
     }
 
     /// Parses a new policy for the stream or consumer with this ARN. Refuses restrictions that could have no effect.
     pub fn for_resource(text: &str, arn: &str) -> Result<Policy, String> {
         Policy::document(text, |written| {
-            let statement = statement(written, check_action)?.checked()?;
+            let statement = statement(written, check_stream_action)?.checked()?;
             let Listed { none, patterns } = &statement.resources;
             let may_match = |pattern: &String| variables::has_any(pattern) || matches(pattern, arn);
             if statement.deny && !none && !patterns.iter().any(may_match) {
@@ -279,13 +281,20 @@ impl Statement {
         let applies = principal != Decision::Silent
             && (self.deny || !self.actions.none || !asking.action.by_name_only)
             && self.actions.holds(|pattern| covers(pattern, asking.action))
-            && self.resources.holds(|pattern| matches(&variables::substitute(pattern, asking), asking.resource))
+            && self.reaches(asking)
             && self.conditions.iter().all(|it| it.holds(asking));
         match (applies, self.deny) {
             (false, _) => Decision::Silent,
             (true, true) => Decision::Denied,
             (true, false) => principal,
         }
+    }
+
+    fn reaches(&self, asking: &Asking) -> bool {
+        if asking.action.scope == Scope::Destination {
+            return self.reaches_destination(asking);
+        }
+        self.resources.holds(|pattern| matches(&variables::substitute(pattern, asking), asking.resource))
     }
 }
 

@@ -114,7 +114,7 @@ fn the_grpc_apis_actions_stand_for_those_of_kinesis() {
 
 #[test]
 fn other_services_actions_pass_and_misspelt_ones_do_not() {
-    for action in ["cloudwatch:PutMetricData", "kms:Decrypt", "s3:*", "dynamodb:ExportTableToPointInTime"] {
+    for action in ["cloudwatch:PutMetricData", "kms:Decrypt", "s3:GetObject", "dynamodb:ExportTableToPointInTime"] {
         assert_eq!(granted_actions(action), Ok(Vec::new()), "{action}");
     }
     for action in ["kinesys:DeleteStream", "kinesis:Decrypt", "dynamodb:DeleteTabel", "brade:*", " s3:*", "s3:"] {

@@ -8,6 +8,7 @@ use braid_stream::Level;
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::load::{HotKey, Rates};
+use braid_stream::tables::BudgetUsage;
 
 use crate::clock::ClockStatus;
 use crate::config::AlikeValues;
@@ -69,6 +70,8 @@ pub struct NodeDetails {
     pub data_dir_bytes: Option<u64>,
     /// Its links to the other nodes.
     pub links: LinkStates,
+    /// The budgets of lease tables that are at least half used, if it has a replica of their group.
+    pub table_budgets: Vec<BudgetUsage>,
 }
 
 /// A replica that ended or could not be opened.

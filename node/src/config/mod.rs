@@ -32,7 +32,7 @@ pub use load_balancers::check_load_balancer_names;
 use machine::Machine;
 pub use memory::{SHARES, Share, summary as memory_summary};
 pub(crate) use parse::{is_account, is_region};
-pub use settings::{Alike, DefaultValue, Kind, SETTINGS, Setting, find};
+pub use settings::{A_FILE, Alike, DefaultValue, Kind, SETTINGS, Setting, find};
 use sources::Texts;
 
 /// A founding node, as listed in every node's configuration.

@@ -50,7 +50,13 @@ pub async fn describe(
             })
             .collect(),
     });
-    Ok(v1::DescribeAccessResponse { users: users.collect(), home_account: service.home_account().into() })
+    let unscoped =
+        |(UserId { account, name }, action): (UserId, &str)| v1::UnscopedUser { account, name, action: action.into() };
+    Ok(v1::DescribeAccessResponse {
+        users: users.collect(),
+        home_account: service.home_account().into(),
+        unscoped_users: service.unscoped_users().into_iter().map(unscoped).collect(),
+    })
 }
 
 pub async fn explain(

@@ -113,6 +113,9 @@ pub fn follow(metrics: &Arc<NodeMetrics>, groups: Arc<Groups>) {
         metrics.replicas_down.set(groups.failures().len() as f64);
         let replicas = groups.all();
         metrics.groups.clear_others(&replicas.iter().map(|it| it.id()).collect());
+        let tables = groups.get(GroupId::PLACES);
+        let usage = tables.map(|tables| tables.state(|group| group.tables().usage(group.level())));
+        metrics.budgets.set(usage.unwrap_or_default());
         for replica in replicas {
             read(&metrics.groups.get(&metrics, replica.id()), &replica);
         }

@@ -20,6 +20,7 @@ pub mod requests;
 pub mod resources;
 pub mod serve;
 pub mod shards;
+mod tables;
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};
@@ -36,6 +37,7 @@ use names::{DISK_BYTES_WRITTEN, DISK_FSYNCS, DISK_WRITES, FACADE, REQUEST_SECOND
 use requests::RequestTable;
 use resources::ResourceTable;
 use shards::ShardTable;
+use tables::BudgetTable;
 
 /// From fractions of an fsync to the longest deadline, in seconds.
 const LATENCY_BUCKETS: &[f64] =
@@ -52,6 +54,8 @@ pub struct NodeMetrics {
     pub shards: ShardTable,
     /// Per resource, on their coordinator.
     pub resources: ResourceTable,
+    /// Per budget of lease tables, on the replicas of their group.
+    budgets: BudgetTable,
     /// Per group, for the groups with a replica on this node.
     pub groups: GroupTable,
     /// Per method of the API.
@@ -97,6 +101,7 @@ impl NodeMetrics {
             node,
             shards: ShardTable::default(),
             resources: ResourceTable::default(),
+            budgets: BudgetTable::default(),
             groups: GroupTable::default(),
             requests,
             disk_free: registry.gauge(names::DISK_FREE, &[]),
@@ -147,6 +152,7 @@ impl NodeMetrics {
         let mut page = self.registry.0.as_ref().map(|it| it.handle().render()).unwrap_or_default();
         self.shards.render(self.node, &mut page);
         self.resources.render(self.node, &mut page);
+        self.budgets.render(self.node, &mut page);
         page
     }
 

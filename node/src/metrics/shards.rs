@@ -156,7 +156,8 @@ const READER_SERIES: &[ReaderSeries] = &[
 pub(super) fn described() -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let readers = READER_SERIES.iter().map(|(name, text, _)| (*name, "gauge", *text));
     let resources = super::resources::GAUGES.iter().map(|(name, text, _)| (*name, "gauge", *text));
-    SERIES.iter().map(|it| (it.name, it.kind, it.text)).chain(readers).chain(resources)
+    let budgets = super::tables::GAUGES.iter().map(|(name, text, _)| (*name, "gauge", *text));
+    SERIES.iter().map(|it| (it.name, it.kind, it.text)).chain(readers).chain(resources).chain(budgets)
 }
 
 struct Entry {

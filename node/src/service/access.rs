@@ -7,13 +7,14 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use braid_env::time::Instant;
+use braid_pipeline::Location;
 use braid_stream::catalog::{AccessTable, ResourceKey, UserId};
 use braid_stream::catalog_command::{AccessChange, CatalogCommand, ChangeAccess};
 use braid_stream::name::StreamName;
 
 use super::authorization::Resolved;
 use super::{Service, TableTarget, Target};
-use crate::access::{self, Denied, Keys, Policy, Principal, Scope, Who, random_word, single_action};
+use crate::access::{self, Denied, Keys, Operation, Policy, Principal, Scope, Who, random_word, single_action};
 use crate::call::{Call, Error, Reason};
 use crate::replication::CatalogHandle;
 
@@ -73,6 +74,18 @@ impl Service {
         Ok(self.current_catalog(call).await?.state(|c| c.access().clone()))
     }
 
+    /// The users who may deliver to any bucket or directory only because no policy says otherwise, each with that action.
+    pub fn unscoped_users(&self) -> BTreeSet<(UserId, &'static str)> {
+        let Some(keys) = &self.keys else { return BTreeSet::new() };
+        self.in_catalog(|catalog| keys.learn(catalog.access(), None));
+        let mut found = BTreeSet::new();
+        for user in keys.users() {
+            let id = || UserId { account: user.account.clone(), name: user.name.clone() };
+            found.extend(user.unscoped_destinations(&self.home.account).into_iter().map(|action| (id(), action)));
+        }
+        found
+    }
+
     /// Why a user may, or may not, perform `action`, such as `kinesis:PutRecord`, on the resource `name`. `from`: where the user
     /// would call from; if it is not given, the reason begins with the networks from which the user may.
     pub async fn explain_access(
@@ -87,7 +100,7 @@ impl Service {
         let known = self.keys()?.user(user).ok_or_else(|| {
             Error::new(Reason::UserNotFound, format!("account {} has no user {}", user.account, user.name))
         })?;
-        let mut target = self.named_target(&user.account, action.scope, name)?;
+        let mut target = self.named_target(&user.account, action, name)?;
         self.catch_up_on(call, &target).await?;
         let principal = |from| Principal { who: Who::User(known.clone()), from };
         self.load_table_tags(call, &principal(from), &mut target).await?;
@@ -118,8 +131,10 @@ impl Service {
         })
     }
 
-    /// The target that `STREAM`, `STREAM/consumer/NAME`, `TABLE` or `TABLE/index/NAME` names. No name means all of them.
-    fn named_target(&self, account: &str, scope: Scope, name: &str) -> Result<Target, Error> {
+    /// The target that `STREAM`, `STREAM/consumer/NAME`, `TABLE`, `TABLE/index/NAME` or a destination's URL names. No name
+    /// means all of them.
+    fn named_target(&self, account: &str, action: &Operation, name: &str) -> Result<Target, Error> {
+        let scope = action.scope;
         let (account, region) = (account.to_string(), self.home.region.clone());
         let stream = |name| StreamName::parse(name).map_err(|e| Error::invalid("stream_name", e));
         let namespace = self.home.namespace(&account, &region).unwrap_or_default();
@@ -130,6 +145,7 @@ impl Service {
             (Scope::Function, _) => {
                 Target::Function { namespace, name: if name.is_empty() { "*" } else { name }.into() }
             }
+            (Scope::Destination, _) => Target::Destination(named_destination(action, name)?),
             (Scope::Table, _) => {
                 let (table, index) = name.split_once("/index/").map_or((name, None), |(a, b)| (a, Some(b)));
                 Target::Table(TableTarget::new(&account, &region, if table.is_empty() { "*" } else { table }, index))
@@ -170,5 +186,16 @@ impl Service {
             let why = "this node asks nobody for an access key: set `credentials` first, see docs/security.md";
             Error::new(Reason::NotPossible, why)
         })
+    }
+}
+
+/// The location that a URL names, as in `--to`. A prefix may follow its path, if it has an expression.
+fn named_destination(action: &Operation, name: &str) -> Result<Location, Error> {
+    let last_slash = name.find("!{").and_then(|expression| name[..expression].rfind('/'));
+    let (url, prefix) = name.split_at(last_slash.map_or(name.len(), |slash| slash + 1));
+    let location = Location::parse(url, prefix).map_err(|error| Error::invalid("stream_name", error))?;
+    match Operation::to_write(&location) {
+        needed if needed == action => Ok(location),
+        needed => Err(Error::invalid("action", format!("this destination needs {}, not {}", needed.id, action.id))),
     }
 }

@@ -182,7 +182,7 @@ impl Service {
             }
             Target::Account { account, .. } if *account == self.home.account => Some((Target::Cluster, true)),
             Target::Cluster | Target::Account { .. } | Target::Stream(_) | Target::Table(_) => None,
-            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } => None,
+            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
         }
     }
 
@@ -213,6 +213,7 @@ impl Service {
             Target::Function { namespace, name } => {
                 (self.in_policies("lambda", namespace, &format!("function:{name}")), None)
             }
+            Target::Destination(location) => bare(self.home.destination_arn(location), ""),
             Target::Stream(stream) if stream.is_system() => {
                 bare(format!("arn:aws:braid:{region}:{account}:{stream}"), account)
             }
@@ -245,7 +246,7 @@ impl Service {
             Target::Consumer { stream, name, created_s } => self.known_consumer(stream, name, *created_s).is_some(),
             Target::Cluster | Target::Account { .. } | Target::Table(_) => true,
             Target::Resource(key) => self.in_catalog(|catalog| catalog.resources().contains_key(key)),
-            Target::Resources { .. } | Target::Function { .. } => true,
+            Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => true,
         };
         if !is_known {
             self.current_catalog(call).await?;

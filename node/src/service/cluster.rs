@@ -122,10 +122,7 @@ impl Service {
         // A node that restarts opens the catalog first, and takes seconds for the rest.
         let is_tried = |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|it| it.group == *group);
         let is_open = catalog.state(|c| c.groups_on(me.node)).iter().all(is_tried);
-        let now_ms = self.clock.now_ms();
-        let mut missing = catalog.state(|c| c.missing_cluster_key(|name| self.sealing.has_cluster_key(name), now_ms));
-        missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
-        let missing_cluster_key = (!missing.is_empty()).then(|| missing.to_string());
+        let missing_cluster_key = self.missing_cluster_key();
         warnings.extend(missing_cluster_key.iter().map(|what| format!("cluster_key lacks the key for {what}")));
         Ok(NodeReport {
             node: me.node,
@@ -154,8 +151,19 @@ impl Service {
                 data_dir_bytes: self.space.data_dir_bytes(),
                 missing_cluster_key,
                 links: directory.health().states(),
+                table_budgets: self.half_used_budgets(),
             }),
         })
+    }
+
+    /// What this node can't use because it lacks a cluster key, in words.
+    fn missing_cluster_key(&self) -> Option<String> {
+        let has = |name| self.sealing.has_cluster_key(name);
+        let now_ms = self.clock.now_ms();
+        let mut missing = self.in_catalog(|catalog| catalog.missing_cluster_key(has, now_ms));
+        missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
+        missing.device_authorities = self.in_own_tables(|group| group.tables().missing_cluster_key(has));
+        (!missing.is_empty()).then(|| missing.to_string())
     }
 
     /// The state of the whole cluster: asks every node for its report.

@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use braid_pipeline::Location;
 use braid_stream::catalog::{ResourceKey, Stream};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::Limits;
@@ -78,6 +79,8 @@ pub enum Target {
         namespace: String,
         name: String,
     },
+    /// Where a delivery writes files.
+    Destination(Location),
 }
 
 /// A lease table, or one of its indexes.
@@ -133,7 +136,7 @@ impl Target {
         match self {
             Target::Stream(stream) | Target::Consumer { stream, .. } => Some(stream),
             Target::Cluster | Target::Account { .. } | Target::Table(_) => None,
-            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } => None,
+            Target::Resource(_) | Target::Resources { .. } | Target::Function { .. } | Target::Destination(_) => None,
         }
     }
 }

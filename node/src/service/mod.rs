@@ -11,6 +11,7 @@
 //!                       ├─ intent, authorization, revocation: whether the caller may
 //!                       ├─ admission: what a new machine needs to become a node
 //!                       ├─ tables: leases of consumer applications, at the group that holds them
+//!                       ├─ devices: the authors of rules, and the key of the devices' CA
 //!                       ├─ cluster, load, readers: reports from the other nodes
 //!                       └─ copies: the catalog and the groups' logs, for backups
 //! ```
@@ -28,6 +29,7 @@ mod authorization;
 mod autoscale;
 mod cluster;
 mod copies;
+mod devices;
 mod fetch;
 mod get;
 mod groups;

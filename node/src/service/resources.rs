@@ -82,7 +82,7 @@ impl Service {
         let request = request_digest(&token, (&spec[..], secrets.names(), &tags, paused))?;
         let (uses, uid) = (&checked.uses, ResourceUid(random::u64()));
         self.current_catalog(call).await?;
-        self.authorize_owner(call, key, uses, true)?;
+        self.authorize_owner(call, key, &checked, true)?;
         if uses.owns_source || uses.error_stream.is_none() {
             self.check_region(call, &key.name).await?;
         }
@@ -124,7 +124,7 @@ impl Service {
         if old.updated_by != request {
             ResourceError::check_version(key, old.version, if_version)?;
             let checked = check_spec(key, &spec, Some(&old.definition.spec), self.clock.now_ms())?;
-            self.authorize_owner(call, key, &checked.uses, false)?;
+            self.authorize_owner(call, key, &checked, false)?;
             let secrets = self.merge_secrets(key, &old, &secrets, &checked.uses)?;
             let definition = Definition { secrets, ..definition(call, &checked) };
             let update = UpdateResource { request, uid: old.uid, if_version, definition };

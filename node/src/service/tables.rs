@@ -5,9 +5,9 @@
 use braid_probe::{Bug, planted};
 use braid_stream::Level;
 use braid_stream::command::GroupCommand;
-use braid_stream::group::Applied;
+use braid_stream::group::{Applied, Group};
 use braid_stream::ids::GroupId;
-use braid_stream::tables::TableCommand;
+use braid_stream::tables::{BudgetUsage, TableCommand};
 use bytes::Bytes;
 
 use super::Service;
@@ -47,6 +47,18 @@ impl Service {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Only those, because every client fetches a node's status when it connects.
+    pub(super) fn half_used_budgets(&self) -> Vec<BudgetUsage> {
+        let mut all = self.in_own_tables(|group| group.tables().usage(group.level()));
+        all.retain(|usage| 2 * usage.bytes >= usage.bytes_max() || 2 * usage.tables >= usage.tables_max());
+        all
+    }
+
+    /// Reads this node's replica of the tables' group, which may lag. Without one, the result is empty.
+    pub(super) fn in_own_tables<R: Default>(&self, read: impl FnOnce(&Group) -> R) -> R {
+        self.router.group(GROUP).map(|group| group.state(read)).unwrap_or_default()
     }
 
     /// Deletes the items whose time to live has ended. Runs on the group's leader.

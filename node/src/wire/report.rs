@@ -10,6 +10,7 @@ use braid_stream::Level;
 use braid_stream::hash::HashKey;
 use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::load::{HotKey, Rates};
+use braid_stream::tables::BudgetUsage;
 
 use super::{from_range, to_range};
 use crate::call::{
@@ -68,7 +69,19 @@ fn to_details(it: NodeDetails) -> v1::NodeStatusResponse {
         data_dir_bytes: it.data_dir_bytes,
         missing_cluster_key: it.missing_cluster_key,
         faulty_links: it.links.into_iter().filter_map(to_faulty_link).collect(),
+        table_budgets: it.table_budgets.into_iter().map(to_table_budget).collect(),
         ..v1::NodeStatusResponse::default()
+    }
+}
+
+fn to_table_budget(usage: BudgetUsage) -> v1::TableBudget {
+    v1::TableBudget {
+        name: usage.budget.name().into(),
+        bytes: usage.bytes as u64,
+        bytes_max: usage.bytes_max() as u64,
+        tables: usage.tables as u64,
+        tables_max: usage.tables_max() as u64,
+        account: usage.account,
     }
 }
 

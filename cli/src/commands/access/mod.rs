@@ -57,6 +57,7 @@ pub enum Command {
     ///
     /// Examples:
     ///   braid access explain ann kinesis:PutRecord clicks
+    ///   braid access explain ann s3:PutObject s3://lake/ann/
     ///   braid access explain ann braid:DrainNode --from 10.1.2.3
     #[command(verbatim_doc_comment)]
     Explain {
@@ -64,7 +65,7 @@ pub enum Command {
         user: String,
         /// The action: `kinesis:` and an operation of Kinesis, or `braid:` and a call of the gRPC API
         action: String,
-        /// What to perform it on: STREAM, STREAM/consumer/NAME, TABLE or TABLE/index/NAME
+        /// What to perform it on: STREAM, STREAM/consumer/NAME, TABLE, TABLE/index/NAME, or a destination's URL
         stream: Option<String>,
         /// The address that the user calls from
         #[arg(long, value_name = "ADDRESS")]

@@ -10,10 +10,10 @@ pub use location::shell_word;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use braid_backup::{Backup, BackupError, Store, create, restore, verify};
+use braid_backup::{Backup, BackupError, Store, create, replay_tables, restore, verify};
 use braid_env::time::wall_ms;
 use braid_node::ClusterKeys;
-use braid_stream::catalog::{AccessKey, MissingClusterKey};
+use braid_stream::catalog::{AccessKey, Catalog, MissingClusterKey};
 use braid_stream::ids::ClusterId;
 use serde_json::{Value, json};
 
@@ -90,7 +90,7 @@ pub struct Restore {
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     cluster: Option<ClusterId>,
 
-    /// Restore although the old cluster's cluster_key is lost. Its encrypted streams can't be read, and its access keys don't work
+    /// Restore although the old cluster's cluster_key is lost. Its encrypted streams can't be read, and its access keys and devices' CA don't work
     #[arg(long)]
     allow_missing_cluster_key: bool,
 
@@ -174,8 +174,7 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         Some(path) => Some(ClusterKeys::open(path).await.map_err(|error| Failure::usage(error.to_string()))?),
         None => None,
     };
-    let missing =
-        catalog.missing_cluster_key(|name| cluster_keys.as_ref().is_some_and(|keys| keys.has(name)), backup.taken_ms);
+    let missing = missing_cluster_key(&store, &backup, &catalog, cluster_keys).await?;
     if !missing.is_empty() && !args.allow_missing_cluster_key {
         return Err(wrong_cluster_key(config.cluster_key.as_deref(), &missing));
     }
@@ -219,6 +218,18 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
         ))?;
     }
     Ok(())
+}
+
+async fn missing_cluster_key(
+    store: &Store,
+    backup: &Backup,
+    catalog: &Catalog,
+    cluster_keys: Option<ClusterKeys>,
+) -> Result<MissingClusterKey, Failure> {
+    let has = |name| cluster_keys.as_ref().is_some_and(|keys| keys.has(name));
+    let tables = waiting("reading the lease tables".into(), replay_tables(store, backup)).await?;
+    let device_authorities = tables.missing_cluster_key(has);
+    Ok(MissingClusterKey { device_authorities, ..catalog.missing_cluster_key(has, backup.taken_ms) })
 }
 
 fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failure {

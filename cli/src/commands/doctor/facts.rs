@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy};
+use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget};
 
 use crate::commands::cluster::{GroupView, View, wall_ahead_ms};
 
@@ -74,6 +74,8 @@ pub struct Report {
     pub missing_cluster_key: Option<String>,
     /// Its links that have a fault, by peer.
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
+    /// The budgets of lease tables that are at least half used, if it holds the tables.
+    pub table_budgets: Vec<TableBudget>,
     /// What an older version warns of. Newer versions report it above.
     pub warnings: Vec<String>,
 }
@@ -188,6 +190,7 @@ impl Report {
             client_port_open: details.is_some_and(|it| it.client_port_open),
             missing_cluster_key: details.and_then(|details| details.missing_cluster_key.clone()),
             faulty_links: details.map(|details| details.faulty_links.clone()).unwrap_or_default(),
+            table_budgets: details.map(|details| details.table_budgets.clone()).unwrap_or_default(),
             warnings: if details.is_some() { Vec::new() } else { own.warnings.clone() },
         }
     }

@@ -2,6 +2,8 @@
 //!
 //! This file gathers and prints. What a fact means is decided in `rules.rs`.
 
+mod access;
+mod budgets;
 mod devices;
 mod facts;
 mod health;
@@ -53,13 +55,14 @@ impl Examined {
         Examined { facts, findings: Vec::new() }.with(findings, endpoints)
     }
 
-    /// Adds pipelines and devices, if the catalog can say which exist.
+    /// Adds pipelines, devices, lease tables and users, if the catalog can say which exist.
     pub async fn with_resources(self, client: &Client, endpoints: &Endpoints) -> Examined {
         if self.facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
             return self;
         }
         let (resources, devices) = tokio::join!(resources::examine(client), devices::examine(client));
-        self.with(resources, endpoints).with(devices, endpoints)
+        let (budgets, access) = (budgets::diagnose(&self.facts), access::examine(client, &self.facts).await);
+        self.with(resources, endpoints).with(devices, endpoints).with(budgets, endpoints).with(access, endpoints)
     }
 
     fn with(mut self, mut findings: Vec<Finding>, endpoints: &Endpoints) -> Examined {

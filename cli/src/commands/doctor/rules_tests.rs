@@ -58,6 +58,7 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             client_port_open: false,
             missing_cluster_key: None,
             faulty_links: BTreeMap::new(),
+            table_budgets: Vec::new(),
             warnings: Vec::new(),
         }),
     }

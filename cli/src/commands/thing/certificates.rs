@@ -58,6 +58,17 @@ pub async fn replace(registry: &Registry, name: &str, dir: &Path, format: Format
     print_next_step(registry, &[name], dir, format).await
 }
 
+pub async fn encrypt_ca(registry: &Registry, format: Format) -> Result<(), Failure> {
+    registry.encrypt_ca_key().await?;
+    Ok(match format {
+        Format::Json => print_json(&json!({ "encrypted": true })),
+        Format::Table => print_line(
+            "The key of the devices' CA is encrypted with the cluster's key. Keep a copy of cluster.key.\n\
+             If it was unencrypted before, older backups still have it, and so do the nodes' logs until retention removes them.",
+        ),
+    }?)
+}
+
 async fn prepare(registry: &Registry, dir: &Path) -> Result<Authority, Failure> {
     let (authority, file) = (registry.prepare().await?, dir.join(CA_FILE));
     fs::create_dir_all(dir).map_err(|error| Failure::failed(format!("can't make {}: {error}", dir.display())))?;
@@ -77,7 +88,7 @@ async fn certify(
     dir: &Path,
     admit: impl AsyncFnOnce(Option<Option<String>>) -> Result<(), RegistryError>,
 ) -> Result<(), Failure> {
-    let credentials = authority.certify_thing(name).map_err(RegistryError::from)?;
+    let credentials = authority.certify_thing(name)?;
     let (certificate, key) = files(dir, name);
     write_new(&key, &credentials.key, 0o600)?;
     write_new(&certificate, &credentials.certificate, 0o644).inspect_err(|_| drop(fs::remove_file(&key)))?;

@@ -83,6 +83,10 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
+    /// Encrypt the stored key of the devices' CA with the cluster's newest key
+    ///
+    /// Devices and gateways notice nothing. A new CA is encrypted from the start, if the nodes have a cluster key.
+    EncryptCa,
     #[command(subcommand)]
     Policy(policy::Command),
 }
@@ -124,6 +128,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             certificates::create(&registry, &names, &dir, &settings.into(), format).await
         }
         Command::Certify { name, dir } => certificates::replace(&registry, &name, &dir, format).await,
+        Command::EncryptCa => certificates::encrypt_ca(&registry, format).await,
         Command::List => list(&registry, format).await,
         Command::Describe { name } => describe(&registry, &name, format).await,
         Command::Update { name, settings, own_topics, no_silence_event } => {

@@ -3,12 +3,13 @@
 //! ```text
 //!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Service::tables ─▶ JSON
 //! ```
-//! Invariant: an operation only translates. If a change may have been made, the answer never says that it was refused: it is
+//! Invariant: an operation only translates, except in `devices.rs`. If a change may have been made, the answer never says that it was refused: it is
 //! an internal error, after which AWS's SDKs try again.
 //!
 //! Not here: what tables do (`braid_stream::tables`), and everything else that DynamoDB can. It is refused by name.
 
 mod definition;
+mod devices;
 pub(super) mod endpoint;
 mod expressions;
 pub(super) mod input;
@@ -136,6 +137,15 @@ impl From<Error> for TableFault {
     }
 }
 
+impl From<AuthorizationError> for TableFault {
+    fn from(error: AuthorizationError) -> TableFault {
+        match error {
+            AuthorizationError::Denied { denied: why, .. } => denied(*why).into(),
+            AuthorizationError::Unresolved(error) => error.into(),
+        }
+    }
+}
+
 impl From<TableError> for TableFault {
     fn from(error: TableError) -> TableFault {
         let local = |table: &str| table.split_once('/').map_or(table, |(_, name)| name).to_string();
@@ -237,16 +247,16 @@ impl TableRequest<'_> {
 
     /// The cluster's name for a table that a request names, by name or by ARN, if the caller may do this to it.
     async fn table(&self, operation: &str, name: Option<&str>) -> Result<String, TableFault> {
-        self.indexed_table(operation, name, None).await
+        Ok(self.indexed_table(operation, name, None).await?.qualified_name())
     }
 
-    /// The same for a request that may read one of the table's indexes.
+    /// The same table as policies see it, for a request that may read one of its indexes.
     async fn indexed_table(
         &self,
         operation: &str,
         name: Option<&str>,
         index: Option<&str>,
-    ) -> Result<String, TableFault> {
+    ) -> Result<TableTarget, TableFault> {
         let name = Input::required("TableName", name)?;
         let Caller { account, region } = &self.caller;
         let (region, account, name) = match name.strip_prefix("arn:") {
@@ -265,18 +275,13 @@ impl TableRequest<'_> {
             return Err(TableFault::invalid(text));
         }
         let table = TableTarget::new(account, region, name, index);
-        let qualified = table.qualified_name();
-        self.allows(operation, table).await?;
-        Ok(qualified)
+        self.allows(operation, table.clone()).await?;
+        Ok(table)
     }
 
     async fn allows(&self, operation: &str, table: TableTarget) -> Result<(), TableFault> {
         let operation = Operation::find(SIGNED_FOR, operation).expect("every served operation has a row");
-        let verdict = self.api.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await;
-        verdict.map_err(|error| match error {
-            AuthorizationError::Denied { denied: why, .. } => denied(*why).into(),
-            AuthorizationError::Unresolved(error) => error.into(),
-        })
+        Ok(self.api.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await?)
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
@@ -286,7 +291,10 @@ impl TableRequest<'_> {
         }
     }
 
-    async fn change(&self, change: TableCommand) -> Result<Result<Vec<Written>, TableError>, TableFault> {
+    async fn change(&self, mut change: TableCommand) -> Result<Result<Vec<Written>, TableError>, TableFault> {
+        if let TableCommand::Write(writes) | TableCommand::WriteOnce { writes, .. } = &mut change {
+            self.guard(writes).boxed().await?;
+        }
         match self.api.service.tables(&self.call, &TableCall::Change(change)).await? {
             Ok(TableResult::Written(written)) => Ok(Ok(written)),
             Ok(TableResult::Read(_)) => Err(TableFault::internal("a change was answered as a question")),
@@ -451,10 +459,13 @@ impl TableRequest<'_> {
     }
 
     async fn get(&self, input: Input<'_>) -> Answer {
-        let table = self.table("GetItem", input.text("TableName")?).await?;
+        let table = self.indexed_table("GetItem", input.text("TableName")?, None).await?;
         let key = Input::required("Key", input.item("Key")?)?;
         let projection = input.projection()?;
-        let found = self.items(vec![(table, key)]).await?.pop().flatten();
+        let mut found = self.items(vec![(table.qualified_name(), key)]).await?.pop().flatten();
+        if let Some(item) = &mut found {
+            self.reveal_key(table, item).boxed().await?;
+        }
         let shown = found.map(|item| json::of_item(&projected(item, projection.as_deref())));
         Ok(shown.map_or(json!({}), |item| json!({ "Item": item })))
     }
@@ -613,7 +624,7 @@ impl TableRequest<'_> {
             return Err(TableFault::invalid("Limit must be greater than or equal to 1"));
         }
         let scan = Scan {
-            table,
+            table: table.qualified_name(),
             index: input.text("IndexName")?.map(str::to_string),
             keys,
             filter: input.either("FilterExpression", if is_query { "QueryFilter" } else { "ScanFilter" })?,

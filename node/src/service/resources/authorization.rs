@@ -1,9 +1,9 @@
 //! The rights of a resource's owner, and those of workers.
 //!
 //! Invariant: nobody reads a stream through a resource that they may not read themselves, neither at its destination nor in
-//! its error stream.
+//! its error stream. And nobody writes through one to a stream, bucket or directory that their policy keeps them from.
 
-use braid_pipeline::{IamNames, Kind, Uses};
+use braid_pipeline::{Checked, IamNames, Kind, Location};
 use braid_stream::catalog::{Catalog, Resource, ResourceKey};
 use braid_stream::name::{ConsumerName, StreamName};
 
@@ -34,6 +34,7 @@ struct Reach<'a> {
     output: Option<&'a StreamName>,
     replays: bool,
     function: Option<&'a String>,
+    locations: Vec<Location>,
 }
 
 impl Reach<'_> {
@@ -56,17 +57,20 @@ impl Reach<'_> {
                 Target::Function { namespace: key.name.namespace().unwrap_or_default().into(), name: name.clone() };
             needed.push(Permission::new("lambda:InvokeFunction", function));
         }
+        for location in &self.locations {
+            needed.push(Permission::new(Operation::to_write(location).id, Target::Destination(location.clone())));
+        }
         needed
     }
 }
 
 impl Service {
-    /// Checks that the caller may own a resource with these uses.
+    /// Checks that the caller may own a resource with this spec.
     pub(super) fn authorize_owner(
         &self,
         call: &Call,
         key: &ResourceKey,
-        uses: &Uses,
+        Checked { spec, uses }: &Checked,
         is_new: bool,
     ) -> Result<(), Error> {
         let reach = Reach {
@@ -76,6 +80,7 @@ impl Service {
             output: uses.output_stream.as_ref(),
             replays: uses.replays,
             function: uses.function.as_ref(),
+            locations: locations(key, spec).map_err(|why| Error::invalid("spec", why))?,
         };
         let mut needed = reach.permissions(key);
         needed.extend((is_new && uses.owns_source).then(|| reach.on_source(key, "kinesis:CreateStream")));
@@ -96,6 +101,7 @@ impl Service {
             output: output.as_ref().map(|output| &output.name),
             replays: definition.replays,
             function: definition.function.as_ref(),
+            locations: locations(key, &definition.spec)?,
         };
         self.check_all(&owner, &reach.permissions(key))
     }
@@ -216,4 +222,8 @@ impl Service {
 
 fn iam(kind: &str) -> Option<&'static IamNames> {
     Kind::named(kind).map(|kind| &kind.iam)
+}
+
+fn locations(key: &ResourceKey, spec: &[u8]) -> Result<Vec<Location>, String> {
+    Kind::named(&key.kind).map_or(Ok(Vec::new()), |kind| kind.locations(spec).map_err(|error| error.to_string()))
 }

@@ -1,5 +1,6 @@
 //! Authorization, through both APIs of a node that asks for access keys.
 
+mod devices;
 mod parity;
 mod restrictions;
 mod revocation;

@@ -1,5 +1,6 @@
 //! Deliveries, triggers and channels as the cluster stores them. No worker runs, so nothing connects to their URLs.
 
+mod destinations;
 mod lifecycle;
 mod rights;
 

@@ -1,0 +1,121 @@
+//! Notes about rights that are wider than they need to be: destinations, rules, and the key of the devices' CA.
+//!
+//! What the doctor's own key may not read is left out.
+
+use std::time::Duration;
+
+use braid_client::{Client, UnscopedUser};
+use braid_devices::registry::{BUS, Registry};
+use braid_node::config::A_FILE;
+use braid_stream::Level;
+use braid_stream::tables::devices::{AUTHOR, KIND, NAME, RULE, TABLE};
+use braid_tables::Tables;
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::facts::Facts;
+use super::rules::{Finding, Step, Urgency};
+use crate::output::terminal::escaped;
+
+/// The doctor must answer when the cluster doesn't.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+const NAMES_SHOWN: usize = 20;
+
+pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
+    let is_upgraded = facts.level >= Some(Level::BUDGETS.0);
+    let mut findings = Vec::new();
+    let examine = async {
+        if has_file(facts, "credentials") {
+            findings.extend(destinations(&client.unscoped_users().await.unwrap_or_default()));
+        }
+        // Without the bus there are no devices, and the port of the tables may be unknown.
+        client.describe_stream(BUS).await.ok()?;
+        if has_file(facts, "credentials") && is_upgraded {
+            findings.extend(unchecked_rules(client).await);
+        }
+        let is_plain = Registry::new(client.clone()).ok()?.has_plain_ca_key().await.ok()?;
+        findings.extend(is_plain.then(|| plain_ca_key(has_file(facts, "cluster_key"), is_upgraded)));
+        Some(())
+    };
+    let _ = timeout(FETCH_TIMEOUT, examine).await;
+    findings
+}
+
+/// Whether this setting names a file on every node that answers.
+fn has_file(facts: &Facts, setting: &str) -> bool {
+    let mut reports = facts.nodes.values().filter_map(|node| node.report.as_ref());
+    reports.all(|report| report.settings.get(setting).is_some_and(|value| value == A_FILE))
+}
+
+fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
+    let kinds = [
+        ("s3:PutObject", "bucket", "arn:aws:s3:::BUCKET"),
+        ("file:PutObject", "directory", "arn:aws:file:::/DIRECTORY"),
+    ];
+    let finding = |(action, noun, root): (&str, &str, &str)| {
+        let unscoped = users.iter().filter(|user| user.action == action);
+        let names = Vec::from_iter(unscoped.map(|user| format!("{} (account {})", user.name, user.account)));
+        let statement = |effect: &str, resource: &str| {
+            format!(r#"{{"Effect": "{effect}", "Action": "{action}", "Resource": "{resource}"}}"#)
+        };
+        (!names.is_empty()).then(|| Finding {
+            urgency: Urgency::Note,
+            what: format!("These users may deliver into any {noun} that the workers reach: {}.", list(&names)),
+            means: "Their files can land among those of other users.".into(),
+            mend: vec![
+                Step::run(
+                    "Add this statement to each one's policy:",
+                    statement("Allow", &format!("{root}/${{aws:username}}/*")),
+                ),
+                Step::run(format!("Or this one, for a user who needs no {noun}:"), statement("Deny", "*")),
+                Step::run(
+                    "Then store the policy, unless the user is in the credentials file:",
+                    "braid access user set NAME --policy FILE",
+                ),
+            ],
+        })
+    };
+    kinds.into_iter().filter_map(finding).collect()
+}
+
+/// Rules that were stored below level 8, or without an access key.
+async fn unchecked_rules(client: &Client) -> Option<Finding> {
+    let query = json!({
+        "TableName": TABLE,
+        "KeyConditionExpression": format!("{KIND} = :kind"),
+        "FilterExpression": format!("attribute_not_exists({AUTHOR})"),
+        "ExpressionAttributeValues": { ":kind": { "S": RULE } },
+    });
+    let rules = Tables::new(client).ok()?.items("Query", query).await.ok()?;
+    let names = Vec::from_iter(rules.iter().filter_map(|rule| rule[NAME]["S"].as_str().map(String::from)));
+    (!names.is_empty()).then(|| Finding {
+        urgency: Urgency::Note,
+        what: format!("These rules have no known author: {}.", list(&names)),
+        means: "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
+        mend: vec![
+            Step::run("Look at where they write:", "braid rule list"),
+            Step::run("Delete each one, or have its author store it again:", "braid rule create --replace NAME SQL …"),
+        ],
+    })
+}
+
+fn plain_ca_key(has_cluster_key: bool, is_upgraded: bool) -> Finding {
+    let steps = [
+        (!has_cluster_key).then(|| Step::say("Give all nodes a cluster_key: see docs/security.md.")),
+        (!is_upgraded).then(|| Step::run("Finish the upgrade:", "braid cluster upgrade --finalize")),
+        Some(Step::run("Encrypt the key; devices and gateways notice nothing:", "braid thing encrypt-ca")),
+    ];
+    Finding {
+        urgency: Urgency::Note,
+        what: "The key of the devices' CA is stored unencrypted.".into(),
+        means: format!("Anybody who reads the table {TABLE}, a node's disk or a backup can pose as a gateway."),
+        mend: steps.into_iter().flatten().collect(),
+    }
+}
+
+fn list(names: &[String]) -> String {
+    match names.split_at(NAMES_SHOWN.min(names.len())) {
+        (shown, []) => escaped(&shown.join(", ")),
+        (shown, others) => format!("{} and {} more", escaped(&shown.join(", ")), others.len()),
+    }
+}

@@ -1,0 +1,53 @@
+//! Findings about the budgets of lease tables.
+//!
+//! `braid cluster health` leaves them out: it gates restarts of nodes, which a full table must not block.
+
+use braid_client::{GroupId, TableBudget};
+use braid_stream::limits::ITEM_BYTES_MAX;
+
+use super::facts::Facts;
+use super::rules::{Finding, Step, Urgency};
+use crate::units::size::bytes_text;
+
+/// The alert `BraidTableBudgetShort` has the same value.
+const SHORT_PERCENT: u64 = 80;
+
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let leader = facts.groups.get(&GroupId::PLACES).and_then(|group| facts.nodes.get(&group.leader?));
+    let report = leader.and_then(|node| node.report.as_ref());
+    report.into_iter().flat_map(|report| &report.table_budgets).filter_map(finding).collect()
+}
+
+fn finding(budget: &TableBudget) -> Option<Finding> {
+    let TableBudget { name, account, bytes, bytes_max, tables, tables_max, .. } = budget;
+    let is_short = |used: &u64, most: &u64| used * 100 > most * SHORT_PERCENT;
+    if !is_short(bytes, bytes_max) && !is_short(tables, tables_max) {
+        return None;
+    }
+    let is_full = bytes + ITEM_BYTES_MAX as u64 > *bytes_max || tables >= tables_max;
+    let whose = account.as_ref().map_or("the cluster".into(), |account| format!("account {account}"));
+    let things = Step::run(
+        "Delete unused things, or lower stored_items_per_thing in the gateways' configuration:",
+        "braid thing list",
+    );
+    let leases = Step::say("Delete the tables of applications that no longer run, with DynamoDB's DeleteTable.");
+    let (refused, mend) = match name.as_str() {
+        "devices" => ("new retained messages, shadows and sessions", vec![things]),
+        "leases" => ("new tables and leases, so KCL reads no new shards", vec![leases]),
+        _ => {
+            let separate = Step::run("Give devices and leases a budget each:", "braid cluster upgrade --finalize");
+            ("new leases, things, shadows and retained messages", vec![separate, things, leases])
+        }
+    };
+    Some(Finding {
+        urgency: if is_full { Urgency::Now } else { Urgency::Soon },
+        what: format!(
+            "The table budget \"{name}\" of {whose} is {}: {} of {}, and {tables} of {tables_max} tables.",
+            if is_full { "full" } else { "almost full" },
+            bytes_text(*bytes),
+            bytes_text(*bytes_max)
+        ),
+        means: format!("When it is full, the cluster refuses {refused}."),
+        mend,
+    })
+}
