@@ -32,11 +32,21 @@ braid delivery create warehouse --stream clicks --to $DATABASE --table clicks --
 braid query create counts --stream clicks --into counts --tumble 1s --time-field at --late 10s --idle 1h \
   'SELECT tick, count(*) AS clicks FROM clicks GROUP BY ALL'
 """
-DEVICES = """
+RULE = """braid rule create hot "SELECT * FROM 'farm/+/commands'" --stream hot"""
+DEVICES = f"""
 braid stream create hot --shards 1
 braid thing create pump
 braid thing create app --policy all-topics
-braid rule create hot "SELECT * FROM 'farm/+/commands'" --stream hot
+{RULE}
+"""
+# Today's CLI stores these again. It uses no new option, so the old programs must still read them.
+REWRITES = f"""
+braid thing encrypt-ca
+braid thing update pump --attribute site=north
+braid rule delete hot
+{RULE}
+braid delivery update lake --every 300ms
+braid delivery update warehouse --every 300ms
 """
 
 
@@ -83,7 +93,8 @@ class Site:
 
         def counts():
             delivered = [self.describe(delivery)["totals"]["delivered"] for delivery in deliveries]
-            return [*delivered, self.describe("query counts").get("results", 0), len(self.stored("logs"))]
+            results = self.describe("query counts").get("results", 0)
+            return [*delivered, results, self.describe("stream logs")["records"]]
 
         deliveries = ["delivery lake", "delivery warehouse"]
         wait_for("the workers to share the shards", lambda: all(map(is_shared, deliveries)))
@@ -180,6 +191,7 @@ def test_workers_gateways_and_agents_of_two_versions(site):
         [lambda: site.run_slot("a", OLD, kill=True), lambda: site.run_agent(NEW, kill=True)],
         [lambda: site.run_slot("b", OLD), lambda: site.run_agent(OLD, kill=True)],
         [lambda: site.shell("braid cluster upgrade --finalize"), lambda: site.run_slot("a", NEW)],
+        [lambda: site.shell(REWRITES), lambda: site.run_slot("b", OLD)],
     ]
     with closing(Writer(cluster)) as writer:
         for changes in phases:
@@ -216,4 +228,4 @@ def verify(site, ticks):
     assert {failure["errorCode"] for failure in failures} <= {"Late"}
     counted.update(json.loads(base64.b64decode(failure["rawData"]))["tick"] for failure in failures)
     assert counted == dict.fromkeys(range(ticks), TICK_RECORDS)
-    print(f"{len(ids)} records, {ticks} windows ({len(failures)} late records) and {len(site.messages)} MQTT messages arrived exactly once")
+    print(f"exactly once: {len(ids)} records, {len(failures)} of them late, and {len(site.messages)} messages")
