@@ -66,7 +66,7 @@ fn origin(failure: &Failure) -> Option<Origin> {
 }
 
 /// Leaves out what an earlier attempt at the batch has failed. If that is some outputs of a record, the others take the
-/// record's place, as in a replay: the jq program may have changed since.
+/// record's place, as in a replay: the jq program may have changed since. The transforms can still make a failed row.
 pub fn without_failed(rows: Vec<Row>, failed: &Failures) -> Vec<Row> {
     if failed.is_empty() {
         return rows;
@@ -83,7 +83,12 @@ pub fn without_failed(rows: Vec<Row>, failed: &Failures) -> Vec<Row> {
         };
         fanout.positions().map(output).collect()
     };
-    rows.into_iter().flat_map(remaining).filter(|row| !failed.contains_key(&row.id)).collect()
+    // The outputs that a replay adds come with another one, and must outlast its failure.
+    let brings_added = |row: &Row, failure: &Failure| {
+        row.origin.as_ref().zip(origin(failure)).is_some_and(|(before, now)| now.fanout.extends(&before.fanout))
+    };
+    let is_due = |row: &Row| failed.get(&row.id).is_none_or(|failure| brings_added(row, failure));
+    rows.into_iter().flat_map(remaining).filter(is_due).collect()
 }
 
 /// Reads a record that was too large for the error stream. `None` if it has expired.

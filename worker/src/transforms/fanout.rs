@@ -53,7 +53,8 @@ struct Stored {
     version: u32,
     /// Base64 of the program's digest, followed by those of the outputs.
     digests: String,
-    failed: BTreeSet<u32>,
+    /// Base64 of one bit for each output, the lowest first. A list would be large, because each failure repeats it.
+    failed: String,
     position: u32,
     unused_index: u32,
 }
@@ -104,6 +105,11 @@ impl Fanout {
         0..self.outputs.len() as u32
     }
 
+    /// Whether rows of this run have got indexes that the earlier one had not used.
+    pub fn extends(&self, earlier: &Fanout) -> bool {
+        self.unused_index > earlier.unused_index
+    }
+
     /// All other outputs count as delivered.
     pub fn with_failed(&self, positions: impl IntoIterator<Item = u32>) -> Fanout {
         Fanout { failed: positions.into_iter().collect(), ..self.clone() }
@@ -121,7 +127,11 @@ impl Origin {
             let stored = Stored::deserialize(json).ok().filter(|stored| stored.version == FORMAT_VERSION)?;
             let bytes = BASE64_STANDARD.decode(stored.digests).ok()?;
             let (program, outputs) = bytes.as_chunks().0.split_first()?;
-            let Stored { failed, position, unused_index, .. } = stored;
+            let Stored { position, unused_index, .. } = stored;
+            let bits = BASE64_STANDARD.decode(stored.failed).ok()?;
+            let is_set =
+                |output: &u32| bits.get(*output as usize / 8).is_some_and(|byte| byte & (1 << (output % 8)) != 0);
+            let failed = (0..outputs.len() as u32).filter(is_set).collect();
             let fanout = Fanout { program: *program, outputs: outputs.to_vec(), failed, unused_index };
             fanout.positions().contains(&position).then_some((fanout, position))
         });
@@ -132,14 +142,19 @@ impl Origin {
     /// `None` if the outputs are unknown.
     pub fn encode(&self) -> Option<serde_json::Value> {
         let Fanout { program, outputs, failed, unused_index } = &*self.fanout;
+        if outputs.is_empty() {
+            return None;
+        }
+        let mut bits = vec![0_u8; outputs.len().div_ceil(8)];
+        failed.iter().for_each(|output| bits[*output as usize / 8] |= 1 << (output % 8));
         let stored = Stored {
             version: FORMAT_VERSION,
             digests: BASE64_STANDARD.encode([program, outputs.as_flattened()].concat()),
-            failed: failed.clone(),
+            failed: BASE64_STANDARD.encode(bits),
             position: self.position,
             unused_index: *unused_index,
         };
-        (!outputs.is_empty()).then(|| serde_json::json!(stored))
+        Some(serde_json::json!(stored))
     }
 }
 

@@ -129,7 +129,7 @@ async fn a_failure_with_only_an_index_needs_by_position() {
 async fn the_stored_form_is_stable_and_outlasts_the_data() {
     let outcome = Outcome::deliver(".[]", RECORD).await;
     let failure: Failure = serde_json::from_slice(&outcome.errors[0]).unwrap();
-    let golden = r#"{"version":1,"digests":"kiQfBo+RkhSsjYNCu7I2LZVcyhzrpFBSh5kj2gINFTM=","failed":[1],"position":1,"unusedIndex":3}"#;
+    let golden = r#"{"version":1,"digests":"kiQfBo+RkhSsjYNCu7I2LZVcyhzrpFBSh5kj2gINFTM=","failed":"Ag==","position":1,"unusedIndex":3}"#;
     assert_eq!(failure.details["jqOutputs"], golden.parse::<serde_json::Value>().unwrap());
 
     let large = Failure { raw_data: Some("x".repeat(5_000)), ..failure.clone() };
@@ -147,6 +147,20 @@ async fn a_batch_that_is_repeated_after_an_update_keeps_every_output() {
         outcome.write(jq(program).apply(rows).await.unwrap());
         assert_eq!(outcome.state(), (stored.into(), 1), "{program}");
     }
+}
+
+#[tokio::test]
+async fn a_replay_that_is_repeated_keeps_the_outputs_that_its_program_adds() {
+    let transforms = jq(r#""x", "Y", "z""#);
+    let mut first_attempt = Outcome::deliver(".[]", r#"["A","B"]"#).await;
+    let replayed = first_attempt.take_failed_rows(false);
+    first_attempt.write(transforms.apply(replayed.clone()).await.unwrap());
+    assert_eq!(first_attempt.state(), ("x z".into(), 1));
+
+    let failed = first_attempt.errors.iter().map(|json| rows::parse_failure(UID, json).unwrap()).collect();
+    let mut repeated = transforms.apply(rows::without_failed(replayed, &failed)).await.unwrap().rows;
+    repeated.retain(|row| !failed.contains_key(&row.id));
+    assert_eq!(texts(&repeated), texts(&first_attempt.stored));
 }
 
 #[tokio::test]
