@@ -140,6 +140,8 @@ class BadItems(unittest.TestCase):
         plug = self.device("plug", "$aws/things/plug/shadow/get/rejected", v5=False)
         self.assertEqual(plug.publish("$aws/things/plug/shadow/get"), "Success")
         self.assertEqual(plug.next_json()["code"], 404)
+        self.assertIn({"id": "plug"}, fleet.records("open"))
+        self.assertEqual(errors("shadows"), [])
         for topic, payload in ("a", "1"), ("b", "2"), ("a", ""):
             self.assertEqual(plug.publish(f"tele/empty/{topic}", payload, retain=True), "Success")
         self.assertEqual(self.device("app", "tele/empty/+").next().payload, b"2")
