@@ -46,7 +46,10 @@ impl Tracker {
             _ if orphan.is_closed => false,
             End::Unknown => is_due,
             End::Gap(_) => start.is_some(),
-            End::Seen => matches!(start, Some(Start::Again)) && orphan.identity != Identity::default(),
+            // One that is not rotated was deleted, or a change of the pattern has left it out.
+            End::Seen => {
+                matches!(start, Some(Start::Again)) && orphan.is_rotated && orphan.identity != Identity::default()
+            }
         };
         let orphans: Vec<FileState> = self.orphans.iter().filter(is_wanted).cloned().collect();
         if orphans.is_empty() && changes.is_empty() {

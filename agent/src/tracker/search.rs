@@ -92,7 +92,7 @@ impl<'a> Search<'a> {
             let is_recent = modified_ns(&file.metadata) + COPY_LAG_NS >= orphan.modified_ns;
             is_new && is_recent && !self.is_known(file, orphan) && !belongs_to_other_log(orphan.target(), &file.path)
         });
-        copies.sort_by_key(|file| modified_ns(&file.metadata));
+        copies.sort_by_key(|file| (Form::new(orphan.target(), &file.path).is_none(), modified_ns(&file.metadata)));
         let mut first = |test: fn(&FileState, &Listed) -> io::Result<bool>| {
             copies.iter().find(|file| {
                 test(orphan, file).inspect_err(|_| self.is_pending |= is_fresh(&file.metadata)).unwrap_or(false)
@@ -138,10 +138,11 @@ fn is_named_like_copy(orphan: &FileState, path: &Path) -> bool {
         _ if is_other_archive(path) => false,
         Some(Form::Appended | Form::Dated) => true,
         Some(Form::Numbered) => is_gzip(path),
-        // A few bytes are too little proof for just any name.
+        // Just any name needs more proof than a few bytes, and is not worth the risk for a file that has ended.
         None => {
             is_gzip(path)
-                && (orphan.position.offset >= HEAD_BYTES as u64 || path.file_stem() == orphan.path().file_name())
+                && (orphan.position.offset >= HEAD_BYTES as u64 && !orphan.has_ended()
+                    || path.file_stem() == orphan.path().file_name())
         }
     }
 }

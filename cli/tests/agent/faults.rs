@@ -168,6 +168,15 @@ async fn a_changed_pattern_keeps_the_positions() {
     host.assert_once(&host.sent(), "a\nb\nc\n");
     host.stop();
 
+    host.configure(&[json!({"filePattern": "ap*.log"})]);
+    host.append("other.log", "left out\n");
+    for _ in 0..2 {
+        host.start();
+        assert_eq!(host.metric("files"), 1.0);
+        host.stop();
+    }
+    host.assert_once(&host.sent(), "a\nb\nc\n");
+
     host.configure(&[json!({"filePattern": "a*.log"}), json!({"filePattern": "o*.log"})]);
     let output = host.command(&[]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stderr).contains("change one filePattern per start"), "{output:?}");
