@@ -121,6 +121,9 @@ impl Step {
                 if columns.len() == 1 && fields.0.len() > 1 {
                     return Err("the delimiter is not in it");
                 }
+                if columns.len() < names.len() && !text.starts_with('"') && columns[0].ends_with('"') {
+                    return Err("it ends a quoted column of the line before: see multiLineStartPattern");
+                }
                 Ok(fields.object(|index| columns.get(index).map(Cow::as_ref)))
             }
             Step::Log { pattern, fields, dash_is_null } => {

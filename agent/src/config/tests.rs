@@ -127,7 +127,7 @@ fn csv_is_converted_or_kept_as_it_is() {
     assert_eq!(convert(csv("\\t"), "1\t\t3\t").0, "{\"b\":\"1\",\"a\":\"\",\"c\":\"3\"}\n");
     assert_eq!(convert(csv("\\|"), " "), (String::new(), None));
     assert_eq!(convert(csv(","), ",,"), (String::new(), None));
-    for line in ["b,a,c", "B, a, c", "1,2,3,4", "1;2;3", "1,\"2", "\"1\"x,2", "1,2\r3,4"] {
+    for line in ["b,a,c", "B, a, c", "1,2,3,4", "1;2;3", "end\",3", "1,\"2", "\"1\"x,2", "1,2\r3,4"] {
         let (data, why) = convert(csv(","), line);
         assert_eq!((data, why.is_some()), (format!("{line}\n"), true));
     }
