@@ -16,7 +16,7 @@ def read(directory):
         "pyarrow": lambda: pyarrow.parquet.read_table(directory).to_pylist(),
         "pandas": lambda: json.loads(pandas.read_parquet(directory).convert_dtypes().to_json(orient="records")),
         "polars": lambda: polars.read_parquet(files, hive_partitioning=True).to_dicts(),
-        "duckdb": lambda: database.read_parquet(files).to_arrow_table().to_pylist(),
+        "duckdb": lambda: database.sql(f"FROM '{files}'").to_arrow_table().to_pylist(),
         "pyarrow without paths": lambda: pyarrow.parquet.read_table(directory, partitioning=None).to_pylist(),
         "polars without paths": lambda: polars.read_parquet(files).to_dicts(),
     }
