@@ -148,7 +148,7 @@ impl Description {
 fn identity_rows(resource: &Resource) -> Rows {
     let tags: Vec<String> = resource.tags.iter().map(|(key, value)| format!("{key}={value}")).collect();
     let rows = [
-        ("stored schema", String::from_utf8_lossy(&resource.state).into_owned()),
+        ("stored schema", stored_schema(resource).unwrap_or_default()),
         ("secrets", resource.secret_names.join(", ")),
         ("error stream", resource.error_stream.clone()),
         ("consumer group", resource.consumer_group.clone()),
@@ -238,7 +238,7 @@ pub fn to_json(resource: &Resource, state: &State) -> Value {
         "error_stream": resource.error_stream,
         "consumer_group": resource.consumer_group,
         "spec": spec(resource),
-        "schema": (!resource.state.is_empty()).then(|| String::from_utf8_lossy(&resource.state)),
+        "schema": stored_schema(resource),
         "secrets": resource.secret_names,
         "workers": resource.workers.iter().map(worker).collect::<Value>(),
         "uid": resource.uid,
@@ -249,4 +249,11 @@ pub fn to_json(resource: &Resource, state: &State) -> Value {
         "updated_ms": unix_ms(resource.updated),
         "tags": resource.tags,
     })
+}
+
+/// Without the line that keeps older workers from running a query.
+fn stored_schema(resource: &Resource) -> Option<String> {
+    let text = String::from_utf8_lossy(&resource.state);
+    let fenced = text.strip_prefix('!').and_then(|rest| rest.split_once('\n'));
+    Some(fenced.map_or(&*text, |(_, schema)| schema).to_owned()).filter(|schema| !schema.is_empty())
 }

@@ -63,6 +63,13 @@ impl Columns {
     /// Also refuses a record for a field that the SQL only passes on.
     pub fn check_all_fields(&mut self) {
         (self.reads.passes_on, self.reads.row) = (false, None);
+        self.reads.all |= self.reads.has_values;
+    }
+
+    /// Whether [`check_all_fields`](Columns::check_all_fields) may change which rows a step has, or their order. A
+    /// window's rows are sorted by their text, which differs for a field that is passed on.
+    pub fn changes_older_results(&self, has_windows: bool) -> bool {
+        has_windows && self.reads.passes_on || self.reads.row.is_some() || self.reads.has_values && !self.reads.all
     }
 
     pub fn reads_all(&self) -> bool {

@@ -19,7 +19,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::{Position, PutRecord, ShardId, ShardLease};
 use braid_pipeline::limits::{QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
-use braid_pipeline::schema::Schema;
 use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress};
 use braid_stream::limits::{COMMIT_METADATA_BYTES_MAX, MIB, PARTITION_KEY_CHARS_MAX};
 use futures_util::FutureExt;
@@ -33,6 +32,7 @@ use super::QueryRunner;
 use super::engine::Engine;
 use super::output::Output;
 use super::record::{Input, Refusal};
+use super::shared::Shared;
 use super::source::{Source, too_many_shards};
 use super::state::{self, Closing, State, Step};
 use super::windows::Table;
@@ -44,6 +44,8 @@ use crate::stall::{Stall, printable};
 /// How often a query without output stores its checkpoint: while it reads records, and while only its watermark moves.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
+/// The fence outlasts its last use by this much, so that it does not cost every step two writes.
+const FENCE_LINGER: Duration = Duration::from_secs(60);
 const RESULT_BYTES_MAX: usize = 64 * MIB as usize;
 
 pub struct Execution<'a> {
@@ -58,8 +60,9 @@ pub struct Execution<'a> {
     engine: Engine,
     results: Output,
     errors: Output,
-    /// The inferred schema in the resource's shared state, with its version.
-    schema: (u64, Schema),
+    shared: Shared,
+    /// The fence stays until then, even if no checkpoint needs it.
+    fenced_until: Instant,
 }
 
 impl<'a> Execution<'a> {
@@ -83,9 +86,8 @@ impl<'a> Execution<'a> {
     ) -> Result<Execution<'a>, Stall> {
         let QueryRunner { client, context, resource, spec, .. } = runner;
         let engine = Engine::start(spec, &context.worker.config.queries).await?;
-        let (version, text) = context.state.load().await?;
-        let schema = if text.is_empty() { Schema::default() } else { Schema::parse(&String::from_utf8_lossy(&text))? };
-        let state = State::new(spec, context.version, engine.columns(schema.clone())?, &stored.borrow());
+        let shared = Shared::load(context.state.clone()).await?;
+        let state = State::new(spec, context.version, engine.columns(shared.schema.clone())?, &stored.borrow());
         let mut execution = Execution {
             runner,
             lease,
@@ -97,7 +99,8 @@ impl<'a> Execution<'a> {
             engine,
             results: Output::open(client, "output", &spec.output_stream, &resource.uid).await?,
             errors: Output::open(client, "error", &resource.error_stream, &resource.uid).await?,
-            schema: (version, schema),
+            shared,
+            fenced_until: Instant::now(),
         };
         let checkpoint = stored.borrow().clone();
         execution.restore(&checkpoint).await?;
@@ -129,9 +132,14 @@ impl<'a> Execution<'a> {
         Ok(self.stored_at != stored_at)
     }
 
+    /// Stores a last checkpoint, and leaves the fence only if that needs it.
+    pub async fn hand_over(&mut self) -> Result<(), Stall> {
+        self.fenced_until = Instant::now();
+        self.advance().await
+    }
+
     /// Stores what steps without output have read.
-    pub async fn advance(&mut self) -> Result<(), Stall> {
-        self.store_schema().await?;
+    async fn advance(&mut self) -> Result<(), Stall> {
         self.store(self.state.checkpoint()).await
     }
 
@@ -185,7 +193,6 @@ impl<'a> Execution<'a> {
         }
         self.results.check(&results)?;
         self.errors.check(&failures)?;
-        self.store_schema().await?;
         self.store(self.state.pending(before)).await?;
         self.state.count_results(results.len() as u64);
         tokio::try_join!(self.results.append(id, results), self.errors.append(id, failures))?;
@@ -228,22 +235,16 @@ impl<'a> Execution<'a> {
         error_record(&failure, self.errors.record_bytes_max)
     }
 
-    /// Before any checkpoint that has records with the new columns: a successor must judge them by the same types.
-    async fn store_schema(&mut self) -> Result<(), Stall> {
-        let ((version, stored), inferred) = (&mut self.schema, self.state.columns.inferred());
-        if stored != inferred {
-            if !self.runner.context.state.store(*version, inferred.to_string().into()).await? {
-                return Err(Stall("another worker has changed the stored schema".to_owned()));
-            }
-            self.schema = (*version + 1, inferred.clone());
-        }
-        Ok(())
-    }
-
     async fn store(&mut self, checkpoint: QueryProgress) -> Result<(), Stall> {
         if checkpoint.shards.len() > QUERY_SHARDS_MAX {
             return Err(too_many_shards(checkpoint.shards.len()));
         }
+        let needs_fence = self.state.needs_fence(&checkpoint);
+        if needs_fence {
+            self.fenced_until = Instant::now() + FENCE_LINGER;
+        }
+        // First, because a successor must judge the checkpoint's records by the same types and rules.
+        self.shared.store(self.state.columns.inferred(), needs_fence || self.shared.is_fenced).await?;
         for warning in checkpoint.warnings.iter().filter(|warning| !self.stored.borrow().warnings.contains(warning)) {
             warn!("{warning}");
         }
@@ -263,6 +264,10 @@ impl<'a> Execution<'a> {
             expired: after.expired - before.expired,
         });
         self.stored_at = Instant::now();
+        // Only after a commit, which shows that no successor relies on the fence.
+        if !needs_fence && self.stored_at >= self.fenced_until {
+            self.shared.store(self.state.columns.inferred(), false).await?;
+        }
         Ok(())
     }
 }

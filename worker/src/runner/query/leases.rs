@@ -171,7 +171,7 @@ async fn execute(
     loop {
         tokio::select! {
             biased;
-            () = &mut end => return execution.advance().await,
+            () = &mut end => return execution.hand_over().await,
             read = execution.read() => read?,
         }
         if execution.step().boxed().await? {

@@ -5,6 +5,7 @@
 //! | `leases` | elects that worker, and shows its positions as the source's consumer group |
 //! | `execution` | the exactly-once protocol, over `source`, `engine` and `output` |
 //! | `state` | the pure part, over `windows`, `watermark`, `columns` and `record` |
+//! | `shared` | the stored schema, and the fence against older workers |
 //! | `statement` | which SQL is allowed |
 //! | `warnings` | why results may not be what the SQL's author means |
 //! | `check` | what `braid query create` asks before it stores a query |
@@ -16,6 +17,7 @@ mod execution;
 mod leases;
 mod output;
 mod record;
+mod shared;
 mod source;
 mod state;
 mod statement;

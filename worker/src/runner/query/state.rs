@@ -31,6 +31,8 @@ pub struct State {
     /// Each shard's last record that was processed.
     read: BTreeMap<u32, SequenceNumber>,
     finished: BTreeSet<u32>,
+    /// Each shard's last record that is JSON only if its `NaN` or `Infinity` is null.
+    non_finite: BTreeMap<u32, Offset>,
     counts: Counts,
     results: u64,
     step: u64,
@@ -77,6 +79,7 @@ impl State {
             windows,
             read: stored.shards.iter().filter_map(|shard| Some((shard.index, number(shard, shard.read?)))).collect(),
             finished: stored.finished.iter().copied().collect(),
+            non_finite: BTreeMap::new(),
             counts: stored.counts.unwrap_or_default(),
             results: stored.results,
             step: stored.step,
@@ -169,6 +172,7 @@ impl State {
     pub fn forget(&mut self, is_forgotten: impl Fn(u32) -> bool) {
         let oldest = self.oldest_open();
         self.read.retain(|shard, _| !is_forgotten(*shard) || oldest.contains_key(shard));
+        self.non_finite.retain(|shard, _| self.read.contains_key(shard));
         self.finished.retain(|shard| !is_forgotten(*shard) || oldest.contains_key(shard));
     }
 
@@ -207,11 +211,30 @@ impl State {
         QueryProgress { shards: shards.into_values().collect(), pending, rules: self.rules, ..before }
     }
 
+    /// Whether a worker that knows only the first rules would lose or repeat results if it continued from `checkpoint`.
+    pub fn needs_fence(&self, checkpoint: &QueryProgress) -> bool {
+        let rereads_non_finite = |shard: &QueryShard| {
+            self.non_finite.get(&shard.index).is_some_and(|last| {
+                let is_pending = shard.pending.is_some() && shard.read.is_none_or(|read| read.offset < last.0);
+                is_pending || shard.oldest_open.is_some_and(|oldest| oldest.offset <= last.0)
+            })
+        };
+        checkpoint.shards.iter().any(rereads_non_finite)
+            || checkpoint.pending.is_some() && self.columns.changes_older_results(self.windows.is_some())
+    }
+
     /// Puts the record into its open windows, or without windows into `batch`. A record that has missed only some of its
     /// windows is put into the others, and refused too.
     fn admit(&mut self, input: &Input, batch: &mut Table) -> Result<(), Refusal> {
-        let parse = if self.rules == 0 { record::parse_strictly } else { record::parse };
-        let (object, arrival_ms) = (parse(&input.data)?, input.arrival_ms as i64);
+        let object = match record::parse_strictly(&input.data) {
+            Err(_) if self.rules > 0 => {
+                let object = record::parse(&input.data)?;
+                self.non_finite.insert(input.number.shard_index, input.number.offset);
+                object
+            }
+            parsed => parsed?,
+        };
+        let arrival_ms = input.arrival_ms as i64;
         let Some((windows, watermark)) = &mut self.windows else {
             batch.push(input.number, self.columns.line(input, object, arrival_ms)?);
             return Ok(());

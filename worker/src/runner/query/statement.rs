@@ -58,6 +58,8 @@ pub struct Reads {
     pub all: bool,
     /// It does nothing with the fields that it does not name, but copy them to its result or to its `row`.
     pub passes_on: bool,
+    /// It has a `VALUES`, which 0c94f23 takes for a `*`.
+    pub has_values: bool,
     /// The stream's name, if the query uses it as a value.
     pub row: Option<String>,
     /// The first name of every reference to a column.
@@ -88,6 +90,7 @@ impl Reads {
 
         let all = count_stars(&nodes) > 0 || nodes.iter().any(|node| reads_by_position(node));
         let mut reads = Reads { tree: tree.clone(), table, all, passes_on: passes_on(&tree), ..Reads::default() };
+        reads.has_values = of_type("EXPRESSION_LIST").next().is_some();
         for mut path in nodes.iter().flat_map(|node| references(node)) {
             let (first, is_list) = (path[0].to_ascii_lowercase(), unnested.contains(&path));
             let is_qualified = path.len() > 1 && (streams.contains(&first) || others.contains(&first));

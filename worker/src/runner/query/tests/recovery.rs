@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::super::columns::Columns;
 use super::super::record::{Input, MISFIT};
+use super::super::shared::Shared;
 use super::super::state::{self, Closing, State, Step};
 use super::super::statement::Reads;
 use super::{START_MS, input, seeded, spec, state, window};
@@ -203,6 +204,48 @@ fn a_pending_step_is_repeated_by_the_rules_of_the_worker_that_began_it() {
         assert_eq!(step.tables[0].lines.len(), rows);
         assert_eq!(Vec::from_iter(step.failures.iter().map(|(_, refusal)| refusal.code)), codes);
         assert_eq!(state.pending(stored).rules, rules);
+    }
+}
+
+#[test]
+fn older_workers_are_fenced_while_they_would_read_a_nan_again() {
+    let record = |offset: u64, data: &str| input(0, offset, START_MS + offset as i64, "k", data);
+    let stored = QueryProgress { version: 1, ..QueryProgress::default() };
+    let mut filter = state(&spec("FROM s", None), Schema::default(), &stored);
+    for (offset, (data, is_fenced)) in (0..).zip([(r#"{"v":1}"#, false), (r#"{"v":NaN}"#, true), ("NaN", false)]) {
+        let before = filter.checkpoint();
+        filter.step(vec![record(offset, data)], Closing::Frontier(0), 0);
+        assert_eq!(filter.needs_fence(&filter.pending(before)), is_fenced, "{data}");
+        assert!(!filter.needs_fence(&filter.checkpoint()));
+    }
+
+    let mut windowed = state(&spec("FROM s", Some(window(1_000, 1_000, 0))), Schema::default(), &stored);
+    for (offset, (value, is_fenced)) in (0..).zip([("1", false), ("NaN", true), ("2", true)]) {
+        windowed.step(vec![record(offset, &format!(r#"{{"t":{START_MS},"v":{value}}}"#))], Closing::Frontier(0), 0);
+        assert_eq!(windowed.needs_fence(&windowed.checkpoint()), is_fenced, "{value}");
+    }
+    let before = windowed.checkpoint();
+    let step = windowed.step(Vec::new(), Closing::Repeat(PendingStep { id: 9, closed_ms: Some(START_MS + 1_000) }), 0);
+    assert_eq!(step.tables[0].lines.len(), 3);
+    assert!(windowed.needs_fence(&windowed.pending(before)));
+    assert!(!windowed.needs_fence(&windowed.checkpoint()));
+}
+
+#[tokio::test]
+async fn a_fenced_schema_is_no_schema_to_an_older_worker() {
+    let state = crate::testing::context(crate::testing::config()).state;
+    for schema in [Schema::default(), Schema::parse("v bigint").unwrap()] {
+        for is_fenced in [true, false] {
+            Shared::load(state.clone()).await.unwrap().store(&schema, is_fenced).await.unwrap();
+            let loaded = Shared::load(state.clone()).await.unwrap();
+            assert_eq!((&loaded.schema, loaded.is_fenced), (&schema, is_fenced));
+            let text = String::from_utf8(state.load().await.unwrap().1.into()).unwrap();
+            if is_fenced {
+                assert!(Schema::parse(&text).unwrap_err().to_string().contains("upgrade this worker"));
+            } else {
+                assert_eq!(text, schema.to_string());
+            }
+        }
     }
 }
 
