@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-pub const TABLE: &str = "braid-devices";
+pub const TABLE: &str = braid_stream::tables::devices::TABLE;
 
 /// An item that gateways poll, to learn that other items have changed.
 #[derive(Copy, Clone)]

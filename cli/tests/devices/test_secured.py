@@ -174,6 +174,10 @@ class Secured(unittest.TestCase):
         page = urllib.request.urlopen(fleet.metrics).read().decode()
         self.assertRegex(page, r'braid_table_budget_bytes{node="1",budget="devices",account="0{12}"} 3355\d{4}\n')
         self.assertIn('braid_table_budget_limit_bytes{node="1",budget="devices",account="all"} 67108864\n', page)
+        pump = Device(fleet, "pump", Gateway(fleet).ready().mqtt, v5=False)
+        self.addCleanup(pump.close)
+        self.assertEqual(pump.publish("t/pump", "on", retain=True), "Success")
+        self.assertIn("Messages could not be retained: 1 set aside", fleet.doctor())
 
         fleet.run("braid stream create bob")
         fleet.run("braid stream create ann")

@@ -23,8 +23,8 @@ pub const AUTHORITY: &str = "authority";
 /// The name of that item.
 pub const AUTHORITY_NAME: &str = "devices";
 
-/// The kinds that operators change, and that gateways need to run. `apply` depends on this list.
-const REGISTRY: [&str; 7] = [AUTHORITY, "gateway", "policy", "revision", RULE, "thing", "watch"];
+/// The kinds that operators change, and that gateways need to run and to report failures. `apply` depends on this list.
+const REGISTRY: [&str; 8] = [AUTHORITY, "gateway", "policy", "revision", RULE, "set-aside", "thing", "watch"];
 
 /// Begins a CA's key that is encrypted. Then follow the cluster key's name in hex, a colon, and the ciphertext in base64.
 pub const ENCRYPTED_KEY: &str = "braid-encrypted:1:";

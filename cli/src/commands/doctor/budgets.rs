@@ -27,7 +27,7 @@ fn finding(budget: &TableBudget) -> Option<Finding> {
     let is_full = bytes + ITEM_BYTES_MAX as u64 > *bytes_max || tables >= tables_max;
     let whose = account.as_ref().map_or("the cluster".into(), |account| format!("account {account}"));
     let things = Step::run(
-        "Delete unused things, or lower stored_items_per_thing in the gateways' configuration:",
+        "Delete unused things, or lower retained_bytes_per_thing in the gateways' configuration:",
         "braid thing list",
     );
     let leases = Step::say("Delete the tables of applications that no longer run, with DynamoDB's DeleteTable.");

@@ -72,7 +72,7 @@ fn the_clusters_bytes_are_separate_too() {
 fn what_devices_store_leaves_room_for_the_registry() {
     let mut tables = with_tables(&[DEVICES]);
     fill(&mut tables, DEVICES, "retained", SEPARATE);
-    for kind in ["thing", "rule", "policy", "revision", "watch", "gateway", "authority"] {
+    for kind in ["thing", "rule", "policy", "revision", "watch", "gateway", "authority", "set-aside"] {
         assert!(write(&mut tables, &[put(DEVICES, kind, 0, 4_000)], SHARED).is_err(), "{kind}");
         assert_eq!(write(&mut tables, &[put(DEVICES, kind, 0, 4_000)], SEPARATE), Ok(()), "{kind}");
     }
