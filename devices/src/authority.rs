@@ -97,7 +97,7 @@ impl Registry {
     pub async fn encrypt_ca_key(&self) -> Result<(), RegistryError> {
         let stored = self.table.get::<Authority>(Authority::NAME).await?.ok_or(TableError::NoTable)?;
         stored.document.check_decrypted()?;
-        self.table.write([Write::put(Authority::NAME, &stored.document).if_still(Some(&stored.tag))]).await?;
+        self.table.write([Write::replace(&stored, &stored.document)]).await?;
         if self.has_plain_ca_key().await? {
             let why = "the key is still unencrypted: the nodes need a cluster_key and feature level 8";
             return Err(RegistryError::Refused(why.into()));
