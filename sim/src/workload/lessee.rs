@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::time;
+use braid_stream::tables::devices;
 use braid_transport::{Body, Channel, ChannelOptions};
 use bytes::Bytes;
 use http::Request;
@@ -23,8 +24,6 @@ use crate::history::Note;
 /// A signature that nodes accept if they ask for no keys.
 const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=test/20300101/us-east-1/dynamodb/aws4_request, \
                       SignedHeaders=host;x-amz-date, Signature=00";
-
-const ARN: &str = "arn:aws:dynamodb:us-east-1:000000000000:table/leases";
 
 /// When the lease expires: later than any simulated clock shows.
 const FAR_FUTURE_S: &str = "99999999999";
@@ -83,7 +82,8 @@ impl Tables {
 
 pub async fn work(actor: Actor, spec: LesseeSpec) {
     let tables = Tables { channels: BTreeMap::new(), deadline: Duration::from_millis(actor.spec.deadline_ms) };
-    let mut lessee = Lessee { actor, tables, is_tagged: false, hoarded: 0 };
+    let table = if spec.as_gateway { devices::TABLE } else { "leases" };
+    let mut lessee = Lessee { actor, tables, table, is_tagged: false, hoarded: 0 };
     let mut round = 0_u64;
     while !lessee.actor.is_over() {
         lessee.actor.rest_us(spec.interval_ms * 1_000).await;
@@ -98,7 +98,7 @@ pub async fn work(actor: Actor, spec: LesseeSpec) {
         if lessee.is_tagged && round.is_multiple_of(2) {
             lessee.take_by_transaction(counter, round).await;
         } else {
-            lessee.take(counter, "UpdateItem", update(counter)).await;
+            lessee.take(counter, "UpdateItem", update(table, counter)).await;
         }
         round += 1;
     }
@@ -107,6 +107,8 @@ pub async fn work(actor: Actor, spec: LesseeSpec) {
 struct Lessee {
     actor: Actor,
     tables: Tables,
+    /// The one with the lease.
+    table: &'static str,
     /// Whether its tag was acknowledged. From then on, the cluster's feature level also has idempotency tokens.
     is_tagged: bool,
     /// How many tables of devices it knows to exist.
@@ -123,14 +125,14 @@ impl Lessee {
     /// The lease's counter. Creates the table if it is missing.
     async fn read(&mut self) -> Option<u64> {
         let began_ns = self.actor.scene.recorder.now_ns();
-        match self.call("GetItem", json!({ "TableName": "leases", "Key": key() })).await {
+        match self.call("GetItem", json!({ "TableName": self.table, "Key": key() })).await {
             Answer::Done(found) => {
                 let counter = found["Item"]["counter"]["N"].as_str().and_then(|text| text.parse().ok()).unwrap_or(0);
                 self.actor.scene.recorder.note(Note::LeaseSeen { client: self.actor.calls.client, began_ns, counter });
                 Some(counter)
             }
             Answer::Refused(why) if why == "ResourceNotFoundException" => {
-                self.call("CreateTable", definition("leases")).await;
+                self.call("CreateTable", definition(self.table)).await;
                 None
             }
             Answer::Refused(_) | Answer::Full(_) | Answer::Unknown => None,
@@ -140,7 +142,7 @@ impl Lessee {
     /// Creates tables of devices, one in each region, until a budget is full. If that is their own, a lease table must still fit.
     async fn hoard(&mut self, round: u64) {
         let refusal = loop {
-            let arn = format!("arn:aws:dynamodb:xx-hoard-{}:000000000000:table/braid-devices", self.hoarded);
+            let arn = arn(&format!("xx-hoard-{}", self.hoarded), devices::TABLE);
             match self.call("CreateTable", definition(&arn)).await {
                 _ if self.actor.is_over() => return,
                 Answer::Done(_) => self.hoarded += 1,
@@ -161,13 +163,14 @@ impl Lessee {
     /// Turns the TTL on and sets this client's tag. Once that is done, looks for the tag.
     async fn tend_settings(&mut self) {
         let client = self.actor.calls.client;
+        let arn = arn("us-east-1", self.table);
         let tag = json!({ "Key": client.to_string(), "Value": "lessee" });
         if !self.is_tagged {
             let ttl = json!({ "Enabled": true, "AttributeName": "expires" });
-            self.call("UpdateTimeToLive", json!({ "TableName": "leases", "TimeToLiveSpecification": ttl })).await;
-            let tagged = self.call("TagResource", json!({ "ResourceArn": ARN, "Tags": [tag] })).await;
+            self.call("UpdateTimeToLive", json!({ "TableName": self.table, "TimeToLiveSpecification": ttl })).await;
+            let tagged = self.call("TagResource", json!({ "ResourceArn": arn, "Tags": [tag] })).await;
             self.is_tagged = matches!(tagged, Answer::Done(_));
-        } else if let Answer::Done(listed) = self.call("ListTagsOfResource", json!({ "ResourceArn": ARN })).await {
+        } else if let Answer::Done(listed) = self.call("ListTagsOfResource", json!({ "ResourceArn": arn })).await {
             let found = listed["Tags"].as_array().is_some_and(|tags| tags.contains(&tag));
             self.actor.scene.recorder.note(Note::TableTagSeen { client, found });
         }
@@ -188,7 +191,8 @@ impl Lessee {
         let client = self.actor.calls.client;
         let token = format!("{}-{round}", client.0);
         let expiring = json!({ "lease": { "S": token }, "expires": { "N": (time::wall_ms() / 1_000).to_string() } });
-        let writes = json!([{ "Update": update(counter) }, { "Put": { "TableName": "leases", "Item": expiring } }]);
+        let put = json!({ "TableName": self.table, "Item": expiring });
+        let writes = json!([{ "Update": update(self.table, counter) }, { "Put": put }]);
         let transaction = json!({ "ClientRequestToken": token, "TransactItems": writes });
         if self.take(counter, "TransactWriteItems", transaction.clone()).await
             && let Answer::Refused(why) = self.call("TransactWriteItems", transaction).await
@@ -197,6 +201,10 @@ impl Lessee {
             self.actor.scene.recorder.note(Note::LeaseRetryRefused { client, counter });
         }
     }
+}
+
+fn arn(region: &str, table: &str) -> String {
+    format!("arn:aws:dynamodb:{region}:000000000000:table/{table}")
 }
 
 fn definition(table: &str) -> Value {
@@ -213,14 +221,14 @@ fn key() -> Value {
 }
 
 /// The conditional write that takes the lease from `counter`.
-fn update(counter: u64) -> Value {
+fn update(table: &str, counter: u64) -> Value {
     let mut values = json!({ ":new": { "N": (counter + 1).to_string() }, ":far": { "N": FAR_FUTURE_S } });
     if counter > 0 {
         values[":old"] = json!({ "N": counter.to_string() });
     }
     let condition = if counter == 0 { "attribute_not_exists(lease)" } else { "#c = :old" };
     json!({
-        "TableName": "leases", "Key": key(), "UpdateExpression": "SET #c = :new, expires = :far",
+        "TableName": table, "Key": key(), "UpdateExpression": "SET #c = :new, expires = :far",
         "ConditionExpression": condition,
         "ExpressionAttributeNames": { "#c": "counter" }, "ExpressionAttributeValues": values,
     })

@@ -263,6 +263,9 @@ pub struct LesseeSpec {
     /// Whether it also uses up the devices' budget of tables.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hoards: bool,
+    /// Whether the lease is in the devices' table, which has its own tokens. The same for all lessees, and then none hoards.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub as_gateway: bool,
 }
 
 impl WorkloadSpec {
@@ -441,9 +444,11 @@ impl WorkloadSpec {
         }
         if dice.percent(30) {
             let (interval_ms, id) = (dice.between(50, 2_000), self.next_id());
+            let as_gateway = interval_ms.is_multiple_of(3);
             let lessee = |nth| {
                 let client = draw_client(&mut dice, id + nth);
-                LesseeSpec { hoards: nth == 0 && client.seed.is_multiple_of(4), client, interval_ms }
+                let hoards = nth == 0 && !as_gateway && client.seed.is_multiple_of(4);
+                LesseeSpec { client, interval_ms, hoards, as_gateway }
             };
             self.lessees = (0..3).map(lessee).collect();
         }
