@@ -90,6 +90,7 @@ pub async fn run(config: Config, connection: Connection, stop: impl Future<Outpu
     let mut tasks = JoinSet::new();
     for (flow, (journal, recovered)) in config.flows.into_iter().zip(journals) {
         let metrics = Metrics::new(&flow.pattern.text, &flow.destination);
+        flow.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let (batches, inbox) = mpsc::channel(1);
         let sender = Sender::new(&connection, journal.clone(), flow.delivery.clone(), metrics.clone());
         let newest = recovered.newest.map(|header| (header, recovered.written_ns));

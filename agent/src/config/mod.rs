@@ -22,7 +22,7 @@ use crate::convert::Converter;
 use crate::pattern::FilePattern;
 use crate::split::{RECORD_BYTES_MAX, Splitter};
 use object::{Mistakes, Object};
-use syntax::Syntax;
+use syntax::{Dialect, Syntax};
 
 /// Each flow has a thread.
 const FLOWS_MAX: usize = 256;
@@ -64,6 +64,8 @@ pub(crate) struct Flow {
     pub aggregate_bytes: usize,
     pub delivery: Delivery,
     pub waits: Waits,
+    /// About its regular expressions.
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -111,7 +113,10 @@ impl Config {
 
     /// What is valid, but may be a mistake.
     pub fn warnings(&self) -> Vec<String> {
-        self.flows.iter().filter_map(|flow| flow.pattern.missing_directory()).collect()
+        self.flows
+            .iter()
+            .flat_map(|flow| flow.warnings.iter().cloned().chain(flow.pattern.missing_directory()))
+            .collect()
     }
 
     fn parse(text: &str, file: &Path) -> Result<Config, Vec<String>> {
@@ -156,15 +161,15 @@ impl Flow {
         let from_start = flow.choice("initialPosition", &[("END_OF_FILE", false), ("START_OF_FILE", true)]);
         let keys = flow.choice("partitionKeyOption", &[("RANDOM", Keys::Random), ("DETERMINISTIC", Keys::Md5)]);
         let rotated_directories = rotated_directories(flow);
-        let syntax =
-            flow.choice("regexSyntax", &[("JAVA", Syntax::Java), ("RUST", Syntax::Rust)]).unwrap_or(Syntax::Java);
+        let dialect = flow.choice("regexSyntax", &[("JAVA", Dialect::Java), ("RUST", Dialect::Rust)]);
+        let syntax = Syntax { dialect, warnings: Default::default() };
         let splitter = Splitter {
             start: flow.parsed("multiLineStartPattern", |text| syntax.start_pattern(text)).flatten(),
             header_lines: flow.number("skipHeaderLines", 0..=1_000_000).unwrap_or(0) as u32,
         };
         let delivery = Delivery::read(flow);
         let converter = Converter {
-            steps: flow.objects("dataProcessingOptions", |option| processing::read(option, syntax)),
+            steps: flow.objects("dataProcessingOptions", |option| processing::read(option, &syntax)),
             drops_unconverted: flow.choice("unconvertedRecords", &[("KEEP", false), ("DROP", true)]).unwrap_or(false),
             terminator: delivery.terminator.clone(),
         };
@@ -181,6 +186,7 @@ impl Flow {
         Some(Flow {
             pattern: pattern?,
             rotated_directories,
+            warnings: syntax.warnings.into_inner(),
             destination: destination?,
             from_start: from_start.unwrap_or(false),
             splitter,

@@ -68,9 +68,9 @@ const LOG_FORMATS: &[(&str, LogFormat)] = &[
     ),
 ];
 
-type Read = fn(&mut Object, Syntax) -> Option<Step>;
+type Read = fn(&mut Object, &Syntax) -> Option<Step>;
 
-pub fn read(option: &mut Object, syntax: Syntax) -> Option<Step> {
+pub fn read(option: &mut Object, syntax: &Syntax) -> Option<Step> {
     let readers: [(&str, Read); 4] =
         [("SINGLELINE", single_line), ("CSVTOJSON", csv), ("LOGTOJSON", log), ("ADDMETADATA", metadata)];
     option.require("optionName");
@@ -78,7 +78,7 @@ pub fn read(option: &mut Object, syntax: Syntax) -> Option<Step> {
     option.choice("optionName", &readers)?(option, syntax)
 }
 
-fn single_line(option: &mut Object, _: Syntax) -> Option<Step> {
+fn single_line(option: &mut Object, _: &Syntax) -> Option<Step> {
     let (mut trims, mut separator) = (true, "");
     for word in option.texts("parseOptions").unwrap_or_default() {
         match word.as_str() {
@@ -90,7 +90,7 @@ fn single_line(option: &mut Object, _: Syntax) -> Option<Step> {
     Some(Step::SingleLine { trims, separator })
 }
 
-fn csv(option: &mut Object, _: Syntax) -> Option<Step> {
+fn csv(option: &mut Object, _: &Syntax) -> Option<Step> {
     option.require("customFieldNames");
     // The Kinesis Agent takes a regular expression, so its users escape `|` and write `\t`.
     let delimiter = option.parsed("delimiter", |text| match text.chars().collect::<Vec<_>>()[..] {
@@ -104,7 +104,7 @@ fn csv(option: &mut Object, _: Syntax) -> Option<Step> {
     Some(Step::Csv { fields: Fields::new(&names), names, delimiter: delimiter.unwrap_or(','), checks_header })
 }
 
-fn log(option: &mut Object, syntax: Syntax) -> Option<Step> {
+fn log(option: &mut Object, syntax: &Syntax) -> Option<Step> {
     let format = option.choice("logFormat", LOG_FORMATS);
     let custom = option.parsed("matchPattern", |text| syntax.match_pattern(text));
     let names = field_names(option);
@@ -130,7 +130,7 @@ fn log(option: &mut Object, syntax: Syntax) -> Option<Step> {
     })
 }
 
-fn metadata(option: &mut Object, _: Syntax) -> Option<Step> {
+fn metadata(option: &mut Object, _: &Syntax) -> Option<Step> {
     let metadata = option.value("metadata").unwrap_or_default().to_string();
     Some(Step::Metadata { metadata, has_timestamp: option.flag("timestamp").unwrap_or(false) })
 }

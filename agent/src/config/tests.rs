@@ -142,7 +142,10 @@ fn patterns_are_javas_unless_the_flow_or_their_syntax_says_otherwise() {
             json!({"filePattern": "a", "kinesisStream": "s", "regexSyntax": syntax, "dataProcessingOptions": options});
         let mut data = Vec::new();
         match parse(&json!({"flows": [flow]}).to_string()) {
-            Ok(config) => drop(config.flows[0].converter.convert(text.as_bytes(), &mut data)),
+            Ok(config) => {
+                config.flows[0].converter.convert(text.as_bytes(), &mut data);
+                data.extend(config.flows[0].warnings.concat().bytes());
+            }
             Err(mistakes) => return mistakes[0].clone(),
         }
         String::from_utf8(data).unwrap()
@@ -151,7 +154,9 @@ fn patterns_are_javas_unless_the_flow_or_their_syntax_says_otherwise() {
     assert_eq!(fields(None, r"(\w+).*", "café"), "{\"a\":\"caf\"}\n");
     assert_eq!(fields(None, r"(?P<a>\w+).*", "café"), "{\"a\":\"café\"}\n");
     assert_eq!(fields(Some("RUST"), r"\<([[:alpha:]]\w+)\>.*", "café"), "{\"a\":\"café\"}\n");
-    assert!(fields(None, "([[:alpha:]])", "").ends_with("set the flow's \"regexSyntax\" to \"RUST\""));
+    let posix = fields(None, "([[:alpha:]])", "x");
+    assert!(posix.starts_with("{\"a\":\"x\"}\n") && posix.ends_with("\"regexSyntax\" to \"RUST\""), "{posix}");
+    assert!(fields(Some("JAVA"), "([[:alpha:]])", "x").contains("matchPattern: Java reads [:name:]"));
 }
 
 #[test]
