@@ -135,6 +135,10 @@ class BadItems(unittest.TestCase):
         )
         eventually("the bad one", lambda: payloads(errors("tele")).count(b'{"n":nan}') == 1)
 
+    def test_doctor_names_a_division_that_drops_its_remainder(self):
+        run("""braid rule create tenths "SELECT raw / 10 AS temp FROM 'tenths/#'" --stream open""")
+        self.assertIn("The rule tenths may not do what you mean: / drops the remainder", doctor())
+
     def test_an_empty_payload_clears_and_asks(self):
         run("""braid rule create shadows "SELECT *, topic(3) AS id FROM '$aws/things/#'" --stream open""")
         plug = self.device("plug", "$aws/things/plug/shadow/get/rejected", v5=False)

@@ -8,6 +8,7 @@ use braid_devices::health::{Health, Problem, RuleStatus};
 use braid_devices::policy::{Policy, PolicyText};
 use braid_devices::registry::{BUS, Fight, GatewayReport, Registry};
 use braid_devices::set_aside::{BACKLOG_BYTES_MAX, Backlog, BacklogSize, ERRORS, NO_SUCH_RULE, NOT_RETAINED, Tally};
+use braid_devices::sql::warnings;
 use braid_devices::table::Stored;
 use tokio::time::timeout;
 
@@ -45,6 +46,7 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Failure> {
     findings.extend(old.map(|gateway| old_gateway(gateway, &health, has_broken_policy)));
     for rule in &health.rules {
         findings.extend(rule.problems.iter().map(|problem| broken_rule(rule, problem)));
+        findings.extend(warnings(&rule.sql).iter().map(|warning| doubtful_rule(rule, warning)));
     }
     findings.extend(health.tallies.iter().map(|(cause, tally)| set_aside(cause, tally)));
     findings.extend((backlog.messages > 0).then(|| waiting_backlog(backlog)));
@@ -113,6 +115,15 @@ fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
         what: escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
         means: "Its messages go to its error action, or are set aside.".into(),
         mend: vec![mend, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
+    }
+}
+
+fn doubtful_rule(rule: &RuleStatus, warning: &str) -> Finding {
+    Finding {
+        urgency: Urgency::Note,
+        what: escaped(&format!("The rule {} may not do what you mean: {warning}.", rule.name)),
+        means: "It may drop messages or values without an error.".into(),
+        mend: vec![Step::say("Try it with `braid rule test`, and change it with `braid rule create --replace`.")],
     }
 }
 
