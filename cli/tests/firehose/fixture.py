@@ -110,7 +110,9 @@ class Fixture:
         """Drops the user's settings, so that no client finds an AWS account or a proxy."""
         path = f"{programs}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         key_id, secret = self.key.split(":")
+        libjq = subprocess.check_output(ROOT / "scripts/libjq", text=True).strip()
         os.environ.clear()
+        os.environ.update(BRAID_LIBJQ=libjq)
         os.environ.update(PATH=path, HOME=os.getcwd(), BRAID_ENDPOINT=self.endpoints[0], BRAID_KEY=self.key)
         os.environ.update(AWS_ACCESS_KEY_ID=key_id, AWS_SECRET_ACCESS_KEY=secret, AWS_DEFAULT_REGION=REGION)
         os.environ.update(AWS_EC2_METADATA_DISABLED="true", AWS_ENDPOINT_URL=self.endpoints[0])

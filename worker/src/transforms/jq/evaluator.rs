@@ -6,16 +6,9 @@ use braid_stream::limits::RECORD_BYTES_CEILING;
 use serde_json::value::RawValue;
 
 use super::library::{Library, Program};
+use super::prelude;
 
 const OUTPUTS_MAX: usize = 10_000;
-
-/// Precedes every program, on its first line. After a definition, `import` and `include` are syntax errors. The
-/// functions from `isboolean` on are not jq's, but programs of earlier releases may use them.
-const PRELUDE: &str = concat!(
-    r#"def modulemeta: error("modules can't be imported"); def input: error("No more inputs"); "#,
-    r#"def isboolean: type == "boolean"; def isnumber: type == "number"; def isstring: type == "string"; "#,
-    r#"def isarray: type == "array"; def isobject: type == "object"; def pow10: pow(10; .); "#,
-);
 
 /// What libjq prints for bytes that are not UTF-8 and for half a surrogate pair; and for an infinite number.
 const SUBSTITUTES: [&str; 2] = ["\u{fffd}", "1.7976931348623157e+308"];
@@ -30,8 +23,9 @@ pub struct Evaluator<'a> {
 
 impl<'a> Evaluator<'a> {
     pub fn compile(library: &'a Library, program: &str, raw_strings: bool) -> Result<Evaluator<'a>, String> {
-        let source = CString::new([PRELUDE, program].concat()).map_err(|_| "the program has a NUL character")?;
-        let program = library.compile(&source).map_err(|message| compile_error(&message))?;
+        let prelude = prelude::for_program(program);
+        let source = CString::new(format!("{prelude}{program}")).map_err(|_| "the program has a NUL character")?;
+        let program = library.compile(&source).map_err(|message| compile_error(&message, prelude.len()))?;
         Ok(Evaluator { library, program, raw_strings })
     }
 
@@ -75,7 +69,7 @@ fn alteration(record: &[u8], malformed: Option<String>, outputs: &[Vec<u8>]) -> 
 }
 
 /// Shortens `jq: error: CAUSE at <top-level>, line 1, column 9:\nSOURCE`, and discounts the prelude.
-fn compile_error(message: &str) -> String {
+fn compile_error(message: &str, prelude_bytes: usize) -> String {
     let message = message.trim_start_matches("jq: error: ");
     let Some((cause, rest)) = message.split_once(" at <top-level>, ") else { return message.to_owned() };
     if ["import", "include", "module"].iter().any(|keyword| cause.contains(&format!("unexpected {keyword}"))) {
@@ -83,7 +77,7 @@ fn compile_error(message: &str) -> String {
     }
     let position = rest.split(':').next().unwrap_or_default();
     match position.strip_prefix("line 1, column ").and_then(|column| column.parse::<usize>().ok()) {
-        Some(column) => format!("{cause} at line 1, column {}", column.saturating_sub(PRELUDE.len()).max(1)),
+        Some(column) => format!("{cause} at line 1, column {}", column.saturating_sub(prelude_bytes).max(1)),
         None => format!("{cause} at {position}"),
     }
 }

@@ -9,7 +9,7 @@ use std::mem::ManuallyDrop;
 use std::path::{Path, PathBuf};
 
 /// The version that `scripts/libjq` installs and the packages include.
-const VERSION: &str = "1.8.2";
+pub const VERSION: &str = "1.8.2";
 const FILE: &str = if cfg!(target_os = "macos") { "libjq.1.dylib" } else { "libjq.so.1" };
 const KIND_INVALID: c_int = 0;
 const KIND_STRING: c_int = 5;
@@ -69,14 +69,15 @@ pub struct Program<'a> {
     state: State,
 }
 
-/// Takes `$BRAID_LIBJQ` if it is set. Otherwise looks in `../lib/braid` from the running program (package, image), in
-/// `lib` beside it (tarball), and in the directory of `scripts/libjq`. The last resort is the system's library.
+/// Takes `$BRAID_LIBJQ` if it is set. Otherwise looks in `lib` beside the running program (tarball), in `../lib/braid`
+/// from it (package, image), and in the directory of `scripts/libjq`. The last resort is the system's library.
 pub fn find() -> PathBuf {
     if let Some(path) = env::var_os("BRAID_LIBJQ").filter(|path| !path.is_empty()) {
         return path.into();
     }
     let own = env::current_exe().unwrap_or_default();
-    let packaged = own.parent().into_iter().flat_map(|own| [own.join("../lib/braid"), own.join("lib")]);
+    // In this order, because others may be able to write into the directory above a tarball's.
+    let packaged = own.parent().into_iter().flat_map(|own| [own.join("lib"), own.join("../lib/braid")]);
     let cached = env::home_dir().map(|home| home.join(format!(".cache/braid/jq-{VERSION}")));
     packaged.chain(cached).map(|directory| directory.join(FILE)).find(|path| path.is_file()).unwrap_or(FILE.into())
 }

@@ -7,6 +7,7 @@
 pub mod child;
 mod evaluator;
 mod library;
+mod prelude;
 #[cfg(test)]
 mod tests;
 

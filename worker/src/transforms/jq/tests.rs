@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use super::library::Library;
+use super::library::{Library, VERSION};
 use super::*;
 
 /// One program a line.
@@ -73,6 +73,23 @@ async fn what_jq_1_6_lacks_and_earlier_releases_had_works() {
 }
 
 #[tokio::test]
+async fn what_jq_refuses_and_earlier_releases_took_works() {
+    for (program, record, expected) in [
+        ("fromdate", r#""2026-02-25T13:20:00.123456789Z""#, "1772025600.123456"),
+        ("fromdate", r#""2026-02-25T13:20:00.5-05:30""#, "1772045400.5"),
+        ("fromdateiso8601", r#""2026-02-25T13:20:00+01""#, "1772022000"),
+        ("map(fromdate?)", r#"["2026-02-25T13:20:00", "2026-02-25T13:20:001Z", "2026-13-25T13:20:00.1Z", 5]"#, "[]"),
+        (r#"@htmld "\(.)" + @html "\("<")""#, r#""&amp;lt;&gt;&#39;""#, r#""&lt;>&#39;&lt;""#),
+        ("map(ilogb)", "[1000, 0.3, 0]", "[9,-2,-2147483648]"),
+        ("path_value(.[0]), if . == null then halt(1) else empty end", "[7]", "[[0],7]"),
+    ] {
+        assert_eq!(run(program, record).await.as_deref(), Ok(expected), "{program}");
+    }
+    let error = Jq::new("fromdate | nope", false, 1).start().await.err().unwrap();
+    assert_eq!(error.to_string(), "nope/0 is not defined at line 1, column 12");
+}
+
+#[tokio::test]
 async fn a_program_reaches_no_file_no_other_record_and_not_the_framing() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("module.jq"), "def secret: 1;").unwrap();
@@ -94,6 +111,11 @@ async fn a_program_reaches_no_file_no_other_record_and_not_the_framing() {
         output("\u{1}\0\0\0\0"),
     ];
     assert_eq!(results, expected);
+}
+
+#[test]
+fn the_worker_looks_for_the_version_that_the_script_installs() {
+    assert!(include_str!("../../../../scripts/libjq").contains(&format!("\nversion={VERSION}\n")));
 }
 
 #[test]
