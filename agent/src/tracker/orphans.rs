@@ -10,7 +10,7 @@ use crate::config::Flow;
 use crate::content::Content;
 use crate::gaps::Cause;
 use crate::naming::{Bound, Form, Naming, Template, timestamp, uncompressed_name};
-use crate::pattern::{Listed, is_archive, is_other_archive, name, resolve};
+use crate::pattern::{Listed, is_archive, is_other_archive, list_names, name, regular_file, resolve};
 use crate::tail::{End, FileState, Identity, modified_ns};
 
 /// An orphan is searched for twice before it becomes a gap: a file can move while the search runs.
@@ -188,10 +188,14 @@ impl Tracker {
     /// `is_complete`: the scan has looked at every file that existed at `now_ms`, so no heir is hidden.
     pub(super) fn forget_orphans(&mut self, flow: &Flow, now_ms: u64, is_complete: bool) {
         let mut excess = self.orphans.len().saturating_sub(FILES_MAX);
-        for orphan in std::mem::take(&mut self.orphans) {
+        for mut orphan in std::mem::take(&mut self.orphans) {
             let age = age(&orphan, now_ms);
-            let is_gone = orphan.identity == Identity::default() && is_complete && !orphan.is_unexplained();
-            if excess > 0 || is_gone && age > flow.waits.rotate.max(ARCHIVE_RETRY) || age > flow.waits.missing_file {
+            let is_due = is_complete && !orphan.is_unexplained() && age > flow.waits.rotate.max(ARCHIVE_RETRY);
+            if is_due && orphan.identity == Identity::default() {
+                // Somebody may decompress it, and its lines would pass for new ones.
+                orphan.identity = unreadable_archive(&orphan).unwrap_or_default();
+            }
+            if excess > 0 || is_due && orphan.identity == Identity::default() || age > flow.waits.missing_file {
                 excess = excess.saturating_sub(1);
                 if orphan.is_unexplained() {
                     self.gaps.report(orphan.path(), orphan.log(), cause(&orphan));
@@ -232,6 +236,18 @@ impl Tracker {
 fn is_continued(orphan: &FileState) -> bool {
     orphan.position.offset > 0
         && Content::open(orphan.path()).and_then(|mut content| content.contains(&orphan.position)).unwrap_or(false)
+}
+
+/// The archive beside a rotated file that has its name or its time, in a format that the agent can't read.
+fn unreadable_archive(orphan: &FileState) -> Option<Identity> {
+    let directory = orphan.path().parent().filter(|_| orphan.is_rotated && orphan.has_ended())?;
+    let paths = list_names(directory, &mut Vec::new()).into_iter().map(|name| directory.join(name));
+    let mut archives =
+        paths.filter(|path| is_other_archive(path)).filter_map(|path| regular_file(path, &mut Vec::new()));
+    let is_its_own = |file: &Listed| {
+        file.path.with_extension("") == orphan.path() || modified_ns(&file.metadata) == orphan.modified_ns
+    };
+    archives.find(is_its_own).map(|file| Identity::new(&file.metadata))
 }
 
 fn cause(orphan: &FileState) -> Cause {

@@ -63,7 +63,9 @@ async fn logrotate_with_xz_and_other_unseen_ends_are_gaps_until_they_are_found_o
         |host: &Host, files: &[&str]| host.command(&["acknowledge"]).args(files).output().unwrap().status.code();
     assert_eq!([0, 1].map(|_| acknowledge(&host, &["deleted/app.log"])), [Some(0), Some(3)]);
     host.configure(&flows("../far"));
-    assert!(Command::new("xz").arg("-d").arg(host.path("xz/app.log.1.xz")).status().unwrap().success());
+    // The second one was sent whole.
+    let archives = ["xz", "watched-xz"].map(|log| host.path(&format!("{log}/app.log.1.xz")));
+    assert!(Command::new("xz").arg("-d").args(archives).status().unwrap().success());
     host.start();
     host.wait_for_metric("stored_records_total", 2.0);
     assert_eq!(gaps(&host), ["gap truncated/app.log", "gap unborn/app.log.1.xz"], "{}", host.log());
