@@ -249,6 +249,16 @@ async fn an_answer_is_right_or_comes_with_a_warning() {
     let warnings = json!([["non_finite", "t"], ["non_finite", "l"]]);
     assert_eq!(warned("SELECT t, l, h FROM python"), (json!([{"t": null, "l": [1, null], "h": 5}]), warnings));
 
+    let cards = [
+        r#"{"iccid":89014103211118510721,"low":-9007199254740993,"exact":9007199254740992,"n":18446744073709551615}"#,
+        r#"{"iccid":1,"low":0.5,"exact":0.5,"n":1}"#,
+    ];
+    scene.create("cards", 1, &cards).await;
+    let (_, warnings) = warned("SELECT iccid, low, exact, n FROM cards");
+    assert_eq!(warnings, json!([["rounded", "iccid"], ["rounded", "low"]]));
+    assert_fails(&scene.sql("SELECT n FROM cards", &["--out", "n.parquet"]), 2, "Parquet would round");
+    assert_eq!(scene.rows("SELECT sum(n) FROM cards WHERE n = 1", &["--out", "n.parquet"])[0]["rows"], 1);
+
     scene.create("sites", 1, &[r#"{"id":1,"site":"Oslo"}"#]).await;
     assert_eq!(
         scene.rows("SELECT site, wind FROM sites NATURAL JOIN weather", &[]),

@@ -15,6 +15,8 @@ use serde_json::Value;
 /// An object with more fields is probably a map, whose keys are data.
 const STRUCT_FIELDS_MAX: usize = 200;
 const DEPTH_MAX: usize = 16;
+/// A double holds every shorter integer.
+const WIDE_DIGITS_MIN: usize = 16;
 /// Bounds the memory of the nested shapes of one shard, and of one stream.
 const NESTED_FIELDS_MAX: usize = 10_000;
 
@@ -38,6 +40,8 @@ pub struct Shape {
     seen: [bool; 5],
     has_fraction: bool,
     exceeds_bigint: bool,
+    /// It has an integer that a double would round.
+    has_wide_integer: bool,
     has_plain_text: bool,
     /// Its numbers and strings.
     pub tally: TextTally,
@@ -65,13 +69,26 @@ impl Shape {
     /// Returns the value's kind, or `None` for null. Fails for valid JSON that DuckDB may refuse: a lone surrogate, a
     /// number beyond `DOUBLE`, more than 128 levels.
     pub fn observe(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
-        Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))
+        let kind =
+            Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))?;
+        // The parser passes on an integer beyond 64 bits as a fraction.
+        if kind == Some(Kind::Number) && json.len() >= WIDE_DIGITS_MIN && !json.contains(['.', 'e', 'E']) {
+            self.has_wide_integer |= json.parse::<f64>().is_ok_and(|double| format!("{double:.0}") != json);
+        }
+        Ok(kind)
+    }
+
+    /// Whether it, or a shape inside it, is a `DOUBLE` that rounds one of its integers.
+    pub fn rounds_integers(&self) -> bool {
+        self.has_fraction && self.has_wide_integer
+            || !self.is_irregular && self.fields.values().chain(self.element.as_deref()).any(Shape::rounds_integers)
     }
 
     pub fn merge(&mut self, other: Shape, budget: &mut FieldBudget) {
         self.seen = Kind::ALL.map(|kind| self.seen[kind as usize] || other.seen[kind as usize]);
         self.has_fraction |= other.has_fraction;
         self.exceeds_bigint |= other.exceeds_bigint;
+        self.has_wide_integer |= other.has_wide_integer;
         self.has_plain_text |= other.has_plain_text;
         self.tally += other.tally;
         self.is_irregular |= other.is_irregular;
@@ -246,12 +263,14 @@ impl<'de> Visitor<'de> for Observer<'_> {
         self.saw(Kind::Boolean)
     }
 
-    fn visit_i64<E>(self, _: i64) -> Result<Option<Kind>, E> {
+    fn visit_i64<E>(self, number: i64) -> Result<Option<Kind>, E> {
+        self.shape.has_wide_integer |= number as f64 as i128 != i128::from(number);
         self.saw(Kind::Number)
     }
 
     fn visit_u64<E>(self, number: u64) -> Result<Option<Kind>, E> {
         self.shape.exceeds_bigint |= i64::try_from(number).is_err();
+        self.shape.has_wide_integer |= number as f64 as u128 != u128::from(number);
         self.saw(Kind::Number)
     }
 

@@ -5,7 +5,7 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
-use braid_duckdb::{Access, Limits, Program, Session, literal, subquery};
+use braid_duckdb::{Access, Limits, Program, Session, identifier, literal, subquery};
 use braid_stream::StreamName;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
@@ -108,10 +108,7 @@ impl Statement {
             cells: Vec<Option<String>>,
         }
         self.session.limit_output(bytes_max);
-        let query = subquery(&self.text);
-        let described =
-            self.session.rows(&format!("DESCRIBE FROM {query}")).await.map_err(|error| self.explain(error))?;
-        let columns: Vec<Column> = described.iter().map(Column::new).collect();
+        let (query, columns) = (subquery(&self.text), self.describe().await?);
         let cells = (1..=columns.len()).map(|number| format!("#{number}::VARCHAR")).collect::<Vec<_>>().join(", ");
         let output = self.run(&format!("SELECT [{cells}] AS cells FROM {query} LIMIT {}", rows_max + 1)).await?;
         let rows = serde_json::Deserializer::from_slice(&output).into_iter().map(|row| row.map(|Row { cells }| cells));
@@ -130,11 +127,19 @@ impl Statement {
             FileFormat::Csv => "FORMAT csv, HEADER",
             FileFormat::Parquet => "FORMAT parquet",
         };
-        let (query, target) = (subquery(&self.text), literal(&path.to_string_lossy()));
+        let (mut query, target) = (subquery(&self.text), literal(&path.to_string_lossy()));
+        if format == FileFormat::Parquet {
+            query = refuse_rounding(&self.describe().await?, query);
+        }
         let output = self.run(&format!("COPY (FROM {query}) TO ({target}) ({options}, RETURN_FILES)")).await?;
         let rows = serde_json::from_slice::<Value>(&output).ok().and_then(|row| row["Count"].as_u64());
         let rows = rows.ok_or_else(|| braid_duckdb::Error::Stopped("it did not count the rows".to_owned()))?;
         Ok((File::open(path)?, rows))
+    }
+
+    async fn describe(&mut self) -> Result<Vec<Column>, Error> {
+        let described = self.session.rows(&format!("DESCRIBE FROM {}", subquery(&self.text))).await;
+        Ok(described.map_err(|error| self.explain(error))?.iter().map(Column::new).collect())
     }
 
     async fn run(&mut self, script: &str) -> Result<Vec<u8>, Error> {
@@ -156,6 +161,20 @@ impl Statement {
         let lines = std::iter::once(error.to_string()).chain(self.tables.iter().map(Table::describe_fields));
         Error::Query(lines.collect::<Vec<_>>().join("\n"))
     }
+}
+
+/// DuckDB writes a `HUGEINT` to Parquet as a double. The returned table expression fails at a value that this would round.
+fn refuse_rounding(columns: &[Column], table: String) -> String {
+    let checks = columns.iter().filter(|column| column.sql_type.ends_with("HUGEINT")).map(
+        |Column { name, sql_type, .. }| {
+            let (column, error) =
+                (identifier(name), format!("Parquet would round {name:?}: cast it to DECIMAL(38, 0)"));
+            let is_rounded = format!("TRY_CAST({column}::DOUBLE AS {sql_type}) IS DISTINCT FROM {column}");
+            format!("CASE WHEN {is_rounded} THEN error({}) ELSE {column} END AS {column}", literal(&error))
+        },
+    );
+    let checks = Vec::from_iter(checks).join(", ");
+    if checks.is_empty() { table } else { subquery(&format!("SELECT * REPLACE ({checks}) FROM {table}")) }
 }
 
 fn check_streams(streams: &[String]) -> Result<(), Error> {

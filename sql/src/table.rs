@@ -35,7 +35,7 @@ pub struct Report {
 /// Records that are not in the table as they are in the stream, or that the query probably misreads.
 #[derive(Clone, Debug, Serialize)]
 pub struct Warning {
-    /// `not_json`, `mismatch`, `non_finite`, `renamed`, `expired`, `text_order` or `natural_join`.
+    /// `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order` or `natural_join`.
     pub kind: &'static str,
     pub records: u64,
     /// Unless it is about whole records.
@@ -126,6 +126,11 @@ impl Table {
             let others = Kind::ALL.into_iter().filter(|kind| only.is_some_and(|only| only != *kind));
             let tally = others.fold(field.unreadable, |sum, kind| sum.plus(field.kinds[kind as usize]));
             let sql_type = reading.map_or("JSON".to_owned(), |reading| reading.sql_type);
+            if sql_type.contains("DOUBLE") && field.shape.rounds_integers() {
+                let all = Tally { example: None, ..field.kinds.into_iter().fold(Tally::default(), Tally::plus) };
+                let problem = format!("{name:?} has integers that DOUBLE rounds: read them as text from _data");
+                warn("rounded", all, Some(name.clone()), problem);
+            }
             let sql_type = sql_type.split('(').next().unwrap_or_default();
             let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
             warn("mismatch", tally, Some(name.clone()), problem);
