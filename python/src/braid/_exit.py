@@ -84,7 +84,7 @@ def _start_watcher() -> None:
 
 def _watch() -> None:
     me = threading.current_thread()
-    while others := [other for other in threading.enumerate() if other is not me and not other.daemon and other.is_alive()]:
+    while others := [one for one in threading.enumerate() if one is not me and not one.daemon and one.is_alive()]:
         others[0].join()
     _flush_all()
     if _has_lost_records:

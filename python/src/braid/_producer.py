@@ -195,7 +195,9 @@ class AsyncProducer(Handle):
             unknown = self._unknown + sum(batch.count for batch in batches if batch.is_sealed)
             refused = self._refused + sum(batch.count for batch in batches if not batch.is_sealed)
             if refused or unknown:
-                message = f"its event loop is closed: {refused} records are lost, and {unknown} may or may not be stored"
+                message = (
+                    f"its event loop is closed: {refused} records are lost, and {unknown} may or may not be stored"
+                )
                 raise DeliveryError(message, reason=None, refused=refused, unknown=unknown)
 
     def _offer(self, entry: Entry) -> Delivery | None:

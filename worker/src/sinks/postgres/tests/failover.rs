@@ -81,7 +81,7 @@ async fn a_gap_is_recorded_once_and_holds_the_shard_back_until_it_is_loaded() {
         assert_eq!(deliver_after(&database, 20..30, claim).await, None);
         assert!(sink.survey(&claims(claim)).await.unwrap().has_unrecorded);
         let gap = Gap { shard: SHARD.into(), first: 10, last: 19, version: 1, unsure: false };
-        assert_eq!(sink.record_gaps(&claims(claim)).await.unwrap(), [gap.clone()]);
+        assert_eq!(sink.record_gaps(&claims(claim)).await.unwrap(), std::slice::from_ref(&gap));
         assert_eq!(sink.record_gaps(&claims(claim)).await.unwrap(), []);
         load(&sink, &gap, 10..14).await;
         assert_eq!(deliver_after(&database, 20..30, None).await, None, "even if an older worker has dropped the claim");
