@@ -46,6 +46,7 @@ pub enum Command {
     /// Decide how a delivery goes on that can't do so by itself
     ///
     /// `describe` says when this is needed. The decision covers only what the delivery waits for now.
+    #[command(override_usage = "braid delivery resolve <--accept-loss|--reload|--abandon-batch> <NAME>")]
     Resolve(resolve::Args),
     #[command(flatten)]
     Shared(Verb),
