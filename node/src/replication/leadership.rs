@@ -250,7 +250,7 @@ impl GroupReplica {
     ///
     /// Without this, a leader whose transfer is not taken would stay in that state forever. It takes no writes and
     /// sends no heartbeats; since it leads, it does not stand for election; and if its log is the longest, no other
-    /// replica can win. So it votes in the next term, for [`NOBODY`]. It must not vote for a real node: a node that
+    /// replica can win. So it votes in the next term, for `NOBODY`. It must not vote for a real node: a node that
     /// hears of a vote for itself without having asked for it believes that it is a candidate, and then does nothing
     /// more.
     pub async fn resign(&self, chosen: NodeId) {
