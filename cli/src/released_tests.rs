@@ -1,4 +1,4 @@
-//! Every command, flag, variable and setting of a release is still accepted, at least as an alias (`releases/README.md`).
+//! Every command, flag, variable and setting of a release is still accepted, at least as an alias (`tests/releases/README.md`).
 
 use braid_node::config;
 use clap::{Arg, CommandFactory};
@@ -14,7 +14,7 @@ fn names(argument: &Arg) -> Vec<String> {
 
 /// The lines of this file in all releases.
 fn released(file: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../releases")).unwrap();
+    let entries = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/releases")).unwrap();
     let releases = entries.map(|entry| entry.unwrap().path()).filter(|path| path.join("stored.tar.gz").exists());
     let text: String = releases.map(|release| std::fs::read_to_string(release.join(file)).unwrap()).collect();
     assert!(!text.is_empty());

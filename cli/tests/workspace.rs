@@ -309,7 +309,7 @@ fn the_functions_below_both_apis_know_no_messages() {
 /// of the simulator depended on the runs before it (seed 14, after 11, 12 and 13).
 #[test]
 fn simulated_code_selects_in_a_fixed_order() {
-    for part in ["client", "env", "log", "node", "sim", "stream", "transport"] {
+    for part in ["client", "core/env", "core/log", "node", "sim", "core/stream", "core/transport"] {
         let mut code = String::new();
         sources(&Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(part).join("src"), &mut code);
         assert!(!code.is_empty(), "{part} has no sources");
@@ -368,8 +368,8 @@ fn the_clients_api_has_no_wire_types() {
 #[test]
 fn the_life_of_a_record_names_what_is_there() {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    let crates =
-        ["client", "env", "log", "node", "proto", "stream", "transport"].map(|name| root.join(name).join("src"));
+    let crates = ["client", "core/env", "core/log", "node", "proto", "core/stream", "core/transport"]
+        .map(|name| root.join(name).join("src"));
     let mut code = String::new();
     crates.iter().for_each(|path| sources(path, &mut code));
     let page = std::fs::read_to_string(root.join("docs/life-of-a-record.md")).unwrap();

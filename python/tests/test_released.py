@@ -1,4 +1,4 @@
-"""Programs written for a release keep working, and go on from the positions that they stored (releases/README.md)."""
+"""Programs written for a release keep working, and go on from the positions that they stored (tests/releases/README.md)."""
 
 import json
 import runpy
@@ -14,7 +14,7 @@ from braid._ranges import ranges_between, read_range
 from cluster import Cluster
 from counting import take
 
-RELEASES = Path(__file__).resolve().parents[2] / "releases"
+RELEASES = Path(__file__).resolve().parents[2] / "tests/releases"
 RECORDINGS = sorted(path.parent for path in RELEASES.glob("*/programs/python-api.txt"))
 API = runpy.run_path(RELEASES / "python_api.py")
 

@@ -45,7 +45,7 @@ fn mqtt_works_on_a_secured_cluster() {
 
 #[test]
 fn the_farm_waters_only_its_dry_bed_with_mqtt_python_and_duckdb() {
-    let mut farm = command(Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/farm/run"));
+    let mut farm = command(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/farm/run"));
     farm.env("BRAID", env!("CARGO_BIN_EXE_braid")).env("FARM_PORT", "20770").stderr(Stdio::inherit());
     let output = farm.output().unwrap();
     let printed = String::from_utf8_lossy(&output.stdout);

@@ -58,7 +58,7 @@ impl Fixture {
         }
         let mut compiler = Command::new("cc");
         compiler.args(["-shared", "-fPIC", "-o"]).arg(temporary.path().join("clock.so"));
-        assert!(compiler.arg(format!("{ROOT}/releases/clock.c")).status().unwrap().success());
+        assert!(compiler.arg(format!("{ROOT}/tests/releases/clock.c")).status().unwrap().success());
         let clock_offset_s = (manifest.stopped_ms as i64 - unix_ms(SystemTime::now()) as i64) / 1_000 + 1;
         Fixture { manifest, directory, clock_offset_s, temporary, _lock: lock }
     }

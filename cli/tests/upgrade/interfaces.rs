@@ -94,7 +94,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn the_protobuf_schema_keeps_all_that_was_released() {
-    let include = Path::new(ROOT).join("pipeline/proto");
+    let include = Path::new(ROOT).join("pipeline/spec/proto");
     let pipeline = protox::compile(files_below(&include), [&include]).unwrap();
     let now = &schema(braid_proto::FILE_DESCRIPTOR_SET) | &schema(&pipeline.encode_to_vec());
     for release in releases() {
@@ -117,7 +117,8 @@ fn the_rust_api_keeps_all_that_was_released() {
 #[test]
 fn the_rust_api_of_pipelines_keeps_all_that_was_released() {
     let mut lister = Command::new("python3");
-    let listed = lister.args(["releases/pipeline_api.py", "pipeline/src"]).current_dir(ROOT).output().unwrap();
+    let listed =
+        lister.args(["tests/releases/pipeline_api.py", "pipeline/spec/src"]).current_dir(ROOT).output().unwrap();
     assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
     let now = rust_api(&String::from_utf8(listed.stdout).unwrap());
     for listing in recorded("pipeline-api.txt") {
@@ -130,7 +131,7 @@ fn the_rust_api_of_pipelines_keeps_all_that_was_released() {
 /// The server answers every path with the same page, so this reads the table of routes and the pages' source.
 #[test]
 fn the_console_keeps_the_paths_and_parameters_of_released_links() {
-    let web = Path::new(ROOT).join("console/web/src");
+    let web = Path::new(ROOT).join("admin/console/web/src");
     let routes = fs::read_to_string(web.join("main.tsx")).unwrap();
     let pages: String = files_below(&web).iter().map(|file| fs::read_to_string(file).unwrap()).collect();
     for listing in recorded("console-urls.txt") {

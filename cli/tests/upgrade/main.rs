@@ -28,7 +28,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 /// The folder of each release.
 fn releases() -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(format!("{ROOT}/releases")).unwrap();
+    let entries = std::fs::read_dir(format!("{ROOT}/tests/releases")).unwrap();
     let releases: Vec<_> =
         entries.map(|entry| entry.unwrap().path()).filter(|path| path.join("stored.tar.gz").exists()).collect();
     assert!(releases.len() >= 2, "{releases:?}");

@@ -1,5 +1,5 @@
 //! This version's worker, gateway and agent continue the work in which a release's were killed. The recording has the steps
-//! that check it; `releases/scenario.py` explains them.
+//! that check it; `tests/releases/scenario.py` explains them.
 
 use std::fs::{self, File};
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! Starts this version on the data directories and backups that the releases wrote, and repeats the commands whose output
-//! they recorded (`releases/README.md`).
+//! they recorded (`tests/releases/README.md`).
 
 use std::fs;
 use std::path::{Path, PathBuf};

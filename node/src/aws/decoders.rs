@@ -1,4 +1,4 @@
-//! Every decoder of a caller's bytes, each as a function that panics if its invariant breaks. For `fuzz/`, and for the
+//! Every decoder of a caller's bytes, each as a function that panics if its invariant breaks. For `tests/fuzz/`, and for the
 //! test below, which needs no fuzzer.
 //!
 //! Not here: what Kinesis' formats mean; each decoder's own tests cover that.

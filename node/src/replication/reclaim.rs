@@ -11,7 +11,7 @@
 //! Invariant: what this job removes was unreadable in the state that this replica has applied, so it is for ever, on every
 //! replica. It asks the log and its checkpoints where each record is, and not the record index, which is derived data.
 //!
-//! Not here: how a segment is written anew (`log/src/hollow.rs`).
+//! Not here: how a segment is written anew (`core/log/src/hollow.rs`).
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Invariant: a replica counts as damaged until the segment was read from its disk and is whole, or was purged. The log
-//! checks what the other nodes give (`log/src/repair.rs`).
+//! checks what the other nodes give (`core/log/src/repair.rs`).
 //!
 //! One repair runs at a time on a node, and leaves the disk to others for half of the time.
 

@@ -1,4 +1,4 @@
-"""Arithmetic on sequence numbers, whose layout stream/src/sequence.rs defines.
+"""Arithmetic on sequence numbers, whose layout core/stream/src/sequence.rs defines.
 
 A *position* is the sequence number after which reading continues. A shard's starting sequence number, with offset 0 and
 arrival second 0, is the position before its first record.
