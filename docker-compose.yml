@@ -8,7 +8,7 @@
 #   docker compose run --rm -u "$(id -u)" -v "$PWD:/keys" gateway thing create pump --dir /keys
 #
 # The ports are published only on this machine's loopback address, because the nodes don't authenticate clients
-# (docs/configuration.md). A Kinesis client may use any of the three nodes. Run the `braid` command inside a container:
+# (docs/reference/configuration.md). A Kinesis client may use any of the three nodes. Run the `braid` command inside a container:
 # it connects directly to the leaders, by names that exist only there.
 #
 #   docker compose --profile watch up -d                # adds Prometheus and Grafana: http://localhost:3000
@@ -34,7 +34,7 @@ x-environment: &environment
   BRAID_CLUSTER: >-
     id=1,zone=a,peer=node-1:7071,client=node-1:7070;id=2,zone=b,peer=node-2:7071,client=node-2:7070;id=3,zone=c,peer=node-3:7071,client=node-3:7070
   BRAID_METRICS_LISTEN: 0.0.0.0:7072
-  # Only these containers can reach the nodes' peer ports. On several machines, use certificates instead: docs/security.md
+  # Only these containers can reach the nodes' peer ports. On several machines, use certificates instead: docs/operate/security.md
   BRAID_INSECURE: "on"
   # for the `braid` command inside the containers
   BRAID_ENDPOINT: node-1:7070,node-2:7070,node-3:7070

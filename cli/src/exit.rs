@@ -30,7 +30,7 @@ pub enum Exit {
     Interrupted = 130,
 }
 
-/// What each exit code means: shown by `braid --help`, and by the table in docs/cli.md (a test compares them).
+/// What each exit code means: shown by `braid --help`, and by the table in docs/reference/cli.md (a test compares them).
 pub const EXIT_CODES: &[(Exit, &str)] = &[
     (Exit::Ok, "done"),
     (Exit::Failed, "failed"),
@@ -144,9 +144,9 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
         Reason::ResourceExists => Some("Choose another name, or change it with `update`."),
         Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
         Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
-        Reason::Damaged => {
-            Some("The node repairs this from another replica: try again. See docs/operations.md, \"Corrupt data\".")
-        }
+        Reason::Damaged => Some(
+            "The node repairs this from another replica: try again. See docs/operate/operations.md, \"Corrupt data\".",
+        ),
         _ => None,
     }
 }

@@ -33,7 +33,7 @@ use exit::{EXIT_CODES, Exit, Failure};
 use interrupt::unless_interrupted;
 use output::Format;
 
-/// A node allocates many small, short-lived buffers, and so does RocksDB. docs/performance.md shows what jemalloc
+/// A node allocates many small, short-lived buffers, and so does RocksDB. docs/operate/performance.md shows what jemalloc
 /// saves compared with the system's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -326,10 +326,10 @@ mod tests {
 
     #[test]
     fn the_table_of_exit_codes_is_the_documented_one() {
-        let page = include_str!("../../docs/cli.md");
+        let page = include_str!("../../docs/reference/cli.md");
         for (exit, text) in EXIT_CODES {
             let row = format!("| {} | {text} |", *exit as u8);
-            assert!(page.lines().any(|line| line == row), "docs/cli.md lacks this line:\n{row}");
+            assert!(page.lines().any(|line| line == row), "docs/reference/cli.md lacks this line:\n{row}");
         }
         let rows = page.lines().filter(|line| {
             let first = line.split('|').nth(1).unwrap_or_default().trim();

@@ -1,4 +1,4 @@
-//! From nothing to a secured cluster, as docs/security.md describes it: with certificates, access keys and real processes.
+//! From nothing to a secured cluster, as docs/operate/security.md describes it: with certificates, access keys and real processes.
 
 // This test runs the program itself.
 #![allow(clippy::disallowed_methods)]
@@ -81,7 +81,7 @@ impl Cluster {
     }
 }
 
-/// Creates a user, and uses its access keys as docs/security.md shows it.
+/// Creates a user, and uses its access keys as docs/operate/security.md shows it.
 fn users_and_their_keys(cluster: &Cluster) {
     let with = |key: &str, args: &[&str]| {
         let path = cluster.dir.join("user.key");
@@ -352,7 +352,7 @@ fn metrics_avoid_the_ports_of_nodes_on_the_same_machine() {
     }
 }
 
-/// As docs/security.md shows it.
+/// As docs/operate/security.md shows it.
 fn a_machine_joins_by_invitation(cluster: &mut Cluster, place: &str) {
     let admin = cluster.dir.join("admin.key");
     let invite = |valid: &str| {

@@ -56,11 +56,11 @@ fn compare(documented: &Value, found: &Value, path: &str) {
     }
 }
 
-/// docs/cli.md has an example of each command's JSON, with the command. Runs them in their order.
+/// docs/reference/cli.md has an example of each command's JSON, with the command. Runs them in their order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn json_is_as_documented() {
     let cluster = Cluster::start(Path::new(BINARY), SETTINGS).await;
-    let page = include_str!("../../docs/cli.md");
+    let page = include_str!("../../docs/reference/cli.md");
     let mut blocks = page.split("```json braid ").skip(1);
     let mut seen = 0;
     for block in &mut blocks {

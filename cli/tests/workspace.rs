@@ -135,7 +135,7 @@ fn dependencies_point_one_way() {
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
 }
 
-/// Users of the client compile no C++ and need no libclang (docs/rust.md).
+/// Users of the client compile no C++ and need no libclang (docs/use/rust.md).
 #[test]
 fn the_client_needs_no_rocksdb() {
     let output = Command::new(env!("CARGO"))
@@ -372,7 +372,7 @@ fn the_life_of_a_record_names_what_is_there() {
         .map(|name| root.join(name).join("src"));
     let mut code = String::new();
     crates.iter().for_each(|path| sources(path, &mut code));
-    let page = std::fs::read_to_string(root.join("docs/life-of-a-record.md")).unwrap();
+    let page = std::fs::read_to_string(root.join("docs/internals/life-of-a-record.md")).unwrap();
     let mut missing = Vec::new();
     for quoted in page.split('`').skip(1).step_by(2) {
         if quoted.contains('/') {
@@ -392,5 +392,5 @@ fn the_life_of_a_record_names_what_is_there() {
             );
         }
     }
-    assert!(missing.is_empty(), "docs/life-of-a-record.md names what is not there: {missing:?}");
+    assert!(missing.is_empty(), "docs/internals/life-of-a-record.md names what is not there: {missing:?}");
 }

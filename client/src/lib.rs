@@ -11,7 +11,7 @@
 //! # Ok(()) }
 //! ```
 //!
-//! `docs/rust.md` in the repository is the guide, and `client/examples/` has whole programs. Start with [`Client`].
+//! `docs/use/rust.md` in the repository is the guide, and `client/examples/` has whole programs. Start with [`Client`].
 //!
 //! # How it is made
 //!
@@ -78,5 +78,5 @@ pub use stream::StreamHandle;
 
 /// Compiles the programs in the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/rust.md")]
+#[doc = include_str!("../../docs/use/rust.md")]
 pub struct Guide;

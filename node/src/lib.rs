@@ -2,7 +2,7 @@
 //!
 //! A record's path through this crate, file by file: `grpc` or [`aws`] (message → domain type) → `service` →
 //! `routing` (key → shard → group → leader) → `throttle` → [`replication`] (propose, log, apply) → answer; and back out
-//! through `read`. `docs/life-of-a-record.md` describes the path.
+//! through `read`. `docs/internals/life-of-a-record.md` describes the path.
 //!
 //! Beside that path: `intake` (requests before it is known who sends them), `access` (who may do what), `remote` and
 //! `wire` (calls to other nodes), `sealing` (encrypted streams), `audit` (who did what), [`config`], [`control`] (carries out what the catalog says),

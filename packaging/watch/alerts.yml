@@ -1,4 +1,4 @@
-# Alerts for a Braid cluster. docs/operations.md says what to do about each.
+# Alerts for a Braid cluster. docs/operate/operations.md says what to do about each.
 groups:
   - name: braid
     rules:

@@ -1,4 +1,4 @@
-# Alerts on the workers' own metrics. docs/worker.md explains them; `braid doctor` says what to do.
+# Alerts on the workers' own metrics. docs/operate/worker.md explains them; `braid doctor` says what to do.
 groups:
   - name: braid-worker
     rules:

@@ -1,4 +1,4 @@
-"""What docs/python.md shows: its examples, and its ways to install the package."""
+"""What docs/use/python.md shows: its examples, and its ways to install the package."""
 
 import os
 import shutil
@@ -20,7 +20,7 @@ def run(*command, **environment):
 def test_the_examples_run(cluster, client):
     aws = {"AWS_ACCESS_KEY_ID": "any", "AWS_SECRET_ACCESS_KEY": "any", "AWS_DEFAULT_REGION": "us-east-1"}
     output = run(
-        sys.executable, "-c", examples("python.md", cluster), BRAID_ENDPOINT=",".join(cluster.endpoints), **aws
+        sys.executable, "-c", examples("use/python.md", cluster), BRAID_ENDPOINT=",".join(cluster.endpoints), **aws
     )
     for line in ("user-7 {'page': '/cart'}", "stored=1000, skipped=0", "stored=0, skipped=1000", "{'order': 600}"):
         assert line in output

@@ -1,6 +1,6 @@
 //! The deterministic simulator: whole clusters in one thread, replayed from one number.
 //!
-//! See `docs/simulator.md`.
+//! See `docs/internals/simulator.md`.
 
 pub mod checkers;
 pub mod director;

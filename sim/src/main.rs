@@ -1,5 +1,5 @@
 //! `cargo sim`: runs whole clusters in one thread. Replays a seed, explores new ones, shrinks failures, and proves with
-//! planted bugs that the checkers work. See docs/simulator.md.
+//! planted bugs that the checkers work. See docs/internals/simulator.md.
 
 // The command line measures real time. Simulated code never sees this program.
 #![allow(clippy::disallowed_methods)]
@@ -14,7 +14,7 @@ use clap::{Args, Parser, Subcommand};
 use braid_sim::plan::Profile;
 use braid_sim::run::Options;
 
-/// A run makes millions of small, short-lived allocations. docs/simulator.md compares this allocator with the system's.
+/// A run makes millions of small, short-lived allocations. docs/internals/simulator.md compares this allocator with the system's.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

@@ -17,7 +17,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// Tail log files into streams, each line exactly once
 ///
-/// The configuration has the format of the Amazon Kinesis Agent's agent.json (docs/agent.md). The agent follows
+/// The configuration has the format of the Amazon Kinesis Agent's agent.json (docs/use/agent.md). The agent follows
 /// rotation, waits while the cluster is down, and resumes after a crash.
 ///
 /// Examples:

@@ -17,7 +17,7 @@ use crate::units::time::Moment;
 
 /// See who changed something in the cluster, and who was refused
 ///
-/// The nodes write an audit log if clients need access keys: docs/security.md.
+/// The nodes write an audit log if clients need access keys: docs/operate/security.md.
 #[derive(clap::Subcommand)]
 #[command(verbatim_doc_comment)]
 pub enum Command {

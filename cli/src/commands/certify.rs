@@ -394,7 +394,7 @@ fn tell(plan: &Plan, dir: &Path, nodes: &[usize], format: Format) -> Result<(), 
 /// The credentials file of a new cluster.
 fn keys(id: &str, secret: &str) -> String {
     format!(
-        "# The access keys of clients. A node reads this file again when it changes. For policies, see docs/security.md.\n\n\
+        "# The access keys of clients. A node reads this file again when it changes. For policies, see docs/operate/security.md.\n\n\
          [[key]]\nid = {id:?}\nsecret = {secret:?}\naccount = \"000000000000\"\nuser = \"admin\"\n"
     )
 }

@@ -11,7 +11,7 @@ use crate::output::Format;
 /// Let MQTT devices publish to the cluster's streams
 ///
 /// A gateway keeps nothing durable. Start any number: a device may connect to any of them. It opens its ports when the
-/// cluster has its first thing or rule (docs/devices.md). `braid dev` runs one for you.
+/// cluster has its first thing or rule (docs/use/devices.md). `braid dev` runs one for you.
 ///
 /// Examples:
 ///   braid gateway --config gateway.toml --check

@@ -23,7 +23,7 @@ use crate::output::Format;
 /// Run one node; or list, drain and remove nodes
 ///
 /// Settings come from the file, then BRAID_* environment variables, then flags; later ones win.
-/// docs/configuration.md explains them all. SIGTERM or Ctrl-C stops it gracefully: leaderships are
+/// docs/reference/configuration.md explains them all. SIGTERM or Ctrl-C stops it gracefully: leaderships are
 /// handed over, requests under way finish, logs are flushed. A second one stops it at once.
 /// `braid node stop` does the same from another machine.
 ///
@@ -63,7 +63,8 @@ impl Settings {
     /// The node's configuration, from this file, the environment and these flags.
     pub async fn load(self, file: Option<&Path>) -> Result<NodeConfig, Failure> {
         let loaded = NodeConfig::load(file, std::env::vars(), self.0).await;
-        loaded.map_err(|e| Failure::usage(e.to_string()).hint("docs/configuration.md explains every setting."))
+        loaded
+            .map_err(|e| Failure::usage(e.to_string()).hint("docs/reference/configuration.md explains every setting."))
     }
 }
 

@@ -113,7 +113,7 @@ impl NodeFile<'_> {
         let has = |name: &str| self.files.contains(&name);
         let listen = if place.is_local() { "127.0.0.1" } else { "0.0.0.0" };
         let mut text = format!(
-            "# Node {id} of the cluster {cluster}. For all settings, see docs/configuration.md or `braid node --help`.\n\n\
+            "# Node {id} of the cluster {cluster}. For all settings, see docs/reference/configuration.md or `braid node --help`.\n\n\
              node_id = {id}\nzone = {zone:?}\ndata_dir = {data:?}\n\
              client_listen = \"{listen}:{client}\"\npeer_listen = \"{listen}:{peer}\"\n\n\
              # For Prometheus. This port has no TLS and asks for no key.\nmetrics_listen = \"{metrics}\"\n\n\

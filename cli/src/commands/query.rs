@@ -28,7 +28,7 @@ pub enum Command {
     ///
     /// The stream is a table, with its JSON fields as columns. With a window, the SQL runs once for each, and may
     /// use window_start and window_end. Without one, it may filter and project. Each row of the result becomes
-    /// one JSON record, exactly once. `errors` shows the records that were late or unreadable (docs/queries.md).
+    /// one JSON record, exactly once. `errors` shows the records that were late or unreadable (docs/use/queries.md).
     ///
     /// Examples:
     ///   braid query create hot --stream sensors --into alerts \

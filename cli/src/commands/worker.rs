@@ -14,7 +14,7 @@ use crate::output::{Format, print_json, print_line};
 /// Run the cluster's deliveries, triggers and queries
 ///
 /// A worker keeps no state. Start any number: they share the shards. Its configuration says which directories, hosts
-/// and functions it may use (docs/worker.md). `braid dev` runs one for you.
+/// and functions it may use (docs/operate/worker.md). `braid dev` runs one for you.
 ///
 /// Examples:
 ///   braid worker --config worker.toml --check

@@ -23,7 +23,7 @@ def raw_data(lines):
 
 
 def test_the_manuals_commands(fixture):
-    fixture.shell(recipe("firehose.md", "sh", {"http://localhost:7070": fixture.endpoints[2]}))
+    fixture.shell(recipe("use/firehose.md", "sh", {"http://localhost:7070": fixture.endpoints[2]}))
     ((key, data),) = fixture.objects("clicks/").items()
     assert_keys([key], rf"clicks/{HOUR}clicks-1-\d{{4}}(-\d\d){{5}}-[0-9a-f-]+")
     # Version 1 of the AWS CLI does not take data as base64.

@@ -1,4 +1,4 @@
-"""What the scenarios share: SeaweedFS, a worker with the configuration of docs/firehose.md, and clients."""
+"""What the scenarios share: SeaweedFS, a worker with the configuration of docs/use/firehose.md, and clients."""
 
 import functools
 import gzip
@@ -119,7 +119,7 @@ class Fixture:
 
     def start_worker(self, stack):
         here = {"https://s3.internal": self.s3_endpoint, "logs.internal": "127.0.0.1"}
-        Path("worker.toml").write_text(recipe("firehose.md", "toml", here) + self.locked_bucket())
+        Path("worker.toml").write_text(recipe("use/firehose.md", "toml", here) + self.locked_bucket())
         Path("lake.key").write_text(S3_KEY)
         Path("handler.py").write_text(Path(__file__).with_name("handler.py").read_text())
         command = ["braid-worker", "--config", "worker.toml", "--exit-with-stdin"]

@@ -1,4 +1,4 @@
-//! A cluster with access keys, and a worker that is set up as docs/worker.md says.
+//! A cluster with access keys, and a worker that is set up as docs/operate/worker.md says.
 
 use braid_jepsen::cluster::{Cluster, KEY};
 use braid_node::ClusterKeys;
@@ -49,7 +49,7 @@ async fn nobody_reads_through_a_delivery_what_they_may_not_read_themselves() {
     shell.expect("braid doctor", 4, "Delivery open has no worker");
 
     shell.run("ln -s \"$ROOT/packaging\" .");
-    let page = Page::read("worker.md", &[]);
+    let page = Page::read("operate/worker.md", &[]);
     page.write_files(&shell);
     page.run(&shell);
     let _worker = shell.spawn("braid worker --key-file worker.key --allow-directory . --exit-with-stdin", "worker.log");

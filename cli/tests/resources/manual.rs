@@ -105,7 +105,7 @@ fn run_deliveries_page(search_address: String) -> Dev {
         ("localhost:9200", search_address),
         ("localhost:8080", endpoint.address.to_string()),
     ];
-    let dev = run_page(&Page::read("deliveries.md", &servers), &["parquet", "postgres"]);
+    let dev = run_page(&Page::read("use/deliveries.md", &servers), &["parquet", "postgres"]);
     for delivery in ["lake", "warehouse", "app"] {
         dev.shell.until(&format!("braid delivery describe {delivery}"), &[" 3 delivered, 0 failed"]);
     }
@@ -130,6 +130,6 @@ fn the_page_on_deliveries_works_with_seaweedfs_and_opensearch() {
 
 #[test]
 fn the_page_on_triggers_works_with_python() {
-    let page = Page::read("triggers.md", &[("localhost:8080", Endpoint::start().address.to_string())]);
+    let page = Page::read("use/triggers.md", &[("localhost:8080", Endpoint::start().address.to_string())]);
     run_page(&page, &["python"]).shell.until("braid trigger describe hook", &[" 3 delivered, 0 failed"]);
 }

@@ -5,7 +5,7 @@ use crate::shell::{Shell, records};
 
 #[test]
 fn the_page_on_queries_works_and_mistakes_lose_nothing() {
-    let dev = run_page(&Page::read("queries.md", &[]), &[]);
+    let dev = run_page(&Page::read("use/queries.md", &[]), &[]);
     mistakes_are_refused_at_creation(&dev.shell);
     sql_that_fails_on_a_record_waits_for_an_update(&dev.shell);
     numbers_held_as_text_are_warned_of(&dev.shell);

@@ -1,4 +1,4 @@
-//! Runs the commands of docs/upgrade.md, as they are written there, while clients write. The "previous version" is this
+//! Runs the commands of docs/operate/upgrade.md, as they are written there, while clients write. The "previous version" is this
 //! build with a lower feature level; `scripts/test-upgrade` uses real ones. The modules test against recordings of the releases.
 #![allow(clippy::disallowed_methods)]
 
@@ -137,7 +137,7 @@ fn commands(page: &str, heading: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upgrade_works_as_it_is_described() {
-    let page = include_str!("../../../docs/upgrade.md");
+    let page = include_str!("../../../docs/operate/upgrade.md");
     let (before, each, after) = (commands(page, "## 1."), commands(page, "## 2."), commands(page, "## 3."));
     assert_eq!((before.len(), each.len(), after.len()), (2, 4, 2));
     let mut cluster = Cluster::start(Level::FIRST).await;

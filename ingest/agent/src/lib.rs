@@ -1,4 +1,4 @@
-//! The agent: tails files into streams, and stores each line exactly once (docs/agent.md, ADR 25).
+//! The agent: tails files into streams, and stores each line exactly once (docs/use/agent.md, ADR 25).
 //!
 //! ```text
 //!  pattern ─▶ tracker ─▶ tail ─▶ split ─▶ convert ─▶ batch ─▶ journal ─▶ sender ─▶ stream

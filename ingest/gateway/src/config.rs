@@ -1,4 +1,4 @@
-//! The gateway's configuration file (docs/devices.md).
+//! The gateway's configuration file (docs/use/devices.md).
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

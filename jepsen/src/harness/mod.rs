@@ -1,4 +1,4 @@
-//! The fault harness, in the shape of a Jepsen test. docs/testing.md is its manual.
+//! The fault harness, in the shape of a Jepsen test. docs/internals/testing.md is its manual.
 //!
 //! ```text
 //!  plan ─▶ testbed ◀─ workloads, through clients ─┐

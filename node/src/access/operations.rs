@@ -1,7 +1,7 @@
 //! The table of all operations of all APIs: the action that each needs, its audit class and its admission class.
 //!
 //! Invariant: an operation that two APIs serve has one row, so they can't treat it differently. Policies, the audit log,
-//! admission control, the labels of metrics and docs/actions.md all follow from this table.
+//! admission control, the labels of metrics and docs/reference/actions.md all follow from this table.
 //!
 //! Not here: the actions that depend on a request's content (`service/intent.rs`).
 
@@ -386,7 +386,7 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)] // the page belongs to the documentation, not to a node
     fn actions_page_is_up_to_date() {
-        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/actions.md");
+        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/actions.md");
         const BEGIN: &str = "<!-- Generated from node/src/access/operations.rs -->\n";
         let read = || std::fs::read_to_string(PAGE).unwrap();
         let fresh = [read().split_once(BEGIN).unwrap().0, BEGIN, &page_rows()].concat();

@@ -60,7 +60,7 @@ impl Per {
     }
 }
 
-/// All parts, in the order of docs/configuration.md.
+/// All parts, in the order of docs/reference/configuration.md.
 pub const SHARES: &[Share] = &[
     Share {
         name: "requests",

@@ -1,8 +1,8 @@
 //! The table of settings. It defines the flags and their help, the environment variables, the keys of the file, the
-//! table in docs/configuration.md, and for each single setting the check and the error text.
+//! table in docs/reference/configuration.md, and for each single setting the check and the error text.
 //!
 //! To add a setting, add a row here and a field with the same name in [`NodeConfig`](super::NodeConfig). The test of
-//! docs/configuration.md then says how to update that page.
+//! docs/reference/configuration.md then says how to update that page.
 //!
 //! Why no library: those that combine flags, variables and a file stop at the first mistake, and ignore misspelt
 //! variables as if they belonged to another program.
@@ -43,7 +43,7 @@ pub const SETTINGS: &[Setting] = &[
         "The address that other nodes connect to"),
     setting("kinesis_listen", LISTEN, Otherwise("client_listen"),
         "An address of its own to listen on for clients of the Kinesis API; then client_listen serves only gRPC")
-        .note("See [ports](security.md#ports)."),
+        .note("See [ports](../operate/security.md#ports)."),
     setting("metrics_listen", LISTEN_OR_OFF, Text("off"),
         "The address to serve Prometheus metrics on"),
     setting("tls_certificate", PEM_FILE, Otherwise("none"),
@@ -58,11 +58,11 @@ pub const SETTINGS: &[Setting] = &[
     setting("tls_ca", PEM_FILE, Otherwise("none"),
         "Deprecated: the CA of the other nodes' client ports, to forward calls to nodes that know only feature level 1")
         .rule("together with tls_certificate")
-        .note("See [upgrades](upgrade.md#from-c133759)."),
+        .note("See [upgrades](../operate/upgrade.md#from-c133759)."),
     setting("peer_tls_certificate", PEM_FILE, Otherwise("none"),
         "The certificate that proves to other nodes which node this is; with it, the peer port talks only to nodes with one")
         .rule("together with peer_tls_key and peer_tls_ca")
-        .note("See [Certificates](security.md#certificates). The node reads the three files again when they change."),
+        .note("See [Certificates](../operate/security.md#certificates). The node reads the three files again when they change."),
     setting("peer_tls_key", PEM_FILE, Otherwise("none"),
         "The private key of peer_tls_certificate")
         .rule("together with peer_tls_certificate and peer_tls_ca"),
@@ -72,11 +72,11 @@ pub const SETTINGS: &[Setting] = &[
     setting("peer_tls_ca_key", SECRET_FILE, Text("none"),
         "The private key of a CA in peer_tls_ca; with it, the node renews its certificates by itself, and can take new nodes in")
         .rule("together with peer_tls_ca")
-        .note("See [Certificates](security.md#certificates)."),
+        .note("See [Certificates](../operate/security.md#certificates)."),
     setting("load_balancer_names", HOSTS, Text("none"),
         "Names of load balancers that pass TLS through; the node adds them to the certificates that it signs, its own included")
         .rule("together with peer_tls_ca_key")
-        .note("See [load balancers](load-balancers.md#certificates)."),
+        .note("See [load balancers](../operate/load-balancers.md#certificates)."),
     setting("insecure", SWITCH, Text("off"),
         "Whether other machines may reach the node's ports without peer_tls_certificate, credentials and tls_certificate")
         .note("Whoever reaches them can then pose as a node, or use all streams. `braid cluster status` says so as long as it is \
@@ -101,7 +101,7 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| c.election_timeout_max_ms.to_string(), ELECTIONS),
     setting("read_lease", SWITCH, Text("on"),
         "Whether a leader answers reads alone for a while after a quorum has heard it; off: each read asks a quorum")
-        .note("See [clocks](operations.md#start).")
+        .note("See [clocks](../operate/operations.md#start).")
         .alike(|c| on_or_off(c.read_lease), "Whether reads depend on clocks is different on each node"),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment"),
@@ -158,25 +158,25 @@ pub const SETTINGS: &[Setting] = &[
         .required_alike(|c| c.kinesis_region.clone(), PLAIN_NAMES),
     setting("credentials", CREDENTIALS, Text("any"),
         "The access keys of clients, for both APIs")
-        .note("See [the file](security.md#access-keys).")
+        .note("See [the file](../operate/security.md#access-keys).")
         .required_alike(|c| if c.credentials.is_some() { A_FILE } else { "any" }.into(),
             "A node that asks for no keys lets everybody read and write all streams"),
     setting("kinesis_credentials", CREDENTIALS, Text("any"),
         "Deprecated: access keys for the Kinesis API only; gRPC requires none")
         .rule("not together with credentials")
-        .note("See [upgrades](upgrade.md#from-c133759).")
+        .note("See [upgrades](../operate/upgrade.md#from-c133759).")
         .required_alike(|c| if c.kinesis_credentials.is_some() { A_FILE } else { "any" }.into(),
             "A node without access keys lets everybody use the Kinesis API"),
     setting("cluster_key", SECRET_FILE, Text("none"),
         "The file with the cluster's own key, which makes the secrets of the access keys that `braid access` creates")
         .rule("the same file on every node")
-        .note("See [the cluster's key](security.md#the-clusters-key).")
+        .note("See [the cluster's key](../operate/security.md#the-clusters-key).")
         .alike(|c| if c.cluster_key.is_some() { A_FILE } else { "none" }.into(),
             "A node without it refuses the access keys that `braid access` has created"),
     setting("oidc_issuer", ISSUER, Text("none"),
         "The OpenID provider whose tokens get a temporary access key, as tokens name it")
         .rule("together with oidc_keys and credentials, and the same on every node")
-        .note("See [tokens](security.md#tokens-of-an-openid-provider).")
+        .note("See [tokens](../operate/security.md#tokens-of-an-openid-provider).")
         .alike(|c| c.oidc_issuer.clone().unwrap_or_else(|| "none".into()), TOKENS),
     setting("oidc_audience", AUDIENCE, Text("sts.amazonaws.com"),
         "Whom the provider's tokens must be for")
@@ -187,18 +187,18 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| if c.oidc_keys.is_some() { A_FILE } else { "none" }.into(), TOKENS),
     setting("audit", SWITCH, Otherwise("on if credentials names a file"),
         "Whether to write down who changed something, and who was refused")
-        .note("See [the audit log](security.md#the-audit-log).")
+        .note("See [the audit log](../operate/security.md#the-audit-log).")
         .alike(|c| on_or_off(c.audit), "Calls to a node without it are not in the audit log"),
     setting("kinesis_clock_skew_s", number("SECONDS", "seconds", 0, 86_400), Text("300"),
         "How far a signature's time may be off; 0 takes any time")
         .alike(|c| c.kinesis_clock_skew_s.to_string(), ASKED),
     setting("kinesis_call_limits", SWITCH, Text("off"),
         "Whether to enforce Kinesis' limits for an account: control-plane calls a second, shards, on-demand streams")
-        .note("See [the limits](kinesis.md#operations). Each node counts only the calls it receives.")
+        .note("See [the limits](../use/kinesis.md#operations). Each node counts only the calls it receives.")
         .alike(|c| on_or_off(c.kinesis_call_limits), ASKED),
     setting("kinesis_allowed_origins", ORIGINS, Text("none"),
         "The origins of web pages whose scripts may call the Kinesis API")
-        .note("See [browsers](kinesis.md#browsers).")
+        .note("See [browsers](../use/kinesis.md#browsers).")
         .alike(|c| if c.kinesis_allowed_origins.is_empty() { "none".into() } else { c.kinesis_allowed_origins.join(",") },
             ASKED),
     setting("request_deadline_ms", milliseconds(100, 600_000), Text("10000"),
@@ -313,7 +313,7 @@ pub struct Setting {
     pub about: &'static str,
     /// An additional rule for its value; may be empty.
     pub rule: &'static str,
-    /// Additional Markdown text for docs/configuration.md; may be empty.
+    /// Additional Markdown text for docs/reference/configuration.md; may be empty.
     pub note: &'static str,
     /// Set if a cluster's nodes should have the same value. Otherwise a difference does no harm: paths, addresses, and
     /// the sizes and limits of one machine.

@@ -67,7 +67,7 @@ fn an_older_file_is_valid_with_the_line_that_its_error_gives() {
 
 #[test]
 fn the_example_files_are_valid_and_leave_no_port_open() {
-    let blocks = include_str!("../../../docs/configuration.md").split("```toml\n").skip(1);
+    let blocks = include_str!("../../../docs/reference/configuration.md").split("```toml\n").skip(1);
     let mut examples: Vec<&str> = blocks.map(|block| block.split_once("```").unwrap().0).collect();
     assert!(!examples.is_empty());
     examples.push(include_str!("../../../packaging/node.toml"));
@@ -83,7 +83,7 @@ fn the_snippets_of_other_pages_are_valid() {
         "node_id = 1\nzone = 'a'\ndata_dir = '/d'\ninsecure = 'on'\ncredentials = '/c'\ncluster_key = '/k'\n\
          cluster = '{THREE}'\n"
     );
-    for page in [include_str!("../../../docs/security.md"), include_str!("../../../docs/kinesis.md")] {
+    for page in [include_str!("../../../docs/operate/security.md"), include_str!("../../../docs/use/kinesis.md")] {
         assert!(page.contains("```toml\n"));
         for snippet in page.split("```toml\n").skip(1).map(|block| block.split_once("```").unwrap().0) {
             if snippet.starts_with("[[key]]") {
@@ -356,7 +356,7 @@ fn the_parts_fit_whatever_is_set() {
     }
 }
 
-/// The table of the memory's parts in docs/configuration.md.
+/// The table of the memory's parts in docs/reference/configuration.md.
 fn memory_rows() -> String {
     let mut rows =
         String::from("| part | size | setting | what it holds | when it is used up |\n|---|---|---|---|---|\n");
@@ -369,7 +369,7 @@ fn memory_rows() -> String {
     rows
 }
 
-/// The table of settings in docs/configuration.md.
+/// The table of settings in docs/reference/configuration.md.
 fn page_rows() -> String {
     let mut rows = String::from("| setting | default | meaning | allowed |\n|---|---|---|---|\n");
     for setting in SETTINGS {
@@ -398,7 +398,7 @@ fn alike_rows() -> String {
 #[test]
 #[allow(clippy::disallowed_methods)] // the page belongs to the documentation, not to a node
 fn configuration_page_is_up_to_date() {
-    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/configuration.md");
     const END: &str = "<!-- End of what is generated -->\n";
     let page = std::fs::read_to_string(PAGE).unwrap();
     let mut fresh = page.clone();
@@ -413,7 +413,7 @@ fn configuration_page_is_up_to_date() {
     }
     assert!(
         page == fresh,
-        "docs/configuration.md is not what the table of settings says; to refresh it:\n\n  \
+        "docs/reference/configuration.md is not what the table of settings says; to refresh it:\n\n  \
          REFRESH_DOCS=1 cargo test -p braid-node --lib configuration_page\n"
     );
 }

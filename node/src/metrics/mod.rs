@@ -230,7 +230,7 @@ mod tests {
         );
     }
 
-    /// The table in docs/metrics.md.
+    /// The table in docs/reference/metrics.md.
     fn rows() -> String {
         const ALERTS: &str = include_str!("../../../packaging/watch/alerts.yml");
         let kind = |it: &names::Kind| match it {
@@ -253,7 +253,7 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods)] // the page belongs to the documentation, not to a node
     fn metrics_page_is_up_to_date() {
-        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md");
+        const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md");
         const BEGIN: &str = "<!-- Generated from node/src/metrics -->\n";
         let page = std::fs::read_to_string(PAGE).unwrap();
         let (before, _) = page.split_once(BEGIN).expect("the page has a place for the table");
@@ -262,7 +262,7 @@ mod tests {
             return std::fs::write(PAGE, fresh).unwrap();
         }
         let refresh = "REFRESH_DOCS=1 cargo test -p braid-node --lib metrics_page";
-        assert!(page == fresh, "docs/metrics.md is not what nodes show; to refresh it: {refresh}");
+        assert!(page == fresh, "docs/reference/metrics.md is not what nodes show; to refresh it: {refresh}");
     }
 
     #[test]

@@ -49,7 +49,8 @@ impl Service {
     pub async fn create_key(&self, call: &Call, user: UserId, valid: Option<Duration>) -> Result<NewKey, Error> {
         let id = format!("AKIB{}", random_word(16));
         let (secret, made_with) = self.keys()?.secret_of_new(&id).ok_or_else(|| {
-            let why = "this node has no cluster_key, which makes the secrets of access keys: see docs/security.md";
+            let why =
+                "this node has no cluster_key, which makes the secrets of access keys: see docs/operate/security.md";
             Error::new(Reason::NotPossible, why)
         })?;
         let until_ms = valid.map(|it| self.clock.now_ms().saturating_add(it.as_millis() as u64));
@@ -183,7 +184,7 @@ impl Service {
 
     fn keys(&self) -> Result<&Keys, Error> {
         self.keys.as_ref().ok_or_else(|| {
-            let why = "this node asks nobody for an access key: set `credentials` first, see docs/security.md";
+            let why = "this node asks nobody for an access key: set `credentials` first, see docs/operate/security.md";
             Error::new(Reason::NotPossible, why)
         })
     }

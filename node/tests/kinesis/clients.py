@@ -214,7 +214,7 @@ def records(endpoints):
 
 
 def numbered_records(endpoints):
-    """The header of docs/producers.md. Each call is repeated, as if its answer had been lost. Then a new run begins."""
+    """The header of docs/use/producers.md. Each call is repeated, as if its answer had been lost. Then a new run begins."""
     others = Kinesis(endpoints)
     others.create("clicks", 4)
     headers = {}
@@ -1045,7 +1045,7 @@ def javascript_sdk_over_http_1(endpoints):
 
 
 def grpc_in_python(endpoints):
-    """The example of docs/python.md, twice: the second time, the stream exists."""
+    """The example of docs/use/python.md, twice: the second time, the stream exists."""
     example = os.path.join(os.path.dirname(__file__), "../../../proto/python/examples/streams.py")
     command = [sys.executable, example, endpoints[0].removeprefix("http://"), "greetings"]
     environment = {**os.environ, "PYTHONPATH": os.path.join(sys.prefix, "grpc/newest")}

@@ -1,4 +1,4 @@
-"""A secured cluster from `braid cluster init`, behind the two proxies of docs/load-balancers.md.
+"""A secured cluster from `braid cluster init`, behind the two proxies of docs/operate/load-balancers.md.
 
 Everything listens on loopback, and keeps its files in the current directory.
 """
@@ -88,7 +88,7 @@ class Deployment:
             wait_until_ready(f"https://{self.addresses[number - 1]}", self.ca)
 
     def start_haproxy(self, address, upstream):
-        settings = recipe("load-balancers.md", "haproxy", {"bind :7070": f"bind {address}", **upstream})
+        settings = recipe("operate/load-balancers.md", "haproxy", {"bind :7070": f"bind {address}", **upstream})
         Path("haproxy.cfg").write_text(settings)
         self.start("haproxy", "haproxy -db -f haproxy.cfg")
         wait_until_ready(f"https://{address}", self.ca)
@@ -100,7 +100,7 @@ class Deployment:
             f"-addext subjectAltName=IP:{PROXY_HOST}"
         )
         here = os.getcwd()
-        site = recipe("load-balancers.md", "nginx", {"listen 443": f"listen {address}", "/etc/nginx": here, **upstream})
+        site = recipe("operate/load-balancers.md", "nginx", {"listen 443": f"listen {address}", "/etc/nginx": here, **upstream})
         paths = "".join(f"{kind}_temp_path {kind};\n" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi"))
         user = "user root;" if os.geteuid() == 0 else ""
         main = f"{user} daemon off; pid nginx.pid; events {{}}"

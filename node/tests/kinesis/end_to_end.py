@@ -51,7 +51,7 @@ def provision(deployment, admin):
     os.environ.update(TF_VAR_url=deployment.nginx)
     run("tofu init -no-color")
     for size, endpoint in ((1, deployment.haproxy), (2, deployment.nginx)):
-        Path("provider.tf").write_text(recipe("kinesis.md", "hcl", {"https://braid.internal:7070": endpoint}))
+        Path("provider.tf").write_text(recipe("use/kinesis.md", "hcl", {"https://braid.internal:7070": endpoint}))
         run(f"tofu apply -no-color -auto-approve -var size={size}")
         # Exits with 2 unless the plan is empty.
         run(f"tofu plan -no-color -detailed-exitcode -var size={size}")
@@ -85,7 +85,7 @@ def import_twice(admin):
 
 
 def start_worker(endpoint, retrieval, ca, *options):
-    """Follows docs/kcl.md. `retrieval` also names the user and the application."""
+    """Follows docs/use/kcl.md. `retrieval` also names the user and the application."""
     policy = (ROOT / "packaging/kcl-policy.json").read_text()
     Path("policy.json").write_text(policy.replace("STREAM", "orders").replace("APPLICATION", f"app-{retrieval}"))
     run(f"braid access user set {retrieval} --policy policy.json")

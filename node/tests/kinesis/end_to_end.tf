@@ -1,4 +1,4 @@
-# The resources of end_to_end.py. The provider's block comes from docs/kinesis.md.
+# The resources of end_to_end.py. The provider's block comes from docs/use/kinesis.md.
 
 terraform {
   required_providers {

@@ -1,4 +1,4 @@
-"""The cluster's key comes from a key service, as docs/security.md shows it. The service is moto's KMS."""
+"""The cluster's key comes from a key service, as docs/operate/security.md shows it. The service is moto's KMS."""
 
 import base64
 import os
@@ -15,7 +15,7 @@ from cluster import BOUND_S, REGION, equal
 
 
 def key_service(_endpoints):
-    page = open(os.path.join(os.path.dirname(__file__), "../../../docs/security.md")).read()
+    page = open(os.path.join(os.path.dirname(__file__), "../../../docs/operate/security.md")).read()
     (command,) = re.findall(r"ExecStartPre=/bin/sh -c '(.*)'\n", page)
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0)
     server.start()

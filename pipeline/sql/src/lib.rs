@@ -1,4 +1,4 @@
-//! Ad hoc SQL over streams, for `braid sql` and the console (docs/sql.md).
+//! Ad hoc SQL over streams, for `braid sql` and the console (docs/use/sql.md).
 //!
 //! ```text
 //!  query ─▶ DuckDB's parser ─┬▶ streams ─▶ scan ─▶ spool ─▶ a file per shard ─▶ a view per stream ─▶ DuckDB ─▶ rows

@@ -15,7 +15,7 @@ class BraidError(Exception):
     """A call or a record failed.
 
     Attributes:
-        reason: The node's reason, such as "THROTTLED" (docs/errors.md), or None if no node gave one.
+        reason: The node's reason, such as "THROTTLED" (docs/reference/errors.md), or None if no node gave one.
         retryable: Whether the same request can succeed later.
         retry_after: The minimum wait before a retry, in seconds.
     """

@@ -1,4 +1,4 @@
-"""Idempotent puts for boto3's Kinesis client, with the header that docs/producers.md describes."""
+"""Idempotent puts for boto3's Kinesis client, with the header that docs/use/producers.md describes."""
 
 from __future__ import annotations
 

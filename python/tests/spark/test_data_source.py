@@ -51,7 +51,7 @@ def test_the_examples_run_and_a_repeated_micro_batch_stores_nothing_twice(spark,
     alerts.create(2)
     readings = [json.dumps({"device": f"d{temp % 5}", "temp": temp}) for temp in range(50)]
     sensors.import_records(((json.loads(reading)["device"], reading) for reading in readings), producer="sensors")
-    code = examples("spark.md", cluster).replace("checkpoints/", f"{tmp_path}/")
+    code = examples("use/spark.md", cluster).replace("checkpoints/", f"{tmp_path}/")
     code = code.replace('.format("braid")', f'.format("braid").option("endpoint", "{cluster.endpoints[0]}")')
     for _ in range(2):
         exec(code, {})  # noqa: S102

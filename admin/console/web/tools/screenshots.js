@@ -26,7 +26,7 @@ async function readme() {
   await sleep(FILL_CHARTS_MS);
   // A busy machine may not have reached the load.
   await page.locator(".hash-bar .heat-5").waitFor();
-  await page.screenshot({ path: "../../../docs/console.png" });
+  await page.screenshot({ path: "../../../docs/operate/console.png" });
 }
 
 async function sql() {
@@ -46,7 +46,7 @@ async function sql() {
   await page.goto(`/sql?${new URLSearchParams({ query, since: "1h" })}`);
   await button(page, "Run").click();
   await shows(page, "from 900 records");
-  await page.screenshot({ path: "../../../docs/sql.png" });
+  await page.screenshot({ path: "../../../docs/use/sql.png" });
 }
 
 async function everyView() {

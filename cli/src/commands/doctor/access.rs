@@ -101,7 +101,7 @@ async fn unchecked_rules(client: &Client) -> Option<Finding> {
 
 fn plain_ca_key(has_cluster_key: bool, is_upgraded: bool) -> Finding {
     let steps = [
-        (!has_cluster_key).then(|| Step::say("Give all nodes a cluster_key: see docs/security.md.")),
+        (!has_cluster_key).then(|| Step::say("Give all nodes a cluster_key: see docs/operate/security.md.")),
         (!is_upgraded).then(|| Step::run("Finish the upgrade:", "braid cluster upgrade --finalize")),
         Some(Step::run("Encrypt the key; devices and gateways notice nothing:", "braid thing encrypt-ca")),
     ];

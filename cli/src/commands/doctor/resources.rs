@@ -173,8 +173,9 @@ impl Case {
             State::NoWorker => ("has no worker".into(), start_worker("Run `braid worker`, or with the package:")),
             State::Paused | State::Pausing => ("is paused".into(), self.step("To continue:", "resume")),
             State::Running | State::Starting if self.kind == Query::KIND => {
-                let step =
-                    Step::say("One worker runs a query. If it isn't catching up, see its ceiling in docs/queries.md.");
+                let step = Step::say(
+                    "One worker runs a query. If it isn't catching up, see its ceiling in docs/use/queries.md.",
+                );
                 (format!("is {} behind", age_text(far_behind?)), step)
             }
             State::Running | State::Starting => {

@@ -483,13 +483,14 @@ fn strangers(facts: &Facts) -> Vec<Finding> {
     let (peers, clients) = (those(|it| it.peer_port_open), those(|it| it.client_port_open));
     let peers = (!peers.is_empty()).then(|| {
         let means = "Whoever reaches it can pose as a node, and change or delete all records.";
-        let mend = "If only nodes can reach it, all is well. If not, give the nodes certificates: docs/security.md";
+        let mend =
+            "If only nodes can reach it, all is well. If not, give the nodes certificates: docs/operate/security.md";
         finding(peers, "peer port", "asks for no certificate", means, mend)
     });
     let clients = (!clients.is_empty()).then(|| {
         let means = "Whoever reaches it can use the streams, or read what others send.";
         let mend = "If only trusted programs can reach it, all is well. If not, set credentials and tls_certificate: \
-                    docs/security.md";
+                    docs/operate/security.md";
         finding(clients, "port for clients", "asks for no access key, or does not encrypt", means, mend)
     });
     peers.into_iter().chain(clients).collect()

@@ -12,7 +12,7 @@ use super::{Anomaly, Findings};
 use crate::harness::history::{Action, Api, History, Injection, Op, Outcome, Promise, Stored, Time};
 use crate::harness::workload::{PROBE_SHARDS, Workload};
 
-/// A cut-off node stays ready for this time after its last contact (docs/load-balancers.md).
+/// A cut-off node stays ready for this time after its last contact (docs/operate/load-balancers.md).
 const READY_FOR: Duration = Duration::from_secs(6);
 
 /// A kind of call that the probe makes.

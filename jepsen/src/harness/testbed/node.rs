@@ -246,7 +246,7 @@ async fn supervise(
             }
         };
         process.exits.fetch_add(1, Ordering::Relaxed);
-        // docs/cli.md has the exit codes.
+        // docs/reference/cli.md has the exit codes.
         match status.code() {
             Some(1 | 7) => {}
             Some(2 | 8) => {

@@ -45,7 +45,7 @@ impl Service {
                 return Err(Error::invalid("secrets", format!("{name} has more than {SECRET_BYTES_MAX} bytes")));
             }
             let encrypted = self.sealing.encrypt_secret(uid, name, value).ok_or_else(|| {
-                let why = "this node has no cluster_key, which encrypts secrets: see docs/security.md";
+                let why = "this node has no cluster_key, which encrypts secrets: see docs/operate/security.md";
                 Error::new(Reason::NotPossible, why)
             })?;
             Ok((name.clone(), encrypted))

@@ -1,4 +1,4 @@
-"""Braid as a Spark data source, for batch and streaming queries. See docs/spark.md."""
+"""Braid as a Spark data source, for batch and streaming queries. See docs/use/spark.md."""
 
 from __future__ import annotations
 

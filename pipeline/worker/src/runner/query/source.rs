@@ -213,5 +213,5 @@ fn inputs(records: Vec<Record>) -> impl Iterator<Item = Input> {
 }
 
 pub fn too_many_shards(shards: usize) -> Stall {
-    Stall(format!("the query needs {shards} shards at once; the limit is {QUERY_SHARDS_MAX}: see docs/queries.md"))
+    Stall(format!("the query needs {shards} shards at once; the limit is {QUERY_SHARDS_MAX}: see docs/use/queries.md"))
 }
