@@ -1,9 +1,0 @@
-//! `braid agent` with real nodes, real files and the real logrotate.
-#![allow(clippy::disallowed_methods)]
-
-mod faults;
-mod formats;
-mod gaps;
-mod generations;
-mod host;
-mod rotation;

@@ -1,0 +1,56 @@
+//! Devices as users meet them: real nodes and gateways, with mosquitto, paho, AWS's device SDK and boto3.
+//!
+//! `braid-gateway` must be built beside `braid`, which `scripts/test` does. To run one scenario:
+//! `BRAID=target/debug/braid "$(scripts/pipeline-tools mqtt)/python" cli/tests/it/devices/test_mqtt.py WORD`
+
+use std::path::Path;
+use std::process::Stdio;
+
+use braid_jepsen::cluster::command;
+
+fn run(file: &str) {
+    let cli = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let tools = command(cli.join("../scripts/pipeline-tools")).arg("mqtt").stderr(Stdio::inherit()).output().unwrap();
+    assert!(tools.status.success(), "the MQTT clients can't be installed");
+    let mut python = command(format!("{}/python", String::from_utf8_lossy(&tools.stdout).trim()));
+    python.arg("-B").arg(cli.join("tests/it/devices").join(file)).env("BRAID", env!("CARGO_BIN_EXE_braid"));
+    assert!(python.status().unwrap().success());
+}
+
+#[test]
+fn mqtt_clients_work_unchanged_and_keep_to_their_rights() {
+    run("test_mqtt.py");
+}
+
+#[test]
+fn mqtt_keeps_the_musts_of_its_standard() {
+    run("test_standard.py");
+}
+
+#[test]
+fn one_bad_mqtt_message_rule_policy_or_thing_fails_alone() {
+    run("test_bad_items.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn no_acknowledged_mqtt_message_is_lost_in_kills() {
+    run("test_kills.py");
+}
+
+#[test]
+fn mqtt_works_on_a_secured_cluster() {
+    run("test_secured.py");
+}
+
+#[test]
+fn the_farm_waters_only_its_dry_bed_with_mqtt_python_and_duckdb() {
+    let mut farm = command(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/examples/farm/run"));
+    farm.env("BRAID", env!("CARGO_BIN_EXE_braid")).env("FARM_PORT", "20770").stderr(Stdio::inherit());
+    let output = farm.output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{printed}");
+    let (north, south) = printed.split_once("south-sprinkler (active)").expect(&printed);
+    assert!(north.contains(r#""reported":{"on":true}"#) && !south.contains("Shadow"), "{printed}");
+    assert!(south.ends_with("bed,moisture\nnorth,12.0\nsouth,40.0\n"), "{printed}");
+}

@@ -1,0 +1,146 @@
+//! What an operator types while a cluster is in trouble, against real nodes.
+#![allow(clippy::too_many_lines)] // a long story
+
+use std::io::Read;
+use std::path::Path;
+use std::process::Output;
+use std::time::{Duration, Instant};
+
+use braid_jepsen::cluster::{BOUND, Cluster, KEY};
+use flate2::read::GzDecoder;
+use serde_json::Value;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_braid");
+
+/// However full the disk of the machine is that runs the test, the nodes don't mind.
+const SETTINGS: &str = "disk_reserve_bytes = 0\ndata_groups = 3";
+
+fn braid(cluster: &Cluster, arguments: &[&str]) -> Output {
+    cluster.braid(arguments).output().expect("the braid binary runs")
+}
+
+/// Runs a command that must end with this code. Returns what it printed: results, and everything else.
+fn expect(code: i32, cluster: &Cluster, arguments: &[&str]) -> (String, String) {
+    let output = braid(cluster, arguments);
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert_eq!(output.status.code(), Some(code), "{arguments:?}\n{out}\n{err}");
+    (out, err)
+}
+
+/// Repeats a command until it prints this. Returns all that it printed.
+async fn until(cluster: &Cluster, arguments: &[&str], part: &str) -> String {
+    let start = Instant::now();
+    loop {
+        let (out, _) = expect(0, cluster, arguments);
+        if out.contains(part) {
+            return out;
+        }
+        assert!(start.elapsed() < BOUND, "{arguments:?} does not print {part:?}:\n{out}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+/// The files of a `.tar.gz`, by their names without the first folder.
+fn files(path: &Path) -> Vec<(String, String)> {
+    let mut archive = tar::Archive::new(GzDecoder::new(std::fs::File::open(path).expect("the bundle")));
+    let file = |entry: std::io::Result<tar::Entry<'_, _>>| {
+        let mut entry = entry.expect("a whole archive");
+        let name = entry.path().expect("a name").iter().skip(1).collect::<std::path::PathBuf>().display().to_string();
+        let mut text = String::new();
+        entry.read_to_string(&mut text).expect("text");
+        (name, text)
+    };
+    archive.entries().expect("an archive").map(file).collect()
+}
+
+/// Node 4 is in the zone of node 1, so that it can take its place.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_is_stopped_and_replaced() {
+    let dir = tempfile::tempdir().expect("a directory for the nodes");
+    let data_dirs = (1..=4).map(|id| dir.path().join(format!("node-{id}"))).collect();
+    let mut cluster = Cluster::start_in(Path::new(BINARY), SETTINGS, dir, data_dirs).await;
+    let (out, _) = expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
+    assert_eq!(out, "HEALTHY  Any one node may fail.\n");
+    let (out, err) = expect(0, &cluster, &["cluster", "replace-node", "--from", "1", "--to", "4", "--dry-run"]);
+    assert!(out.contains("the catalog: node 1 to node 4") && err.contains("braid node drain 1"), "{out}\n{err}");
+    let refused = braid(&cluster, &["cluster", "replace-node", "--from", "1", "--to", "4"]);
+    assert!(!refused.status.success() && String::from_utf8_lossy(&refused.stderr).contains("node 1 answers"));
+
+    let (out, _) = expect(0, &cluster, &["node", "stop", "1", "--when-safe"]);
+    assert_eq!(out, "node 1 has stopped\n");
+    assert_eq!(cluster.exit_code(0).await, Some(0), "a service manager would start it again");
+    let (_, err) = expect(4, &cluster, &["node", "stop", "2"]);
+    assert!(err.contains("node 2 can't be stopped now") && err.contains("--when-safe"), "{err}");
+    let (out, _) = expect(10, &cluster, &["cluster", "health"]);
+    assert!(out.starts_with("AT RISK") && out.contains("- Node 1 in zone a does not answer"), "{out}");
+    assert!(out.contains("      systemctl start braid\n"), "{out}");
+    let (out, _) = expect(10, &cluster, &["cluster", "health", "-o", "json"]);
+    let health: Value = serde_json::from_str(&out).expect("one JSON document");
+    assert_eq!(
+        (&health["verdict"], &health["problems"][0]["command"]),
+        (&"at_risk".into(), &"systemctl start braid".into())
+    );
+    let out = until(&cluster, &["cluster", "status"], "1:a?").await; // nobody knows what node 1 lacks
+    let first = out.lines().find(|line| line.starts_with("1 ")).expect("node 1's line");
+    assert!(first.contains("DOWN") && first.contains("member"), "{out}");
+
+    let (_, err) = expect(0, &cluster, &["cluster", "replace-node", "--from", "1", "--to", "4"]);
+    assert!(err.contains("Node 4 has all replicas of node 1. Never start node 1 again."), "{err}");
+    expect(0, &cluster, &["cluster", "replace-node", "--from", "1", "--to", "4"]); // shows the progress again
+    let (out, _) = expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
+    assert!(out.starts_with("HEALTHY"), "{out}");
+    let (out, _) = expect(0, &cluster, &["cluster", "status"]);
+    assert!(
+        out.contains("Permanently removed: node 1 (replaced)") && !out.contains("DOWN") && !out.contains('?'),
+        "{out}"
+    );
+    let (_, err) = expect(3, &cluster, &["node", "stop", "9"]);
+    assert!(err.contains("there is no node 9"), "{err}");
+
+    cluster.start_node(0);
+    let said = cluster.ended(0).await;
+    assert!(said.contains("node 1 was replaced by node 4") && said.contains("Keep this node stopped"), "{said}");
+}
+
+/// Once, the command waited for ever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_node_is_not_stopped_when_that_is_safe() {
+    let dir = tempfile::tempdir().expect("a directory for the node");
+    let data_dirs = vec![dir.path().join("node-1")];
+    let cluster = Cluster::start_in(Path::new(BINARY), SETTINGS, dir, data_dirs).await;
+    let (_, err) = expect(4, &cluster, &["node", "stop", "1", "--when-safe"]);
+    assert!(err.contains("the only replica") && err.contains("systemctl restart braid"), "{err}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_debug_bundle_has_everything_but_secrets() {
+    let dir = tempfile::tempdir().expect("a directory for the nodes");
+    let keys = dir.path().join("credentials");
+    let (id, secret) = KEY.split_once(':').expect("a key");
+    let key = format!("[[key]]\nid = {id:?}\nsecret = {secret:?}\naccount = \"000000000000\"\nuser = \"me\"\n");
+    std::fs::write(&keys, key).expect("a file");
+    let settings = format!("{SETTINGS}\ncredentials = {keys:?}\nmetrics_listen = \"127.0.0.1:0\"");
+    let mut cluster = Cluster::start(Path::new(BINARY), &settings).await;
+    expect(0, &cluster, &["stream", "create", "clicks", "--shards", "1"]);
+    expect(0, &cluster, &["put", "clicks", "PLANTED-RECORD", "--key", "PLANTED-KEY"]);
+    cluster.kill(2);
+    let bundle = dir.path().join("bundle.tar.gz");
+    let path = bundle.display().to_string();
+    let (out, _) = expect(0, &cluster, &["debug", "bundle", "--out", &path]);
+    assert_eq!(out.trim_end(), path);
+    let found = files(&bundle);
+    let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
+    let node = |id| ["status.json", "settings.json", "metrics.txt"].map(|name| format!("nodes/{id}/{name}"));
+    let expected = ["README.txt", "status.json", "doctor.json"].map(String::from);
+    let expected = [&expected[..], &node(1), &node(2), &["nodes/3/error.txt".into()]].concat();
+    assert_eq!(names, expected);
+    let text = |name: &str| &found.iter().find(|it| it.0 == name).expect("it is there").1;
+    assert!(text("doctor.json").contains("Node 3 in zone c does not answer"));
+    assert!(text("nodes/1/settings.json").contains("\"data_groups\": \"3\""));
+    assert!(text("nodes/1/metrics.txt").contains("braid_group_term{node=\"1\""));
+    let leaks: Vec<&str> = found.iter().filter(|it| it.1.contains("PLANTED")).map(|it| it.0.as_str()).collect();
+    assert!(leaks.is_empty(), "secrets in {leaks:?}");
+    let (_, err) = expect(1, &cluster, &["debug", "bundle", "--out", &path]);
+    assert!(err.contains("exists"), "an older bundle is not overwritten: {err}");
+}

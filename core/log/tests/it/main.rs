@@ -1,0 +1,13 @@
+//! The log on a simulated disk.
+
+mod damage;
+mod faults;
+mod hollow;
+mod model;
+mod parts;
+mod power_cut;
+mod readers;
+mod readers_apart;
+mod repair;
+mod start;
+mod support;

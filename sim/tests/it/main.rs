@@ -1,0 +1,4 @@
+//! Whole simulated runs, and their machines.
+
+mod machine;
+mod runs;
