@@ -43,7 +43,7 @@ async fn logrotate_loses_and_doubles_nothing_while_the_agent_runs() {
 /// The pattern names only the live file. The generation in the middle is never seen under that name, and may be compressed.
 #[tokio::test]
 async fn logrotate_twice_while_the_agent_is_down_skips_no_file() {
-    let mut host = Host::new(1, json!({})).await;
+    let mut host = Host::new(1, json!({"rotateWaitMillis": 1})).await;
     let mut expected = String::new();
     let mut write = |host: &Host, text: String| {
         host.append("app.log", &text);
@@ -51,6 +51,9 @@ async fn logrotate_twice_while_the_agent_is_down_skips_no_file() {
     };
     for (round, mode) in (0..).zip(MODES) {
         host.start();
+        // With other directives, logrotate may overwrite the last generation. That is a gap, unless the agent has seen its
+        // end. The scan that finds the next lines sees it.
+        host.sent();
         write(&host, lines(round * 40..round * 40 + 10));
         host.sent();
         host.kill();
