@@ -44,23 +44,36 @@ fn repeated_names(sql: &str) -> Vec<String> {
         .collect()
 }
 
-/// The `/` at this index, unless its expression shows what the author wants: a decimal, or rounding down.
+/// The `/` at this index, unless one of its sides shows that it is a decimal.
 fn integer_division(tokens: &[Token], at: usize) -> Option<String> {
     if tokens[at] != Token::Div {
         return None;
     }
-    let clauses = [Keyword::SELECT, Keyword::WHERE, Keyword::AND, Keyword::OR];
-    let continues =
-        |token: &&Token| **token != Token::Comma && !clauses.iter().any(|clause| is_keyword(token, *clause));
-    let is_explicit = |token: &Token| match token {
+    let is_decimal = |token: &Token| match token {
         Token::Number(digits, _) => digits.parse::<u64>().is_err(),
-        _ => [Keyword::DECIMAL, Keyword::DOUBLE, Keyword::FLOAT, Keyword::FLOOR]
-            .iter()
-            .any(|word| is_keyword(token, *word)),
+        _ => [Keyword::DECIMAL, Keyword::DOUBLE, Keyword::FLOAT].iter().any(|word| is_keyword(token, *word)),
     };
-    let mut seen = tokens[..at].iter().rev().take_while(continues).chain(tokens.get(at + 1));
-    (!seen.any(is_explicit)).then(|| {
-        "/ drops the remainder if both sides are integers: write a / 10.0 for a fraction, or floor(a / 10)".to_owned()
+    let mut sides = dividend(&tokens[..at]).chain(tokens.get(at + 1));
+    (!sides.any(is_decimal))
+        .then(|| "/ drops the remainder if both sides are integers: write a / 10.0, or floor(a / 10.0)".to_owned())
+}
+
+/// The product with which `tokens` end, backwards.
+fn dividend(tokens: &[Token]) -> impl Iterator<Item = &Token> {
+    use Keyword::{AND, CASE, ELSE, END, NOT, OR, SELECT, THEN, WHEN, WHERE};
+    let mut depth = 0;
+    tokens.iter().rev().take_while(move |token| match token {
+        Token::RParen | Token::RBracket => {
+            depth += 1;
+            true
+        }
+        Token::LParen | Token::LBracket => {
+            depth -= 1;
+            depth >= 0
+        }
+        _ if depth > 0 => true,
+        Token::Word(word) => ![AND, CASE, ELSE, END, NOT, OR, SELECT, THEN, WHEN, WHERE].contains(&word.keyword),
+        _ => matches!(token, Token::Number(..) | Token::Period | Token::Mul | Token::Div | Token::Mod),
     })
 }
 

@@ -140,13 +140,17 @@ fn valid_sql_that_would_drop_messages_or_values_gets_a_warning() {
         ("SELECT DS18B20-1 AS t FROM '#'", "`DS18B20-1`"),
         ("SELECT a.temp, b.temp FROM '#'", "two columns are named temp"),
         ("SELECT 0.5 AS a, round(raw / 10) AS b FROM '#'", "drops the remainder"),
+        ("SELECT 1.8 * (raw / 10) + 32 AS f FROM '#'", "drops the remainder"),
+        ("SELECT 0.5 + raw / 10 AS t FROM '#'", "drops the remainder"),
+        ("SELECT CASE WHEN v > 0.5 THEN raw / 10 END AS t FROM '#'", "drops the remainder"),
+        ("SELECT floor(negative / 10) AS t FROM '#'", "drops the remainder"),
     ] {
         assert!(matches!(&warnings(sql)[..], [warning] if warning.contains(expected)), "{:?}", warnings(sql));
     }
     for sql in [
         "SELECT *, a - b AS c, `x-y`, a-1 AS d, '*' AS e FROM 'farm/#' WHERE a > 1",
         "SELECT temp * 2 AS temp FROM '#' WHERE temp > 1",
-        "SELECT a / 10.0 AS b, floor(a / 10) AS c, a * 1.0 / n AS d, cast(a AS Decimal) / 2 AS e FROM 'a/b'",
+        "SELECT a / 10.0 AS b, (a + 0.5) / 2 AS c, a * 1.0 / n AS d, cast(a AS Decimal) / 2 AS e FROM 'a/b'",
         "SELECT topic() AS topic, 1 AS id FROM '#' WHERE topic(2) = 'a' AND sensor.id = 1",
     ] {
         assert_eq!(warnings(sql), [""; 0], "{sql}");
