@@ -165,16 +165,26 @@ impl Statement {
 
 /// DuckDB writes a `HUGEINT` to Parquet as a double. The returned table expression fails at a value that this would round.
 fn refuse_rounding(columns: &[Column], table: String) -> String {
-    let checks = columns.iter().filter(|column| column.sql_type.ends_with("HUGEINT")).map(
-        |Column { name, sql_type, .. }| {
-            let (column, error) =
-                (identifier(name), format!("Parquet would round {name:?}: cast it to DECIMAL(38, 0)"));
-            let is_rounded = format!("TRY_CAST({column}::DOUBLE AS {sql_type}) IS DISTINCT FROM {column}");
-            format!("CASE WHEN {is_rounded} THEN error({}) ELSE {column} END AS {column}", literal(&error))
-        },
-    );
+    let checks = columns.iter().filter_map(|Column { name, sql_type, .. }| {
+        let written = Some(with_doubles(sql_type)).filter(|written| written != sql_type)?;
+        let (column, error) = (identifier(name), format!("Parquet would round {name:?}: cast it to DECIMAL(38, 0)"));
+        let is_rounded = format!("TRY_CAST({column}::{written} AS {sql_type}) IS DISTINCT FROM {column}");
+        Some(format!("CASE WHEN {is_rounded} THEN error({}) ELSE {column} END AS {column}", literal(&error)))
+    });
     let checks = Vec::from_iter(checks).join(", ");
     if checks.is_empty() { table } else { subquery(&format!("SELECT * REPLACE ({checks}) FROM {table}")) }
+}
+
+/// The type with `DOUBLE` for each `HUGEINT` in it. A field's name is quoted, or has a space after it.
+fn with_doubles(sql_type: &str) -> String {
+    let mut is_quoted = false;
+    let words = sql_type.split_inclusive([' ', '(', ')', '[', ',', '"']).map(|word| {
+        let bare = word.trim_end_matches([')', '[', ',']);
+        let is_huge = !is_quoted && matches!(bare, "HUGEINT" | "UHUGEINT");
+        is_quoted ^= word.ends_with('"');
+        if is_huge { word.replace(bare, "DOUBLE") } else { word.to_owned() }
+    });
+    words.collect()
 }
 
 fn check_streams(streams: &[String]) -> Result<(), Error> {

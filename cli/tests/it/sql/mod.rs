@@ -254,7 +254,10 @@ async fn an_answer_is_right_or_comes_with_a_warning() {
     scene.create("cards", 1, &cards).await;
     let (_, warnings) = warned("SELECT iccid, low, exact, n FROM cards");
     assert_eq!(warnings, json!([["rounded", "iccid"], ["rounded", "low"]]));
-    assert_fails(&scene.sql("SELECT n FROM cards", &["--out", "n.parquet"]), 2, "Parquet would round");
+    for value in ["n", "[n]", r#"{'HUGEINT': 1, 'a "HUGEINT,': [{'id': n}]}"#] {
+        let exported = scene.sql(&format!("SELECT {value} AS v FROM cards"), &["--out", "n.parquet"]);
+        assert_fails(&exported, 2, "Parquet would round");
+    }
     assert_eq!(scene.rows("SELECT sum(n) FROM cards WHERE n = 1", &["--out", "n.parquet"])[0]["rows"], 1);
 
     scene.create("sites", 1, &[r#"{"id":1,"site":"Oslo"}"#]).await;
