@@ -29,10 +29,16 @@ async def in_loop(**options):
     for number in range(100):
         await producer.put("k", str(number))
 
-async def in_flight():
-    await in_loop(exactly_once="p", linger=0)
+async def in_flight(**options):
+    await in_loop(linger=0, **options)
     for _ in range(4):
         await asyncio.sleep(0)
+
+async def while_closing():
+    producer = await braid.AsyncClient(endpoints).stream(name).producer(linger=20)
+    await producer.put("k", "0")
+    asyncio.create_task(producer.close())
+    await asyncio.sleep(0)
 
 def in_worker(work):
     worker = fork.Process(target=work)
@@ -69,7 +75,7 @@ ENDINGS = [
     "ending",
     [
         *ENDINGS,
-        "asyncio.run(in_flight())",
+        "asyncio.run(in_flight(exactly_once='p'))",
         "in_worker(after_main_thread)",
         "with concurrent.futures.ProcessPoolExecutor(1, fork) as pool: pool.submit(blocking).result()",
     ],
@@ -84,6 +90,17 @@ def test_a_failure_is_reported_and_sets_the_exit_status(cluster, stream, ending)
     ended = run(cluster, stream, ending, "fails")
     assert ended.returncode == 120
     assert ended.stderr.count("a producer was not closed: 100 records were refused") == 1, ended.stderr
+
+
+def test_a_call_in_flight_is_repeated_if_duplicates_are_allowed(cluster, stream):
+    ended = run(cluster, stream, "asyncio.run(in_flight(retry_unknown=True))")
+    assert (ended.returncode, ended.stderr, set(stored(stream))) == (0, "", set(range(100)))
+
+
+def test_a_cancelled_close_stores_its_records_or_reports_them(cluster, stream):
+    ended = run(cluster, stream, "asyncio.run(while_closing())")
+    is_reported = ended.returncode == 120 and "a producer was not closed: 1 record" in ended.stderr
+    assert is_reported or (ended.returncode, stored(stream)) == (0, [0]), ended.stderr
 
 
 def test_a_closed_event_loop_is_reported(cluster, stream):

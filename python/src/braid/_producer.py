@@ -28,7 +28,7 @@ from braid._handle import Handle
 from braid._options import check_count, check_range, check_timeout
 from braid._sender import Sender, Session
 from braid._tasks import cancel, wait_for_event
-from braid._transport import Transport, log
+from braid._transport import Transport
 from braid.v1 import braid_pb2 as v1
 
 Data = Union[bytes, bytearray, memoryview, str]
@@ -267,7 +267,7 @@ class AsyncProducer(Handle):
             await cancel(self._tasks)
             # Only a cancelled flush leaves failures.
             if error := self._failures():
-                log.warning("closing a producer was cancelled: %s", error)
+                _exit.report(error)
 
     async def _run(self, lane: _Lane) -> None:
         try:
@@ -321,10 +321,10 @@ class AsyncProducer(Handle):
         try:
             outcomes, errors = await self._sender.send(batch.request, deadline)
         except BaseException:
-            if self._session is None:
+            if self._session is None and not self._options.retry_unknown:
                 self._fail(lane, OutcomeUnknownError("the producer stopped before a node responded"))
             else:
-                batch.is_in_doubt = True  # it is safe to send again
+                batch.is_in_doubt = True  # it may be sent again
             raise
         if batch.is_in_doubt:
             outcomes = [after_unknown_outcome(each) if isinstance(each, BraidError) else each for each in outcomes]
