@@ -17,6 +17,8 @@ pub const DEPTH_MAX: usize = 16;
 pub const NAME_BYTES_MAX: usize = 255;
 /// The size of a resource's shared state.
 pub const SCHEMA_BYTES_MAX: usize = 64 << 10;
+/// May precede a query's stored schema. A worker of 0c94f23 then waits, and quotes its first 20 characters as the reason.
+pub const FENCE: &str = "!upgrade this worker\n";
 
 const TYPES: &str = "boolean, int, bigint, double, string, json, timestamp, date, array<TYPE> or struct<NAME: TYPE>";
 

@@ -2,6 +2,7 @@
 
 use braid_client::{Client, Resource, WorkerReport};
 use braid_env::time::unix_ms;
+use braid_pipeline::schema::FENCE;
 use braid_pipeline::{Counts, Kind, QueryProgress};
 use serde_json::{Value, json};
 
@@ -254,6 +255,5 @@ pub fn to_json(resource: &Resource, state: &State) -> Value {
 /// Without the line that keeps older workers from running a query.
 fn stored_schema(resource: &Resource) -> Option<String> {
     let text = String::from_utf8_lossy(&resource.state);
-    let fenced = text.strip_prefix('!').and_then(|rest| rest.split_once('\n'));
-    Some(fenced.map_or(&*text, |(_, schema)| schema).to_owned()).filter(|schema| !schema.is_empty())
+    Some(text.strip_prefix(FENCE).unwrap_or(&text).to_owned()).filter(|schema| !schema.is_empty())
 }

@@ -6,13 +6,10 @@
 
 use std::sync::Arc;
 
-use braid_pipeline::schema::Schema;
+use braid_pipeline::schema::{FENCE, Schema};
 
 use crate::context::SharedState;
 use crate::stall::Stall;
-
-/// Precedes the schema. A worker of 0c94f23 quotes its first 20 characters as its reason to wait.
-const FENCE: &str = "!upgrade this worker\n";
 
 pub struct Shared {
     state: Arc<dyn SharedState>,
