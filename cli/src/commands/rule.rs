@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use braid_client::{Client, Position, Reason};
 use braid_devices::health::{Health, Problem, RuleStatus};
-use braid_devices::registry::{BUS, GatewayReport, Registry};
+use braid_devices::registry::{BUS, GatewayReport, Registry, RegistryError};
 use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, RuleSpec, Target};
 use braid_devices::set_aside::{Backlog, ERRORS, Tally};
 use braid_devices::sql::{Input, warnings};
@@ -26,6 +26,9 @@ use crate::units::time::utc;
 /// For gateways to check a new rule, and for a warning that another command can do without.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_BYTES: u64 = 1 << 20;
+
+const UNCHECKED: &str =
+    "the rule is stored, but not every gateway has said whether it may write the rule's streams: see `braid rule list`";
 
 /// Send the messages of devices to streams, by rules in AWS IoT's SQL
 #[derive(Subcommand)]
@@ -129,8 +132,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             }
             registry.put_rule(&args.name, &spec, args.replace).await?;
             warn(&spec, format);
-            for problem in refusals(&registry, &spec).await.unwrap_or_default() {
-                print_warning(&problem.to_string(), format);
+            match refusals(&registry, &spec).await {
+                Ok(Some(problems)) => problems.iter().for_each(|problem| print_warning(&problem.to_string(), format)),
+                Ok(None) | Err(_) => print_warning(UNCHECKED, format),
             }
             describe(&args.name, &spec, format)
         }
@@ -172,19 +176,22 @@ pub fn print_warning(message: &str, format: Format) {
     }
 }
 
-/// The streams of a rule that has just been stored, which gateways may not write. Waits for their checks.
-async fn refusals(registry: &Registry, spec: &RuleSpec) -> Result<Vec<Problem>, TableError> {
+/// The streams of a rule that has just been stored, which gateways may not write. `None`: their checks took too long.
+async fn refusals(registry: &Registry, spec: &RuleSpec) -> Result<Option<Vec<Problem>>, TableError> {
     let started = Instant::now();
     loop {
         let revision = registry.table.revision(Revision::RIGHTS).await?;
         let gateways = registry.list::<GatewayReport>().await?;
         let checks = Vec::from_iter(gateways.into_iter().filter_map(|gateway| gateway.document.checked));
-        if checks.iter().all(|checked| checked.revision == revision) || started.elapsed() > CHECK_TIMEOUT {
+        if checks.iter().all(|checked| checked.revision == revision) {
             let refusal = |stream: &str| {
                 let why = checks.iter().find_map(|checked| checked.refused_streams.get(stream))?;
                 Some(Problem::RefusedStream { stream: stream.into(), why: why.clone() })
             };
-            return Ok(spec.streams().into_iter().filter_map(refusal).collect());
+            return Ok(Some(spec.streams().into_iter().filter_map(refusal).collect()));
+        }
+        if started.elapsed() > CHECK_TIMEOUT {
+            return Ok(None);
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -237,8 +244,12 @@ fn list(health: &Health, format: Format) -> Result<(), Failure> {
 /// The backlog is read first: a document that moves to the stream meanwhile is printed twice, and not missed.
 async fn errors(registry: &Registry, name: Option<&str>) -> Result<(), Failure> {
     name.map(check_name).transpose().map_err(Failure::usage)?;
-    let print = |data: &[u8]| match serde_json::from_slice::<Value>(data) {
-        Ok(document) if name.is_none_or(|name| document["ruleName"] == name) => print_data(data),
+    let mut is_found = false;
+    let mut print = |data: &[u8]| match serde_json::from_slice::<Value>(data) {
+        Ok(document) if name.is_none_or(|name| document["ruleName"] == name) => {
+            is_found = true;
+            print_data(data)
+        }
         _ => Ok(()),
     };
     for waiting in Backlog(&registry.table).list().await? {
@@ -255,6 +266,12 @@ async fn errors(registry: &Registry, name: Option<&str>) -> Result<(), Failure> 
             page.records.iter().try_for_each(|record| print(&record.data))?;
             from = page.continuation.filter(|_| page.has_more).map(Position::AfterSequence);
         }
+    }
+    // A deleted rule may have left messages, so the name is looked up only now.
+    if let Some(name) = name.filter(|_| !is_found)
+        && let Err(missing @ RegistryError::NotFound(..)) = registry.get::<RuleSpec>(name).await
+    {
+        return Err(missing.into());
     }
     Ok(())
 }

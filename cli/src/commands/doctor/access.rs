@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use braid_client::{Client, UnscopedUser};
 use braid_devices::registry::{BUS, Registry};
+use braid_devices::table::TableError;
 use braid_node::config::A_FILE;
 use braid_stream::Level;
 use braid_stream::tables::devices::{AUTHOR, KIND, NAME, RULE, TABLE};
@@ -13,8 +14,10 @@ use braid_tables::Tables;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::devices::unexamined;
 use super::facts::Facts;
 use super::rules::{Finding, Step, Urgency};
+use crate::exit::{Exit, Failure};
 use crate::output::terminal::escaped;
 
 /// The doctor must answer when the cluster doesn't.
@@ -22,23 +25,37 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const NAMES_SHOWN: usize = 20;
 
 pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
-    let is_upgraded = facts.level >= Some(Level::BUDGETS.0);
-    let mut findings = Vec::new();
-    let examine = async {
-        if has_file(facts, "credentials") {
-            findings.extend(destinations(&client.unscoped_users().await.unwrap_or_default()));
-        }
-        // Without the bus there are no devices, and the port of the tables may be unknown.
-        client.describe_stream(BUS).await.ok()?;
-        if has_file(facts, "credentials") && is_upgraded {
-            findings.extend(unchecked_rules(client).await);
-        }
-        let is_plain = Registry::new(client.clone()).ok()?.has_plain_ca_key().await.ok()?;
-        findings.extend(is_plain.then(|| plain_ca_key(has_file(facts, "cluster_key"), is_upgraded)));
-        Some(())
+    let (has_keys, is_upgraded) = (has_file(facts, "credentials"), facts.level >= Some(Level::BUDGETS.0));
+    let users = async {
+        let unscoped = if has_keys { client.unscoped_users().await? } else { Vec::new() };
+        Ok(destinations(&unscoped))
     };
-    let _ = timeout(FETCH_TIMEOUT, examine).await;
-    findings
+    let rules = async {
+        // Without the bus there are no devices, and the port of the tables may be unknown.
+        client.describe_stream(BUS).await?;
+        Ok(if has_keys && is_upgraded { Vec::from_iter(unchecked_rules(client).await?) } else { Vec::new() })
+    };
+    let ca_key = async {
+        client.describe_stream(BUS).await?;
+        let is_plain = Registry::new(client.clone())?.has_plain_ca_key().await?;
+        Ok(Vec::from_iter(is_plain.then(|| plain_ca_key(has_file(facts, "cluster_key"), is_upgraded))))
+    };
+    let (users, rules, ca_key) = tokio::join!(
+        bounded("Users' destinations", users),
+        bounded("Rules' authors", rules),
+        bounded("The key of the devices' CA", ca_key)
+    );
+    users.into_iter().chain(rules).chain(ca_key).collect()
+}
+
+async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Finding>, Failure>>) -> Vec<Finding> {
+    match timeout(FETCH_TIMEOUT, findings).await {
+        Ok(Ok(findings)) => findings,
+        // It is forbidden, absent, or unknown to an older node.
+        Ok(Err(failure)) if matches!(failure.exit, Exit::Refused | Exit::NotFound | Exit::Usage) => Vec::new(),
+        Ok(Err(failure)) => vec![unexamined(subject, failure.message())],
+        Err(_) => vec![unexamined(subject, "the request timed out")],
+    }
 }
 
 /// Whether this setting names a file on every node that answers.
@@ -79,16 +96,16 @@ fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
 }
 
 /// Rules that were stored below level 8, or without an access key.
-async fn unchecked_rules(client: &Client) -> Option<Finding> {
+async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Failure> {
     let query = json!({
         "TableName": TABLE,
         "KeyConditionExpression": format!("{KIND} = :kind"),
         "FilterExpression": format!("attribute_not_exists({AUTHOR})"),
         "ExpressionAttributeValues": { ":kind": { "S": RULE } },
     });
-    let rules = Tables::new(client).ok()?.items("Query", query).await.ok()?;
+    let rules = Tables::new(client)?.items("Query", query).await.map_err(TableError::from)?;
     let names = Vec::from_iter(rules.iter().filter_map(|rule| rule[NAME]["S"].as_str().map(String::from)));
-    (!names.is_empty()).then(|| Finding {
+    Ok((!names.is_empty()).then(|| Finding {
         urgency: Urgency::Note,
         what: format!("These rules have no known author: {}.", list(&names)),
         means: "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
@@ -96,7 +113,7 @@ async fn unchecked_rules(client: &Client) -> Option<Finding> {
             Step::run("Look at where they write:", "braid rule list"),
             Step::run("Delete each one, or have its author store it again:", "braid rule create --replace NAME SQL …"),
         ],
-    })
+    }))
 }
 
 fn plain_ca_key(has_cluster_key: bool, is_upgraded: bool) -> Finding {

@@ -28,8 +28,8 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     }
     match timeout(FETCH_TIMEOUT, findings(client)).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(failure)) => vec![unexamined(failure.message())],
-        Err(_) => vec![unexamined("the request timed out")],
+        Ok(Err(failure)) => vec![unexamined("Devices", failure.message())],
+        Err(_) => vec![unexamined("Devices", "the request timed out")],
     }
 }
 
@@ -64,11 +64,11 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Failure> {
     Ok(findings)
 }
 
-fn unexamined(why: &str) -> Finding {
+pub fn unexamined(subject: &str, why: &str) -> Finding {
     Finding {
         urgency: Urgency::Note,
-        what: format!("Devices could not be examined: {why}."),
-        means: "This report says nothing about them.".into(),
+        what: format!("{subject} could not be examined: {why}."),
+        means: "This report may lack findings.".into(),
         mend: Vec::new(),
     }
 }

@@ -38,7 +38,7 @@ async fn logrotate_with_xz_and_other_unseen_ends_are_gaps_until_they_are_found_o
     host.wait_for_metric("files", 7.0);
     host.sent();
     host.stop();
-    assert!(!host.log().contains("WARN"), "{}", host.log());
+    assert!(host.is_calm(), "{}", host.log());
 
     fs::remove_file(host.path("ended/app.log.1")).unwrap();
     assert_eq!(gaps(&host), [""; 0]);

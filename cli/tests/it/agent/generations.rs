@@ -176,9 +176,7 @@ impl Scene {
         let log = self.host.log();
         assert!(wrong.is_empty(), "{when}: {wrong:#?}\n{log}");
         assert!(states.iter().all(|(_, state)| state == "sent" || state == "skipped"), "{when}: {states:?}\n{log}");
-        // On a busy machine, calls time out.
-        let is_calm = log.lines().all(|line| line.contains(" INFO ") || line.contains("can't send to stream"));
-        assert!(is_calm, "{when}, rotation is no error:\n{log}");
+        assert!(self.host.is_calm(), "{when}, rotation is no error:\n{log}");
     }
 }
 

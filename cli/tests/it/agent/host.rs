@@ -118,6 +118,11 @@ impl Host {
         fs::read_to_string(self.path("agent.out")).unwrap_or_default()
     }
 
+    /// Whether the agent has warned of nothing but calls that timed out, as they do on a busy machine.
+    pub fn is_calm(&self) -> bool {
+        self.log().lines().all(|line| line.contains(" INFO ") || line.contains("can't send to stream"))
+    }
+
     /// The sum over all flows of `braid_agent_NAME`.
     pub fn metric(&self, name: &str) -> f64 {
         let (mut socket, mut page) = (std::net::TcpStream::connect(&self.metrics).unwrap(), String::new());

@@ -37,7 +37,7 @@ async fn logrotate_loses_and_doubles_nothing_while_the_agent_runs() {
         host.logrotate(mode);
     }
     host.assert_once(&host.sent(), &lines(0..4_200));
-    assert!(!host.log().contains("WARN") && !host.log().contains("ERROR"), "rotation is no error:\n{}", host.log());
+    assert!(host.is_calm(), "rotation is no error:\n{}", host.log());
 }
 
 /// The pattern names only the live file. The generation in the middle is never seen under that name, and may be compressed.

@@ -119,6 +119,15 @@ class Fleet:
         done = self.execute(line, exit_code)
         return done.stderr if exit_code else done.stdout
 
+    def doctor(self, flags=""):
+        """Its first whole report. On a busy machine, a part may time out."""
+
+        def whole():
+            report = self.run(f"braid doctor {flags}", None)
+            return "could not be examined" not in report and report
+
+        return eventually("a whole report of the doctor", whole)
+
     def stderr(self, line):
         return self.execute(line, 0).stderr
 

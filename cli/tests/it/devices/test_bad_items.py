@@ -78,7 +78,7 @@ def rules():
 
 
 def doctor():
-    return "\n".join(f"{it['what']} {it['means']}" for it in json.loads(run("braid doctor -o json", None))["findings"])
+    return "\n".join(f"{it['what']} {it['means']}" for it in json.loads(fleet.doctor("-o json"))["findings"])
 
 
 class BadItems(unittest.TestCase):
@@ -146,6 +146,7 @@ class BadItems(unittest.TestCase):
         self.assertEqual(plug.next_json()["code"], 404)
         self.assertIn({"id": "plug"}, fleet.records("open"))
         self.assertEqual(errors("shadows"), [])
+        self.assertIn('there is no rule "shadow"', run("braid rule errors shadow", 3))
         for topic, payload in ("a", "1"), ("b", "2"), ("a", ""):
             self.assertEqual(plug.publish(f"tele/empty/{topic}", payload, retain=True), "Success")
         self.assertEqual(self.device("app", "tele/empty/+").next().payload, b"2")
@@ -153,7 +154,8 @@ class BadItems(unittest.TestCase):
         self.assertEqual((run("braid get open-raw --lines").splitlines()[-1], errors("raw")), ("", []))
 
     def test_missing_and_forbidden_streams_are_reported(self):
-        said = fleet.stderr("""braid rule create both "SELECT * FROM 'both/#'" --stream locked --stream open-doomed""")
+        create = """braid rule create --replace both "SELECT * FROM 'both/#'" --stream locked --stream open-doomed"""
+        said = eventually("the gateway's check", lambda: "not every gateway" not in (said := fleet.stderr(create)) and said)
         self.assertIn("warning: a gateway may not write the stream locked", said)
         self.assertNotIn("open-doomed", said)
         self.assertIn("warning: the rule both writes to open-doomed", fleet.stderr("braid stream delete open-doomed"))

@@ -43,9 +43,6 @@ class OneNode(Fleet):
         self.run(f"braid access user set {name} {flags}")
         (self.home / f"{name}.key").write_text(self.run(f"braid access key create {name}"))
 
-    def doctor(self):
-        return self.run("braid doctor", None)
-
 
 def is_stored(folder, text):
     return any(text in file.read_bytes() for file in folder.rglob("*") if file.is_file())
