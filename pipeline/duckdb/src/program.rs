@@ -16,8 +16,8 @@ pub const VERSION: &str = "2.0.1";
 pub struct Program(PathBuf);
 
 impl Program {
-    /// Takes `$BRAID_DUCKDB` if it is set. Otherwise takes the first `duckdb` in: `../lib/braid` from the running
-    /// program (package, image), `lib` beside it (tarball), the directory of `scripts/duckdb`, and `$PATH`.
+    /// Takes `$BRAID_DUCKDB` if it is set. Otherwise takes the first `duckdb` in: `lib` beside the running program
+    /// (tarball), `../lib/braid` from it (package, image), the directory of `scripts/duckdb`, and `$PATH`.
     ///
     /// Blocks for some milliseconds, to check the version.
     pub fn find() -> Result<Program, Error> {
@@ -26,7 +26,7 @@ impl Program {
         }
         let mut directories = Vec::new();
         if let Some(own) = env::current_exe().ok().as_deref().and_then(Path::parent) {
-            directories.extend([own.join("../lib/braid"), own.join("lib")]);
+            directories.extend([own.join("lib"), own.join("../lib/braid")]);
         }
         directories.extend(env::home_dir().map(|home| home.join(format!(".cache/braid/duckdb-{VERSION}"))));
         let path = env::var_os("PATH").unwrap_or_default();
