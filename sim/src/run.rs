@@ -27,7 +27,7 @@ use crate::checkers::{self, Bounds, Violation};
 use crate::director::Director;
 use crate::executor::{Executor, Nanos, Pid, Stuck};
 use crate::fault::Kind;
-use crate::history::{Event, Note, Outcome, Recorder, Returned, What};
+use crate::history::{Event, History, Note, Outcome, Recorder, Returned, What};
 use crate::inspect;
 use crate::leaks;
 use crate::marks::{self, Ear, Heard};
@@ -94,6 +94,8 @@ pub struct Report {
     pub planted: u64,
     /// Records that were acknowledged.
     pub acknowledged: u64,
+    /// Whether a client has used up the devices' budget of tables.
+    pub has_filled_devices: bool,
     /// The number of events in the clients' history.
     pub events: usize,
     /// How often code asked the operating system for randomness, and for the time.
@@ -160,6 +162,7 @@ impl Report {
             marks: BTreeMap::new(),
             planted: 0,
             acknowledged: 0,
+            has_filled_devices: false,
             events: 0,
             leaks: (0, 0),
             last_lines: Vec::new(),
@@ -186,7 +189,8 @@ fn run_here(options: Options, executor: Executor) -> Report {
 
     let events = run.recorder.len();
     let mut violations = run.violations_inside(ended.err());
-    violations.extend(run.violations_to_clients());
+    let history = run.recorder.take();
+    violations.extend(run.violations_to_clients(&history));
     let report = Report {
         options,
         violations,
@@ -197,6 +201,7 @@ fn run_here(options: Options, executor: Executor) -> Report {
         marks: run.heard.passed(),
         planted: run.heard.planted(),
         acknowledged: run.acknowledged.load(Ordering::Relaxed),
+        has_filled_devices: history.notes().any(|(_, note)| matches!(note, Note::DevicesFull { .. })),
         events,
         leaks: leaks::counts(),
         last_lines: run.story.last(60),
@@ -525,9 +530,9 @@ impl Run {
     }
 
     /// Violations that the clients' history shows. Takes the history.
-    fn violations_to_clients(&self) -> Vec<Violation> {
+    fn violations_to_clients(&self, history: &History) -> Vec<Violation> {
         let elections = cfg!(feature = "probe").then(|| self.director.elections());
-        checkers::check_all(&self.recorder.take(), &Bounds { elections, ..bounds(&self.plan) })
+        checkers::check_all(history, &Bounds { elections, ..bounds(&self.plan) })
     }
 }
 

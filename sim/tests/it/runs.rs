@@ -34,3 +34,21 @@ fn what_is_left_out_of_a_plan_leaves_the_rest_as_it_was() {
     assert_eq!((less.faults[0], less.faults[1]), (whole.faults[0], whole.faults[2]));
     assert_eq!(less.topology, whole.topology);
 }
+
+/// Few seeds get this far, so no mark can show that the hoarder still works.
+#[test]
+fn a_full_budget_of_devices_leaves_room_for_leases() {
+    let hoarder =
+        |plan: &Plan| plan.workload.lessees.iter().find(|lessee| lessee.hoards).map(|lessee| lessee.client.id);
+    let plans = (0..1_000).map(|seed| Plan::draw(seed, Profile::Swarm));
+    let plans = plans.filter(|plan| hoarder(plan).is_some() && !plan.topology.upgraded && plan.duration_ms >= 30_000);
+    let plan = plans.min_by_key(|plan| plan.topology.nodes() * plan.topology.groups).expect("a seed with a hoarder");
+    let others = plan.workload.clients().enumerate().filter(|(_, client)| Some(client.id) != hoarder(&plan));
+    let drops = Drops {
+        faults: (0..plan.faults.len()).collect(),
+        triggers: (0..plan.triggers.len()).collect(),
+        clients: others.map(|(index, _)| index).collect(),
+    };
+    let report = run(Options { seed: plan.seed, drops, ..Options::default() });
+    assert!(report.has_filled_devices && report.violations.is_empty(), "seed {}: {:?}", plan.seed, report.violations);
+}
