@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::Signal;
 use serde_json::json;
@@ -220,6 +220,24 @@ async fn logrotate_log4j2_lumberjack_and_the_kubelet_lose_nothing_while_the_agen
     scene.write();
     scene.host.signal(Signal::CONT);
     scene.assert_each_line_once_and_in_order("after two rotations between polls");
+}
+
+#[tokio::test]
+async fn logrotate_compresses_an_equal_generation_of_the_same_second_which_is_no_copy() {
+    let mut host = Host::new(1, json!({})).await;
+    let second = UNIX_EPOCH + Duration::from_secs(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() - 1);
+    fs::create_dir(host.path("old")).unwrap();
+    for (name, ms) in [("old/app.log.1", 100), ("app.log", 200)] {
+        host.append(name, "started\n");
+        host.open(name).set_modified(second + Duration::from_millis(ms)).unwrap();
+    }
+    host.start();
+    host.sent();
+    host.kill();
+    host.append("app.log", "more\n");
+    host.logrotate("copytruncate, olddir old, compress, delaycompress");
+    host.start();
+    host.assert_once(&host.sent(), "started\nmore\n");
 }
 
 #[tokio::test]

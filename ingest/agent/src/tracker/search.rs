@@ -92,7 +92,12 @@ impl<'a> Search<'a> {
             let is_recent = modified_ns(&file.metadata) + COPY_LAG_NS >= orphan.modified_ns;
             is_new && is_recent && !self.is_known(file, orphan) && !belongs_to_other_log(orphan.target(), &file.path)
         });
-        copies.sort_by_key(|file| (Form::new(orphan.target(), &file.path).is_none(), modified_ns(&file.metadata)));
+        copies.sort_by_key(|file| {
+            // An earlier generation may start alike. Its time is before the orphan's, and not because it was rounded.
+            let modified_ns = modified_ns(&file.metadata);
+            let is_earlier = modified_ns < orphan.modified_ns && !modified_ns.is_multiple_of(SECOND_NS);
+            (Form::new(orphan.target(), &file.path).is_none(), is_earlier, modified_ns)
+        });
         let mut first = |test: fn(&FileState, &Listed) -> io::Result<bool>| {
             copies.iter().find(|file| {
                 test(orphan, file).inspect_err(|_| self.is_pending |= is_fresh(&file.metadata)).unwrap_or(false)
