@@ -226,7 +226,8 @@ fn listing() -> String {
     let mut text = "# The public API of braid-client. client/tests/it/public_api.rs writes this file.\n".to_owned();
     for (name, names) in exports() {
         let mut found = Vec::new();
-        items(&root().join("..").join(name.trim_start_matches("braid_")).join("src"), &mut found);
+        let folder = name.replace("braid_", if name == CRATES[0] { "../" } else { "../core/" });
+        items(&root().join(folder).join("src"), &mut found);
         let items = found.into_iter().filter_map(|item| public(item, &names)).collect();
         let listed = prettyplease::unparse(&syn::File { shebang: None, attrs: Vec::new(), items });
         let listed = listed.replace(" {}\n", ";\n").replace("(mut self", "(self").replace("  mut self", "  self");
