@@ -7,6 +7,8 @@
 ARG PROGRAM=compiled
 
 FROM rust:1-bookworm AS compiled
+# For `braid --version`: docker build --build-arg BUILD_COMMIT="$(git rev-parse --short HEAD)"
+ARG BUILD_COMMIT
 WORKDIR /src
 COPY . .
 RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker --bin braid-gateway' && \

@@ -57,7 +57,8 @@ fn after_help() -> String {
 
 /// Braid: a durable, replicated stream store with the contract of Amazon Kinesis.
 #[derive(Parser)]
-#[command(name = "braid", version, after_help = after_help(), max_term_width = 100, arg_required_else_help = true)]
+#[command(name = "braid", version = braid_version::text())]
+#[command(after_help = after_help(), max_term_width = 100, arg_required_else_help = true)]
 struct Cli {
     #[command(flatten)]
     endpoints: Endpoints,

@@ -22,4 +22,5 @@ mod streams;
 mod sums;
 mod tls;
 mod upgrade;
+mod version;
 mod workspace;

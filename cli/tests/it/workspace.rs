@@ -16,16 +16,29 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-probe", &[], &[]),
     ("braid-stream", &["braid-probe"], &[]),
     ("braid-env", &[], &[]),
+    ("braid-version", &["braid-stream"], &[]),
     ("braid-duckdb", &[], &[]),
     ("braid-proto", &[], &[]),
     ("braid-pipeline", &["braid-stream"], &[]),
     (
         "braid-worker",
-        &["braid-client", "braid-duckdb", "braid-pipeline", "braid-stream", "braid-env", "braid-transport"],
+        &[
+            "braid-client",
+            "braid-duckdb",
+            "braid-pipeline",
+            "braid-stream",
+            "braid-env",
+            "braid-transport",
+            "braid-version",
+        ],
         &[],
     ),
     ("braid-devices", &["braid-client", "braid-tables", "braid-stream", "braid-env"], &[]),
-    ("braid-gateway", &["braid-client", "braid-tables", "braid-devices", "braid-env", "braid-transport"], &[]),
+    (
+        "braid-gateway",
+        &["braid-client", "braid-tables", "braid-devices", "braid-env", "braid-transport", "braid-version"],
+        &[],
+    ),
     ("braid-log", &["braid-env", "braid-probe"], &[]),
     ("braid-transport", &["braid-env", "braid-probe"], &[]),
     (
@@ -62,6 +75,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-sql",
             "braid-stream",
             "braid-tables",
+            "braid-version",
         ],
         &["braid-jepsen"],
     ),
@@ -87,19 +101,26 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         &["braid-client", "braid-devices", "braid-jepsen", "braid-log", "braid-stream", "braid-env", "braid-proto"],
         &[],
     ),
+    (
+        "braid-features",
+        &[],
+        &["braid-agent", "braid-benches", "braid-client", "braid-console", "braid-node", "braid-sim", "braid-version"],
+    ),
 ];
 
 /// Crates that `stream` must never use, because it is pure and synchronous.
 const NOT_IN_STREAM: &[&str] = &["tokio", "openraft", "prost", "tonic", "rand", "rocksdb", "tracing", "futures-util"];
 
-fn packages() -> Vec<Value> {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--no-deps", "--offline", "--format-version=1", "--manifest-path"])
-        .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml"))
-        .output()
-        .expect("cargo runs");
+fn cargo(arguments: &str) -> String {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(arguments.split(' ')).args(["--offline", "--locked", "--color=never"]);
+    let output = cargo.current_dir(env!("CARGO_MANIFEST_DIR")).output().expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    String::from_utf8(output.stdout).expect("names are text")
+}
+
+fn packages() -> Vec<Value> {
+    let metadata: Value = serde_json::from_str(&cargo("metadata --no-deps --format-version=1")).expect("JSON");
     metadata["packages"].as_array().expect("packages").clone()
 }
 
@@ -135,17 +156,27 @@ fn dependencies_point_one_way() {
 /// Users of the client compile no C++ and need no libclang (docs/use/rust.md).
 #[test]
 fn the_client_needs_no_rocksdb() {
-    let output = Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--locked", "-p", "braid-client", "-e", "normal,build", "--prefix", "none"])
-        .args(["--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/../Cargo.toml")])
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree = String::from_utf8(output.stdout).expect("names are text");
+    let tree = cargo("tree -p braid-client -e normal,build --prefix none");
     assert!(tree.contains("braid-transport "), "{tree}");
     let costly = ["librocksdb-sys", "bindgen", "clang-sys", "tikv-jemalloc-sys", "braid-node"];
     let found: Vec<_> = tree.lines().filter(|line| costly.iter().any(|name| line.starts_with(name))).collect();
     assert!(found.is_empty(), "{found:?}");
+}
+
+/// Otherwise `./scripts/test -p CRATE` compiles dependencies again.
+#[test]
+fn one_crate_asks_for_all_features() {
+    let features = |selection: &str| -> BTreeSet<String> {
+        let tree = cargo(&format!("tree {selection} -e normal,build,dev --prefix none --format {{p}}:{{f}}"));
+        // Nothing can depend on a program.
+        let is_program =
+            |line: &str| ["cli ", "worker ", "gateway "].iter().any(|name| line.starts_with(&format!("braid-{name}")));
+        tree.lines().filter(|line| !line.is_empty() && !is_program(line)).map(|line| line.replace(" (*)", "")).collect()
+    };
+    let (all, asked) = (features("--workspace"), features("-p braid-features"));
+    assert!(all.iter().any(|line| line.starts_with("tokio v") && line.contains("test-util")), "{all:?}");
+    let missing = Vec::from_iter(all.difference(&asked));
+    assert!(missing.is_empty(), "make tests/features/Cargo.toml ask for these, or for what uses them: {missing:#?}");
 }
 
 #[test]

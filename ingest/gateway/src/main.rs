@@ -54,7 +54,7 @@ type Fatal = Box<dyn Error + Send + Sync>;
 
 /// Connects MQTT devices to a cluster. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
 #[derive(Parser)]
-#[command(version)]
+#[command(version = braid_version::text())]
 struct Arguments {
     /// The configuration file
     #[arg(long, value_name = "FILE")]

@@ -50,7 +50,7 @@ static MALLOC_CONF: &[u8; 47] = b"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0
 
 /// Runs deliveries, triggers and queries. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
 #[derive(Parser)]
-#[command(version)]
+#[command(version = braid_version::text())]
 struct Arguments {
     #[command(flatten)]
     source: ConfigSource,
