@@ -1,7 +1,7 @@
 //! `kill -9` of real nodes under load: no acknowledged record is lost, the records of a key stay in
 //! order, no record appears that was not put, and writes continue.
 //!
-//! `JEPSEN_KILLS=20 cargo nextest run --release -p braid-cli --test kills --no-capture` measures the
+//! `JEPSEN_KILLS=20 ./scripts/test --release -p braid-cli kills:: --no-capture` measures the
 //! gaps in writes over twenty kills.
 
 use std::collections::BTreeSet;

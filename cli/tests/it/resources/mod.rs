@@ -1,6 +1,6 @@
 //! Deliveries, triggers and queries as users meet them: real nodes, real workers, and commands in a shell.
 //!
-//! `braid-worker` must be built beside `braid`, which `cargo test --workspace` does.
+//! `braid-worker` must be built beside `braid`, which `scripts/test` does.
 
 mod abandon;
 mod access;
