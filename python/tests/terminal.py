@@ -4,6 +4,8 @@ A `sh` block is one command whose output is not shown. In a `console` block, a c
 In its output, `…` stands for any text within a line; alone on a line, it stands for any lines.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
 import random
@@ -12,7 +14,7 @@ import select
 import signal
 import socket
 import subprocess
-from typing import NamedTuple, Optional
+from typing import NamedTuple
 
 from cluster import BOUND_S, PROGRAM, wait_for
 from manual import ROOT
@@ -21,7 +23,7 @@ from manual import ROOT
 class Step(NamedTuple):
     prompt: str
     command: str
-    output: Optional[str]
+    output: str | None
 
     def shows(self, printed):
         if self.output is None:
