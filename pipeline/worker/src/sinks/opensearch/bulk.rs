@@ -83,7 +83,7 @@ pub enum Outcome {
     Suspect(Cause),
     /// A moment may help.
     Busy(Cause),
-    /// An operator must act.
+    /// It lasts, and an operator may have to act.
     Blocked(Cause),
 }
 
@@ -133,6 +133,8 @@ impl Item {
             400 | 500 if SHARED_ERRORS.contains(&error.kind.as_str()) => Outcome::Suspect(error),
             400 if error.blames_document() => Outcome::Rejected(error),
             500 if PROCESSOR_ERRORS.contains(&error.kind.as_str()) => Outcome::Rejected(error),
+            // The server has waited a minute for its shard. Quiet retries would hide that for minutes.
+            503 if error.kind == "unavailable_shards_exception" => Outcome::Blocked(error),
             429 | 500.. => Outcome::Busy(error),
             _ => Outcome::Blocked(error),
         }

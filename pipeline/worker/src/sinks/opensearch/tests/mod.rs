@@ -97,6 +97,14 @@ async fn failures_inside_a_200_are_seen() {
 }
 
 #[tokio::test]
+async fn an_unavailable_shard_is_reported_after_the_first_wait() {
+    let endpoint = Endpoint::start(|_| Some(items(&[(503, "unavailable_shards_exception")]))).await;
+    let stall = sink(endpoint.port, "logs").prepare(&batch(0..1, 1)).await.err().expect("a stall");
+    assert!(stall.0.contains("unavailable_shards_exception"), "{}", stall.0);
+    assert_eq!(endpoint.requests().len(), 1);
+}
+
+#[tokio::test]
 async fn only_a_stored_document_counts_as_delivered() {
     let own_id = |offset: u64| format!("0123456789abcdef-0-1772000000-{offset}-0-0");
     let failed = |id: String, status: u16, kind: &str, reason: &str| json!({ "create": { "_id": id, "status": status, "error": { "type": kind, "reason": reason } } });
