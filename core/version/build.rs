@@ -1,5 +1,7 @@
 //! Finds the commit that is checked out. For sources without their repository, set `BUILD_COMMIT`.
 
+#![allow(clippy::disallowed_methods)] // a build script
+
 use std::path::Path;
 use std::process::Command;
 
