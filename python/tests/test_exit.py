@@ -99,7 +99,7 @@ def test_a_call_in_flight_is_repeated_if_duplicates_are_allowed(cluster, stream)
 
 def test_a_cancelled_close_stores_its_records_or_reports_them(cluster, stream):
     ended = run(cluster, stream, "asyncio.run(while_closing())")
-    is_reported = ended.returncode == 120 and "a producer was not closed: 1 record" in ended.stderr
+    is_reported = ended.returncode == 120 and "0 records were refused, and 1 may or may not be stored" in ended.stderr
     assert is_reported or (ended.returncode, stored(stream)) == (0, [0]), ended.stderr
 
 
