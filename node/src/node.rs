@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::{disk, net, task, time, watch};
+use braid_transport::MetricsServer;
 use braid_transport::{NodeCertificate, NodeTls, ServerTls, host_of};
 use futures_util::future::BoxFuture;
 
@@ -29,7 +30,6 @@ use crate::intake::Intake;
 use crate::listen::{self, PeerService};
 use crate::maintenance::balance::hand_over;
 use crate::metrics::NodeMetrics;
-use crate::metrics::serve::MetricsServer;
 use crate::peer::{Dialer, Health};
 use crate::replication::Groups;
 use crate::service::Service;

@@ -6,14 +6,16 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod kcl;
-pub mod sigv4;
 
 use std::error::Error;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use braid_aws::sigv4;
 use braid_client::{AccessKey, Channel, Client};
+use braid_env::backoff::Backoff;
+use braid_env::time::wall_ms;
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -29,7 +31,8 @@ const REGION: &str = "us-east-1";
 
 /// After this, the next node is asked.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Short, because a gateway's lease on its rules lasts a second.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(25), Duration::from_millis(100));
 
 /// The addresses of nodes that serve the AWS APIs on a port of their own.
 const ENDPOINT_VARIABLE: &str = "BRAID_KINESIS_ENDPOINT";
@@ -75,7 +78,7 @@ impl Tables {
     /// Calls one of DynamoDB's operations, such as `Scan`, with its JSON.
     pub async fn call(&self, operation: &str, request: &Value) -> Result<Value, CallError> {
         let (body, started) = (Bytes::from(request.to_string()), Instant::now());
-        let mut in_doubt = None;
+        let (mut in_doubt, mut failures) = (None, 0);
         loop {
             let node = self.preferred.load(Ordering::Relaxed);
             let (address, channel) = &self.nodes[node];
@@ -89,7 +92,8 @@ impl Tables {
                 result => return result,
             }
             self.preferred.store((node + 1) % self.nodes.len(), Ordering::Relaxed);
-            tokio::time::sleep(RETRY_PAUSE).await;
+            failures += 1;
+            tokio::time::sleep(BACKOFF.delay(failures)).await;
         }
     }
 
@@ -136,7 +140,7 @@ impl Tables {
     }
 
     fn sign(&self, host: &str, operation: &str, body: &Bytes) -> http::Result<Request<Body>> {
-        let (time, target) = (sigv4::now(), format!("DynamoDB_20120810.{operation}"));
+        let (time, target) = (sigv4::format_time(wall_ms()), format!("DynamoDB_20120810.{operation}"));
         let scope = format!("{}/{REGION}/dynamodb/aws4_request", &time[..8]);
         let json = "application/x-amz-json-1.0";
         let headers = [("content-type", json), ("host", host), ("x-amz-date", &time), ("x-amz-target", &target)];
@@ -149,12 +153,7 @@ impl Tables {
             time: &time,
             scope: &scope,
         };
-        let authorization = format!(
-            "AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={}, Signature={}",
-            self.key.id(),
-            signed.header_names(),
-            signed.sign(self.key.secret())
-        );
+        let authorization = signed.authorization(self.key.id(), self.key.secret());
         // In HTTP/2, the channel sends the host as the request's authority.
         let sent = headers.into_iter().filter(|(name, _)| *name != "host");
         let request = sent.fold(Request::post("/"), |request, (name, value)| request.header(name, value));

@@ -38,6 +38,7 @@
 // Only this crate may use clocks, files, sockets, threads and randomness directly.
 #![allow(clippy::disallowed_methods)]
 
+pub mod backoff;
 pub mod disk;
 pub mod host;
 pub mod net;

@@ -35,6 +35,7 @@ mod sections;
 pub mod sequence;
 pub mod shard;
 pub mod shard_map;
+pub mod shared_settings;
 pub mod tables;
 pub mod throttle;
 pub mod versioned;

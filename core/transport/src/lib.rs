@@ -16,18 +16,18 @@ mod accepted;
 mod any_host;
 mod channel;
 mod fingerprint;
+mod metrics;
 mod node_name;
 mod node_tls;
-mod scrape;
 mod serve;
 mod simulated;
 mod tls;
 
 pub use channel::{Channel, ChannelOptions, ConnectError, InvalidAddress, never_sent};
 pub use fingerprint::Fingerprint;
+pub use metrics::{MetricsPage, MetricsServer};
 pub use node_name::{NoNodeName, NodeCertificate, NodeName};
 pub use node_tls::{NodeTls, OtherEnd};
-pub use scrape::serve_metrics;
 pub use serve::{ServeError, ServeOptions, serve};
 pub use tls::{ClientTls, ServerTls, TlsError};
 

@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 
-use braid_transport::serve_metrics;
+use braid_program::process::serve_metrics;
 use metrics::{Counter, Gauge};
-use metrics_exporter_prometheus::PrometheusBuilder;
 
 use crate::Error;
 use crate::config::Destination;
@@ -58,8 +57,7 @@ impl Metrics {
 
 pub async fn serve(address: SocketAddr) -> Result<(), Error> {
     let failed = |error| Error::Io(format!("can't serve metrics at {address} (metrics.listen)"), error);
-    let recorder = PrometheusBuilder::new().install_recorder().map_err(|error| failed(std::io::Error::other(error)))?;
-    let address = serve_metrics(address, move || recorder.render()).await.map_err(failed)?;
+    let address = serve_metrics(address, &[]).await.map_err(failed)?;
     tracing::info!("serving metrics for Prometheus at http://{address}/metrics");
     Ok(())
 }

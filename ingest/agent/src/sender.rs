@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ErrorKind, Producer, ProducerOptions, PutFuture, PutRecord};
+use braid_env::backoff::Backoff;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
@@ -25,8 +26,7 @@ const BATCHES_IN_FLIGHT: usize = 3;
 /// The producer sizes its queues by this timeout, so a short one would slow it down.
 const DELIVERY_TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
-const RETRY_MIN: Duration = Duration::from_millis(100);
-const RETRY_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// A lasting failure is logged once in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -73,7 +73,7 @@ impl Sender {
     pub async fn run(mut self, recovered: VecDeque<Batch>, mut inbox: mpsc::Receiver<Batch>) {
         self.metrics.pending_records.increment(recovered.iter().map(|batch| batch.header.count).sum::<u64>() as f64);
         self.queue = recovered.into_iter().map(Arc::new).collect();
-        let (mut pause, mut warned) = (RETRY_MIN, None::<Instant>);
+        let (mut failures, mut warned) = (0_u32, None::<Instant>);
         loop {
             if self.queue.is_empty() {
                 let Some(batch) = inbox.recv().await else { return };
@@ -82,7 +82,7 @@ impl Sender {
             let destination = self.queue[0].header.destination.clone();
             match self.store_first(&mut inbox).await {
                 Ok(()) => {
-                    pause = RETRY_MIN;
+                    failures = 0;
                     if warned.take().is_some() {
                         info!("sending to {destination} again");
                     }
@@ -97,10 +97,8 @@ impl Sender {
                     if let Some(session) = self.session.take() {
                         session.producer.close_within(Duration::ZERO).await;
                     }
-                    // The jitter keeps a fleet from returning all at once.
-                    let jitter = Duration::from_millis(braid_env::random::below(pause.as_millis() as u64));
-                    tokio::time::sleep((pause + jitter) / 2).await;
-                    pause = RETRY_MAX.min(2 * pause);
+                    failures = failures.saturating_add(1);
+                    tokio::time::sleep(BACKOFF.delay(failures)).await;
                 }
             }
         }

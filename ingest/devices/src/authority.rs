@@ -4,8 +4,8 @@
 //!
 //! The nodes encrypt the CA's key when it is stored. They decrypt it in a GetItem, for a caller who may write the table.
 
+use braid_aws::sigv4::sha256;
 use braid_stream::tables::devices::{AUTHORITY, AUTHORITY_NAME, ENCRYPTED_KEY};
-use braid_tables::sigv4::sha256;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, date_time_ymd,

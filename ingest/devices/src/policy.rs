@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use braid_aws::glob::{Token, matches_action, matches_tokens};
+use braid_aws::policy::{self as iam, Conditions, map_statements};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -95,28 +97,11 @@ struct Statement {
 /// A part of a resource's pattern.
 #[derive(Debug)]
 enum Piece {
-    Glob(Glob),
+    Glob(Token),
     ClientId,
     ThingName,
     SourceIp,
     Attribute(String),
-}
-
-#[derive(Copy, Clone, PartialEq, Debug)]
-enum Glob {
-    Char(char),
-    One,
-    Many,
-}
-
-impl From<char> for Glob {
-    fn from(c: char) -> Glob {
-        match c {
-            '*' => Glob::Many,
-            '?' => Glob::One,
-            c => Glob::Char(c),
-        }
-    }
 }
 
 impl Policy {
@@ -124,60 +109,51 @@ impl Policy {
         if text.len() > POLICY_BYTES_MAX {
             return Err(format!("the policy has {} bytes; the limit is {POLICY_BYTES_MAX}", text.len()));
         }
-        let policy: Value = serde_json::from_str(text).map_err(|error| format!("the policy is not JSON: {error}"))?;
-        only_members(&policy, &["Version", "Id", "Statement"])?;
-        let statements = one_or_many(&policy, "Statement")?.iter().zip(1..);
-        let parse = |(statement, n)| Statement::parse(statement).map_err(|why| format!("statement {n}: {why}"));
-        statements.map(parse).collect::<Result<_, _>>().map(Policy)
+        let document = iam::Document::parse(&without_labels(text)?)?;
+        map_statements(document.statements, Statement::new).map(Policy)
     }
 
     /// A Deny wins.
     pub fn allows(&self, subject: &Subject, action: Action, resource: &str) -> bool {
         let (_, _, kind) = ACTIONS.iter().find(|row| row.0 == action).expect("the table is complete");
-        let resource = Vec::from_iter(kind.chars().chain(['/']).chain(resource.chars()));
+        let resource = format!("{kind}/{resource}");
         let mut verdicts = self.0.iter().filter(|statement| statement.covers(subject, action, &resource)).peekable();
         verdicts.peek().is_some() && verdicts.all(|statement| statement.allows)
     }
 }
 
 impl Statement {
-    fn parse(statement: &Value) -> Result<Statement, String> {
-        only_members(statement, &["Sid", "Effect", "Action", "Resource", "Condition"])?;
-        let allows = match statement["Effect"].as_str() {
-            Some("Allow") => true,
-            Some("Deny") => false,
-            _ => return Err(format!("Effect must be Allow or Deny, not {}", statement["Effect"])),
-        };
+    fn new(statement: iam::Statement) -> Result<Statement, String> {
+        let (allows, arns) = (!statement.deny, statement.resources.patterns);
         let mut actions = Vec::new();
-        for pattern in texts(statement, "Action")? {
-            let glob = Vec::from_iter(pattern.to_lowercase().chars().map(Glob::from));
-            let named = ACTIONS.iter().filter(|row| glob_matches(&glob, &Vec::from_iter(row.1.to_lowercase().chars())));
+        for pattern in &statement.actions.patterns {
+            let named = ACTIONS.iter().filter(|row| matches_action(pattern, row.1));
             let before = actions.len();
             actions.extend(named.map(|row| row.0));
             if actions.len() == before {
                 return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
             }
         }
-        let arns = texts(statement, "Resource")?;
         if let Some(arn) = arns.iter().find(|arn| !allows && arn.contains(":topic/") && arn.contains(['+', '#'])) {
             return Err(format!("{arn:?} would deny nothing: in a policy, + and # are plain text; use *"));
         }
-        let resources = arns.into_iter().map(parse_resource).collect::<Result<_, _>>()?;
-        let is_attached = statement.get("Condition").map(parse_condition).transpose()?;
+        let resources = arns.iter().map(|arn| parse_resource(arn)).collect::<Result<_, _>>()?;
+        let is_attached = statement.conditions.map(parse_condition).transpose()?;
         Ok(Statement { allows, actions, resources, is_attached })
     }
 
-    fn covers(&self, subject: &Subject, action: Action, resource: &[char]) -> bool {
+    fn covers(&self, subject: &Subject, action: Action, resource: &str) -> bool {
         let is_attached = subject.thing.is_some() && subject.thing == subject.client_id;
-        let matches =
-            |pattern: &Vec<Piece>| self.expand(pattern, subject).is_some_and(|glob| glob_matches(&glob, resource));
+        let matches = |pattern: &Vec<Piece>| {
+            self.expand(pattern, subject).is_some_and(|glob| matches_tokens(glob.into_iter(), resource.chars()))
+        };
         self.actions.contains(&action)
             && self.is_attached.is_none_or(|wanted| wanted == is_attached)
             && self.resources.iter().any(matches)
     }
 
     /// `None` if a variable has no value, or would allow an MQTT wildcard. Its `*` and `?` are plain text.
-    fn expand(&self, pattern: &[Piece], subject: &Subject) -> Option<Vec<Glob>> {
+    fn expand(&self, pattern: &[Piece], subject: &Subject) -> Option<Vec<Token>> {
         let mut glob = Vec::new();
         for piece in pattern {
             let value = match piece {
@@ -193,7 +169,7 @@ impl Statement {
             if self.allows && value.contains(['+', '#']) {
                 return None;
             }
-            glob.extend(value.chars().map(Glob::Char));
+            glob.extend(value.chars().map(Token::Char));
         }
         Some(glob)
     }
@@ -217,7 +193,7 @@ fn parse_resource(arn: &str) -> Result<Vec<Piece>, String> {
             ("iot:ClientId", _) => Piece::ClientId,
             ("iot:Connection.Thing.ThingName" | "iot:Certificate.Subject.CommonName", _) => Piece::ThingName,
             ("aws:SourceIp", _) => Piece::SourceIp,
-            ("*" | "?" | "$", _) => Piece::Glob(Glob::Char(char::from(variable.as_bytes()[0]))),
+            ("*" | "?" | "$", _) => Piece::Glob(Token::Char(char::from(variable.as_bytes()[0]))),
             _ => return Err(format!("the variable ${{{variable}}} is not supported")),
         });
         rest = after;
@@ -226,54 +202,40 @@ fn parse_resource(arn: &str) -> Result<Vec<Piece>, String> {
     Ok(pieces)
 }
 
-fn parse_condition(condition: &Value) -> Result<bool, String> {
+fn parse_condition(conditions: Conditions) -> Result<bool, String> {
     const KEY: &str = "iot:Connection.Thing.IsAttached";
-    only_members(condition, &["Bool"])?;
-    only_members(&condition["Bool"], &[KEY])?;
-    match one_or_many(&condition["Bool"], KEY)? {
+    only(conditions.keys(), &["Bool"])?;
+    only(conditions.values().flat_map(BTreeMap::keys), &[KEY])?;
+    let given = conditions.get("Bool").and_then(|keys| keys.get(KEY)).unwrap_or(&Value::Null);
+    match given.as_array().map_or(std::slice::from_ref(given), Vec::as_slice) {
         [value] if *value == true || value == "true" => Ok(true),
         [value] if *value == false || value == "false" => Ok(false),
         _ => Err(format!("{KEY} must be true or false")),
     }
 }
 
-fn only_members(object: &Value, known: &[&str]) -> Result<(), String> {
-    let members = object.as_object().ok_or_else(|| format!("expected an object with {}", known.join(", ")))?;
-    match members.keys().find(|name| !known.contains(&name.as_str())) {
+/// Drops `Version`, `Id` and `Sid`, in which stored policies may have any value. Refuses the elements that IoT lacks.
+fn without_labels(text: &str) -> Result<String, String> {
+    let mut policy: Value = serde_json::from_str(text).map_err(|error| format!("the policy is not JSON: {error}"))?;
+    let members = policy.as_object_mut().ok_or("expected an object with Version and Statement")?;
+    members.retain(|name, _| name != "Version" && name != "Id");
+    let statements = match members.get_mut("Statement").ok_or("Statement is missing")? {
+        Value::Array(all) => all.as_mut_slice(),
+        one => std::slice::from_mut(one),
+    };
+    map_statements(statements, |statement| {
+        let members = statement.as_object_mut().ok_or("expected an object with Effect, Action and Resource")?;
+        members.remove("Sid");
+        only(members.keys(), &["Effect", "Action", "Resource", "Condition"])
+    })?;
+    Ok(policy.to_string())
+}
+
+fn only<'a>(mut names: impl Iterator<Item = &'a String>, known: &[&str]) -> Result<(), String> {
+    match names.find(|name| !known.contains(&name.as_str())) {
         Some(name) => Err(format!("{name:?} is not supported here; only {}", known.join(", "))),
         None => Ok(()),
     }
-}
-
-fn one_or_many<'a>(object: &'a Value, name: &str) -> Result<&'a [Value], String> {
-    match &object[name] {
-        Value::Null => Err(format!("{name} is missing")),
-        Value::Array(values) => Ok(values),
-        value => Ok(std::slice::from_ref(value)),
-    }
-}
-
-fn texts<'a>(object: &'a Value, name: &str) -> Result<Vec<&'a str>, String> {
-    one_or_many(object, name)?
-        .iter()
-        .map(|value| value.as_str().ok_or_else(|| format!("{name} must be text")))
-        .collect()
-}
-
-/// Backtracks only to the last `*`, so it takes at most quadratic time.
-fn glob_matches(glob: &[Glob], text: &[char]) -> bool {
-    let (mut at_glob, mut at_text, mut star) = (0, 0, None);
-    while at_text < text.len() {
-        match (glob.get(at_glob), star) {
-            (Some(Glob::Many), _) => (at_glob, star) = (at_glob + 1, Some((at_glob + 1, at_text))),
-            (Some(part), _) if *part == Glob::One || *part == Glob::Char(text[at_text]) => {
-                (at_glob, at_text) = (at_glob + 1, at_text + 1);
-            }
-            (_, Some((after, from))) => (at_glob, at_text, star) = (after, from + 1, Some((after, from + 1))),
-            (_, None) => return false,
-        }
-    }
-    glob[at_glob..].iter().all(|part| *part == Glob::Many)
 }
 
 #[cfg(test)]
@@ -330,6 +292,17 @@ mod tests {
         };
         assert!(deny("topic/farm/#").is_err_and(|why| why.contains("use *")));
         assert!(deny("topicfilter/farm/#").is_ok());
+    }
+
+    #[test]
+    fn all_versions_accept_the_same_policies() {
+        let statement = json!({ "Sid": 1, "Effect": "Allow", "Action": [], "Resource": "*" });
+        assert!(Policy::parse(&json!({ "Version": 2024, "Id": [], "Statement": statement }).to_string()).is_ok());
+        for (element, value) in [("NotAction", json!(null)), ("Principal", json!("*")), ("Condition", json!({}))] {
+            let mut statement = statement.clone();
+            statement[element] = value;
+            assert!(policy(statement).is_err(), "{element}");
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use braid_client::AccessKey;
 use braid_devices::retained::Quota;
 use braid_devices::topic::check_name;
 use braid_env::text;
+use braid_program::settings;
 use serde::Deserialize;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -38,8 +39,10 @@ pub struct Config {
     pub connections: u32,
     pub connections_per_thing: u32,
     pub publishes_per_s: u32,
+    #[serde(deserialize_with = "settings::size")]
     pub bytes_per_s: u32,
     stored_items_per_thing: Option<u32>,
+    #[serde(deserialize_with = "settings::some_size")]
     retained_bytes_per_thing: Option<u32>,
     packet_timeout_s: u32,
     /// From `tls_certificate` and `tls_key`.
@@ -88,19 +91,13 @@ impl Default for Config {
 impl Config {
     pub fn load(file: Option<&Path>) -> Result<Config, Fatal> {
         let Some(file) = file else { return Ok(Config::default()) };
-        let parse = || {
-            let text = text::read_blocking(file)?;
-            let mut config: Config = toml::from_str(&text).map_err(|error| {
-                let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-                let is_address = error.message().contains("socket address");
-                let hint = if is_address { ": write IP:PORT, such as 127.0.0.1:8883 or 0.0.0.0:8883" } else { "" };
-                format!("line {line}: {}{hint}", error.message())
-            })?;
+        let parse = |text: &str, directory: &Path| -> Result<Config, Fatal> {
+            let mut config: Config = settings::from_toml(text)?;
             config.check()?;
-            config.read_files(file.parent().unwrap_or(file))?;
+            config.read_files(directory)?;
             Ok(config)
         };
-        parse().map_err(|error: Fatal| format!("{}: {error}", file.display()).into())
+        Ok(settings::load(file, parse)?)
     }
 
     /// For a TLS handshake, for the rest of a packet or request, and for a peer that doesn't read.
@@ -186,5 +183,16 @@ impl Config {
             self.access_keys.push((key, policy.clone()));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_may_have_units() {
+        let config: Config = settings::from_toml("bytes_per_s = '64KiB'\nretained_bytes_per_thing = 300").unwrap();
+        assert_eq!((config.bytes_per_s, config.retained_quota().bytes), (64 << 10, 300));
     }
 }

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::authority::Authority;
-use braid_transport::serve_metrics;
+use braid_program::process::serve_metrics;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
-use metrics_exporter_prometheus::PrometheusBuilder;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -128,11 +127,9 @@ fn raise_file_limit(connections: u32) {
     }
 }
 
-pub async fn metrics(address: SocketAddr) -> Result<(), Fatal> {
-    let recorder = PrometheusBuilder::new().install_recorder()?;
+pub async fn metrics(address: SocketAddr, hosts: &[String]) -> Result<(), Fatal> {
+    let address = serve_metrics(address, hosts).await.map_err(|error| format!("metrics_listen {address}: {error}"))?;
     metrics::gauge!("braid_gateway_ready").set(0);
-    let served = serve_metrics(address, move || recorder.render()).await;
-    let address = served.map_err(|error| format!("metrics_listen {address}: {error}"))?;
     info!("metrics_listen: {address}");
     Ok(())
 }

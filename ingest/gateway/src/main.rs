@@ -34,14 +34,11 @@ mod stored;
 mod tls;
 
 use std::error::Error;
-use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use braid_program::process;
 use clap::Parser;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
-use tracing_subscriber::EnvFilter;
 
 use crate::config::Config;
 use crate::gateway::Gateway;
@@ -88,13 +85,11 @@ fn main() -> ExitCode {
 
 #[tokio::main]
 async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,braid_gateway=info".into());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).log_internal_errors(false);
-    log.with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).init();
+    process::start_logging("warn,braid_gateway=info");
     if let Some(address) = config.metrics_listen {
-        listen::metrics(address).await?;
+        listen::metrics(address, &config.hosts).await?;
     }
-    let mut stop = std::pin::pin!(termination(exit_with_stdin));
+    let mut stop = std::pin::pin!(process::termination(exit_with_stdin));
     let (gateway, authority) = tokio::select! {
         started = Gateway::start(config) => started?,
         () = &mut stop => return Ok(()),
@@ -113,17 +108,4 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     };
     gateway.stop().await;
     result
-}
-
-async fn termination(with_stdin: bool) {
-    let (closed, stdin_closed) = oneshot::channel();
-    if with_stdin {
-        std::thread::spawn(move || closed.send(io::copy(&mut io::stdin(), &mut io::sink())));
-    }
-    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = tokio::signal::ctrl_c() => {}
-        _ = stdin_closed, if with_stdin => {}
-    }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use braid_env::text;
+use braid_program::settings;
 use braid_stream::access_key::SEPARATOR;
 use serde::Deserialize;
 
@@ -72,7 +73,7 @@ pub async fn read(path: &Path) -> Result<BTreeMap<String, FileKey>, CredentialsE
 ///
 /// Say what is wrong with the file, and what is allowed.
 pub fn parse(text: &str) -> Result<BTreeMap<String, FileKey>, String> {
-    let file: File = toml::from_str(text).map_err(|e| explain(text, &e))?;
+    let file: File = settings::from_toml(text)?;
     let mut keys = BTreeMap::new();
     for Entry { id, secret, account, user: name, policy } in file.key {
         if !is_account(&account) {
@@ -92,15 +93,4 @@ pub fn parse(text: &str) -> Result<BTreeMap<String, FileKey>, String> {
         }
     }
     Ok(keys)
-}
-
-/// What is wrong, and in which line. Leaves out the line itself, and the value that was found there: either may be a
-/// secret.
-fn explain(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().map_or(0, |span| span.start.min(text.len()));
-    let line = 1 + text.as_bytes()[..before].iter().filter(|byte| **byte == b'\n').count();
-    let message = error.message();
-    let found_value = ["invalid type", "invalid value", "invalid length"].iter().any(|it| message.starts_with(it));
-    let expected = message.rfind("expected").filter(|_| found_value);
-    format!("line {line}: {}", expected.map_or(message, |at| &message[at..]))
 }

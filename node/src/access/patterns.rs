@@ -1,23 +1,16 @@
-//! The patterns in policies: `*` stands for any text, and `?` for any one character.
+//! The patterns of actions and resources in policies.
 //!
 //! Invariant: a pattern of actions or resources that can't match anything is refused. In a Deny, such a mistake would deny
 //! nothing, and nobody would notice. Only actions of other AWS services pass, so that AWS's published policies do.
+
+pub use braid_aws::glob::matches;
+use braid_aws::glob::matches_action;
 
 use super::operations::{OPERATIONS, Operation, Scope};
 use super::variables;
 
 /// The most edits by which a misspelt name differs from the right one.
 const TYPO_EDITS: usize = 2;
-
-/// Whether all of `text` matches `pattern`.
-pub fn matches(pattern: &str, text: &str) -> bool {
-    matches_by(pattern, text, |a, b| a == b)
-}
-
-/// The same for an action: in IAM, case does not count there.
-fn matches_action(pattern: &str, action: &str) -> bool {
-    matches_by(pattern, action, |a, b| a.eq_ignore_ascii_case(&b))
-}
 
 /// Whether a pattern that gives rights covers an action, by its name or by its alias.
 pub fn grants(pattern: &str, action: &Operation) -> bool {
@@ -42,29 +35,6 @@ pub fn withholds(pattern: &str, action: &Operation) -> bool {
 pub fn granted_actions(pattern: &str) -> Result<Vec<&'static str>, String> {
     check_user_action(pattern)?;
     Ok(Operation::actions().filter(|action| grants(pattern, action)).map(|action| action.id).collect())
-}
-
-/// On a mismatch it goes back to the last `*` only, so the time is at most proportional to the product of both lengths.
-fn matches_by(pattern: &str, text: &str, same: fn(u8, u8) -> bool) -> bool {
-    let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-    let (mut p, mut t, mut star) = (0, 0, None);
-    while t < text.len() {
-        match pattern.get(p) {
-            Some(b'*') => {
-                star = Some((p, t));
-                p += 1;
-            }
-            Some(it) if *it == b'?' || same(*it, text[t]) => (p, t) = (p + 1, t + 1),
-            _ => match star {
-                Some((at, from)) => {
-                    star = Some((at, from + 1));
-                    (p, t) = (at + 1, from + 1);
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[p..].iter().all(|it| *it == b'*')
 }
 
 /// Checks that a pattern matches an action of one of the APIs.
@@ -136,28 +106,5 @@ pub fn check_resource(pattern: &str) -> Result<(), String> {
             "Resource {pattern:?} is not an ARN; allowed are such as *:stream/{pattern} or \
              arn:aws:kinesis:us-east-1:000000000000:stream/{pattern}"
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stars_and_marks_match_as_in_iam() {
-        for (pattern, text, expected) in [
-            ("*", "", true),
-            ("kinesis:Put*", "kinesis:PutRecords", true),
-            ("kinesis:Put*", "kinesis:GetRecords", false),
-            ("kinesis:put*", "kinesis:PutRecords", false),
-            ("a?c", "abc", true),
-            ("a?c", "ac", false),
-            ("*stream/*-x", "arn:stream/a-x-x", true),
-            ("*stream/*-x", "arn:stream/a-x-y", false),
-            ("", "a", false),
-        ] {
-            assert_eq!(matches(pattern, text), expected, "{pattern} {text}");
-        }
-        assert!(matches_action("KINESIS:put*", "kinesis:PutRecords"));
     }
 }

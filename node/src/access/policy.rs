@@ -17,9 +17,9 @@ pub(super) mod destinations;
 
 use std::collections::BTreeMap;
 
+use braid_aws::policy::{Document, Patterns, Statement as Written, map_statements, parse_effect};
 use braid_stream::Level;
 use ipnet::IpNet;
-use serde::Deserialize;
 
 use super::condition::Condition;
 use super::patterns::{check_resource, check_stream_action, check_user_action, grants, matches, withholds};
@@ -51,8 +51,8 @@ pub enum Decision {
 pub struct Statement {
     deny: bool,
     principals: Vec<Principal>,
-    actions: Listed,
-    resources: Listed,
+    actions: Patterns,
+    resources: Patterns,
     conditions: Vec<Condition>,
 }
 
@@ -62,63 +62,6 @@ enum Principal {
     Account(String),
     /// The ARN of a user, or of a role.
     Identity(String),
-}
-
-/// One of the patterns must match; or, if `none`, none of them may.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Listed {
-    none: bool,
-    patterns: Vec<String>,
-}
-
-// ------------------------------------------------------------ the JSON document
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase", deny_unknown_fields)]
-struct Document {
-    version: Option<String>,
-    #[serde(rename = "Id")]
-    _id: Option<String>,
-    /// One statement, or a list of them.
-    statement: serde_json::Value,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase", deny_unknown_fields)]
-struct Written {
-    #[serde(rename = "Sid")]
-    _sid: Option<String>,
-    effect: String,
-    principal: Option<WrittenPrincipal>,
-    action: Option<OneOrMore<String>>,
-    not_action: Option<OneOrMore<String>>,
-    resource: Option<OneOrMore<String>>,
-    not_resource: Option<OneOrMore<String>>,
-    #[serde(default)]
-    condition: BTreeMap<String, BTreeMap<String, serde_json::Value>>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "Principal must be \"*\", or an object with the key AWS")]
-enum WrittenPrincipal {
-    All(String),
-    Of(BTreeMap<String, OneOrMore<String>>),
-}
-
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "actions and resources must be a string or a list of strings")]
-enum OneOrMore<T> {
-    One(T),
-    More(Vec<T>),
-}
-
-impl<T> OneOrMore<T> {
-    fn all(self) -> Vec<T> {
-        match self {
-            OneOrMore::One(it) => vec![it],
-            OneOrMore::More(all) => all,
-        }
-    }
 }
 
 impl Policy {
@@ -135,9 +78,9 @@ impl Policy {
     pub fn for_resource(text: &str, arn: &str) -> Result<Policy, String> {
         Policy::document(text, |written| {
             let statement = statement(written, check_stream_action)?.checked()?;
-            let Listed { none, patterns } = &statement.resources;
+            let Patterns { is_negated, patterns } = &statement.resources;
             let may_match = |pattern: &String| variables::has_any(pattern) || matches(pattern, arn);
-            if statement.deny && !none && !patterns.iter().any(may_match) {
+            if statement.deny && !is_negated && !patterns.iter().any(may_match) {
                 return Err(format!("it would deny nothing, because no Resource matches {arn}"));
             }
             Ok(statement)
@@ -190,28 +133,20 @@ impl Policy {
     }
 
     fn document(text: &str, statement: impl Fn(Written) -> Result<Statement, String>) -> Result<Policy, String> {
-        let document: Document = serde_json::from_str(text).map_err(|e| e.to_string())?;
+        let document = Document::parse(text)?;
         if let Some(version) = document.version.filter(|it| !["2012-10-17", "2008-10-17"].contains(&it.as_str())) {
             return Err(format!("Version {version:?} is not allowed: 2012-10-17 or 2008-10-17"));
         }
-        let written = match document.statement {
-            serde_json::Value::Array(all) => all,
-            one => vec![one],
-        };
+        let written = document.statements;
         if written.len() > STATEMENTS_MAX {
             return Err(format!("{} statements are too many: at most {STATEMENTS_MAX} are allowed", written.len()));
         }
-        let numbered = written.into_iter().zip(1..);
-        let read = numbered.map(|(it, nth)| {
-            let read = serde_json::from_value(it).map_err(|e| e.to_string()).and_then(&statement);
-            read.map_err(|why| format!("statement {nth}: {why}"))
-        });
-        Ok(Policy(read.collect::<Result<_, _>>()?))
+        map_statements(written, statement).map(Policy)
     }
 
     /// The policy that denies everything to everybody.
     fn closed() -> Policy {
-        let all = || Listed { none: false, patterns: vec!["*".into()] };
+        let all = || Patterns::any_of(vec!["*".into()]);
         let (principals, conditions) = (vec![Principal::Anybody], Vec::new());
         Policy(vec![Statement { deny: true, principals, actions: all(), resources: all(), conditions }])
     }
@@ -231,14 +166,11 @@ impl Statement {
     /// A statement about a user, without conditions.
     pub fn of_user(effect: &str, actions: Vec<String>, resources: Vec<String>) -> Result<Statement, String> {
         let written = Written {
-            _sid: None,
-            effect: effect.into(),
-            principal: None,
-            action: Some(OneOrMore::More(actions)),
-            not_action: None,
-            resource: Some(OneOrMore::More(resources)),
-            not_resource: None,
-            condition: BTreeMap::new(),
+            deny: parse_effect(effect)?,
+            principals: None,
+            actions: Patterns::any_of(actions),
+            resources: Patterns::any_of(resources),
+            conditions: None,
         };
         user_statement(written)?.checked()
     }
@@ -270,7 +202,7 @@ impl Statement {
 
     fn decide(&self, asking: &Asking) -> Decision {
         // The patterns of a NotAction have the opposite of the statement's effect.
-        let covers = if self.deny == self.actions.none { grants } else { withholds };
+        let covers = if self.deny == self.actions.is_negated { grants } else { withholds };
         let of = |principal: &Principal| match principal {
             Principal::Anybody => Decision::Allowed,
             Principal::Identity(arn) if asking.identities().any(|own| own == *arn) => Decision::Allowed,
@@ -279,7 +211,7 @@ impl Statement {
         };
         let principal = self.principals.iter().map(of).max().unwrap_or(Decision::Silent);
         let applies = principal != Decision::Silent
-            && (self.deny || !self.actions.none || !asking.action.by_name_only)
+            && (self.deny || !self.actions.is_negated || !asking.action.by_name_only)
             && self.actions.holds(|pattern| covers(pattern, asking.action))
             && self.reaches(asking)
             && self.conditions.iter().all(|it| it.holds(asking));
@@ -298,59 +230,34 @@ impl Statement {
     }
 }
 
-impl Listed {
-    fn holds(&self, matching: impl Fn(&str) -> bool) -> bool {
-        self.patterns.iter().any(|it| matching(it)) != self.none
-    }
-}
-
 fn user_statement(mut written: Written) -> Result<Statement, String> {
-    if written.principal.replace(WrittenPrincipal::All("*".into())).is_some() {
+    if written.principals.replace([("AWS".into(), vec!["*".into()])].into()).is_some() {
         return Err("it has a Principal, which only the policy of a stream may have".into());
     }
     statement(written, check_user_action)
 }
 
-fn statement(it: Written, check_action: fn(&str) -> Result<(), String>) -> Result<Statement, String> {
-    let deny = match it.effect.as_str() {
-        "Allow" => false,
-        "Deny" => true,
-        other => return Err(format!("Effect {other:?} is not allowed: Allow or Deny")),
-    };
-    let principals = principals(it.principal.ok_or("it has no Principal")?)?;
-    let actions = listed("Action", it.action, it.not_action)?;
-    actions.patterns.iter().try_for_each(|it| check_action(it))?;
-    let resources = listed("Resource", it.resource, it.not_resource)?;
+fn statement(written: Written, check_action: fn(&str) -> Result<(), String>) -> Result<Statement, String> {
+    let Written { deny, actions, resources, .. } = written;
+    let principals = principals(written.principals.ok_or("it has no Principal")?)?;
+    for (name, list) in [("Action", &actions), ("Resource", &resources)] {
+        if list.patterns.is_empty() {
+            return Err(format!("{name} is empty"));
+        }
+    }
+    actions.patterns.iter().try_for_each(|pattern| check_action(pattern))?;
     let mut conditions = Vec::new();
-    for (operator, keys) in it.condition {
+    for (operator, keys) in written.conditions.unwrap_or_default() {
         conditions.extend(Condition::parse(&operator, keys)?);
     }
     Ok(Statement { deny, principals, actions, resources, conditions })
 }
 
-fn listed(name: &str, these: Option<OneOrMore<String>>, others: Option<OneOrMore<String>>) -> Result<Listed, String> {
-    let (none, patterns) = match (these, others) {
-        (Some(these), None) => (false, these.all()),
-        (None, Some(others)) => (true, others.all()),
-        _ => return Err(format!("it must have either {name} or Not{name}")),
-    };
-    match patterns.is_empty() {
-        true => Err(format!("{name} is empty")),
-        false => Ok(Listed { none, patterns }),
+fn principals(mut kinds: BTreeMap<String, Vec<String>>) -> Result<Vec<Principal>, String> {
+    let texts = kinds.remove("AWS").unwrap_or_default();
+    if let Some((other, _)) = kinds.first_key_value() {
+        return Err(format!("a Principal of the kind {other:?} is not known: AWS is"));
     }
-}
-
-fn principals(it: WrittenPrincipal) -> Result<Vec<Principal>, String> {
-    let texts = match it {
-        WrittenPrincipal::All(text) => vec![text],
-        WrittenPrincipal::Of(mut kinds) => {
-            let texts = kinds.remove("AWS").map(OneOrMore::all).unwrap_or_default();
-            if let Some((other, _)) = kinds.first_key_value() {
-                return Err(format!("a Principal of the kind {other:?} is not known: AWS is"));
-            }
-            texts
-        }
-    };
     if texts.is_empty() {
         return Err("Principal is empty".into());
     }

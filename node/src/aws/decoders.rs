@@ -12,11 +12,11 @@ use super::dynamodb::input::Input;
 use super::dynamodb::json::{item, of_item};
 use super::kinesis::iterator::{self, Decoded};
 use super::kinesis::subscribe::frame;
-use super::sigv4::signature::{Signature, moment, parameters, shown_moment};
 use super::wire::table::{Operation, table};
 use super::wire::value::Structure;
 use super::wire::{self, Form, raw, validate};
 use crate::access::{self, Asking, Policy, Provider};
+use braid_aws::sigv4::{Signature, format_time, parameters, parse_time};
 use braid_stream::iterator::IteratorToken;
 
 /// A JSON body. The first byte of the input chooses the operation.
@@ -94,11 +94,11 @@ pub fn signature(bytes: &[u8]) {
         None => (bytes, &[][..]),
     };
     let Some(head) = head_of(head) else { return };
-    if let Ok(signature) = Signature::of(&head) {
+    if let Ok(signature) = Signature::parse(&head) {
         // No input can contain a correct signature.
         assert!(signature.verify("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "kinesis", &head, body).is_err());
-        if let Some(ms) = moment(&signature.date) {
-            assert_eq!(shown_moment(ms), signature.date);
+        if let Some(ms) = parse_time(&signature.date) {
+            assert_eq!(format_time(ms), signature.date);
         }
     }
 }
@@ -247,9 +247,10 @@ mod tests {
         all(&[]);
         let text = |nth: usize| std::str::from_utf8(SAMPLES[nth]).unwrap();
         assert!(
-            Signature::of(&head_of(SAMPLES[2].split(|it| *it == b'{').next().unwrap().trim_ascii()).unwrap()).is_ok()
+            Signature::parse(&head_of(SAMPLES[2].split(|it| *it == b'{').next().unwrap().trim_ascii()).unwrap())
+                .is_ok()
         );
-        assert!(Signature::of(&head_of(SAMPLES[3]).unwrap()).is_ok());
+        assert!(Signature::parse(&head_of(SAMPLES[3]).unwrap()).is_ok());
         assert!(access::parse_keys(text(4)).is_ok());
         assert!(Policy::parse(text(5)).is_ok());
         assert_eq!(iterator::decode(text(6)).map(|it| it.stream).as_deref(), Some("clicks"));

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use braid_aws::sigv4::parameters;
 use braid_stream::catalog::UserId;
 use braid_transport::OtherEnd;
 use http::StatusCode;
@@ -19,7 +20,6 @@ use http::StatusCode;
 use super::Shared;
 use super::http::request::{drain, receive};
 use super::http::{HttpCall, Reply};
-use super::sigv4::signature::parameters;
 use super::sigv4::{Claim, Identified};
 use super::wire::fault::{Fault, FaultKind};
 use super::wire::media_type;

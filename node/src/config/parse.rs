@@ -33,12 +33,10 @@ fn digits(text: &str) -> Option<u64> {
 }
 
 pub fn size(text: &str, min: u64, max: u64) -> Parsed {
-    let bytes = text
-        .parse()
-        .ok()
-        .map(|bytesize::ByteSize(bytes)| bytes)
-        .filter(|&bytes| bytes < u64::MAX && !text.starts_with('+'));
-    bytes.filter(|bytes| (min..=max).contains(bytes)).map(Value::from).ok_or(Mistake::Value)
+    braid_program::settings::parse_size(text)
+        .filter(|bytes| (min..=max).contains(bytes))
+        .map(Value::from)
+        .ok_or(Mistake::Value)
 }
 
 pub fn switch(text: &str) -> Parsed {

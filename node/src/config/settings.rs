@@ -11,6 +11,9 @@ use std::fmt;
 
 use serde_json::Value;
 
+use braid_stream::shared_settings;
+pub use braid_stream::shared_settings::A_FILE;
+
 use super::error::Mistake;
 use super::memory::MEMORY_MIN;
 use super::{NodeConfig, parse};
@@ -50,8 +53,7 @@ pub const SETTINGS: &[Setting] = &[
         "The client port's certificate, followed by those that lead to its CA; with it the port speaks TLS, and no clear text")
         .rule("together with tls_key")
         .note("The node reads it and its key again when they change.")
-        .alike(|c| if c.tls.is_some() { A_FILE } else { "none" }.into(),
-            "Clients need to know which nodes speak TLS"),
+        .alike(|c| if c.tls.is_some() { A_FILE } else { "none" }.into()),
     setting("tls_key", PEM_FILE, Otherwise("none"),
         "The private key of tls_certificate")
         .rule("together with tls_certificate"),
@@ -86,23 +88,22 @@ pub const SETTINGS: &[Setting] = &[
         .rule("one node, or three and more in three zones"),
     setting("data_groups", whole(1, 1_000), Text("6"),
         "Data groups a new cluster starts with")
-        .alike(|c| c.data_groups.to_string(),
-            "A node with more adds Raft groups when it leads the catalog, and Raft groups can't be removed"),
+        .alike(|c| c.data_groups.to_string()),
     setting("heartbeat_ms", milliseconds(10, 10_000), Text("250"),
         "Time between a leader's heartbeats")
-        .alike(|c| c.heartbeat_ms.to_string(), ELECTIONS),
+        .alike(|c| c.heartbeat_ms.to_string()),
     setting("election_timeout_min_ms", milliseconds(50, 60_000), Text("750"),
         "Minimum time without a leader before a replica stands for election")
         .rule("at least 3 heartbeats")
-        .alike(|c| c.election_timeout_min_ms.to_string(), ELECTIONS),
+        .alike(|c| c.election_timeout_min_ms.to_string()),
     setting("election_timeout_max_ms", milliseconds(100, 120_000), Text("1200"),
         "Maximum time without a leader before a replica stands for election")
         .rule("at least 1.5 times election_timeout_min_ms")
-        .alike(|c| c.election_timeout_max_ms.to_string(), ELECTIONS),
+        .alike(|c| c.election_timeout_max_ms.to_string()),
     setting("read_lease", SWITCH, Text("on"),
         "Whether a leader answers reads alone for a while after a quorum has heard it; off: each read asks a quorum")
         .note("See [clocks](../operate/operations.md#start).")
-        .alike(|c| on_or_off(c.read_lease), "Whether reads depend on clocks is different on each node"),
+        .alike(|c| on_or_off(c.read_lease)),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment"),
     setting("direct_io", DIRECT_IO, Text("auto"),
@@ -126,81 +127,74 @@ pub const SETTINGS: &[Setting] = &[
     setting("default_retention_hours", hours(1, 8_760), Text("24"),
         "Retention of a stream created without one")
         .rule("at most retention_ceiling_hours")
-        .alike(|c| c.default_retention_hours.to_string(),
-            "How long a stream's records are kept depends on the node that was asked to create it"),
+        .alike(|c| c.default_retention_hours.to_string()),
     setting("retention_ceiling_hours", hours(24, 8_760), Text("168"),
         "The longest retention a stream may have")
-        .alike(|c| c.retention_ceiling_hours.to_string(),
-            "A new cluster takes the value of the node that leads the catalog first, and keeps it"),
+        .alike(|c| c.retention_ceiling_hours.to_string()),
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")
-        .alike(|c| c.group_expiry_hours.to_string(),
-            "When a consumer group is deleted depends on the node that leads the consumer groups"),
+        .alike(|c| c.group_expiry_hours.to_string()),
     setting("index", INDEX, Text("rocksdb"),
         "Where the record index is kept")
         .note("`memory` suits tests and small streams: the index grows with the records, and every start rebuilds it."),
     setting("throttle", SWITCH, Text("on"),
         "Whether to enforce shards' rates")
-        .alike(|c| on_or_off(c.throttle), "Whether a shard has limits depends on the node that leads it"),
+        .alike(|c| on_or_off(c.throttle)),
     setting("shard_count_limit", SWITCH, Text("on"),
         "Whether to limit a stream to ten UpdateShardCount calls in 24 hours")
         .note("`braid scale` is exempt. The setting of the node that is asked applies.")
-        .alike(|c| on_or_off(c.shard_count_limit), ASKED),
+        .alike(|c| on_or_off(c.shard_count_limit)),
     setting("log_level", LOG_LEVEL, Text("info,openraft=error"),
         "What the node logs"),
     setting("kinesis_account", ACCOUNT, Text("000000000000"),
         "The account whose streams have plain names")
         .rule("the same on every node, permanently")
-        .required_alike(|c| c.kinesis_account.clone(), PLAIN_NAMES),
+        .alike(|c| c.kinesis_account.clone()),
     setting("kinesis_region", REGION, Text("us-east-1"),
         "The region whose streams have plain names")
         .rule("the same on every node, permanently")
-        .required_alike(|c| c.kinesis_region.clone(), PLAIN_NAMES),
+        .alike(|c| c.kinesis_region.clone()),
     setting("credentials", CREDENTIALS, Text("any"),
         "The access keys of clients, for both APIs")
         .note("See [the file](../operate/security.md#access-keys).")
-        .required_alike(|c| if c.credentials.is_some() { A_FILE } else { "any" }.into(),
-            "A node that asks for no keys lets everybody read and write all streams"),
+        .alike(|c| if c.credentials.is_some() { A_FILE } else { "any" }.into()),
     setting("kinesis_credentials", CREDENTIALS, Text("any"),
         "Deprecated: access keys for the Kinesis API only; gRPC requires none")
         .rule("not together with credentials")
         .note("See [upgrades](../operate/upgrade.md#from-c133759).")
-        .required_alike(|c| if c.kinesis_credentials.is_some() { A_FILE } else { "any" }.into(),
-            "A node without access keys lets everybody use the Kinesis API"),
+        .alike(|c| if c.kinesis_credentials.is_some() { A_FILE } else { "any" }.into()),
     setting("cluster_key", SECRET_FILE, Text("none"),
         "The file with the cluster's own key, which makes the secrets of the access keys that `braid access` creates")
         .rule("the same file on every node")
         .note("See [the cluster's key](../operate/security.md#the-clusters-key).")
-        .alike(|c| if c.cluster_key.is_some() { A_FILE } else { "none" }.into(),
-            "A node without it refuses the access keys that `braid access` has created"),
+        .alike(|c| if c.cluster_key.is_some() { A_FILE } else { "none" }.into()),
     setting("oidc_issuer", ISSUER, Text("none"),
         "The OpenID provider whose tokens get a temporary access key, as tokens name it")
         .rule("together with oidc_keys and credentials, and the same on every node")
         .note("See [tokens](../operate/security.md#tokens-of-an-openid-provider).")
-        .alike(|c| c.oidc_issuer.clone().unwrap_or_else(|| "none".into()), TOKENS),
+        .alike(|c| c.oidc_issuer.clone().unwrap_or_else(|| "none".into())),
     setting("oidc_audience", AUDIENCE, Text("sts.amazonaws.com"),
         "Whom the provider's tokens must be for")
-        .alike(|c| c.oidc_audience.clone(), TOKENS),
+        .alike(|c| c.oidc_audience.clone()),
     setting("oidc_keys", SECRET_FILE, Text("none"),
         "The provider's public keys: a JSON Web Key Set; the node reads it again when it changes")
         .rule("together with oidc_issuer")
-        .alike(|c| if c.oidc_keys.is_some() { A_FILE } else { "none" }.into(), TOKENS),
+        .alike(|c| if c.oidc_keys.is_some() { A_FILE } else { "none" }.into()),
     setting("audit", SWITCH, Otherwise("on if credentials names a file"),
         "Whether to write down who changed something, and who was refused")
         .note("See [the audit log](../operate/security.md#the-audit-log).")
-        .alike(|c| on_or_off(c.audit), "Calls to a node without it are not in the audit log"),
+        .alike(|c| on_or_off(c.audit)),
     setting("kinesis_clock_skew_s", number("SECONDS", "seconds", 0, 86_400), Text("300"),
         "How far a signature's time may be off; 0 takes any time")
-        .alike(|c| c.kinesis_clock_skew_s.to_string(), ASKED),
+        .alike(|c| c.kinesis_clock_skew_s.to_string()),
     setting("kinesis_call_limits", SWITCH, Text("off"),
         "Whether to enforce Kinesis' limits for an account: control-plane calls a second, shards, on-demand streams")
         .note("See [the limits](../use/kinesis.md#operations). Each node counts only the calls it receives.")
-        .alike(|c| on_or_off(c.kinesis_call_limits), ASKED),
+        .alike(|c| on_or_off(c.kinesis_call_limits)),
     setting("kinesis_allowed_origins", ORIGINS, Text("none"),
         "The origins of web pages whose scripts may call the Kinesis API")
         .note("See [browsers](../use/kinesis.md#browsers).")
-        .alike(|c| if c.kinesis_allowed_origins.is_empty() { "none".into() } else { c.kinesis_allowed_origins.join(",") },
-            ASKED),
+        .alike(|c| if c.kinesis_allowed_origins.is_empty() { "none".into() } else { c.kinesis_allowed_origins.join(",") }),
     setting("request_deadline_ms", milliseconds(100, 600_000), Text("10000"),
         "Deadline of requests that bring none, and the longest that a request may bring"),
     setting("max_request_bytes", Kind::Size { min: 64 * MIB, max: 1024 * GIB }, Otherwise("25% of memory_bytes"),
@@ -212,14 +206,6 @@ pub const SETTINGS: &[Setting] = &[
     setting("max_subscriptions", whole(1, 1_000_000), Text("1000"),
         "Maximum number of concurrent SubscribeToShard calls, forwarded ones included"),
 ];
-
-/// The value of a setting that names a file, as nodes compare it.
-pub const A_FILE: &str = "a file";
-
-const ELECTIONS: &str = "A node whose election timeout does not fit the others' heartbeats holds needless elections. Each interrupts writes";
-const ASKED: &str = "Whether a request is refused depends on the node that is asked";
-const TOKENS: &str = "Whether a token is accepted depends on the node that receives it";
-const PLAIN_NAMES: &str = "The same name means another stream on such a node";
 
 const ZONE: Kind = Kind::Text { placeholder: "NAME", allowed: "1 to 64 of [a-zA-Z0-9_.-]", parse: parse::zone };
 const DIRECTORY: Kind = Kind::Text { placeholder: "DIR", allowed: "a directory", parse: parse::path };
@@ -389,12 +375,9 @@ impl Setting {
         Setting { note, ..self }
     }
 
-    const fn alike(self, value: fn(&NodeConfig) -> String, harm: &'static str) -> Setting {
-        Setting { alike: Some(Alike { value, harm, required: false }), ..self }
-    }
-
-    const fn required_alike(self, value: fn(&NodeConfig) -> String, harm: &'static str) -> Setting {
-        Setting { alike: Some(Alike { value, harm, required: true }), ..self }
+    const fn alike(self, value: fn(&NodeConfig) -> String) -> Setting {
+        let shared = shared_settings::find(self.name).expect("core/stream/src/shared_settings.rs has a row for it");
+        Setting { alike: Some(Alike { value, harm: shared.harm, required: shared.is_required }), ..self }
     }
 
     /// Its environment variable, such as `BRAID_DATA_GROUPS`.

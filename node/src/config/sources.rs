@@ -59,10 +59,9 @@ impl Texts {
 
     /// Adds the content of the file at `path`.
     pub fn file(&mut self, path: &Path, content: &str) {
-        let table: BTreeMap<String, Spanned<toml::Value>> = match toml::from_str(content) {
+        let table: BTreeMap<String, Spanned<toml::Value>> = match braid_program::settings::from_toml(content) {
             Ok(table) => table,
-            Err(e) => {
-                let why = e.to_string();
+            Err(why) => {
                 self.errors.push(ConfigError::NotToml { path: path.to_path_buf(), why });
                 return;
             }

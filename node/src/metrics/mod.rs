@@ -18,7 +18,6 @@ pub mod memory;
 mod names;
 pub mod requests;
 pub mod resources;
-pub mod serve;
 pub mod shards;
 mod tables;
 
@@ -29,6 +28,7 @@ use std::time::SystemTime;
 use braid_env::disk;
 use braid_env::time::unix_ms;
 use braid_stream::ids::NodeId;
+use braid_transport::MetricsPage;
 use metrics::{Counter, Gauge, Histogram, Key, Label, Level, Metadata, Recorder, Unit};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusRecorder};
 
@@ -70,7 +70,7 @@ pub struct NodeMetrics {
 }
 
 impl NodeMetrics {
-    /// Creates metrics that are recorded. A [server](serve::MetricsServer) must run for them, or the histograms grow
+    /// Creates metrics that are recorded. A [server](braid_transport::MetricsServer) must run for them, or the histograms grow
     /// without limit.
     pub fn new(node: NodeId) -> Arc<NodeMetrics> {
         let recorder = PrometheusBuilder::new()
@@ -155,9 +155,14 @@ impl NodeMetrics {
         self.budgets.render(self.node, &mut page);
         page
     }
+}
 
-    /// Moves recorded histogram samples into their buckets, to limit their memory.
-    pub fn upkeep(&self) {
+impl MetricsPage for NodeMetrics {
+    fn render(&self) -> String {
+        NodeMetrics::render(self)
+    }
+
+    fn upkeep(&self) {
         if let Some(recorder) = &self.registry.0 {
             recorder.handle().run_upkeep();
         }

@@ -6,9 +6,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use braid_program::settings;
 use braid_stream::limits::MIB;
-use serde::de::Error;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 
 use crate::stall::Stall;
 
@@ -37,7 +37,7 @@ pub struct ConfigSource {
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    #[serde(deserialize_with = "size")]
+    #[serde(deserialize_with = "settings::size")]
     pub memory_bytes: u64,
     /// Where to serve `/metrics`.
     pub metrics_listen: Option<SocketAddr>,
@@ -58,13 +58,13 @@ pub struct Config {
 #[serde(default, deny_unknown_fields)]
 pub struct QueryLimits {
     /// The records in the open windows of all queries.
-    #[serde(deserialize_with = "size")]
+    #[serde(deserialize_with = "settings::size")]
     pub window_bytes: u64,
     /// DuckDB's memory, for each query.
-    #[serde(deserialize_with = "size")]
+    #[serde(deserialize_with = "settings::size")]
     pub sql_bytes: u64,
     /// For one window or batch.
-    #[serde(deserialize_with = "duration")]
+    #[serde(deserialize_with = "settings::timeout")]
     pub sql_timeout: Duration,
 }
 
@@ -118,7 +118,8 @@ impl Default for QueryLimits {
 impl ConfigSource {
     pub fn load(&self) -> Result<Config, Stall> {
         let file = self.config.as_deref().filter(|file| !self.dev || file.exists());
-        let mut config = file.map(Config::read).transpose().map_err(Stall)?.unwrap_or_default();
+        let mut config =
+            file.map(|file| settings::load(file, Config::parse)).transpose().map_err(Stall)?.unwrap_or_default();
         for directory in self.allow_directory.iter().map(PathBuf::as_path).chain(self.dev.then_some(Path::new("."))) {
             let absolute = std::path::absolute(directory);
             config.directories.push(absolute.map_err(|error| Stall::caused_by(format!("{directory:?}"), &error))?);
@@ -131,21 +132,8 @@ impl ConfigSource {
 }
 
 impl Config {
-    fn read(file: &Path) -> Result<Config, String> {
-        let read = || {
-            let text = braid_env::text::read_blocking(file).map_err(|error| error.to_string())?;
-            let file = std::path::absolute(file).map_err(|error| error.to_string())?;
-            Config::parse(&text, file.parent().unwrap_or(&file))
-        };
-        read().map_err(|error| format!("{}: {error}", file.display()))
-    }
-
     fn parse(text: &str, base: &Path) -> Result<Config, String> {
-        // The library's own text quotes the line, which may hold a function's secret.
-        let mut config: Config = toml::from_str(text).map_err(|error: toml::de::Error| {
-            let before = &text.as_bytes()[..error.span().map_or(0, |span| span.start)];
-            format!("line {}: {}", before.split(|byte| *byte == b'\n').count(), error.message())
-        })?;
+        let mut config: Config = settings::from_toml(text)?;
         if config.memory_bytes < MEMORY_BYTES_MIN {
             return Err(format!("memory_bytes must be at least {MEMORY_BYTES_MIN}, not {}", config.memory_bytes));
         }
@@ -196,22 +184,6 @@ impl Config {
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
         cores.min((self.memory_bytes / MEMORY_BYTES_MIN) as usize)
     }
-}
-
-fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-    let bytes = match toml::Value::deserialize(deserializer)? {
-        toml::Value::Integer(bytes) => bytes.try_into().ok(),
-        toml::Value::String(text) => text.parse().ok().map(|size: bytesize::ByteSize| size.as_u64()),
-        _ => None,
-    };
-    bytes.ok_or_else(|| D::Error::custom("expected a number of bytes, or a size such as \"1GiB\""))
-}
-
-fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-    let duration =
-        toml::Value::deserialize(deserializer)?.as_str().and_then(|text| humantime::parse_duration(text).ok());
-    let allowed = Duration::from_secs(1)..=Duration::from_secs(3_600);
-    duration.filter(|duration| allowed.contains(duration)).ok_or_else(|| D::Error::custom("expected \"1s\" to \"1h\""))
 }
 
 #[cfg(test)]

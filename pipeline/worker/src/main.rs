@@ -23,17 +23,13 @@ mod supervisor;
 mod testing;
 mod transforms;
 
-use std::io::{self, IsTerminal};
+use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use braid_program::process;
 use braid_stream::name::MemberName;
-use braid_transport::serve_metrics;
 use clap::{Parser, Subcommand};
-use metrics_exporter_prometheus::PrometheusBuilder;
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
-use tracing_subscriber::EnvFilter;
 
 use crate::config::ConfigSource;
 use crate::context::Worker;
@@ -119,19 +115,16 @@ async fn run(arguments: Arguments) -> Result<(), Stall> {
         println!("the configuration is valid");
         return Ok(());
     }
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| "warn,braid_worker=info".into());
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).log_internal_errors(false);
-    log.with_writer(io::stderr).with_ansi(io::stderr().is_terminal()).init();
+    process::start_logging("warn,braid_worker=info");
     if let Some(address) = worker.config.metrics_listen {
-        let recorder = PrometheusBuilder::new().install_recorder().expect("the only recorder");
-        let served = serve_metrics(address, move || recorder.render()).await;
+        let served = process::serve_metrics(address, &[]).await;
         served.map_err(|error| Stall::caused_by(format!("metrics_listen {address}"), &error))?;
     }
     let name = arguments.name.map_or_else(default_name, |name| name.to_string());
     let mut supervisor = Supervisor::new(name, arguments.source, worker);
     let result = tokio::select! {
         biased;
-        () = termination(arguments.exit_with_stdin) => Ok(()),
+        () = process::termination(arguments.exit_with_stdin) => Ok(()),
         Err(error) = supervisor.run() => Err(error),
     };
     supervisor.stop().await;
@@ -139,20 +132,7 @@ async fn run(arguments: Arguments) -> Result<(), Stall> {
 }
 
 fn default_name() -> String {
-    let mut host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_else(|_| "worker".to_owned());
+    let mut host = process::host_name().unwrap_or_else(|| "worker".to_owned());
     host.retain(|character| character.is_ascii_alphanumeric() || "-.".contains(character));
     format!("{host}-{:08x}", braid_env::random::below(1 << 32))
-}
-
-async fn termination(with_stdin: bool) {
-    let (closed, stdin_closed) = oneshot::channel();
-    if with_stdin {
-        std::thread::spawn(move || closed.send(io::copy(&mut io::stdin(), &mut io::sink())));
-    }
-    let mut terminate = signal(SignalKind::terminate()).expect("SIGTERM can be handled");
-    tokio::select! {
-        _ = terminate.recv() => {}
-        _ = tokio::signal::ctrl_c() => {}
-        _ = stdin_closed, if with_stdin => {}
-    }
 }

@@ -99,11 +99,12 @@ pub(crate) struct Waits {
 impl Config {
     /// Reads and checks a file. Relative paths in it start at its directory.
     pub fn load(path: &Path) -> Result<Config, Error> {
-        let invalid = |why: &dyn fmt::Display| Error::Invalid(format!("{}: {why}", path.display()));
-        let text = braid_env::text::read_blocking(path).map_err(|error| invalid(&error))?;
-        let absolute = std::path::absolute(path).and_then(|path| path.parent().unwrap_or(&path).canonicalize());
-        let file = absolute.map_err(|error| invalid(&error))?.join(path.file_name().unwrap_or_default());
-        Config::parse(&text, &file).map_err(|mistakes| invalid(&mistakes.join("\n")))
+        let parse = |text: &str, directory: &Path| {
+            let directory = directory.canonicalize().map_err(|error| error.to_string())?;
+            let file = directory.join(path.file_name().unwrap_or_default());
+            Config::parse(text, &file).map_err(|mistakes| mistakes.join("\n"))
+        };
+        braid_program::settings::load(path, parse).map_err(Error::Invalid)
     }
 
     /// One line per flow: its pattern and its destination.

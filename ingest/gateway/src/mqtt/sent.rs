@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 
+use braid_aws::sigv4::sha256;
 use braid_client::SequenceNumber;
-use braid_tables::sigv4::sha256;
 use serde::{Deserialize, Serialize};
 
 use crate::message::Message;

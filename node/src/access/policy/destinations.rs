@@ -7,10 +7,11 @@
 //! 2. Older policies don't know these actions, and must keep their meaning. So a user needs an Allow only if the policy has
 //!    one that names the action or its ARNs, and a catch-all Deny about other things is not held against a destination.
 
+use braid_aws::policy::Patterns;
 use braid_pipeline::KINDS;
 use braid_stream::access_key::KeyLimits;
 
-use super::{Listed, Policy, Statement};
+use super::{Policy, Statement};
 use crate::access::patterns::{grants, matches};
 use crate::access::{Asking, Operation, Scope, User, variables};
 
@@ -52,11 +53,11 @@ impl Statement {
             self.resources.holds(|pattern| test(&variables::substitute(pattern, asking), start))
         };
         if self.deny && !self.names(asking.action) {
-            let is_plain = !self.actions.none && !self.resources.none && self.conditions.is_empty();
+            let is_plain = !self.actions.is_negated && !self.resources.is_negated && self.conditions.is_empty();
             return is_plain && holds(covers);
         }
         // The patterns of a NotResource have the opposite of the statement's effect.
-        holds(if self.deny == self.resources.none { covers } else { may_touch })
+        holds(if self.deny == self.resources.is_negated { covers } else { may_touch })
     }
 
     /// Whether its author had this action in mind.
@@ -70,9 +71,9 @@ impl Statement {
     }
 
     fn decides_all(&self, action: &Operation) -> bool {
-        let Listed { none, patterns } = &self.resources;
-        let is_certain = !self.deny || (!self.actions.none && self.conditions.is_empty());
-        is_certain && self.has_action(action) && !none && patterns.iter().any(|pattern| pattern == "*")
+        let Patterns { is_negated, patterns } = &self.resources;
+        let is_certain = !self.deny || (!self.actions.is_negated && self.conditions.is_empty());
+        is_certain && self.has_action(action) && !is_negated && patterns.iter().any(|pattern| pattern == "*")
     }
 
     fn allows_deliveries(&self) -> bool {
@@ -84,7 +85,7 @@ impl Statement {
                     head.ends_with('*') || head.ends_with(&format!(":{}", iam.resource_type))
                 };
                 [iam.create, iam.update].into_iter().any(|action| self.has_action(Operation::get(action)))
-                    && (self.resources.none || self.resources.patterns.iter().any(fits))
+                    && (self.resources.is_negated || self.resources.patterns.iter().any(fits))
             })
     }
 }

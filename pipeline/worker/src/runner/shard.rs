@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_client::{Position, Record, ShardLease};
-use braid_env::random;
+use braid_env::backoff::Backoff;
 use braid_env::time::from_unix_ms;
 use futures_util::FutureExt;
 use tokio::time::{sleep, timeout};
@@ -21,8 +21,7 @@ use super::{RETRY_INTERVAL, Runner, rows, stopped};
 use crate::batch::BatchId;
 use crate::stall::Stall;
 
-pub(super) const BACKOFF_MIN: Duration = Duration::from_millis(100);
-pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(10);
+pub(super) const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// While the destination's check fails, a shard tries only this often. It does try, because a check can be wrong.
 const UNCHECKED_RETRY: Duration = Duration::from_secs(60);
 /// How long a batch in progress may take once the shard is to be given back. The cluster takes it after 30 s.
@@ -36,15 +35,15 @@ struct Shard<'a> {
     replay: bool,
     part: Part,
     committer: Committer<'a, ClusterLedger<'a>>,
-    /// `None` after a success.
-    backoff: Option<Duration>,
+    /// Since the last success.
+    failures: u32,
 }
 
 pub(super) async fn run(runner: Arc<Runner>, lease: ShardLease, replay: bool) {
     let part = Part::Shard { replay, shard: lease.shard() };
     let _held = runner.health.hold(part);
     let committer = Committer::new(&runner.pipeline, ClusterLedger::new(&runner, &lease), lease.epoch(), replay);
-    let shard = Shard { runner: &runner, lease: &lease, replay, part, committer, backoff: None };
+    let shard = Shard { runner: &runner, lease: &lease, replay, part, committer, failures: 0 };
     tokio::select! {
         biased;
         () = lease.lost() => {}
@@ -74,9 +73,10 @@ impl Shard<'_> {
                 Err(_) => Stall("the worker has panicked, which is a bug: see its log".to_owned()),
             };
             health.stall(self.part, &stall);
-            let backoff = *self.backoff.insert(self.backoff.map_or(BACKOFF_MIN, |last| BACKOFF_MAX.min(2 * last)));
+            self.failures = self.failures.saturating_add(1);
+            let delay = BACKOFF.delay(self.failures);
             let wait = async {
-                sleep(backoff * (85 + random::below(30) as u32) / 100).await;
+                sleep(delay).await;
                 if pipeline.give_up.is_none() {
                     let _ = timeout(UNCHECKED_RETRY, health.check_passed()).await;
                 }
@@ -98,7 +98,7 @@ impl Shard<'_> {
         if let Some((id, bytes)) = unfinished {
             let Some(records) = self.unless_recalled(buffer.reread(id.last, bytes)).await else { return Ok(()) };
             self.write(id, bytes, records?).await?;
-        } else if self.backoff.is_some() && buffer.is_caught_up().await? {
+        } else if self.failures > 0 && buffer.is_caught_up().await? {
             self.succeeded();
         }
         while let Some(next) = self.unless_recalled(buffer.next()).await {
@@ -133,7 +133,7 @@ impl Shard<'_> {
     }
 
     fn succeeded(&mut self) {
-        if self.backoff.take().is_some() {
+        if std::mem::take(&mut self.failures) > 0 {
             self.runner.health.clear(self.part);
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::ShardId;
+use braid_env::backoff::Backoff;
 use braid_env::random;
 use braid_pipeline::{Transform, limits};
 use bytes::Bytes;
@@ -22,7 +23,7 @@ use crate::stall::Stall;
 
 /// A record's id and metadata in the event.
 const ENVELOPE_BYTES: usize = 400;
-const BACKOFF: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_millis(3_200));
 
 pub struct FunctionTransform {
     context: Context,
@@ -117,7 +118,7 @@ impl FunctionTransform {
             let response = self.function.invoke(&self.arn, event.clone(), timeout).await?;
             match response.and_then(|response| self.take(rows, &response, attempts, result)) {
                 Err(error) if attempts <= retries && (rows.len() == 1 || !error.is_too_large()) => {
-                    tokio::time::sleep(BACKOFF * (1 << attempts.min(5))).await
+                    tokio::time::sleep(BACKOFF.delay(attempts)).await
                 }
                 outcome => return Ok(outcome.map_err(|error| (error, attempts))),
             }

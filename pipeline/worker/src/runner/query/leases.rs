@@ -22,7 +22,7 @@ use super::QueryRunner;
 use super::execution::Execution;
 use super::state::number;
 use crate::runner::health::Part;
-use crate::runner::shard::{BACKOFF_MAX, BACKOFF_MIN, GRACE};
+use crate::runner::shard::{BACKOFF, GRACE};
 use crate::runner::{LEASE, RETRY_INTERVAL, stopped};
 use crate::stall::Stall;
 
@@ -69,11 +69,11 @@ async fn hold(runner: &QueryRunner, lease: ShardLease) {
         if runner.health.commits_fail() {
             sleep(RETRY_INTERVAL).await;
         }
-        let mut backoff = BACKOFF_MIN;
+        let mut failures = 0_u32;
         loop {
             let succeeded = || {
                 runner.health.clear(part);
-                backoff = BACKOFF_MIN;
+                failures = 0;
             };
             let stall = match AssertUnwindSafe(serve(runner, &lease, succeeded)).catch_unwind().await {
                 Ok(Ok(())) => return,
@@ -81,10 +81,10 @@ async fn hold(runner: &QueryRunner, lease: ShardLease) {
                 Err(_) => Stall("the worker has panicked, which is a bug: see its log".to_owned()),
             };
             runner.health.stall(part, &stall);
-            if timeout(backoff, recalled(runner, &lease)).await.is_ok() {
+            failures = failures.saturating_add(1);
+            if timeout(BACKOFF.delay(failures), recalled(runner, &lease)).await.is_ok() {
                 return;
             }
-            backoff = BACKOFF_MAX.min(2 * backoff);
         }
     };
     tokio::select! {

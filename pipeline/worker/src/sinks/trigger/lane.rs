@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_client::SequenceNumber;
+use braid_env::backoff::Backoff;
 use braid_pipeline::Trigger;
 
 use super::response::Outcome;
 use crate::batch::{Rejection, Row};
 use crate::functions::HandlerError;
 
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
 /// Replaces the age limit in a replay, which a bad record would otherwise block for ever.
 const REPLAY_RETRIES: u32 = 2;
 
@@ -149,7 +150,7 @@ impl Lane {
             if retry.is_none() && policy.retries.is_some_and(|retries| attempts > retries) {
                 self.settled = Some(position(row));
             } else {
-                let delay = RETRY_DELAY_MIN * 2_u32.saturating_pow(attempts - 1);
+                let delay = BACKOFF.ceiling(attempts);
                 retry.get_or_insert(Retry { sequence_number: row.id.sequence_number, error: error.clone(), delay });
             }
         }

@@ -6,17 +6,15 @@
 //! Invariant: a request without a signature is refused, whatever the settings. With a credentials file, a call is
 //! served only if its signature is correct and its time is close to this node's. Without a claim, no body is taken in.
 
-pub mod signature;
-
 use std::net::IpAddr;
 use std::time::Duration;
 
+use braid_aws::sigv4::{Signature, SignatureError, format_time, parse_time};
 use braid_env::time::wall_ms;
 use braid_stream::limits::READER_CHARS_MAX;
 use braid_transport::OtherEnd;
 use http::request::Parts;
 
-use self::signature::{Signature, moment, shown_moment};
 use super::wire::fault::{Fault, FaultKind};
 use crate::access::{Home, Key, KeyRefused, Keys, Principal, Who};
 use crate::config::{is_account, is_region};
@@ -103,7 +101,7 @@ impl Identity {
 
     /// Reads who a request claims to come from, or refuses it: its body could not prove the claim.
     pub fn claim<'a>(&'a self, head: &'a Parts, now_ms: u64) -> Result<Claim<'a>, Fault> {
-        let signature = Signature::of(head)?;
+        let signature = Signature::parse(head)?;
         if !is_region(&signature.region) {
             let text = "Credential should be scoped to a valid region.";
             return Err(Fault::new(FaultKind::InvalidSignature, text));
@@ -118,7 +116,7 @@ impl Identity {
 
     fn check_time(&self, signature: &Signature, now_ms: u64) -> Result<(), Fault> {
         let refused = |text: String| Err(Fault::new(FaultKind::InvalidSignature, text));
-        let Some(at_ms) = moment(&signature.date) else {
+        let Some(at_ms) = parse_time(&signature.date) else {
             return refused("Date must be in ISO-8601 'basic format', such as 20150830T123600Z.".into());
         };
         let Some(skew) = self.skew else { return Ok(()) };
@@ -127,22 +125,33 @@ impl Identity {
             Some(seconds) => seconds.min(EXPIRES_S_MAX) * 1000,
             None => skew_ms,
         };
-        let (date, now) = (&signature.date, shown_moment(now_ms));
+        let (date, now) = (&signature.date, format_time(now_ms));
         if at_ms.saturating_add(good_ms) < now_ms {
-            let edge = shown_moment(now_ms.saturating_sub(good_ms));
+            let edge = format_time(now_ms.saturating_sub(good_ms));
             return refused(format!(
                 "Signature expired: {date} is now earlier than {edge} ({now} - {} sec.)",
                 good_ms / 1000
             ));
         }
         if at_ms > now_ms.saturating_add(skew_ms) {
-            let edge = shown_moment(now_ms.saturating_add(skew_ms));
+            let edge = format_time(now_ms.saturating_add(skew_ms));
             return refused(format!(
                 "Signature not yet current: {date} is still later than {edge} ({now} + {} sec.)",
                 skew_ms / 1000
             ));
         }
         Ok(())
+    }
+}
+
+impl From<SignatureError> for Fault {
+    fn from(error: SignatureError) -> Fault {
+        let kind = match error {
+            SignatureError::Missing => FaultKind::MissingAuthenticationToken,
+            SignatureError::Incomplete(_) => FaultKind::IncompleteSignature,
+            SignatureError::Invalid(_) => FaultKind::InvalidSignature,
+        };
+        Fault::new(kind, error.to_string())
     }
 }
 
@@ -181,7 +190,7 @@ impl Claim<'_> {
         let key = key_of(keys, &signature, from)?;
         if let Err(wrong) = signature.verify(key.secret.reveal(), service, head, body) {
             keys.count_wrong(&signature.key, from);
-            return Err(wrong);
+            return Err(wrong.into());
         }
         let caller = Caller { account: key.user.account.clone(), region: signature.region };
         let reader = reader_name(head, Some(&key.user.name));

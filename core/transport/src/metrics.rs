@@ -14,7 +14,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::{net, task, time};
-use braid_transport::host_of;
 use bytes::Bytes;
 use http::header::HOST;
 use http::{Method, Request, Response, StatusCode};
@@ -25,7 +24,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use tokio::sync::Semaphore;
 
-use super::NodeMetrics;
+use crate::host_of;
 
 /// Simultaneous connections. One or two scrapers are usual.
 const CONNECTIONS: usize = 16;
@@ -39,55 +38,72 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Text format 0.0.4, which every Prometheus version reads.
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
+/// A program's metrics.
+pub trait MetricsPage: Send + Sync {
+    /// In Prometheus' text format.
+    fn render(&self) -> String;
+
+    /// Called every few seconds, so that histograms stay small while nobody scrapes.
+    fn upkeep(&self);
+}
+
 /// A running server. Dropping it stops it.
 pub struct MetricsServer {
     address: SocketAddr,
-    task: task::JoinHandle<()>,
+    task: Option<task::JoinHandle<()>>,
 }
 
 impl MetricsServer {
     /// Listens on `address` and serves `metrics`. `names`: this machine's host names.
     pub async fn start(
         address: SocketAddr,
-        metrics: Arc<NodeMetrics>,
+        metrics: Arc<dyn MetricsPage>,
         names: Vec<String>,
     ) -> io::Result<MetricsServer> {
         let listener = net::listen(address).await?;
         let address = listener.local_addr()?;
-        Ok(MetricsServer { address, task: task::spawn(run(listener, metrics, names.into())) })
+        Ok(MetricsServer { address, task: Some(task::spawn(run(listener, metrics, names.into()))) })
     }
 
     /// The address on which it listens.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
+
+    /// Lets it run until the process ends. Returns its address.
+    pub fn detach(mut self) -> SocketAddr {
+        self.task = None;
+        self.address
+    }
 }
 
 impl Drop for MetricsServer {
     fn drop(&mut self) {
-        self.task.abort();
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
-async fn run(listener: net::Listener, metrics: Arc<NodeMetrics>, names: Arc<[String]>) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS));
+async fn run(listener: net::Listener, metrics: Arc<dyn MetricsPage>, names: Arc<[String]>) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
         metrics.upkeep();
         let accepted = async {
-            let place = places.clone().acquire_owned().await.expect("never closed");
-            (place, listener.accept().await)
+            let permit = permits.clone().acquire_owned().await.expect("never closed");
+            (permit, listener.accept().await)
         };
         match time::timeout(UPKEEP_EVERY, accepted).await {
             Err(_) => {}
             Ok((_, Err(_))) => time::sleep(ACCEPT_PAUSE).await,
-            Ok((place, Ok((stream, from)))) => {
+            Ok((permit, Ok((stream, from)))) => {
                 let (metrics, names) = (metrics.clone(), names.clone());
                 let is_local = from.ip().to_canonical().is_loopback();
                 task::spawn(async move {
-                    let _place = place;
+                    let _permit = permit;
                     let answer = service_fn(move |request| {
                         let allowed = !is_local || is_for_this_machine(&request, &names);
-                        let page = if allowed { page(&request, &metrics) } else { wrong_name() };
+                        let page = if allowed { page(&request, &*metrics) } else { wrong_name() };
                         async move { Ok::<_, Infallible>(page) }
                     });
                     let connection =
@@ -102,7 +118,7 @@ async fn run(listener: net::Listener, metrics: Arc<NodeMetrics>, names: Arc<[Str
 
 /// Whether the request is for an address, a name without a dot, `….localhost` or one of `names`. No web page has such a name.
 fn is_for_this_machine(request: &Request<Incoming>, names: &[String]) -> bool {
-    let host = request.headers().get(HOST).and_then(|it| it.to_str().ok()).unwrap_or_default();
+    let host = request.headers().get(HOST).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = host_of(host).to_lowercase();
     host.parse::<IpAddr>().is_ok()
         || !host.contains('.')
@@ -113,11 +129,11 @@ fn is_for_this_machine(request: &Request<Incoming>, names: &[String]) -> bool {
 fn wrong_name() -> Response<Full<Bytes>> {
     answer(
         StatusCode::FORBIDDEN,
-        "on this machine, ask for localhost, an address, or the name in client_advertise\n".into(),
+        "on this machine, ask for localhost, an address, or the name that the program advertises\n".into(),
     )
 }
 
-fn page(request: &Request<Incoming>, metrics: &NodeMetrics) -> Response<Full<Bytes>> {
+fn page(request: &Request<Incoming>, metrics: &dyn MetricsPage) -> Response<Full<Bytes>> {
     let (status, body) = match (request.method(), request.uri().path()) {
         (&Method::GET, "/metrics") => (StatusCode::OK, metrics.render()),
         (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET is answered here\n".into()),
@@ -137,8 +153,17 @@ fn answer(status: StatusCode, body: String) -> Response<Full<Bytes>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use braid_stream::ids::{NodeId, ShardId, StreamId};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    struct Constant;
+
+    impl MetricsPage for Constant {
+        fn render(&self) -> String {
+            "records_total 7\n".into()
+        }
+
+        fn upkeep(&self) {}
+    }
 
     async fn ask(address: SocketAddr, request: &str) -> String {
         let mut stream = net::connect(&address.to_string()).await.unwrap();
@@ -150,13 +175,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_page_is_served_and_nothing_else() {
-        let metrics = NodeMetrics::new(NodeId(1));
-        metrics.shards.get(ShardId { stream: StreamId(1), index: 0 }, "orders").incoming(1, 2);
-        let server = MetricsServer::start("127.0.0.1:0".parse().unwrap(), metrics, Vec::new()).await.unwrap();
+        let server =
+            MetricsServer::start("127.0.0.1:0".parse().unwrap(), Arc::new(Constant), Vec::new()).await.unwrap();
         let page = ask(server.address(), "GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         assert!(page.starts_with("HTTP/1.1 200 OK\r\n"), "{page}");
         assert!(page.contains("content-type: text/plain; version=0.0.4"), "{page}");
-        assert!(page.contains("braid_shard_incoming_bytes_total{node=\"1\",stream=\"orders\""), "{page}");
+        assert!(page.ends_with("\r\n\r\nrecords_total 7\n"), "{page}");
         let other = ask(server.address(), "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         assert!(other.starts_with("HTTP/1.1 404"), "{other}");
         let other = ask(server.address(), "POST /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
@@ -167,8 +191,7 @@ mod tests {
     #[tokio::test]
     async fn on_loopback_only_names_of_this_machine_are_answered() {
         let names = vec!["node-1.example.org".to_string()];
-        let metrics = NodeMetrics::new(NodeId(1));
-        let server = MetricsServer::start("127.0.0.1:0".parse().unwrap(), metrics, names).await.unwrap();
+        let server = MetricsServer::start("127.0.0.1:0".parse().unwrap(), Arc::new(Constant), names).await.unwrap();
         for (host, status) in [
             ("evil.example:7072", 403),
             ("localhost.evil.example", 403),
