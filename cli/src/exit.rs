@@ -85,11 +85,6 @@ impl Failure {
         Failure { hint: Some(hint.into()), ..self }
     }
 
-    /// What happened, without the hint.
-    pub fn message(&self) -> &str {
-        &self.message
-    }
-
     /// Prints the failure, and returns the process's exit code.
     pub fn report(self, format: Format) -> ExitCode {
         match format {
@@ -168,6 +163,24 @@ impl From<Error> for Failure {
         match hint {
             Some(hint) => failure.hint(hint),
             None => failure,
+        }
+    }
+}
+
+impl From<braid_admin::Error> for Failure {
+    fn from(error: braid_admin::Error) -> Failure {
+        use braid_admin::Error as Admin;
+        let message = error.to_string();
+        match error {
+            Admin::Cluster(error) => error.into(),
+            Admin::Invalid(_) => Failure::usage(message),
+            Admin::NotFound(_) => Failure::new(Exit::NotFound, message),
+            Admin::Refused { advice, .. } => Failure { hint: advice, ..Failure::new(Exit::Refused, message) },
+            Admin::Unreachable(_) => Failure::new(Exit::Unreachable, message),
+            Admin::Unfinished(_) => Failure::new(Exit::Unknown, message)
+                .hint("It continues when the workers do. Repeating this command is safe."),
+            Admin::TooNew(_) => Failure::failed(message).hint("Use the version of `braid` that the nodes run."),
+            _ => Failure::failed(message),
         }
     }
 }

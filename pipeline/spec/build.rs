@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let set = protox::compile(SOURCES.map(|name| format!("braid/pipeline/v1/{name}.proto")), ["proto"])?;
     let mut config = tonic_prost_build::Config::new();
     config.btree_map(["."]).type_attribute(".", r#"#[derive(serde::Serialize)] #[serde(rename_all = "snake_case")]"#);
+    config.type_attribute("Counts", r#"#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]"#);
     for (field, name) in
         [("Files.format", "Format"), ("Files.compression", "Compression"), ("OpenSearch.rotation", "Rotation")]
     {

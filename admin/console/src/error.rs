@@ -4,18 +4,20 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use braid_client::{Error, ErrorKind, Reason};
 use serde::Serialize;
+use ts_rs::TS;
 
 use crate::api::Json;
 
 /// A failed request. It is the body of the response.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, TS)]
+#[ts(rename = "Problem")]
 pub struct ApiError {
     cause: Cause,
     message: String,
 }
 
 /// What a page needs to know about a failure. Only `UnknownOutcome` leaves open whether a change was made.
-#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, TS)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
     /// The request is malformed, or exceeds a limit.
@@ -62,6 +64,22 @@ impl From<Error> for ApiError {
             (_, ErrorKind::Unavailable | ErrorKind::Unreachable | ErrorKind::TimedOut) => Cause::Unavailable,
             (_, ErrorKind::Closed | ErrorKind::Internal) => Cause::Internal,
             _ => Cause::Refused,
+        };
+        ApiError::new(cause, error)
+    }
+}
+
+impl From<braid_admin::Error> for ApiError {
+    fn from(error: braid_admin::Error) -> ApiError {
+        use braid_admin::Error as Admin;
+        let cause = match error {
+            Admin::Cluster(error) => return error.into(),
+            Admin::Invalid(_) => Cause::Invalid,
+            Admin::NotFound(_) => Cause::NotFound,
+            Admin::Refused { .. } => Cause::Refused,
+            Admin::Unreachable(_) => Cause::Unavailable,
+            Admin::Unfinished(_) => Cause::UnknownOutcome,
+            _ => Cause::Internal,
         };
         ApiError::new(cause, error)
     }

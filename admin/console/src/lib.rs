@@ -20,9 +20,7 @@ mod error;
 mod guard;
 mod listen;
 mod records;
-mod reports;
 mod sessions;
 
 pub use error::{ApiError, Cause};
 pub use listen::{Console, Options, StartError, Tls};
-pub use reports::Reports;

@@ -25,7 +25,6 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tower::ServiceExt;
 
 use crate::guard::{self, Guard};
-use crate::reports::Reports;
 use crate::sessions::Sessions;
 use crate::{api, assets};
 
@@ -91,7 +90,7 @@ pub struct Console {
 
 impl Console {
     /// Opens the port. It makes no call, so the console also starts while the cluster is down.
-    pub async fn bind(options: Options, reports: Arc<dyn Reports>) -> Result<Console, StartError> {
+    pub async fn bind(options: Options) -> Result<Console, StartError> {
         let Options { listen, tls, hosts, insecure, endpoints, client, command_flags } = options;
         let is_loopback = listen.ip().is_loopback();
         if !is_loopback && tls.is_none() && !insecure {
@@ -107,7 +106,7 @@ impl Console {
         let address = listener.local_addr().map_err(failed)?;
         let sessions = Sessions::new(endpoints, client, requires_keys, address.port());
         let router = Router::new()
-            .nest("/api", api::router(sessions, reports, command_flags))
+            .nest("/api", api::router(sessions, command_flags))
             .fallback(axum::routing::get(assets::serve))
             .layer(middleware::from_fn_with_state(guard, guard::protect));
         Ok(Console { listener, address, tls, router, url_host })

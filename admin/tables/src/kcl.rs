@@ -7,7 +7,9 @@ use std::collections::BTreeSet;
 
 use braid_client::{Client, Position, SequenceNumber, Shard, ShardId};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
 use serde_json::{Value, json};
+use ts_rs::TS;
 
 use crate::{BATCH_MAX, CallError, Tables};
 
@@ -57,6 +59,22 @@ pub struct Application {
     pub leases: Vec<Lease>,
 }
 
+/// What the `braid` command and the console show.
+#[derive(Serialize, TS)]
+#[ts(rename = "KclApplication")]
+pub struct ApplicationSummary {
+    workers: Vec<String>,
+    leases: Vec<LeaseSummary>,
+}
+
+#[derive(Serialize, TS)]
+struct LeaseSummary {
+    shard: String,
+    worker: Option<String>,
+    checkpoint: String,
+    checkpoint_arrival_ms: Option<u64>,
+}
+
 impl Application {
     /// Reads the table `name` in the stream's account and region.
     pub async fn read(client: &Client, stream: &str, name: &str) -> Result<Application, KclError> {
@@ -85,17 +103,19 @@ impl Application {
         self.leases.iter().filter_map(Lease::worker).collect()
     }
 
-    /// What the `braid` command and the console show.
-    pub fn to_json(&self) -> Value {
-        let lease = |lease: &Lease| {
-            json!({
-                "shard": lease.shard.to_string(),
-                "worker": lease.worker(),
-                "checkpoint": lease.checkpoint,
-                "checkpoint_arrival_ms": lease.sequence_number().map(|number| number.arrival_s * 1_000),
-            })
+    pub fn summary(&self) -> ApplicationSummary {
+        let lease = |lease: &Lease| LeaseSummary {
+            shard: lease.shard.to_string(),
+            worker: lease.worker().map(String::from),
+            checkpoint: lease.checkpoint.clone(),
+            checkpoint_arrival_ms: lease.sequence_number().map(|number| number.arrival_s * 1_000),
         };
-        json!({ "workers": self.workers(), "leases": self.leases.iter().map(lease).collect::<Value>() })
+        let workers = self.workers().into_iter().map(String::from).collect();
+        ApplicationSummary { workers, leases: self.leases.iter().map(lease).collect() }
+    }
+
+    pub fn to_json(&self) -> Value {
+        json!(self.summary())
     }
 
     /// Gives every shard of the stream a lease at `to`, without an owner. That includes closed shards whose leases KCL has

@@ -7,14 +7,15 @@ use std::io;
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use braid_admin::cluster::ClusterView;
+use braid_admin::doctor::diagnose_nodes;
+use braid_admin::json::{Cluster, NodeReport};
 use braid_client::{Client, ClusterNode};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 use tar::{Builder, Header};
 
-use super::cluster::View;
-use super::doctor::Examined;
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, print_json, print_line};
@@ -53,7 +54,7 @@ The nodes' logs are not here. On each machine: journalctl -u braid --since -1h >
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let Command::Bundle { out } = command;
     let client = endpoints.connect().await?;
-    let view = View::of(&client).await?;
+    let view = ClusterView::fetch(&client).await?;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |it| it.as_secs());
     let name = format!("braid-debug-{}", utc(now * 1_000)[..19].replace(':', ""));
     let path = out.unwrap_or_else(|| format!("{name}.tar.gz").into());
@@ -62,8 +63,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     let mut bundle = Bundle { name, now, archive: Builder::new(GzEncoder::new(file, Compression::default())) };
     let made = format!("Made by braid {} at {}.\n\n{README}", env!("CARGO_PKG_VERSION"), utc(now * 1_000));
     bundle.add("README.txt", &made).map_err(failed)?;
-    bundle.add_json("status.json", &view.json()).map_err(failed)?;
-    bundle.add_json("doctor.json", &Examined::of(&view, endpoints).json()).map_err(failed)?;
+    bundle.add_json("status.json", &json!(Cluster::new(&view))).map_err(failed)?;
+    bundle.add_json("doctor.json", &json!(diagnose_nodes(&view).with_flags(&endpoints.flags()))).map_err(failed)?;
     for node in &view.cluster.nodes {
         bundle.add_node(&client, &view, node).await.map_err(failed)?;
     }
@@ -97,10 +98,10 @@ impl Bundle {
         self.add(path, &format!("{value:#}\n"))
     }
 
-    async fn add_node(&mut self, client: &Client, view: &View, node: &ClusterNode) -> io::Result<()> {
+    async fn add_node(&mut self, client: &Client, view: &ClusterView, node: &ClusterNode) -> io::Result<()> {
         let dir = format!("nodes/{}", node.id);
-        if let Some(own) = view.own_json(node.id) {
-            self.add_json(&format!("{dir}/status.json"), &own)?;
+        if let Some(own) = NodeReport::new(view, node.id) {
+            self.add_json(&format!("{dir}/status.json"), &json!(own))?;
         }
         match client.debug_node(&node.client_address).await {
             Ok(found) => {

@@ -2,13 +2,16 @@
 
 use std::time::SystemTime;
 
+use braid_admin::consumers::{Lag, lags};
+use braid_admin::json::Consumer;
+use braid_admin::text::counted;
 use braid_client::{
     Client, Reason, RegisteredConsumer, ShardLoad, StreamContents, StreamDescription, StreamMode, StreamStatus,
 };
 use braid_env::time::unix_ms;
 use serde_json::{Value, json};
 
-use super::consumer::{self, Lag};
+use super::consumer;
 use crate::exit::Failure;
 use crate::output::{Format, print_json, print_line, print_table, table};
 use crate::units::size::bytes_text;
@@ -49,7 +52,7 @@ impl Details {
             Some(contents) => held_text(contents),
             None => "an unknown number of records".to_string(),
         };
-        let mut readers: Vec<String> = self.lags().iter().map(|it| it.name()).collect();
+        let mut readers: Vec<String> = self.lags().iter().map(consumer::name).collect();
         readers.dedup();
         let readers = if readers.is_empty() && self.consumers.is_none() {
             "you may not see who reads it".into()
@@ -69,7 +72,7 @@ impl Details {
     }
 
     fn lags(&self) -> Vec<Lag> {
-        consumer::lags(self.contents.as_ref(), self.consumers.as_deref().unwrap_or_default())
+        lags(self.contents.as_ref(), self.consumers.as_deref().unwrap_or_default())
     }
 
     fn to_json(&self) -> Value {
@@ -83,7 +86,7 @@ impl Details {
         value["hottest_shard"] = json!(self.hottest.as_ref().map(|it| it.shard.to_string()));
         value["hottest_shard_write_percent"] = json!(self.hottest.as_ref().map(|it| it.write_percent));
         value["consumers"] =
-            json!(self.consumers.as_ref().map(|_| self.lags().iter().map(Lag::to_json).collect::<Value>()));
+            json!(self.consumers.as_ref().map(|_| Vec::from_iter(self.lags().iter().map(Consumer::from))));
         value
     }
 
@@ -125,7 +128,9 @@ impl Details {
             rows.push(("hottest shard", text));
         }
         let lags = self.lags();
-        rows.extend(lags.iter().enumerate().map(|(nth, lag)| (if nth == 0 { "consumers" } else { "" }, lag.line())));
+        rows.extend(
+            lags.iter().enumerate().map(|(nth, lag)| (if nth == 0 { "consumers" } else { "" }, consumer::line(lag))),
+        );
         if lags.is_empty() {
             rows.push((
                 "consumers",
@@ -156,11 +161,6 @@ fn held_text(contents: &StreamContents) -> String {
             )
         }
     }
-}
-
-/// `1 record`, `2 records`.
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn oldest(contents: &StreamContents) -> Option<SystemTime> {

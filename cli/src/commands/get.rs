@@ -8,6 +8,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
+use braid_admin::scan::{Page, Scan};
 use braid_client::{Client, Position, Reason, SequenceNumber, Shard, ShardId};
 use braid_env::time::from_unix_ms;
 use braid_proto::v1;
@@ -21,7 +22,6 @@ use crate::output::record::Shown;
 use crate::output::terminal;
 use crate::output::{Format, progress};
 use crate::records::chunks::{Assembly, AssemblyError, PieceKey};
-use crate::records::scan::{Page, Scan};
 use crate::units::size::bytes_text;
 use crate::units::time::Moment;
 

@@ -1,10 +1,10 @@
 //! `braid group`: consumer groups, whose members share a stream's shards.
 
+use braid_admin::text::counted;
 use braid_client::{Client, ConsumerGroup, Error, Position, Reason, SequenceNumber};
 use serde_json::{Value, json};
 
 use super::consumer::{self, LagArgs};
-use super::describe::counted;
 use super::get::Start;
 use crate::connect::Endpoints;
 use crate::exit::Failure;

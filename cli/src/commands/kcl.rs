@@ -1,10 +1,10 @@
 //! `braid kcl`: the workers and checkpoints of a Kinesis Client Library application.
 
+use braid_admin::text::counted;
 use braid_tables::CallError;
 use braid_tables::kcl::{Application, KclError};
 use serde_json::json;
 
-use super::describe::counted;
 use super::get::Start;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};

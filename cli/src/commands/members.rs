@@ -7,15 +7,15 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, ClusterStatus, ErrorKind, GroupId, NodeId, NodeStanding, ReplicaMove};
+use braid_admin::cluster::{ClusterView, standing_name};
+use braid_client::{Client, ClusterStatus, ErrorKind, GroupId, NodeId, ReplicaMove};
 use serde_json::json;
 
-use super::cluster::View;
 use super::join;
 use super::stop;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json, print_line, print_table, table};
+use crate::output::{Format, print_json, print_line, print_result, print_table, table};
 
 /// Interval between progress checks.
 const LOOK: Duration = Duration::from_millis(500);
@@ -145,7 +145,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Drain { node, dry_run: true, .. } => print_moves(&client.plan_drain(NodeId(node)).await?, format),
         Command::Drain { node, cancel: true, .. } => {
             client.cancel_drain(NodeId(node)).await?;
-            said(format, &format!("node {node} keeps what it has"), json!({ "node": node, "standing": "member" }))
+            Ok(print_result(
+                format,
+                &format!("node {node} keeps what it has"),
+                json!({ "node": node, "standing": "member" }),
+            )?)
         }
         Command::Drain { node, no_wait, .. } => {
             let moves = client.drain_node(NodeId(node)).await?;
@@ -159,11 +163,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Stop { node, when_safe } => stop::run(&client, NodeId(node), when_safe, format).await,
         Command::Remove { node } => {
             client.remove_node(NodeId(node)).await?;
-            said(
+            Ok(print_result(
                 format,
                 &format!("node {node} left the cluster permanently"),
                 json!({ "node": node, "standing": "removed" }),
-            )
+            )?)
         }
     }
 }
@@ -173,7 +177,11 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
     let Rebalance { dry_run, cancel, no_wait } = args;
     if cancel {
         client.cancel_rebalance().await?;
-        return said(format, "no more replicas move after the one that is on its way", json!({ "rebalancing": false }));
+        return Ok(print_result(
+            format,
+            "no more replicas move after the one that is on its way",
+            json!({ "rebalancing": false }),
+        )?);
     }
     let moves = if dry_run { client.plan_rebalance().await? } else { client.rebalance().await? };
     print_moves(&moves, format)?;
@@ -229,7 +237,7 @@ async fn ready(client: &Client, format: Format) -> Result<(), Failure> {
         let node = client.node_status(&address).await?;
         all &= node.ready;
         let text = if node.ready { "is ready" } else { "does not take requests" };
-        said(
+        print_result(
             format,
             &format!("node {} in zone {} {text}", node.id, node.zone),
             json!({ "node": node.id, "zone": node.zone, "ready": node.ready }),
@@ -239,16 +247,16 @@ async fn ready(client: &Client, format: Format) -> Result<(), Failure> {
 }
 
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
-    let view = View::of(client).await?;
+    let view = ClusterView::fetch(client).await?;
     if format == Format::Json {
-        return Ok(print_json(&json!(view.cluster.nodes.iter().map(|node| view.node_json(node)).collect::<Vec<_>>()))?);
+        return Ok(print_json(&json!(braid_admin::json::ClusterNode::all(&view)))?);
     }
     let mut nodes = table(&["node", "zone", "standing", "state", "replicas", "leads", "client", "peer"]);
     for node in &view.cluster.nodes {
         nodes.add_row([
             node.id.to_string(),
             node.zone.clone(),
-            standing_text(node.standing).to_string(),
+            standing_name(node.standing).to_string(),
             view.state(node),
             node.groups.len().to_string(),
             node.groups_led.len().to_string(),
@@ -264,16 +272,6 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 }
 
 /// The name on the command line and in JSON.
-pub fn standing_text(standing: NodeStanding) -> &'static str {
-    match standing {
-        NodeStanding::Member => "member",
-        NodeStanding::Draining => "draining",
-        NodeStanding::Removed => "removed",
-        NodeStanding::Replaced => "replaced",
-        _ => "-",
-    }
-}
-
 fn drained(view: &ClusterStatus, node: NodeId) -> bool {
     let holds = view.nodes.iter().any(|it| it.id == node && !it.groups.is_empty());
     let moving = view.moving.as_ref().is_some_and(|it| it.from == node || it.to == node);
@@ -338,13 +336,4 @@ async fn follow(client: &Client, over: impl Fn(&ClusterStatus) -> bool) -> Resul
         }
         tokio::time::sleep(LOOK).await;
     }
-}
-
-/// Prints a command's result.
-pub fn said(format: Format, line: &str, value: serde_json::Value) -> Result<(), Failure> {
-    match format {
-        Format::Json => print_json(&value)?,
-        Format::Table => print_line(line)?,
-    }
-    Ok(())
 }

@@ -19,6 +19,7 @@ pub mod gateway;
 pub mod generate;
 pub mod get;
 pub mod group;
+pub mod health;
 pub mod join;
 pub mod kcl;
 pub mod load;

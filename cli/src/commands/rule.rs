@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use braid_admin::text::tally_text;
 use braid_client::{Client, Position, Reason};
 use braid_devices::health::{Health, Problem, RuleStatus};
 use braid_devices::registry::{BUS, GatewayReport, Registry, RegistryError};
@@ -20,8 +21,7 @@ use serde_json::{Value, json};
 use super::thing::{open_registry, print_deleted};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, note, print_data, print_json, print_line, print_stderr, print_table, table, terminal};
-use crate::units::time::utc;
+use crate::output::{Format, note, print_data, print_json, print_line, print_table, print_warning, table, terminal};
 
 /// For gateways to check a new rule, and for a warning that another command can do without.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -169,13 +169,6 @@ fn warn(spec: &RuleSpec, format: Format) {
     warnings(&spec.sql).iter().for_each(|message| print_warning(message, format));
 }
 
-pub fn print_warning(message: &str, format: Format) {
-    match format {
-        Format::Json => eprintln!("{}", terminal::json(&json!({ "warning": { "message": message } }))),
-        Format::Table => print_stderr(&format!("warning: {message}")),
-    }
-}
-
 /// The streams of a rule that has just been stored, which gateways may not write. `None`: their checks took too long.
 async fn refusals(registry: &Registry, spec: &RuleSpec) -> Result<Option<Vec<Problem>>, TableError> {
     let started = Instant::now();
@@ -209,10 +202,6 @@ pub async fn warn_of_writers(client: &Client, stream: &str, format: Format) {
         let name = &rule.name;
         print_warning(&format!("the rule {name} writes to {stream}; without it, its messages fail"), format);
     }
-}
-
-pub fn tally_text(Tally { count, first_s, last_s, last_reason }: &Tally) -> String {
-    format!("{count} set aside since {}, the last at {}: {last_reason}", utc(first_s * 1000), utc(last_s * 1000))
 }
 
 fn status_json(rule: &RuleStatus, tally: Option<&Tally>) -> Value {

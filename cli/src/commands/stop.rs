@@ -9,9 +9,8 @@ use braid_client::{Client, ClusterStatus, Error, ErrorKind, GroupStatus, NodeId}
 use braid_env::random;
 use serde_json::json;
 
-use super::members::said;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, note};
+use crate::output::{Format, note, print_result};
 
 /// Interval between two attempts, and between two looks whether the node still answers.
 const LOOK: Duration = Duration::from_millis(500);
@@ -57,7 +56,7 @@ pub async fn run(client: &Client, node: NodeId, when_safe: bool, format: Format)
         }
         tokio::time::sleep(LOOK).await;
     }
-    said(format, &format!("node {node} has stopped"), json!({ "node": node, "stopped": true }))?;
+    print_result(format, &format!("node {node} has stopped"), json!({ "node": node, "stopped": true }))?;
     note(format, "To start it again, on its machine: systemctl start braid");
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `braid stream`: create, list, describe, update, tag and delete streams.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use braid_client::{
@@ -12,8 +12,10 @@ use serde_json::json;
 use super::describe::{self, Details};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
+use crate::output::confirm::confirm;
 use crate::output::{Format, note, print_json, print_line, waiting};
 use crate::units::size::parse_bytes;
+use crate::units::tag::parse_tag;
 use crate::units::time::{duration_text, parse_duration};
 
 /// Create, list, describe, update, tag or delete streams
@@ -332,23 +334,6 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
     describe::show(&now, format)
 }
 
-/// Asks whether to delete something.
-pub async fn confirm(question: &str) -> Result<(), Failure> {
-    eprint!("{} [y/N] ", crate::output::terminal::lines(question));
-    io::stderr().flush()?;
-    let (send, answer) = tokio::sync::oneshot::channel();
-    // Reading blocks. If the user presses Ctrl-C, the process leaves the thread behind.
-    std::thread::spawn(move || {
-        let mut answer = String::new();
-        let _ = io::stdin().read_line(&mut answer);
-        let _ = send.send(answer);
-    });
-    match answer.await.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::new(Exit::Refused, "nothing was deleted")),
-    }
-}
-
 async fn delete(client: &Client, name: &str, wait: bool, patience: Duration, format: Format) -> Result<(), Failure> {
     client.delete_stream(name).await?;
     if wait {
@@ -372,13 +357,6 @@ fn parse_autoscale(text: &str) -> Result<Autoscale, String> {
     // The cluster checks this, too, but only after it has created the stream.
     Bounds { min, max }.check().map_err(|e| e.to_string())?;
     Ok(Autoscale(Some(AutoscaleBounds { min, max })))
-}
-
-pub fn parse_tag(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((key, value)) if !key.is_empty() => Ok((key.to_string(), value.to_string())),
-        _ => Err("not a tag such as team=web".to_string()),
-    }
 }
 
 /// Whether a stream has a tag, given as `KEY` or `KEY=VALUE`.

@@ -3,6 +3,7 @@
 //! Invariant: with `-o json`, stdout holds JSON documents, one per line, and nothing else. All other
 //! messages go to stderr. Control characters are escaped in both.
 
+pub mod confirm;
 pub mod record;
 pub mod terminal;
 pub mod watch;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use comfy_table::{CellAlignment, ContentArrangement, Row, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Format {
@@ -62,6 +63,14 @@ pub fn print_line(line: &str) -> io::Result<()> {
     out.flush()
 }
 
+/// Prints a command's result, which is one line for people.
+pub fn print_result(format: Format, line: &str, value: Value) -> io::Result<()> {
+    match format {
+        Format::Json => print_json(&value),
+        Format::Table => print_line(line),
+    }
+}
+
 /// Prints stored bytes and a line feed. They are exact unless stdout is a terminal.
 pub fn print_data(data: &[u8]) -> io::Result<()> {
     let mut out = io::stdout().lock();
@@ -73,6 +82,13 @@ pub fn print_data(data: &[u8]) -> io::Result<()> {
 pub fn note(format: Format, text: &str) {
     if format == Format::Table {
         print_stderr(text);
+    }
+}
+
+pub fn print_warning(message: &str, format: Format) {
+    match format {
+        Format::Json => eprintln!("{}", terminal::json(&json!({ "warning": { "message": message } }))),
+        Format::Table => print_stderr(&format!("warning: {message}")),
     }
 }
 

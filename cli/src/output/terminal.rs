@@ -7,18 +7,9 @@ use std::borrow::Cow;
 use std::io::{self, IsTerminal};
 use std::sync::LazyLock;
 
+use braid_admin::text::replace_unsafe;
+pub use braid_admin::text::{escaped, is_unsafe};
 use serde_json::Value;
-
-/// C0 and C1 controls except tab, Unicode's line separators, and its `Bidi_Control` characters.
-pub fn is_unsafe(c: char) -> bool {
-    c.is_control() && c != '\t'
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
-/// Text for one line or one cell: line feeds are escaped too.
-pub fn escaped(text: &str) -> String {
-    replace_unsafe(text, |c| c.escape_default().to_string())
-}
 
 /// Text that may have several lines.
 pub fn lines(text: &str) -> String {
@@ -43,14 +34,6 @@ pub fn data(bytes: &[u8]) -> Cow<'_, [u8]> {
 
 fn binary(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(|chunk| lines(chunk.valid()) + &chunk.invalid().escape_ascii().to_string()).collect()
-}
-
-fn replace_unsafe(text: &str, escape: impl Fn(char) -> String) -> String {
-    let mut safe = String::with_capacity(text.len());
-    for c in text.chars() {
-        if is_unsafe(c) { safe.push_str(&escape(c)) } else { safe.push(c) }
-    }
-    safe
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
 //! How commands move records to and from a stream.
 
 pub mod chunks;
-pub mod scan;
 pub mod sender;

@@ -1,4 +1,5 @@
-//! Quantities as people type and read them.
+//! Quantities and tags as people type and read them.
 
 pub mod size;
+pub mod tag;
 pub mod time;

@@ -1,22 +1,13 @@
 //! Sizes as people write and read them: `64KiB`, `1MiB`; `12.3 MiB`.
 
+pub use braid_admin::text::bytes_text;
 use bytesize::ByteSize;
-
-const UNITS: &[(&str, u64)] = &[("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// Bytes: `1024`, `64KiB`, `1.5MiB`, `4MB`. A kB has 1,000 bytes, and a KiB 1,024.
 pub fn parse_bytes(text: &str) -> Result<u64, String> {
     // A size that overflows comes back as the maximum.
     let size = text.trim().parse().ok().map(|ByteSize(bytes)| bytes).filter(|&bytes| bytes < u64::MAX);
     size.ok_or_else(|| format!("{text:?} is not a size such as 1024, 64KiB, 1.5MiB or 4MB"))
-}
-
-/// `12.3 MiB`, `999 B`.
-pub fn bytes_text(bytes: u64) -> String {
-    match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
-        Some((name, unit)) => format!("{:.1} {name}", bytes as f64 / *unit as f64),
-        None => format!("{bytes} B"),
-    }
 }
 
 #[cfg(test)]

@@ -8,9 +8,10 @@ use std::io::{self, IsTerminal};
 use std::sync::LazyLock;
 use std::time::Duration;
 
+pub use braid_admin::text::{age_text, duration_text, utc};
 use braid_client::Position;
 use braid_env::time::{from_unix_ms, wall_ms};
-use chrono::{DateTime, SecondsFormat, Utc};
+use chrono::DateTime;
 
 /// A thousand years: adding it to any clock does not overflow.
 const DURATION_MAX: Duration = Duration::from_secs(1_000 * 366 * 86_400);
@@ -118,37 +119,6 @@ pub fn parse_limit(text: &str) -> Result<Duration, String> {
         Duration::ZERO => Err("nothing can be done in no time; the least is 1ms".into()),
         limit => Ok(limit),
     }
-}
-
-/// `24h`, `3d 4h`, `90s`: the two largest units that are not zero.
-pub fn duration_text(span: Duration) -> String {
-    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-    let mut rest = span.as_millis() as u64;
-    if rest == 0 {
-        return "0s".into();
-    }
-    let mut parts = Vec::new();
-    for (name, unit) in units {
-        if rest >= unit && parts.len() < 2 {
-            parts.push(format!("{}{name}", rest / unit));
-            rest %= unit;
-        }
-    }
-    parts.join(" ")
-}
-
-/// Like [`duration_text`], without milliseconds from a second on: for ages.
-pub fn age_text(span: Duration) -> String {
-    match span.as_secs() {
-        0 => duration_text(span),
-        seconds => duration_text(Duration::from_secs(seconds)),
-    }
-}
-
-/// Milliseconds since the Unix epoch as RFC 3339 in UTC.
-pub fn utc(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(DateTime::from_timestamp_millis);
-    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_M
 use braid_tables::BATCH_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use ts_rs::TS;
 
 use crate::authority::Authority;
 use crate::features::{self, Features};
@@ -45,18 +46,34 @@ pub struct Thing {
     pub attributes: BTreeMap<String, String>,
 }
 
+/// What the `braid` command and the console show of a thing.
+#[derive(Serialize, TS)]
+#[ts(rename = "Thing")]
+pub struct ThingSummary {
+    name: String,
+    revoked: bool,
+    certificate_id: Option<String>,
+    policy: Option<String>,
+    attributes: BTreeMap<String, String>,
+    created_ms: u64,
+    last_seen_ms: Option<u64>,
+}
+
 impl Thing {
-    /// What the `braid` command and the console show.
+    pub fn summary(&self, name: &str) -> ThingSummary {
+        ThingSummary {
+            name: name.to_owned(),
+            revoked: self.certificate.is_none(),
+            certificate_id: self.certificate.clone(),
+            policy: self.policy.clone(),
+            attributes: self.attributes.clone(),
+            created_ms: self.created_s * 1000,
+            last_seen_ms: self.seen_s.map(|seen_s| seen_s * 1000),
+        }
+    }
+
     pub fn to_json(&self, name: &str) -> Value {
-        json!({
-            "name": name,
-            "revoked": self.certificate.is_none(),
-            "certificate_id": self.certificate,
-            "policy": self.policy,
-            "attributes": self.attributes,
-            "created_ms": self.created_s * 1000,
-            "last_seen_ms": self.seen_s.map(|seen_s| seen_s * 1000),
-        })
+        json!(self.summary(name))
     }
 }
 
@@ -91,7 +108,7 @@ pub struct GatewayReport {
     pub host: String,
     pub mqtt_port: u16,
     pub connections: usize,
-    pub fights: Vec<Fight>,
+    pub fights: Vec<ClientIdConflict>,
     pub expires_s: u64,
     /// `None`: it is of the release 0c94f23, and acknowledges nothing while one rule or policy is beyond it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -134,14 +151,17 @@ impl Document for GatewayReport {
 }
 
 /// Clients that keep disconnecting each other, because they have one client id.
-#[derive(Serialize, Deserialize)]
-pub struct Fight {
+#[derive(Serialize, Deserialize, TS)]
+pub struct ClientIdConflict {
     pub client_id: String,
     /// In the last minute.
     pub takeovers: usize,
     /// Each is `THING at ADDRESS`.
     pub rivals: BTreeSet<String>,
 }
+
+/// The former name.
+pub type Fight = ClientIdConflict;
 
 /// What `create` and `update` set. `None` changes nothing.
 #[derive(Clone, Default)]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// A source record that was not delivered, and why. Stored as one JSON object.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "typescript", derive(ts_rs::TS), ts(rename = "StoredFailure"))]
 #[serde(rename_all = "camelCase")]
 pub struct Failure {
     /// The uid of the resource. Triggers may share a dead-letter stream.
@@ -34,6 +35,7 @@ pub struct Failure {
     pub raw_data: Option<String>,
     /// What the step adds, such as `esIndexName`; and `jqOutputs`, by which a replay finds `output` again.
     #[serde(flatten)]
+    #[cfg_attr(feature = "typescript", ts(skip))]
     pub details: BTreeMap<String, serde_json::Value>,
 }
 

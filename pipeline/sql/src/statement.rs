@@ -10,6 +10,7 @@ use braid_stream::StreamName;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use ts_rs::TS;
 
 use crate::projection::Projection;
 use crate::scan::{Progress, Scan, Source};
@@ -32,14 +33,16 @@ pub struct Statement {
 }
 
 /// The first rows of a result, with each value as DuckDB prints it.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, TS)]
+#[ts(rename = "SqlRows")]
 pub struct Rows {
     pub columns: Vec<Column>,
     pub rows: Vec<Vec<Option<String>>>,
     pub has_more: bool,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, TS)]
+#[ts(rename = "SqlColumn")]
 pub struct Column {
     pub name: String,
     pub sql_type: String,

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use braid_duckdb::{create_view, identifier, literal};
 use serde::Serialize;
+use ts_rs::TS;
 
 use crate::projection::Projection;
 use crate::shape::Kind;
@@ -24,7 +25,8 @@ pub struct Table {
 }
 
 /// What a query has read from one stream.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, TS)]
+#[ts(rename = "SqlReport")]
 pub struct Report {
     pub stream: String,
     /// In the time range. Each record of an aggregate counts.
@@ -33,7 +35,8 @@ pub struct Report {
 }
 
 /// Records that are not in the table as they are in the stream, or that the query probably misreads.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, TS)]
+#[ts(rename = "SqlWarning")]
 pub struct Warning {
     /// `not_json`, `mismatch`, `non_finite`, `rounded`, `renamed`, `expired`, `text_order` or `natural_join`.
     pub kind: &'static str,

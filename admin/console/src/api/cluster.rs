@@ -2,25 +2,51 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::State;
+use braid_admin::cluster::ClusterView;
+use braid_admin::doctor::{Diagnosis, Urgency, diagnose, diagnose_nodes};
+use braid_admin::json::{self, Link};
 use braid_client::{Client, NodeId, NodeStanding};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde_json::{Value, json};
+use serde::Serialize;
+use ts_rs::TS;
 
 use super::extract::User;
-use super::{App, CALLS_AT_ONCE, Json, Reply};
+use super::{CALLS_AT_ONCE, Json, Reply};
 use crate::error::ApiError;
 
-pub async fn status(State(app): App, User(client): User) -> Reply {
-    app.reports.cluster(&client).await.map(Json)
+#[derive(Serialize, TS)]
+pub struct Cluster {
+    #[serde(flatten)]
+    status: json::Cluster,
+    links: Vec<Link>,
 }
 
-pub async fn doctor(State(app): App, User(client): User) -> Reply {
-    app.reports.doctor(&client).await.map(Json)
+#[derive(Serialize, TS)]
+pub struct StopCheck {
+    node: Option<u64>,
+    zone: Option<String>,
+    safe: bool,
+    reasons: Vec<String>,
+}
+
+pub async fn status(User(client): User) -> Reply<Cluster> {
+    let view = ClusterView::fetch(&client).await?;
+    Ok(Json(Cluster { status: json::Cluster::new(&view), links: Link::all(&view) }))
+}
+
+/// The page adds the flags to each command.
+pub async fn doctor(User(client): User) -> Reply<Diagnosis> {
+    let view = ClusterView::fetch(&client).await?;
+    let of_nodes = diagnose_nodes(&view);
+    // Without a quorum, listing the pipelines takes until its timeout, and the page would have no current verdict.
+    if of_nodes.findings.first().is_some_and(|finding| finding.urgency == Urgency::Now) {
+        return Ok(Json(of_nodes));
+    }
+    Ok(Json(diagnose(&client, &view).await))
 }
 
 /// Asks about each node and each zone by itself.
-pub async fn stop_checks(User(client): User) -> Reply<Vec<Value>> {
+pub async fn stop_checks(User(client): User) -> Reply<Vec<StopCheck>> {
     let mut nodes = client.cluster_status().await?.nodes;
     nodes.retain(|node| !matches!(node.standing, NodeStanding::Removed | NodeStanding::Replaced));
     let zones: BTreeSet<String> = nodes.iter().map(|node| node.zone.clone()).collect();
@@ -29,7 +55,7 @@ pub async fn stop_checks(User(client): User) -> Reply<Vec<Value>> {
     stream::iter(checks).buffered(CALLS_AT_ONCE).try_collect().await.map(Json)
 }
 
-async fn stop_check(client: &Client, node: Option<NodeId>, zone: Option<String>) -> Result<Value, ApiError> {
+async fn stop_check(client: &Client, node: Option<NodeId>, zone: Option<String>) -> Result<StopCheck, ApiError> {
     let check = client.safe_to_stop(node.as_slice(), zone.as_deref()).await?;
-    Ok(json!({ "node": node, "zone": zone, "safe": check.safe, "reasons": check.reasons }))
+    Ok(StopCheck { node: node.map(|node| node.0), zone, safe: check.safe, reasons: check.reasons })
 }

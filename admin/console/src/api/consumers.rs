@@ -3,15 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use axum::extract::State;
+use braid_admin::consumers::{Lag, lags};
+use braid_admin::json::{self, Partial};
 use braid_client::{Client, ConsumerGroup, Position, Reader, ReaderLag, Reason, ShardId, StreamContents};
 use braid_env::time::{from_unix_ms, wall_ms};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use ts_rs::TS;
 
 use super::extract::{Query, User};
-use super::streams::Several;
-use super::{App, Json, Reply, Shared, done};
+use super::streams::{Reports, Several};
+use super::{Json, Reply, done};
 use crate::error::{ApiError, Cause};
 
 /// A consumer's page lists the shards in which it is furthest behind.
@@ -22,7 +23,7 @@ const CLOCK_SKEW_MS: u64 = 60_000;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Consumer {
+pub struct Named {
     stream: String,
     #[serde(default)]
     name: String,
@@ -30,7 +31,8 @@ pub struct Consumer {
 }
 
 /// As in `braid consumer list`, where a consumer group is a `program`.
-#[derive(Copy, Clone, PartialEq, Deserialize)]
+#[derive(Copy, Clone, PartialEq, Deserialize, Serialize, TS)]
+#[ts(rename = "ConsumerKind")]
 #[serde(rename_all = "snake_case")]
 enum Kind {
     Group,
@@ -57,6 +59,41 @@ pub enum Target {
     TimeMs(u64),
 }
 
+#[derive(Serialize, TS)]
+pub struct Consumers {
+    consumers: Vec<Consumer>,
+    missing_shards: usize,
+}
+
+#[derive(Serialize, TS)]
+struct Consumer {
+    consumer: String,
+    kind: Kind,
+    shards: usize,
+    /// A consumer group has none until the shards' leaders have measured it.
+    #[serde(flatten)]
+    lag: Partial<json::Lag>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[ts(optional)]
+    members: Option<Vec<String>>,
+}
+
+#[derive(Serialize, TS)]
+pub struct ConsumerDetails {
+    #[serde(flatten)]
+    summary: Consumer,
+    by_shard: Vec<ShardLag>,
+    missing_shards: usize,
+}
+
+#[derive(Serialize, TS)]
+struct ShardLag {
+    id: u32,
+    member: Option<String>,
+    #[serde(flatten)]
+    lag: json::Lag,
+}
+
 impl Target {
     pub fn position(self) -> Result<Position, ApiError> {
         match self {
@@ -70,21 +107,19 @@ impl Target {
     }
 }
 
-pub async fn list(State(app): App, User(client): User, Query(streams): Query<Several>) -> Reply {
-    streams.report(|stream| consumers_of(&app, &client, stream)).await
+pub async fn list(User(client): User, Query(streams): Query<Several>) -> Reply<Reports<Consumers>> {
+    streams.report(|stream| consumers_of(&client, stream)).await
 }
 
-async fn consumers_of(app: &Shared, client: &Client, stream: &str) -> Result<Value, ApiError> {
+async fn consumers_of(client: &Client, stream: &str) -> Result<Consumers, ApiError> {
     let readers = Readers::fetch(client, stream).await?;
-    Ok(json!({ "consumers": readers.summaries(app), "missing_shards": readers.contents.missing.len() }))
+    Ok(Consumers { consumers: readers.summaries(), missing_shards: readers.contents.missing.len() })
 }
 
-pub async fn describe(State(app): App, User(client): User, Query(wanted): Query<Consumer>) -> Reply {
-    let Consumer { stream, name, kind } = wanted;
+pub async fn describe(User(client): User, Query(Named { stream, name, kind }): Query<Named>) -> Reply<ConsumerDetails> {
     let readers = Readers::fetch(&client, &stream).await?;
-    let is_wanted =
-        |summary: &Value| summary["consumer"] == name && Kind::deserialize(&summary["kind"]).ok() == Some(kind);
-    let Some(mut summary) = readers.summaries(&app).into_iter().find(is_wanted) else {
+    let is_wanted = |summary: &Consumer| summary.consumer == name && summary.kind == kind;
+    let Some(summary) = readers.summaries().into_iter().find(is_wanted) else {
         return Err(ApiError::new(Cause::NotFound, format!("no consumer {name:?} reads stream {stream}")));
     };
     let group = readers.groups.iter().find(|group| kind == Kind::Group && group.name == name);
@@ -96,19 +131,13 @@ pub async fn describe(State(app): App, User(client): User, Query(wanted): Query<
         Kind::Unnamed => Reader::Unnamed,
         Kind::Unknown => Reader::Other(name),
     };
-    let row = |(shard, lag): (ShardId, &ReaderLag)| {
-        json!({
-            "id": shard.0,
-            "member": holders.get(&shard),
-            "unread_records": lag.unread_records,
-            "behind_ms": lag.behind.as_millis(),
-            "lost_in_ms": lag.lost_in.map(|left| left.as_millis()),
-            "lost_records": lag.lost_records,
-        })
+    let row = |(shard, lag): (ShardId, &ReaderLag)| ShardLag {
+        id: shard.0,
+        member: holders.get(&shard).copied().cloned().flatten(),
+        lag: (&Lag::from(lag)).into(),
     };
-    summary["by_shard"] = readers.furthest_behind(&reader).into_iter().map(row).collect();
-    summary["missing_shards"] = json!(readers.contents.missing.len());
-    Ok(Json(summary))
+    let by_shard = readers.furthest_behind(&reader).into_iter().map(row).collect();
+    Ok(Json(ConsumerDetails { summary, by_shard, missing_shards: readers.contents.missing.len() }))
 }
 
 pub async fn reset(User(client): User, Json(Reset { stream, group, to, force }): Json<Reset>) -> Reply {
@@ -159,16 +188,27 @@ impl Readers {
         Ok(())
     }
 
-    /// One for each reader. Consumer groups also have their members, and no lag until the shards' leaders have measured it.
-    fn summaries(&self, app: &Shared) -> Vec<Value> {
-        let mut summaries = app.reports.consumers(&self.contents, &self.registered);
+    /// One for each reader. Consumer groups also have their members.
+    fn summaries(&self) -> Vec<Consumer> {
+        let summary = |lag: &Lag| Consumer {
+            consumer: lag.name().unwrap_or_default().to_owned(),
+            kind: match lag.reader {
+                Reader::Consumer(_) => Kind::Registered,
+                Reader::Client(_) => Kind::Program,
+                Reader::Unnamed => Kind::Unnamed,
+                _ => Kind::Unknown,
+            },
+            shards: lag.shards,
+            lag: Partial(Some(lag.into())),
+            members: None,
+        };
+        let mut summaries = Vec::from_iter(lags(Some(&self.contents), &self.registered).iter().map(summary));
         for group in &self.groups {
-            let is_group = |summary: &Value| summary["kind"] == "program" && summary["consumer"] == group.name;
+            let is_group = |summary: &Consumer| summary.kind == Kind::Program && summary.consumer == group.name;
             let measured = summaries.iter().position(is_group).map(|index| summaries.remove(index));
-            let mut summary = measured.unwrap_or_else(|| json!({ "consumer": group.name, "shards": 0 }));
-            summary["kind"] = json!("group");
-            summary["members"] = json!(group.members);
-            summaries.push(summary);
+            let (shards, lag) = measured.map_or((0, Partial(None)), |summary| (summary.shards, summary.lag));
+            let members = Some(group.members.clone());
+            summaries.push(Consumer { consumer: group.name.clone(), kind: Kind::Group, shards, lag, members });
         }
         summaries
     }

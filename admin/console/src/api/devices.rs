@@ -1,11 +1,13 @@
 //! Things, their shadows, rules and gateways; revoking a thing.
 
-use braid_devices::registry::{GatewayReport, Registry, RegistryError, Thing, ThingChange};
+use braid_devices::registry::{
+    ClientIdConflict, GatewayReport, Registry, RegistryError, Thing, ThingChange, ThingSummary,
+};
 use braid_devices::rule::RuleSpec;
 use braid_devices::shadow::Shadow;
 use braid_devices::table::{Stored, TableError, Unreadable};
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use ts_rs::TS;
 
 use super::extract::{Query, User};
 use super::{Json, Reply, done};
@@ -27,7 +29,39 @@ pub struct Named {
     name: String,
 }
 
-pub async fn list(User(client): User, Query(Search { prefix }): Query<Search>) -> Reply {
+#[derive(Serialize, TS)]
+pub struct Devices {
+    things: Vec<ThingSummary>,
+    has_more: bool,
+    rules: Vec<Rule>,
+    gateways: Vec<Gateway>,
+}
+
+#[derive(Serialize, TS)]
+struct Rule {
+    name: String,
+    sql: String,
+    actions: Vec<String>,
+}
+
+#[derive(Serialize, TS)]
+struct Gateway {
+    host: String,
+    mqtt_port: u16,
+    connections: usize,
+    fights: Vec<ClientIdConflict>,
+    expires_s: u64,
+}
+
+#[derive(Serialize, TS)]
+pub struct ThingDetails {
+    #[serde(flatten)]
+    thing: ThingSummary,
+    /// Its state, as JSON text: a browser would round its large numbers.
+    shadow: Option<String>,
+}
+
+pub async fn list(User(client): User, Query(Search { prefix }): Query<Search>) -> Reply<Devices> {
     let registry = Registry::new(client)?;
     let things = async {
         match registry.table.list_first::<Thing>(&prefix, THINGS_MAX + 1).await {
@@ -39,24 +73,30 @@ pub async fn list(User(client): User, Query(Search { prefix }): Query<Search>) -
         tokio::try_join!(things, registry.list_each::<RuleSpec>(), registry.list::<GatewayReport>())?;
     let rule = |rule: &Stored<RuleSpec>| {
         let actions = Vec::from_iter(rule.document.actions.iter().map(ToString::to_string));
-        json!({ "name": rule.name, "sql": rule.document.sql, "actions": actions })
+        Rule { name: rule.name.clone(), sql: rule.document.sql.clone(), actions }
     };
-    let unreadable = |rule: &Unreadable| json!({ "name": rule.name, "sql": rule.field("sql").unwrap_or_default(), "actions": [rule.to_string()] });
-    Ok(Json(json!({
-        "things": Value::from_iter(things.iter().take(THINGS_MAX).map(|thing| thing.document.to_json(&thing.name))),
-        "has_more": things.len() > THINGS_MAX,
-        "rules": Value::from_iter(rules.readable.iter().map(rule).chain(rules.unreadable.iter().map(unreadable))),
-        "gateways": Vec::from_iter(gateways.iter().map(|gateway| &gateway.document)),
-    })))
+    let unreadable = |rule: &Unreadable| Rule {
+        name: rule.name.clone(),
+        sql: rule.field("sql").unwrap_or_default(),
+        actions: vec![rule.to_string()],
+    };
+    let gateway = |gateway: Stored<GatewayReport>| {
+        let GatewayReport { host, mqtt_port, connections, fights, expires_s, .. } = gateway.document;
+        Gateway { host, mqtt_port, connections, fights, expires_s }
+    };
+    Ok(Json(Devices {
+        things: things.iter().take(THINGS_MAX).map(|thing| thing.document.summary(&thing.name)).collect(),
+        has_more: things.len() > THINGS_MAX,
+        rules: rules.readable.iter().map(rule).chain(rules.unreadable.iter().map(unreadable)).collect(),
+        gateways: gateways.into_iter().map(gateway).collect(),
+    }))
 }
 
-pub async fn describe(User(client): User, Query(Named { name }): Query<Named>) -> Reply {
+pub async fn describe(User(client): User, Query(Named { name }): Query<Named>) -> Reply<ThingDetails> {
     let registry = Registry::new(client)?;
-    let mut thing = registry.get::<Thing>(&name).await?.document.to_json(&name);
-    // As text: a browser would round its large numbers.
-    thing["shadow"] =
-        json!(registry.shadow(&name).await?.as_ref().map(Shadow::with_delta).map(|it| it["state"].to_string()));
-    Ok(Json(thing))
+    let thing = registry.get::<Thing>(&name).await?.document.summary(&name);
+    let shadow = registry.shadow(&name).await?.as_ref().map(Shadow::with_delta);
+    Ok(Json(ThingDetails { thing, shadow: shadow.map(|shadow| shadow["state"].to_string()) }))
 }
 
 pub async fn revoke(User(client): User, Json(Named { name }): Json<Named>) -> Reply {

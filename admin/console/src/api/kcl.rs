@@ -1,7 +1,7 @@
 //! The workers and checkpoints of a KCL application; resetting it.
 
 use braid_tables::CallError;
-use braid_tables::kcl::{Application, KclError};
+use braid_tables::kcl::{Application, ApplicationSummary, KclError};
 use serde::Deserialize;
 
 use super::consumers::Target;
@@ -25,8 +25,8 @@ pub struct Reset {
     force: bool,
 }
 
-pub async fn describe(User(client): User, Query(Named { stream, table }): Query<Named>) -> Reply {
-    Ok(Json(Application::read(&client, &stream, &table).await?.to_json()))
+pub async fn describe(User(client): User, Query(Named { stream, table }): Query<Named>) -> Reply<ApplicationSummary> {
+    Ok(Json(Application::read(&client, &stream, &table).await?.summary()))
 }
 
 pub async fn reset(User(client): User, Json(Reset { stream, table, to, force }): Json<Reset>) -> Reply {

@@ -1,4 +1,4 @@
-//! The JSON API of the pages. It is private to them: `web/src/api.ts` has its types, and both change together.
+//! The JSON API of the pages. It is private to them: `web/src/responses.ts` is generated from its handlers' types.
 //!
 //! Names travel in the query or the body, never in the path: `..` is a valid name of a stream.
 
@@ -9,22 +9,24 @@ mod extract;
 mod kcl;
 mod pipelines;
 mod records;
+mod route;
 mod session;
 mod shards;
 mod sql;
 mod streams;
+#[cfg(test)]
+mod typescript_tests;
 
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::{get, post};
-use serde_json::Value;
+use axum::routing::post;
 use tokio::sync::Semaphore;
 
 use crate::error::{ApiError, Cause};
-use crate::reports::Reports;
 use crate::sessions::Sessions;
 pub use extract::Json;
+use route::Route;
 
 /// How many calls one request makes at a time.
 pub const CALLS_AT_ONCE: usize = 8;
@@ -34,69 +36,75 @@ const READS_AT_ONCE: usize = 4;
 
 pub struct Shared {
     sessions: Sessions,
-    reports: Arc<dyn Reports>,
     command_flags: Vec<String>,
     reads: Semaphore,
     queries: Semaphore,
 }
 
 type App = axum::extract::State<Arc<Shared>>;
-type Reply<T = Value> = Result<Json<T>, ApiError>;
+type Reply<T = ()> = Result<Json<T>, ApiError>;
 
-pub fn router(sessions: Sessions, reports: Arc<dyn Reports>, command_flags: Vec<String>) -> Router {
-    Router::new()
-        .route("/session", get(session::describe))
+pub fn router(sessions: Sessions, command_flags: Vec<String>) -> Router {
+    routes()
+        .into_iter()
+        .fold(Router::new(), |router, route| router.route(route.path, route.handler))
+        // These two respond with a cookie.
         .route("/session/sign-in", post(session::sign_in))
         .route("/session/sign-out", post(session::sign_out))
-        .route("/cluster", get(cluster::status))
-        .route("/cluster/doctor", get(cluster::doctor))
-        .route("/cluster/stop-checks", get(cluster::stop_checks))
-        .route("/streams", get(streams::list))
-        .route("/streams/loads", get(shards::totals))
-        .route("/stream", get(streams::describe))
-        .route("/stream/contents", get(streams::contents))
-        .route("/stream/create", post(streams::create))
-        .route("/stream/delete", post(streams::delete))
-        .route("/stream/retention", post(streams::set_retention))
-        .route("/shards", get(shards::list))
-        .route("/shards/load", get(shards::load))
-        .route("/shards/scale-plan", get(shards::scale_plan))
-        .route("/shards/scale", post(shards::scale))
-        .route("/shards/split", post(shards::split))
-        .route("/shards/merge", post(shards::merge))
-        .route("/shard", get(shards::describe))
-        // These two only read. Their cursors are too long for a URL.
-        .route("/records/search", post(records::search))
-        .route("/records/tail", post(records::tail))
-        .route("/record", get(records::get))
-        .route("/record/put", post(records::put))
-        .route("/sql", post(sql::run))
-        .route("/consumers", get(consumers::list))
-        .route("/consumer", get(consumers::describe))
-        .route("/consumer/reset", post(consumers::reset))
-        .route("/devices", get(devices::list))
-        .route("/device", get(devices::describe))
-        .route("/device/revoke", post(devices::revoke))
-        .route("/kcl", get(kcl::describe))
-        .route("/kcl/reset", post(kcl::reset))
-        .route("/pipelines", get(pipelines::list))
-        .route("/pipeline", get(pipelines::describe))
-        .route("/pipeline/failures", get(pipelines::failures))
-        .route("/pipeline/last-failure", get(pipelines::last_failure))
-        .route("/pipeline/pause", post(pipelines::pause))
-        .route("/pipeline/resume", post(pipelines::resume))
-        .route("/pipeline/replay", post(pipelines::replay))
         .fallback(async || ApiError::new(Cause::NotFound, "the console has no such route; reload the page"))
         .with_state(Arc::new(Shared {
             sessions,
-            reports,
             command_flags,
             reads: Semaphore::new(READS_AT_ONCE),
             queries: Semaphore::new(sql::QUERIES_AT_ONCE),
         }))
 }
 
+fn routes() -> Vec<Route> {
+    vec![
+        Route::get("/session", session::describe),
+        Route::get("/cluster", cluster::status),
+        Route::get("/cluster/doctor", cluster::doctor),
+        Route::get("/cluster/stop-checks", cluster::stop_checks),
+        Route::get("/streams", streams::list),
+        Route::get("/streams/loads", shards::totals),
+        Route::get("/stream", streams::describe),
+        Route::get("/stream/contents", streams::contents),
+        Route::post("/stream/create", streams::create),
+        Route::post("/stream/delete", streams::delete),
+        Route::post("/stream/retention", streams::set_retention),
+        Route::get("/shards", shards::list),
+        Route::get("/shards/load", shards::load),
+        Route::get("/shards/scale-plan", shards::scale_plan),
+        Route::post("/shards/scale", shards::scale),
+        Route::post("/shards/split", shards::split),
+        Route::post("/shards/merge", shards::merge),
+        Route::get("/shard", shards::describe),
+        // These two only read. Their cursors are too long for a URL.
+        Route::post("/records/search", records::search),
+        Route::post("/records/tail", records::tail),
+        Route::get("/record", records::get),
+        Route::post("/record/put", records::put),
+        Route::post("/sql", sql::run),
+        Route::get("/consumers", consumers::list),
+        Route::get("/consumer", consumers::describe),
+        Route::post("/consumer/reset", consumers::reset),
+        Route::get("/devices", devices::list),
+        Route::get("/device", devices::describe),
+        Route::post("/device/revoke", devices::revoke),
+        Route::get("/kcl", kcl::describe),
+        Route::post("/kcl/reset", kcl::reset),
+        Route::get("/pipelines", pipelines::list),
+        Route::get("/pipeline", pipelines::describe),
+        Route::get("/pipeline/failures", pipelines::failures),
+        Route::get("/pipeline/last-failure", pipelines::last_failure),
+        Route::post("/pipeline/pause", pipelines::pause),
+        Route::post("/pipeline/resume", pipelines::resume),
+        Route::post("/pipeline/replay", pipelines::replay),
+    ]
+}
+
 /// The response to a change that has no result.
 fn done() -> Reply {
-    Ok(Json(Value::Null))
+    Ok(Json(()))
 }

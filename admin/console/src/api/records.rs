@@ -4,8 +4,8 @@ use axum::extract::State;
 use braid_client::{Position, PutRecord, SequenceNumber};
 use braid_env::time::from_unix_ms;
 use braid_stream::limits::TIME_MS_MAX;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use ts_rs::TS;
 
 use super::extract::{Query, User};
 use super::{App, Json, Reply};
@@ -55,6 +55,12 @@ pub struct Put {
     data: String,
 }
 
+#[derive(Serialize, TS)]
+pub struct Ack {
+    shard: u32,
+    sequence_number: String,
+}
+
 pub async fn search(State(app): App, User(client): User, Json(request): Json<Search>) -> Reply<Page> {
     let Search { stream, shard, filter, from, cursor } = request;
     let from = match from {
@@ -81,9 +87,9 @@ pub async fn get(State(app): App, User(client): User, Query(OneRecord { stream, 
     source.record(id).await?.map(|record| Json(Row::new(&record, usize::MAX))).ok_or_else(missing)
 }
 
-pub async fn put(User(client): User, Json(Put { stream, key, data }): Json<Put>) -> Reply {
+pub async fn put(User(client): User, Json(Put { stream, key, data }): Json<Put>) -> Reply<Ack> {
     let ack = client.append(&stream, vec![PutRecord::new(key, data)], None).await?.pop();
     let ack =
         ack.ok_or_else(|| ApiError::new(Cause::UnknownOutcome, "the node did not say where it put the record"))?;
-    Ok(Json(json!({ "shard": ack.shard.0, "sequence_number": ack.sequence_number.to_string() })))
+    Ok(Json(Ack { shard: ack.shard.0, sequence_number: ack.sequence_number.to_string() }))
 }

@@ -5,8 +5,8 @@ use axum::http::{HeaderMap, header};
 use axum::response::IntoResponse;
 use braid_client::AccessKey;
 use braid_stream::limits::KEY_ID_CHARS_MAX;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
+use ts_rs::TS;
 
 use super::extract::User;
 use super::{App, Json, Reply, done};
@@ -22,11 +22,15 @@ pub struct SignIn {
     key: String,
 }
 
-pub async fn describe(State(app): App, User(client): User) -> Reply {
-    Ok(Json(json!({
-        "key_id": client.options().key.as_ref().map(AccessKey::id),
-        "command_flags": app.command_flags,
-    })))
+#[derive(Serialize, TS)]
+pub struct Session {
+    key_id: Option<String>,
+    command_flags: Vec<String>,
+}
+
+pub async fn describe(State(app): App, User(client): User) -> Reply<Session> {
+    let key_id = client.options().key.as_ref().map(AccessKey::id).map(String::from);
+    Ok(Json(Session { key_id, command_flags: app.command_flags.clone() }))
 }
 
 pub async fn sign_in(

@@ -5,10 +5,10 @@
 use braid_client::{Client, HashKey, HashRange, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 use braid_stream::scale::{self, Step};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use ts_rs::TS;
 
 use super::extract::{Query, User};
-use super::streams::{Named, Several};
+use super::streams::{Named, Reports, Several};
 use super::{Json, Reply, done};
 use crate::error::{ApiError, Cause};
 
@@ -45,18 +45,21 @@ pub struct Scale {
     shards: u32,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
+#[ts(rename = "Shard")]
 pub struct Listed {
     id: u32,
+    /// As a fraction of the whole hash range, like `end`.
     start: f64,
     end: f64,
     created_s: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[ts(optional)]
     closed_s: Option<u64>,
     parents: Vec<u32>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
 pub struct Load {
     totals: Rates,
     /// Busiest first, without idle ones.
@@ -67,15 +70,16 @@ pub struct Load {
     missing: Vec<u32>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
+#[ts(rename = "BusyShard")]
 struct Busy {
     id: u32,
     rates: Rates,
-    hottest_key: Option<Value>,
+    hottest_key: Option<HotKey>,
 }
 
 /// Per second, over the last minute.
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
 struct Rates {
     records_in: f64,
     bytes_in: f64,
@@ -85,6 +89,48 @@ struct Rates {
     throttled_reads: f64,
     /// Of the busiest shard.
     write_percent: f64,
+}
+
+#[derive(Serialize, TS)]
+struct HotKey {
+    key: String,
+    percent: f64,
+    error_percent: f64,
+}
+
+#[derive(Serialize, TS)]
+pub struct Totals {
+    totals: Rates,
+    /// Some shards are left out.
+    partial: bool,
+}
+
+#[derive(Serialize, TS)]
+pub struct ShardDetails {
+    first_key: String,
+    last_key: String,
+    middle_key: String,
+    leader: Option<u64>,
+    rates: Rates,
+    hot_keys: Vec<HotKey>,
+    advice: Advice,
+    split_at: Option<String>,
+    larger_half_percent: f64,
+}
+
+#[derive(Serialize, TS)]
+#[serde(rename_all = "snake_case")]
+enum Advice {
+    Split,
+    OneKey,
+    NotNeeded,
+    Unknown,
+}
+
+#[derive(Serialize, TS)]
+pub struct ScalePlan {
+    splits: usize,
+    merges: usize,
 }
 
 impl Rates {
@@ -134,37 +180,37 @@ pub async fn load(User(client): User, Query(Named { stream }): Query<Named>) -> 
     }))
 }
 
-pub async fn totals(User(client): User, Query(streams): Query<Several>) -> Reply {
+pub async fn totals(User(client): User, Query(streams): Query<Several>) -> Reply<Reports<Totals>> {
     streams.report(|stream| totals_of(&client, stream)).await
 }
 
-async fn totals_of(client: &Client, stream: &str) -> Result<Value, ApiError> {
+async fn totals_of(client: &Client, stream: &str) -> Result<Totals, ApiError> {
     let loads = client.shard_loads(stream, None, LOADS_MAX).await?;
-    Ok(json!({ "totals": Rates::sum(&loads.shards), "partial": is_truncated(&loads) || !loads.missing.is_empty() }))
+    Ok(Totals { totals: Rates::sum(&loads.shards), partial: is_truncated(&loads) || !loads.missing.is_empty() })
 }
 
-pub async fn describe(User(client): User, Query(OneShard { stream, shard }): Query<OneShard>) -> Reply {
+pub async fn describe(User(client): User, Query(OneShard { stream, shard }): Query<OneShard>) -> Reply<ShardDetails> {
     let shard = ShardId(shard);
     let Some(load) = client.shard_loads(&stream, Some(shard), 1).await?.shards.pop() else {
         return Err(ApiError::new(Cause::Unavailable, format!("the leader of {shard} does not respond")));
     };
     let advice = match load.advice {
-        SplitAdvice::Split => "split",
-        SplitAdvice::OneKey => "one_key",
-        SplitAdvice::NotNeeded => "not_needed",
-        _ => "unknown",
+        SplitAdvice::Split => Advice::Split,
+        SplitAdvice::OneKey => Advice::OneKey,
+        SplitAdvice::NotNeeded => Advice::NotNeeded,
+        _ => Advice::Unknown,
     };
-    Ok(Json(json!({
-        "first_key": load.keys.start().to_string(),
-        "last_key": load.keys.end().to_string(),
-        "middle_key": load.keys.middle().to_string(),
-        "leader": load.leader,
-        "rates": Rates::sum(std::slice::from_ref(&load)),
-        "hot_keys": hot_keys(&load).collect::<Value>(),
-        "advice": advice,
-        "split_at": load.split_at.map(|key| key.to_string()),
-        "larger_half_percent": load.larger_half_percent,
-    })))
+    Ok(Json(ShardDetails {
+        first_key: load.keys.start().to_string(),
+        last_key: load.keys.end().to_string(),
+        middle_key: load.keys.middle().to_string(),
+        leader: load.leader.map(|leader| leader.0),
+        rates: Rates::sum(std::slice::from_ref(&load)),
+        hot_keys: hot_keys(&load).collect(),
+        advice,
+        split_at: load.split_at.map(|key| key.to_string()),
+        larger_half_percent: load.larger_half_percent,
+    }))
 }
 
 pub async fn split(User(client): User, Json(Split { stream, shard, at }): Json<Split>) -> Reply {
@@ -178,7 +224,7 @@ pub async fn merge(User(client): User, Json(Merge { stream, shard, adjacent }): 
 }
 
 /// The plan that the cluster would make for the current shards.
-pub async fn scale_plan(User(client): User, Query(Scale { stream, shards }): Query<Scale>) -> Reply {
+pub async fn scale_plan(User(client): User, Query(Scale { stream, shards }): Query<Scale>) -> Reply<ScalePlan> {
     let listed = client.list_shards(&stream).await?;
     let mut open: Vec<HashRange> = listed.iter().filter(|shard| shard.is_open()).map(|shard| shard.keys).collect();
     open.sort();
@@ -186,7 +232,7 @@ pub async fn scale_plan(User(client): User, Query(Scale { stream, shards }): Que
     let plan = tokio::task::spawn_blocking(move || scale::plan(&open, shards));
     let steps = plan.await.map_err(|error| ApiError::new(Cause::Internal, error))?.map_err(ApiError::invalid)?;
     let splits = steps.iter().filter(|step| matches!(step, Step::Split { .. })).count();
-    Ok(Json(json!({ "splits": splits, "merges": steps.len() - splits })))
+    Ok(Json(ScalePlan { splits, merges: steps.len() - splits }))
 }
 
 pub async fn scale(User(client): User, Json(Scale { stream, shards }): Json<Scale>) -> Reply {
@@ -194,11 +240,13 @@ pub async fn scale(User(client): User, Json(Scale { stream, shards }): Json<Scal
     done()
 }
 
-fn hot_keys(load: &ShardLoad) -> impl Iterator<Item = Value> {
+fn hot_keys(load: &ShardLoad) -> impl Iterator<Item = HotKey> {
     let keys = load.hot_keys.iter();
-    keys.map(
-        |key| json!({ "key": key.partition_key, "percent": key.share_percent, "error_percent": key.error_percent }),
-    )
+    keys.map(|key| HotKey {
+        key: key.partition_key.clone(),
+        percent: key.share_percent,
+        error_percent: key.error_percent,
+    })
 }
 
 fn is_truncated(loads: &ShardLoads) -> bool {

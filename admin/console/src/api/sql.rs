@@ -13,6 +13,7 @@ use braid_sql::{Access, DuckdbError, Error, Limits, Report, Rows, Source, Statem
 use braid_stream::limits::{MIB, TIME_MS_MAX};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
+use ts_rs::TS;
 
 use super::extract::User;
 use super::{App, Json, Reply};
@@ -36,7 +37,8 @@ pub struct Request {
     until_ms: Option<u64>,
 }
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
+#[ts(rename = "SqlResult")]
 pub struct Response {
     #[serde(flatten)]
     rows: Rows,

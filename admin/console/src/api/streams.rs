@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use braid_admin::json::Partial;
 use braid_client::{StreamDescription, StreamMode, StreamSettings};
 use braid_env::time::unix_ms;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use ts_rs::TS;
 
 use super::extract::{Query, User};
 use super::{CALLS_AT_ONCE, Json, Reply, done};
@@ -48,7 +49,8 @@ pub struct Retention {
 /// Not zero, which the cluster would take for "unchanged".
 type Hours = std::num::NonZeroU32;
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
+#[ts(rename = "StreamSummary")]
 pub struct Summary {
     name: String,
     status: String,
@@ -57,6 +59,47 @@ pub struct Summary {
     retention_ms: u128,
     tags: BTreeMap<String, String>,
 }
+
+#[derive(Serialize, TS)]
+pub struct Stream {
+    #[serde(flatten)]
+    summary: Summary,
+    arn: Option<String>,
+    created_ms: u64,
+    shards: u32,
+    encrypted: bool,
+    write_bytes_per_s: u64,
+    write_records_per_s: u64,
+    autoscale: Option<[u32; 2]>,
+    scaling: Option<Scaling>,
+}
+
+#[derive(Serialize, TS)]
+struct Scaling {
+    target: u32,
+    steps: u32,
+    steps_left: u32,
+}
+
+#[derive(Serialize, TS)]
+pub struct Contents {
+    records: u64,
+    bytes: u64,
+    oldest_ms: Option<u64>,
+    missing_shards: usize,
+}
+
+/// About one of several streams: all of `T`, or the error.
+#[derive(Serialize, TS)]
+pub struct Report<T> {
+    #[serde(flatten)]
+    found: Partial<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[ts(optional)]
+    error: Option<ApiError>,
+}
+
+pub type Reports<T> = BTreeMap<String, Report<T>>;
 
 impl From<StreamDescription> for Summary {
     fn from(stream: StreamDescription) -> Summary {
@@ -73,9 +116,9 @@ impl From<StreamDescription> for Summary {
 
 impl Several {
     /// A report for each stream, by name. If one fails, the others still count, and it has its `error` instead.
-    pub async fn report<'a, F>(&'a self, examine: impl Fn(&'a str) -> F) -> Reply
+    pub async fn report<'a, T, F>(&'a self, examine: impl Fn(&'a str) -> F) -> Reply<Reports<T>>
     where
-        F: Future<Output = Result<Value, ApiError>>,
+        F: Future<Output = Result<T, ApiError>>,
     {
         let names: Vec<&str> = self.streams.split(',').collect();
         if names.len() > SEVERAL_MAX {
@@ -83,8 +126,11 @@ impl Several {
         }
         let calls: Vec<F> = names.iter().copied().map(examine).collect();
         let results: Vec<_> = stream::iter(calls).buffered(CALLS_AT_ONCE).collect().await;
-        let reports = results.into_iter().map(|result| result.unwrap_or_else(|error| json!({ "error": error })));
-        Ok(Json(names.into_iter().zip(reports).collect()))
+        let reports = results.into_iter().map(|result| match result {
+            Ok(found) => Report { found: Partial(Some(found)), error: None },
+            Err(error) => Report { found: Partial(None), error: Some(error) },
+        });
+        Ok(Json(names.into_iter().map(String::from).zip(reports).collect()))
     }
 }
 
@@ -92,33 +138,32 @@ pub async fn list(User(client): User) -> Reply<Vec<Summary>> {
     Ok(Json(client.list_streams().await?.into_iter().map(Summary::from).collect()))
 }
 
-pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>) -> Reply {
+pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>) -> Reply<Stream> {
     let found = client.describe_stream(&stream).await?;
-    let mut value = json!(Summary::from(found.clone()));
-    value["arn"] = json!(found.arn);
-    value["created_ms"] = json!(unix_ms(found.created));
-    value["shards"] = json!(found.shards);
-    value["encrypted"] = json!(found.encrypted);
-    value["write_bytes_per_s"] = json!(found.limits.write_bytes_per_s);
-    value["write_records_per_s"] = json!(found.limits.write_records_per_s);
-    value["autoscale"] = json!(found.autoscale.map(|bounds| [bounds.min, bounds.max]));
-    value["scaling"] =
-        json!(found.scaling.map(
-            |scaling| json!({ "target": scaling.target, "steps": scaling.steps, "steps_left": scaling.steps_left })
-        ));
-    Ok(Json(value))
+    let scaling = found.scaling.as_ref();
+    Ok(Json(Stream {
+        arn: found.arn.clone(),
+        created_ms: unix_ms(found.created),
+        shards: found.shards,
+        encrypted: found.encrypted,
+        write_bytes_per_s: found.limits.write_bytes_per_s,
+        write_records_per_s: found.limits.write_records_per_s,
+        autoscale: found.autoscale.map(|bounds| [bounds.min, bounds.max]),
+        scaling: scaling.map(|plan| Scaling { target: plan.target, steps: plan.steps, steps_left: plan.steps_left }),
+        summary: found.into(),
+    }))
 }
 
 /// What a deletion or a shorter retention would remove.
-pub async fn contents(User(client): User, Query(Named { stream }): Query<Named>) -> Reply {
+pub async fn contents(User(client): User, Query(Named { stream }): Query<Named>) -> Reply<Contents> {
     let contents = client.stream_contents(&stream, None).await?;
     let shards = contents.shards.iter();
-    Ok(Json(json!({
-        "records": shards.clone().map(|shard| shard.records).sum::<u64>(),
-        "bytes": shards.clone().map(|shard| shard.bytes).sum::<u64>(),
-        "oldest_ms": shards.filter_map(|shard| shard.oldest).min().map(unix_ms),
-        "missing_shards": contents.missing.len(),
-    })))
+    Ok(Json(Contents {
+        records: shards.clone().map(|shard| shard.records).sum::<u64>(),
+        bytes: shards.clone().map(|shard| shard.bytes).sum::<u64>(),
+        oldest_ms: shards.filter_map(|shard| shard.oldest).min().map(unix_ms),
+        missing_shards: contents.missing.len(),
+    }))
 }
 
 pub async fn create(User(client): User, Json(request): Json<Create>) -> Reply {

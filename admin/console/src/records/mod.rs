@@ -13,6 +13,7 @@ use braid_client::{Client, Fetched, HashKey, Position, Record, Shard, ShardId};
 use braid_env::time::unix_ms;
 use braid_stream::limits::PARTITION_KEY_CHARS_MAX;
 use serde::{Deserialize, Serialize};
+use ts_rs::TS;
 
 use crate::error::{ApiError, Cause};
 pub use cursor::{Cursor, Mark};
@@ -43,8 +44,10 @@ pub struct Filter {
 }
 
 /// A record for the browser.
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
 pub struct Row {
+    /// The sequence number, and `.INDEX` inside an aggregate.
+    #[ts(as = "String")]
     id: Mark,
     shard: u32,
     /// A string, as JavaScript's numbers have only 53 bits.
@@ -57,7 +60,7 @@ pub struct Row {
 }
 
 /// How many of the shards that may hold matches were read.
-#[derive(Copy, Clone, Serialize)]
+#[derive(Copy, Clone, Serialize, TS)]
 pub struct Coverage {
     read: usize,
     of: usize,

@@ -10,6 +10,7 @@ use braid_client::{Position, Record, Shard};
 use braid_env::time::unix_ms;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
+use ts_rs::TS;
 
 use super::{Coverage, Cursor, Mark, PREVIEW_BYTES, ROWS_MAX, Row, Source};
 use crate::api::CALLS_AT_ONCE;
@@ -22,9 +23,11 @@ const TIME_MAX: Duration = Duration::from_secs(1);
 const LISTING_BYTES: u64 = 256 << 10;
 const FILTERING_BYTES: u64 = 2 << 20;
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
+#[ts(rename = "SearchPage")]
 pub struct Page {
     records: Vec<Row>,
+    #[ts(as = "Vec<String>")]
     cursor: Cursor,
     has_more: bool,
     /// The number of records that were compared with the filter.

@@ -6,6 +6,7 @@
 use braid_client::{Offset, Position, Record, SequenceNumber, Shard};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
+use ts_rs::TS;
 
 use super::{Coverage, Cursor, Mark, PREVIEW_BYTES, ROWS_MAX, Row, Source};
 use crate::api::CALLS_AT_ONCE;
@@ -15,10 +16,11 @@ use crate::error::ApiError;
 const LISTING_BYTES: u64 = 512 << 10;
 const FILTERING_BYTES: u64 = 2 << 20;
 
-#[derive(Serialize)]
+#[derive(Serialize, TS)]
 pub struct Tail {
     /// Oldest first.
     records: Vec<Row>,
+    #[ts(as = "Vec<String>")]
     cursor: Cursor,
     /// The records since the last poll that were not examined, or that match and did not fit.
     skipped: u64,

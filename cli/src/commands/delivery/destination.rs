@@ -5,8 +5,8 @@ use braid_pipeline::{Delivery, Destination, Files, Http, OpenSearch, Postgres, R
 use super::files::one_of;
 use super::refuse;
 use crate::commands::resource::edit::set;
-use crate::commands::stream::parse_tag;
 use crate::exit::Failure;
+use crate::units::tag::parse_tag;
 
 const ROTATIONS: [(&str, Rotation); 5] = [
     ("none", Rotation::None),

@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use braid_console::{Console, StartError};
 
 use super::layout::Layout;
-use crate::commands::console::{bind, options};
+use crate::commands::console::options;
 use crate::exit::Failure;
 
 #[derive(clap::Args)]
@@ -27,7 +27,7 @@ pub async fn prepare(args: &ConsoleArgs, layout: &Layout) -> Result<Option<Conso
     let flags =
         if layout.has_default_ports() { Vec::new() } else { vec!["--endpoint".into(), layout.endpoints().join(",")] };
     let bind_to =
-        |port| bind(options(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), layout.endpoints(), flags.clone()));
+        |port| Console::bind(options(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), layout.endpoints(), flags.clone()));
     let console = match bind_to(args.console_port.unwrap_or(layout.console_port())).await {
         // Nothing stores this port, so the cluster needn't fail for it.
         Err(StartError::Listen(..)) if args.console_port.is_none() => bind_to(0).await,

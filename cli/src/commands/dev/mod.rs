@@ -16,9 +16,9 @@ mod worker;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use braid_admin::cluster::ClusterView;
 use braid_client::{Client, ClientOptions, NodeId};
 
-use super::cluster::View;
 use crate::exit::{Exit, Failure};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
@@ -148,7 +148,7 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
     options.call_timeout = Duration::from_millis(500);
     options.request_timeout = Duration::from_secs(2);
     let client = Client::connect(layout.endpoints(), options).await.map_err(|_| String::new())?;
-    let view = View::of(&client).await.map_err(|e| e.to_string())?;
+    let view = ClusterView::fetch(&client).await.map_err(|e| e.to_string())?;
     for node in 1..=NODES {
         if !view.nodes.get(&NodeId(node)).is_some_and(|own| own.ready) {
             return Err(format!("node {node} is not ready"));

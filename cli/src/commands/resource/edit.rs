@@ -8,10 +8,10 @@ use clap::builder::PossibleValuesParser;
 use super::secrets::{self, Source};
 use super::{Admin, Change, report, too_new, uses};
 use crate::commands::get::Start;
-use crate::commands::stream::parse_tag;
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, note};
+use crate::units::tag::parse_tag;
 use crate::units::time::parse_duration;
 
 /// Resets one setting. Returns whether the spec has such a setting.

@@ -3,15 +3,15 @@
 use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
+use braid_admin::json::Pipeline;
+use braid_admin::resources::{Positions, State, failures};
+use braid_admin::text::counted;
 use braid_client::{Reason, Resource};
 use serde_json::json;
 
-use super::progress::Positions;
-use super::state::State;
-use super::{Admin, Change, POLL, failures, report, uses};
-use crate::commands::describe::counted;
-use crate::commands::stream::confirm;
+use super::{Admin, Change, POLL, uses};
 use crate::exit::{Exit, Failure};
+use crate::output::confirm::confirm;
 use crate::output::{Format, note, print_json, print_line, waiting};
 use crate::units::time::duration_text;
 
@@ -37,7 +37,7 @@ impl Admin {
             state => state,
         });
         if self.format == Format::Json {
-            return Ok(print_json(&report::to_json(&resource, &state))?);
+            return Ok(print_json(&json!(Pipeline::new(&resource, &state)))?);
         }
         print_line(&format!("{done} {} {}: {state}", self.kind, resource.name))?;
         if let Some(advice) = state.advice(&resource) {
@@ -71,7 +71,7 @@ impl Admin {
             state = State::Paused;
         }
         match self.format {
-            Format::Json => Ok(print_json(&report::to_json(&resource, &state))?),
+            Format::Json => Ok(print_json(&json!(Pipeline::new(&resource, &state)))?),
             Format::Table => Ok(print_line(&format!("{} {name} is {state}", self.kind))?),
         }
     }

@@ -1,25 +1,23 @@
 //! The verbs that deliveries, triggers, queries and channels share. Each kind adds only the flags that make its spec.
 
 pub mod edit;
-pub mod failures;
+mod failures;
 mod lifecycle;
-pub mod progress;
 pub mod replay;
 pub mod report;
 pub mod resolve;
 pub mod secrets;
-pub mod state;
 
 use std::time::Duration;
 
 use braid_client::{Client, Resource, Resources};
 use braid_pipeline::{Kind, SpecError, Uses};
 
-use super::stream::parse_tag;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::Format;
 use crate::output::watch::Watch;
+use crate::units::tag::parse_tag;
 
 /// Workers report twice a second.
 const POLL: Duration = Duration::from_millis(200);
@@ -145,5 +143,5 @@ fn uses(resource: &Resource) -> Option<Uses> {
 }
 
 fn too_new(error: SpecError) -> Failure {
-    Failure::failed(error.to_string()).hint("Use the version of `braid` that the nodes run.")
+    braid_admin::Error::from(error).into()
 }

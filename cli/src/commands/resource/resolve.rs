@@ -1,11 +1,11 @@
-//! `resolve`: stores an operator's decision about what a delivery waits for, and says which decisions there are.
+//! `resolve`: stores an operator's decision about what a delivery waits for.
 //!
 //! A decision names the version of the delivery at which it was made, so it never applies to a later incident.
 
+use braid_admin::resources::State;
 use braid_client::ResourceUpdate;
 use braid_pipeline::{Blocker, Delivery, Message, Spec};
 
-use super::state::State;
 use super::{Admin, Change, too_new};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -53,21 +53,4 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         note(format, "The former destination may hold some of these records too, and staged files under _braid/.");
     }
     admin.conclude(updated, "Resolved", no_wait).await
-}
-
-/// What an operator can do about a blocker: each a sentence that ends with a colon, and its command.
-pub fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, String)> {
-    let remedies: &[_] = match blocker {
-        Blocker::LostRows => &[("Restore a later state of the database, or go on without these rows:", "accept-loss")],
-        Blocker::LostPositions => &[
-            ("Restore braid_positions from the table's backup. Or, if the table has none of these rows:", "reload"),
-            ("To load none of them again:", "accept-loss"),
-        ],
-        Blocker::FormerDestination => &[(
-            "Repair the former destination. Or send the batch to the new one, although the former may hold some of its records:",
-            "abandon-batch",
-        )],
-        _ => &[],
-    };
-    remedies.iter().map(|(say, flag)| (*say, format!("braid delivery resolve {name} --{flag}"))).collect()
 }

@@ -13,12 +13,11 @@ use braid_devices::table::{Listing, TableError};
 use clap::Subcommand;
 use serde_json::json;
 
-use super::rule::print_warning;
-use super::stream::confirm;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
+use crate::output::confirm::confirm;
 use crate::output::terminal::escaped;
-use crate::output::{Format, print_json, print_line, print_table, table};
+use crate::output::{Format, print_json, print_line, print_table, print_warning, table};
 use crate::units::time::{duration_text, parse_duration, utc};
 
 /// Register devices, and give them certificates

@@ -353,7 +353,7 @@ def a_fight_over_a_client_id_is_throttled_and_named():
     for port in second.mqtt, first, second.mqtt, first:
         loser, holder = holder, Device(fleet, "twin", port)
         equal(loser.ended(), "Session taken over")
-    eventually("the finding", lambda: "fight over the client id twin: twin at 127.0.0.1" in run("braid doctor", None))
+    eventually("the finding", lambda: "devices use the client id twin: twin at 127.0.0.1" in run("braid doctor", None))
     started = time.monotonic()
     equal(Device(fleet, "twin", first).connack, "Success")
     assert time.monotonic() - started >= 5

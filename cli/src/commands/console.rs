@@ -1,10 +1,7 @@
 //! `braid console`: serves the web console for a cluster. The crate `braid-console` has the server and the pages.
 
-mod reports;
-
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use braid_client::{Client, ClientOptions, ErrorKind};
@@ -16,7 +13,6 @@ use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::interrupt::stopped;
 use crate::output::{Format, note, print_json, print_line};
-use reports::CommandReports;
 
 /// Serve the web console: nodes, shards, records, consumers and pipelines
 ///
@@ -70,7 +66,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         options.tls = Some(Tls::new(certificate.as_bytes(), key.as_bytes())?);
     }
     probe(&options, format).await?;
-    let console = bind(options).await?;
+    let console = Console::bind(options).await?;
     match format {
         Format::Json => print_json(&json!({ "url": console.url() }))?,
         Format::Table => print_line(&format!("The console is at {}   Stop: Ctrl-C", console.url()))?,
@@ -91,10 +87,6 @@ pub fn options(listen: SocketAddr, endpoints: Vec<String>, command_flags: Vec<St
     let mut client = ClientOptions::default();
     client.call_timeout = CALL_TIMEOUT_MAX;
     Options { listen, tls: None, hosts: Vec::new(), insecure: false, endpoints, client, command_flags }
-}
-
-pub async fn bind(options: Options) -> Result<Console, StartError> {
-    Console::bind(options, Arc::new(CommandReports)).await
 }
 
 /// A shell that is set up for the cluster has a key in its environment. That is no mistake, but the flag is.

@@ -9,15 +9,10 @@ use braid_pipeline::{Blocker, Delivery, KINDS, Query, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::rules::{Finding, Step, Urgency};
 use super::words::capital;
-use crate::commands::describe::counted;
-use crate::commands::resource::failures;
-use crate::commands::resource::progress::{self, Positions};
-use crate::commands::resource::resolve::remedies;
-use crate::commands::resource::state::State;
-use crate::output::terminal::escaped;
-use crate::units::time::age_text;
+use super::{Finding, Step, Urgency};
+use crate::resources::{Positions, State, failures, lag, remedies};
+use crate::text::{age_text, counted, escaped};
 
 /// For the list, and again for the details. The doctor must answer when the cluster doesn't.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,9 +49,9 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
     findings.extend(unlisted.map(|why| Finding {
         urgency: Urgency::Note,
-        what: format!("Deliveries, triggers and queries could not all be examined: {why}."),
-        means: "This report says nothing about those.".into(),
-        mend: Vec::new(),
+        summary: format!("Deliveries, triggers and queries could not all be examined: {why}."),
+        impact: "This report says nothing about those.".into(),
+        steps: Vec::new(),
     }));
     findings
 }
@@ -82,7 +77,7 @@ fn diagnose(cases: &[Case]) -> Vec<Finding> {
     let pressing = idle.iter().min_by_key(|case| case.backlog.and_then(|lag| lag.lost_in).unwrap_or(Duration::MAX));
     let mut findings = Vec::from_iter(pressing.and_then(|case| case.stall()));
     if idle.len() > 1 {
-        findings[0].what += &format!(" The same goes for {}.", counted(idle.len() as u64 - 1, "other"));
+        findings[0].summary += &format!(" The same goes for {}.", counted(idle.len() as u64 - 1, "other"));
     }
     findings.extend(others.into_iter().filter_map(Case::stall));
     findings.extend(cases.iter().flat_map(Case::undelivered));
@@ -101,7 +96,7 @@ impl Case {
             has_failures: false,
         };
         let details = async {
-            case.backlog = progress::lag(client, resource).await.ok().map(|lag| Backlog {
+            case.backlog = lag(client, resource).await.ok().map(|lag| Backlog {
                 records: lag.unread_records,
                 behind: lag.behind,
                 lost_in: lag.lost_in,
@@ -124,8 +119,8 @@ impl Case {
         format!("{} {}", capital(&self.kind), self.name)
     }
 
-    fn step(&self, say: &str, verb: &str) -> Step {
-        Step::run(say, format!("braid {} {verb} {}", self.kind, self.name))
+    fn step(&self, instruction: &str, verb: &str) -> Step {
+        Step::run(instruction, format!("braid {} {verb} {}", self.kind, self.name))
     }
 
     /// Why records pile up, and how long retention leaves.
@@ -133,7 +128,7 @@ impl Case {
         let Backlog { records, behind, lost_in, lost } = self.backlog.unwrap_or_default();
         // More than half of the retention has passed.
         let at_risk = lost > 0 || lost_in.is_some_and(|left| left < behind);
-        let (what, step) = self.cause(at_risk.then_some(behind))?;
+        let (summary, step) = self.cause(at_risk.then_some(behind))?;
         let urgency = match self.state {
             _ if lost > 0 || at_risk && lost_in.is_some_and(|left| left < LOST_SOON) => Urgency::Now,
             _ if self.state.blocker() == Some(Blocker::LostRows) => Urgency::Now,
@@ -141,7 +136,7 @@ impl Case {
             _ => Urgency::Soon,
         };
         let stream = &self.stream;
-        let means = match lost_in {
+        let impact = match lost_in {
             _ if lost > 0 => format!("Retention has removed {} before delivery.", counted(lost, "record")),
             Some(left) => {
                 let (records, left) = (counted(records, "record"), age_text(left));
@@ -150,15 +145,18 @@ impl Case {
             None => format!("Records wait in stream {stream} until retention removes them."),
         };
         let more_time = Step::run("To gain time:", format!("braid stream update {stream} --retention DURATION"));
-        let mut mend = self.state.blocker().map_or(vec![step], |blocker| {
-            remedies(blocker, &self.name).into_iter().map(|(say, command)| Step::run(say, command)).collect()
+        let mut steps = self.state.blocker().map_or(vec![step], |blocker| {
+            remedies(blocker, &self.name)
+                .into_iter()
+                .map(|(instruction, command)| Step::run(instruction, command))
+                .collect()
         });
-        mend.push(more_time);
-        Some(Finding { urgency, what: format!("{} {what}.", self.title()), means, mend })
+        steps.push(more_time);
+        Some(Finding { urgency, summary: format!("{} {summary}.", self.title()), impact, steps })
     }
 
     fn cause(&self, far_behind: Option<Duration>) -> Option<(String, Step)> {
-        let start_worker = |say: &str| Step::run(say, "systemctl enable --now braid-worker");
+        let start_worker = |instruction: &str| Step::run(instruction, "systemctl enable --now braid-worker");
         Some(match &self.state {
             State::Waiting { reason, since } => {
                 let age = age_text(since.and_then(|since| since.elapsed().ok()).unwrap_or_default());
@@ -173,7 +171,7 @@ impl Case {
             State::NoWorker => ("has no worker".into(), start_worker("Run `braid worker`, or with the package:")),
             State::Paused | State::Pausing => ("is paused".into(), self.step("To continue:", "resume")),
             State::Running | State::Starting if self.kind == Query::KIND => {
-                let step = Step::say(
+                let step = Step::manual(
                     "One worker runs a query. If it isn't catching up, see its ceiling in docs/use/queries.md.",
                 );
                 (format!("is {} behind", age_text(far_behind?)), step)
@@ -194,15 +192,15 @@ impl Case {
         };
         let failed = self.has_failures.then(|| Finding {
             urgency: Urgency::Note,
-            what: format!("{} has {which}.", self.title()),
-            means: "Its error stream keeps them until retention removes them.".into(),
-            mend: [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
+            summary: format!("{} has {which}.", self.title()),
+            impact: "Its error stream keeps them until retention removes them.".into(),
+            steps: [self.step("See why they failed:", "errors")].into_iter().chain(replay).collect(),
         });
         let expired = (self.expired > 0).then(|| Finding {
             urgency: Urgency::Note,
-            what: format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
-            means: "They expired before a worker could deliver them.".into(),
-            mend: vec![Step::say(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
+            summary: format!("{} has lost {} to retention.", self.title(), counted(self.expired, "record")),
+            impact: "They expired before a worker could deliver them.".into(),
+            steps: vec![Step::manual(format!("Give stream {} a retention that outlasts an outage.", self.stream))],
         });
         failed.into_iter().chain(expired)
     }
@@ -238,8 +236,8 @@ mod tests {
     #[test]
     fn a_missing_worker_is_one_finding_with_the_nearest_deadline() {
         let [finding] = diagnose(&[1.0, 4.0, 2.0].map(|hours| case(State::NoWorker, hours))).try_into().unwrap();
-        assert_eq!(finding.what, "Delivery lake has no worker. The same goes for 2 others.");
-        assert!(finding.means.ends_with("the first in 20h."), "{}", finding.means);
+        assert_eq!(finding.summary, "Delivery lake has no worker. The same goes for 2 others.");
+        assert!(finding.impact.ends_with("the first in 20h."), "{}", finding.impact);
     }
 
     #[test]
@@ -247,13 +245,13 @@ mod tests {
         let reason = format!("{}: offsets 10 to 19", Blocker::LostRows);
         let finding = case(State::Waiting { reason, since: None }, 0.0).stall().unwrap();
         assert_eq!(finding.urgency, Urgency::Now);
-        assert!(finding.what.ends_with("offsets 10 to 19."), "{}", finding.what);
-        assert_eq!(finding.mend[0].command.as_deref(), Some("braid delivery resolve lake --accept-loss"));
+        assert!(finding.summary.ends_with("offsets 10 to 19."), "{}", finding.summary);
+        assert_eq!(finding.steps[0].command.as_deref(), Some("braid delivery resolve lake --accept-loss"));
     }
 
     #[test]
     fn expired_records_are_reported_after_it_has_caught_up() {
         let findings = diagnose(&[Case { expired: 3, ..case(State::Running, 0.0) }]);
-        assert_eq!(findings[0].what, "Delivery lake has lost 3 records to retention.");
+        assert_eq!(findings[0].summary, "Delivery lake has lost 3 records to retention.");
     }
 }

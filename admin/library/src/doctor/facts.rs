@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget};
 
-use crate::commands::cluster::{GroupView, View, wall_ahead_ms};
+use crate::cluster::{ClusterView, GroupView, wall_ahead_ms};
 
 /// A cluster as of now.
 #[derive(Clone, Debug)]
@@ -17,11 +17,11 @@ pub struct Facts {
     /// Its groups; 0 is the catalog.
     pub groups: BTreeMap<GroupId, Group>,
     /// The node that described the cluster.
-    pub told_by: NodeId,
+    pub answered_by: NodeId,
     pub moving: Option<Move>,
     /// Why a replica can't leave a node that is being drained.
     pub stuck: Option<String>,
-    /// The feature level in force; `None` if `told_by` is too old to say.
+    /// The feature level in force; `None` if `answered_by` is too old to say.
     pub level: Option<u32>,
     /// An id that no node ever had.
     pub unused_id: NodeId,
@@ -43,7 +43,7 @@ pub struct Node {
     pub draining: bool,
     /// The groups of which it should hold a replica.
     pub groups: BTreeSet<GroupId>,
-    /// Whether it answers `told_by`.
+    /// Whether it answers `answered_by`.
     pub answers_peers: bool,
     /// What it says about itself; `None` if it does not answer this program.
     pub report: Option<Report>,
@@ -121,19 +121,19 @@ pub struct Member {
 }
 
 impl Facts {
-    pub fn of(view: &View) -> Facts {
+    pub fn new(view: &ClusterView) -> Facts {
         let cluster = &view.cluster;
         let present = |node: &&ClusterNode| !matches!(node.standing, NodeStanding::Removed | NodeStanding::Replaced);
-        let node = |node: &ClusterNode| (node.id, Node::of(node, view.nodes.get(&node.id)));
+        let node = |node: &ClusterNode| (node.id, Node::new(node, view.nodes.get(&node.id)));
         let nodes: BTreeMap<NodeId, Node> = cluster.nodes.iter().filter(present).map(node).collect();
         // No replica of a group may answer.
         let placed = nodes.values().flat_map(|node| &node.groups).map(|group| (*group, Group::default()));
         let mut groups: BTreeMap<GroupId, Group> = placed.collect();
-        groups.extend(view.groups().iter().map(|group| (group.status.id, Group::of(group))));
+        groups.extend(view.groups().iter().map(|group| (group.status.id, Group::new(group))));
         Facts {
             nodes,
             groups,
-            told_by: cluster.answered_by,
+            answered_by: cluster.answered_by,
             moving: cluster.moving.map(|it| Move { group: it.group, from: it.from, to: it.to }),
             stuck: cluster.stuck_reason.clone(),
             level: cluster.feature_level,
@@ -143,7 +143,7 @@ impl Facts {
 }
 
 impl Node {
-    fn of(node: &ClusterNode, own: Option<&NodeStatus>) -> Node {
+    fn new(node: &ClusterNode, own: Option<&NodeStatus>) -> Node {
         Node {
             zone: node.zone.clone(),
             client_address: node.client_address.clone(),
@@ -151,13 +151,13 @@ impl Node {
             draining: node.standing == NodeStanding::Draining,
             groups: node.groups.iter().copied().collect(),
             answers_peers: node.live,
-            report: own.map(Report::of),
+            report: own.map(Report::new),
         }
     }
 }
 
 impl Report {
-    fn of(own: &NodeStatus) -> Report {
+    fn new(own: &NodeStatus) -> Report {
         let (ended, running): (Vec<_>, Vec<_>) = own.groups.iter().partition(|group| group.stopped_reason.is_some());
         // A replica that has just ended is not closed yet.
         let ended = ended
@@ -197,7 +197,7 @@ impl Report {
 }
 
 impl Group {
-    fn of(view: &GroupView<'_>) -> Group {
+    fn new(view: &GroupView<'_>) -> Group {
         let member =
             |it: &braid_client::Replica| (it.node, Member { votes: it.voter, lag: it.lag, silent_for: it.heard_ago });
         Group {

@@ -6,17 +6,15 @@ use std::time::Duration;
 use braid_client::Client;
 use braid_devices::health::{Health, Problem, RuleStatus};
 use braid_devices::policy::{Policy, PolicyText};
-use braid_devices::registry::{BUS, Fight, GatewayReport, Registry};
+use braid_devices::registry::{BUS, ClientIdConflict, GatewayReport, Registry};
 use braid_devices::set_aside::{BACKLOG_BYTES_MAX, Backlog, BacklogSize, ERRORS, NO_SUCH_RULE, NOT_RETAINED, Tally};
 use braid_devices::sql::warnings;
 use braid_devices::table::Stored;
 use tokio::time::timeout;
 
-use super::rules::{Finding, Step, Urgency};
-use crate::commands::rule::tally_text;
-use crate::exit::Failure;
-use crate::output::terminal::escaped;
-use crate::units::size::bytes_text;
+use super::{Finding, Step, Urgency};
+use crate::Error;
+use crate::text::{bytes_text, escaped, tally_text};
 
 /// The doctor must answer when the cluster doesn't.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,12 +26,12 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     }
     match timeout(FETCH_TIMEOUT, findings(client)).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(failure)) => vec![unexamined("Devices", failure.message())],
-        Err(_) => vec![unexamined("Devices", "the request timed out")],
+        Ok(Err(error)) => vec![Finding::unexamined("Devices", &error.to_string())],
+        Err(_) => vec![Finding::unexamined("Devices", "the request timed out")],
     }
 }
 
-async fn findings(client: &Client) -> Result<Vec<Finding>, Failure> {
+async fn findings(client: &Client) -> Result<Vec<Finding>, Error> {
     let registry = Registry::new(client.clone())?;
     let backlog = Backlog(&registry.table);
     let (health, policies, backlog) =
@@ -53,32 +51,25 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Failure> {
     if health.gateways.is_empty() {
         findings.push(Finding {
             urgency: Urgency::Note,
-            what: "The cluster has been set up for devices, but no gateway runs.".into(),
-            means: "No device can connect.".into(),
-            mend: vec![Step::run("Start a gateway:", "systemctl start braid-gateway")],
+            summary: "The cluster has been set up for devices, but no gateway runs.".into(),
+            impact: "No device can connect.".into(),
+            steps: vec![Step::run("Start a gateway:", "systemctl start braid-gateway")],
         });
     }
-    // Every gateway sees every fight.
-    let fights = health.gateways.iter().flat_map(|gateway| &gateway.document.fights);
-    findings.extend(BTreeMap::from_iter(fights.map(|fight| (&fight.client_id, fight))).into_values().map(fight));
+    // Every gateway sees every conflict.
+    let conflicts = health.gateways.iter().flat_map(|gateway| &gateway.document.fights);
+    findings.extend(
+        BTreeMap::from_iter(conflicts.map(|conflict| (&conflict.client_id, conflict))).into_values().map(conflict),
+    );
     Ok(findings)
-}
-
-pub fn unexamined(subject: &str, why: &str) -> Finding {
-    Finding {
-        urgency: Urgency::Note,
-        what: format!("{subject} could not be examined: {why}."),
-        means: "This report may lack findings.".into(),
-        mend: Vec::new(),
-    }
 }
 
 fn policy((name, why): (String, String)) -> Finding {
     Finding {
         urgency: Urgency::Now,
-        what: escaped(&format!("This version of Braid can't parse the policy {name}: {why}.")),
-        means: "On gateways of this version, its things may do nothing.".into(),
-        mend: vec![Step::run("Upgrade Braid, or replace the policy:", "braid thing policy set NAME FILE")],
+        summary: escaped(&format!("This version of Braid can't parse the policy {name}: {why}.")),
+        impact: "On gateways of this version, its things may do nothing.".into(),
+        steps: vec![Step::run("Upgrade Braid, or replace the policy:", "braid thing policy set NAME FILE")],
     }
 }
 
@@ -86,22 +77,22 @@ fn old_gateway(gateway: &Stored<GatewayReport>, health: &Health, has_broken_poli
     let title = gateway.title();
     let stops_it = |problem: &Problem| matches!(problem, Problem::Unparsable { gateway, .. } if gateway.as_ref().is_none_or(|named| *named == title));
     let is_stopped = has_broken_policy || health.rules.iter().flat_map(|rule| &rule.problems).any(stops_it);
-    let means = if is_stopped {
+    let impact = if is_stopped {
         "It acknowledges no message at all, because it can't parse a rule or a policy."
     } else {
         "It disconnects a device whose message a rule can't take, and may drop its will. It counts retained messages as items."
     };
     Finding {
         urgency: if is_stopped { Urgency::Now } else { Urgency::Note },
-        what: escaped(&format!("The gateway {title} runs an old version of Braid.")),
-        means: means.into(),
-        mend: vec![Step::run("Install this version there, then:", "systemctl restart braid-gateway")],
+        summary: escaped(&format!("The gateway {title} runs an old version of Braid.")),
+        impact: impact.into(),
+        steps: vec![Step::run("Install this version there, then:", "systemctl restart braid-gateway")],
     }
 }
 
 fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
-    let mend = match problem {
-        Problem::Unparsable { .. } => Step::say("Upgrade Braid there, or change the rule with `--replace`."),
+    let steps = match problem {
+        Problem::Unparsable { .. } => Step::manual("Upgrade Braid there, or change the rule with `--replace`."),
         Problem::MissingStream(stream) => {
             Step::run("Create the stream:", escaped(&format!("braid stream create {stream}")))
         }
@@ -112,18 +103,18 @@ fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
     };
     Finding {
         urgency: Urgency::Now,
-        what: escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
-        means: "Its messages go to its error action, or are set aside.".into(),
-        mend: vec![mend, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
+        summary: escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
+        impact: "Its messages go to its error action, or are set aside.".into(),
+        steps: vec![steps, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
     }
 }
 
 fn doubtful_rule(rule: &RuleStatus, warning: &str) -> Finding {
     Finding {
         urgency: Urgency::Note,
-        what: escaped(&format!("The rule {} may not do what you mean: {warning}.", rule.name)),
-        means: "It may drop messages or values without an error.".into(),
-        mend: vec![Step::say("Try it with `braid rule test`, and change it with `braid rule create --replace`.")],
+        summary: escaped(&format!("The rule {} may not do what you mean: {warning}.", rule.name)),
+        impact: "It may drop messages or values without an error.".into(),
+        steps: vec![Step::manual("Try it with `braid rule test`, and change it with `braid rule create --replace`.")],
     }
 }
 
@@ -135,39 +126,39 @@ fn set_aside(cause: &str, tally: &Tally) -> Finding {
     };
     Finding {
         urgency: Urgency::Note,
-        what: escaped(&format!("{subject}: {}.", tally_text(tally))),
-        means: format!("They were acknowledged. The stream {ERRORS} keeps them until retention removes them."),
-        mend: vec![Step::run("See them:", escaped(&command))],
+        summary: escaped(&format!("{subject}: {}.", tally_text(tally))),
+        impact: format!("They were acknowledged. The stream {ERRORS} keeps them until retention removes them."),
+        steps: vec![Step::run("See them:", escaped(&command))],
     }
 }
 
 fn waiting_backlog(size: BacklogSize) -> Finding {
     Finding {
         urgency: Urgency::Soon,
-        what: format!(
+        summary: format!(
             "Gateways can't write the stream {ERRORS}, so the messages that they set aside wait in the table: {}, with {} of {}.",
             size.messages,
             bytes_text(size.bytes),
             bytes_text(BACKLOG_BYTES_MAX)
         ),
-        means: "When that room is full, a device that sends such a message is disconnected.".into(),
-        mend: vec![Step::run(
+        impact: "When that room is full, a device that sends such a message is disconnected.".into(),
+        steps: vec![Step::run(
             "Give the gateways' user this version's gateway-policy.json; they then move the messages:",
             "braid access user set gateway --policy FILE",
         )],
     }
 }
 
-fn fight(Fight { client_id, takeovers, rivals }: &Fight) -> Finding {
+fn conflict(ClientIdConflict { client_id, takeovers, rivals }: &ClientIdConflict) -> Finding {
     let rivals = Vec::from_iter(rivals.iter().map(String::as_str)).join(", ");
     Finding {
         urgency: Urgency::Soon,
-        what: escaped(&format!(
-            "Devices fight over the client id {client_id}: {rivals}; {takeovers} takeovers in a minute."
+        summary: escaped(&format!(
+            "Several devices use the client id {client_id}: {rivals}; {takeovers} takeovers in a minute."
         )),
-        means: "Each connect ends the other's connection, so the gateways make them wait. Their messages are late."
+        impact: "Each connect ends the other's connection, so the gateways make them wait. Their messages are late."
             .into(),
-        mend: vec![
+        steps: vec![
             Step::run("Give each device a thing and a client id of its own:", "braid thing create NAME"),
             Step::run("If one of them is a stolen copy, replace the certificate:", "braid thing certify NAME"),
         ],

@@ -4,11 +4,11 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use braid_admin::doctor::{Diagnosis, Finding, Urgency, diagnose_nodes};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::rules::{Finding, Urgency};
-use super::{Examined, examine, is_wrong, urgency_text};
+use super::doctor::{connect, fault_tolerance};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::watch::Watch;
@@ -19,7 +19,7 @@ use crate::units::time::parse_duration;
 ///
 /// The short form of `braid doctor`, by the same rules, for scripts and for a
 /// screen on the wall. `braid doctor` also says what each problem means for your
-/// records, and every step that mends it.
+/// records, and every step that fixes it.
 ///
 /// HEALTHY: nothing is wrong. AT RISK: records are written and read, but one more
 /// failure, or some time, may change that. FAILING: some records can't be written
@@ -33,7 +33,7 @@ use crate::units::time::parse_duration;
 ///   braid cluster health --wait=5m && systemctl restart braid
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
-pub struct Health {
+pub struct Args {
     #[command(flatten)]
     watch: Watch,
     /// Wait until the cluster is healthy, at most this long
@@ -45,19 +45,23 @@ pub struct Health {
 /// Interval between two looks with `--wait`.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-pub async fn run(args: Health, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     if let Some(limit) = args.wait {
         return wait(limit, endpoints, format).await;
     }
     args.watch
         .run(format, || async move {
-            let examined = examine(endpoints).await?;
+            let diagnosis = examine(endpoints).await?;
             args.watch.clear(format)?;
-            let answer = print(&examined, format);
+            let answer = print(&diagnosis, format);
             // While it is watched, an unhealthy cluster is no failure of the command.
             if args.watch.watch { answer.or_else(unless_unhealthy) } else { answer }
         })
         .await
+}
+
+async fn examine(endpoints: &Endpoints) -> Result<Diagnosis, Failure> {
+    Ok(diagnose_nodes(&connect(endpoints).await?.0).with_flags(&endpoints.flags()))
 }
 
 fn unless_unhealthy(failure: Failure) -> Result<(), Failure> {
@@ -70,7 +74,7 @@ async fn wait(limit: Duration, endpoints: &Endpoints, format: Format) -> Result<
         let looked = examine(endpoints).await;
         let is_over = start.elapsed() + LOOK_AGAIN > limit;
         let now = match &looked {
-            Ok(it) if is_over || it.is_well() => return print(it, format),
+            Ok(it) if is_over || it.is_healthy => return print(it, format),
             Ok(it) => verdict(it),
             Err(failure) if is_over || failure.exit != Exit::Unreachable => return looked.map(drop),
             Err(failure) if failure.reason.is_some() => "The nodes that answer are not ready yet.".into(),
@@ -84,21 +88,20 @@ async fn wait(limit: Duration, endpoints: &Endpoints, format: Format) -> Result<
     }
 }
 
-fn print(examined: &Examined, format: Format) -> Result<(), Failure> {
-    let problems: Vec<&Finding> = examined.findings.iter().filter(|it| is_wrong(it)).collect();
-    let first = |finding: &Finding| finding.mend.iter().find_map(|step| step.command.clone());
+fn print(diagnosis: &Diagnosis, format: Format) -> Result<(), Failure> {
+    let problems: Vec<&Finding> = diagnosis.findings.iter().filter(|it| it.is_problem()).collect();
+    let first = |finding: &Finding| finding.steps.iter().find_map(|step| step.command.clone());
     if format == Format::Json {
-        let problem =
-            |it: &&Finding| json!({ "urgency": urgency_text(it.urgency), "what": it.what, "command": first(it) });
+        let problem = |it: &&Finding| json!({ "urgency": it.urgency, "what": it.summary, "command": first(it) });
         print_json(&json!({
-            "verdict": state(examined).to_lowercase().replace(' ', "_"),
-            "nodes_that_may_fail": examined.spare_nodes(),
+            "verdict": state(diagnosis).to_lowercase().replace(' ', "_"),
+            "nodes_that_may_fail": diagnosis.nodes_that_may_fail,
             "problems": problems.iter().map(problem).collect::<Vec<_>>(),
         }))?;
     } else {
-        print_line(&verdict(examined))?;
+        print_line(&verdict(diagnosis))?;
         for finding in &problems {
-            print_line(&format!("- {}", finding.what))?;
+            print_line(&format!("- {}", finding.summary))?;
             if let Some(command) = first(finding) {
                 print_line(&format!("      {command}"))?;
             }
@@ -107,24 +110,24 @@ fn print(examined: &Examined, format: Format) -> Result<(), Failure> {
             print_line("`braid doctor` says what this means for your records, and what else helps.")?;
         }
     }
-    if examined.is_well() { Ok(()) } else { Err(Failure::new(Exit::Unhealthy, "")) }
+    if diagnosis.is_healthy { Ok(()) } else { Err(Failure::new(Exit::Unhealthy, "")) }
 }
 
-fn state(examined: &Examined) -> &'static str {
+fn state(diagnosis: &Diagnosis) -> &'static str {
     // The most urgent finding is the first one.
-    match examined.findings.first().map(|it| it.urgency) {
+    match diagnosis.findings.first().map(|it| it.urgency) {
         Some(Urgency::Now) => "FAILING",
         Some(Urgency::Soon) => "AT RISK",
         Some(Urgency::Note) | None => "HEALTHY",
     }
 }
 
-fn verdict(examined: &Examined) -> String {
-    let problems = examined.findings.iter().filter(|it| is_wrong(it)).count();
+fn verdict(diagnosis: &Diagnosis) -> String {
+    let problems = diagnosis.findings.iter().filter(|it| it.is_problem()).count();
     let rest = match problems {
-        0 => examined.survives(),
+        0 => fault_tolerance(diagnosis),
         1 => "1 problem".into(),
         n => format!("{n} problems"),
     };
-    format!("{}  {rest}", state(examined))
+    format!("{}  {rest}", state(diagnosis))
 }

@@ -1,4 +1,4 @@
-//! The rules: what is wrong with a cluster, what that means for records, and what mends it. Pure: facts in, findings out.
+//! The rules: what is wrong with a cluster, what that means for records, and what fixes it. Pure: facts in, findings out.
 //!
 //! Invariant: a finding is about one cause, however many groups it affects. Its meaning for records follows from what is
 //! left of these groups, whatever else is wrong (`replicas.rs`).
@@ -7,53 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_client::{GroupId, NodeId};
-use braid_node::config;
+use braid_stream::shared_settings;
 
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
 use super::words::{capital, groups_text, nodes_text};
-use super::{links, replicas};
-use crate::units::size::bytes_text;
-use crate::units::time::duration_text;
-
-/// Something that an operator should know.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    pub urgency: Urgency,
-    /// What is wrong, with the values.
-    pub what: String,
-    /// What it means for records.
-    pub means: String,
-    /// What mends it, in this order.
-    pub mend: Vec<Step>,
-}
-
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Urgency {
-    /// Some records can't be written or read now, or a promise to clients is broken.
-    Now,
-    /// Records are written and read. One more failure, or some time, may change that.
-    Soon,
-    /// Nothing is wrong. There is a step that an operator may have forgotten.
-    Note,
-}
-
-/// One step that mends something.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Step {
-    pub say: String,
-    pub command: Option<String>,
-}
-
-impl Step {
-    /// A step without a command.
-    pub fn say(say: impl Into<String>) -> Step {
-        Step { say: say.into(), command: None }
-    }
-
-    pub fn run(say: impl Into<String>, command: impl Into<String>) -> Step {
-        Step { say: say.into(), command: Some(command.into()) }
-    }
-}
+use super::{Finding, Step, Urgency, links, replicas};
+use crate::text::{bytes_text, duration_text};
 
 /// A wall clock that is further off is reported, here and by the node.
 const CLOCK_OFF_MS: u64 = 5_000;
@@ -100,13 +59,13 @@ fn unmade(facts: &Facts) -> Vec<Finding> {
     if facts.groups.keys().any(|group| *group != GroupId::CATALOG) {
         return Vec::new();
     }
-    let mend =
-        Step::say("This takes a few seconds after the initial members have started. Start those that don't run.");
+    let steps =
+        Step::manual("This takes a few seconds after the initial members have started. Start those that don't run.");
     vec![Finding {
         urgency: Urgency::Now,
-        what: "The cluster is being set up: it has no data groups yet.".into(),
-        means: "No stream can be created yet.".into(),
-        mend: vec![mend],
+        summary: "The cluster is being set up: it has no data groups yet.".into(),
+        impact: "No stream can be created yet.".into(),
+        steps: vec![steps],
     }]
 }
 
@@ -127,10 +86,10 @@ fn zones(facts: &Facts) -> Vec<Finding> {
         let (names, count, on) = (capital(&groups_text(&groups)), nodes.len(), nodes_text(&nodes));
         Finding {
             urgency: Urgency::Soon,
-            what: format!("{names} {has} {count} replicas in zone {zone}, on {on}."),
-            means: format!("{NOT_STOPPED} If that zone fails, both stop, and records may be lost."),
-            mend: vec![
-                Step::say(format!(
+            summary: format!("{names} {has} {count} replicas in zone {zone}, on {on}."),
+            impact: format!("{NOT_STOPPED} If that zone fails, both stop, and records may be lost."),
+            steps: vec![
+                Step::manual(format!(
                     "This needs a node in a third zone. If there is none, start one with node_id = {} and an empty \
                      data_dir.",
                     facts.unused_id
@@ -168,23 +127,23 @@ fn disks(facts: &Facts) -> Vec<Finding> {
         let Disk { free_bytes, reserve_bytes, full_in, .. } = disk;
         let refused: Vec<GroupId> = refusing.iter().copied().filter(|group| node.groups.contains(group)).collect();
         let free = bytes_text(free_bytes);
-        let (urgency, what, means) = match full_in {
+        let (urgency, summary, impact) = match full_in {
             _ if is_full(report) => {
                 let reserve = bytes_text(reserve_bytes);
-                let what = format!(
+                let summary = format!(
                     "The disk of node {id} is full: {free} are free, and the last {reserve} (disk_reserve_bytes) are not \
                      for records."
                 );
                 if refused.is_empty() {
-                    let means = "Other nodes lead its Raft groups, and take their records. If the disks of these nodes fill up, \
+                    let impact = "Other nodes lead its Raft groups, and take their records. If the disks of these nodes fill up, \
                                  too, writes are refused.";
-                    (Urgency::Soon, what, means.to_string())
+                    (Urgency::Soon, summary, impact.to_string())
                 } else {
-                    let means = format!(
+                    let impact = format!(
                         "Writes to {} are refused with DISK_FULL: the disks of all their nodes are full. Reads go on.",
                         groups_text(&refused)
                     );
-                    (Urgency::Now, what, means)
+                    (Urgency::Now, summary, impact)
                 }
             }
             Some(full_in) => (
@@ -197,25 +156,25 @@ fn disks(facts: &Facts) -> Vec<Finding> {
             ),
             None => continue,
         };
-        findings.push(Finding { urgency, what, means, mend: more_space(id, disk) });
+        findings.push(Finding { urgency, summary, impact, steps: more_space(id, disk) });
     }
     findings
 }
 
 fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
     let Disk { used_bytes, data_dir_bytes, .. } = disk;
-    let mut mend = vec![
+    let mut steps = vec![
         Step::run(
             "Shorten the retention of a large stream, or delete streams that nobody needs. This deletes records, and can't \
              be undone. The space is free within two minutes:",
             "braid stream update STREAM --retention 12h",
         ),
         Step::run("Or add a node, and then spread the replicas:", "braid cluster rebalance"),
-        Step::say("Or enlarge the file system. You don't have to restart anything."),
+        Step::manual("Or enlarge the file system. You don't have to restart anything."),
     ];
     // Nobody should delete records to make room for other files.
     let share = match data_dir_bytes {
-        Some(own) if own >= used_bytes / 2 => return mend,
+        Some(own) if own >= used_bytes / 2 => return steps,
         Some(own) => format!(
             "Braid's files take only {} of the {} that are used there. ",
             bytes_text(own),
@@ -223,8 +182,8 @@ fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
         ),
         None => String::new(),
     };
-    mend.insert(0, Step::run(format!("{share}On the machine of node {id}, see what else fills the disk:"), "df -h"));
-    mend
+    steps.insert(0, Step::run(format!("{share}On the machine of node {id}, see what else fills the disk:"), "df -h"));
+    steps
 }
 
 /// Hours and minutes, without seconds.
@@ -242,18 +201,18 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
         let who = capital(&nodes_text(&unsettled));
         findings.push(Finding {
             urgency: Urgency::Soon,
-            what: format!("{who} can't agree with the other zones on the time yet."),
-            means: "Before that, such a node leads no Raft group. Others have to.".into(),
-            mend: vec![Step::say("The nodes ask each other by themselves. Start those that do not answer.")],
+            summary: format!("{who} can't agree with the other zones on the time yet."),
+            impact: "Before that, such a node leads no Raft group. Others have to.".into(),
+            steps: vec![Step::manual("The nodes ask each other by themselves. Start those that do not answer.")],
         });
     }
     if !jumped.is_empty() {
         let who = nodes_text(&jumped);
         findings.push(Finding {
             urgency: Urgency::Soon,
-            what: format!("The time that the zones agree on has jumped forward by more than an hour, for {who}."),
-            means: format!("{NOT_STOPPED} Records are deleted later than they should be, and need more space."),
-            mend: vec![
+            summary: format!("The time that the zones agree on has jumped forward by more than an hour, for {who}."),
+            impact: format!("{NOT_STOPPED} Records are deleted later than they should be, and need more space."),
+            steps: vec![
                 Step::run("Look at the clock of each node. If it is wrong, set it:", "timedatectl"),
                 Step::run("If the new time is right:", "braid cluster accept-time"),
             ],
@@ -274,16 +233,16 @@ fn wall_clock(id: NodeId, clock: &Clock) -> Option<Finding> {
         format!("On the machine of node {id}, turn on time synchronization. You don't have to restart anything:");
     Some(Finding {
         urgency: Urgency::Soon,
-        what: format!("The wall clock of node {id} is {off} {side} the time that the zones agree on."),
-        means: format!("{NOT_STOPPED} If the clocks of two zones are wrong, records get wrong times."),
-        mend: vec![Step::run(step, "timedatectl set-ntp true")],
+        summary: format!("The wall clock of node {id} is {off} {side} the time that the zones agree on."),
+        impact: format!("{NOT_STOPPED} If the clocks of two zones are wrong, records get wrong times."),
+        steps: vec![Step::run(step, "timedatectl set-ntp true")],
     })
 }
 
 /// A restart of one node, when the cluster can do without it. `say` ends before the node's name.
-fn restart(id: NodeId, say: &str) -> Step {
+fn restart(id: NodeId, instruction: &str) -> Step {
     Step::run(
-        format!("{say} node {id}, on its machine:"),
+        format!("{instruction} node {id}, on its machine:"),
         format!("braid safe-to-stop {id} && systemctl restart braid"),
     )
 }
@@ -305,22 +264,22 @@ fn connections(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (id, node) in &facts.nodes {
         let address = &node.client_address;
-        let (what, means, from) = match (&node.report, node.answers_peers) {
+        let (summary, impact, from) = match (&node.report, node.answers_peers) {
             (None, true) => (
                 format!("Node {id} answers the other nodes, but does not answer here, at {address}."),
                 format!("{NOT_STOPPED} But nobody has looked at its disk, its clock and its replicas."),
                 "From this machine".to_string(),
             ),
-            (Some(_), false) if links::is_reported(facts, *id, facts.told_by) => continue,
+            (Some(_), false) if links::is_reported(facts, *id, facts.answered_by) => continue,
             (Some(_), false) => (
-                format!("Node {id} answers here, but does not answer node {}, at {address}.", facts.told_by),
-                format!("Requests that node {} forwards to node {id} fail.", facts.told_by),
-                format!("From the machine of node {}", facts.told_by),
+                format!("Node {id} answers here, but does not answer node {}, at {address}.", facts.answered_by),
+                format!("Requests that node {} forwards to node {id} fail.", facts.answered_by),
+                format!("From the machine of node {}", facts.answered_by),
             ),
             (Some(_), true) | (None, false) => continue,
         };
-        let mend = vec![Step::run(format!("{from}, look for what is in the way:"), probe(address))];
-        findings.push(Finding { urgency: Urgency::Soon, what, means, mend });
+        let steps = vec![Step::run(format!("{from}, look for what is in the way:"), probe(address))];
+        findings.push(Finding { urgency: Urgency::Soon, summary, impact, steps });
     }
     findings
 }
@@ -339,11 +298,12 @@ fn settings(facts: &Facts) -> Vec<Finding> {
 
 fn setting(name: &str, by_value: &BTreeMap<&str, Vec<NodeId>>) -> Finding {
     // This program may be older than the nodes, and then does not know the setting.
-    let alike = config::find(name).and_then(|setting| setting.alike.as_ref());
-    let told: Vec<String> = by_value.iter().map(|(value, nodes)| format!("{value} ({})", nodes_text(nodes))).collect();
+    let alike = shared_settings::find(name);
+    let values: Vec<String> =
+        by_value.iter().map(|(value, nodes)| format!("{value} ({})", nodes_text(nodes))).collect();
     let most = by_value.values().map(Vec::len).max().unwrap_or(0);
     let usual: Vec<&str> = by_value.iter().filter(|(_, nodes)| nodes.len() == most).map(|(value, _)| *value).collect();
-    let mend = match usual[..] {
+    let steps = match usual[..] {
         [usual] => {
             let others = by_value.iter().filter(|(value, _)| **value != usual).flat_map(|(_, nodes)| nodes);
             let change = format!("Unless {usual} is wrong, change {name} to {usual} in the configuration of");
@@ -358,10 +318,10 @@ fn setting(name: &str, by_value: &BTreeMap<&str, Vec<NodeId>>) -> Finding {
         )],
     };
     Finding {
-        urgency: if alike.is_some_and(|alike| alike.required) { Urgency::Now } else { Urgency::Soon },
-        what: format!("The nodes have different values of {name}: {}.", told.join(", ")),
-        means: format!("{}.", alike.map_or("All nodes should have the same value", |alike| alike.harm)),
-        mend,
+        urgency: if alike.is_some_and(|alike| alike.is_required) { Urgency::Now } else { Urgency::Soon },
+        summary: format!("The nodes have different values of {name}: {}.", values.join(", ")),
+        impact: format!("{}.", alike.map_or("All nodes should have the same value", |alike| alike.harm)),
+        steps,
     }
 }
 
@@ -369,18 +329,18 @@ fn setting(name: &str, by_value: &BTreeMap<&str, Vec<NodeId>>) -> Finding {
 fn stuck(facts: &Facts) -> Vec<Finding> {
     let Some(why) = &facts.stuck else { return Vec::new() };
     let draining = facts.nodes.iter().filter(|(_, node)| node.draining && !node.groups.is_empty());
-    let mut mend = vec![Step::say(format!(
+    let mut steps = vec![Step::manual(format!(
         "Start a new node in such a zone, with node_id = {} and an empty data_dir. The drain then continues by itself.",
         facts.unused_id
     ))];
-    mend.extend(draining.map(|(id, _)| {
+    steps.extend(draining.map(|(id, _)| {
         Step::run(format!("Or let node {id} keep its replicas:"), format!("braid node drain {id} --cancel"))
     }));
     vec![Finding {
         urgency: Urgency::Soon,
-        what: format!("A node can't be drained: {why}."),
-        means: format!("{NOT_STOPPED} The replica stays where it is."),
-        mend,
+        summary: format!("A node can't be drained: {why}."),
+        impact: format!("{NOT_STOPPED} The replica stays where it is."),
+        steps,
     }]
 }
 
@@ -401,42 +361,42 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     }
     let levels: Option<Vec<u32>> = facts.nodes.values().map(|node| Some(node.report.as_ref()?.level)).collect();
     let known = levels.and_then(|levels| levels.into_iter().min());
-    let (what, step) = if versions.len() > 1 {
-        let told: Vec<String> =
+    let (summary, step) = if versions.len() > 1 {
+        let values: Vec<String> =
             versions.iter().map(|(version, on)| format!("{version} ({})", nodes_text(on))).collect();
         let step = Step::run(
             "Install the new version on the other nodes. On each, one after the other:",
             "braid safe-to-stop NODE && systemctl restart braid",
         );
-        (format!("The nodes run different versions: {}.", told.join(", ")), step)
+        (format!("The nodes run different versions: {}.", values.join(", ")), step)
     } else if let (Some(known), Some(in_force)) = (known, facts.level)
         && known > in_force
     {
-        let what = format!("All nodes support feature level {known}, and the cluster still uses level {in_force}.");
-        let say = "Once you are sure that you want to keep the new version. After that, you can't go back:";
-        (what, Step::run(say, "braid cluster upgrade --finalize"))
+        let summary = format!("All nodes support feature level {known}, and the cluster still uses level {in_force}.");
+        let instruction = "Once you are sure that you want to keep the new version. After that, you can't go back:";
+        (summary, Step::run(instruction, "braid cluster upgrade --finalize"))
     } else {
         return Vec::new();
     };
-    let means = format!("{NOT_STOPPED} Until the upgrade is finalized, the cluster does not use what is new.");
-    vec![Finding { urgency: Urgency::Note, what, means, mend: vec![step] }]
+    let impact = format!("{NOT_STOPPED} Until the upgrade is finalized, the cluster does not use what is new.");
+    vec![Finding { urgency: Urgency::Note, summary, impact, steps: vec![step] }]
 }
 
 /// Certificates that other nodes will soon refuse.
 fn certificates(facts: &Facts) -> Vec<Finding> {
     let ends = reports(facts).filter_map(|(id, _, report)| Some((id, report.certificate_valid?)));
     let finding = |(id, valid): (NodeId, Duration)| {
-        let (urgency, what) = match valid {
+        let (urgency, summary) = match valid {
             Duration::ZERO => (Urgency::Now, format!("The certificate of node {id} has expired.")),
             _ => (Urgency::Soon, format!("The certificate of node {id} expires in {}.", duration_text(valid))),
         };
         Finding {
             urgency,
-            what,
-            means: "Other nodes then refuse its new connections, and its replicas fall behind.".into(),
-            mend: vec![
+            summary,
+            impact: "Other nodes then refuse its new connections, and its replicas fall behind.".into(),
+            steps: vec![
                 Step::run("Where the cluster's CA is, renew it:", "braid cluster certify DIR"),
-                Step::say(format!(
+                Step::manual(format!(
                     "Copy DIR/node-{id}/node.key and node.pem to its machine. You don't have to restart anything."
                 )),
             ],
@@ -449,21 +409,21 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
 fn cluster_keys(facts: &Facts) -> Vec<Finding> {
     let mut lacking: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for (id, _, report) in reports(facts) {
-        if let Some(what) = &report.missing_cluster_key {
-            lacking.entry(what).or_default().push(id);
+        if let Some(summary) = &report.missing_cluster_key {
+            lacking.entry(summary).or_default().push(id);
         }
     }
-    let finding = |(what, nodes): (&str, Vec<NodeId>)| Finding {
+    let finding = |(summary, nodes): (&str, Vec<NodeId>)| Finding {
         urgency: Urgency::Now,
-        what: format!("The cluster_key of {} lacks the key for {what}.", nodes_text(&nodes)),
-        means: "Such a node can't read or write these streams, and refuses these access keys.".into(),
-        mend: vec![
+        summary: format!("The cluster_key of {} lacks the key for {summary}.", nodes_text(&nodes)),
+        impact: "Such a node can't read or write these streams, and refuses these access keys.".into(),
+        steps: vec![
             Step::run(
                 "Add the lines of the right cluster.key to the file that cluster_key names. After a restore, that is \
                  the old cluster's key. Then restart these nodes, one after the other:",
                 "braid safe-to-stop NODE && systemctl restart braid",
             ),
-            Step::say("If the key is lost, delete these streams and access keys, and create new ones."),
+            Step::manual("If the key is lost, delete these streams and access keys, and create new ones."),
         ],
     };
     lacking.into_iter().map(finding).collect()
@@ -474,38 +434,38 @@ fn strangers(facts: &Facts) -> Vec<Finding> {
     let those = |are_open: fn(&Report) -> bool| -> Vec<NodeId> {
         reports(facts).filter(|(_, _, report)| are_open(report)).map(|(id, ..)| id).collect()
     };
-    let finding = |nodes: Vec<NodeId>, port, lacks, means: &str, mend| Finding {
+    let finding = |nodes: Vec<NodeId>, port, lacks, impact: &str, steps| Finding {
         urgency: Urgency::Note,
-        what: format!("Other machines can reach the {port} of {}, which {lacks}.", nodes_text(&nodes)),
-        means: means.into(),
-        mend: vec![Step::say(mend)],
+        summary: format!("Other machines can reach the {port} of {}, which {lacks}.", nodes_text(&nodes)),
+        impact: impact.into(),
+        steps: vec![Step::manual(steps)],
     };
     let (peers, clients) = (those(|it| it.peer_port_open), those(|it| it.client_port_open));
     let peers = (!peers.is_empty()).then(|| {
-        let means = "Whoever reaches it can pose as a node, and change or delete all records.";
-        let mend =
+        let impact = "Whoever reaches it can pose as a node, and change or delete all records.";
+        let steps =
             "If only nodes can reach it, all is well. If not, give the nodes certificates: docs/operate/security.md";
-        finding(peers, "peer port", "asks for no certificate", means, mend)
+        finding(peers, "peer port", "asks for no certificate", impact, steps)
     });
     let clients = (!clients.is_empty()).then(|| {
-        let means = "Whoever reaches it can use the streams, or read what others send.";
-        let mend = "If only trusted programs can reach it, all is well. If not, set credentials and tls_certificate: \
+        let impact = "Whoever reaches it can use the streams, or read what others send.";
+        let steps = "If only trusted programs can reach it, all is well. If not, set credentials and tls_certificate: \
                     docs/operate/security.md";
-        finding(clients, "port for clients", "asks for no access key, or does not encrypt", means, mend)
+        finding(clients, "port for clients", "asks for no access key, or does not encrypt", impact, steps)
     });
     peers.into_iter().chain(clients).collect()
 }
 
 /// What nodes of older versions warn of.
 fn warnings(facts: &Facts) -> Vec<Finding> {
-    let told = reports(facts).flat_map(|(id, _, report)| report.warnings.iter().map(move |warning| (id, warning)));
+    let values = reports(facts).flat_map(|(id, _, report)| report.warnings.iter().map(move |warning| (id, warning)));
     let finding = |(id, warning): (NodeId, &String)| Finding {
         urgency: Urgency::Soon,
-        what: format!("Node {id} warns: {warning}."),
-        means: "Its version is too old to say more.".into(),
-        mend: vec![Step::run(format!("Look at the log of node {id}:"), "journalctl -u braid -n 100")],
+        summary: format!("Node {id} warns: {warning}."),
+        impact: "Its version is too old to say more.".into(),
+        steps: vec![Step::run(format!("Look at the log of node {id}:"), "journalctl -u braid -n 100")],
     };
-    told.map(finding).collect()
+    values.map(finding).collect()
 }
 
 #[cfg(test)]

@@ -9,16 +9,17 @@ use braid_client::{GroupId, NodeId, ReplicaRemedy};
 use braid_stream::outage::LAG_MAX;
 
 use super::facts::{Facts, Node};
-use super::rules::{Finding, Step, Urgency, move_back, probe};
+use super::rules::{move_back, probe};
 use super::words::{capital, groups_text, nodes_text};
-use crate::units::time::duration_text;
+use super::{Finding, Step, Urgency};
+use crate::text::duration_text;
 
 /// A leader that has not heard from a replica for this long, or for two of the longest election timeouts, can't reach it.
 const UNHEARD: Duration = Duration::from_secs(5);
 
 /// What keeps a replica from being a sound member of its group.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Trouble {
+enum Fault {
     /// Its node does not answer.
     Silent,
     /// It does not run, and its node opens it again by itself.
@@ -41,31 +42,31 @@ enum Trouble {
     Gone,
 }
 
-impl Trouble {
+impl Fault {
     /// Whether the replica still takes part in writes.
     fn votes(self) -> bool {
-        matches!(self, Trouble::Damaged | Trouble::Behind)
+        matches!(self, Fault::Damaged | Fault::Behind)
     }
 }
 
 /// One finding for each node and each kind of trouble, and one for groups that could have a leader.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     // The groups concerned, each with what is known about its replica.
-    let mut troubles: BTreeMap<(NodeId, Trouble), Vec<(GroupId, String)>> = BTreeMap::new();
+    let mut troubles: BTreeMap<(NodeId, Fault), Vec<(GroupId, String)>> = BTreeMap::new();
     for &group in facts.groups.keys() {
         let state = state(facts, group);
         let members = facts.groups[&group].members.keys().copied();
         for id in members.chain(placed(facts, group)).collect::<BTreeSet<NodeId>>() {
             match trouble(facts, group, id) {
                 // While a replica moves, the group has one more than it needs.
-                Some((Trouble::Copying, _)) if state.sound == state.all => {}
-                None | Some((Trouble::Gone, _)) => {}
+                Some((Fault::Copying, _)) if state.sound == state.all => {}
+                None | Some((Fault::Gone, _)) => {}
                 Some((trouble, known)) => troubles.entry((id, trouble)).or_default().push((group, known)),
             }
         }
     }
     for (id, _) in facts.nodes.iter().filter(|(_, node)| is_silent(node)) {
-        troubles.entry((*id, Trouble::Silent)).or_default(); // It may have no replicas.
+        troubles.entry((*id, Fault::Silent)).or_default(); // It may have no replicas.
     }
     let findings = troubles.into_iter().map(|((id, trouble), groups)| finding(facts, id, trouble, &groups));
     findings.chain(leaderless(facts)).collect()
@@ -94,39 +95,39 @@ pub fn voting(facts: &Facts, group: GroupId) -> Vec<NodeId> {
 }
 
 /// The trouble of a replica, and what is known about it.
-fn trouble(facts: &Facts, group: GroupId, id: NodeId) -> Option<(Trouble, String)> {
+fn trouble(facts: &Facts, group: GroupId, id: NodeId) -> Option<(Fault, String)> {
     let without_more = |trouble| Some((trouble, String::new()));
-    let Some(node) = facts.nodes.get(&id) else { return without_more(Trouble::Gone) };
+    let Some(node) = facts.nodes.get(&id) else { return without_more(Fault::Gone) };
     let Some(report) = &node.report else {
         // A node that answers only its peers may be well.
-        return if is_silent(node) { without_more(Trouble::Silent) } else { None };
+        return if is_silent(node) { without_more(Fault::Silent) } else { None };
     };
     if let Some((remedy, why)) = report.failed.get(&group) {
         let trouble = match remedy {
-            ReplicaRemedy::NewerVersion => Trouble::TooOld,
-            ReplicaRemedy::Rebuild => Trouble::Lost,
-            _ => Trouble::Reopened,
+            ReplicaRemedy::NewerVersion => Fault::TooOld,
+            ReplicaRemedy::Rebuild => Fault::Lost,
+            _ => Fault::Reopened,
         };
         return Some((trouble, why.clone()));
     }
-    let Some(damage) = report.running.get(&group) else { return without_more(Trouble::Opening) };
+    let Some(damage) = report.running.get(&group) else { return without_more(Fault::Opening) };
     if let Some(why) = damage {
-        return Some((Trouble::Damaged, why.clone()));
+        return Some((Fault::Damaged, why.clone()));
     }
     let view = &facts.groups[&group];
-    let Some(member) = view.members.get(&id) else { return Some((Trouble::Copying, "it has not begun".into())) };
+    let Some(member) = view.members.get(&id) else { return Some((Fault::Copying, "it has not begun".into())) };
     let leader = view.leader.filter(|leader| *leader != id);
     let silent_for = member.silent_for.filter(|silent_for| *silent_for > patience(facts, leader));
     if let Some((silent_for, leader)) = silent_for.zip(leader) {
         let silent_for = duration_text(Duration::from_secs(silent_for.as_secs()));
-        return Some((Trouble::Unheard, format!("node {leader} has not heard from it for {silent_for}")));
+        return Some((Fault::Unheard, format!("node {leader} has not heard from it for {silent_for}")));
     }
     let missing = format!("{} log entries are missing in {}", member.lag, groups_text(&[group]));
     // Every node has a copy of the catalog, and only some of them vote.
     if !member.votes && group != GroupId::CATALOG {
-        return Some((Trouble::Copying, missing));
+        return Some((Fault::Copying, missing));
     }
-    (member.lag > LAG_MAX).then_some((Trouble::Behind, missing))
+    (member.lag > LAG_MAX).then_some((Fault::Behind, missing))
 }
 
 fn patience(facts: &Facts, leader: Option<NodeId>) -> Duration {
@@ -177,18 +178,18 @@ fn meaning(facts: &Facts, groups: &[GroupId]) -> (Urgency, String) {
         let thin = counted(thin.map(|(group, state)| (*group, state.sound, state.all)), "good");
         let everywhere = facts.groups.keys().all(|group| state(facts, *group).has_majority());
         let go_on = if everywhere { "Reads and writes go on." } else { "Reads and writes there go on." };
-        let means =
+        let impact =
             if thin.is_empty() { go_on.into() } else { format!("{go_on} {thin}: if one more fails, they may stop.") };
-        return (Urgency::Soon, means);
+        return (Urgency::Soon, impact);
     }
     let only_catalog = stopped.iter().all(|(group, _)| *group == GroupId::CATALOG);
     let left = counted(stopped.iter().map(|(group, state)| (*group, state.voting, state.all)), "working");
-    let means = if only_catalog {
+    let impact = if only_catalog {
         format!("{left}: streams can't be created or changed. Existing streams can be written and read.")
     } else {
         format!("{left}: nothing can be written or read there.")
     };
-    (Urgency::Now, means)
+    (Urgency::Now, impact)
 }
 
 /// `Groups 1 to 6 have 2 good replicas of 3`.
@@ -205,72 +206,72 @@ fn counted(groups: impl Iterator<Item = (GroupId, usize, usize)>, which: &str) -
     alike.into_iter().map(sentence).collect::<Vec<_>>().join(". ")
 }
 
-fn finding(facts: &Facts, id: NodeId, trouble: Trouble, troubled: &[(GroupId, String)]) -> Finding {
+fn finding(facts: &Facts, id: NodeId, trouble: Fault, troubled: &[(GroupId, String)]) -> Finding {
     let groups: Vec<GroupId> = troubled.iter().map(|(group, _)| *group).collect();
     // What is known about the first is enough: usually all have the same reason.
     let known = troubled.first().map_or("", |(_, known)| known.as_str());
-    let (mut urgency, mut means) = meaning(facts, &groups);
-    let (what, mut mend) = match trouble {
-        Trouble::Silent => {
+    let (mut urgency, mut impact) = meaning(facts, &groups);
+    let (summary, mut steps) = match trouble {
+        Fault::Silent => {
             let Node { zone, client_address, groups, draining, .. } = &facts.nodes[&id];
-            let what = format!("Node {id} in zone {zone} does not answer at {client_address}.");
+            let summary = format!("Node {id} in zone {zone} does not answer at {client_address}.");
             if groups.is_empty() {
                 let urgency = if *draining { Urgency::Note } else { Urgency::Soon };
-                let means = "It has no replicas, so no records are affected.".into();
-                return Finding { urgency, what, means, mend: start_or_remove(id) };
+                let impact = "It has no replicas, so no records are affected.".into();
+                return Finding { urgency, summary, impact, steps: start_or_remove(id) };
             }
-            (what, start_or_replace(facts, id))
+            (summary, start_or_replace(facts, id))
         }
-        Trouble::Lost | Trouble::Damaged => {
+        Fault::Lost | Fault::Damaged => {
             if !endangered(facts, &groups).is_empty() {
                 urgency = Urgency::Now;
             }
-            let how = if trouble == Trouble::Lost { "The data" } else { "Some data" };
+            let how = if trouble == Fault::Lost { "The data" } else { "Some data" };
             let names = groups_text(&groups);
             (format!("{how} of {names} on node {id} is corrupt or lost: {known}."), rebuild(facts, id, &groups))
         }
         _ => passing(&facts.nodes[&id], id, trouble, &groups, known),
     };
     if let Some(moving) = facts.moving.filter(|it| it.to == id && groups.contains(&it.group)) {
-        means += &format!(" No other replica can move before that of {} is there.", groups_text(&[moving.group]));
-        mend.push(move_back(moving));
+        impact += &format!(" No other replica can move before that of {} is there.", groups_text(&[moving.group]));
+        steps.push(move_back(moving));
     }
-    Finding { urgency, what, means, mend }
+    Finding { urgency, summary, impact, steps }
 }
 
 /// What is wrong and what mends it, if the node needs no successor.
-fn passing(node: &Node, id: NodeId, trouble: Trouble, groups: &[GroupId], known: &str) -> (String, Vec<Step>) {
+fn passing(node: &Node, id: NodeId, trouble: Fault, groups: &[GroupId], known: &str) -> (String, Vec<Step>) {
     let names = groups_text(groups);
     let log = Step::run(format!("The log of node {id} says more:"), "journalctl -u braid -n 100");
     match trouble {
-        Trouble::Reopened => {
+        Fault::Reopened => {
             let cause = "The node tries again by itself. Remove the cause: free some disk space, or replace the disk.";
-            (format!("Node {id} can't run its replicas of {names}: {known}."), vec![Step::say(cause), log])
+            (format!("Node {id} can't run its replicas of {names}: {known}."), vec![Step::manual(cause), log])
         }
-        Trouble::TooOld => {
-            let say = format!("On node {id}, install the version that the other nodes run. Then restart it:");
-            let what = format!("The version of node {id} is too old for {names}: {known}.");
-            (what, vec![Step::run(say, "systemctl restart braid")])
+        Fault::TooOld => {
+            let instruction = format!("On node {id}, install the version that the other nodes run. Then restart it:");
+            let summary = format!("The version of node {id} is too old for {names}: {known}.");
+            (summary, vec![Step::run(instruction, "systemctl restart braid")])
         }
-        Trouble::Unheard => {
-            let say = "From the machine of that leader, look for what is in the way:";
-            let what = format!("Node {id} answers, but not the leaders of {names}: {known}.");
-            (what, vec![Step::run(say, probe(&node.peer_address))])
+        Fault::Unheard => {
+            let instruction = "From the machine of that leader, look for what is in the way:";
+            let summary = format!("Node {id} answers, but not the leaders of {names}: {known}.");
+            (summary, vec![Step::run(instruction, probe(&node.peer_address))])
         }
-        Trouble::Opening => {
+        Fault::Opening => {
             let again = Step::run("After a start, this takes some seconds. Look again:", "braid doctor");
             (format!("Node {id} has not opened its replicas of {names} yet."), vec![again, log])
         }
-        Trouble::Copying => {
+        Fault::Copying => {
             let watch = Step::run("It copies them by itself. This shows how far it is:", "braid cluster status");
             (format!("Node {id} does not have all of {names} yet: {known}."), vec![watch])
         }
-        Trouble::Behind => {
+        Fault::Behind => {
             let again = Step::run("It catches up by itself. Look again in a minute:", "braid doctor");
             let slow = format!("If the number does not fall, look at the disk and the network of node {id}.");
-            (format!("Node {id} is behind in {names}: {known}."), vec![again, Step::say(slow)])
+            (format!("Node {id} is behind in {names}: {known}."), vec![again, Step::manual(slow)])
         }
-        Trouble::Silent | Trouble::Lost | Trouble::Damaged | Trouble::Gone => unreachable!("not passing: {trouble:?}"),
+        Fault::Silent | Fault::Lost | Fault::Damaged | Fault::Gone => unreachable!("not passing: {trouble:?}"),
     }
 }
 
@@ -305,13 +306,13 @@ fn catalog_first(facts: &Facts) -> Option<Step> {
     let voting = voting(facts, GroupId::CATALOG);
     let missing: Vec<NodeId> =
         voters(facts, GroupId::CATALOG).into_iter().filter(|voter| !voting.contains(voter)).collect();
-    let say = format!(
+    let instruction = format!(
         "No node can be replaced before the catalog has a quorum again. Start at least {} of {} first. If too many of \
          their disks are lost for that, make a new cluster from the last backup:",
         state.all / 2 + 1 - state.voting,
         nodes_text(&missing)
     );
-    Some(Step::run(say, "braid restore DIR --config /etc/braid/node.toml"))
+    Some(Step::run(instruction, "braid restore DIR --config /etc/braid/node.toml"))
 }
 
 /// A node that can take the replicas of `id`. If there is none, the text says how to get one.
@@ -331,7 +332,7 @@ fn successor(facts: &Facts, id: NodeId) -> (NodeId, String) {
 /// Those of the groups of which at most one replica is known to have all its data.
 fn endangered(facts: &Facts, groups: &[GroupId]) -> Vec<GroupId> {
     let is_whole = |group: GroupId, id: &NodeId| {
-        trouble(facts, group, *id).is_none_or(|(it, _)| !matches!(it, Trouble::Lost | Trouble::Damaged))
+        trouble(facts, group, *id).is_none_or(|(it, _)| !matches!(it, Fault::Lost | Fault::Damaged))
     };
     let whole = |group: GroupId| voters(facts, group).iter().filter(|id| is_whole(group, id)).count();
     groups.iter().copied().filter(|group| whole(*group) <= 1).collect()
@@ -339,11 +340,11 @@ fn endangered(facts: &Facts, groups: &[GroupId]) -> Vec<GroupId> {
 
 /// Gives groups another replica instead of one whose data is damaged or lost.
 fn rebuild(facts: &Facts, id: NodeId, groups: &[GroupId]) -> Vec<Step> {
-    let mut mend = Vec::new();
+    let mut steps = Vec::new();
     let endangered = endangered(facts, groups);
     if !endangered.is_empty() {
         let holders: BTreeSet<NodeId> = endangered.iter().flat_map(|group| voters(facts, *group)).collect();
-        mend.push(Step::say(format!(
+        steps.push(Step::manual(format!(
             "First of all, copy the data_dir of {} to a safe place: at most one replica of {} is whole. Stop a node \
              while you copy it.",
             nodes_text(&holders.into_iter().collect::<Vec<_>>()),
@@ -351,7 +352,7 @@ fn rebuild(facts: &Facts, id: NodeId, groups: &[GroupId]) -> Vec<Step> {
         )));
     }
     let (successor, get_it) = successor(facts, id);
-    mend.extend([
+    steps.extend([
         Step::run(format!("Look for errors of its disk, on the machine of node {id}:"), "dmesg --level=err,crit"),
         Step::run(
             capital(&format!("{get_it}move all replicas of node {id} to other nodes, such as node {successor}:")),
@@ -360,10 +361,10 @@ fn rebuild(facts: &Facts, id: NodeId, groups: &[GroupId]) -> Vec<Step> {
         Step::run("When that is done, stop the node, and remove it permanently:", format!("braid node remove {id}")),
     ]);
     if !endangered.is_empty() {
-        let say = "If records are missing after that, make a new cluster from the last backup:";
-        mend.push(Step::run(say, "braid restore DIR --config /etc/braid/node.toml"));
+        let instruction = "If records are missing after that, make a new cluster from the last backup:";
+        steps.push(Step::run(instruction, "braid restore DIR --config /etc/braid/node.toml"));
     }
-    mend
+    steps
 }
 
 /// Groups that could have a leader, and have none.
@@ -376,9 +377,9 @@ fn leaderless(facts: &Facts) -> Option<Finding> {
     let has = if groups.len() == 1 { "has" } else { "have" };
     Some(Finding {
         urgency: Urgency::Now,
-        what: format!("{} {has} no leader, although most replicas run.", capital(&groups_text(&groups))),
-        means: "Nothing can be written or read there until one is elected.".into(),
-        mend: vec![
+        summary: format!("{} {has} no leader, although most replicas run.", capital(&groups_text(&groups))),
+        impact: "Nothing can be written or read there until one is elected.".into(),
+        steps: vec![
             Step::run("After the loss of a leader, this takes a second or two. Look again:", "braid doctor"),
             Step::run(
                 "If it lasts, the nodes may not reach each other. Their logs say more:",

@@ -15,7 +15,7 @@ use braid_proto::v1::braid_client::BraidClient;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Code, Status};
 
-use crate::exit::{Exit, Failure};
+use crate::Error;
 
 /// A page has up to 10 MiB of data; the keys and sequence numbers of 10,000 records come on top.
 const PAGE_BYTES_MAX: usize = 32 << 20;
@@ -30,7 +30,7 @@ const READ_INTERVAL: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A page of one shard.
-pub type Page = Result<Vec<v1::Record>, Failure>;
+pub type Page = Result<Vec<v1::Record>, Error>;
 
 /// What to read.
 #[derive(Clone)]
@@ -140,10 +140,10 @@ impl Reader {
         Ok(node.get_records(request).await?.into_inner())
     }
 
-    fn moved(&mut self, answer: &v1::GetRecordsResponse) -> Result<(), Failure> {
+    fn moved(&mut self, answer: &v1::GetRecordsResponse) -> Result<(), Error> {
         if let Some(last) = answer.records.last() {
             let number = SequenceNumber::parse(&last.sequence_number)
-                .map_err(|e| Failure::failed(format!("{}: {e}", self.shard)))?;
+                .map_err(|e| Error::Failed(format!("{}: {e}", self.shard)))?;
             self.from = Position::AfterSequence(number);
         }
         self.iterator = Some(answer.next_shard_iterator.clone());
@@ -152,28 +152,30 @@ impl Reader {
     }
 
     /// Decides what to do after an error: `None` to retry, or the failure to give up with.
-    fn after(&mut self, status: &Status, since_success: Duration) -> Option<Failure> {
-        let exit = match status.code() {
+    fn after(&mut self, status: &Status, since_success: Duration) -> Option<Error> {
+        let error: fn(String) -> Error = match status.code() {
             Code::ResourceExhausted => return None, // throttled: retry later
             // The iterator may have expired. If a new one fails too, the cause is another, such as a missing cluster key.
             Code::FailedPrecondition if self.iterator.take().is_some() && !self.renewed => {
                 self.renewed = true;
                 return None;
             }
-            Code::FailedPrecondition | Code::Unauthenticated | Code::PermissionDenied => Exit::Refused,
-            Code::NotFound => Exit::NotFound,
-            Code::InvalidArgument => Exit::Usage,
-            Code::DataLoss => Exit::Failed,
+            Code::FailedPrecondition | Code::Unauthenticated | Code::PermissionDenied => {
+                |message| Error::Refused { message, advice: None }
+            }
+            Code::NotFound => Error::NotFound,
+            Code::InvalidArgument => Error::Invalid,
+            Code::DataLoss => Error::Failed,
             _ => {
                 self.channel = None;
                 self.node += 1;
                 if since_success < self.scan.patience {
                     return None;
                 }
-                Exit::Unreachable
+                Error::Unreachable
             }
         };
-        Some(Failure::new(exit, format!("{} can't be read: {}", self.shard, status.message())))
+        Some(error(format!("{} can't be read: {}", self.shard, status.message())))
     }
 
     fn connect(&mut self) -> Result<BraidClient<Channel>, Status> {

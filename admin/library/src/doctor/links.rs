@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use braid_client::{LinkFault, NodeId};
 
 use super::facts::Facts;
-use super::rules::{Finding, Step, Urgency, host_and_port, probe};
+use super::rules::{host_and_port, probe};
+use super::{Finding, Step, Urgency};
 
 /// One finding per link, with the worse fault that its two ends report.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
@@ -37,7 +38,7 @@ fn finding(facts: &Facts, fault: LinkFault, from: NodeId, to: NodeId) -> Finding
     let address = &facts.nodes[&to].peer_address;
     let (host, _) = host_and_port(address);
     let here = format!("On the machine of node {from}");
-    let (what, step) = match fault {
+    let (summary, step) = match fault {
         LinkFault::Lossy => (
             "loses or delays packets",
             Step::run(
@@ -59,10 +60,10 @@ fn finding(facts: &Facts, fault: LinkFault, from: NodeId, to: NodeId) -> Finding
     };
     Finding {
         urgency: Urgency::Soon,
-        what: format!("The link between node {} and node {} {what}.", from.min(to), from.max(to)),
-        means: "Leaders move to the best-connected nodes, and return ten seconds after the repair. A node that can't reach \
+        summary: format!("The link between node {} and node {} {summary}.", from.min(to), from.max(to)),
+        impact: "Leaders move to the best-connected nodes, and return ten seconds after the repair. A node that can't reach \
                 a leader serves none of its shards."
             .into(),
-        mend: vec![step],
+        steps: vec![step],
     }
 }

@@ -3,12 +3,13 @@
 use braid_client::{Client, ConsumerGroupShard, Reader, Reason, Resource, SequenceNumber, ShardId};
 use braid_pipeline::{Counts, Message, Progress, Query, QueryProgress, Spec};
 
-use crate::commands::consumer::{Lag, lags};
-use crate::exit::Failure;
+use crate::Error;
+use crate::consumers::{Lag, lags};
 
 /// A resource's consumer group on one stream. Empty if the group doesn't exist yet.
 #[derive(Default)]
 pub struct Positions {
+    /// The workers that hold its leases.
     pub members: Vec<String>,
     pub totals: Counts,
     /// The checkpoint, if the resource is a query that has stored one.
@@ -17,7 +18,7 @@ pub struct Positions {
 }
 
 impl Positions {
-    pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
+    pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Error> {
         let mut positions = Positions::fetch(client, &resource.source, &resource.consumer_group).await?;
         if resource.kind == Query::KIND {
             // The lease that runs a query is one of its error stream.
@@ -29,14 +30,14 @@ impl Positions {
     }
 
     /// What replays have done.
-    pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Failure> {
+    pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Error> {
         if resource.kind == Query::KIND {
             return Ok(Positions::default());
         }
         Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await
     }
 
-    async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Failure> {
+    async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Error> {
         let group = match client.consumer_groups(stream, Some(group)).await {
             Err(error) if error.reason() == Some(Reason::ConsumerNotFound) => None,
             groups => groups?.pop(),
@@ -45,30 +46,30 @@ impl Positions {
         let (mut totals, mut query) = (Counts::default(), None);
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
-                .map_err(|error| Failure::failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
+                .map_err(|error| Error::Failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
             totals = totals + progress.counts.unwrap_or_default();
             query = progress.query.or(query);
         }
         Ok(Positions { members: group.members, totals, query, shards: group.shards })
     }
 
-    pub fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {
+    pub(super) fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {
         self.shards.iter().find(|shard| shard.shard == id)
     }
 
-    pub fn has_passed(&self, record: &SequenceNumber) -> bool {
+    pub(super) fn has_passed(&self, record: &SequenceNumber) -> bool {
         self.shard(ShardId(record.shard_index))
             .is_some_and(|shard| shard.finished || shard.processed.is_some_and(|last| last.offset >= record.offset))
     }
 }
 
 /// The error says why the lag is unknown.
-pub async fn lag(client: &Client, resource: &Resource) -> Result<Lag, Failure> {
+pub async fn lag(client: &Client, resource: &Resource) -> Result<Lag, Error> {
     let contents = client.stream_contents(&resource.source, None).await?;
     if let Some(shard) = contents.missing.first() {
-        return Err(Failure::failed(format!("the leader of {shard} does not respond")));
+        return Err(Error::Failed(format!("the leader of {shard} does not respond")));
     }
     let reader = Reader::Client(resource.consumer_group.clone());
     let lag = lags(Some(&contents), &[]).into_iter().find(|lag| lag.reader == reader);
-    lag.ok_or_else(|| Failure::failed("the shards' leaders have not measured it yet"))
+    lag.ok_or_else(|| Error::Failed("the shards' leaders have not measured it yet".into()))
 }

@@ -6,8 +6,8 @@ use braid_client::{GroupId, TableBudget};
 use braid_stream::limits::ITEM_BYTES_MAX;
 
 use super::facts::Facts;
-use super::rules::{Finding, Step, Urgency};
-use crate::units::size::bytes_text;
+use super::{Finding, Step, Urgency};
+use crate::text::bytes_text;
 
 /// The alert `BraidTableBudgetShort` has the same value.
 const SHORT_PERCENT: u64 = 80;
@@ -30,8 +30,8 @@ fn finding(budget: &TableBudget) -> Option<Finding> {
         "Delete unused things, or lower retained_bytes_per_thing in the gateways' configuration:",
         "braid thing list",
     );
-    let leases = Step::say("Delete the tables of applications that no longer run, with DynamoDB's DeleteTable.");
-    let (refused, mend) = match name.as_str() {
+    let leases = Step::manual("Delete the tables of applications that no longer run, with DynamoDB's DeleteTable.");
+    let (refused, steps) = match name.as_str() {
         "devices" => ("new retained messages, shadows and sessions", vec![things]),
         "leases" => ("new tables and leases, so KCL reads no new shards", vec![leases]),
         _ => {
@@ -41,13 +41,13 @@ fn finding(budget: &TableBudget) -> Option<Finding> {
     };
     Some(Finding {
         urgency: if is_full { Urgency::Now } else { Urgency::Soon },
-        what: format!(
+        summary: format!(
             "The table budget \"{name}\" of {whose} is {}: {} of {}, and {tables} of {tables_max} tables.",
             if is_full { "full" } else { "almost full" },
             bytes_text(*bytes),
             bytes_text(*bytes_max)
         ),
-        means: format!("When it is full, the cluster refuses {refused}."),
-        mend,
+        impact: format!("When it is full, the cluster refuses {refused}."),
+        steps,
     })
 }

@@ -8,13 +8,13 @@ use std::time::SystemTime;
 use braid_client::{Resource, WorkerReport};
 use braid_pipeline::Blocker;
 
-use super::resolve::remedies;
-use crate::output::terminal::escaped;
+use crate::text::escaped;
 
 const CONFIGURATION: &str = "Create or edit worker.toml where `braid dev` runs, or the package's /etc/braid/worker.toml. \
                              The worker reloads it by itself.";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
 pub enum State {
     Running,
     Starting,
@@ -86,7 +86,8 @@ impl State {
     /// The user's next step.
     pub fn advice(&self, Resource { kind, name, .. }: &Resource) -> Option<String> {
         if let Some(blocker) = self.blocker() {
-            let remedies = remedies(blocker, name).into_iter().map(|(say, command)| format!("{say} `{command}`."));
+            let remedies =
+                remedies(blocker, name).into_iter().map(|(instruction, command)| format!("{instruction} `{command}`."));
             return Some(Vec::from_iter(remedies).join(" "));
         }
         Some(match self {
@@ -118,6 +119,26 @@ impl fmt::Display for State {
             (_, None) => f.write_str(self.name()),
         }
     }
+}
+
+/// What an operator can do about a blocker: each a sentence that ends with a colon, and its command.
+pub(crate) fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, String)> {
+    let remedies: &[_] = match blocker {
+        Blocker::LostRows => &[("Restore a later state of the database, or go on without these rows:", "accept-loss")],
+        Blocker::LostPositions => &[
+            ("Restore braid_positions from the table's backup. Or, if the table has none of these rows:", "reload"),
+            ("To load none of them again:", "accept-loss"),
+        ],
+        Blocker::FormerDestination => &[(
+            "Repair the former destination. Or send the batch to the new one, although the former may hold some of its records:",
+            "abandon-batch",
+        )],
+        _ => &[],
+    };
+    remedies
+        .iter()
+        .map(|(instruction, flag)| (*instruction, format!("braid delivery resolve {name} --{flag}")))
+        .collect()
 }
 
 #[cfg(test)]

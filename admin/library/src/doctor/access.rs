@@ -4,21 +4,20 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, UnscopedUser};
+use braid_client::{Client, ErrorKind, Reason, UnscopedUser};
 use braid_devices::registry::{BUS, Registry};
 use braid_devices::table::TableError;
-use braid_node::config::A_FILE;
 use braid_stream::Level;
+use braid_stream::shared_settings::A_FILE;
 use braid_stream::tables::devices::{AUTHOR, KIND, NAME, RULE, TABLE};
 use braid_tables::Tables;
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::devices::unexamined;
 use super::facts::Facts;
-use super::rules::{Finding, Step, Urgency};
-use crate::exit::{Exit, Failure};
-use crate::output::terminal::escaped;
+use super::{Finding, Step, Urgency};
+use crate::Error;
+use crate::text::escaped;
 
 /// The doctor must answer when the cluster doesn't.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -48,13 +47,25 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
     users.into_iter().chain(rules).chain(ca_key).collect()
 }
 
-async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Finding>, Failure>>) -> Vec<Finding> {
+async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Finding>, Error>>) -> Vec<Finding> {
     match timeout(FETCH_TIMEOUT, findings).await {
         Ok(Ok(findings)) => findings,
-        // It is forbidden, absent, or unknown to an older node.
-        Ok(Err(failure)) if matches!(failure.exit, Exit::Refused | Exit::NotFound | Exit::Usage) => Vec::new(),
-        Ok(Err(failure)) => vec![unexamined(subject, failure.message())],
-        Err(_) => vec![unexamined(subject, "the request timed out")],
+        Ok(Err(error)) if is_out_of_reach(&error) => Vec::new(),
+        Ok(Err(error)) => vec![Finding::unexamined(subject, &error.to_string())],
+        Err(_) => vec![Finding::unexamined(subject, "the request timed out")],
+    }
+}
+
+/// Whether it is forbidden, absent, or unknown to an older node.
+fn is_out_of_reach(error: &Error) -> bool {
+    use ErrorKind::{Closed, Internal, TimedOut, Unavailable, Unreachable};
+    match error {
+        Error::Cluster(error) if error.reason() == Some(Reason::Unsupported) => true,
+        Error::Cluster(error) => {
+            error.certainly_not_done()
+                && !matches!(error.kind(), Unavailable | Unreachable | TimedOut | Closed | Internal)
+        }
+        other => matches!(other, Error::Refused { .. } | Error::NotFound(_) | Error::Invalid(_)),
     }
 }
 
@@ -77,9 +88,9 @@ fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
         };
         (!names.is_empty()).then(|| Finding {
             urgency: Urgency::Note,
-            what: format!("These users may deliver into any {noun} that the workers reach: {}.", list(&names)),
-            means: "Their files can land among those of other users.".into(),
-            mend: vec![
+            summary: format!("These users may deliver into any {noun} that the workers reach: {}.", list(&names)),
+            impact: "Their files can land among those of other users.".into(),
+            steps: vec![
                 Step::run(
                     "Add this statement to each one's policy:",
                     statement("Allow", &format!("{root}/${{aws:username}}/*")),
@@ -96,7 +107,7 @@ fn destinations(users: &[UnscopedUser]) -> Vec<Finding> {
 }
 
 /// Rules that were stored below level 8, or without an access key.
-async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Failure> {
+async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Error> {
     let query = json!({
         "TableName": TABLE,
         "KeyConditionExpression": format!("{KIND} = :kind"),
@@ -107,9 +118,9 @@ async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Failure> {
     let names = Vec::from_iter(rules.iter().filter_map(|rule| rule[NAME]["S"].as_str().map(String::from)));
     Ok((!names.is_empty()).then(|| Finding {
         urgency: Urgency::Note,
-        what: format!("These rules have no known author: {}.", list(&names)),
-        means: "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
-        mend: vec![
+        summary: format!("These rules have no known author: {}.", list(&names)),
+        impact: "They run with the gateways' rights, and may write to streams that their authors may not.".into(),
+        steps: vec![
             Step::run("Look at where they write:", "braid rule list"),
             Step::run("Delete each one, or have its author store it again:", "braid rule create --replace NAME SQL …"),
         ],
@@ -118,15 +129,15 @@ async fn unchecked_rules(client: &Client) -> Result<Option<Finding>, Failure> {
 
 fn plain_ca_key(has_cluster_key: bool, is_upgraded: bool) -> Finding {
     let steps = [
-        (!has_cluster_key).then(|| Step::say("Give all nodes a cluster_key: see docs/operate/security.md.")),
+        (!has_cluster_key).then(|| Step::manual("Give all nodes a cluster_key: see docs/operate/security.md.")),
         (!is_upgraded).then(|| Step::run("Finish the upgrade:", "braid cluster upgrade --finalize")),
         Some(Step::run("Encrypt the key; devices and gateways notice nothing:", "braid thing encrypt-ca")),
     ];
     Finding {
         urgency: Urgency::Note,
-        what: "The key of the devices' CA is stored unencrypted.".into(),
-        means: format!("Anybody who reads the table {TABLE}, a node's disk or a backup can pose as a gateway."),
-        mend: steps.into_iter().flatten().collect(),
+        summary: "The key of the devices' CA is stored unencrypted.".into(),
+        impact: format!("Anybody who reads the table {TABLE}, a node's disk or a backup can pose as a gateway."),
+        steps: steps.into_iter().flatten().collect(),
     }
 }
 

@@ -22,7 +22,7 @@ fn well() -> Facts {
     Facts {
         nodes: ids.into_iter().zip(["a", "b", "c"]).map(|(id, zone)| (id, node(id, zone, &groups))).collect(),
         groups: groups.iter().map(group).collect(),
-        told_by: NodeId(1),
+        answered_by: NodeId(1),
         moving: None,
         stuck: None,
         level: Some(2),
@@ -529,8 +529,8 @@ const SETTINGS: &[Row] = &[
 
 /// Everything that the finding says, as one text.
 fn text(finding: &Finding) -> String {
-    let steps = finding.mend.iter().flat_map(|step| [Some(step.say.as_str()), step.command.as_deref()]);
-    [finding.what.as_str(), finding.means.as_str()].into_iter().chain(steps.flatten()).collect::<Vec<_>>().join(" ")
+    let steps = finding.steps.iter().flat_map(|step| [Some(step.instruction.as_str()), step.command.as_deref()]);
+    [finding.summary.as_str(), finding.impact.as_str()].into_iter().chain(steps.flatten()).collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -545,7 +545,7 @@ fn each_trouble_has_its_finding() {
             assert_eq!(finding.urgency, *urgency, "{name}: {text}");
             let missing: Vec<_> = says.iter().filter(|word| !text.contains(*word)).collect();
             assert!(missing.is_empty(), "{name}: {text}\nlacks {missing:?}");
-            assert!(!finding.mend.is_empty(), "{name}: {text}");
+            assert!(!finding.steps.is_empty(), "{name}: {text}");
         }
     }
 }

@@ -1,0 +1,165 @@
+//! `braid consumer list`, and `list` and `describe` of deliveries, triggers and queries.
+
+use std::collections::BTreeMap;
+
+use braid_client::{Resource, WorkerReport};
+use braid_env::time::unix_ms;
+use braid_pipeline::Counts;
+use serde::Serialize;
+use serde_json::Value;
+use ts_rs::TS;
+
+use super::{Partial, ms};
+use crate::consumers;
+use crate::resources::{Description, State, spec_json, stored_schema};
+
+/// A reader of a stream.
+#[derive(Serialize, TS)]
+#[ts(rename = "Reader")]
+pub struct Consumer {
+    consumer: String,
+    #[ts(type = r#""registered" | "program" | "unnamed" | "unknown""#)]
+    kind: &'static str,
+    shards: usize,
+    #[serde(flatten)]
+    lag: Lag,
+}
+
+#[derive(Serialize, TS)]
+pub struct Lag {
+    silent_ms: Option<u64>,
+    behind_ms: u64,
+    unread_records: u64,
+    unread_bytes: u64,
+    lost_in_ms: Option<u64>,
+    lost_records: u64,
+}
+
+/// A delivery, trigger, query or channel.
+#[derive(Serialize, TS)]
+#[ts(rename = "Resource")]
+pub struct Pipeline {
+    kind: String,
+    name: String,
+    #[ts(type = r#""running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden""#)]
+    state: &'static str,
+    reason: Option<String>,
+    waiting_since_ms: Option<u64>,
+    stream: String,
+    error_stream: String,
+    consumer_group: String,
+    #[ts(type = "Record<string, unknown> | null")]
+    spec: Option<Value>,
+    schema: Option<String>,
+    secrets: Vec<String>,
+    workers: Vec<Worker>,
+    uid: String,
+    arn: String,
+    owner: String,
+    version: u64,
+    created_ms: u64,
+    updated_ms: u64,
+    tags: BTreeMap<String, String>,
+    /// A list has none.
+    #[serde(flatten)]
+    progress: Partial<Progress>,
+    #[serde(flatten)]
+    query: Partial<QueryResults>,
+}
+
+#[derive(Serialize, TS)]
+pub struct Worker {
+    name: String,
+    version: u64,
+    shards: u32,
+    ready: bool,
+    waiting: Option<String>,
+}
+
+/// Each is null if it could not be fetched.
+#[derive(Serialize, TS)]
+pub struct Progress {
+    lag: Option<Consumer>,
+    totals: Option<Counts>,
+    replayed: Option<Counts>,
+}
+
+#[derive(Serialize, TS)]
+pub struct QueryResults {
+    results: u64,
+    watermark_ms: Option<i64>,
+    warnings: Vec<String>,
+}
+
+impl From<&consumers::Lag> for Consumer {
+    fn from(lag: &consumers::Lag) -> Consumer {
+        let consumer = lag.name().unwrap_or_default().to_owned();
+        Consumer { consumer, kind: lag.kind(), shards: lag.shards, lag: lag.into() }
+    }
+}
+
+impl From<&consumers::Lag> for Lag {
+    fn from(lag: &consumers::Lag) -> Lag {
+        Lag {
+            silent_ms: lag.silent.map(ms),
+            behind_ms: ms(lag.behind),
+            unread_records: lag.unread_records,
+            unread_bytes: lag.unread_bytes,
+            lost_in_ms: lag.lost_in.map(ms),
+            lost_records: lag.lost_records,
+        }
+    }
+}
+
+impl Pipeline {
+    /// Without its progress.
+    pub fn new(resource: &Resource, state: &State) -> Pipeline {
+        let worker = |report: &WorkerReport| Worker {
+            name: report.worker.clone(),
+            version: report.version,
+            shards: report.shards,
+            ready: report.ready,
+            waiting: report.waiting.clone(),
+        };
+        Pipeline {
+            kind: resource.kind.clone(),
+            name: resource.name.clone(),
+            state: state.name(),
+            reason: state.reason().map(String::from),
+            waiting_since_ms: state.since().map(unix_ms),
+            stream: resource.source.clone(),
+            error_stream: resource.error_stream.clone(),
+            consumer_group: resource.consumer_group.clone(),
+            spec: spec_json(resource),
+            schema: stored_schema(resource),
+            secrets: resource.secret_names.clone(),
+            workers: resource.workers.iter().map(worker).collect(),
+            uid: resource.uid.clone(),
+            arn: resource.arn.clone(),
+            owner: resource.owner.clone(),
+            version: resource.version,
+            created_ms: unix_ms(resource.created),
+            updated_ms: unix_ms(resource.updated),
+            tags: resource.tags.clone(),
+            progress: Partial(None),
+            query: Partial(None),
+        }
+    }
+}
+
+impl From<&Description> for Pipeline {
+    fn from(description: &Description) -> Pipeline {
+        let progress = Progress {
+            lag: description.lag.as_ref().ok().map(Consumer::from),
+            totals: description.totals.as_ref().ok().copied(),
+            replayed: description.replayed.as_ref().ok().copied(),
+        };
+        let query = description.query.as_ref().map(|query| QueryResults {
+            results: query.results,
+            watermark_ms: query.watermark_ms,
+            warnings: query.warnings.clone(),
+        });
+        let listed = Pipeline::new(&description.resource, &description.state);
+        Pipeline { progress: Partial(Some(progress)), query: Partial(query), ..listed }
+    }
+}

@@ -1,0 +1,22 @@
+//! Asks the user before something is deleted.
+
+use std::io::{self, Write};
+
+use super::terminal;
+use crate::exit::{Exit, Failure};
+
+pub async fn confirm(question: &str) -> Result<(), Failure> {
+    eprint!("{} [y/N] ", terminal::lines(question));
+    io::stderr().flush()?;
+    let (send, answer) = tokio::sync::oneshot::channel();
+    // Reading blocks. If the user presses Ctrl-C, the process leaves the thread behind.
+    std::thread::spawn(move || {
+        let mut answer = String::new();
+        let _ = io::stdin().read_line(&mut answer);
+        let _ = send.send(answer);
+    });
+    match answer.await.unwrap_or_default().trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Failure::new(Exit::Refused, "nothing was deleted")),
+    }
+}
