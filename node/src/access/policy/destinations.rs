@@ -112,8 +112,8 @@ fn may_touch(pattern: &str, start: &str) -> bool {
     let (root, key) = start.split_once('/').unwrap_or((start, ""));
     let (head, tail) = pattern.split_once('/').unwrap_or((pattern, "*"));
     let fixed = tail.split('*').next().unwrap_or_default();
-    let agrees = fixed.bytes().zip(key.bytes()).all(|(wanted, found)| wanted == b'?' || wanted == found);
-    let has_room = tail.contains('*') || tail.len() >= key.len();
+    let agrees = fixed.chars().zip(key.chars()).all(|(wanted, found)| wanted == '?' || wanted == found);
+    let has_room = tail.contains('*') || tail.chars().count() >= key.chars().count();
     let in_key = matches(head, root) && (head.ends_with('*') || (agrees && has_room));
     // `arn:aws:file:::/lake/bob` names a directory, and `arn:aws:s3:::lake/bob` the folder of that name.
     let mut parents = start.match_indices('/').flat_map(|(slash, _)| [&start[..slash], &start[..=slash]]);

@@ -44,6 +44,13 @@ fn check(statements: &[Value], allowed: &[&str], denied: &[&str]) {
 }
 
 #[test]
+fn a_mark_in_a_deny_stands_for_any_one_character() {
+    let statements =
+        [statement("Allow", "s3:PutObject", "*"), statement("Deny", "s3:PutObject", "arn:aws:s3:::lake/?x/secret/*")];
+    check(&statements, &["s3://lake ßy/", "s3://lake abx/"], &["s3://lake ax/", "s3://lake ßx/"]);
+}
+
+#[test]
 fn an_allow_has_to_cover_every_key() {
     let own = [
         statement("Allow", "s3:PutObject", "arn:aws:s3:::lake/${aws:username}/*"),
