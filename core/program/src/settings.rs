@@ -25,7 +25,7 @@ pub fn from_toml<T: DeserializeOwned>(text: &str) -> Result<T, String> {
             ["invalid type", "invalid value", "invalid length"].iter().any(|start| message.starts_with(start));
         let message = message.rfind("expected").filter(|_| has_value).map_or(message, |at| &message[at..]);
         let is_address = message.contains("socket address");
-        let hint = if is_address { ": write IP:PORT, such as 127.0.0.1:8883 or 0.0.0.0:8883" } else { "" };
+        let hint = if is_address { ": write IP:PORT, with an address such as 127.0.0.1 or 0.0.0.0" } else { "" };
         format!("line {}: {message}{hint}", before.split(|byte| *byte == b'\n').count())
     })
 }

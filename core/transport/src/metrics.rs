@@ -129,14 +129,15 @@ fn is_for_this_machine(request: &Request<Incoming>, names: &[String]) -> bool {
 fn wrong_name() -> Response<Full<Bytes>> {
     answer(
         StatusCode::FORBIDDEN,
-        "on this machine, ask for localhost, an address, or the name that the program advertises\n".into(),
+        "on this machine, ask for localhost, an address, or one of the program's names (docs/operate/security.md)\n"
+            .into(),
     )
 }
 
 fn page(request: &Request<Incoming>, metrics: &dyn MetricsPage) -> Response<Full<Bytes>> {
     let (status, body) = match (request.method(), request.uri().path()) {
-        (&Method::GET, "/metrics") => (StatusCode::OK, metrics.render()),
-        (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET is answered here\n".into()),
+        (&Method::GET | &Method::HEAD, "/metrics") => (StatusCode::OK, metrics.render()),
+        (_, "/metrics") => (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are answered here\n".into()),
         _ => (StatusCode::NOT_FOUND, "there is only /metrics\n".into()),
     };
     answer(status, body)
@@ -181,6 +182,8 @@ mod tests {
         assert!(page.starts_with("HTTP/1.1 200 OK\r\n"), "{page}");
         assert!(page.contains("content-type: text/plain; version=0.0.4"), "{page}");
         assert!(page.ends_with("\r\n\r\nrecords_total 7\n"), "{page}");
+        let head = ask(server.address(), "HEAD /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
+        assert!(head.starts_with("HTTP/1.1 200 OK\r\n") && head.ends_with("\r\n\r\n"), "{head}");
         let other = ask(server.address(), "GET / HTTP/1.1\r\nhost: localhost\r\n\r\n").await;
         assert!(other.starts_with("HTTP/1.1 404"), "{other}");
         let other = ask(server.address(), "POST /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await;

@@ -25,11 +25,13 @@ pub fn verify(keys: &[(AccessKey, String)], head: &Parts, body: &[u8]) -> Result
     if !parse_time(&signature.date).is_some_and(|at_ms| is_fresh(at_ms / 1_000)) {
         return Err(refuse("the signature has expired, or a clock is wrong"));
     }
-    let has_signed = |key: &AccessKey| {
-        key.id() == signature.key
-            && SERVICES.iter().any(|service| signature.verify(key.secret(), service, head, body).is_ok())
-    };
-    let signer = keys.iter().find(|(key, _)| has_signed(key));
-    let (_, policy) = signer.ok_or_else(|| refuse("the gateway has no key that fits this signature"))?;
-    Ok(Credential::Key { id: signature.key.clone(), policy: policy.clone() })
+    let service = SERVICES.into_iter().find(|service| *service == signature.service).unwrap_or(SERVICES[0]);
+    let mut refusal = refuse("the gateway has no key that fits this signature");
+    for (key, policy) in keys.iter().filter(|(key, _)| key.id() == signature.key) {
+        match signature.verify(key.secret(), service, head, body) {
+            Ok(()) => return Ok(Credential::Key { id: key.id().to_owned(), policy: policy.clone() }),
+            Err(error) => refusal = refuse(&error.to_string()),
+        }
+    }
+    Err(refusal)
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-use braid_devices::registry::Fight;
+use braid_devices::registry::ClientIdConflict;
 
 const WINDOW_S: u64 = 60;
 /// A device on a bad link takes over its own dead connection now and then.
@@ -31,13 +31,13 @@ impl Fights {
     }
 
     /// Also forgets old takeovers.
-    pub fn list(&mut self, now_s: u64) -> Vec<Fight> {
+    pub fn list(&mut self, now_s: u64) -> Vec<ClientIdConflict> {
         self.0.retain(|_, takeovers| {
             takeovers.retain(|(at_s, _)| at_s + WINDOW_S > now_s);
             !takeovers.is_empty()
         });
         let fights = self.0.iter().filter(|(_, takeovers)| takeovers.len() >= TAKEOVERS_MIN);
-        let fights = fights.map(|(client_id, takeovers)| Fight {
+        let fights = fights.map(|(client_id, takeovers)| ClientIdConflict {
             client_id: client_id.clone(),
             takeovers: takeovers.len(),
             rivals: takeovers.iter().flat_map(|(_, rivals)| rivals).take(RIVALS_LISTED).cloned().collect(),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use braid_client::{Record, SequenceNumber, Shard};
 use braid_devices::now_s;
-use braid_devices::registry::Fight;
+use braid_devices::registry::ClientIdConflict;
 use braid_env::time::unix_ms;
 use tokio::sync::{Notify, Semaphore};
 
@@ -170,7 +170,7 @@ impl Hub {
         self.state().fights.penalty(client_id, now_s())
     }
 
-    pub fn fights(&self) -> Vec<Fight> {
+    pub fn fights(&self) -> Vec<ClientIdConflict> {
         self.state().fights.list(now_s())
     }
 

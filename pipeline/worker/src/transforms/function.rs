@@ -118,7 +118,7 @@ impl FunctionTransform {
             let response = self.function.invoke(&self.arn, event.clone(), timeout).await?;
             match response.and_then(|response| self.take(rows, &response, attempts, result)) {
                 Err(error) if attempts <= retries && (rows.len() == 1 || !error.is_too_large()) => {
-                    tokio::time::sleep(BACKOFF.delay(attempts)).await
+                    tokio::time::sleep(BACKOFF.ceiling(attempts)).await
                 }
                 outcome => return Ok(outcome.map_err(|error| (error, attempts))),
             }
