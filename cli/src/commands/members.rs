@@ -271,7 +271,6 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The name on the command line and in JSON.
 fn drained(view: &ClusterStatus, node: NodeId) -> bool {
     let holds = view.nodes.iter().any(|it| it.id == node && !it.groups.is_empty());
     let moving = view.moving.as_ref().is_some_and(|it| it.from == node || it.to == node);

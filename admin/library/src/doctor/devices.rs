@@ -91,7 +91,7 @@ fn old_gateway(gateway: &Stored<GatewayReport>, health: &Health, has_broken_poli
 }
 
 fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
-    let steps = match problem {
+    let step = match problem {
         Problem::Unparsable { .. } => Step::manual("Upgrade Braid there, or change the rule with `--replace`."),
         Problem::MissingStream(stream) => {
             Step::run("Create the stream:", escaped(&format!("braid stream create {stream}")))
@@ -105,7 +105,7 @@ fn broken_rule(rule: &RuleStatus, problem: &Problem) -> Finding {
         urgency: Urgency::Now,
         summary: escaped(&format!("The rule {} is broken: {problem}.", rule.name)),
         impact: "Its messages go to its error action, or are set aside.".into(),
-        steps: vec![steps, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
+        steps: vec![step, Step::run("Or delete the rule:", escaped(&format!("braid rule delete {}", rule.name)))],
     }
 }
 

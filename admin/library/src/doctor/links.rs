@@ -38,7 +38,7 @@ fn finding(facts: &Facts, fault: LinkFault, from: NodeId, to: NodeId) -> Finding
     let address = &facts.nodes[&to].peer_address;
     let (host, _) = host_and_port(address);
     let here = format!("On the machine of node {from}");
-    let (summary, step) = match fault {
+    let (symptom, step) = match fault {
         LinkFault::Lossy => (
             "loses or delays packets",
             Step::run(
@@ -60,7 +60,7 @@ fn finding(facts: &Facts, fault: LinkFault, from: NodeId, to: NodeId) -> Finding
     };
     Finding {
         urgency: Urgency::Soon,
-        summary: format!("The link between node {} and node {} {summary}.", from.min(to), from.max(to)),
+        summary: format!("The link between node {} and node {} {symptom}.", from.min(to), from.max(to)),
         impact: "Leaders move to the best-connected nodes, and return ten seconds after the repair. A node that can't reach \
                 a leader serves none of its shards."
             .into(),

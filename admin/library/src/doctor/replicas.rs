@@ -49,26 +49,26 @@ impl Fault {
     }
 }
 
-/// One finding for each node and each kind of trouble, and one for groups that could have a leader.
+/// One finding for each node and each kind of fault, and one for groups that could have a leader.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     // The groups concerned, each with what is known about its replica.
-    let mut troubles: BTreeMap<(NodeId, Fault), Vec<(GroupId, String)>> = BTreeMap::new();
+    let mut faults: BTreeMap<(NodeId, Fault), Vec<(GroupId, String)>> = BTreeMap::new();
     for &group in facts.groups.keys() {
         let state = state(facts, group);
         let members = facts.groups[&group].members.keys().copied();
         for id in members.chain(placed(facts, group)).collect::<BTreeSet<NodeId>>() {
-            match trouble(facts, group, id) {
+            match find_fault(facts, group, id) {
                 // While a replica moves, the group has one more than it needs.
                 Some((Fault::Copying, _)) if state.sound == state.all => {}
                 None | Some((Fault::Gone, _)) => {}
-                Some((trouble, known)) => troubles.entry((id, trouble)).or_default().push((group, known)),
+                Some((fault, known)) => faults.entry((id, fault)).or_default().push((group, known)),
             }
         }
     }
     for (id, _) in facts.nodes.iter().filter(|(_, node)| is_silent(node)) {
-        troubles.entry((*id, Fault::Silent)).or_default(); // It may have no replicas.
+        faults.entry((*id, Fault::Silent)).or_default(); // It may have no replicas.
     }
-    let findings = troubles.into_iter().map(|((id, trouble), groups)| finding(facts, id, trouble, &groups));
+    let findings = faults.into_iter().map(|((id, fault), groups)| finding(facts, id, fault, &groups));
     findings.chain(leaderless(facts)).collect()
 }
 
@@ -90,25 +90,25 @@ fn voters(facts: &Facts, group: GroupId) -> Vec<NodeId> {
 
 /// The voters of the group that take part in writes.
 pub fn voting(facts: &Facts, group: GroupId) -> Vec<NodeId> {
-    let votes = |id: &NodeId| trouble(facts, group, *id).is_none_or(|(trouble, _)| trouble.votes());
+    let votes = |id: &NodeId| find_fault(facts, group, *id).is_none_or(|(fault, _)| fault.votes());
     voters(facts, group).into_iter().filter(votes).collect()
 }
 
-/// The trouble of a replica, and what is known about it.
-fn trouble(facts: &Facts, group: GroupId, id: NodeId) -> Option<(Fault, String)> {
-    let without_more = |trouble| Some((trouble, String::new()));
+/// The fault of a replica, and what is known about it.
+fn find_fault(facts: &Facts, group: GroupId, id: NodeId) -> Option<(Fault, String)> {
+    let without_more = |fault| Some((fault, String::new()));
     let Some(node) = facts.nodes.get(&id) else { return without_more(Fault::Gone) };
     let Some(report) = &node.report else {
         // A node that answers only its peers may be well.
         return if is_silent(node) { without_more(Fault::Silent) } else { None };
     };
     if let Some((remedy, why)) = report.failed.get(&group) {
-        let trouble = match remedy {
+        let fault = match remedy {
             ReplicaRemedy::NewerVersion => Fault::TooOld,
             ReplicaRemedy::Rebuild => Fault::Lost,
             _ => Fault::Reopened,
         };
-        return Some((trouble, why.clone()));
+        return Some((fault, why.clone()));
     }
     let Some(damage) = report.running.get(&group) else { return without_more(Fault::Opening) };
     if let Some(why) = damage {
@@ -143,7 +143,7 @@ struct State {
     all: usize,
     /// Those that take part in writes.
     voting: usize,
-    /// Those in no trouble at all.
+    /// Those without any fault.
     sound: usize,
 }
 
@@ -160,7 +160,7 @@ impl State {
 
 fn state(facts: &Facts, group: GroupId) -> State {
     let voters = voters(facts, group);
-    let sound = voters.iter().filter(|id| trouble(facts, group, **id).is_none()).count();
+    let sound = voters.iter().filter(|id| find_fault(facts, group, **id).is_none()).count();
     State { all: voters.len(), voting: voting(facts, group).len(), sound }
 }
 
@@ -206,12 +206,12 @@ fn counted(groups: impl Iterator<Item = (GroupId, usize, usize)>, which: &str) -
     alike.into_iter().map(sentence).collect::<Vec<_>>().join(". ")
 }
 
-fn finding(facts: &Facts, id: NodeId, trouble: Fault, troubled: &[(GroupId, String)]) -> Finding {
-    let groups: Vec<GroupId> = troubled.iter().map(|(group, _)| *group).collect();
+fn finding(facts: &Facts, id: NodeId, fault: Fault, affected: &[(GroupId, String)]) -> Finding {
+    let groups: Vec<GroupId> = affected.iter().map(|(group, _)| *group).collect();
     // What is known about the first is enough: usually all have the same reason.
-    let known = troubled.first().map_or("", |(_, known)| known.as_str());
+    let known = affected.first().map_or("", |(_, known)| known.as_str());
     let (mut urgency, mut impact) = meaning(facts, &groups);
-    let (summary, mut steps) = match trouble {
+    let (summary, mut steps) = match fault {
         Fault::Silent => {
             let Node { zone, client_address, groups, draining, .. } = &facts.nodes[&id];
             let summary = format!("Node {id} in zone {zone} does not answer at {client_address}.");
@@ -226,11 +226,11 @@ fn finding(facts: &Facts, id: NodeId, trouble: Fault, troubled: &[(GroupId, Stri
             if !endangered(facts, &groups).is_empty() {
                 urgency = Urgency::Now;
             }
-            let how = if trouble == Fault::Lost { "The data" } else { "Some data" };
+            let how = if fault == Fault::Lost { "The data" } else { "Some data" };
             let names = groups_text(&groups);
             (format!("{how} of {names} on node {id} is corrupt or lost: {known}."), rebuild(facts, id, &groups))
         }
-        _ => passing(&facts.nodes[&id], id, trouble, &groups, known),
+        _ => passing(&facts.nodes[&id], id, fault, &groups, known),
     };
     if let Some(moving) = facts.moving.filter(|it| it.to == id && groups.contains(&it.group)) {
         impact += &format!(" No other replica can move before that of {} is there.", groups_text(&[moving.group]));
@@ -240,10 +240,10 @@ fn finding(facts: &Facts, id: NodeId, trouble: Fault, troubled: &[(GroupId, Stri
 }
 
 /// What is wrong and what mends it, if the node needs no successor.
-fn passing(node: &Node, id: NodeId, trouble: Fault, groups: &[GroupId], known: &str) -> (String, Vec<Step>) {
+fn passing(node: &Node, id: NodeId, fault: Fault, groups: &[GroupId], known: &str) -> (String, Vec<Step>) {
     let names = groups_text(groups);
     let log = Step::run(format!("The log of node {id} says more:"), "journalctl -u braid -n 100");
-    match trouble {
+    match fault {
         Fault::Reopened => {
             let cause = "The node tries again by itself. Remove the cause: free some disk space, or replace the disk.";
             (format!("Node {id} can't run its replicas of {names}: {known}."), vec![Step::manual(cause), log])
@@ -271,7 +271,7 @@ fn passing(node: &Node, id: NodeId, trouble: Fault, groups: &[GroupId], known: &
             let slow = format!("If the number does not fall, look at the disk and the network of node {id}.");
             (format!("Node {id} is behind in {names}: {known}."), vec![again, Step::manual(slow)])
         }
-        Fault::Silent | Fault::Lost | Fault::Damaged | Fault::Gone => unreachable!("not passing: {trouble:?}"),
+        Fault::Silent | Fault::Lost | Fault::Damaged | Fault::Gone => unreachable!("not passing: {fault:?}"),
     }
 }
 
@@ -332,7 +332,7 @@ fn successor(facts: &Facts, id: NodeId) -> (NodeId, String) {
 /// Those of the groups of which at most one replica is known to have all its data.
 fn endangered(facts: &Facts, groups: &[GroupId]) -> Vec<GroupId> {
     let is_whole = |group: GroupId, id: &NodeId| {
-        trouble(facts, group, *id).is_none_or(|(it, _)| !matches!(it, Fault::Lost | Fault::Damaged))
+        find_fault(facts, group, *id).is_none_or(|(it, _)| !matches!(it, Fault::Lost | Fault::Damaged))
     };
     let whole = |group: GroupId| voters(facts, group).iter().filter(|id| is_whole(group, id)).count();
     groups.iter().copied().filter(|group| whole(*group) <= 1).collect()

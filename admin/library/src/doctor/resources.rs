@@ -128,7 +128,7 @@ impl Case {
         let Backlog { records, behind, lost_in, lost } = self.backlog.unwrap_or_default();
         // More than half of the retention has passed.
         let at_risk = lost > 0 || lost_in.is_some_and(|left| left < behind);
-        let (summary, step) = self.cause(at_risk.then_some(behind))?;
+        let (cause, step) = self.cause(at_risk.then_some(behind))?;
         let urgency = match self.state {
             _ if lost > 0 || at_risk && lost_in.is_some_and(|left| left < LOST_SOON) => Urgency::Now,
             _ if self.state.blocker() == Some(Blocker::LostRows) => Urgency::Now,
@@ -152,7 +152,7 @@ impl Case {
                 .collect()
         });
         steps.push(more_time);
-        Some(Finding { urgency, summary: format!("{} {summary}.", self.title()), impact, steps })
+        Some(Finding { urgency, summary: format!("{} {cause}.", self.title()), impact, steps })
     }
 
     fn cause(&self, far_behind: Option<Duration>) -> Option<(String, Step)> {

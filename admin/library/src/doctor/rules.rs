@@ -59,13 +59,13 @@ fn unmade(facts: &Facts) -> Vec<Finding> {
     if facts.groups.keys().any(|group| *group != GroupId::CATALOG) {
         return Vec::new();
     }
-    let steps =
+    let step =
         Step::manual("This takes a few seconds after the initial members have started. Start those that don't run.");
     vec![Finding {
         urgency: Urgency::Now,
         summary: "The cluster is being set up: it has no data groups yet.".into(),
         impact: "No stream can be created yet.".into(),
-        steps: vec![steps],
+        steps: vec![step],
     }]
 }
 
@@ -362,13 +362,13 @@ fn versions(facts: &Facts) -> Vec<Finding> {
     let levels: Option<Vec<u32>> = facts.nodes.values().map(|node| Some(node.report.as_ref()?.level)).collect();
     let known = levels.and_then(|levels| levels.into_iter().min());
     let (summary, step) = if versions.len() > 1 {
-        let values: Vec<String> =
+        let listed: Vec<String> =
             versions.iter().map(|(version, on)| format!("{version} ({})", nodes_text(on))).collect();
         let step = Step::run(
             "Install the new version on the other nodes. On each, one after the other:",
             "braid safe-to-stop NODE && systemctl restart braid",
         );
-        (format!("The nodes run different versions: {}.", values.join(", ")), step)
+        (format!("The nodes run different versions: {}.", listed.join(", ")), step)
     } else if let (Some(known), Some(in_force)) = (known, facts.level)
         && known > in_force
     {
@@ -409,13 +409,13 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
 fn cluster_keys(facts: &Facts) -> Vec<Finding> {
     let mut lacking: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
     for (id, _, report) in reports(facts) {
-        if let Some(summary) = &report.missing_cluster_key {
-            lacking.entry(summary).or_default().push(id);
+        if let Some(missing) = &report.missing_cluster_key {
+            lacking.entry(missing).or_default().push(id);
         }
     }
-    let finding = |(summary, nodes): (&str, Vec<NodeId>)| Finding {
+    let finding = |(missing, nodes): (&str, Vec<NodeId>)| Finding {
         urgency: Urgency::Now,
-        summary: format!("The cluster_key of {} lacks the key for {summary}.", nodes_text(&nodes)),
+        summary: format!("The cluster_key of {} lacks the key for {missing}.", nodes_text(&nodes)),
         impact: "Such a node can't read or write these streams, and refuses these access keys.".into(),
         steps: vec![
             Step::run(
@@ -434,38 +434,38 @@ fn strangers(facts: &Facts) -> Vec<Finding> {
     let those = |are_open: fn(&Report) -> bool| -> Vec<NodeId> {
         reports(facts).filter(|(_, _, report)| are_open(report)).map(|(id, ..)| id).collect()
     };
-    let finding = |nodes: Vec<NodeId>, port, lacks, impact: &str, steps| Finding {
+    let finding = |nodes: Vec<NodeId>, port, lacks, impact: &str, instruction| Finding {
         urgency: Urgency::Note,
         summary: format!("Other machines can reach the {port} of {}, which {lacks}.", nodes_text(&nodes)),
         impact: impact.into(),
-        steps: vec![Step::manual(steps)],
+        steps: vec![Step::manual(instruction)],
     };
     let (peers, clients) = (those(|it| it.peer_port_open), those(|it| it.client_port_open));
     let peers = (!peers.is_empty()).then(|| {
         let impact = "Whoever reaches it can pose as a node, and change or delete all records.";
-        let steps =
+        let instruction =
             "If only nodes can reach it, all is well. If not, give the nodes certificates: docs/operate/security.md";
-        finding(peers, "peer port", "asks for no certificate", impact, steps)
+        finding(peers, "peer port", "asks for no certificate", impact, instruction)
     });
     let clients = (!clients.is_empty()).then(|| {
         let impact = "Whoever reaches it can use the streams, or read what others send.";
-        let steps = "If only trusted programs can reach it, all is well. If not, set credentials and tls_certificate: \
+        let instruction = "If only trusted programs can reach it, all is well. If not, set credentials and tls_certificate: \
                     docs/operate/security.md";
-        finding(clients, "port for clients", "asks for no access key, or does not encrypt", impact, steps)
+        finding(clients, "port for clients", "asks for no access key, or does not encrypt", impact, instruction)
     });
     peers.into_iter().chain(clients).collect()
 }
 
 /// What nodes of older versions warn of.
 fn warnings(facts: &Facts) -> Vec<Finding> {
-    let values = reports(facts).flat_map(|(id, _, report)| report.warnings.iter().map(move |warning| (id, warning)));
+    let warnings = reports(facts).flat_map(|(id, _, report)| report.warnings.iter().map(move |warning| (id, warning)));
     let finding = |(id, warning): (NodeId, &String)| Finding {
         urgency: Urgency::Soon,
         summary: format!("Node {id} warns: {warning}."),
         impact: "Its version is too old to say more.".into(),
         steps: vec![Step::run(format!("Look at the log of node {id}:"), "journalctl -u braid -n 100")],
     };
-    values.map(finding).collect()
+    warnings.map(finding).collect()
 }
 
 #[cfg(test)]

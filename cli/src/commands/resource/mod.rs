@@ -104,12 +104,14 @@ impl Admin {
     }
 
     async fn fetch(&self, name: &str) -> Result<Resource, Failure> {
-        self.resources.describe(name).await.map_err(|error| match Failure::from(error) {
-            failure if failure.exit == Exit::NotFound => {
-                failure.hint(format!("`braid {} list` shows those that exist.", self.kind))
-            }
-            failure => failure,
-        })
+        self.resources.describe(name).await.map_err(|error| self.with_list_hint(error.into()))
+    }
+
+    fn with_list_hint(&self, failure: Failure) -> Failure {
+        if failure.exit != Exit::NotFound {
+            return failure;
+        }
+        failure.hint(format!("`braid {} list` shows those that exist.", self.kind))
     }
 
     fn timeout(&self) -> Duration {

@@ -37,7 +37,8 @@ impl Admin {
         if *no_wait {
             return self.print_replay(name, count, None);
         }
-        let outcome = waiting(format!("replaying {}", counted(count, "failure")), replay.wait(&self.client)).await?;
+        let outcome = waiting(format!("replaying {}", counted(count, "failure")), replay.wait(&self.client)).await;
+        let outcome = outcome.map_err(|error| self.with_list_hint(error.into()))?;
         self.print_replay(name, count, Some(outcome))?;
         if outcome.failed > 0 {
             return Err(Failure::failed(format!("{} failed again", counted(outcome.failed, "record")))
