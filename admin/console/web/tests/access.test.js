@@ -122,7 +122,8 @@ test("a read-only user sees everything and can change nothing", async () => {
     "pipeline/resume": lake,
     "pipeline/replay": lake,
   };
-  const posts = [...readFileSync("../src/api/mod.rs", "utf8").matchAll(/"\/([^"]+)", post\(/g)].map(([, path]) => path);
+  const routes = readFileSync("../src/api/mod.rs", "utf8").matchAll(/(?:Route::post|\.route)\("\/([^"]+)"/g);
+  const posts = [...routes].map(([, path]) => path);
   const changing = posts.filter((path) => !/^(session\/|records\/|sql$)/.test(path));
   assert.deepEqual(Object.keys(changes).sort(), changing.sort(), "this test tries every route that changes something");
   for (const [path, body] of Object.entries(changes)) assert.equal(await call(page, path, body), 403, path);
