@@ -23,6 +23,8 @@ fn main() -> Result<(), Box<dyn error::Error>> {
 
     let mut names = tonic_prost_build::Config::new();
     names.enable_type_names();
+    // Few runs have one, and a response may have thousands of runs.
+    names.boxed(".braid.v1.AppendRun.failure");
     names.skip_debug([".braid.v1.ResourceSecret"]);
     let services = tonic_prost_build::configure().bytes(".").build_transport(false);
     services.codec_path("crate::codec::Counted").compile_fds_with_config(set, names)?;

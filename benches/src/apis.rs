@@ -179,12 +179,13 @@ async fn put_grpc(address: &str, request: v1::PutRecordsRequest, until: Instant)
 }
 
 async fn put_http(address: &str, api: Api, body: Bytes, until: Instant) -> Vec<Duration> {
-    let mut node = Connection::open(address).await;
+    let mut node = Connection::open(address, None).await;
     let content_type = if api == Api::Json { JSON } else { CBOR };
+    let request = node.sign("Kinesis_20131202.PutRecords", content_type, body);
     let mut calls = Vec::new();
     while Instant::now() < until {
         let began = Instant::now();
-        let answer = node.call("Kinesis_20131202.PutRecords", content_type, body.clone()).await;
+        let answer = node.call(request.clone()).await;
         // In both encodings, a failed record has an "ErrorCode", and a failed call a "__type".
         let failed = |name: &[u8]| answer.windows(name.len()).any(|it| it == name);
         assert!(!failed(b"ErrorCode") && !failed(b"__type"), "{}", String::from_utf8_lossy(&answer));

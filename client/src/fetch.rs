@@ -77,6 +77,7 @@ impl Client {
             starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
             max_bytes,
             reader: reader.to_owned(),
+            accept_encoded: true,
         };
         let caller = self.caller.bounded().routed_to(group);
         let call =
@@ -96,10 +97,11 @@ impl Client {
 
 fn decode(response: v1::FetchRecordsResponse) -> Result<Fetched, Unreadable> {
     let event = response.event.unwrap_or_default();
-    // Copied: a slice would keep the response's whole buffer alive, which is 8 KiB even for one small record.
-    let record = |record: v1::Record| wire::record(v1::Record { data: Bytes::copy_from_slice(&record.data), ..record });
+    let mut records = wire::records(event.records, event.encoded)?;
+    // Copied: a record that the caller keeps would otherwise keep the response's whole buffer alive.
+    records.iter_mut().for_each(|record| record.data = Bytes::copy_from_slice(&record.data));
     Ok(Fetched {
-        records: event.records.into_iter().map(record).collect::<Result<_, _>>()?,
+        records,
         continuation: wire::sequence_number(&event.continuation_sequence_number)?,
         behind_latest: Duration::from_millis(event.millis_behind_latest),
         has_more: response.has_more,

@@ -73,7 +73,10 @@ pub use consumer::{Checkpoint, Consumer, ConsumerOptions, Event, Position, Recor
 pub use error::{Error, ErrorKind};
 pub use fetch::Fetched;
 pub use group::{GroupConsumer, GroupOptions, Leases, ShardLease, ShardReader};
-pub use producer::{Ack, Import, Permit, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, Summary};
+pub use producer::{
+    Ack, Import, Permit, Producer, ProducerOptions, PutAllFailed, PutAllFuture, PutFailed, PutFuture, PutRecord,
+    Summary,
+};
 pub use stream::StreamHandle;
 
 /// Compiles the programs in the guide.

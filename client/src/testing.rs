@@ -457,6 +457,7 @@ impl Braid for Node {
         describe_shard_contents DescribeShardContentsRequest DescribeShardContentsResponse;
         merge_shards MergeShardsRequest MergeShardsResponse;
         put_record PutRecordRequest PutRecordResponse;
+        append_slices AppendSlicesRequest AppendSlicesResponse;
         change_access ChangeAccessRequest ChangeAccessResponse;
         describe_access DescribeAccessRequest DescribeAccessResponse;
         explain_access ExplainAccessRequest ExplainAccessResponse;

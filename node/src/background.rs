@@ -241,6 +241,7 @@ impl Background {
         let c = &self.config;
         NewCluster {
             data_groups: c.data_groups,
+            shards_per_group: c.shards_per_group,
             settings: Settings {
                 replicas: c.replicas(),
                 retention_ms_min: c.retention_floor_ms,

@@ -9,8 +9,8 @@ use bytes::Buf;
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, skip_field};
 use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder};
-use tonic_prost::{ProstDecoder, ProstEncoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic_prost::ProstDecoder;
 
 /// Each element of a repeated field counts. The longest lists that nodes send have 10,000 elements.
 pub const FIELDS_MAX: usize = 1 << 16;
@@ -31,15 +31,37 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = ReservingEncoder<T>;
     type Decoder = CountedDecoder<U>;
 
-    fn encoder(&mut self) -> ProstEncoder<T> {
-        ProstEncoder::default()
+    fn encoder(&mut self) -> ReservingEncoder<T> {
+        ReservingEncoder(PhantomData)
     }
 
     fn decoder(&mut self) -> CountedDecoder<U> {
-        CountedDecoder(ProstDecoder::default())
+        CountedDecoder(ProstDecoder::new(buffer_settings()))
+    }
+}
+
+/// Each call allocates a buffer per direction. tonic's 8 KiB are far more than most messages need; larger ones reserve their size.
+fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(2 << 10, 32 << 10)
+}
+
+/// Reserves a message's length first. A buffer that grows field by field copies a large message several times.
+pub struct ReservingEncoder<T>(PhantomData<T>);
+
+impl<T: Message> Encoder for ReservingEncoder<T> {
+    type Item = T;
+    type Error = Status;
+
+    fn encode(&mut self, message: T, buf: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buf.reserve(message.encoded_len());
+        message.encode(buf).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
     }
 }
 

@@ -321,6 +321,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
     let fixed = |zones, groups| Topology {
         zones,
         groups,
+        shards_per_group: 0,
         heartbeat_ms: 250,
         election_ms: (750, 1_200),
         mixed_timeouts: false,
@@ -352,6 +353,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         trim_every_ms: *rng.pick(&[5_000, 5_000, 10_000, 60_000]).expect("not empty"),
         forget_grace_ms: *rng.pick(&[0, 0, 5_000, 3_600_000]).expect("not empty"),
         upgraded: profile == Profile::Swarm && rng.chance(120),
+        shards_per_group: *rng.pick(&[0, 1, 2, 4, 128]).expect("not empty"),
     }
 }
 

@@ -75,6 +75,7 @@ pub fn run(seed: u64) -> Week {
     let topology = Topology {
         zones: [1, 1, 1],
         groups: 1,
+        shards_per_group: 0,
         heartbeat_ms: 250,
         election_ms: (750, 1_200),
         mixed_timeouts: false,

@@ -36,8 +36,8 @@ const CLIENT_PORT: u16 = 7101;
 /// The wall-clock time at which the simulation begins, in milliseconds since the Unix epoch.
 pub const EPOCH_MS: u64 = 1_750_000_000_000;
 
-/// An older version, given by the highest feature level that it supports. Level 8 adds no command, so an upgrade from level 7
-/// would meet no command that a node can't read, and no fallback.
+/// An older version, given by the highest feature level that it supports. An upgrade from a later one would meet none of
+/// the clients' fallbacks.
 pub const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
 /// The recorded reason if a node stopped because it was told to.
@@ -50,6 +50,9 @@ pub struct Topology {
     pub zones: [u32; 3],
     /// Number of data groups.
     pub groups: u32,
+    /// The nodes' setting. Stored plans without it spread their streams.
+    #[serde(default)]
+    pub shards_per_group: u32,
     /// Time between heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
     /// Election timeout (minimum, maximum), in milliseconds.
@@ -200,6 +203,7 @@ impl World {
             ("client_listen", &client),
             ("client_advertise", &client),
             ("data_groups", &t.groups),
+            ("shards_per_group", &t.shards_per_group),
             ("heartbeat_ms", &t.heartbeat_ms),
             ("election_timeout_min_ms", &t.election_ms.0),
             ("election_timeout_max_ms", &t.election_ms_of(number).1),

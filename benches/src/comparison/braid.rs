@@ -10,18 +10,26 @@ use braid_jepsen::cluster::{BOUND, Cluster, NODES, command};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tokio_rustls::TlsConnector;
 
-use super::load::Publisher;
+use super::load::{Noise, Publisher};
 use super::writes::System;
 
 pub const SHARDS: u32 = 100;
 
+/// The records of one `put_all`.
+pub const BATCH_RECORDS: u64 = 2_000;
+
+pub const LOOK_AGAIN: Duration = Duration::from_millis(200);
+
 pub struct Braid {
     pub cluster: Cluster,
     pub client: Client,
+    /// For the Kinesis API, if the nodes speak TLS.
+    pub tls: Option<TlsConnector>,
 }
 
-fn unthrottled(settings: &str) -> String {
+pub fn unthrottled(settings: &str) -> String {
     format!("throttle = \"off\"\n{settings}")
 }
 
@@ -41,20 +49,25 @@ impl Braid {
         }
     }
 
-    /// Returns once the leaders are spread over the nodes: a leader that moves would show in a percentile.
     pub async fn start(program: &Path, settings: &str) -> Braid {
         let cluster = Cluster::start(program, &unthrottled(settings)).await;
         let client = cluster.client().await;
+        Braid { cluster, client, tls: None }.with_leaders_spread().await
+    }
+
+    /// Returns once the leaders are spread over the nodes: a leader that moves would show in a percentile.
+    pub async fn with_leaders_spread(self) -> Braid {
         let began = Instant::now();
         loop {
-            let groups = client.cluster_status().await.expect("a status").groups;
+            let groups = self.client.cluster_status().await.map(|status| status.groups).unwrap_or_default();
             let mut led = BTreeMap::new();
             groups.iter().skip(1).for_each(|group| *led.entry(group.leader).or_insert(0) += 1);
-            if led.len() == NODES && led.values().all(|count| *count == (groups.len() - 1) / NODES) {
-                return Braid { cluster, client };
+            let share = groups.len().saturating_sub(1).div_ceil(NODES);
+            if share > 0 && led.iter().all(|(leader, count)| leader.is_some() && *count <= share) {
+                return self;
             }
             assert!(began.elapsed() < BOUND, "the leaders are not spread: {led:?}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 
@@ -76,12 +89,19 @@ impl System for Braid {
         self.producer(name, SHARDS, ProducerOptions::default()).await
     }
 
-    async fn eager_publisher(&self, name: &str) -> Producer {
-        self.producer(name, SHARDS, ProducerOptions::default().linger(Duration::ZERO)).await
-    }
-
     fn cpu(&self) -> Duration {
         (0..NODES).map(|node| self.cluster.cpu(node)).sum()
+    }
+}
+
+/// Publishes [`BATCH_RECORDS`] records for each that the load generator asks for.
+pub struct WholeBatches(pub Producer, pub Noise);
+
+impl Publisher for WholeBatches {
+    async fn publish(&self, nth: u64, _: Bytes) -> BoxFuture<'static, bool> {
+        let numbers = nth * BATCH_RECORDS..(nth + 1) * BATCH_RECORDS;
+        let records = numbers.map(|number| PutRecord::new(number.to_string(), self.1.next()));
+        self.0.enqueue_all(records).await.map(|outcome| outcome.is_ok()).boxed()
     }
 }
 

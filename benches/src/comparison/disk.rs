@@ -3,10 +3,9 @@
 use std::time::{Duration, Instant};
 
 use braid_env::disk::{File, Open};
-use bytes::Bytes;
 use tokio::task::JoinSet;
 
-use super::load::Latencies;
+use super::load::{Latencies, Noise};
 use super::results::Column;
 use super::writes::RECORD_BYTES;
 
@@ -29,7 +28,7 @@ pub async fn measure(duration: Duration, column: &mut Column<'_>) {
 
 /// Fills one preallocated file after the other, with direct I/O and an fdatasync for each write.
 async fn append(prefix: std::path::PathBuf, write_bytes: usize, duration: Duration) -> Latencies {
-    let (until, data) = (Instant::now() + duration, Bytes::from(vec![b'x'; write_bytes]));
+    let (until, data) = (Instant::now() + duration, Noise::new(write_bytes).next());
     let mut latencies = Latencies::default();
     for nth in (0..).take_while(|_| Instant::now() < until) {
         let path = prefix.with_extension(nth.to_string());

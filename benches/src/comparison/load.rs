@@ -3,14 +3,16 @@
 //! At a fixed rate the loop is open: a record's latency counts from the moment when it was due, so a system that holds
 //! the generator up hides nothing (coordinated omission).
 
-use std::sync::Arc;
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use hdrhistogram::Histogram;
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 
 /// A system's own batching client, for one stream.
 pub trait Publisher {
@@ -22,10 +24,11 @@ pub trait Publisher {
 pub enum Pace {
     /// Records per second, whether or not earlier ones are acknowledged.
     Rate(u32),
-    /// As fast as possible, with this many records unacknowledged.
+    /// As fast as possible, with this many records from the oldest unacknowledged one on. Only that one's latency is exact.
     Window(usize),
 }
 
+#[derive(Default)]
 pub struct Outcome {
     /// Of the acknowledged records.
     pub latencies: Latencies,
@@ -35,6 +38,13 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    fn count(&mut self, latency: Option<Duration>) {
+        match latency {
+            Some(latency) => self.latencies.record(latency),
+            None => self.failed += 1,
+        }
+    }
+
     pub fn per_second(&self) -> f64 {
         self.latencies.count() as f64 / self.took.as_secs_f64()
     }
@@ -62,10 +72,34 @@ impl Latencies {
     }
 }
 
-/// The data of records that are all alike. Nothing on the way compresses, so random bytes would make no difference.
-pub fn constant(bytes: usize) -> impl Fn(Instant) -> Bytes {
-    let data = Bytes::from(vec![b'x'; bytes]);
-    move |_| data.clone()
+/// Data that does not compress: consecutive pieces of some megabytes of random bytes.
+pub struct Noise {
+    bytes: usize,
+    at: Cell<usize>,
+}
+
+impl Noise {
+    /// Pieces of `bytes`, at most a mebibyte.
+    pub fn new(bytes: usize) -> Noise {
+        Noise { bytes, at: Cell::new(0) }
+    }
+
+    pub fn next(&self) -> Bytes {
+        static POOL: LazyLock<Vec<u8>> = LazyLock::new(|| {
+            let mut pool = vec![0; 4 << 20];
+            braid_env::random::fill(&mut pool);
+            pool
+        });
+        let at = if self.at.get() + self.bytes > POOL.len() { 0 } else { self.at.get() };
+        self.at.set(at + self.bytes);
+        Bytes::from_static(&POOL[at..at + self.bytes])
+    }
+}
+
+/// [`Noise`] for [`drive`].
+pub fn noise(bytes: usize) -> impl Fn(Instant) -> Bytes {
+    let noise = Noise::new(bytes);
+    move |_| noise.next()
 }
 
 /// Publishes for `duration`, then waits for all outcomes. `data` makes a record from the time at which it is due.
@@ -75,48 +109,67 @@ pub async fn drive(
     duration: Duration,
     data: impl Fn(Instant) -> Bytes,
 ) -> Outcome {
+    match pace {
+        Pace::Rate(rate) => drive_until(publisher, rate, |elapsed| elapsed >= duration, data).await,
+        Pace::Window(records) => fill_window(publisher, records, duration, data).await,
+    }
+}
+
+/// Publishes `rate` records per second, until it `is_over` for the record that is due after this time.
+pub async fn drive_until(
+    publisher: &impl Publisher,
+    rate: u32,
+    is_over: impl Fn(Duration) -> bool,
+    data: impl Fn(Instant) -> Bytes,
+) -> Outcome {
     let began = Instant::now();
     let (sent, mut arrivals) = mpsc::unbounded_channel();
-    let window = Arc::new(Semaphore::new(match pace {
-        Pace::Rate(_) => Semaphore::MAX_PERMITS,
-        Pace::Window(records) => records,
-    }));
     let collector = tokio::spawn(async move {
-        let (mut pending, mut latencies, mut failed) = (FuturesUnordered::new(), Latencies::default(), 0);
+        let (mut pending, mut outcome) = (FuturesUnordered::new(), Outcome::default());
         loop {
             tokio::select! {
                 biased;
-                Some(outcome) = pending.next() => match outcome {
-                    Some(latency) => latencies.record(latency),
-                    None => failed += 1,
-                },
-                Some(outcome) = arrivals.recv() => pending.push(outcome),
-                else => return Outcome { latencies, failed, took: began.elapsed() },
+                Some(latency) = pending.next() => outcome.count(latency),
+                Some(next) = arrivals.recv() => pending.push(next),
+                else => return Outcome { took: began.elapsed(), ..outcome },
             }
         }
     });
-    for nth in 0.. {
-        let slot = window.clone().acquire_owned().await.expect("never closed");
-        let now = Instant::now();
-        let due = match pace {
-            Pace::Rate(rate) => began + Duration::from_secs(nth) / rate,
-            Pace::Window(_) => now,
-        };
-        if due >= began + duration {
-            break;
-        }
-        if due > now {
+    for nth in (0..).take_while(|nth| !is_over(Duration::from_secs(*nth) / rate)) {
+        let due = began + Duration::from_secs(nth) / rate;
+        if due > Instant::now() {
             tokio::time::sleep_until(due.into()).await;
         }
         let acknowledged = publisher.publish(nth, data(due)).await;
-        let outcome = async move {
-            let _slot = slot;
-            acknowledged.await.then(|| due.elapsed())
-        };
-        assert!(sent.send(outcome).is_ok(), "the collector ends last");
+        let latency = async move { acknowledged.await.then(|| due.elapsed()) };
+        assert!(sent.send(latency).is_ok(), "the collector ends last");
     }
     drop(sent);
     collector.await.expect("the collector does not panic")
+}
+
+/// Awaits the outcomes in order, so that the generator needs no task and no channel of its own.
+async fn fill_window(
+    publisher: &impl Publisher,
+    window: usize,
+    duration: Duration,
+    data: impl Fn(Instant) -> Bytes,
+) -> Outcome {
+    let (began, mut outcome) = (Instant::now(), Outcome::default());
+    let (mut pending, mut now) = (VecDeque::with_capacity(window), began);
+    for nth in 0.. {
+        let is_over = now >= began + duration;
+        if !is_over {
+            pending.push_back((now, publisher.publish(nth, data(now)).await));
+        }
+        if is_over || pending.len() == window {
+            let Some((due, acknowledged)) = pending.pop_front() else { break };
+            let is_acknowledged = acknowledged.await;
+            now = Instant::now();
+            outcome.count(is_acknowledged.then(|| now - due));
+        }
+    }
+    Outcome { took: began.elapsed(), ..outcome }
 }
 
 #[cfg(test)]
@@ -140,7 +193,7 @@ mod tests {
     #[tokio::test]
     async fn a_stall_counts_against_every_record_that_was_due_during_it() {
         let stall = Duration::from_millis(200);
-        let outcome = drive(&Stalling(stall), Pace::Rate(1_000), stall / 2, constant(1)).await;
+        let outcome = drive(&Stalling(stall), Pace::Rate(1_000), stall / 2, noise(1)).await;
         assert_eq!((outcome.latencies.count(), outcome.failed), (90, 10));
         assert!(outcome.latencies.quantile_ms(0.0) >= 100.0, "{}", outcome.latencies.quantile_ms(0.0));
     }

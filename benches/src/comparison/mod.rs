@@ -10,6 +10,7 @@ mod machine;
 mod nats;
 mod reads;
 mod results;
+mod secured;
 mod single_calls;
 mod stress;
 mod writes;
@@ -19,14 +20,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use braid_jepsen::cluster::NODES;
+
 use self::braid::{Braid, SHARDS};
 use self::machine::CpuTime;
 use self::nats::{Nats, STREAMS};
 use self::results::{Column, Results};
+use self::writes::System;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// A braid program to compare with; its file name heads its column
+    /// A braid program to compare with; its directory's name heads its column
     #[arg(long, value_name = "PROGRAM")]
     release: Option<PathBuf>,
     /// The nats-server program to compare with, 2.10 or newer
@@ -36,7 +40,7 @@ pub struct Args {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Seconds of each measurement, 1 to 60
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=60))]
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
     /// Measure only these [default: all]
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -51,12 +55,18 @@ pub struct Args {
 
 #[derive(Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Part {
+    /// The CPU time of nodes without load
+    Idle,
     /// One put after the other
     Lone,
     /// Latency at fixed rates from 1,000 to 120,000 records/s
     Rates,
     /// Full speed with records of 1 KiB and of 100 bytes, and the disk alone
     Batched,
+    /// Full speed with one outcome for many records of 100 bytes
+    WholeBatches,
+    /// Batches and single calls with TLS, access keys and signatures
+    Secured,
     /// One record per call, by the Kinesis API and by gRPC
     SingleCalls,
     /// From put to subscriber
@@ -130,7 +140,7 @@ pub async fn run(program: &Path, args: &Args) -> Result<(), Box<dyn Error>> {
 fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String, Contender<'a>)> {
     let mut all = vec![("Braid".to_owned(), Contender::Braid { program, settings: args.setting.join("\n") })];
     if let Some(program) = &args.release {
-        let name = program.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = program.parent().and_then(Path::file_name).unwrap_or_default().to_string_lossy().into_owned();
         all.push((name, Contender::Braid { program, settings: String::new() }));
     }
     if let Some(program) = &args.nats
@@ -171,6 +181,11 @@ impl Contender<'_> {
         match self {
             Contender::Braid { program, settings } => {
                 measure_braid(Braid::start(program, settings).await, plan, column).await;
+                if plan.has(Part::Secured) {
+                    let braid = secured::start(program, settings).await;
+                    writes::batched(&braid, "batched, 1 KiB, TLS", writes::RECORD_BYTES, plan.duration, column).await;
+                    single_calls::measure(&braid, plan.duration, column).await;
+                }
                 if plan.has(Part::Overload) {
                     stress::overload(program, column).await;
                 }
@@ -184,7 +199,16 @@ impl Contender<'_> {
 }
 
 async fn measure_braid(mut braid: Braid, plan: &Plan, column: &mut Column<'_>) {
+    if plan.has(Part::Idle) {
+        let before = braid.cpu();
+        tokio::time::sleep(plan.duration).await;
+        let share = (braid.cpu() - before).as_secs_f64() / plan.duration.as_secs_f64() / NODES as f64;
+        column.add("idle: % of a core per node", 100.0 * share);
+    }
     writes::measure(&braid, plan, column).await;
+    if plan.has(Part::WholeBatches) {
+        writes::whole_batches(&braid, plan.duration, column).await;
+    }
     if plan.has(Part::SingleCalls) {
         single_calls::measure(&braid, plan.duration, column).await;
     }

@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use braid_client::{ConsumerOptions, Position};
+use braid_client::{Client, ConsumerOptions, Position};
 use bytes::{Buf, Bytes};
 
 use super::braid::Braid;
-use super::load::{Latencies, Pace, constant, drive};
+use super::load::{Latencies, Noise, Pace, drive, drive_until, noise};
 use super::results::Column;
 use super::writes::{FULL_SPEED, ORDINARY_RATE, RECORD_BYTES, System, WARM_UP};
 
@@ -18,8 +18,9 @@ pub async fn subscriber(braid: &Braid, duration: Duration, column: &mut Column<'
     let options = ConsumerOptions::default().start(Position::TrimHorizon);
     let mut consumer = braid.client.consumer("subscribed", options).await.expect("a consumer");
     let began = Instant::now();
+    let noise = Noise::new(RECORD_BYTES);
     let stamped = move |due: Instant| {
-        let mut data = vec![b'x'; RECORD_BYTES];
+        let mut data = noise.next().to_vec();
         data[..8].copy_from_slice(&((due - began).as_micros() as u64).to_be_bytes());
         Bytes::from(data)
     };
@@ -41,13 +42,16 @@ pub async fn subscriber(braid: &Braid, duration: Duration, column: &mut Column<'
     column.add("put to subscriber at 10,000/s: p99 ms", latencies.quantile_ms(0.99));
 }
 
-/// Reads a backlog from its oldest record, for `duration` or to its end, while another stream takes an ordinary load.
+/// Reads a backlog from its oldest record, for `duration` or to its end, while another stream takes an ordinary load. The writes
+/// count only for as long as the reading lasts.
 pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
-    drive(&braid.publisher("backlog").await, FULL_SPEED, duration, constant(RECORD_BYTES)).await;
+    drive(&braid.publisher("backlog").await, FULL_SPEED, duration, noise(RECORD_BYTES)).await;
     let producer = braid.publisher("beside-backlog").await;
     let options = ConsumerOptions::default().start(Position::TrimHorizon).until_tip(true);
-    let mut consumer = braid.client.consumer("backlog", options).await.expect("a consumer");
-    let reader = tokio::spawn(async move {
+    let (endpoints, client_options) = (braid.cluster.endpoints(), braid.client.options().clone());
+    let read = async move {
+        let client = Client::connect(endpoints, client_options).await.expect("a client");
+        let mut consumer = client.consumer("backlog", options).await.expect("a consumer");
         let (began, mut read) = (Instant::now(), 0);
         while began.elapsed() < duration
             && let Some(next) = consumer.next().await
@@ -55,8 +59,12 @@ pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>
             read += next.expect("a cluster at rest").records.len();
         }
         read as f64 / began.elapsed().as_secs_f64()
+    };
+    // The reader is another program: on the writer's thread and connections, it would delay the writes there.
+    let reader = tokio::task::spawn_blocking(|| {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(read)
     });
-    let written = drive(&producer, Pace::Rate(ORDINARY_RATE), duration, constant(RECORD_BYTES)).await;
+    let written = drive_until(&producer, ORDINARY_RATE, |_| reader.is_finished(), noise(RECORD_BYTES)).await;
     column.add("catch-up beside 15,000/s: records/s read", reader.await.expect("the consumer does not panic"));
     column.add("catch-up beside 15,000/s: writes' p99 ms", written.latencies.quantile_ms(0.99));
 }

@@ -200,6 +200,17 @@ async fn interrupt(cluster: &Cluster, arguments: &[&str], ready: impl Fn() -> bo
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn bench_reads_back_what_it_has_put_singly_or_in_whole_batches() {
+    let cluster = Cluster::start(Path::new(BINARY), SETTINGS).await;
+    let bench = ["bench", "--shards", "4", "--records-per-second", "400", "--warm-up", "1s", "--duration", "1s"];
+    for more in [&[][..], &["--whole-batches", "--batch", "50"]] {
+        let verified = &json(&cluster, &[&bench, more].concat())["verified"];
+        assert!(verified["good"].as_u64() > Some(0), "{more:?}: {verified}");
+        assert_eq!([&verified["missing"], &verified["wrong"]], [0, 0], "{more:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_interrupted_bench_leaves_no_stream_behind_and_a_put_says_what_is_stored() {
     let cluster = Cluster::start(Path::new(BINARY), SETTINGS).await;
     let streams = || json(&cluster, &["stream", "list"]).as_array().expect("a list").clone();

@@ -19,7 +19,8 @@ const CLICKS: u64 = 12_000;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_click_is_in_one_sum_while_workers_and_nodes_are_killed() {
     let binary = Path::new(env!("CARGO_BIN_EXE_braid"));
-    let mut cluster = Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+    let mut cluster =
+        Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false").await;
     let client = cluster.client().await;
     let (clicks, sums) = (client.stream("clicks"), client.stream("sums"));
     for stream in [&clicks, &sums] {

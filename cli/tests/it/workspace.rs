@@ -133,7 +133,16 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ),
     (
         "braid-benches",
-        &["braid-client", "braid-devices", "braid-jepsen", "braid-log", "braid-stream", "braid-env", "braid-proto"],
+        &[
+            "braid-aws",
+            "braid-client",
+            "braid-devices",
+            "braid-jepsen",
+            "braid-log",
+            "braid-stream",
+            "braid-env",
+            "braid-proto",
+        ],
         &[],
     ),
     (

@@ -158,6 +158,7 @@ impl Reader {
             starting_position: Some(v1::StartingPosition { r#type: kind.into(), sequence_number, timestamp_ms }),
             consumer: self.options.fan_out_consumer.clone().unwrap_or_default(),
             reader: self.options.name.clone(),
+            accept_encoded: true,
         };
         self.iterator = None; // the subscription overtakes it
         let address = self.client.caller.nodes().address_for(self.group, Instant::now());
@@ -209,18 +210,19 @@ impl Reader {
         }
     }
 
-    async fn take_event(&mut self, mut event: v1::SubscribeToShardEvent) -> Result<(), Pause> {
+    async fn take_event(&mut self, event: v1::SubscribeToShardEvent) -> Result<(), Pause> {
         let resumed = self.is_served();
+        let mut records = wire::records(event.records, event.encoded).map_err(|e| self.unreadable(&e))?;
         if planted(Bug::ResumeSwallowsEvent) && resumed {
-            event.records.clear();
+            records.clear();
         }
         let ended = event.end_of_shard || !event.child_shards.is_empty();
         let children = self.children(event.child_shards)?;
         let place = wire::sequence_number(&event.continuation_sequence_number).map_err(|e| self.unreadable(&e))?;
-        if event.records.is_empty() {
+        if records.is_empty() {
             self.cursor.continue_after(place);
         }
-        let handed = self.hand_over(event.records, event.millis_behind_latest, ended.then_some(&children)).await;
+        let handed = self.hand_over(records, event.millis_behind_latest, ended.then_some(&children)).await;
         self.cursor.continue_after(place);
         self.is_positioned(self.cursor.position());
         handed?;
@@ -275,7 +277,11 @@ impl Reader {
                 Ok(children) => children,
                 Err(pause) => return pause,
             };
-            if let Err(pause) = self.hand_over(answer.records, behind, ended.then_some(&children)).await {
+            let records = match wire::records(answer.records, None) {
+                Ok(records) => records,
+                Err(why) => return self.unreadable(&why),
+            };
+            if let Err(pause) = self.hand_over(records, behind, ended.then_some(&children)).await {
                 return pause;
             }
             drop(permit);
@@ -317,12 +323,11 @@ impl Reader {
     /// application's buffer is full.
     async fn hand_over(
         &mut self,
-        records: Vec<v1::Record>,
+        records: Vec<Record>,
         millis_behind_latest: u64,
         ended: Option<&Vec<ChildShard>>,
     ) -> Result<(), Pause> {
-        let given = records.into_iter().map(wire::record).collect::<Result<Vec<_>, _>>();
-        let accepted = self.cursor.accept(given.map_err(|e| self.unreadable(&e))?);
+        let accepted = self.cursor.accept(records);
         if accepted.records.is_empty() && ended.is_none() {
             return Ok(());
         }

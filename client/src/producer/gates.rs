@@ -18,6 +18,7 @@ use braid_env::time::Instant;
 use braid_stream::HashKey;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::record::PutRecord;
 use super::routes::Routes;
 use crate::admin::shards::ShardId;
 use crate::admin::streams::ShardLimits;
@@ -36,7 +37,8 @@ pub(super) struct Gates {
 
 struct Open {
     routes: Routes,
-    gates: BTreeMap<ShardId, Arc<Gate>>,
+    /// In the order of the routes.
+    gates: Vec<Arc<Gate>>,
 }
 
 /// What all gates have in common.
@@ -79,7 +81,7 @@ impl Gates {
         let start = u32::try_from(start).unwrap_or(u32::MAX).max(1);
         let record_min = u32::try_from(bytes_per_s / limits.write_records_per_s.max(1)).unwrap_or(u32::MAX).max(1);
         let sizes = Sizes { start, record_min, span: delivery_timeout / QUEUE_PART };
-        let gates = Gates { sizes, open: RwLock::new(Open { routes: routes.clone(), gates: BTreeMap::new() }) };
+        let gates = Gates { sizes, open: RwLock::new(Open { routes: routes.clone(), gates: Vec::new() }) };
         gates.install(routes);
         gates
     }
@@ -88,8 +90,9 @@ impl Gates {
     /// their outcomes.
     pub fn install(&self, routes: Routes) {
         let mut open = self.open.write().expect("no panic while locked");
-        let mut old = std::mem::take(&mut open.gates);
-        let gate = |shard| (shard, old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(self.sizes))));
+        let old = std::mem::take(&mut open.gates);
+        let mut old: BTreeMap<ShardId, Arc<Gate>> = open.routes.shards().zip(old).collect();
+        let gate = |shard| old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(self.sizes)));
         open.gates = routes.shards().map(gate).collect();
         open.routes = routes;
     }
@@ -98,16 +101,84 @@ impl Gates {
     pub async fn enter(&self, hash: HashKey, bytes: usize) -> Place {
         let gate = {
             let open = self.open.read().expect("no panic while locked");
-            Arc::clone(&open.gates[&open.routes.lookup(hash).shard])
+            Arc::clone(&open.gates[open.routes.position(hash)])
         };
-        // A record that is larger than the start fills it: otherwise it could never enter.
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).max(self.sizes.record_min).min(self.sizes.start);
-        let bytes = Arc::clone(&gate.room).acquire_many_owned(bytes).await.expect("never closed");
-        Place { gate, bytes }
+        gate.enter(self.sizes.of_record(bytes)).await
+    }
+
+    /// Waits for places for the first of `records`: for as many as take half of what a gate always admits, and at least one.
+    pub async fn enter_all(&self, records: &[PutRecord]) -> Places {
+        let (mut place_of, mut wanted) = (Vec::with_capacity(records.len()), Vec::new());
+        {
+            let open = self.open.read().expect("no panic while locked");
+            // For each gate: bytes, records, and the index in `wanted`.
+            let mut shares = vec![(0u32, 0, 0); open.gates.len()];
+            for record in records {
+                let (position, size) = (open.routes.position(record.hash), self.sizes.of_record(record.size()));
+                let (bytes, count, _) = &mut shares[position];
+                if *count > 0 && bytes.saturating_add(size) > self.sizes.start / 2 {
+                    break;
+                }
+                (*bytes, *count) = (*bytes + size, *count + 1);
+                place_of.push(position);
+            }
+            for (gate, (bytes, count, index)) in open.gates.iter().zip(&mut shares).filter(|(_, share)| share.1 > 0) {
+                *index = wanted.len();
+                wanted.push((Arc::clone(gate), *bytes, *count));
+            }
+            place_of.iter_mut().for_each(|position| *position = shares[*position].2);
+        }
+        // In the order of the ranges, so that no two callers wait for each other's places.
+        let mut shared = Vec::with_capacity(wanted.len());
+        for (gate, bytes, unresolved) in wanted {
+            shared.push(SharedPlace { place: Some(gate.enter(bytes).await), unresolved, taken: true });
+        }
+        Places { place_of, shared }
+    }
+}
+
+/// The places of consecutive records: one for all those of a shard.
+pub(super) struct Places {
+    /// For each record, its entry of `shared`.
+    place_of: Vec<usize>,
+    shared: Vec<SharedPlace>,
+}
+
+struct SharedPlace {
+    place: Option<Place>,
+    unresolved: usize,
+    /// The shard has taken all of the resolved records.
+    taken: bool,
+}
+
+impl Places {
+    pub fn records(&self) -> usize {
+        self.place_of.len()
+    }
+
+    /// [`Place::leave`] for the `nth` record. A shard's place is free with its last record, so a slow shard blocks no other.
+    pub fn leave(&mut self, nth: usize, taken: bool, now: Instant) {
+        let shared = &mut self.shared[self.place_of[nth]];
+        (shared.unresolved, shared.taken) = (shared.unresolved - 1, shared.taken && taken);
+        if shared.unresolved == 0 {
+            shared.place.take().expect("each record leaves once").leave(shared.taken, now);
+        }
+    }
+}
+
+impl Sizes {
+    /// What a record counts. One that is larger than the start fills it: otherwise it could never enter.
+    fn of_record(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes).unwrap_or(u32::MAX).max(self.record_min).min(self.start)
     }
 }
 
 impl Gate {
+    async fn enter(self: Arc<Gate>, bytes: u32) -> Place {
+        let bytes = Arc::clone(&self.room).acquire_many_owned(bytes).await.expect("never closed");
+        Place { gate: self, bytes }
+    }
+
     fn new(sizes: Sizes) -> Gate {
         let admits = sizes.start as usize;
         let level = Level { admits, taken: 0.0, at: Instant::now() };
@@ -194,6 +265,18 @@ mod tests {
             place.leave(false, now);
         }
         assert_eq!(enter_all(&gates, 10).len(), 100);
+    }
+
+    #[test]
+    fn many_records_enter_at_once_and_each_shards_leave_without_the_others() {
+        let gates = gates();
+        gates.install(Routes::of(&even(2, 1)).unwrap());
+        let record = |hash| PutRecord::new("k", vec![0; 99]).explicit_hash_key(HashKey(hash));
+        let records = Vec::from_iter([u128::MAX, 0].repeat(10).into_iter().map(record));
+        let mut places = gates.enter_all(&records).now_or_never().unwrap();
+        assert_eq!((places.records(), enter_all(&gates, 100).len()), (10, 5), "half of each gate");
+        (1..10).step_by(2).for_each(|nth| places.leave(nth, true, Instant::now()));
+        assert_eq!(enter_all(&gates, 100).len(), 10);
     }
 
     #[test]

@@ -13,6 +13,7 @@
 //!   Then the cluster tells what it has, and stores nothing twice.
 
 mod append;
+mod bulk;
 mod gates;
 mod import;
 mod numbering;
@@ -21,6 +22,7 @@ mod queue;
 mod record;
 mod routes;
 mod run;
+mod slices;
 mod verdict;
 
 use std::fmt;
@@ -39,14 +41,15 @@ use crate::aggregate::OVERHEAD_BYTES;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
+pub use bulk::{PutAllFailed, PutAllFuture};
 use gates::{Gates, Place};
 pub use import::Import;
 use numbering::Numbering;
 use queue::Queues;
 pub use record::{Ack, PutFailed, PutRecord};
 use routes::Routes;
-use run::{Message, Orders, Packing, Ticket, Worker};
-use verdict::{Pending, Rules};
+use run::{Claim, Message, Orders, Packing, Put, Worker};
+use verdict::Rules;
 
 /// Memory that a waiting record uses besides its bytes: entries in maps and queues, and the channel for its outcome. It
 /// counts towards the limit, so that many tiny records are limited too.
@@ -72,8 +75,12 @@ const BUFFERED_BYTES_MAX: usize = u32::MAX as usize;
 pub struct ProducerOptions {
     /// How long a record may wait for others to join its batch: up to five times as long while another batch for the same Raft
     /// group is in flight.
+    ///
+    /// With zero, the default, a record is sent at once if the producer is idle. A busy producer waits for its batch in flight,
+    /// for at most 8 ms, and leaves up to 2 ms between batches that are not full.
     pub linger: Duration,
-    /// Maximum number of records in a batch: 1 to 500.
+    /// Maximum number of records in a batch: 1 to 10,000. Batches have at most 500 with `aggregate_bytes`, with `exactly_once`, and
+    /// for nodes before version 0.2.0.
     pub max_batch_records: usize,
     /// Maximum size of a batch, data plus partition keys: up to 5 MiB. A record that is larger goes alone.
     pub max_batch_bytes: u64,
@@ -103,8 +110,8 @@ pub struct ProducerOptions {
 impl Default for ProducerOptions {
     fn default() -> ProducerOptions {
         ProducerOptions {
-            linger: Duration::from_millis(2),
-            max_batch_records: limits::PUT_RECORDS_MAX,
+            linger: Duration::ZERO,
+            max_batch_records: limits::APPEND_RECORDS_MAX,
             max_batch_bytes: limits::PUT_BYTES_MAX,
             max_in_flight_per_group: 8,
             max_buffered_bytes: 64 << 20,
@@ -136,7 +143,7 @@ impl ProducerOptions {
 
     /// Checks the options for a stream whose records have up to `record_bytes_max` bytes.
     fn check(&self, record_bytes_max: usize) -> Result<(), Error> {
-        within("max_batch_records", self.max_batch_records, 1..=limits::PUT_RECORDS_MAX)?;
+        within("max_batch_records", self.max_batch_records, 1..=limits::APPEND_RECORDS_MAX)?;
         within("max_batch_bytes", self.max_batch_bytes, 1..=limits::PUT_BYTES_MAX)?;
         within("max_in_flight_per_group", self.max_in_flight_per_group, 1..=IN_FLIGHT_MAX)?;
         within("max_buffered_bytes", self.max_buffered_bytes, 1..=BUFFERED_BYTES_MAX)?;
@@ -183,7 +190,8 @@ impl Summary {
 /// A producer for one stream. Cheap to clone; clones share the queues, the order of records and the memory limit. After
 /// the last clone is dropped, records already put are still sent in the background.
 ///
-/// [`put`](Producer::put) waits for one record's outcome. To have many records on their way, `reserve` room for each,
+/// [`put`](Producer::put) waits for one record's outcome. To have many records on their way, use
+/// [`put_all`](Producer::put_all). If each needs its own outcome, `reserve` room for each,
 /// and collect the futures:
 ///
 /// ```no_run
@@ -255,6 +263,7 @@ impl Producer {
             delivery_timeout: options.delivery_timeout,
             retry_unknown: options.retry_unknown,
             whole_slices: options.exactly_once.is_some(),
+            encoded: aggregate.is_none() && numbering.is_none(),
         };
         let budget_bytes = options.max_buffered_bytes;
         // The channel is unbounded, but its memory is not: every put in it holds a share of the budget.
@@ -319,7 +328,8 @@ impl Producer {
 
     /// Checks a record against the limits.
     fn check(&self, record: &PutRecord) -> Result<(), Error> {
-        let chars = record.key.chars().count();
+        let is_short = (1..=limits::PARTITION_KEY_CHARS_MAX).contains(&record.key.len());
+        let chars = if is_short { 1 } else { record.key.chars().count() };
         if !(1..=limits::PARTITION_KEY_CHARS_MAX).contains(&chars) {
             let message = format!("a partition key has 1 to 256 characters, not {chars}");
             return Err(Error::new(ErrorKind::InvalidArgument, message));
@@ -408,10 +418,9 @@ impl Permit<'_> {
             let why = "the room was reserved for another record";
             Some((record, reply, Error::new(ErrorKind::InvalidArgument, why)))
         } else {
-            let token = Ticket::new(reply, self.share, self.place);
-            let record = Pending { record, put_at: Instant::now(), in_doubt: false, alone: false, token };
-            match self.inbox.send(Message::Put(record)) {
-                Err(mpsc::error::SendError(Message::Put(back))) => Some((back.record, back.token.reply, closed())),
+            let claim = Claim { reply, _share: self.share, place: self.place };
+            match self.inbox.send(Message::Put(Put { record, put_at: Instant::now(), claim })) {
+                Err(mpsc::error::SendError(Message::Put(back))) => Some((back.record, back.claim.reply, closed())),
                 _ => None,
             }
         };
@@ -432,6 +441,11 @@ fn closed() -> Error {
     Error::new(ErrorKind::Closed, "the producer is closed")
 }
 
+fn task_ended() -> PutFailed {
+    let why = "the producer's task ended before the outcome was known";
+    PutFailed::lost(Error::new(ErrorKind::Internal, why).not_done(false))
+}
+
 /// Resolves to a record's outcome. Dropping it does not cancel the record.
 #[derive(Debug)]
 #[must_use = "the outcome of a put is only known from here"]
@@ -441,9 +455,6 @@ impl Future for PutFuture {
     type Output = Result<Ack, PutFailed>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Ready(ready!(Pin::new(&mut self.0).poll(cx)).unwrap_or_else(|_| {
-            let why = "the producer's task ended before the outcome was known";
-            Err(PutFailed::lost(Error::new(ErrorKind::Internal, why).not_done(false)))
-        }))
+        Poll::Ready(ready!(Pin::new(&mut self.0).poll(cx)).unwrap_or_else(|_| Err(task_ended())))
     }
 }

@@ -15,7 +15,7 @@
 //! 4. when shards change, the queues of closed shards accept records but send nothing until all their batches in flight
 //!    are settled. Then all their records move to the new shards' queues.
 //!
-//! One batch in flight per shard costs little: a shard takes 1 MiB/s, and a batch of 500 records per round trip is far
+//! One batch in flight per shard costs little: a shard takes 1 MiB/s, and a slice of 500 records per round trip is far
 //! above that. Batches are cut per *group*, not per leader. So a group that has lost its leader delays only its own
 //! shards, and the leader needs one proposal per batch.
 
@@ -39,6 +39,14 @@ mod tests;
 
 /// A batch that is not full waits at most this many further lingers for the one in flight.
 const BUSY_LINGERS: u32 = 4;
+
+/// The same wait without a linger.
+const BUSY_WAIT: Duration = Duration::from_millis(8);
+
+/// Without a linger, each record of a batch after the first puts the next partial batch off by this much, up to [`PAUSE_MAX`].
+/// Otherwise a steady producer would make the nodes spend all free CPU time on more and smaller log entries.
+const PAUSE_PER_RECORD: Duration = Duration::from_micros(100);
+const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 /// The result of settling a batch.
 #[derive(Debug)]
@@ -114,6 +122,8 @@ struct Lane {
     bytes: u64,
     /// When the lane's oldest record has lingered long enough. `Some` if and only if `ready` is not empty.
     due: Option<Instant>,
+    /// The end of the pause after the last batch.
+    rested: Option<Instant>,
     in_flight: usize,
 }
 
@@ -121,7 +131,13 @@ impl Lane {
     /// When to send a batch that is not full. As in Nagle's algorithm, it waits for the answer to the batch in flight: the
     /// leader would not write it any sooner, and every call costs CPU time at both ends.
     fn send_at(&self, rules: &Rules) -> Option<Instant> {
-        self.due.map(|due| if self.in_flight == 0 { due } else { due + rules.linger * BUSY_LINGERS })
+        let due = self.due?;
+        Some(match (self.in_flight, rules.linger.is_zero()) {
+            (0, true) => due.max(self.rested.unwrap_or(due)),
+            (0, false) => due,
+            (_, true) => due + BUSY_WAIT,
+            (_, false) => due + rules.linger * BUSY_LINGERS,
+        })
     }
 }
 
@@ -157,7 +173,7 @@ impl<T> Queues<T> {
         let next = &self.next_routes;
         let queue = self.shards.entry(route.shard).or_insert_with(|| {
             let retiring = next.as_ref().is_some_and(|next| !next.has(route.shard));
-            ShardQueue::new(route, retiring, self.rules.records_max)
+            ShardQueue::new(route, retiring, self.rules.slice_records_max())
         });
         let (size, ready_at) = (record.size(), record.put_at + self.rules.linger);
         queue.bytes += size;
@@ -178,12 +194,10 @@ impl<T> Queues<T> {
     pub fn cut(&mut self, now: Instant, hurry: bool, given_up: &mut Vec<(T, Outcome)>) -> Option<(BatchId, &Batch<T>)> {
         self.resume(now);
         loop {
-            let rules = &self.rules;
+            let (rules, (records_max, bytes_max)) = (&self.rules, self.rules.full_batch());
             let group = *self.lanes.iter().find_map(|(group, lane)| {
-                let due = lane.send_at(rules)? <= now
-                    || hurry
-                    || lane.records >= rules.records_max
-                    || lane.bytes >= rules.bytes_max;
+                let due =
+                    lane.send_at(rules)? <= now || hurry || lane.records >= records_max || lane.bytes >= bytes_max;
                 (due && lane.in_flight < rules.in_flight_max).then_some(group)
             })?;
             let batch = self.cut_lane(group, now, given_up);
@@ -192,6 +206,7 @@ impl<T> Queues<T> {
             }
             let lane = self.lanes.get_mut(&group).expect("it was found");
             lane.in_flight += 1;
+            lane.rested = Some(now + (PAUSE_PER_RECORD * (batch.records.len() as u32 - 1)).min(PAUSE_MAX));
             self.batches += 1;
             let id = BatchId(self.batches);
             return Some((id, self.in_flight.entry(id).or_insert(batch)));
@@ -224,15 +239,34 @@ impl<T> Queues<T> {
         lane.in_flight -= 1;
 
         let mut settled = Settled { resolved: Vec::with_capacity(verdicts.len()), relist: false };
-        let mut rest = batch.records.into_iter().zip(verdicts);
+        let (mut records, mut verdicts) = (batch.records.into_iter(), verdicts.into_iter());
         for (shard, count) in batch.slices {
-            let slice: Vec<_> = rest.by_ref().take(count).collect();
-            settled.relist |= slice.iter().any(|(_, v)| v.doubts_route(shard));
-            let after = self.rules.judge(slice, now, &mut settled.resolved);
+            let theirs = &verdicts.as_slice()[..count];
+            settled.relist |= theirs.iter().any(|verdict| verdict.doubts_route(shard));
+            let is_acked = theirs.iter().all(|verdict| matches!(verdict, Verdict::Acked(_)));
+            let slice = records.by_ref().take(count).zip(verdicts.by_ref().take(count));
+            let after = if is_acked {
+                settled.resolved.extend(slice.map(|(record, verdict)| match verdict {
+                    Verdict::Acked(ack) => (record.token, Ok(ack)),
+                    other => unreachable!("{other:?} is no acknowledgement"),
+                }));
+                After { again: Vec::new(), acked: true, pause: None, cause: None }
+            } else {
+                self.rules.judge(slice.collect(), now, &mut settled.resolved)
+            };
             self.return_to_queue(shard, after, now, below);
         }
         self.try_change_routes(now);
         settled
+    }
+
+    /// Whether later batches travel as AppendSlices.
+    pub fn is_encoded(&self) -> bool {
+        self.rules.encoded
+    }
+
+    pub fn set_encoded(&mut self, encoded: bool) {
+        self.rules.encoded = encoded;
     }
 
     /// Time from a record's put until it is given up.
@@ -281,7 +315,8 @@ impl<T> Queues<T> {
 
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
-        let mut batch = Batch { group, records: Vec::new(), slices: Vec::new(), ranges: Vec::new() };
+        let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0));
+        let mut batch = Batch { group, records, slices: Vec::new(), ranges: Vec::new() };
         let mut bytes = 0;
         while let Some(shard) = lane.ready.front() {
             let queue = self.shards.get_mut(shard).expect("ready shards have one");
@@ -338,7 +373,7 @@ impl<T> Queues<T> {
         queue.most = match after.acked {
             false if is_throttled && self.rules.whole_slices => (after.again.len() / 2).max(1),
             false => queue.most,
-            true => (queue.most * 2).min(self.rules.records_max),
+            true => (queue.most * 2).min(self.rules.slice_records_max()),
         };
         for record in after.again.into_iter().rev() {
             queue.bytes += record.size();

@@ -7,6 +7,7 @@ use std::fmt;
 
 use braid_proto::v1;
 use braid_stream::producer::Bookmark;
+use braid_stream::slice::RecordView;
 use braid_stream::{HashKey, SequenceNumber};
 use bytes::Bytes;
 
@@ -80,6 +81,11 @@ impl PutRecord {
             number: 0,
             bookmark: self.bookmark.as_ref().map(|bookmark| Bytes::copy_from_slice(&bookmark.0)).unwrap_or_default(),
         }
+    }
+
+    /// The record for a slice.
+    pub(super) fn view(&self) -> RecordView<'_> {
+        RecordView { partition_key: &self.key, explicit_hash: self.explicit, data: &self.data }
     }
 
     /// Decides its shard.

@@ -57,14 +57,19 @@ impl Routes {
 
     /// The shard that takes `key`.
     pub fn lookup(&self, key: HashKey) -> &Route {
-        let route = &self.routes[shard_map::range_of(&self.starts, key)];
+        let route = &self.routes[self.position(key)];
         assert!(route.range.contains(key), "ranges tile the hash keys");
         route
     }
 
-    /// The open shards.
+    /// The position of the shard that takes `key` among [`Routes::shards`].
+    pub fn position(&self, key: HashKey) -> usize {
+        shard_map::range_of(&self.starts, key)
+    }
+
+    /// The open shards, in order of their ranges.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.shards.iter().copied()
+        self.routes.iter().map(|route| route.shard)
     }
 
     /// Whether the shard is open in this snapshot.

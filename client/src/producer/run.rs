@@ -3,7 +3,7 @@
 //! Owns the queues and every ticket. Its invariant: a ticket is resolved exactly once, by `Worker::resolve`. `queue`
 //! makes all decisions; this file carries them out.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::{Future, pending};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,14 +19,15 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tracing::{Instrument, debug, debug_span};
 
+use super::bulk::{Chunk, Tally};
 use super::gates::{Gates, Place};
 use super::numbering::Numbering;
 use super::pack::{Pack, packs};
 use super::queue::{Batch, BatchId, Queues};
-use super::record::{Ack, PutFailed};
+use super::record::{Ack, PutFailed, PutRecord};
 use super::routes::Routes;
 use super::verdict::{Pending, Verdict};
-use super::{Outcome, Summary};
+use super::{Outcome, Summary, slices};
 use crate::admin::shards::Shard;
 use crate::caller::{Effect, Failure, Purpose, Reason};
 use crate::client::Client;
@@ -40,8 +41,12 @@ const INTAKE_MAX: usize = 1_024;
 /// Minimum time between two listings of the shards. After a failover every batch reports outdated routes.
 const RELIST_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long to use PutRecords after a node has not known AppendSlices. It may have been upgraded by then.
+const FALLBACK: Duration = Duration::from_secs(60);
+
 pub(super) enum Message {
-    Put(Pending<Ticket>),
+    Put(Put),
+    PutAll(Box<Chunk>),
     Flush(oneshot::Sender<()>),
     Close,
 }
@@ -61,23 +66,34 @@ pub(super) struct Packing {
     pub numbering: Option<Arc<Numbering>>,
 }
 
-/// A record's claim to an outcome, and its share of the memory limit.
-pub(super) struct Ticket {
+/// A record that was put alone.
+pub(super) struct Put {
+    pub record: PutRecord,
+    pub put_at: Instant,
+    pub claim: Claim,
+}
+
+/// Its claim to an outcome, and its share of the memory limit.
+pub(super) struct Claim {
     pub reply: oneshot::Sender<Outcome>,
-    /// Returned when the ticket is resolved and dropped.
-    _share: OwnedSemaphorePermit,
-    place: Place,
-    /// The entry of `Worker::epochs` that counts it.
-    epoch: u64,
+    /// Returned when the claim is resolved and dropped.
+    pub _share: OwnedSemaphorePermit,
+    pub place: Place,
 }
 
-impl Ticket {
-    pub fn new(reply: oneshot::Sender<Outcome>, share: OwnedSemaphorePermit, place: Place) -> Ticket {
-        Ticket { reply, _share: share, place, epoch: 0 }
-    }
+/// Where a record's outcome goes.
+pub(super) enum Ticket {
+    /// `epoch`: the entry of `Worker::epochs` that counts it.
+    Single { claim: Claim, epoch: u64 },
+    /// To an entry of `Worker::chunks`.
+    InChunk { chunk: u64, nth: u32 },
 }
 
-type Answer = Result<v1::PutRecordsResponse, Failure>;
+enum Answer {
+    Records(Result<v1::PutRecordsResponse, Failure>),
+    Slices(Result<v1::AppendSlicesResponse, Failure>),
+}
+
 type Sent = Pin<Box<dyn Future<Output = (BatchId, Answer)> + Send>>;
 type Listing = Pin<Box<dyn Future<Output = Result<Vec<Shard>, Error>> + Send>>;
 
@@ -89,6 +105,11 @@ pub(super) struct Worker {
     packing: Packing,
     orders: Orders,
     summary: watch::Sender<Summary>,
+    /// The chunks with unresolved records, by their number. Each counts as one put in its epoch.
+    chunks: BTreeMap<u64, (Tally, u64)>,
+    next_chunk: u64,
+    /// When to try AppendSlices again.
+    fallback_until: Option<Instant>,
     sent: FuturesUnordered<Sent>,
     listing: Option<Listing>,
     relist_wanted: bool,
@@ -135,6 +156,9 @@ impl Worker {
             packing,
             orders,
             summary,
+            chunks: BTreeMap::new(),
+            next_chunk: 0,
+            fallback_until: None,
             sent: FuturesUnordered::new(),
             listing: None,
             relist_wanted: false,
@@ -223,17 +247,32 @@ impl Worker {
 
     fn accept(&mut self, message: Message) {
         match message {
-            Message::Put(record) => self.take(record),
+            Message::Put(Put { record, put_at, claim }) => {
+                let epoch = self.count_put();
+                self.take(record, put_at, Ticket::Single { claim, epoch });
+            }
+            Message::PutAll(chunk) => self.take_chunk(*chunk),
             Message::Flush(done) => self.flush(done),
             // Puts already in the inbox are still accepted; later ones fail in `put`.
             Message::Close => self.orders.inbox.close(),
         }
     }
 
-    fn take(&mut self, mut record: Pending<Ticket>) {
-        record.token.epoch = self.first_epoch + self.epochs.len() as u64 - 1;
+    /// Counts an unresolved put in the current epoch, and returns that.
+    fn count_put(&mut self) -> u64 {
         self.epochs.back_mut().expect("never empty").unresolved += 1;
-        self.queues.push(record);
+        self.first_epoch + self.epochs.len() as u64 - 1
+    }
+
+    fn take(&mut self, record: PutRecord, put_at: Instant, token: Ticket) {
+        self.queues.push(Pending { record, put_at, in_doubt: false, alone: false, token });
+    }
+
+    fn take_chunk(&mut self, Chunk { records, put_at, tally }: Chunk) {
+        let (chunk, epoch) = (self.next_chunk, self.count_put());
+        self.next_chunk += 1;
+        self.chunks.insert(chunk, (tally, epoch));
+        (0..).zip(records).for_each(|(nth, record)| self.take(record, put_at, Ticket::InChunk { chunk, nth }));
     }
 
     fn flush(&mut self, done: oneshot::Sender<()>) {
@@ -260,11 +299,23 @@ impl Worker {
         self.summary.send_modify(|summary| outcomes.iter().for_each(|(_, outcome)| summary.count(outcome)));
         let now = Instant::now();
         for (ticket, outcome) in outcomes {
-            let epoch = (ticket.epoch - self.first_epoch) as usize;
-            self.epochs[epoch].unresolved -= 1;
-            ticket.place.leave(outcome.is_ok(), now);
             self.failed |= outcome.as_ref().is_err_and(PutFailed::is_numbered);
-            let _ = ticket.reply.send(outcome); // the caller of put may have dropped the future
+            let epoch = match ticket {
+                Ticket::Single { claim, epoch } => {
+                    claim.place.leave(outcome.is_ok(), now);
+                    let _ = claim.reply.send(outcome); // the caller of put may have dropped the future
+                    epoch
+                }
+                Ticket::InChunk { chunk, nth } => {
+                    if !self.chunks.get_mut(&chunk).expect("it has this record").0.count(nth, outcome, now) {
+                        continue;
+                    }
+                    let (tally, epoch) = self.chunks.remove(&chunk).expect("it was looked at");
+                    tally.finish();
+                    epoch
+                }
+            };
+            self.epochs[(epoch - self.first_epoch) as usize].unresolved -= 1;
         }
         self.end_epochs();
     }
@@ -274,26 +325,32 @@ impl Worker {
         let now = Instant::now();
         let mut given_up = Vec::new();
         let patience = self.queues.delivery_timeout();
+        if self.fallback_until.take_if(|until| *until <= now).is_some() {
+            self.queues.set_encoded(true);
+        }
+        let is_encoded = self.queues.is_encoded();
         while let Some((id, batch)) = self.queues.cut(now, hurry, &mut given_up) {
             if given_up.iter().any(|(_, outcome)| outcome.as_ref().is_err_and(PutFailed::is_numbered)) {
                 // This batch is not sent: it may have higher numbers.
                 self.failed = true;
                 break;
             }
-            let request = request_of(&self.stream, batch, &self.packing);
             let (client, group, numbering) = (self.client.clone(), batch.group, self.packing.numbering.clone());
-            let oldest = batch.records.iter().map(|record| record.put_at).min().unwrap_or(now);
-            let sending = task::spawn(async move {
-                match numbering {
-                    Some(numbering) => numbering.send(group, request, oldest + patience).await,
-                    None => send(client, group, request).await,
-                }
-            });
+            let sending = if is_encoded {
+                task::spawn(send_slices(client, group, slices::request(&self.stream, batch)))
+            } else {
+                let request = request_of(&self.stream, batch, &self.packing);
+                let oldest = batch.records.iter().map(|record| record.put_at).min().unwrap_or(now);
+                task::spawn(async move {
+                    Answer::Records(match numbering {
+                        Some(numbering) => numbering.send(group, request, oldest + patience).await,
+                        None => send(client, group, request).await,
+                    })
+                })
+            };
             self.sent.push(Box::pin(async move {
-                let answer = sending
-                    .await
-                    .unwrap_or_else(|died| Err(Failure::unreadable(format!("the sending task died: {died}"))));
-                (id, answer)
+                let died = |why| Answer::Records(Err(Failure::unreadable(format!("the sending task died: {why}"))));
+                (id, sending.await.unwrap_or_else(died))
             }));
         }
         self.resolve(given_up);
@@ -301,7 +358,27 @@ impl Worker {
 
     fn settle(&mut self, id: BatchId, answer: Answer) {
         let batch = self.queues.in_flight(id).expect("answers are to batches");
-        let verdicts = verdicts_on(batch, answer, &self.client, self.packing.aggregate);
+        let (count, nodes) = (batch.records.len(), self.client.caller.nodes());
+        let verdicts = match answer {
+            Answer::Records(Ok(answer)) => {
+                answer.records.iter().for_each(|result| nodes.learn_leader(batch.group, &result.leader_address));
+                verdicts_on(batch, answer, self.packing.aggregate)
+            }
+            Answer::Slices(Ok(answer)) => {
+                let failures = answer.runs.iter().filter_map(|run| run.failure.as_deref());
+                let leaders = failures.map(|failure| &failure.leader_address);
+                [&answer.leader_address].into_iter().chain(leaders).for_each(|at| nodes.learn_leader(batch.group, at));
+                slices::verdicts(answer.runs, count)
+            }
+            Answer::Slices(Err(failure))
+                if (failure.effect, failure.reason) == (Effect::NotDone, Reason::Unsupported) =>
+            {
+                self.fallback_until = Some(Instant::now() + FALLBACK);
+                self.queues.set_encoded(false);
+                vec![Verdict::Unsupported; count]
+            }
+            Answer::Records(Err(failure)) | Answer::Slices(Err(failure)) => vec![verdict_on_all(failure, count); count],
+        };
         let settled = self.queues.settle(id, verdicts, Instant::now(), &mut random::below);
         self.relist_wanted |= settled.relist;
         self.resolve(settled.resolved);
@@ -362,7 +439,11 @@ fn request_of(stream: &str, batch: &Batch<Ticket>, packing: &Packing) -> v1::Put
 }
 
 /// Makes one attempt, at the group's leader as far as known.
-async fn send(client: Client, group: GroupId, request: v1::PutRecordsRequest) -> Answer {
+async fn send(
+    client: Client,
+    group: GroupId,
+    request: v1::PutRecordsRequest,
+) -> Result<v1::PutRecordsResponse, Failure> {
     let span = debug_span!("braid call", method = "PutRecords", records = request.records.len());
     client
         .caller
@@ -371,29 +452,34 @@ async fn send(client: Client, group: GroupId, request: v1::PutRecordsRequest) ->
         .await
 }
 
-fn verdicts_on(batch: &Batch<Ticket>, answer: Answer, client: &Client, aggregate: Option<usize>) -> Vec<Verdict> {
-    let count = batch.records.len();
-    let packs = packs(batch, aggregate);
-    match answer {
-        Ok(answer) if answer.records.len() == packs.len() => {
-            for result in &answer.records {
-                client.caller.nodes().learn_leader(batch.group, &result.leader_address);
-            }
-            packs.iter().zip(answer.records).flat_map(|(pack, result)| pack.each(verdict_on(result))).collect()
-        }
-        Ok(answer) => {
-            let why = format!("{} results for {count} records, packed or not", answer.records.len());
-            vec![Verdict::unknown(why); count]
-        }
-        Err(failure) if failure.effect == Effect::Unknown => vec![Verdict::Unknown(failure.into()); count],
-        Err(failure) if failure.reason == Reason::InvalidArgument && count > 1 => {
-            vec![Verdict::Apart; count]
-        }
-        Err(failure) => vec![Verdict::Refused(failure.into()); count],
+/// The same for slices.
+async fn send_slices(client: Client, group: GroupId, request: v1::AppendSlicesRequest) -> Answer {
+    let span = debug_span!("braid call", method = "AppendSlices", slices = request.slices.len());
+    let call = client
+        .caller
+        .ask_group(Some(group), Purpose::Calls, |mut node| async move { node.append_slices(request).await });
+    Answer::Slices(call.instrument(span).await)
+}
+
+fn verdicts_on(batch: &Batch<Ticket>, answer: v1::PutRecordsResponse, aggregate: Option<usize>) -> Vec<Verdict> {
+    let (count, packs) = (batch.records.len(), packs(batch, aggregate));
+    if answer.records.len() != packs.len() {
+        let why = format!("{} results for {count} records, packed or not", answer.records.len());
+        return vec![Verdict::unknown(why); count];
+    }
+    packs.iter().zip(answer.records).flat_map(|(pack, result)| pack.each(verdict_on(result))).collect()
+}
+
+/// The verdict on each of the `count` records of a call that has failed as a whole.
+fn verdict_on_all(failure: Failure, count: usize) -> Verdict {
+    match (failure.effect, failure.reason) {
+        (Effect::Unknown, _) => Verdict::Unknown(failure.into()),
+        (_, Reason::InvalidArgument) if count > 1 => Verdict::Apart,
+        _ => Verdict::Refused(failure.into()),
     }
 }
 
-fn verdict_on(result: v1::PutRecordsResultEntry) -> Verdict {
+pub(super) fn verdict_on(result: v1::PutRecordsResultEntry) -> Verdict {
     let reason = Reason::of(result.error_code());
     match result.outcome() {
         v1::Outcome::Appended => match wire::appended_at(&result) {

@@ -9,12 +9,16 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
+use braid_stream::limits::PUT_RECORDS_MAX;
 
 use super::Outcome;
 use super::record::{Ack, PutFailed, PutRecord};
 use crate::admin::shards::ShardId;
 use crate::caller::Reason;
 use crate::error::{Error, ErrorKind};
+
+/// An encoded batch is full with this many bytes, like a log entry. A larger one would only keep its shards waiting longer.
+const ENCODED_BYTES_MAX: u64 = 1 << 20;
 
 /// How batches are cut, and how long records are retried.
 #[derive(Clone, Debug)]
@@ -30,6 +34,8 @@ pub(super) struct Rules {
     pub retry_unknown: bool,
     /// The records have numbers: of those for one shard in a batch, all are appended or none.
     pub whole_slices: bool,
+    /// Batches travel as AppendSlices, not as PutRecords.
+    pub encoded: bool,
 }
 
 /// An unresolved record. `token` is what the caller wants back with the outcome.
@@ -58,6 +64,8 @@ pub(super) enum Verdict {
     Refused(Error),
     /// The node refused the whole batch because of one of its records: send each one separately.
     Apart,
+    /// The node does not know the call: send the record again at once, with another.
+    Unsupported,
     Unknown(Error),
 }
 
@@ -74,13 +82,25 @@ pub(super) struct After<T> {
 }
 
 impl Rules {
+    /// The records and bytes of a full batch.
+    pub fn full_batch(&self) -> (usize, u64) {
+        if self.encoded {
+            (self.records_max, self.bytes_max.min(ENCODED_BYTES_MAX))
+        } else {
+            (self.slice_records_max(), self.bytes_max)
+        }
+    }
+
+    /// The most records for one shard in a batch.
+    pub fn slice_records_max(&self) -> usize {
+        self.records_max.min(PUT_RECORDS_MAX)
+    }
+
     /// Whether `next` may join a batch of `records` with `bytes` of data and keys.
     pub fn fits<T>(&self, records: &[Pending<T>], bytes: u64, next: &Pending<T>) -> bool {
+        let (records_max, bytes_max) = self.full_batch();
         records.is_empty()
-            || (records.len() < self.records_max
-                && bytes + next.size() <= self.bytes_max
-                && !next.alone
-                && !records[0].alone)
+            || (records.len() < records_max && bytes + next.size() <= bytes_max && !next.alone && !records[0].alone)
     }
 
     pub fn is_expired<T>(&self, record: &Pending<T>, now: Instant) -> bool {
@@ -127,6 +147,7 @@ impl Rules {
                     record.alone = true;
                     after.again.push(record);
                 }
+                Verdict::Unsupported => after.again.push(record),
                 Verdict::Refused(error) => {
                     let retry = error.is_retryable();
                     if retry {
@@ -170,7 +191,7 @@ impl Verdict {
                 None | Some(Reason::ShardClosed | Reason::WrongRange | Reason::NotLeader | Reason::NoLeader)
             ),
             Verdict::Unknown(_) => true,
-            Verdict::Apart => false,
+            Verdict::Apart | Verdict::Unsupported => false,
         }
     }
 }

@@ -8,6 +8,7 @@ mod examples;
 mod fake;
 mod produce;
 mod public_api;
+mod put_all;
 
 use std::time::Duration;
 

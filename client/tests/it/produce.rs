@@ -407,8 +407,8 @@ async fn an_option_out_of_bounds_is_named() {
     let client = client(&cluster).await;
     let options = ProducerOptions::default;
     for (bad, message) in [
-        (options().max_batch_records(0), "max_batch_records: 0 is not allowed: 1 to 500"),
-        (options().max_batch_records(501), "max_batch_records: 501 is not allowed: 1 to 500"),
+        (options().max_batch_records(0), "max_batch_records: 0 is not allowed: 1 to 10000"),
+        (options().max_batch_records(10_001), "max_batch_records: 10001 is not allowed: 1 to 10000"),
         (options().delivery_timeout(Duration::ZERO), "delivery_timeout: 0ns is not allowed: more than zero"),
         (options().linger(Duration::from_secs(60)), "linger: 60s is not allowed: less than delivery_timeout, 60s"),
         (options().aggregate_bytes(Some(2 << 20)), "aggregate_bytes: 2097152 is not allowed: 0 to 1047552"),

@@ -26,6 +26,7 @@ mod threads;
 use std::fmt;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -128,6 +129,23 @@ impl File {
         };
         count_read(bytes.len());
         Ok(bytes)
+    }
+
+    /// [`File::read_at`] for each of `ranges`, in one job that gets the CPU only after other work. First tells the kernel that
+    /// the bytes `ahead` will be needed, so that it fetches them all at once.
+    pub async fn read_in_background(&self, ranges: Vec<Range<u64>>, ahead: Vec<Range<u64>>) -> io::Result<Vec<Bytes>> {
+        let read = match &self.0 {
+            Backend::Real(file) => file.read_in_background(ranges, ahead).await?,
+            Backend::Sim(file) => {
+                let mut read = Vec::new();
+                for range in ranges {
+                    read.push(file.read_at(range.start, (range.end - range.start) as usize).await?);
+                }
+                read
+            }
+        };
+        read.iter().for_each(|bytes| count_read(bytes.len()));
+        Ok(read)
     }
 
     /// Makes every write, `allocate` and `set_len` that returned before this call durable (fdatasync: data and length).

@@ -39,6 +39,7 @@ pub use hollow::Unread;
 pub use id::{Identity, LogId, LogIndex, SegmentSeq, Term, Vote};
 pub use log::{Log, LogOptions, LogStats, SegmentInfo};
 pub use open::{OpenError, Recovered};
+pub use part::EntryPart;
 pub use reader::ReadError;
 pub use repair::{Need, Repair, RepairError};
 

@@ -25,7 +25,7 @@ use crate::entry::Entry;
 use crate::hollow::{self, Unread};
 use crate::id::{Identity, LogId, LogIndex, SegmentSeq, Vote, end_of};
 use crate::open::{self, OpenError, Recovered};
-use crate::part;
+use crate::part::{self, EntryPart};
 use crate::reader::{self, ReadError, Sharing};
 use crate::repair::{Repair, RepairError};
 use crate::segment::{Control, HEADER_BLOCK};
@@ -323,17 +323,25 @@ impl Log {
         reader::read(self.core(), range, max_bytes, Sharing::Shared).await
     }
 
-    /// Reads these bytes of an entry's payload from its file, if that costs less than to read all of it. `whose`: all who want
-    /// the same part give the same number. `None`: the entry is small or in memory, or many want other parts of it; then
-    /// [`Log::read_shared`] is better.
+    /// Reads parts of entries' payloads from a file, at a lower priority than other work. `locate` gives the entry and the bytes
+    /// of each that is `wanted`. `whose`: all who want the same parts give the same number.
+    ///
+    /// Returns the first parts, of which only the last may exceed `bytes_max`. None if the first entry is small or in memory, or
+    /// if the part is most of it; then [`Log::read_shared`] is better.
     ///
     /// The bytes are **not checked**: the caller has to compare them with a checksum, and says
     /// [`Log::read_only_whole`] if they differ.
-    pub async fn read_part(&self, whose: u64, index: LogIndex, part: Range<u32>) -> Option<Bytes> {
-        part::read(self.core(), whose, index, part).await
+    pub async fn read_parts<T: Sync>(
+        &self,
+        whose: u64,
+        wanted: &[T],
+        locate: fn(&T) -> Option<EntryPart>,
+        bytes_max: usize,
+    ) -> Vec<Bytes> {
+        part::read(self.core(), whose, wanted, locate, bytes_max).await.unwrap_or_default()
     }
 
-    /// A part of this entry was not what it should be. From now on, [`Log::read_part`] reads nothing from its segment.
+    /// A part of this entry was not what it should be. From now on, [`Log::read_parts`] reads nothing from its segment.
     pub fn read_only_whole(&self, index: LogIndex) {
         self.core().lock().ledger.read_only_whole(index);
     }

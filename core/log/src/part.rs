@@ -1,14 +1,15 @@
-//! Reads a part of a large entry from its file, without the rest.
+//! Reads parts of large entries from their file, without the rest.
 //!
-//! An entry holds the records of many shards. A consumer that catches up alone needs those of one. If many catch up at the
-//! same time, or if entries are small, it is cheaper to read whole entries, and to share them (`cache.rs`).
+//! An entry holds the records of many shards, and a consumer needs those of one. If many catch up at the same time, the kernel
+//! is asked to read ahead: its page cache then serves them all, however far they drift apart. Only small entries are cheaper to
+//! read whole, and to share (`cache.rs`).
 //!
 //! Invariant: nothing here is checked: an entry's checksum covers all of it. The caller needs a checksum of the part. If the
 //! part is not what it should be, reading the whole entry says why.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::disk::File;
@@ -18,38 +19,57 @@ use bytes::Bytes;
 
 use crate::core::Core;
 use crate::frame::{FrameHeader, HEADER, salt_at};
-use crate::id::LogIndex;
-use crate::ledger::{POINT_BYTES, Point};
+use crate::id::{LogIndex, SegmentSeq};
+use crate::ledger::{POINT_BYTES, Point, Segment};
 use crate::reader::Points;
 use crate::segment::SegmentHeader;
 
-/// How long after its last read a reader still counts.
+/// How long after its last read a reader still counts, and how long the kernel is trusted to keep what it has read ahead.
 const RECENT: Duration = Duration::from_secs(2);
-/// If all parts that are wanted together take more than one part in this many of an entry, it is read as a whole.
+/// Parts that take more than one byte in this many of an entry make it worth reading all of it.
 const PART: u64 = 2;
-/// Parts of a log that are read at the same time. Other logs need the disk, too.
-pub(crate) const AT_ONCE: usize = 8;
+/// Jobs for the disk that one log has at the same time. Other logs need the disk, too.
+pub(crate) const AT_ONCE: usize = 4;
+/// The unit of reading ahead.
+const WINDOW_BYTES: u64 = 1 << 20;
 
-/// Whose parts were wanted lately.
+/// An entry, and some bytes of its payload.
+pub type EntryPart = (LogIndex, Range<u32>);
+
+/// Whose parts were wanted lately, and which windows were read ahead for them.
 #[derive(Default)]
 pub(crate) struct CatchingUp(Mutex<Wanted>);
 
 #[derive(Default)]
 struct Wanted {
     last: BTreeMap<u64, Instant>,
+    windows: BTreeMap<(SegmentSeq, u64), Instant>,
     cleaned: Option<Instant>,
 }
 
 impl CatchingUp {
     /// Notes one of them. Returns how many there are.
     fn note(&self, whose: u64) -> u64 {
-        let (now, mut wanted) = (Instant::now(), self.0.lock().expect("no panic while locked"));
+        let (now, mut wanted) = (Instant::now(), self.lock());
         wanted.last.insert(whose, now);
         if wanted.cleaned.is_none_or(|at| now - at >= RECENT / 4) {
             wanted.cleaned = Some(now);
             wanted.last.retain(|_, at| now - *at < RECENT);
+            wanted.windows.retain(|_, at| now - *at < RECENT);
         }
         wanted.last.len() as u64
+    }
+
+    /// The windows with these bytes of a segment that nobody has asked for lately.
+    fn new_windows(&self, segment: &SegmentHeader, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
+        let (now, mut wanted) = (Instant::now(), self.lock());
+        let windows = ranges.iter().flat_map(|range| range.start / WINDOW_BYTES..range.end.div_ceil(WINDOW_BYTES));
+        let new = windows.filter(|window| wanted.windows.insert((segment.seq, *window), now).is_none());
+        new.map(|window| window * WINDOW_BYTES..(window + 1) * WINDOW_BYTES).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Wanted> {
+        self.0.lock().expect("no panic while locked")
     }
 }
 
@@ -68,46 +88,101 @@ async fn find(file: &File, segment: &SegmentHeader, point: Point, index: LogInde
     None
 }
 
-/// See [`Log::read_part`](crate::Log::read_part).
-pub(crate) async fn read(core: &Core, whose: u64, index: LogIndex, part: Range<u32>) -> Option<Bytes> {
-    let len = u64::from(part.end.checked_sub(part.start)?);
-    if core.lock().ring.first_index().is_some_and(|first| first <= index) {
-        return None;
+/// A part, and the stretch of its segment from the point before its entry to the next point.
+struct Located {
+    index: LogIndex,
+    part: Range<u32>,
+    point: Point,
+    stretch_bytes: u64,
+}
+
+impl Located {
+    fn new(segment: &Segment, points: &[Point], (index, part): EntryPart) -> Option<Located> {
+        let after = points.partition_point(|point| point.index <= index);
+        let point = points[after.checked_sub(1)?];
+        let end = points.get(after).map_or(segment.used - segment.gap, |next| next.offset);
+        Some(Located { index, part, point, stretch_bytes: end - point.offset })
     }
-    let readers = core.catching_up.note(whose);
-    // The first round may have to read the entries' positions.
-    for _ in 0..2 {
-        let (cuts, place) = {
-            let log = core.lock();
-            log.check_open().ok()?;
-            let segment = log.ledger.segment_of(index).filter(|it| !it.only_whole && !log.cache.contains(index))?;
-            let place = match &segment.points {
-                None => Err(Points::of(segment)),
-                Some(points) => {
-                    let after = points.partition_point(|it| it.index <= index);
-                    let end = points.get(after).map_or(segment.used - segment.gap, |next| next.offset);
-                    Ok((segment.header, points[after.checked_sub(1)?], end))
-                }
-            };
-            (Some(log.cuts), place)
-        };
-        match place {
-            Err(points) => points.load(core, cuts).await.ok()?,
-            Ok((segment, point, end)) => {
-                // The disk reads whole blocks. An entry without a point has to be found first.
-                let blocks = if point.index == index { 0 } else { POINT_BYTES } + len.max(POINT_BYTES);
-                if readers.saturating_mul(blocks * PART) > end - point.offset {
-                    return None;
-                }
-                let _one_of_few = core.parts.acquire().await.ok()?;
-                let file = core.files.get(segment.seq).await.ok()?;
-                let entry =
-                    if point.index == index { point.offset } else { find(&file, &segment, point, index).await? };
-                let read = file.read_at(entry + HEADER as u64 + u64::from(part.start), len as usize).await.ok()?;
-                reachable!(Mark::ReadPart);
-                return Some(read);
-            }
+
+    fn has_own_point(&self) -> bool {
+        self.point.index == self.index
+    }
+
+    /// Whether so many readers of such parts read less than the whole stretch would cost. The disk reads whole blocks, and an
+    /// entry without a point has to be found first.
+    fn is_sparse(&self, readers: u64) -> bool {
+        let search = if self.has_own_point() { 0 } else { POINT_BYTES };
+        readers.saturating_mul((search + (self.part.len() as u64).max(POINT_BYTES)) * PART) <= self.stretch_bytes
+    }
+
+    /// The part's bytes in the file, if its entry begins at `entry`.
+    fn bytes(&self, entry: u64) -> Range<u64> {
+        let payload = entry + HEADER as u64;
+        payload + u64::from(self.part.start)..payload + u64::from(self.part.end)
+    }
+}
+
+/// The first parts that are worth reading alone, all of one segment. The error says which points have to be read first.
+fn plan(
+    core: &Core,
+    whose: u64,
+    wanted: impl Iterator<Item = EntryPart>,
+    bytes_max: usize,
+) -> Option<Result<Plan, (Points, u64)>> {
+    let log = core.lock();
+    log.check_open().ok()?;
+    let in_memory = log.ring.first_index().unwrap_or(LogIndex::MAX);
+    let mut wanted = wanted.take_while(|(index, _)| *index < in_memory && !log.cache.contains(*index)).peekable();
+    let segment = log.ledger.segment_of(wanted.peek()?.0).filter(|segment| !segment.only_whole)?;
+    let Some(points) = &segment.points else { return Some(Err((Points::of(segment), log.cuts))) };
+    let (readers, mut bytes) = (core.catching_up.note(whose), 0);
+    let parts: Vec<Located> = wanted
+        .take_while(|(index, _)| *index < segment.next_index)
+        .map_while(|part| Located::new(segment, points, part))
+        .take_while(|located| {
+            let has_room = bytes < bytes_max.max(1);
+            bytes += located.part.len();
+            has_room && located.is_sparse(if located.has_own_point() { 1 } else { readers })
+        })
+        .collect();
+    let is_crowded = !parts.first()?.is_sparse(readers);
+    Some(Ok(Plan { segment: segment.header, parts, is_crowded }))
+}
+
+struct Plan {
+    segment: SegmentHeader,
+    parts: Vec<Located>,
+    /// Other readers want most of the rest of the entries.
+    is_crowded: bool,
+}
+
+/// See [`Log::read_parts`](crate::Log::read_parts).
+pub(crate) async fn read<T: Sync>(
+    core: &Core,
+    whose: u64,
+    wanted: &[T],
+    locate: fn(&T) -> Option<EntryPart>,
+    bytes_max: usize,
+) -> Option<Vec<Bytes>> {
+    let planned = || plan(core, whose, wanted.iter().map_while(locate), bytes_max);
+    let Plan { segment, parts, is_crowded } = match planned()? {
+        Ok(plan) => plan,
+        Err((points, cuts)) => {
+            points.load(core, Some(cuts)).await.ok()?;
+            planned()?.ok()?
         }
+    };
+    let _one_of_few = core.parts.acquire().await.ok()?;
+    let file = core.files.get(segment.seq).await.ok()?;
+    let mut ranges = Vec::with_capacity(parts.len());
+    for located in parts {
+        let Located { point, index, .. } = located;
+        let entry = if located.has_own_point() { point.offset } else { find(&file, &segment, point, index).await? };
+        ranges.push(located.bytes(entry));
     }
-    None
+    // A lone reader announces its own parts, so that the disk fetches them at the same time.
+    let ahead = if is_crowded { core.catching_up.new_windows(&segment, &ranges) } else { ranges.clone() };
+    let read = file.read_in_background(ranges, ahead).await.ok()?;
+    reachable!(Mark::ReadPart);
+    Some(read)
 }

@@ -246,6 +246,9 @@ marks! {
     LostShardsBatch "client.lost_shards_batch" Reachable
         "a consumer group's member has records of a shard that it has lost, and drops them";
     SessionLost "client.session_lost" Reachable "a consumer group's member was silent for a whole session";
+    ShardsPacked "catalog.shards_packed" Always "new shards use no more groups than their stream's limits need";
+    SliceAppendedWhole "api.slice_appended_whole" Reachable "a client's slice enters the log as it is";
+    SlicePutSingly "api.slice_put_singly" Reachable "a client's slice is put record by record";
     PutHeld "api.put_held" Reachable "records that a closed shard refused wait for its children";
     SilentChannelDropped "route.silent_channel_dropped" Reachable
         "another node did not answer calls, so a new connection to it is opened";

@@ -35,6 +35,7 @@ use crate::limits::STREAM_NAME_CHARS_MAX;
 use crate::name::{PartitionKey, PartitionKeyError, ProducerName};
 use crate::producer::{Bookmark, Epoch, Numbered};
 use crate::record::{Record, Stored};
+use crate::slice::EncodedRecords;
 
 pub(crate) const VERSION: u8 = 1;
 /// The command tag of an append; see `command.rs`.
@@ -42,10 +43,10 @@ pub(crate) const TAG: u8 = 1;
 
 const BATCH_HEADER: usize = 16;
 const SLICE_HEADER: usize = 20;
-const RECORD_HEADER: usize = 8;
-const HASH_BYTES: usize = 16;
-const RECORD_FLAG_HASH: u8 = 1;
-const RECORD_FLAG_SEALED: u8 = 2;
+pub(crate) const RECORD_HEADER: usize = 8;
+pub(crate) const HASH_BYTES: usize = 16;
+pub(crate) const RECORD_FLAG_HASH: u8 = 1;
+pub(crate) const RECORD_FLAG_SEALED: u8 = 2;
 const SLICE_FLAG_NEXT: u8 = 1;
 const SLICE_FLAG_NUMBERED: u8 = 2;
 const SLICE_FLAG_BOOKMARK: u8 = 4;
@@ -125,14 +126,14 @@ impl Terms {
 pub struct BatchBuilder {
     time_ms: u64,
     /// The number of a record's terms, from 1; 0 if it has none.
-    records: Vec<(ShardId, u32, Stored)>,
+    records: Vec<(ShardId, u32, Part)>,
     /// Encoded: flags and extension.
     terms: Vec<(u8, Vec<u8>)>,
     bytes: usize,
 }
 
 /// The place of a pushed record: record number `nth` of slice number `slice`, both from 0. Its offset is the slice's
-/// first offset + `nth`, if the slice was accepted.
+/// first offset + `nth`, if the slice was accepted. For encoded records, this is the first one's place.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct Place {
     pub slice: u32,
@@ -154,27 +155,27 @@ impl BatchBuilder {
 
     /// Adds a record after those already pushed for the shard. Copies nothing yet: the record's buffers are shared
     /// until [`BatchBuilder::finish`].
-    pub fn push(&mut self, shard: ShardId, record: impl Into<Stored>) {
+    pub fn push(&mut self, shard: ShardId, record: impl Into<Part>) {
         let record = record.into();
         self.bytes += BatchBuilder::cost(&record);
         self.records.push((shard, 0, record));
     }
 
     /// Adds a slice of its own, with at least one record.
-    pub fn push_slice(&mut self, shard: ShardId, terms: &Terms, records: impl IntoIterator<Item = Stored>) {
+    pub fn push_slice(&mut self, shard: ShardId, terms: &Terms, records: impl IntoIterator<Item: Into<Part>>) {
         let terms = terms.encode();
         self.bytes += terms.1.len();
         self.terms.push(terms);
         let nth = u32::try_from(self.terms.len()).expect("a batch has fewer slices");
-        for record in records {
+        for record in records.into_iter().map(Into::into) {
             self.bytes += BatchBuilder::cost(&record);
             self.records.push((shard, nth, record));
         }
     }
 
     /// The maximum number of bytes that `record` can add to the payload.
-    pub fn cost(record: &Stored) -> usize {
-        SLICE_HEADER + record_bytes(record)
+    pub fn cost(record: &Part) -> usize {
+        SLICE_HEADER + record.encoded_len()
     }
 
     /// An upper bound of the payload's length. It is exact if every record belongs to a different shard.
@@ -182,7 +183,7 @@ impl BatchBuilder {
         self.bytes
     }
 
-    /// Number of records pushed so far.
+    /// Number of parts pushed so far.
     pub fn len(&self) -> usize {
         self.records.len()
     }
@@ -215,19 +216,22 @@ impl BatchBuilder {
         out.put_u64_le(self.time_ms);
         let mut places = vec![Place { slice: 0, nth: 0 }; records.len()];
         for (slice, run) in runs().enumerate() {
-            let region: usize = run.iter().map(|&i| record_bytes(&records[i as usize].2)).sum();
+            let region: usize = run.iter().map(|&i| records[i as usize].2.encoded_len()).sum();
             let (shard, terms, _) = &records[run[0] as usize];
             let none = (0, Vec::new());
             let (flags, extension) = terms.checked_sub(1).map_or(&none, |nth| &self.terms[nth as usize]);
             out.put_u32_le(shard.stream.0);
             out.put_u32_le(shard.index);
-            out.put_u32_le(run.len() as u32);
+            out.put_u32_le(run.iter().map(|&i| records[i as usize].2.count()).sum());
             out.put_u32_le(region as u32);
             out.put_slice(&[*flags, u8::try_from(extension.len()).expect("checked at compile time"), 0, 0]);
             out.put_slice(extension);
-            for (nth, &i) in run.iter().enumerate() {
-                put_record(&mut out, &records[i as usize].2);
-                places[i as usize] = Place { slice: slice as u32, nth: nth as u32 };
+            let mut nth = 0;
+            for &i in run {
+                let part = &records[i as usize].2;
+                part.encode(&mut out);
+                places[i as usize] = Place { slice: slice as u32, nth };
+                nth += part.count();
             }
         }
         assert_eq!(out.len(), bytes, "the batch's length was foreseen");
@@ -235,40 +239,51 @@ impl BatchBuilder {
     }
 }
 
-fn slice_of((shard, terms, _): &(ShardId, u32, Stored)) -> (ShardId, u32) {
+fn slice_of((shard, terms, _): &(ShardId, u32, Part)) -> (ShardId, u32) {
     (*shard, *terms)
 }
 
-fn record_bytes(record: &Stored) -> usize {
-    let record = match record {
-        Stored::Clear(record) => record,
-        Stored::Sealed(sealed) => return RECORD_HEADER + sealed.len(),
-    };
-    let hash = record.explicit_hash.map_or(0, |_| HASH_BYTES);
-    RECORD_HEADER + hash + record.partition_key.as_bytes().len() + record.data.len()
+/// What is pushed into a batch as one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Part {
+    Record(Stored),
+    /// Consecutive records, which are copied as they are.
+    Encoded(EncodedRecords),
 }
 
-fn put_record(out: &mut BytesMut, record: &Stored) {
-    let record = match record {
-        Stored::Clear(record) => record,
-        Stored::Sealed(sealed) => {
-            out.put_slice(&[RECORD_FLAG_SEALED, 0, 0, 0]);
-            out.put_u32_le(u32::try_from(sealed.len()).expect("a record is far below 4 GiB"));
-            out.put_slice(sealed);
-            return;
-        }
-    };
-    let key = record.partition_key.as_bytes();
-    let data_bytes = u32::try_from(record.data.len()).expect("a record is far below 4 GiB");
-    let flags = record.explicit_hash.map_or(0, |_| RECORD_FLAG_HASH);
-    out.put_slice(&[flags, 0]);
-    out.put_u16_le(u16::try_from(key.len()).expect("a key has at most 1,024 bytes"));
-    out.put_u32_le(data_bytes);
-    if let Some(hash) = record.explicit_hash {
-        out.put_u128_le(hash.0);
+impl<T: Into<Stored>> From<T> for Part {
+    fn from(record: T) -> Part {
+        Part::Record(record.into())
     }
-    out.put_slice(key);
-    out.put_slice(&record.data);
+}
+
+impl Part {
+    fn count(&self) -> u32 {
+        match self {
+            Part::Record(_) => 1,
+            Part::Encoded(records) => records.count(),
+        }
+    }
+
+    fn encoded_len(&self) -> usize {
+        match self {
+            Part::Record(Stored::Clear(record)) => record.view().encoded_len(),
+            Part::Record(Stored::Sealed(sealed)) => RECORD_HEADER + sealed.len(),
+            Part::Encoded(records) => records.bytes().len(),
+        }
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        match self {
+            Part::Record(Stored::Clear(record)) => record.view().encode(out),
+            Part::Record(Stored::Sealed(sealed)) => {
+                out.put_slice(&[RECORD_FLAG_SEALED, 0, 0, 0]);
+                out.put_u32_le(u32::try_from(sealed.len()).expect("a record is far below 4 GiB"));
+                out.put_slice(sealed);
+            }
+            Part::Encoded(records) => out.put_slice(records.bytes()),
+        }
+    }
 }
 
 /// A validated batch. Shares the buffer that it was decoded from.
@@ -466,11 +481,37 @@ pub struct Records {
 }
 
 /// The positions of a record's parts, relative to the start of its slice's records.
-struct Spans {
-    flags: u8,
-    key: usize,
-    data: usize,
-    end: usize,
+pub(crate) struct Spans {
+    pub flags: u8,
+    pub key: usize,
+    pub data: usize,
+    pub end: usize,
+}
+
+impl Spans {
+    /// Reads the header of the record that starts at byte `at` of `region`.
+    pub(crate) fn at(region: &[u8], at: usize) -> Result<Spans, BatchError> {
+        if region.len() - at < RECORD_HEADER {
+            return Err(BatchError::Truncated { at });
+        }
+        let [flags, zero] = array_at(region, at);
+        let hash_bytes = usize::from(flags & RECORD_FLAG_HASH) * HASH_BYTES;
+        let key_bytes = u16::from_le_bytes(array_at(region, at + 2)) as usize;
+        let known = flags <= RECORD_FLAG_HASH || flags == RECORD_FLAG_SEALED && key_bytes == 0;
+        if !known || zero != 0 {
+            return Err(BatchError::UnknownFlags { at });
+        }
+        let data_bytes = u32_at(region, at + 4) as usize;
+        let key = at + RECORD_HEADER + hash_bytes;
+        let data = key + key_bytes;
+        let end = data + data_bytes;
+        if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
+    }
+
+    pub(crate) fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
+        let has_hash = self.flags & RECORD_FLAG_HASH != 0;
+        has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.key - HASH_BYTES))))
+    }
 }
 
 impl Records {
@@ -482,7 +523,7 @@ impl Records {
     /// Skips up to `count` records. Reads only their headers.
     pub fn skip_records(&mut self, count: u32) -> Result<(), BatchError> {
         for _ in 0..count.min(self.left) {
-            let spans = self.spans().inspect_err(|_| self.left = 0)?;
+            let spans = Spans::at(&self.region, self.at).inspect_err(|_| self.left = 0)?;
             self.at = spans.end;
             self.left -= 1;
         }
@@ -491,7 +532,7 @@ impl Records {
 
     fn take(&mut self) -> Result<Stored, BatchError> {
         let at = self.at;
-        let spans = self.spans()?;
+        let spans = Spans::at(&self.region, self.at)?;
         if self.left == 1 && spans.end != self.region.len() {
             return Err(BatchError::TrailingBytes { bytes: self.region.len() - spans.end });
         }
@@ -499,38 +540,14 @@ impl Records {
             self.at = spans.end;
             return Ok(Stored::Sealed(self.region.slice(spans.data..spans.end)));
         }
-        let hash = (spans.flags & RECORD_FLAG_HASH != 0)
-            .then(|| u128::from_le_bytes(array_at(&self.region, spans.key - HASH_BYTES)));
         let key = PartitionKey::new(self.region.slice(spans.key..spans.data))
             .map_err(|error| BatchError::Key { at, error })?;
         self.at = spans.end;
         Ok(Stored::Clear(Record {
             partition_key: key,
-            explicit_hash: hash.map(HashKey),
+            explicit_hash: spans.explicit_hash(&self.region),
             data: self.region.slice(spans.data..spans.end),
         }))
-    }
-
-    fn spans(&self) -> Result<Spans, BatchError> {
-        let at = self.at;
-        if self.region.len() - at < RECORD_HEADER {
-            return Err(BatchError::Truncated { at });
-        }
-        let [flags, zero] = array_at(&self.region, at);
-        let hash_bytes = usize::from(flags & RECORD_FLAG_HASH) * HASH_BYTES;
-        let key_bytes = u16::from_le_bytes(array_at(&self.region, at + 2)) as usize;
-        let known = flags <= RECORD_FLAG_HASH || flags == RECORD_FLAG_SEALED && key_bytes == 0;
-        if !known || zero != 0 {
-            return Err(BatchError::UnknownFlags { at });
-        }
-        let data_bytes = u32_at(&self.region, at + 4) as usize;
-        let key = at + RECORD_HEADER + hash_bytes;
-        let data = key + key_bytes;
-        let end = data + data_bytes;
-        match end > self.region.len() {
-            true => Err(BatchError::Truncated { at }),
-            false => Ok(Spans { flags, key, data, end }),
-        }
     }
 }
 

@@ -22,6 +22,7 @@ mod golden_tests;
 mod members;
 mod missing_keys;
 mod moving;
+mod packing;
 mod quotas;
 mod replicas;
 mod resources;
@@ -52,6 +53,7 @@ use members::Members;
 pub use members::{Addresses, Cluster, Node, Settings, TokenKey};
 pub use missing_keys::MissingClusterKey;
 pub use moving::Standing;
+use packing::Packing;
 use quotas::Quotas;
 pub use quotas::{Quota, Usage};
 use replicas::Replicas;
@@ -87,6 +89,7 @@ pub struct Catalog {
     quotas: Quotas,
     only_producers: OnlyProducers,
     resources: Resources,
+    packing: Packing,
 }
 
 /// The state that all commands use.
@@ -159,6 +162,7 @@ pub enum CatalogReply {
     LevelSet,
     AccessChanged,
     ResourceChanged,
+    PackingSet,
 }
 
 impl Catalog {
@@ -231,6 +235,7 @@ impl Catalog {
             CatalogCommand::SealStream(it) => self.seal_stream(it)?,
             CatalogCommand::SetQuota(it) => self.set_quota(it)?,
             CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
+            CatalogCommand::SetPacking(packing) => self.set_packing(packing),
         };
         self.head.revision += 1;
         note(&reply);
@@ -270,6 +275,6 @@ fn note(reply: &CatalogReply) {
         CatalogReply::AttributesChanged { .. } | CatalogReply::ConsumersSettled { .. } | CatalogReply::AccountSet => {}
         CatalogReply::LevelSet => reachable!(Mark::LevelSet),
         CatalogReply::AccessChanged => reachable!(Mark::AccessChanged),
-        CatalogReply::ResourceChanged => {}
+        CatalogReply::ResourceChanged | CatalogReply::PackingSet => {}
     }
 }

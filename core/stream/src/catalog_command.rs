@@ -59,6 +59,7 @@ const TAG_SEAL_STREAM: u8 = 39;
 const TAG_SET_QUOTA: u8 = 40;
 const TAG_PATCH_STREAM: u8 = 45;
 const TAG_CHANGE_RESOURCE: u8 = 50;
+const TAG_SET_PACKING: u8 = 51;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -96,6 +97,7 @@ pub enum CatalogCommand {
     SetQuota(SetQuota),
     PatchStream(PatchStream),
     ChangeResource(ChangeResource),
+    SetPacking(SetPacking),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -271,6 +273,12 @@ pub struct SetStanding {
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SetRebalancing {
     pub on: bool,
+}
+
+/// Sets how later shards are placed: see [`Catalog::shards_per_group`](crate::Catalog::shards_per_group).
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SetPacking {
+    pub shards_per_group: u32,
 }
 
 /// Changes one of a stream's attributes.
@@ -467,6 +475,7 @@ impl CatalogCommand {
             | CatalogCommand::SettleConsumers(_)
             | CatalogCommand::SetAccount(_) => Level::FIRST,
             CatalogCommand::PatchStream(_) => Level::FENCING,
+            CatalogCommand::SetPacking(_) => Level::PACKING,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
                 | ResourceChange::Update(_)
@@ -501,6 +510,7 @@ impl CatalogCommand {
             | CatalogCommand::SetLevel(_)
             | CatalogCommand::SetQuota(_) => {}
             CatalogCommand::Init(_)
+            | CatalogCommand::SetPacking(_)
             | CatalogCommand::PutNode(_)
             | CatalogCommand::CreateGroup(_)
             | CatalogCommand::StreamOpened(_)
@@ -552,6 +562,7 @@ impl CatalogCommand {
             CatalogCommand::SetQuota(it) => versioned::encode(&[VERSION, TAG_SET_QUOTA], it),
             CatalogCommand::PatchStream(it) => versioned::encode(&[VERSION, TAG_PATCH_STREAM], it),
             CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
+            CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
         })
     }
 
@@ -595,6 +606,7 @@ impl CatalogCommand {
             TAG_SET_QUOTA => CatalogCommand::SetQuota(versioned::decode_body(body)?),
             TAG_PATCH_STREAM => CatalogCommand::PatchStream(versioned::decode_body(body)?),
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
+            TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -30,6 +30,7 @@
 //! | 7 | members of consumer groups have incarnations: the newer process of a name fences the older |
 //! | 8 | the tables of devices have their own budget of bytes, tables and idempotency tokens, with a reserve for the registry |
 //! | 8 | the key of the devices' CA is stored encrypted, and a rule with its author |
+//! | 9 | `SetPacking`: a stream's new shards go to as few groups as its limits need |
 
 use std::fmt;
 
@@ -58,8 +59,10 @@ impl Level {
     pub const RESOURCES: Level = Level::FENCING;
     /// See the table above.
     pub const BUDGETS: Level = Level(8);
+    /// See the table above.
+    pub const PACKING: Level = Level(9);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::BUDGETS;
+    pub const NEWEST: Level = Level::PACKING;
 }
 
 impl Default for Level {

@@ -36,6 +36,7 @@ pub mod sequence;
 pub mod shard;
 pub mod shard_map;
 pub mod shared_settings;
+pub mod slice;
 pub mod tables;
 pub mod throttle;
 pub mod versioned;

@@ -41,6 +41,9 @@ pub const PUT_RECORDS_MAX: usize = 500;
 pub const PUT_BYTES_MAX: u64 = 5 * MIB;
 /// For streams whose records may exceed 1 MiB.
 pub const PUT_BYTES_MAX_LARGE: u64 = 10 * MIB;
+/// The records of one AppendSlices call: a megabyte of small ones. One slice has at most [`PUT_RECORDS_MAX`], so that a node can
+/// pass it on as a put.
+pub const APPEND_RECORDS_MAX: usize = 10_000;
 pub const GET_RECORDS_MAX: usize = 10_000;
 pub const GET_BYTES_MAX: u64 = 10 * MIB;
 /// The maximum size of a log entry: large enough for the largest request, small enough to send within a heartbeat or

@@ -151,16 +151,23 @@ pub struct PartitionKey(Bytes);
 impl PartitionKey {
     /// Accepts UTF-8 with 1 to 256 characters (so at most 1,024 bytes).
     pub fn new(bytes: Bytes) -> Result<PartitionKey, PartitionKeyError> {
+        PartitionKey::check(&bytes)?;
+        Ok(PartitionKey(bytes))
+    }
+
+    /// The text of a key that [`PartitionKey::new`] would accept.
+    pub fn check(bytes: &[u8]) -> Result<&str, PartitionKeyError> {
         // Check the number of bytes first, so that a hostile megabyte is refused without scanning it.
         if bytes.len() > 4 * PARTITION_KEY_CHARS_MAX {
             return Err(PartitionKeyError::TooLong { bytes: bytes.len() });
         }
-        let Ok(text) = std::str::from_utf8(&bytes) else {
+        let Ok(text) = std::str::from_utf8(bytes) else {
             return Err(PartitionKeyError::NotUtf8);
         };
-        match text.chars().count() {
+        match text.len() {
             0 => Err(PartitionKeyError::Empty),
-            1..=PARTITION_KEY_CHARS_MAX => Ok(PartitionKey(bytes)),
+            1..=PARTITION_KEY_CHARS_MAX => Ok(text),
+            _ if text.chars().count() <= PARTITION_KEY_CHARS_MAX => Ok(text),
             _ => Err(PartitionKeyError::TooLong { bytes: bytes.len() }),
         }
     }

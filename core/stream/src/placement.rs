@@ -5,6 +5,7 @@
 //!
 //! Not here: moves. A placement stays until a command changes it.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{GroupId, NodeId, Zone};
@@ -20,6 +21,32 @@ pub fn place_shards(load: &BTreeMap<GroupId, u32>, shards: u32) -> Option<Vec<Gr
             Some(group)
         })
         .collect()
+}
+
+/// Places `shards` new shards of one stream on as few groups as hold all its shards at `capacity` each, or on all groups.
+/// `own`: the groups that the stream uses, each with its number of the stream's other open shards. `load` is as for
+/// [`place_shards`], and `leaders` as [`place_leaders`] returns it.
+///
+/// The stream's own groups come first. Further ones are those whose leaders lead least of the stream, so that a stream that is
+/// too large for one node uses the others.
+pub fn pack_shards(
+    load: &BTreeMap<GroupId, u32>,
+    leaders: &BTreeMap<GroupId, NodeId>,
+    own: &BTreeMap<GroupId, u32>,
+    capacity: u32,
+    shards: u32,
+) -> Option<Vec<GroupId>> {
+    let needed = (own.values().sum::<u32>() + shards).div_ceil(capacity) as usize;
+    let mut others: BTreeSet<GroupId> = load.keys().copied().collect();
+    let (mut chosen, mut led) = (BTreeMap::new(), BTreeMap::<Option<&NodeId>, u32>::new());
+    while chosen.len() < needed {
+        let rank = |group: &&GroupId| (Reverse(own.get(group)), led.get(&leaders.get(group)).copied(), load[group]);
+        let Some(&group) = others.iter().min_by_key(rank) else { break };
+        others.remove(&group);
+        chosen.insert(group, own.get(&group).copied().unwrap_or(0));
+        *led.entry(leaders.get(&group)).or_default() += 1;
+    }
+    place_shards(&chosen, shards)
 }
 
 /// Chooses the replicas of `count` new groups. Each gets the least loaded node in each of the `replicas` least loaded

@@ -34,6 +34,7 @@ const SETTINGS: &[SharedSetting] = &[
         "data_groups",
         "A node with more adds Raft groups when it leads the catalog, and Raft groups can't be removed",
     ),
+    advised("shards_per_group", "How many Raft groups a stream gets depends on the node that leads the catalog"),
     advised("heartbeat_ms", ELECTIONS),
     advised("election_timeout_min_ms", ELECTIONS),
     advised("election_timeout_max_ms", ELECTIONS),

@@ -179,6 +179,12 @@ impl ShardThrottle {
         self.write_all(now, 1, bytes)
     }
 
+    /// Whether the buckets hold enough for these records now, so that [`ShardThrottle::write`] would admit each of them.
+    pub fn has_room(&mut self, now: Duration, records: u64, bytes: u64) -> bool {
+        let holds = |bucket: &mut TokenBucket, amount| amount <= bucket.rate && bucket.wait(now, amount).is_zero();
+        holds(&mut self.bytes_in, bytes) && holds(&mut self.records_in, records)
+    }
+
     /// Admits all of these records, or none: like one record of their size.
     pub fn write_all(&mut self, now: Duration, records: u64, bytes: u64) -> Result<(), Throttled> {
         let bytes = if planted(Bug::BytesRoundedDown) { bytes & !0x3ff } else { bytes };

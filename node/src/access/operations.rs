@@ -85,6 +85,7 @@ const DESCRIBE: &str = "braid:DescribeAttributes";
 #[rustfmt::skip] // one line per operation
 pub const OPERATIONS: &[Operation] = &[
     logged("braid:AcceptTime", Cluster).for_operators(),
+    quiet("braid:AppendSlices", Stream).needs("kinesis:PutRecords"),
     logged("braid:ChangeAccess", Cluster),
     logged("braid:ChangeAttributes", Stream),
     logged("braid:ChangeConsumerGroup", Stream),

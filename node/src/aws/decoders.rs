@@ -17,11 +17,33 @@ use super::wire::value::Structure;
 use super::wire::{self, Form, raw, validate};
 use crate::access::{self, Asking, Policy, Provider};
 use braid_aws::sigv4::{Signature, format_time, parameters, parse_time};
+use braid_stream::batch::{BatchBuilder, BatchView, Part};
+use braid_stream::ids::{ShardId, StreamId};
 use braid_stream::iterator::IteratorToken;
+use braid_stream::slice::EncodedRecords;
 
 /// A JSON body. The first byte of the input chooses the operation.
 pub fn json(bytes: &[u8]) {
     body(Form::Json, bytes);
+    let bytes = bytes.get(1..).unwrap_or_default();
+    for operation in table().operations() {
+        if let Some(input) = wire::direct::put(operation, bytes) {
+            assert_eq!(Ok(input), wire::by_tree(Form::Json, operation, bytes));
+        }
+    }
+}
+
+/// A slice of AppendSlices. If it is accepted, a reader of the log finds the same records in it, and they encode to the same bytes.
+pub fn slice(bytes: &[u8]) {
+    let Ok(records) = EncodedRecords::parse(bytes::Bytes::copy_from_slice(bytes)) else { return };
+    let mut encoded = Vec::new();
+    records.iter().for_each(|record| record.encode(&mut encoded));
+    assert_eq!(encoded, bytes);
+    let mut batch = BatchBuilder::new(0);
+    batch.push(ShardId { stream: StreamId(1), index: 0 }, Part::Encoded(records.clone()));
+    let batch = BatchView::decode(batch.finish().payload).expect("every replica can apply it");
+    let stored = batch.slices().flat_map(|slice| BatchView::records_at(batch.payload(), slice.pos).expect("a slice"));
+    assert!(stored.eq(records.records().map(|record| Ok(record.into()))));
 }
 
 /// A CBOR body. The first byte of the input chooses the operation.
@@ -207,10 +229,11 @@ mod tests {
             "ScanFilter":{"a":{"ComparisonOperator":"EQ","AttributeValueList":[{"BS":["AAE="]}]}}}"##,
         b"Action=AssumeRoleWithWebIdentity&RoleArn=arn%3Aaws&WebIdentityToken=eyJhbGciOiJFUzI1NiIsImtpZCI6IjEifQ.\
           eyJpc3MiOiJodHRwczovL2lkLmV4YW1wbGUiLCJhdWQiOlsiYnJhaWQiXSwic3ViIjoiYSIsImV4cCI6MX0.AAAA",
+        b"\0\0\x01\0\x04\0\0\0kdata\x01\0\x02\0\0\0\0\0an explicit hash\xc3\xa4",
     ];
 
     fn all(bytes: &[u8]) {
-        for decoder in [json, cbor, event, signature, credentials, policy, iterator, tables, token] {
+        for decoder in [json, cbor, event, signature, credentials, policy, iterator, slice, tables, token] {
             decoder(bytes);
         }
     }
@@ -259,5 +282,6 @@ mod tests {
         assert!(input.item("Item").is_ok() && input.condition().is_ok() && input.actions().is_ok());
         assert!(input.projection().is_ok() && input.either("FilterExpression", "ScanFilter").is_ok());
         assert!(parameters(text(8))["WebIdentityToken"].ends_with(".AAAA"));
+        assert_eq!(EncodedRecords::parse(SAMPLES[9].into()).map(|records| records.count()), Ok(2));
     }
 }

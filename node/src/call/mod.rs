@@ -10,6 +10,7 @@ mod groups;
 mod records;
 mod report;
 mod resources;
+mod slices;
 mod tables;
 
 use braid_env::time::Instant;
@@ -25,6 +26,7 @@ pub use report::{
 };
 
 pub use resources::{CoordinatorCall, CoordinatorReply, WorkerReport};
+pub use slices::{Run, Slice, SlicesAppended};
 pub use tables::{TableCall, TableReply, TableResult};
 
 use crate::access::Principal;

@@ -103,6 +103,7 @@ mod tests {
     /// One other value for each of the settings, and whether a new node with it is refused.
     const OTHERS: &[(&str, &str, bool)] = &[
         ("data_groups", "12", false),
+        ("shards_per_group", "0", false),
         ("heartbeat_ms", "200", false),
         ("election_timeout_min_ms", "760", false),
         ("election_timeout_max_ms", "1300", false),

@@ -138,6 +138,8 @@ pub struct NodeConfig {
     pub cluster: Vec<Founder>,
     /// Number of data groups in a new cluster.
     pub data_groups: u32,
+    /// Shards with the default limits that a stream puts into one group before it takes another. 0: it takes all.
+    pub shards_per_group: u32,
     /// Time between a leader's heartbeats.
     pub heartbeat_ms: u64,
     /// Minimum time without a leader before a replica starts an election.

@@ -89,6 +89,9 @@ pub const SETTINGS: &[Setting] = &[
     setting("data_groups", whole(1, 1_000), Text("6"),
         "Data groups a new cluster starts with")
         .alike(|c| c.data_groups.to_string()),
+    setting("shards_per_group", whole(0, 10_000), Text("128"),
+        "Shards with the default limits that a stream puts into one Raft group before it uses another; 0 spreads it over all")
+        .alike(|c| c.shards_per_group.to_string()),
     setting("heartbeat_ms", milliseconds(10, 10_000), Text("250"),
         "Time between a leader's heartbeats")
         .alike(|c| c.heartbeat_ms.to_string()),

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use braid_env::{disk, random, task, time, watch};
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::Level;
 use braid_stream::catalog::{Node, Settings, TokenKey};
-use braid_stream::catalog_command::{CatalogCommand, CreateGroup, Init, NameVoters, SetLevel};
+use braid_stream::catalog_command::{CatalogCommand, CreateGroup, Init, NameVoters, SetLevel, SetPacking};
 use braid_stream::ids::{ClusterId, GroupId, NodeId, Zone};
 use braid_stream::placement::{place_groups, place_leaders};
 
@@ -37,6 +38,8 @@ const FAILURES_MAX: u32 = 8;
 pub struct NewCluster {
     /// Number of data groups.
     pub data_groups: u32,
+    /// See [`Catalog::shards_per_group`](braid_stream::Catalog::shards_per_group). Existing clusters take it too.
+    pub shards_per_group: u32,
     /// Cluster-wide settings.
     pub settings: Settings,
 }
@@ -350,6 +353,11 @@ impl Controller {
         let level = self.membership.founding_level();
         if catalog.state(|c| c.groups().is_empty() && c.level() < level) {
             decide(catalog, CatalogCommand::SetLevel(SetLevel { level })).await?;
+        }
+        // Before the groups, so that a new cluster packs its first stream too.
+        let shards_per_group = self.new_cluster.shards_per_group;
+        if catalog.state(|c| c.level() >= Level::PACKING && c.shards_per_group() != shards_per_group) {
+            decide(catalog, CatalogCommand::SetPacking(SetPacking { shards_per_group })).await?;
         }
         let known: BTreeSet<NodeId> = catalog.state(|c| c.nodes().keys().copied().collect());
         for (node, entry) in self.membership.founder_entries() {

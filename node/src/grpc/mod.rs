@@ -87,7 +87,7 @@ impl Api {
         let operation = message.specific_operation().unwrap_or_else(M::operation);
         let verdict = match call.principal.is_user().then(|| message.intent(service)) {
             None => Ok(()),
-            Some(Ok(intent)) => service.authorize(&call, operation, intent).await,
+            Some(Ok(intent)) => Box::pin(service.authorize(&call, operation, intent)).await,
             Some(Err(malformed)) => Err(malformed.into()),
         };
         let is_denied = matches!(verdict, Err(AuthorizationError::Denied { is_probe: false, .. }));
@@ -138,6 +138,7 @@ calls! {
     describe_shard_contents(DescribeShardContentsRequest) -> v1::DescribeShardContentsResponse = streams::contents;
     put_record(PutRecordRequest) -> v1::PutRecordResponse = records::put_one;
     put_records(PutRecordsRequest) -> v1::PutRecordsResponse = records::put;
+    append_slices(AppendSlicesRequest) -> v1::AppendSlicesResponse = records::append_slices;
     open_producer(OpenProducerRequest) -> v1::OpenProducerResponse = records::open_producer;
     get_shard_iterator(GetShardIteratorRequest) -> v1::GetShardIteratorResponse = records::iterator;
     get_records(GetRecordsRequest) -> v1::GetRecordsResponse = records::get;

@@ -21,6 +21,7 @@ use crate::wire::records::{
     to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
+use crate::wire::slices::{from_slices, to_appended};
 
 /// The events of a subscription, as API messages.
 pub type Told = Pin<Box<dyn Stream<Item = Result<v1::SubscribeToShardEvent, Status>> + Send>>;
@@ -78,6 +79,15 @@ pub async fn put(
         failed_record_count: u32::try_from(failed).expect("a request has at most 500 records"),
         records: verdicts.into_iter().map(if call.is_forwarded() { to_forwarded } else { to_verdict }).collect(),
     })
+}
+
+pub async fn append_slices(
+    service: &Service,
+    call: &Call,
+    message: v1::AppendSlicesRequest,
+) -> Result<v1::AppendSlicesResponse, Error> {
+    let name = stream_name(&message.stream_name)?;
+    service.append_slices(call, &name, &from_slices(message.slices)?).await.map(to_appended)
 }
 
 /// The records' numbers, if their producer gives them any.
@@ -161,7 +171,8 @@ pub async fn subscribe(service: &Service, call: &Call, message: v1::SubscribeToS
     let (consumer, reader) = (message.consumer, reader_name(&message.reader)?.to_string());
     let events = service.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
     let events = events.map_err(|error| named(error, SUBSCRIPTION_START))?;
-    Ok(Box::pin(events.map(|event| event.map(to_event).map_err(to_status))))
+    let encoded = message.accept_encoded;
+    Ok(Box::pin(events.map(move |event| event.map(|event| to_event(event, encoded)).map_err(to_status))))
 }
 
 pub async fn fetch(
@@ -169,8 +180,10 @@ pub async fn fetch(
     call: &Call,
     message: v1::FetchRecordsRequest,
 ) -> Result<v1::FetchRecordsResponse, Error> {
+    let encoded = message.accept_encoded;
     let fetch = from_fetch(stream_name(&message.stream_name)?, message)?;
-    service.fetch(call, &fetch).await.map(to_fetched).map_err(|error| named(error, SUBSCRIPTION_START))
+    let fetched = service.fetch(call, &fetch).await.map_err(|error| named(error, SUBSCRIPTION_START))?;
+    Ok(to_fetched(fetched, encoded))
 }
 
 /// The events of a watch.

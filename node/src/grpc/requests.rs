@@ -69,6 +69,7 @@ macro_rules! on_the_cluster {
 }
 
 on_a_stream! {
+    AppendSlicesRequest()
     CommitLeaseRequest(group_name member shard_id)
     ConsumerGroupHeartbeatRequest(group_name member)
     DeleteStreamRequest()

@@ -20,6 +20,8 @@ pub mod rocks;
 #[cfg(test)]
 mod conformance;
 
+use std::ops::Range;
+
 use braid_log::{Entry, LogIndex};
 use braid_stream::batch::BatchView;
 use braid_stream::group::Appended;
@@ -75,6 +77,11 @@ impl IndexEntry {
     /// The offset after the slice's last record.
     pub fn end(&self) -> Offset {
         Offset(self.first.0 + u64::from(self.count))
+    }
+
+    /// The slice's log entry, and its bytes in that entry's payload, if they are known.
+    pub fn part(&self) -> Option<(LogIndex, Range<u32>)> {
+        Some((self.log_index, self.pos..self.pos.checked_add(self.content?.bytes)?))
     }
 
     /// Whether the slice contains the record at `offset`.

@@ -23,7 +23,6 @@ use braid_stream::record::{Record, Stored};
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard::{Shard, ShardState, WrongSequence};
 use bytes::Bytes;
-use futures_util::future::join_all;
 
 use crate::index::{IndexEntry, IndexError, RecordIndex};
 use crate::memory::{Held, Part};
@@ -39,8 +38,8 @@ const FETCH_BYTES: u64 = 4 << 20;
 /// The most bytes of whole log entries to read before trying to read only slices of the next ones.
 const WHOLE_BYTES: usize = 256 << 10;
 
-/// Slices that are read from the disk at the same time, if each is read without the rest of its log entry.
-const SLICES_AT_ONCE: usize = 16;
+/// Slices per job for the disk: at first, and at most. The time is checked between jobs, so they start small.
+const SLICES_AT_ONCE: (usize, usize) = (16, 128);
 
 /// How long a read may take once it has found records. A group's log holds the records of many shards in turns, so on a slow
 /// disk a full answer may take minutes, and the caller would ask again from the same place.
@@ -310,11 +309,14 @@ impl GroupReader {
             if needed.is_empty() {
                 return Err(self.gap(extent, gathered.next));
             }
-            for run in consecutive(needed) {
-                if gathered.full() {
-                    break;
-                }
-                self.take_run(extent, run, &mut gathered).await?;
+            let mut left = needed;
+            while !left.is_empty() && !gathered.full() {
+                let taken = match self.take_slices(extent, left, &mut gathered).await? {
+                    0 => self.take_entries(extent, left, &mut gathered).await?,
+                    taken => taken,
+                };
+                gathered.look_at_time();
+                left = &left[taken..];
             }
         }
         let at_tip = gathered.next >= extent.shard.next;
@@ -323,61 +325,44 @@ impl GroupReader {
         Ok(Chunk { records, bytes, next, at_tip, ended, held })
     }
 
-    /// Takes the records of `run`, whose log entries are consecutive.
-    async fn take_run(
+    /// Reads the whole log entries of the first of `slices`, as far as they are consecutive. Returns how many it has read.
+    async fn take_entries(
         &self,
         extent: &Extent,
-        run: &[IndexEntry],
+        slices: &[IndexEntry],
         gathered: &mut Gathered<'_>,
-    ) -> Result<(), ReadError> {
-        let mut left = run;
-        while !gathered.full() {
-            left = self.take_slices(extent, left, gathered).await?;
-            let (Some(first), Some(last), false) = (left.first(), left.last(), gathered.full()) else { break };
-            let range = first.log_index..last.log_index.next();
-            let entries = self.group.read_entries(range, gathered.fetch_bytes().min(WHOLE_BYTES)).await?;
-            if entries.is_empty() {
-                return Err(self.gap(extent, gathered.next));
-            }
-            for (slice, entry) in left.iter().zip(&entries) {
-                if gathered.full() {
-                    return Ok(());
-                }
+    ) -> Result<usize, ReadError> {
+        let run = slices.chunk_by(|a, b| a.log_index.next() == b.log_index).next().expect("there are slices");
+        let range = run[0].log_index..run[run.len() - 1].log_index.next();
+        let entries = self.group.read_entries(range, gathered.fetch_bytes().min(WHOLE_BYTES)).await?;
+        if entries.is_empty() {
+            return Err(self.gap(extent, gathered.next));
+        }
+        for (slice, entry) in run.iter().zip(&entries) {
+            if !gathered.full() {
                 gathered.take(extent, slice, entry, |sealed| self.open(extent.shard.id, sealed))?;
             }
-            gathered.fetched += entries.iter().map(|entry| entry.wire_len() as u64).sum::<u64>();
-            gathered.look_at_time();
-            left = &left[entries.len().min(left.len())..];
         }
-        Ok(())
+        gathered.fetched += entries.iter().map(|entry| entry.wire_len() as u64).sum::<u64>();
+        Ok(entries.len().min(run.len()))
     }
 
-    /// Takes the slices at the start of `run` that can be read without the rest of their log entries. Returns the others.
-    async fn take_slices<'a>(
+    /// Reads the first of `slices` without the rest of their log entries, if that is possible. Returns how many it has read.
+    async fn take_slices(
         &self,
         extent: &Extent,
-        run: &'a [IndexEntry],
+        slices: &[IndexEntry],
         gathered: &mut Gathered<'_>,
-    ) -> Result<&'a [IndexEntry], ReadError> {
-        let (mut left, mut at_once) = (run, 1);
-        while !left.is_empty() && !gathered.full() {
-            let room = gathered.fetch_bytes() as u64;
-            let bytes = |slice: &IndexEntry| slice.content.map_or(0, |it| u64::from(it.bytes));
-            let before = left.iter().scan(0, |sum, slice| Some(std::mem::replace(sum, *sum + bytes(slice))));
-            let wanted = before.take(at_once).take_while(|sum| *sum == 0 || *sum < room).count();
-            let slices = join_all(left[..wanted].iter().map(|slice| self.group.read_slice(slice))).await;
-            for found in slices {
-                let Some(found) = found else { return Ok(left) };
-                if gathered.full() {
-                    return Ok(&[]);
-                }
-                gathered.take_slice(extent, &left[0], &found, |sealed| self.open(extent.shard.id, sealed))?;
-                left = &left[1..];
+    ) -> Result<usize, ReadError> {
+        let at_once = if gathered.records.is_empty() { SLICES_AT_ONCE.0 } else { SLICES_AT_ONCE.1 };
+        let room = gathered.budget.bytes.saturating_sub(gathered.cost).min(FETCH_BYTES) as usize;
+        let found = self.group.read_slices(&slices[..slices.len().min(at_once)], room).await;
+        for (slice, bytes) in slices.iter().zip(&found) {
+            if !gathered.full() {
+                gathered.take_slice(extent, slice, bytes, |sealed| self.open(extent.shard.id, sealed))?;
             }
-            gathered.look_at_time();
-            at_once = SLICES_AT_ONCE;
         }
-        Ok(left)
+        Ok(found.len())
     }
 
     fn open(&self, shard: ShardId, sealed: &Bytes) -> Result<Record, SealError> {
@@ -396,11 +381,6 @@ impl GroupReader {
             segment: None,
         }
     }
-}
-
-/// Splits index entries into runs with consecutive log indexes, so that each run is one read of the log.
-fn consecutive(entries: &[IndexEntry]) -> impl Iterator<Item = &[IndexEntry]> {
-    entries.chunk_by(|a, b| a.log_index.next() == b.log_index)
 }
 
 /// Records collected for an answer.

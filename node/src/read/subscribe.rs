@@ -81,7 +81,8 @@ struct Subscription {
     unread: Unread,
     clock: NodeClock,
     started: Instant,
-    pace: TokenBucket,
+    /// `None`: the node enforces no limits.
+    pace: Option<TokenBucket>,
     /// When it last sent an event.
     heard: Option<Instant>,
     over: bool,
@@ -96,13 +97,14 @@ pub fn subscribe(
     clock: NodeClock,
     memory: Part,
     unread: Unread,
+    is_paced: bool,
 ) -> Result<impl Stream<Item = Result<Event, Interrupted>> + Send, ReadError> {
     let subscription = Subscription {
         continuation: reader.number_before(shard, from)?,
         waiter: reader.group.waiter(shard),
         memory,
         unread,
-        pace: TokenBucket::full(SUBSCRIBER_BYTES_PER_S, Duration::ZERO),
+        pace: is_paced.then(|| TokenBucket::full(SUBSCRIBER_BYTES_PER_S, Duration::ZERO)),
         reader,
         shard,
         next: from,
@@ -182,12 +184,13 @@ impl Subscription {
     }
 
     async fn wait_for_pace(&mut self, bytes: u64) {
-        let wait = self.pace.wait(self.started.elapsed(), bytes);
+        let Some(pace) = &mut self.pace else { return };
+        let wait = pace.wait(self.started.elapsed(), bytes);
         sometimes!(wait > Duration::ZERO, Mark::SubscriptionPaced);
         if wait > Duration::ZERO {
             time::sleep(wait).await;
         }
-        self.pace.take(self.started.elapsed(), bytes);
+        pace.take(self.started.elapsed(), bytes);
     }
 
     fn deliver(&mut self, chunk: Chunk) -> Event {

@@ -163,14 +163,6 @@ impl Elsewhere for IndexEntry {
 }
 
 #[test]
-fn runs_are_cut_where_log_indexes_are_not_consecutive() {
-    let at = |log_index| IndexEntry { log_index: LogIndex(log_index), ..entry(1, 0, &["a"]).1 };
-    let entries = [at(1), at(2), at(5), at(6), at(9)];
-    let runs: Vec<usize> = consecutive(&entries).map(<[_]>::len).collect();
-    assert_eq!(runs, [2, 2, 1]);
-}
-
-#[test]
 fn a_read_fetches_no_more_than_the_answer_can_hold() {
     let of_ten = |first: u64| IndexEntry { first: Offset(first), count: 10, ..entry(1, 0, &["a"]).1 };
     let slices = [of_ten(0), of_ten(10), of_ten(20), of_ten(30)];

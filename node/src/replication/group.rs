@@ -15,11 +15,12 @@ use braid_env::time::Instant;
 use braid_env::watch;
 use braid_log::{CheckpointInfo, Entry as LogEntry, Log, LogId as BraidLogId, LogIndex, ReadError, Term};
 use braid_probe::{Bug, Mark, always, planted, reachable, sometimes};
-use braid_stream::batch::Terms;
+use braid_stream::batch::{Part, Terms};
 use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Group};
 use braid_stream::ids::{GroupId, NodeId, ShardId};
 use braid_stream::record::Stored;
+use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, RaftError};
@@ -489,7 +490,16 @@ impl GroupHandle {
     /// Appends records in order. Returns once a majority has fsynced them and this leader has applied them: one outcome
     /// per record, in the same order.
     pub async fn append(&self, records: Vec<(ShardId, Stored)>) -> Result<Vec<AppendOutcome>, ProposeError> {
-        self.0.proposer.append(records, Vec::new()).await
+        self.append_on_terms(records, Vec::new()).await
+    }
+
+    /// Like `append`, for slices that are encoded already. Returns the outcome of each slice's first record.
+    pub async fn append_encoded(
+        &self,
+        slices: impl Iterator<Item = (ShardId, EncodedRecords)>,
+    ) -> Result<Vec<AppendOutcome>, ProposeError> {
+        let parts = slices.map(|(shard, records)| (shard, Part::Encoded(records))).collect();
+        self.0.proposer.append(parts, Vec::new()).await
     }
 
     /// Like `append`, for slices that are appended on terms. `terms`: for each slice, the number of its `records`, which
@@ -499,7 +509,8 @@ impl GroupHandle {
         records: Vec<(ShardId, Stored)>,
         terms: Vec<(usize, Terms)>,
     ) -> Result<Vec<AppendOutcome>, ProposeError> {
-        self.0.proposer.append(records, terms).await
+        let parts = records.into_iter().map(|(shard, record)| (shard, Part::Record(record))).collect();
+        self.0.proposer.append(parts, terms).await
     }
 
     /// Proposes a command that is not an append.
@@ -529,17 +540,21 @@ impl GroupHandle {
         self.0.log().read_shared(range, bytes_max).await
     }
 
-    /// The bytes of a slice, if they can be read without the rest of their log entry, and are intact.
-    pub async fn read_slice(&self, slice: &IndexEntry) -> Option<Bytes> {
-        let Content { bytes, crc } = slice.content?;
-        let whose = u64::from(slice.shard.stream.0) << 32 | u64::from(slice.shard.index);
-        let part = slice.pos..slice.pos.checked_add(bytes)?;
-        let read = self.0.log().read_part(whose, slice.log_index, part).await?;
-        if crc32fast::hash(&read) == crc || planted(Bug::PartUnchecked) {
-            return Some(read);
+    /// The bytes of the first of one shard's slices: of as many as can be read without the rest of their log entries, and are
+    /// intact. Only the last one may exceed `bytes_max`.
+    pub async fn read_slices(&self, slices: &[IndexEntry], bytes_max: usize) -> Vec<Bytes> {
+        let Some(IndexEntry { shard, .. }) = slices.first() else { return Vec::new() };
+        let whose = u64::from(shard.stream.0) << 32 | u64::from(shard.index);
+        let mut read = self.0.log().read_parts(whose, slices, IndexEntry::part, bytes_max).await;
+        let is_intact = |(slice, bytes): (&IndexEntry, &Bytes)| {
+            slice.content.is_some_and(|Content { crc, .. }| crc32fast::hash(bytes) == crc)
+                || planted(Bug::PartUnchecked)
+        };
+        if let Some(corrupt) = slices.iter().zip(&read).position(|found| !is_intact(found)) {
+            self.0.log().read_only_whole(slices[corrupt].log_index);
+            read.truncate(corrupt);
         }
-        self.0.log().read_only_whole(slice.log_index);
-        None
+        read
     }
 
     /// The group's state where its log begins, encoded, and the last entry in that state. `None` if nothing was ever

@@ -9,10 +9,9 @@ use std::time::Duration;
 use braid_env::task;
 use braid_env::time::{self, Instant};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
-use braid_stream::batch::{BatchBuilder, Place, Terms};
+use braid_stream::batch::{BatchBuilder, Part, Place, Terms};
 use braid_stream::group::{Applied, Refused};
 use braid_stream::ids::{Offset, ShardId};
-use braid_stream::record::Stored;
 use futures_util::future::OptionFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use openraft::raft::ClientWriteResult;
@@ -27,7 +26,7 @@ use super::raft::{Proposal, Reply, TypeConfig};
 use super::replica::{Replica, State};
 use crate::clock::NodeClock;
 
-/// The least that a record counts towards the bytes in flight. Small records take time too: if only their size counted, a
+/// The least that a record, or an encoded slice, counts towards the bytes in flight. Small records take time too: if only their size counted, a
 /// group could accept more of them than it can write in a minute.
 const RECORD_BYTES: usize = 1 << 10;
 
@@ -55,7 +54,7 @@ pub enum AppendOutcome {
 type Answer = oneshot::Sender<Result<Vec<AppendOutcome>, ProposeError>>;
 
 struct Waiting {
-    records: Vec<(ShardId, Stored)>,
+    records: Vec<(ShardId, Part)>,
     /// The slices that are appended on terms, each with the number of its records. They come first.
     terms: Vec<(usize, Terms)>,
     admitted: OwnedSemaphorePermit,
@@ -87,11 +86,11 @@ impl Proposer {
         self.capacity - self.admission.available_permits()
     }
 
-    /// Appends records of one stream in order. Returns one outcome per record, in the same order. `terms`: the terms of the first
+    /// Appends records of one stream in order. Returns one outcome per part, in the same order. `terms`: the terms of the first
     /// records' slices, each with the number of its records.
     pub async fn append(
         &self,
-        records: Vec<(ShardId, Stored)>,
+        records: Vec<(ShardId, Part)>,
         terms: Vec<(usize, Terms)>,
     ) -> Result<Vec<AppendOutcome>, ProposeError> {
         if records.is_empty() {
@@ -154,7 +153,7 @@ impl Batcher {
             let due = due.filter(|_| !self.backlog.is_empty());
             if due.is_some_and(|due| due <= Instant::now()) {
                 let batch = build(self.backlog.take_batch(), stamp(&self.replica, &self.clock));
-                self.pacing.proposed(batch.callers.iter().map(|caller| caller.places.len()).sum(), Instant::now());
+                self.pacing.proposed(batch.callers.len(), Instant::now());
                 in_flight.extend(propose(self.replica.group.0, &self.raft, batch).await);
                 continue;
             }

@@ -287,10 +287,11 @@ impl Router {
                 return Err(refused);
             }
             if catalog.is_leader() {
-                self.confirm_catalog().await?;
+                // Boxed, like the other rare steps of a put: every call would copy their futures several times.
+                Box::pin(self.confirm_catalog()).await?;
                 certain = true;
             } else if time::timeout_at(until, changed.changed()).await.is_err() {
-                certain = planted(Bug::UnheardIsAbsent) || catalog.is_current().await;
+                certain = planted(Bug::UnheardIsAbsent) || Box::pin(catalog.is_current()).await;
                 if !certain {
                     // This node's catalog is behind, and the node can't tell by how much.
                     reachable!(Mark::CatalogBehind);

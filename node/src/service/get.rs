@@ -211,7 +211,7 @@ impl Service {
         };
         let from = self.begin(&reader, subject.shard, it.from).await?;
         let (clock, memory, unread) = (self.clock.clone(), self.memory.answers.clone(), call.unread.clone());
-        let events = subscribe(reader.clone(), subject.shard, from, clock, memory, unread)
+        let events = subscribe(reader.clone(), subject.shard, from, clock, memory, unread, self.throttle.is_enforced())
             .map_err(|error| self.read_failed(group, &error))?;
         if let Some(seat) = &seat {
             seat.keep();

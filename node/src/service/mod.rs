@@ -48,6 +48,7 @@ mod resources;
 mod revocation;
 mod seats;
 mod shedding;
+mod slices;
 mod streams;
 mod tables;
 mod upgrade;

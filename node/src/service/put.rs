@@ -9,6 +9,8 @@
 //!
 //! Invariant: a record is sent again only if it was certainly not appended. Records of one shard keep their order in
 //! the call.
+//!
+//! Rare steps are boxed: every put would allocate and copy the space for their futures.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +33,7 @@ use futures_util::future::join_all;
 use super::Service;
 use super::leader::silent;
 use super::on_terms::find_repeated;
-use super::shedding::PutPermit;
+use super::shedding::{self, PutPermit};
 use crate::call::{Call, Error, PutOptions, Reason, Verdict};
 use crate::metrics::shards::ShardSeries;
 use crate::remote::CallError;
@@ -97,11 +99,11 @@ impl Service {
         check_request(&records, &routes.limits)?;
         if options.all_or_nothing {
             // An older node, to which this one forwards the call, would not see that.
-            self.in_force(Level::ONLY_PRODUCERS).await?;
+            Box::pin(self.in_force(Level::ONLY_PRODUCERS)).await?;
         } else if options.has_terms() {
-            self.in_force(Level::PRODUCERS).await?;
+            Box::pin(self.in_force(Level::PRODUCERS)).await?;
         }
-        let _permit = self.shed_or_admit(call, &routes, &records)?;
+        let _permit = self.shed_or_admit(call, &routes, shedding::cost(&records))?;
         let mut judged = self.put_across_reshards(call, routes, &records, options).await?;
         if !planted(Bug::VerdictsShifted) {
             judged.sort_by_cached_key(|(nth, _)| *nth);
@@ -116,7 +118,7 @@ impl Service {
     }
 
     /// Sends each record to its shard, and on to that shard's children if it was just closed. The verdicts are in no order.
-    async fn put_across_reshards(
+    pub(super) async fn put_across_reshards(
         &self,
         call: &Call,
         routes: Arc<StreamRoutes>,
@@ -138,7 +140,7 @@ impl Service {
             if options.is_whole()
                 && let Some(why) = scattered(by_group.values().flatten())
             {
-                match self.gathered(call, &put.routes, why).await {
+                match Box::pin(self.gathered(call, &put.routes, why)).await {
                     Ok(routes) => {
                         put.routes = routes;
                         continue;
@@ -162,7 +164,7 @@ impl Service {
             }
             reachable!(Mark::PutHeld);
             put.options = for_the_rest(options, records, &moved);
-            match self.follow(&put.routes, &moved, until).await {
+            match Box::pin(self.follow(&put.routes, &moved, until)).await {
                 Some(routes) => put.routes = routes,
                 None => {
                     judged.extend(moved);
@@ -180,16 +182,16 @@ impl Service {
     }
 
     /// Refuses the whole call if its stream overloads this node. Another node has already admitted a call that it forwards.
-    fn shed_or_admit(
+    pub(super) fn shed_or_admit(
         &self,
         call: &Call,
         routes: &StreamRoutes,
-        records: &[Record],
+        cost: u64,
     ) -> Result<Option<PutPermit<'_>>, Error> {
         if call.is_forwarded() {
             return Ok(None);
         }
-        self.shedder.admit(routes.stream.id, records, Instant::now()).map(Some).map_err(|retry_after| {
+        self.shedder.admit(routes.stream.id, cost, Instant::now()).map(Some).map_err(|retry_after| {
             self.metrics.requests.shed.increment(1);
             let why = format!("stream {} gets more records than the cluster can write; try again", routes.stream.name);
             Error::new(Reason::Overloaded, why).retry(retry_after)
@@ -218,7 +220,7 @@ impl Service {
     ) -> Option<ProducerRefused> {
         let refused = || handle.state(|group| group.only_producers().admit(stream, producer)).err();
         refused()?;
-        let is_sure = handle.has_caught_up() && handle.ensure_linearizable().await.is_ok();
+        let is_sure = handle.has_caught_up() && Box::pin(handle.ensure_linearizable()).await.is_ok();
         refused().filter(|_| is_sure)
     }
 
@@ -294,7 +296,9 @@ impl Service {
         match kept_out {
             Some(refused) if producer.is_none() => return all_failed(items, &refused.into()),
             // What an earlier call has stored is still found.
-            refused if put.options.has_terms() => return self.put_on_terms(put, &handle, items, refused).await,
+            refused if put.options.has_terms() => {
+                return Box::pin(self.put_on_terms(put, &handle, items, refused)).await;
+            }
             _ => {}
         }
         let (admitted, mut judged) = self.admit(put, &handle, items);
@@ -322,9 +326,6 @@ impl Service {
     }
 
     /// The records as the log gets them: sealed, if the stream is encrypted.
-    ///
-    /// Once a change of the stream's key is complete, every group has its revision. So a node whose catalog has that
-    /// revision knows the key. A new leader may not have applied the revision yet, and asks the catalog's leader instead.
     pub(super) async fn stored(
         &self,
         put: &Put<'_>,
@@ -332,13 +333,7 @@ impl Service {
         admitted: &[Admitted<'_>],
     ) -> Result<Vec<(ShardId, Stored)>, Error> {
         let (stream, catalog) = (put.routes.stream.id, self.router.catalog()?);
-        let knows = handle.has_caught_up() || catalog.is_current().await || planted(Bug::SealedOnBelief);
-        // Only now: while a new leader catches up, it may apply the revision.
-        let told = handle.state(|group| group.settings_revision(stream)).unwrap_or_default();
-        let (revision, number) = catalog.state(|c| (c.revision(), c.current_key(stream)));
-        if !knows || revision < told && !planted(Bug::SealedOnBelief) {
-            return Err(SealError::Behind.into());
-        }
+        let number = self.current_key(stream, handle).await?;
         let look = |number| catalog.state(|c| c.stream_key(stream, number).cloned());
         let cipher = number.map(|number| self.sealing.cipher(stream, number, || look(number))).transpose()?;
         let store = |it: &Admitted<'_>| {
@@ -346,6 +341,22 @@ impl Service {
             (shard, cipher.as_ref().map_or_else(|| record.into(), |cipher| Stored::Sealed(cipher.seal(shard, record))))
         };
         Ok(admitted.iter().map(store).collect())
+    }
+
+    /// The number of the key that the stream's records are encrypted with now.
+    ///
+    /// Once a change of the stream's key is complete, every group has its revision. So a node whose catalog has that
+    /// revision knows the key. A new leader may not have applied the revision yet, and asks the catalog's leader instead.
+    pub(super) async fn current_key(&self, stream: StreamId, handle: &GroupHandle) -> Result<Option<u32>, Error> {
+        let catalog = self.router.catalog()?;
+        let knows = handle.has_caught_up() || Box::pin(catalog.is_current()).await || planted(Bug::SealedOnBelief);
+        // Only now: while a new leader catches up, it may apply the revision.
+        let told = handle.state(|group| group.settings_revision(stream)).unwrap_or_default();
+        let (revision, number) = catalog.state(|c| (c.revision(), c.current_key(stream)));
+        if !knows || revision < told && !planted(Bug::SealedOnBelief) {
+            return Err(SealError::Behind.into());
+        }
+        Ok(number)
     }
 
     /// Returns the records that the shards' limits admit, and verdicts for the others.
@@ -468,14 +479,23 @@ pub(super) fn facts<'p, 'i>(
 ) -> BTreeMap<ShardId, ShardFacts<'p>> {
     let ranges: BTreeMap<ShardId, HashRange> =
         items.into_iter().map(|item| (item.route.shard, item.route.range)).collect();
-    let stream = put.routes.stream.name.as_str();
+    shard_facts(&put.routes, handle, ranges).into_iter().map(|facts| (facts.shard, facts)).collect()
+}
+
+/// The same for these shards, in order.
+pub(super) fn shard_facts<'r>(
+    routes: &'r StreamRoutes,
+    handle: &GroupHandle,
+    shards: impl IntoIterator<Item = (ShardId, HashRange)>,
+) -> Vec<ShardFacts<'r>> {
+    let stream = routes.stream.name.as_str();
     let caught_up = handle.has_caught_up();
     handle.state(|group| {
-        let facts = ranges.into_iter().map(|(shard, range)| {
+        let facts = shards.into_iter().map(|(shard, range)| {
             let known = group.shard(shard);
-            let limits = known.map_or(put.routes.limits, |it| it.limits);
+            let limits = known.map_or(routes.limits, |it| it.limits);
             let untouched = caught_up && known.is_none_or(|it| it.last().is_none());
-            (shard, ShardFacts { shard, range, limits, stream, untouched })
+            ShardFacts { shard, range, limits, stream, untouched }
         });
         facts.collect()
     })

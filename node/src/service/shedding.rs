@@ -13,9 +13,13 @@ use std::time::Duration;
 use braid_env::time::Instant;
 use braid_stream::ids::StreamId;
 use braid_stream::record::Record;
+use braid_stream::slice::EncodedRecords;
 
 /// The least that a record counts: small records take time too.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
+
+/// The same for a record that stays in its slice. A slice counts at least as much as a single record.
+const ENCODED_BYTES_MIN: u64 = 128;
 
 /// Smaller puts are timed, but neither counted nor refused. `max_concurrent_requests` limits them.
 const PUT_BYTES_MIN: u64 = 16 << 10;
@@ -73,10 +77,19 @@ pub(super) struct PutPermit<'a> {
     began: Instant,
 }
 
+/// The bytes that a put of these records counts.
+pub(super) fn cost(records: &[Record]) -> u64 {
+    records.iter().map(|record| record.size().max(RECORD_BYTES_MIN)).sum()
+}
+
+/// The bytes that a slice counts.
+pub(super) fn slice_cost(records: &EncodedRecords) -> u64 {
+    records.size().max(u64::from(records.count()) * ENCODED_BYTES_MIN).max(RECORD_BYTES_MIN)
+}
+
 impl Shedder {
-    /// Counts a put, if it is large. The error is the time after which to try again.
-    pub fn admit(&self, stream: StreamId, records: &[Record], now: Instant) -> Result<PutPermit<'_>, Duration> {
-        let bytes = records.iter().map(|record| record.size().max(RECORD_BYTES_MIN)).sum();
+    /// Counts a put that [costs](cost) `bytes`, if it is large. The error is the time after which to try again.
+    pub fn admit(&self, stream: StreamId, bytes: u64, now: Instant) -> Result<PutPermit<'_>, Duration> {
         if bytes < PUT_BYTES_MIN {
             return Ok(PutPermit { shedder: self, stream, bytes: 0, began: now });
         }
@@ -130,15 +143,13 @@ mod tests {
 
     const FLOOD: StreamId = StreamId(1);
 
-    fn records(count: usize) -> Vec<Record> {
-        vec![
-            Record { partition_key: PartitionKey::parse("key").unwrap(), explicit_hash: None, data: "data".into() };
-            count
-        ]
+    fn records(count: usize) -> u64 {
+        let partition_key = PartitionKey::parse("key").unwrap();
+        cost(&vec![Record { partition_key, explicit_hash: None, data: "data".into() }; count])
     }
 
     fn flood(shedder: &Shedder, now: Instant) -> Vec<PutPermit<'_>> {
-        (0..20).map(|_| shedder.admit(FLOOD, &records(500), now).unwrap()).collect()
+        (0..20).map(|_| shedder.admit(FLOOD, records(500), now).unwrap()).collect()
     }
 
     #[test]
@@ -146,11 +157,11 @@ mod tests {
         let (shedder, now) = (Shedder::default(), Instant::now());
         let mut permits = flood(&shedder, now);
         let later = now + 2 * DELAY_MAX;
-        assert_eq!(shedder.admit(FLOOD, &records(500), later).err(), Some(2 * DELAY_MAX));
-        assert!(shedder.admit(FLOOD, &records(1), later).is_ok());
-        assert!(shedder.admit(StreamId(2), &records(500), later).is_ok());
+        assert_eq!(shedder.admit(FLOOD, records(500), later).err(), Some(2 * DELAY_MAX));
+        assert!(shedder.admit(FLOOD, records(1), later).is_ok());
+        assert!(shedder.admit(StreamId(2), records(500), later).is_ok());
         permits.truncate(10);
-        assert!(shedder.admit(FLOOD, &records(500), later).is_ok());
+        assert!(shedder.admit(FLOOD, records(500), later).is_ok());
         drop(permits);
         assert!(shedder.lock().streams.is_empty());
     }
@@ -162,7 +173,7 @@ mod tests {
         permits.truncate(10);
         let now = began + 2 * SLOW;
         let admits =
-            |seconds| shedder.admit(FLOOD, &records(500), now + Duration::from_secs(seconds)).map(mem::forget).is_ok();
+            |seconds| shedder.admit(FLOOD, records(500), now + Duration::from_secs(seconds)).map(mem::forget).is_ok();
         shedder.small_put_ended(FLOOD, began, now);
         shedder.small_put_ended(StreamId(2), now - SLOW, now);
         assert!(admits(0), "only its own put was slow");
@@ -174,6 +185,6 @@ mod tests {
     fn puts_that_are_stuck_keep_out_none_that_end_quickly() {
         let (shedder, now) = (Shedder::default(), Instant::now());
         let _stuck = flood(&shedder, now);
-        assert!((0..100).all(|nth| shedder.admit(FLOOD, &records(500), now + DELAY_MAX / 2 * nth).is_ok()));
+        assert!((0..100).all(|nth| shedder.admit(FLOOD, records(500), now + DELAY_MAX / 2 * nth).is_ok()));
     }
 }

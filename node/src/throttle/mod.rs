@@ -19,6 +19,7 @@ use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::limits::Limits;
 use braid_stream::load::ShardLoad;
 use braid_stream::record::Record;
+use braid_stream::slice::EncodedRecords;
 use braid_stream::throttle::{ShardThrottle, Throttled};
 
 use crate::metrics::NodeMetrics;
@@ -70,6 +71,11 @@ impl ThrottleTable {
     /// A table; if `enforced` is false, it counts requests and admits all of them.
     pub fn new(enforced: bool, metrics: Arc<NodeMetrics>) -> ThrottleTable {
         ThrottleTable { enforced, started: Instant::now(), groups: Mutex::default(), metrics }
+    }
+
+    /// Whether shards have limits on this node.
+    pub fn is_enforced(&self) -> bool {
+        self.enforced
     }
 
     /// Calls `judge` with the group's rates. The group's shards stay locked meanwhile.
@@ -207,6 +213,28 @@ impl Rates<'_> {
             gate.load.write(now, &facts.limits, *hash, key, record.size(), verdict.is_ok());
         }
         verdict.map(|()| gate.series.clone())
+    }
+
+    /// Admits a slice whose records have these hash keys, if [`Rates::write`] would admit each of them. Otherwise it takes and
+    /// counts nothing.
+    pub fn write_slice(
+        &mut self,
+        facts: &ShardFacts<'_>,
+        records: &EncodedRecords,
+        hashes: &[HashKey],
+    ) -> Option<Arc<ShardSeries>> {
+        let (enforced, now) = (self.table.enforced, self.now);
+        let gate = self.gate(facts);
+        let (count, bytes) = (u64::from(records.count()), records.size());
+        if enforced
+            && !(gate.throttle.has_room(now, count, bytes) && gate.throttle.write_all(now, count, bytes).is_ok())
+        {
+            return None;
+        }
+        for (record, hash) in records.iter().zip(hashes) {
+            gate.load.write(now, &facts.limits, *hash, record.partition_key, record.size(), true);
+        }
+        Some(gate.series.clone())
     }
 
     /// Checks whether a read may start.

@@ -18,6 +18,7 @@ pub fn to_fetch(fetch: &Fetch) -> v1::FetchRecordsRequest {
         starting_position: Some(to_start(fetch.from)),
         max_bytes: fetch.bytes_max,
         reader: fetch.reader.to_string(),
+        accept_encoded: false,
     }
 }
 
@@ -34,9 +35,9 @@ pub fn from_fetch(stream: StreamName, message: v1::FetchRecordsRequest) -> Resul
     })
 }
 
-pub fn to_fetched(fetched: Fetched) -> v1::FetchRecordsResponse {
+pub fn to_fetched(fetched: Fetched, encoded: bool) -> v1::FetchRecordsResponse {
     v1::FetchRecordsResponse {
-        event: Some(to_event(fetched.event)),
+        event: Some(to_event(fetched.event, encoded)),
         has_more: fetched.has_more,
         throttle_ms: u32::try_from(fetched.throttle.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX),
         time_ms: fetched.time_ms,

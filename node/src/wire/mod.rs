@@ -11,6 +11,7 @@ pub mod error;
 pub mod fetch;
 pub mod records;
 pub mod report;
+pub mod slices;
 
 use braid_proto::v1;
 use braid_stream::hash::{HashKey, HashRange};

@@ -11,6 +11,7 @@ use braid_stream::name::{PartitionKey, ProducerName, StreamName};
 use braid_stream::producer::{Bookmark, Epoch, NUMBER_MAX, Receipt};
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;
+use braid_stream::slice::RecordView;
 use bytes::Bytes;
 use tonic::Code;
 
@@ -338,14 +339,33 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
     Ok(Read { records: from_all_stored(it.records)?, next, behind_ms: it.millis_behind_latest })
 }
 
-pub fn to_event(it: Event) -> v1::SubscribeToShardEvent {
+/// `encoded`: whether the client accepts the records in one buffer.
+pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
+    let (encoded, records) = if encoded { (to_encoded(&it.records), Vec::new()) } else { (None, it.records) };
     v1::SubscribeToShardEvent {
-        records: it.records.into_iter().map(to_stored).collect(),
+        encoded,
+        records: records.into_iter().map(to_stored).collect(),
         continuation_sequence_number: it.continuation.map(|number| number.to_string()).unwrap_or_default(),
         millis_behind_latest: it.behind_ms,
         end_of_shard: it.ended.is_some(),
         child_shards: it.ended.unwrap_or_default().into_iter().map(to_child).collect(),
     }
+}
+
+/// `None` if there are no records.
+fn to_encoded(records: &[StoredRecord]) -> Option<v1::EncodedRecords> {
+    let first = Some(to_position(records.first()?.sequence_number));
+    let views = || records.iter().map(|stored| RecordView { explicit_hash: None, ..stored.record.view() });
+    let mut bytes = Vec::with_capacity(views().map(|record| record.encoded_len()).sum());
+    views().for_each(|record| record.encode(&mut bytes));
+    let runs = records.chunk_by(|a, b| a.arrival_ms == b.arrival_ms);
+    let (run_lengths, run_arrival_ms) = runs.map(|run| (run.len() as u32, run[0].arrival_ms)).unzip();
+    Some(v1::EncodedRecords { records: bytes.into(), first, run_lengths, run_arrival_ms })
+}
+
+pub fn to_position(number: SequenceNumber) -> v1::RecordPosition {
+    let SequenceNumber { created_s, shard_index, offset, arrival_s } = number;
+    v1::RecordPosition { shard_index, shard_created_s: created_s, offset: offset.0, arrival_s }
 }
 
 pub fn from_event(it: v1::SubscribeToShardEvent) -> Result<Event, Error> {

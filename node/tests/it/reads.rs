@@ -125,8 +125,7 @@ async fn a_slice_that_fails_its_checksum_is_not_returned() {
         content: Some(Content { bytes: RECORD_BYTES as u32, crc }),
     };
     let crc = crc32fast::hash(&bytes);
-    assert_eq!(group.read_slice(&slice(crc)).await, Some(bytes));
-    assert_eq!(group.read_slice(&slice(crc ^ 1)).await, None);
+    assert_eq!(group.read_slices(&[slice(crc), slice(crc ^ 1), slice(crc)], usize::MAX).await, [bytes]);
     drop(group);
     cluster.stop_all().await;
 }

@@ -7,6 +7,7 @@
 //! Deliberately absent: starting a cluster, and judging the numbers.
 
 mod verify;
+mod whole;
 
 use std::time::Duration;
 
@@ -55,8 +56,12 @@ pub struct Args {
     warm_up: Duration,
 
     /// Records per request, at most
-    #[arg(long, value_name = "RECORDS", default_value_t = 500, value_parser = clap::value_parser!(u16).range(1..=500))]
+    #[arg(long, value_name = "RECORDS", default_value_t = 2_000, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     batch: u16,
+
+    /// Put --batch records with one call and one outcome, which costs the client less CPU time
+    #[arg(long)]
+    whole_batches: bool,
 
     /// Bytes of data in each record
     #[arg(long, value_name = "SIZE", value_parser = parse_bytes, default_value = "1024")]
@@ -67,7 +72,7 @@ pub struct Args {
     shards: u32,
 
     /// How long a record waits for others that share its request
-    #[arg(long, value_parser = parse_duration, default_value = "5ms")]
+    #[arg(long, value_parser = parse_duration, default_value = "0ms")]
     linger: Duration,
 
     /// Number of producers, each with its own connections and batches
@@ -115,10 +120,15 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
                 client.encrypt_stream(stream, true).await?;
             }
         }
+        let since = std::time::SystemTime::now();
         let mut found = measure(&args, endpoints, stream).await?;
         if !args.no_verify {
             let (acked, data) = (std::mem::take(&mut found.acked_records), std::mem::take(&mut found.data));
-            found.checked = Some(verify(&client, stream, found.run, acked, &data).await?);
+            found.checked = Some(if args.whole_batches {
+                whole::verify(&client, stream, (found.run, since), std::mem::take(&mut found.unread), &data).await?
+            } else {
+                verify(&client, stream, found.run, acked, &data).await?
+            });
         }
         Ok(found)
     };
@@ -154,6 +164,8 @@ struct Found {
     run: u32,
     /// Every acknowledged record, also those of the warm-up.
     acked_records: Vec<Acked>,
+    /// The same with whole batches.
+    unread: whole::Unread,
     /// The data of each producer's records.
     data: Vec<Bytes>,
     checked: Option<Checked>,
@@ -192,7 +204,11 @@ async fn measure(args: &Args, endpoints: &Endpoints, stream: &str) -> Result<Fou
             from,
             until,
         };
-        running.spawn(load.run());
+        if args.whole_batches {
+            running.spawn(load.run_whole(args.batch.into()));
+        } else {
+            running.spawn(load.run());
+        }
     }
     while let Some(one) = running.join_next().await {
         let one = one.map_err(|e| Failure::failed(format!("a producer died: {e}")))?;
@@ -201,6 +217,7 @@ async fn measure(args: &Args, endpoints: &Endpoints, stream: &str) -> Result<Fou
         all.refused += one.refused;
         all.unknown += one.unknown;
         all.acked_records.extend(one.acked_records);
+        all.unread.extend(one.unread);
         if all.problem.is_empty() {
             all.problem = one.problem;
         }
@@ -248,17 +265,7 @@ impl Load {
         let counting = tokio::spawn(counter.run(outcomes, self.outstanding));
         let started = Instant::now();
         for number in 0u64.. {
-            let begun = match self.rate {
-                Some(rate) => {
-                    let place = number * self.producers + u64::from(self.index);
-                    let due = started + Duration::from_secs_f64(place as f64 / rate as f64);
-                    if due > Instant::now() {
-                        tokio::time::sleep_until(due).await;
-                    }
-                    due
-                }
-                None => Instant::now(),
-            };
+            let begun = self.wait_until_due(started, number).await;
             if begun >= self.until {
                 break;
             }
@@ -272,6 +279,17 @@ impl Load {
         drop(under_way);
         self.producer.close().await;
         counting.await.expect("counting does not panic")
+    }
+
+    /// Returns when this producer's record `number` was due.
+    async fn wait_until_due(&self, started: Instant, number: u64) -> Instant {
+        let Some(rate) = self.rate else { return Instant::now() };
+        let place = number * self.producers + u64::from(self.index);
+        let due = started + Duration::from_secs_f64(place as f64 / rate as f64);
+        if due > Instant::now() {
+            tokio::time::sleep_until(due).await;
+        }
+        due
     }
 }
 
@@ -319,14 +337,7 @@ impl Counter {
                     bar.inc(*bytes);
                 }
             }
-            Err(error) if error.certainly_not_done() => {
-                found.refused += 1;
-                found.tell(|| format!("refused: {error}"));
-            }
-            Err(error) => {
-                found.unknown += 1;
-                found.tell(|| error.to_string());
-            }
+            Err(failed) => found.count_failure(&failed),
         }
     }
 }
@@ -342,6 +353,7 @@ impl Found {
             measured,
             run,
             acked_records: Vec::new(),
+            unread: whole::Unread::new(),
             data: Vec::new(),
             checked: None,
         }
@@ -365,6 +377,16 @@ impl Found {
             (unknown, _) => {
                 Err(Failure::new(Exit::Unknown, format!("{unknown} records have an unknown outcome: {problem}")))
             }
+        }
+    }
+
+    fn count_failure(&mut self, failed: &PutFailed) {
+        if failed.certainly_not_done() {
+            self.refused += 1;
+            self.tell(|| format!("refused: {failed}"));
+        } else {
+            self.unknown += 1;
+            self.tell(|| failed.to_string());
         }
     }
 

@@ -28,6 +28,13 @@ pub fn key(run: u32, producer: u32, nth: u64) -> String {
     format!("{run:08x}-{producer:x}-{nth:x}")
 }
 
+/// The producer and the record's number in a [`key`] of this run.
+pub fn parse_key(run: u32, key: &str) -> Option<(u32, usize)> {
+    let mut numbers = key.split('-').map(|number| usize::from_str_radix(number, 16).ok());
+    let (of_run, producer, nth) = (numbers.next()??, numbers.next()??, numbers.next()??);
+    (of_run == run as usize).then_some((producer.try_into().ok()?, nth))
+}
+
 /// The result of the check.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Checked {

@@ -22,7 +22,7 @@ async fn nobody_skips_new_records_and_a_wrong_cluster_key_is_named() {
     std::fs::write(file("import.txt"), "one\n").expect("a file");
     let import = ["put", "secret", "--key", "k", "--producer", "p", "--file", &file("import.txt")];
     let settings = format!(
-        "disk_reserve_bytes = 0\ndata_groups = 2\ncluster_key = {key_file:?}\ncredentials = {:?}",
+        "disk_reserve_bytes = 0\ndata_groups = 2\nshards_per_group = 1\ncluster_key = {key_file:?}\ncredentials = {:?}",
         file("keys.toml")
     );
 

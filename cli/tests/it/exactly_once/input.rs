@@ -45,7 +45,8 @@ const OTHER: &str = "has stored other input";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn input_is_stored_as_meant_or_refused() {
     let binary = Path::new(env!("CARGO_BIN_EXE_braid"));
-    let cluster = Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+    let cluster =
+        Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false").await;
     let shell = Shell { cluster, dir: tempfile::tempdir().unwrap() };
     every_skipped_line_is_verified_across_resharding(&shell);
     a_nightly_import_keeps_its_name(&shell);

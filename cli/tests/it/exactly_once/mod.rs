@@ -18,7 +18,8 @@ const KEYS: u64 = 7;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_is_stored_once_and_in_order_however_often_its_put_is_killed() {
     let binary = Path::new(env!("CARGO_BIN_EXE_braid"));
-    let mut cluster = Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+    let mut cluster =
+        Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false").await;
     let run = |cluster: &Cluster, arguments: &[&str]| {
         let output = cluster.braid(arguments).output().expect("braid runs");
         assert!(output.status.success(), "{arguments:?}: {output:?}");

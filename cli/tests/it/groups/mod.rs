@@ -50,7 +50,8 @@ async fn process(member: &mut GroupConsumer, seen: &mut Seen, enough: impl Fn(&S
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_share_the_shards_and_take_over_from_the_dead() {
     let binary = Path::new(env!("CARGO_BIN_EXE_braid"));
-    let mut cluster = Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+    let mut cluster =
+        Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false").await;
     let run = |cluster: &Cluster, arguments: &[&str]| {
         let output = cluster.braid(arguments).output().expect("braid runs");
         assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -169,7 +170,8 @@ async fn members_that_restart_within_their_session_keep_their_shards() {
 async fn each_record_is_transformed_once() {
     const RECORDS: u64 = 6_000;
     let binary = Path::new(env!("CARGO_BIN_EXE_braid"));
-    let mut cluster = Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+    let mut cluster =
+        Cluster::start(binary, "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false").await;
     let client = cluster.client().await;
     for stream in ["s", "results"] {
         client.create_and_wait_active(stream, 3, StreamSettings::default()).await.expect("a stream");

@@ -23,8 +23,11 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Scene {
-        let cluster =
-            Cluster::start(Path::new(BRAID), "disk_reserve_bytes = 0\ndata_groups = 3\nthrottle = false").await;
+        let cluster = Cluster::start(
+            Path::new(BRAID),
+            "disk_reserve_bytes = 0\ndata_groups = 3\nshards_per_group = 1\nthrottle = false",
+        )
+        .await;
         Scene { client: cluster.client().await, cluster, directory: tempfile::tempdir().unwrap() }
     }
 

@@ -29,6 +29,7 @@ fn rules() -> Rules {
         delivery_timeout: Duration::from_secs(60),
         retry_unknown: false,
         whole_slices: false,
+        encoded: false,
     }
 }
 
@@ -248,6 +249,30 @@ fn a_batch_waits_for_its_linger_or_until_it_is_full() {
     let acks = (0..8).map(|nth| acked(ShardId(0), nth));
     queues.settle(id, acks.collect(), later, &mut |_| 0);
     assert_eq!(cut(&mut queues, later).1, vec![8]);
+}
+
+#[test]
+fn without_a_linger_only_a_busy_producer_waits() {
+    let rules = Rules { linger: Duration::ZERO, ..rules() };
+    let (mut queues, now) = (Queues::new(rules, Routes::of(&even(1, 1)).unwrap()), Instant::now());
+    for count in [1, 1, 6] {
+        (0..count).for_each(|token| queues.push(pending("a", now, token)));
+        let (id, _) = cut(&mut queues, now);
+        queues.settle(id, (0..count).map(|nth| acked(ShardId(0), nth as usize)).collect(), now, &mut |_| 0);
+    }
+    queues.push(pending("a", now, 0));
+    assert!(queues.cut(now, false, &mut Vec::new()).is_none());
+    assert_eq!(queues.next_wake(), Some(now + 5 * super::PAUSE_PER_RECORD));
+}
+
+#[test]
+fn a_batch_has_as_many_records_as_its_call_allows() {
+    for (encoded, shards, expected) in [(true, 1, 500), (true, 2, 1_000), (false, 2, 500)] {
+        let rules = Rules { records_max: 2_000, bytes_max: u64::MAX, encoded, ..rules() };
+        let (mut queues, now) = (Queues::new(rules, Routes::of(&even(shards, 1)).unwrap()), Instant::now());
+        (0..2_000).for_each(|token| queues.push(pending(&token.to_string(), now, token)));
+        assert_eq!(cut(&mut queues, now).1.len(), expected);
+    }
 }
 
 #[test]

@@ -277,6 +277,7 @@ impl Braid for Node {
                         let ended = !shard.open && next >= shard.log.len();
                         Ok(v1::SubscribeToShardEvent {
                             records,
+                            encoded: None,
                             continuation_sequence_number: match next {
                                 0 => String::new(),
                                 next => shard.number(next - 1),
@@ -404,6 +405,7 @@ impl Braid for Node {
         explain_access ExplainAccessRequest ExplainAccessResponse;
         change_attributes ChangeAttributesRequest ChangeAttributesResponse;
         commit_lease CommitLeaseRequest CommitLeaseResponse;
+        append_slices AppendSlicesRequest AppendSlicesResponse;
         fetch_records FetchRecordsRequest FetchRecordsResponse;
         describe_consumer_groups DescribeConsumerGroupsRequest DescribeConsumerGroupsResponse;
         change_consumer_group ChangeConsumerGroupRequest ChangeConsumerGroupResponse;

@@ -8,6 +8,7 @@ use std::ffi::CString;
 use std::fs;
 use std::io::{self, Read};
 use std::mem::MaybeUninit;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -81,6 +82,19 @@ impl RealFile {
         threads::read(move || read_at(&file, offset, len)).await
     }
 
+    pub(super) async fn read_in_background(
+        &self,
+        ranges: Vec<Range<u64>>,
+        ahead: Vec<Range<u64>>,
+    ) -> io::Result<Vec<Bytes>> {
+        let file = self.file.clone();
+        threads::read_in_background(move || {
+            ahead.into_iter().for_each(|range| will_need(&file, range));
+            ranges.into_iter().map(|range| read_at(&file, range.start, (range.end - range.start) as usize)).collect()
+        })
+        .await
+    }
+
     pub(super) async fn fsync(&self) -> io::Result<()> {
         let file = self.file.clone();
         self.lane.write(move || file.sync_data()).await
@@ -149,6 +163,22 @@ fn read_at(file: &fs::File, offset: u64, len: usize) -> io::Result<Bytes> {
     buf.truncate(filled);
     Ok(Bytes::from(buf))
 }
+
+/// Starts to read these bytes into the page cache. Only a hint, so a failure does not matter.
+#[cfg(target_os = "linux")]
+fn will_need(file: &fs::File, range: Range<u64>) {
+    use std::os::fd::AsRawFd;
+    /// Linux cuts a longer hint to the device's read-ahead, which is at least this by default.
+    const STEP: u64 = 128 << 10;
+    for start in range.clone().step_by(STEP as usize) {
+        let (Ok(offset), Ok(len)) = (start.try_into(), STEP.min(range.end - start).try_into()) else { return };
+        // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
+        unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_WILLNEED) };
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn will_need(_: &fs::File, _: Range<u64>) {}
 
 fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     let is = file.metadata()?.len();

@@ -1,4 +1,4 @@
-//! The threads that do blocking disk work: up to eight that write and sync, and eight that read.
+//! The threads that do blocking disk work: up to eight that write and sync, eight that read, and four that read backlogs.
 //!
 //! Invariant: the jobs of one [`Lane`] run one at a time, in order. A file has one lane, so its writes and fsyncs never
 //! overtake each other. A slow fsync of one file delays no other file and no read:
@@ -8,6 +8,7 @@
 //!    lane of file B:  w s   ├─▶ queue of lanes with work ─▶ braid-write-0..7
 //!    lane of file C:  w     ┘
 //!    reads            r r r ──▶ queue                    ─▶ braid-read-0..7
+//!    backlogs         r r r ──▶ queue                    ─▶ braid-backlog-0..3
 //! ```
 //!
 //! The queues have no limit of their own: a caller waits for its job, so there are at most as many jobs as waiting
@@ -29,6 +30,10 @@ static WRITERS: Pool = Pool::new("braid-write", 8);
 /// serves several reads at the same time. A thread starts when it is first needed.
 static READERS: Pool = Pool::new("braid-read", 8);
 
+/// These get a tenth of another thread's share of the CPU. Their results feed the work of catching up, so under load that slows
+/// down, and appends don't. With even less, a consumer of a busy node might never catch up.
+static BACKGROUND_READERS: Pool = Pool::new("braid-backlog", 4).with_niceness(10);
+
 /// Jobs of one lane that a thread runs before other lanes get their turn.
 const JOBS_PER_TURN: usize = 16;
 
@@ -36,6 +41,15 @@ const JOBS_PER_TURN: usize = 16;
 pub(super) async fn read<T: Send + 'static>(job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let (job, done) = answered(job);
     READERS.push(job)?;
+    answer(done).await
+}
+
+/// Runs `job` on a read thread with a low priority.
+pub(super) async fn read_in_background<T: Send + 'static>(
+    job: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let (job, done) = answered(job);
+    BACKGROUND_READERS.push(job)?;
     answer(done).await
 }
 
@@ -123,6 +137,7 @@ async fn answer<T>(done: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
 struct Pool {
     name: &'static str,
     threads_max: usize,
+    niceness: i32,
     state: Mutex<PoolState>,
     work: Condvar,
 }
@@ -139,9 +154,15 @@ impl Pool {
         Pool {
             name,
             threads_max,
+            niceness: 0,
             state: Mutex::new(PoolState { jobs: VecDeque::new(), threads: 0, idle: 0 }),
             work: Condvar::new(),
         }
+    }
+
+    const fn with_niceness(mut self, niceness: i32) -> Pool {
+        self.niceness = niceness;
+        self
     }
 
     /// Fails only if the pool has no thread and can't start one.
@@ -163,6 +184,11 @@ impl Pool {
     }
 
     fn run(&self) {
+        // Only Linux applies it to the calling thread alone.
+        if cfg!(target_os = "linux") && self.niceness > 0 {
+            // SAFETY: no memory is passed. If it fails, the thread keeps its priority.
+            unsafe { libc::nice(self.niceness) };
+        }
         let mut state = locked(&self.state);
         loop {
             if let Some(job) = state.jobs.pop_front() {

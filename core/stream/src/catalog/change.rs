@@ -24,7 +24,6 @@ use crate::catalog_command::{BeginReshard, CommitReshard, Reshape, SealedParent,
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{GroupId, StreamId};
 use crate::limits::{SHARDS_PER_STREAM_MAX, TIME_MS_MAX};
-use crate::placement;
 use crate::sequence::SECOND_MAX;
 use crate::shard::{ShardSpec, ShardState};
 
@@ -111,13 +110,13 @@ impl Catalog {
     /// Assigns ids and groups to the children. The stream must have no other change in progress.
     pub(super) fn begin(&mut self, id: StreamId, shapes: &[Reshape], at_ms: u64) -> Result<(), StreamError> {
         let now_ms = self.head.last_time_ms.max(at_ms.min(TIME_MS_MAX));
-        let load = self.load();
-        let stream = self.stream_mut(id)?;
+        let stream = self.stream_by_id(id).ok_or(StreamError::NoSuchStream { stream: id })?;
         let mut planned = Plan { stream, taken: BTreeSet::new(), steps: Vec::new() };
         for shape in shapes {
             planned.add(shape)?;
         }
-        let steps = planned.place(now_ms / 1000, &load)?;
+        let steps = planned.place(now_ms / 1000, self)?;
+        let stream = self.stream_mut(id)?;
         stream.next_shard += steps.iter().map(|step| step.children.len() as u32).sum::<u32>();
         stream.status = StreamStatus::Updating;
         self.head.last_time_ms = now_ms;
@@ -261,7 +260,7 @@ impl Plan<'_> {
     }
 
     /// Assigns the children's indexes, creation seconds and groups.
-    fn place(self, now_s: u64, load: &BTreeMap<GroupId, u32>) -> Result<Vec<Step>, StreamError> {
+    fn place(self, now_s: u64, catalog: &Catalog) -> Result<Vec<Step>, StreamError> {
         if self.steps.is_empty() {
             return Err(ReshardError::Nothing.into());
         }
@@ -271,12 +270,10 @@ impl Plan<'_> {
         if after > SHARDS_PER_STREAM_MAX as usize {
             return Err(StreamError::Shards { shards: after as u32 });
         }
-        let mut load = load.clone();
-        for index in &self.taken {
-            load.entry(self.stream.shards[index].group).and_modify(|shards| *shards -= 1);
-        }
-        let places = placement::place_shards(&load, children as u32).ok_or(StreamError::NoGroups)?;
-        let mut places = places.into_iter();
+        let kept = self.stream.shards.iter().filter(|(index, shard)| shard.is_open() && !self.taken.contains(index));
+        let closing = self.taken.iter().map(|index| self.stream.shards[index].group);
+        let places = catalog.place(self.stream.limits, kept.map(|(_, shard)| shard.group), closing, children as u32);
+        let mut places = places.ok_or(StreamError::NoGroups)?.into_iter();
         let mut index = self.stream.next_shard;
         let mut steps = Vec::with_capacity(self.steps.len());
         for (parents, ranges) in self.steps {

@@ -16,6 +16,7 @@ use super::attributes::AttributeTable;
 use super::change::{Change, Changes};
 use super::members::{Cluster, Members, Node};
 use super::moving::Standing;
+use super::packing::Packing;
 use super::quotas::Quotas;
 use super::replicas::Replicas;
 use super::resources::Resources;
@@ -53,7 +54,8 @@ const STREAM_KEYS: u8 = 9;
 const QUOTAS: u8 = 10;
 const ONLY_PRODUCERS: u8 = 11;
 const RESOURCES: u8 = 12;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=RESOURCES;
+const PACKING: u8 = 13;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=PACKING;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -74,6 +76,7 @@ impl Catalog {
         sections::write(&mut out, QUOTAS, &self.quotas);
         sections::write(&mut out, ONLY_PRODUCERS, &self.only_producers);
         sections::write(&mut out, RESOURCES, &self.resources);
+        sections::write(&mut out, PACKING, &self.packing);
         Bytes::from(out)
     }
 
@@ -106,6 +109,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         quotas: found.read(QUOTAS)?,
         only_producers: found.read(ONLY_PRODUCERS)?,
         resources: found.read(RESOURCES)?,
+        packing: found.read(PACKING)?,
     })
 }
 
@@ -138,13 +142,14 @@ struct Flat {
 impl Flat {
     fn of(it: Catalog) -> Flat {
         let Catalog { head, members, replicas, streams, changes, attributes, former, access, .. } = it;
-        let Catalog { stream_keys, quotas, only_producers, resources, .. } = it;
+        let Catalog { stream_keys, quotas, only_producers, resources, packing, .. } = it;
         assert!(former == Former::default(), "nothing is kept of former streams before level 2");
         let none = access == AccessTable::default() && stream_keys == StreamKeys::default();
         assert!(none, "there are neither users nor streams' keys before level 3");
         assert!(quotas == Quotas::default(), "there are no quotas before level 4");
         assert!(only_producers == OnlyProducers::default(), "everybody may write before level 6");
         assert!(resources == Resources::default(), "there are no resources before level 7");
+        assert!(packing == Packing::default(), "streams are spread before level 9");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -207,6 +212,7 @@ impl Flat {
             quotas: Quotas::default(),
             only_producers: OnlyProducers::default(),
             resources: Resources::default(),
+            packing: Packing::default(),
         }
     }
 }

@@ -74,6 +74,7 @@ impl Catalog {
             quotas: self.quotas,
             only_producers: self.only_producers,
             resources: self.resources.paused(),
+            packing: self.packing,
         })
     }
 

@@ -9,6 +9,7 @@
 //! Not here: changes of an existing stream (`change.rs`).
 
 use std::collections::BTreeMap;
+use std::iter;
 
 use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,6 @@ use crate::ids::StreamId;
 use crate::level::Level;
 use crate::limits::{SHARDS_PER_STREAM_MAX, STREAMS_MAX, TIME_MS_MAX};
 use crate::name::StreamName;
-use crate::placement;
 
 /// The section's state.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -77,7 +77,7 @@ impl Catalog {
         self.check_retention(command.retention_ms)?;
         command.limits.check().map_err(StreamError::Limit)?;
         self.check_quota(&command.name, 1, command.shards.saturating_mul(self.shard_weight(command.limits)))?;
-        let places = placement::place_shards(&self.load(), command.shards);
+        let places = self.place(command.limits, iter::empty(), iter::empty(), command.shards);
         let places = places.ok_or(StreamError::NoGroups)?;
 
         self.head.last_time_ms = self.head.last_time_ms.max(command.at_ms.min(TIME_MS_MAX));

@@ -1,5 +1,6 @@
 //! Random commands keep every rule, and a corrupted state breaks each rule.
 
+mod packing;
 mod resources;
 
 use std::collections::BTreeSet;
@@ -726,8 +727,8 @@ fn golden_sections() {
     assert_eq!(hex, GOLDEN_SECTIONS, "a format is for ever: take a new version of the section");
     assert_eq!(Catalog::decode(&catalog.encode()).unwrap(), catalog);
     // The output of a newer version.
-    let bytes = [&catalog.encode()[..], &[13, 1, 0, 0, 0, 0]].concat();
-    assert_eq!(Catalog::decode(&bytes), Err(DecodeError::UnknownSection { found: 13 }));
+    let bytes = [&catalog.encode()[..], &[200, 1, 0, 0, 0, 0]].concat();
+    assert_eq!(Catalog::decode(&bytes), Err(DecodeError::UnknownSection { found: 200 }));
 }
 
 const GOLDEN_SECTIONS: &str = "\

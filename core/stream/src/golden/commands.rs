@@ -27,7 +27,7 @@ fn catalog_commands() {
         Init PutNode CreateGroup ReplaceNode NameVoters SetStanding SetRebalancing BeginMove EndMove SetLevel
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
-        ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource
+        ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
     };
     let mut encodings = Encodings::new();
     for (name, command) in commands {

@@ -133,7 +133,7 @@ fn terms() -> impl Strategy<Value = Terms> {
 
 fn append_on_terms(time_ms: u64, slices: &[(ShardId, Terms)]) -> GroupCommand {
     let mut batch = BatchBuilder::new(time_ms);
-    slices.iter().for_each(|(shard, terms)| batch.push_slice(*shard, terms, [record(1).into()]));
+    slices.iter().for_each(|(shard, terms)| batch.push_slice(*shard, terms, [record(1)]));
     GroupCommand::decode(batch.finish().payload).unwrap()
 }
 

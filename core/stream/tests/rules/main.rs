@@ -17,4 +17,5 @@ mod record;
 mod scale;
 mod scaling;
 mod sequence;
+mod slice;
 mod throttle;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_stream::placement::{place_groups, place_leaders, place_shards};
+use braid_stream::placement::{pack_shards, place_groups, place_leaders, place_shards};
 use braid_stream::{GroupId, NodeId, Zone};
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -35,7 +35,16 @@ fn six_nodes_share_groups() {
 }
 
 #[test]
+fn a_large_stream_prefers_another_leader_to_an_emptier_group() {
+    let load = (1..).map(GroupId).zip([0, 9, 8, 0, 9, 9]).collect();
+    let leaders = (1..).map(GroupId).zip([1, 2, 3, 1, 2, 3].map(NodeId)).collect();
+    let placed = pack_shards(&load, &leaders, &BTreeMap::new(), 1, 3).unwrap();
+    assert_eq!(placed, [1, 2, 3].map(GroupId));
+}
+
+#[test]
 fn nowhere_to_place() {
+    assert_eq!(pack_shards(&BTreeMap::new(), &BTreeMap::new(), &BTreeMap::new(), 1, 1), None);
     assert_eq!(place_shards(&BTreeMap::new(), 1), None);
     let mut two_zones = nodes(2);
     two_zones.retain(|_, it| *it != zone(0));

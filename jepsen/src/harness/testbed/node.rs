@@ -27,12 +27,13 @@ use crate::harness::history::Recorder;
 use crate::harness::plan::Plan;
 
 /// Short segments, so that logs roll over during a run. No throttling, because the readers poll more than Kinesis
-/// allows.
+/// allows. The workloads' small streams cross Raft groups, as large ones do by default.
 const SETTINGS: &str = r#"
     memory_bytes = "1GiB"
     segment_bytes = "32MiB"
     disk_reserve_bytes = "128MiB"
     throttle = false
+    shards_per_group = 1
     metrics_listen = "off"
 "#;
 

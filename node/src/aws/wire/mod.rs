@@ -11,6 +11,7 @@
 //! Not here: HTTP, signatures, and what an operation does.
 
 mod decode;
+pub(super) mod direct;
 mod encode;
 pub mod fault;
 pub(super) mod members;
@@ -79,13 +80,19 @@ pub fn media_type(content_type: &str) -> &str {
 
 /// Decodes and checks an operation's input.
 pub fn read(form: Form, operation: &Operation, body: &[u8]) -> Result<Structure, Fault> {
+    let ordinary = if form == Form::Json { direct::put(operation, body) } else { None };
+    let input = ordinary.map_or_else(|| by_tree(form, operation, body), Ok)?;
+    validate::check(operation.input, &input)?;
+    Ok(input)
+}
+
+/// Decodes any body, or says in Kinesis' words why not.
+pub(super) fn by_tree(form: Form, operation: &Operation, body: &[u8]) -> Result<Structure, Fault> {
     let raw = match form {
         Form::Json => raw::of_json(body),
         Form::Cbor => raw::of_cbor(body),
     };
-    let input = decode::structure(form, operation.input, raw.ok_or_else(Fault::unreadable)?)?;
-    validate::check(operation.input, &input)?;
-    Ok(input)
+    decode::structure(form, operation.input, raw.ok_or_else(Fault::unreadable)?)
 }
 
 /// Encodes an operation's output.

@@ -5,6 +5,8 @@
 //! ```
 //! Clients and tests compare these texts. Invariant: they are built from `api.table` alone.
 
+use std::fmt::{self, Display};
+
 use super::fault::Fault;
 use super::table::{Bounds, Kind, table};
 use super::value::{Structure, Value};
@@ -18,7 +20,7 @@ const VALUE_CHARS_MAX: usize = 1024;
 /// Checks a structure of the shape `name`.
 pub fn check(name: &str, input: &Structure) -> Result<(), Fault> {
     let mut errors = Vec::new();
-    members(name, input, "", &mut errors);
+    members(name, input, &"", &mut errors);
     match errors.len() {
         0 => Ok(()),
         count => {
@@ -30,7 +32,7 @@ pub fn check(name: &str, input: &Structure) -> Result<(), Fault> {
 
 /// Like [`check`], for a record that breaks a limit of its stream instead of the model.
 pub fn failed_unseen(path: &str, constraint: &str) -> Fault {
-    Fault::validation(&format!("1 validation error detected: {}", text(&Shown::Unseen, path, constraint)))
+    Fault::validation(&format!("1 validation error detected: {}", text(&Shown::Unseen, &path, constraint)))
 }
 
 /// How a message shows a value.
@@ -42,7 +44,7 @@ enum Shown {
     As(String),
 }
 
-fn text(value: &Shown, path: &str, constraint: &str) -> String {
+fn text(value: &Shown, path: &dyn Display, constraint: &str) -> String {
     let value = match value {
         Shown::Absent => " null".to_string(),
         Shown::Unseen => String::new(),
@@ -51,9 +53,18 @@ fn text(value: &Shown, path: &str, constraint: &str) -> String {
     format!("Value{value} at '{path}' failed to satisfy constraint: {constraint}")
 }
 
-fn members(name: &str, structure: &Structure, parent: &str, errors: &mut Vec<String>) {
+/// A parent's path and a member's name. It is only formatted for an error.
+struct MemberPath<'a>(&'a dyn Display, &'a str);
+
+impl Display for MemberPath<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.0, lower_first(self.1))
+    }
+}
+
+fn members(name: &str, structure: &Structure, parent: &dyn Display, errors: &mut Vec<String>) {
     for member in table().members(name) {
-        let path = format!("{parent}{}", lower_first(member.name));
+        let path = MemberPath(parent, member.name);
         match structure.get(member.name) {
             None if member.required => note(errors, text(&Shown::Absent, &path, "Member must not be null")),
             None => {}
@@ -68,17 +79,17 @@ fn note(errors: &mut Vec<String>, error: String) {
     }
 }
 
-fn value(name: &str, found: &Value, path: &str, errors: &mut Vec<String>) {
+fn value(name: &str, found: &Value, path: &dyn Display, errors: &mut Vec<String>) {
     let broken = constraints(name, found);
     if !broken.is_empty() {
         let shown = shown(name, found);
         broken.into_iter().for_each(|it| note(errors, text(&shown, path, &it)));
     }
     match (&table().shape(name).kind, found) {
-        (Kind::Structure(_), Value::Structure(it)) => members(name, it, &format!("{path}."), errors),
+        (Kind::Structure(_), Value::Structure(it)) => members(name, it, &format_args!("{path}."), errors),
         (Kind::List(member, _), Value::List(list)) if is_structure(member) => {
             for (nth, it) in list.iter().enumerate() {
-                value(member, it, &format!("{path}.{}.member", nth + 1), errors);
+                value(member, it, &format_args!("{path}.{}.member", nth + 1), errors);
                 if errors.len() >= ERRORS_MAX {
                     return;
                 }

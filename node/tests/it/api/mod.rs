@@ -2,5 +2,6 @@
 
 mod leaders;
 mod reads;
+mod slices;
 mod streams;
 mod writes;

@@ -45,6 +45,8 @@ pub fn config(dir: &Path, id: usize, zone: &str, cluster: &str, peer: &str, clie
         ("client_listen", &client),
         ("client_advertise", &client),
         ("data_groups", &3),
+        // Small streams then cross Raft groups, as large ones do by default.
+        ("shards_per_group", &0),
         ("memory_bytes", &"1GiB"),
         ("cluster_key", &cluster_key.display()),
         ("heartbeat_ms", &100),

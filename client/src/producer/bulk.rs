@@ -1,0 +1,230 @@
+//! Many records with one outcome: [`Producer::put_all`].
+//!
+//! The records go to the producer's task in chunks. A chunk has one message, one place in each of its shards' gates and one
+//! share of the memory limit, so a record costs no allocation, channel or wake-up. From there on they are records like all
+//! others, in the same queues.
+
+use std::collections::VecDeque;
+use std::error::Error as StdError;
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use braid_env::time::Instant;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+
+use super::gates::Places;
+use super::record::{PutFailed, PutRecord};
+use super::run::Message;
+use super::{Outcome, Producer, RECORD_OVERHEAD_BYTES, closed, task_ended};
+use crate::error::Error;
+
+/// The most records in a chunk. Its share of the memory limit is returned with its last outcome.
+const CHUNK_RECORDS_MAX: usize = 2_000;
+
+/// A chunk takes at most one part in this many of the memory limit, so that the next ones can wait meanwhile.
+const BUDGET_PART: usize = 4;
+
+type Failures = Vec<(usize, PutFailed)>;
+
+/// Consecutive records of one call, on their way to the producer's task.
+pub(super) struct Chunk {
+    pub records: Vec<PutRecord>,
+    pub put_at: Instant,
+    pub tally: Tally,
+}
+
+/// Collects the outcomes of a chunk.
+pub(super) struct Tally {
+    /// The index of the chunk's first record in its call.
+    first: usize,
+    unresolved: usize,
+    failures: Failures,
+    places: Places,
+    _share: OwnedSemaphorePermit,
+    reply: oneshot::Sender<Failures>,
+}
+
+impl Tally {
+    /// Notes the outcome of the chunk's `nth` record. Returns whether it was the last one.
+    pub fn count(&mut self, nth: u32, outcome: Outcome, now: Instant) -> bool {
+        self.places.leave(nth as usize, outcome.is_ok(), now);
+        if let Err(failed) = outcome {
+            self.failures.push((self.first + nth as usize, failed));
+        }
+        self.unresolved -= 1;
+        self.unresolved == 0
+    }
+
+    /// Returns the chunk's share of the memory limit, and then its outcome.
+    pub fn finish(self) {
+        let Tally { failures, _share: share, reply, .. } = self;
+        drop(share);
+        let _ = reply.send(failures); // the caller may have dropped the future
+    }
+}
+
+impl Producer {
+    /// Puts any number of records, in order, and waits for all outcomes. `Ok` means that every record is on disk in two zones.
+    /// This costs far less CPU time than a [`put`](Producer::put) for each record, but returns no sequence numbers.
+    ///
+    /// It is not atomic: each record is appended, refused or unknown as if it had been put alone. If a record with a
+    /// [`number`](PutRecord::number) exceeds a limit, the later ones are refused too, and the producer closes.
+    ///
+    /// ```no_run
+    /// # use braid_client::{Producer, PutRecord};
+    /// # async fn run(producer: Producer) {
+    /// let records = (0..10_000).map(|n| PutRecord::new(format!("user-{}", n % 10), format!("event {n}")));
+    /// if let Err(failed) = producer.put_all(records).await {
+    ///     for (index, failure) in failed.failures() {
+    ///         println!("record {index}: {failure}; certainly not stored: {}", failure.certainly_not_done());
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    ///
+    /// Not cancel-safe: if it is dropped, any of the records may be in the stream, or may still get there.
+    ///
+    /// # Errors
+    /// [`PutAllFailed`] names every record that was not acknowledged.
+    pub async fn put_all(&self, records: impl IntoIterator<Item = PutRecord>) -> Result<(), PutAllFailed> {
+        self.enqueue_all(records).await.await
+    }
+
+    /// The first half of [`put_all`](Producer::put_all): waits until the producer has taken all records, and returns the future
+    /// of their outcome. So several calls can be on their way, and keep their order. The records are sent even if nobody polls
+    /// that future.
+    ///
+    /// Not cancel-safe: if it is dropped, the first records may have been taken.
+    pub async fn enqueue_all(&self, records: impl IntoIterator<Item = PutRecord>) -> PutAllFuture {
+        let mut rest = Vec::from_iter(records).into_iter();
+        let mut future = PutAllFuture { records: rest.len(), failures: Vec::new(), chunks: VecDeque::new() };
+        while let Some(next) = rest.as_slice().first() {
+            let first = future.records - rest.len();
+            if let Err(error) = self.check(next).and_then(|()| if self.is_closed() { Err(closed()) } else { Ok(()) }) {
+                let is_numbered = next.number.is_some() && self.numbering.is_some();
+                future.failures.extend(rest.next().map(|record| (first, PutFailed::new(record, error))));
+                if is_numbered {
+                    // A higher number would pass this record over for good.
+                    let _ = self.inbox.send(Message::Close); // an error means that it is closed already
+                    future
+                        .failures
+                        .extend((first + 1..).zip(rest.by_ref().map(|record| PutFailed::new(record, closed()))));
+                }
+                continue;
+            }
+            let places = self.gates.enter_all(self.next_chunk(rest.as_slice())).await;
+            let count = places.records();
+            let records: Vec<PutRecord> = rest.by_ref().take(count).collect();
+            let cost = records.iter().map(cost).sum::<usize>().min(self.budget_bytes);
+            let cost = u32::try_from(cost).expect("the budget fits 32 bits");
+            let share = Arc::clone(&self.budget).acquire_many_owned(cost).await.expect("the budget is never closed");
+            let (reply, outcome) = oneshot::channel();
+            let tally = Tally { first, unresolved: count, failures: Vec::new(), places, _share: share, reply };
+            match self.inbox.send(Message::PutAll(Box::new(Chunk { records, put_at: Instant::now(), tally }))) {
+                Err(mpsc::error::SendError(Message::PutAll(back))) => {
+                    let refused = back.records.into_iter().map(|record| PutFailed::new(record, closed()));
+                    future.failures.extend((first..).zip(refused));
+                }
+                _ => future.chunks.push_back(Waiting { first, count, outcome }),
+            }
+        }
+        future
+    }
+
+    /// The valid records at the start of `records` that fit into a chunk. The first one is valid, and always fits.
+    fn next_chunk<'r>(&self, records: &'r [PutRecord]) -> &'r [PutRecord] {
+        let mut bytes = 0;
+        let fits = |record: &&PutRecord| {
+            bytes += cost(record);
+            bytes <= self.budget_bytes / BUDGET_PART && self.check(record).is_ok()
+        };
+        &records[..records.iter().take(CHUNK_RECORDS_MAX).take_while(fits).count().max(1)]
+    }
+}
+
+fn cost(record: &PutRecord) -> usize {
+    record.size() + RECORD_OVERHEAD_BYTES
+}
+
+#[derive(Debug)]
+struct Waiting {
+    first: usize,
+    count: usize,
+    outcome: oneshot::Receiver<Failures>,
+}
+
+/// Resolves to the outcome of [`Producer::enqueue_all`]. Dropping it does not cancel the records.
+#[derive(Debug)]
+#[must_use = "the outcome of the records is only known from here"]
+pub struct PutAllFuture {
+    records: usize,
+    failures: Failures,
+    chunks: VecDeque<Waiting>,
+}
+
+impl Future for PutAllFuture {
+    type Output = Result<(), PutAllFailed>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        while let Some(Waiting { first, count, outcome }) = self.chunks.front_mut() {
+            let lost = |_| (*first..).take(*count).map(|nth| (nth, task_ended())).collect();
+            let failures = ready!(Pin::new(outcome).poll(cx)).unwrap_or_else(lost);
+            self.failures.extend(failures);
+            self.chunks.pop_front();
+        }
+        let mut failures = std::mem::take(&mut self.failures);
+        failures.sort_by_key(|(nth, _)| *nth);
+        Poll::Ready(if failures.is_empty() { Ok(()) } else { Err(PutAllFailed { records: self.records, failures }) })
+    }
+}
+
+/// The records of a [`Producer::put_all`] that were refused, or whose outcome is unknown. All others are on disk in two zones.
+#[derive(Clone, Debug)]
+pub struct PutAllFailed {
+    records: usize,
+    failures: Failures,
+}
+
+impl PutAllFailed {
+    /// At least one. Each with its record's index in the call, ascending.
+    pub fn failures(&self) -> &[(usize, PutFailed)] {
+        &self.failures
+    }
+
+    /// The same, to [get the records back](PutFailed::into_record).
+    pub fn into_failures(self) -> Vec<(usize, PutFailed)> {
+        self.failures
+    }
+
+    /// The number of records that were acknowledged.
+    pub fn acked(&self) -> usize {
+        self.records - self.failures.len()
+    }
+}
+
+impl fmt::Display for PutAllFailed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let refused = self.failures.iter().filter(|(_, failed)| failed.certainly_not_done()).count();
+        let (unknown, (nth, first)) = (self.failures.len() - refused, &self.failures[0]);
+        write!(
+            f,
+            "of {} records, {refused} were refused and {unknown} are unknown; record {nth}: {first}",
+            self.records
+        )
+    }
+}
+
+impl StdError for PutAllFailed {}
+
+impl From<PutAllFailed> for Error {
+    /// The first failure's error. It is [certainly not done](Error::certainly_not_done) only if every record was refused.
+    fn from(failed: PutAllFailed) -> Error {
+        let is_refused = failed.acked() == 0 && failed.failures.iter().all(|(_, failed)| failed.certainly_not_done());
+        let (nth, first) = &failed.failures[0];
+        let context =
+            format!("{} of {} records were not acknowledged; record {nth}", failed.failures.len(), failed.records);
+        first.error().clone().not_done(is_refused).context(context)
+    }
+}

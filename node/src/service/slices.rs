@@ -1,0 +1,189 @@
+//! Writing slices: records that their client has grouped by shard and encoded as the log stores them.
+//!
+//! ```text
+//!  slice ─▶ led here, in its shard's range, within the limits? ─▶ the log, as it is ─▶ one outcome
+//!                  │ no                                              │ certainly not appended
+//!                  └──────────────▶ record by record, as a put (`put.rs`) ◀──┘
+//! ```
+//! Invariant: every record has the outcome that it would have in a put of its slice with `keep_order`. The short path only appends; every
+//! refusal that needs a decision comes from the put.
+
+use std::sync::Arc;
+
+use braid_probe::{Mark, reachable};
+use braid_stream::catalog::StreamShard;
+use braid_stream::hash::HashKey;
+use braid_stream::ids::GroupId;
+use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
+use braid_stream::name::StreamName;
+use braid_stream::record::{Record, RecordError, RequestError};
+use braid_stream::sequence::SequenceNumber;
+use futures_util::{StreamExt, stream};
+
+use super::put::shard_facts;
+use super::{Service, shedding};
+use crate::call::{Call, Error, PutOptions, Run, Slice, SlicesAppended, Verdict};
+use crate::replication::{AppendOutcome, GroupHandle};
+use crate::routing::{StreamRoutes, Target};
+
+/// Puts that one call has in progress. All of them at once could fill a group's proposer.
+const PUTS_AT_ONCE: usize = 4;
+
+/// A slice whose records all belong to its shard.
+struct Checked<'a> {
+    /// Its index in the call.
+    nth: usize,
+    shard: &'a StreamShard,
+    /// Where its records' hash keys begin among those of the call.
+    first_hash: usize,
+}
+
+impl Service {
+    /// Appends the slices, of which there is at least one. An error means that nothing was appended.
+    pub async fn append_slices(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        slices: &[Slice],
+    ) -> Result<SlicesAppended, Error> {
+        let routes = self.router.serving_stream(name).await?;
+        check_sizes(slices, &routes.limits)?;
+        let cost = slices.iter().map(|slice| shedding::slice_cost(&slice.records)).sum();
+        let _permit = self.shed_or_admit(call, &routes, cost)?;
+        let (mut whole, mut leader) = (vec![None; slices.len()], None);
+        if let Some(&StreamShard { group, .. }) = routes.stream.shards.get(&slices[0].shard) {
+            match self.router.target_now(group, call.is_forwarded()) {
+                Ok(Target::Here) => self.append_whole(&routes, group, slices, &mut whole).await,
+                Ok(Target::There { node, .. }) => leader = self.router.client_address(node),
+                Err(_) => {}
+            }
+        }
+        let others = slices.iter().zip(&whole).filter(|(_, verdict)| verdict.is_none()).map(|(slice, _)| slice);
+        let mut single = self.put_slices(call, &routes, others.collect()).await.into_iter();
+        let mut runs = Vec::with_capacity(slices.len());
+        for (slice, verdict) in slices.iter().zip(whole) {
+            let count = slice.records.count();
+            match verdict {
+                Some(verdict) => runs.push(Run { count, verdict }),
+                None => runs.extend(single.by_ref().take(count as usize).map(|verdict| Run { count: 1, verdict })),
+            }
+        }
+        let appended = runs.iter().filter(|run| run.verdict.outcome.is_ok()).map(|run| run.count as usize).sum();
+        self.note_use(call, "PutRecords", name, Some(appended));
+        Ok(SlicesAppended { runs, leader })
+    }
+
+    /// The short path. Gives a verdict to each slice that it appends or may have appended.
+    async fn append_whole(
+        &self,
+        routes: &StreamRoutes,
+        group: GroupId,
+        slices: &[Slice],
+        verdicts: &mut [Option<Verdict>],
+    ) {
+        let Some(handle) = self.takes_encoded(routes, group).await else { return };
+        let (checked, hashes) = check_ranges(routes, group, slices);
+        let id = |checked: &Checked<'_>| routes.stream.shard_id(slices[checked.nth].shard);
+        let facts = shard_facts(routes, &handle, checked.iter().map(|checked| (id(checked), checked.shard.range)));
+        let admitted: Vec<_> = self.throttle.admit(&handle, |rates| {
+            let admit = |(checked, facts): (&'_ Checked<'_>, _)| {
+                let series = rates.write_slice(facts, &slices[checked.nth].records, &hashes[checked.first_hash..])?;
+                Some((checked.nth, id(checked), checked.shard.created_s, series))
+            };
+            checked.iter().zip(&facts).filter_map(admit).collect()
+        });
+        let parts: Vec<_> = admitted.iter().map(|(nth, shard, ..)| (*shard, slices[*nth].records.clone())).collect();
+        let outcomes = match handle.append_encoded(parts.into_iter()).await {
+            Ok(outcomes) => outcomes,
+            Err(error) => {
+                let why = self.not_proposed(group, error);
+                for (nth, shard, ..) in admitted.iter().filter(|_| !why.is_elsewhere()) {
+                    verdicts[*nth] = Some(Verdict::new(*shard, Err(why.clone())));
+                }
+                return;
+            }
+        };
+        for ((nth, shard, created_s, series), outcome) in admitted.into_iter().zip(outcomes) {
+            if let AppendOutcome::Appended { offset, time_ms } = outcome {
+                reachable!(Mark::SliceAppendedWhole);
+                series.incoming(slices[nth].records.count().into(), slices[nth].records.size());
+                let first = SequenceNumber { created_s, shard_index: shard.index, offset, arrival_s: time_ms / 1000 };
+                verdicts[nth] = Some(Verdict::new(shard, Ok(first)));
+            }
+        }
+    }
+
+    /// This node's replica of the group, if the stream's records can enter its log as clients encode them.
+    async fn takes_encoded(&self, routes: &StreamRoutes, group: GroupId) -> Option<GroupHandle> {
+        let (handle, stream) = (self.router.group(group).ok()?, routes.stream.id);
+        let is_open =
+            self.space.full().is_none() && handle.state(|state| state.only_producers().admit(stream, None).is_ok());
+        (is_open && matches!(self.current_key(stream, &handle).await, Ok(None))).then_some(handle)
+    }
+
+    /// The long path. Returns one verdict per record, in order. A slice stays within one put, which keeps its order.
+    async fn put_slices(&self, call: &Call, routes: &Arc<StreamRoutes>, slices: Vec<&Slice>) -> Vec<Verdict> {
+        let mut puts: Vec<(u32, Vec<Record>)> = Vec::new();
+        for slice in slices {
+            reachable!(Mark::SlicePutSingly);
+            match puts.last_mut() {
+                Some((_, put)) if put.len() + slice.records.count() as usize <= PUT_RECORDS_MAX => {
+                    put.extend(slice.records.records());
+                }
+                _ => puts.push((slice.shard, slice.records.records().collect())),
+            }
+        }
+        let puts = puts.into_iter().map(|(shard, records)| Box::pin(self.put_singly(call, routes, shard, records)));
+        stream::iter(Vec::from_iter(puts)).buffered(PUTS_AT_ONCE).concat().await
+    }
+
+    /// Single records cost the node more than a slice, so they are admitted again, at their own price.
+    async fn put_singly(
+        &self,
+        call: &Call,
+        routes: &Arc<StreamRoutes>,
+        shard: u32,
+        records: Vec<Record>,
+    ) -> Vec<Verdict> {
+        let judged = async {
+            let _permit = self.shed_or_admit(call, routes, shedding::cost(&records))?;
+            let options = PutOptions { keep_order: true, ..PutOptions::default() };
+            self.put_across_reshards(call, routes.clone(), &records, &options).await
+        };
+        match judged.await {
+            Ok(mut judged) => {
+                judged.sort_by_cached_key(|(nth, _)| *nth);
+                judged.into_iter().map(|(_, verdict)| verdict).collect()
+            }
+            Err(why) => vec![Verdict::new(routes.stream.shard_id(shard), Err(why)); records.len()],
+        }
+    }
+}
+
+/// The limits on bytes of `check_request`. One record that is too large refuses the whole call.
+fn check_sizes(slices: &[Slice], limits: &Limits) -> Result<(), RequestError> {
+    let max = limits.record_bytes_max;
+    if slices.iter().any(|slice| slice.records.largest() > max) {
+        let sizes = slices.iter().flat_map(|slice| slice.records.iter()).map(|record| record.size());
+        let (nth, bytes) = sizes.enumerate().find(|(_, bytes)| *bytes > max).expect("the largest one");
+        return Err(RequestError::Record { nth, error: RecordError { bytes, max } });
+    }
+    let (bytes, max) = (slices.iter().map(|slice| slice.records.size()).sum(), limits.put_bytes_max());
+    if bytes > max { Err(RequestError::Bytes { bytes, max }) } else { Ok(()) }
+}
+
+/// The slices of the group's open shards that hold only their own shard's records, and the hash keys of those records.
+fn check_ranges<'a>(routes: &'a StreamRoutes, group: GroupId, slices: &[Slice]) -> (Vec<Checked<'a>>, Vec<HashKey>) {
+    let mut checked = Vec::with_capacity(slices.len());
+    let mut hashes = Vec::with_capacity(slices.iter().map(|slice| slice.records.count() as usize).sum());
+    for (nth, slice) in slices.iter().enumerate() {
+        let shard = routes.stream.shards.get(&slice.shard).filter(|shard| shard.group == group && shard.is_open());
+        let Some(shard) = shard else { continue };
+        let first_hash = hashes.len();
+        hashes.extend(slice.records.iter().map(|record| record.hash_key()));
+        if hashes[first_hash..].iter().all(|hash| shard.range.contains(*hash)) {
+            checked.push(Checked { nth, shard, first_hash });
+        }
+    }
+    (checked, hashes)
+}

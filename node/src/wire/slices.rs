@@ -1,0 +1,52 @@
+//! Messages of AppendSlices.
+
+use braid_proto::v1;
+use braid_stream::limits::{APPEND_RECORDS_MAX, PUT_RECORDS_MAX};
+use braid_stream::slice::EncodedRecords;
+
+use super::records::{to_position, to_verdict};
+use crate::call::{Error, Run, Slice, SlicesAppended};
+
+/// Checks everything that does not depend on the stream.
+pub fn from_slices(messages: Vec<v1::Slice>) -> Result<Vec<Slice>, Error> {
+    let slice = |(nth, message): (usize, v1::Slice)| {
+        let invalid = |why: String| Error::invalid(format!("slices[{nth}].records"), why);
+        let records = EncodedRecords::parse(message.records).map_err(|error| invalid(error.to_string()))?;
+        match records.count() as usize {
+            ..=PUT_RECORDS_MAX => Ok(Slice { shard: message.shard_index, records }),
+            count => Err(invalid(format!("{count} records: 1 to {PUT_RECORDS_MAX} are allowed"))),
+        }
+    };
+    let slices: Vec<Slice> = messages.into_iter().enumerate().map(slice).collect::<Result<_, _>>()?;
+    let count: usize = slices.iter().map(|slice| slice.records.count() as usize).sum();
+    if !(1..=APPEND_RECORDS_MAX).contains(&count) {
+        return Err(Error::invalid("slices", format!("{count} records: 1 to {APPEND_RECORDS_MAX} are allowed")));
+    }
+    let mut shards: Vec<u32> = slices.iter().map(|slice| slice.shard).collect();
+    shards.sort_unstable();
+    match shards.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(pair) => Err(Error::invalid("slices", format!("shard {} has two slices: one is allowed", pair[0]))),
+        None => Ok(slices),
+    }
+}
+
+/// Joins the runs that continue one another.
+pub fn to_appended(appended: SlicesAppended) -> v1::AppendSlicesResponse {
+    let mut runs: Vec<v1::AppendRun> = Vec::with_capacity(appended.runs.len());
+    for Run { count, verdict } in appended.runs {
+        let run = match verdict.outcome {
+            Ok(number) => v1::AppendRun { count, first: Some(to_position(number)), failure: None },
+            Err(_) => v1::AppendRun { count, first: None, failure: Some(Box::new(to_verdict(verdict))) },
+        };
+        match runs.last_mut() {
+            Some(last) if continues(last, &run) => last.count += count,
+            _ => runs.push(run),
+        }
+    }
+    v1::AppendSlicesResponse { runs, leader_address: appended.leader.unwrap_or_default() }
+}
+
+fn continues(last: &v1::AppendRun, next: &v1::AppendRun) -> bool {
+    let end = last.first.map(|first| v1::RecordPosition { offset: first.offset + u64::from(last.count), ..first });
+    (end, &last.failure) == (next.first, &next.failure)
+}
