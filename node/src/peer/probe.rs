@@ -48,6 +48,10 @@ pub async fn probe_peers(links: &Links, heartbeat: Duration) -> Infallible {
     let (directory, interval) = (links.directory(), heartbeat.max(INTERVAL_MIN));
     let (mut probed, mut probing) = (BTreeSet::from([directory.me().node]), FuturesUnordered::new());
     loop {
+        // 1. a lost node's link is down; 2. probing is interrupted, because the catalog's replica ends; 3. the node is replaced.
+        // If its link stayed down here alone, this node would hand its leaderships over, and get them back, for ever.
+        let health = directory.health();
+        health.states().into_keys().filter(|peer| directory.has_departed(*peer)).for_each(|peer| health.forget(peer));
         let new = directory.all().into_iter().filter(|(node, _)| probed.insert(*node));
         probing.extend(new.map(|(node, _)| probe_peer(links, node, interval)));
         let carry_on = async {
@@ -158,4 +162,21 @@ fn decode(reply: &ProbeReply) -> LinkStates {
         peer::LinkState::Down => LinkState::Down,
     };
     reply.links.iter().map(|link| (NodeId(link.node), state(link))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::{Dialer, Directory, LocalIdentity};
+
+    /// Found by the simulator.
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_left_while_nothing_was_probed_is_forgotten() {
+        let me = LocalIdentity { cluster: [1; 16], node: NodeId(1), incarnation: 1 };
+        let directory = Directory::new(me, Dialer::default());
+        directory.health().record(NodeId(2), Probed::SmallOnly, Instant::now());
+        directory.note_departed(BTreeSet::from([NodeId(2)]));
+        let _ = time::timeout(INTERVAL_MIN, probe_peers(&Links::new(directory.clone()), INTERVAL_MIN)).await;
+        assert_eq!(directory.health().states(), LinkStates::new());
+    }
 }
