@@ -21,6 +21,7 @@ pub struct Replay {
     pub failures: u64,
     kind: String,
     name: String,
+    uid: String,
     /// The totals of earlier replays.
     before: Counts,
     /// The last failure in each shard of the error stream.
@@ -46,7 +47,7 @@ impl Replay {
     }
 
     /// Waits for as long as the workers run, and returns what became of the failures. [`Error::Unfinished`]: they have
-    /// not run for the client's call timeout.
+    /// not run for the client's call timeout. [`Error::NotFound`]: another resource has the name by now.
     pub async fn wait(&self, client: &Client) -> Result<Counts, Error> {
         if self.failures == 0 {
             return Ok(Counts::default());
@@ -54,6 +55,10 @@ impl Replay {
         let mut last_running = Instant::now();
         loop {
             let resource = client.resources(&self.kind).describe(&self.name).await?;
+            if resource.uid != self.uid {
+                let Replay { kind, name, .. } = self;
+                return Err(Error::NotFound(format!("{kind} {name} was deleted during the replay, and created again")));
+            }
             let positions = Positions::in_error_stream(client, &resource).await?;
             if self.last_records.iter().all(|record| positions.has_passed(record)) {
                 let (before, after) = (self.before, positions.totals);
@@ -98,7 +103,14 @@ impl Replay {
             client.resources(kind).update(name, ResourceUpdate::new(resource.version, spec)).await?;
         }
         let last_records = last_by_shard.into_values().collect();
-        Ok(Replay { failures, kind: kind.clone(), name: name.clone(), before: before.totals, last_records })
+        Ok(Replay {
+            failures,
+            kind: kind.clone(),
+            name: name.clone(),
+            uid: resource.uid.clone(),
+            before: before.totals,
+            last_records,
+        })
     }
 }
 

@@ -103,6 +103,21 @@ pub fn a_replay_after_a_changed_program_stores_each_output_once(shell: &Shell) {
 }
 
 #[tokio::main(flavor = "current_thread")]
+pub async fn a_replay_does_not_report_the_counts_of_a_later_delivery_of_its_name(shell: &Shell) {
+    shell.create_stream("reborn", &records(0..1));
+    shell.create_delivery("reborn", "--jq error");
+    shell.until("braid delivery describe reborn", &[" 1 failed"]);
+    let client = Client::builder().endpoints(&shell.variables["BRAID_ENDPOINT"]).connect().await.unwrap();
+    let resource = client.resources("delivery").describe("reborn").await.unwrap();
+    let replay = braid_admin::resources::Replay::request(&client, &resource).await.unwrap();
+    shell.run("braid delivery delete reborn --yes");
+    shell
+        .until(r#"braid delivery create reborn --stream reborn --to "file://$PWD/again""#, &["from the oldest record"]);
+    let outcome = replay.wait(&client).await;
+    assert!(matches!(outcome, Err(braid_admin::Error::NotFound(_))), "{outcome:?}");
+}
+
+#[tokio::main(flavor = "current_thread")]
 pub async fn kpl_aggregates_are_unpacked(shell: &Shell) {
     shell.run("braid stream create packed");
     let client = Client::builder().endpoints(&shell.variables["BRAID_ENDPOINT"]).connect().await.unwrap();

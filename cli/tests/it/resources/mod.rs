@@ -37,6 +37,7 @@ fn deliveries_neither_lose_nor_duplicate_records() {
         deliveries::drops_are_counted_exactly_and_the_backup_has_every_source_record,
         deliveries::failures_are_shown_and_replayed_once,
         deliveries::a_replay_after_a_changed_program_stores_each_output_once,
+        deliveries::a_replay_does_not_report_the_counts_of_a_later_delivery_of_its_name,
         deliveries::kpl_aggregates_are_unpacked,
         abandon::a_batch_for_a_broken_destination_goes_to_the_new_one_when_it_is_abandoned,
         abandon::abandoning_a_backup_does_not_repeat_the_data,
