@@ -48,6 +48,9 @@ const BUSY_WAIT: Duration = Duration::from_millis(8);
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(100);
 const PAUSE_MAX: Duration = Duration::from_millis(2);
 
+/// Each of a stream's groups makes its own log entries, so the pause is multiplied by their number, up to this.
+const PAUSE_GROUPS_MAX: usize = 4;
+
 /// The result of settling a batch.
 #[derive(Debug)]
 pub(super) struct Settled<T> {
@@ -204,9 +207,10 @@ impl<T> Queues<T> {
             if batch.records.is_empty() {
                 continue; // all ready records had expired
             }
+            let groups = self.lanes.len().min(PAUSE_GROUPS_MAX) as u32;
             let lane = self.lanes.get_mut(&group).expect("it was found");
             lane.in_flight += 1;
-            lane.rested = Some(now + (PAUSE_PER_RECORD * (batch.records.len() as u32 - 1)).min(PAUSE_MAX));
+            lane.rested = Some(now + (PAUSE_PER_RECORD * (batch.records.len() as u32 - 1)).min(PAUSE_MAX) * groups);
             self.batches += 1;
             let id = BatchId(self.batches);
             return Some((id, self.in_flight.entry(id).or_insert(batch)));

@@ -17,10 +17,9 @@ use braid_env::time::Instant;
 /// applied. More would only be a queue in which no stream can overtake a flooding one.
 const IN_FLIGHT_MAX: usize = 3;
 
-/// Each call in an entry after the first adds this much to the next pause. Pauses therefore reach their limit above
-/// 1,000 calls/s per group, and drop to zero at much lower rates. Records don't count: a lone producer waits for its response,
-/// so a pause would collect nothing.
-const PAUSE_PER_CALL: Duration = Duration::from_millis(1);
+/// Each record of an entry after the first adds this much to the next pause. Pauses therefore reach their limit above
+/// 1,000 records/s per group, and drop to zero at much lower rates.
+const PAUSE_PER_RECORD: Duration = Duration::from_millis(1);
 
 /// After this many of the longest pauses, the next entry stops waiting for the one in flight. So distant zones and slow
 /// disks add no second round to a write's latency.
@@ -48,10 +47,10 @@ impl Pacing {
         Some(self.proposed_at + wait)
     }
 
-    /// Notes that an entry with the records of this many calls is proposed now.
-    pub fn proposed(&mut self, calls: usize, now: Instant) {
-        let others = u32::try_from(calls.saturating_sub(1)).unwrap_or(u32::MAX);
-        (self.proposed_at, self.pause) = (now, (PAUSE_PER_CALL * others).min(self.pause_max));
+    /// Notes that an entry with this many records is proposed now. A call with slices counts as one record.
+    pub fn proposed(&mut self, records: usize, now: Instant) {
+        let others = u32::try_from(records.saturating_sub(1)).unwrap_or(u32::MAX);
+        (self.proposed_at, self.pause) = (now, (PAUSE_PER_RECORD * others).min(self.pause_max));
     }
 }
 
@@ -59,17 +58,17 @@ impl Pacing {
 mod tests {
     use super::*;
 
-    /// The wait in milliseconds after an entry with `calls`.
-    fn wait(pause_max_ms: u64, calls: usize, in_flight: usize, is_full: bool) -> Option<u128> {
+    /// The wait in milliseconds after an entry with `records`.
+    fn wait(pause_max_ms: u64, records: usize, in_flight: usize, is_full: bool) -> Option<u128> {
         let now = Instant::now();
         let mut pacing = Pacing::new(Duration::from_millis(pause_max_ms), now);
-        pacing.proposed(calls, now);
+        pacing.proposed(records, now);
         pacing.due(in_flight, is_full).map(|due| (due - now).as_millis())
     }
 
     #[test]
     fn only_a_busy_group_pauses() {
-        assert_eq!([1, 3, 500].map(|calls| wait(5, calls, 0, false)), [Some(0), Some(2), Some(5)]);
+        assert_eq!([1, 3, 500].map(|records| wait(5, records, 0, false)), [Some(0), Some(2), Some(5)]);
     }
 
     #[test]

@@ -61,6 +61,13 @@ struct Waiting {
     answer: Answer,
 }
 
+impl Waiting {
+    /// What it counts for [`Pacing`]. A client that sends slices pauses by itself, and a second pause would only add latency.
+    fn arrivals(&self) -> usize {
+        if matches!(self.records[0].1, Part::Encoded(_)) { 1 } else { self.records.len() }
+    }
+}
+
 /// Appends records to a group's log.
 #[derive(Clone)]
 pub struct Proposer {
@@ -152,8 +159,9 @@ impl Batcher {
             let due = self.pacing.due(in_flight.len(), self.backlog.has_full_batch());
             let due = due.filter(|_| !self.backlog.is_empty());
             if due.is_some_and(|due| due <= Instant::now()) {
-                let batch = build(self.backlog.take_batch(), stamp(&self.replica, &self.clock));
-                self.pacing.proposed(batch.callers.len(), Instant::now());
+                let waiting = self.backlog.take_batch();
+                self.pacing.proposed(waiting.iter().map(Waiting::arrivals).sum(), Instant::now());
+                let batch = build(waiting, stamp(&self.replica, &self.clock));
                 in_flight.extend(propose(self.replica.group.0, &self.raft, batch).await);
                 continue;
             }

@@ -266,6 +266,18 @@ fn without_a_linger_only_a_busy_producer_waits() {
 }
 
 #[test]
+fn a_stream_in_several_groups_pauses_longer() {
+    for (groups, pause_ms) in [(1, 2), (3, 6), (6, 8)] {
+        let rules = Rules { linger: Duration::ZERO, records_max: 500, bytes_max: u64::MAX, ..rules() };
+        let (mut queues, now) = (Queues::new(rules, Routes::of(&even(groups, groups)).unwrap()), Instant::now());
+        (0..400).for_each(|token| queues.push(pending(&token.to_string(), now, token)));
+        let (id, _) = cut(&mut queues, now);
+        let group = queues.in_flight(id).unwrap().group;
+        assert_eq!(queues.lanes[&group].rested, Some(now + Duration::from_millis(pause_ms)));
+    }
+}
+
+#[test]
 fn a_batch_has_as_many_records_as_its_call_allows() {
     for (encoded, shards, expected) in [(true, 1, 500), (true, 2, 1_000), (false, 2, 500)] {
         let rules = Rules { records_max: 2_000, bytes_max: u64::MAX, encoded, ..rules() };
