@@ -208,6 +208,9 @@ async fn bench_reads_back_what_it_has_put_singly_or_in_whole_batches() {
         assert!(verified["good"].as_u64() > Some(0), "{more:?}: {verified}");
         assert_eq!([&verified["missing"], &verified["wrong"]], [0, 0], "{more:?}");
     }
+    let too_slow = braid(&cluster, &[&bench[..], &["--whole-batches"]].concat());
+    assert_eq!(too_slow.status.code(), Some(2), "{too_slow:?}");
+    assert!(String::from_utf8_lossy(&too_slow.stderr).contains("fills a batch of 2000 in 10s"), "{too_slow:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -110,6 +110,9 @@ fn histogram() -> Histogram<u64> {
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    if args.whole_batches {
+        whole::check_rate(&args)?;
+    }
     let client = unless_interrupted(endpoints.connect()).await?;
     let own = format!("bench-{:08x}", braid_env::random::below(1 << 32));
     let stream = args.stream.as_ref().unwrap_or(&own);

@@ -13,14 +13,30 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::Instant;
 
 use super::verify::{self, Checked};
-use super::{Found, Load};
+use super::{Args, Found, Load};
 use crate::exit::Failure;
+use crate::units::time::duration_text;
 
 /// How far this machine's clock may be ahead of the cluster's, for the check to find the first records.
 const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(300);
 
 /// For each producer, and each of its records: whether it was acknowledged and has not been read back yet.
 pub type Unread = BTreeMap<u32, Vec<bool>>;
+
+/// Refuses a rate at which a producer would put fewer than two batches in the measured time.
+pub fn check_rate(args: &Args) -> Result<(), Failure> {
+    let Some(rate) = args.records_per_second else { return Ok(()) };
+    let fill = Duration::from_secs(u64::from(args.batch) * u64::from(args.producers)).div_f64(rate as f64);
+    if 2 * fill <= args.duration {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "at {rate} records/s, each producer fills a batch of {} in {}, and --duration must be at least twice that: lower --batch, \
+         or raise --duration",
+        args.batch,
+        duration_text(fill)
+    )))
+}
 
 impl Load {
     /// Puts `batch` records per call. At a fixed rate, a batch is put when its last record is due, and its latency starts then.
