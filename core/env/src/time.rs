@@ -37,9 +37,11 @@ impl Instant {
             return Instant(AT_START + host.now());
         }
         let (start, now) = (start(), tokio::time::Instant::now());
-        let since = now.saturating_duration_since(start);
-        let before = start.saturating_duration_since(now); // A paused clock may be behind.
-        Instant((AT_START + since).saturating_sub(before))
+        // A paused clock may be behind.
+        Instant(
+            now.checked_duration_since(start)
+                .map_or_else(|| AT_START.saturating_sub(start - now), |since| AT_START + since),
+        )
     }
 
     /// The time since this instant; zero if it is in the future.

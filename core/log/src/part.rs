@@ -26,7 +26,7 @@ use crate::segment::SegmentHeader;
 
 /// How long after its last read a reader still counts, and how long the kernel is trusted to keep what it has read ahead.
 const RECENT: Duration = Duration::from_secs(2);
-/// Parts that take more than one byte in this many of an entry make it worth reading all of it.
+/// If readers want more than this fraction (1/N) of an entry, it is cheaper to read all of it.
 const PART: u64 = 2;
 /// Jobs for the disk that one log has at the same time. Other logs need the disk, too.
 pub(crate) const AT_ONCE: usize = 4;
@@ -108,8 +108,8 @@ impl Located {
         self.point.index == self.index
     }
 
-    /// Whether so many readers of such parts read less than the whole stretch would cost. The disk reads whole blocks, and an
-    /// entry without a point has to be found first.
+    /// Whether it is cheaper for `readers` to read one such part each than to read the whole stretch. A part costs at least a
+    /// block, and another block if its entry has no point and must be found first.
     fn is_sparse(&self, readers: u64) -> bool {
         let search = if self.has_own_point() { 0 } else { POINT_BYTES };
         readers.saturating_mul((search + (self.part.len() as u64).max(POINT_BYTES)) * PART) <= self.stretch_bytes

@@ -31,7 +31,8 @@ const STAGE_BYTES: usize = 2 << 20;
 /// A larger write is not worth writing its blocks twice.
 const SMALL_BYTES: u64 = 64 << 10;
 
-/// How far a small write zeroes ahead.
+/// A small write zeroes ahead by half of this to all of it, at random. That write is slow, and with a fixed length it would be the
+/// same entry's on all replicas, so that no quorum could hide it.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 thread_local! {
@@ -79,7 +80,7 @@ impl DirectWriter {
             }
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
-        let ahead = zeroes_ahead(offset..end, self.zeroed, room);
+        let ahead = zeroes_ahead(offset..end, self.zeroed, room, crate::random::below);
         let written = STAGE.with_borrow_mut(|stage| {
             let tail = write_blocks(direct, start, pieces, aligned(stage))?;
             let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
@@ -96,10 +97,11 @@ impl DirectWriter {
 }
 
 /// The blocks to zero after writing these bytes; mostly none.
-fn zeroes_ahead(write: Range<u64>, zeroed: u64, room: u64) -> Range<u64> {
+fn zeroes_ahead(write: Range<u64>, zeroed: u64, room: u64, below: fn(u64) -> u64) -> Range<u64> {
     let start = write.end.next_multiple_of(BLOCK as u64);
     let is_due = write.end - write.start < SMALL_BYTES && start > zeroed;
-    start..if is_due { room.min(start + ZEROES.len() as u64) } else { start }
+    let most = ZEROES.len() as u64;
+    start..if is_due { room.min(start + (most - below(most / 2)).next_multiple_of(BLOCK as u64)) } else { start }
 }
 
 /// Writes `pieces` at the aligned `offset`, padded with zeroes. Returns the last block without its padding.
@@ -155,9 +157,10 @@ mod tests {
 
     #[test]
     fn only_a_small_write_into_new_blocks_zeroes_ahead_and_never_beyond_the_file() {
-        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB), 4_096..4_096 + MIB);
-        assert_eq!(zeroes_ahead(0..100, 0, 8_192), 4_096..8_192);
-        assert!(zeroes_ahead(100..MIB / 32, MIB, 64 * MIB).is_empty());
-        assert!(zeroes_ahead(0..SMALL_BYTES, 0, 64 * MIB).is_empty());
+        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB, |_| 0), 4_096..4_096 + MIB);
+        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB, |bound| bound - 1), 4_096..8_192 + MIB / 2);
+        assert_eq!(zeroes_ahead(0..100, 0, 8_192, |_| 0), 4_096..8_192);
+        assert!(zeroes_ahead(100..MIB / 32, MIB, 64 * MIB, |_| 0).is_empty());
+        assert!(zeroes_ahead(0..SMALL_BYTES, 0, 64 * MIB, |_| 0).is_empty());
     }
 }

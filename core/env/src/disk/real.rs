@@ -149,18 +149,18 @@ fn pwritev(file: &fs::File, offset: u64, bufs: &[io::IoSlice<'_>]) -> io::Result
     usize::try_from(n).map_err(|_| io::Error::last_os_error())
 }
 
+/// The buffer is not zeroed first: jemalloc zeroes a large one by unmapping it, and every page then faults.
 fn read_at(file: &fs::File, offset: u64, len: usize) -> io::Result<Bytes> {
-    let mut buf = vec![0; len];
-    let mut filled = 0;
-    while filled < len {
-        match file.read_at(&mut buf[filled..], offset + filled as u64) {
+    let mut buf = Vec::with_capacity(len);
+    while buf.len() < len {
+        let at = offset + buf.len() as u64;
+        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut buf), at) {
             Ok(0) => break,
-            Ok(n) => filled += n,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
         }
     }
-    buf.truncate(filled);
+    buf.truncate(len);
     Ok(Bytes::from(buf))
 }
 
