@@ -15,19 +15,26 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use braid_env::{task, time};
+use braid_log::Entry;
 use braid_probe::{Bug, Mark, planted, reachable};
-use braid_proto::peer::peer_client::PeerClient;
+use braid_proto::codec::Counted;
 use braid_proto::peer::{Kind, PeerFrame};
 use braid_stream::ids::NodeId;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{Either, select};
+use http::uri::PathAndQuery;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Status;
+use tonic::client::Grpc;
+use tonic::{Request, Status};
 
 use super::dial::Dialer;
 use super::directory::Directory;
+use super::frame::RequestFrame;
+
+/// The generated client takes only [`PeerFrame`]s.
+const CONNECT: PathAndQuery = PathAndQuery::from_static("/braid.peer.v1.Peer/Connect");
 
 /// Requests that may wait for one stream; openraft's own pipelining stays far below this.
 const QUEUE: usize = 256;
@@ -88,7 +95,7 @@ type SilentSince = Arc<Mutex<Option<time::Instant>>>;
 
 #[derive(Clone)]
 struct Stream {
-    out: mpsc::Sender<PeerFrame>,
+    out: mpsc::Sender<RequestFrame>,
     replies: Replies,
     /// When the peer's silence began; `None` if no request is unanswered.
     silent_since: SilentSince,
@@ -198,7 +205,7 @@ impl Links {
         group: u32,
         kind: Kind,
         body: Bytes,
-        entries: Vec<Bytes>,
+        entries: Vec<Entry>,
     ) -> Result<PendingReply, LinkError> {
         let peer =
             self.directory.get(to).ok_or_else(|| LinkError::Unreachable(format!("node {to} is not registered")))?;
@@ -215,14 +222,14 @@ impl Links {
             to_incarnation: peer.incarnation,
             kind: kind as i32,
             body,
-            entries,
+            entries: Vec::new(),
         };
         let (tx, rx) = oneshot::channel();
         stream.replies.lock().expect("no panic while locked").insert(request_id, tx);
         stream.silent_since.lock().expect("no panic while locked").get_or_insert_with(time::Instant::now);
         let out = stream.out.clone();
         let pending = PendingReply { rx, request_id, stream };
-        match out.send(frame).await {
+        match out.send(RequestFrame { frame, entries }).await {
             Ok(()) => Ok(pending),
             Err(_) => Err(LinkError::Unreachable("stream closed".into())),
         }
@@ -270,7 +277,7 @@ impl Links {
 /// Runs one stream from its connection to its end, then fails all unanswered requests.
 async fn run_stream(
     to: (Dialer, NodeId, Lane, String),
-    rx: mpsc::Receiver<PeerFrame>,
+    rx: mpsc::Receiver<RequestFrame>,
     replies: Replies,
     silent_since: SilentSince,
     kill: Arc<Notify>,
@@ -311,17 +318,18 @@ impl From<Status> for Ended {
 
 async fn open_and_pump(
     (dialer, node, lane, address): (Dialer, NodeId, Lane, String),
-    rx: mpsc::Receiver<PeerFrame>,
+    rx: mpsc::Receiver<RequestFrame>,
     replies: &Replies,
     silent_since: &Mutex<Option<time::Instant>>,
     is_up: &AtomicBool,
 ) -> Result<(), Ended> {
     let channel =
         dialer.dial(&address, Some(node)).await.map_err(|e| Ended { why: e.to_string(), connected: false })?;
-    let mut client = PeerClient::new(channel)
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let mut answers = client.connect(ReceiverStream::new(rx)).await?.into_inner();
+    let mut client =
+        Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
+    client.ready().await.map_err(|error| Ended { why: error.to_string(), connected: false })?;
+    let codec = Counted::<RequestFrame, PeerFrame>::default();
+    let mut answers = client.streaming(Request::new(ReceiverStream::new(rx)), CONNECT, codec).await?.into_inner();
     // One line in the log is enough for all lanes.
     if lane == Lane::Control {
         tracing::info!("connected to node {node} at {address}");

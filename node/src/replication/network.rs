@@ -191,7 +191,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let deadline = if rpc.entries.is_empty() { option.soft_ttl() } else { APPEND_DEADLINE };
         let (term, sent) = (to_log_vote(&rpc.vote).term, Moment::now());
-        let (body, entries) = wire::encode_append(&rpc);
+        let (body, entries) = wire::encode_append(rpc);
         let lane = self.lane;
         let answer = async {
             let pending = self.links.send(self.target, lane, self.group, Kind::Append, body, entries).await?;
@@ -355,7 +355,7 @@ where
         let last = rpc.entries.last().map(|e| e.log_id()).or(prev);
         self.sent_up_to = last;
         let (term, began) = (to_log_vote(&rpc.vote).term, Moment::now());
-        let (body, entries) = wire::encode_append(&rpc);
+        let (body, entries) = wire::encode_append(rpc);
         // While the queue of a silent node is full, nobody looks at the answers that are late.
         let sent = client.links.send(client.target, client.lane, client.group, Kind::Append, body, entries);
         let sent = time::timeout(APPEND_DEADLINE, sent).await.unwrap_or(Err(LinkError::Timeout));

@@ -5,7 +5,6 @@
 //! entries are encoded with postcard, after a version byte.
 
 use std::ops::Range;
-use std::slice;
 use std::time::Duration;
 
 use braid_log::{Entry as LogEntry, EntryKind, LogId as BraidLogId, LogIndex, Term};
@@ -109,15 +108,14 @@ struct AppendHead {
     commit: Option<Id>,
 }
 
-/// Encodes an AppendEntries request: a body, and one frame per entry.
-pub fn encode_append(rpc: &AppendEntriesRequest<TypeConfig>) -> (Bytes, Vec<Bytes>) {
+/// Encodes an AppendEntries request's body. The link encodes the entries.
+pub fn encode_append(rpc: AppendEntriesRequest<TypeConfig>) -> (Bytes, Vec<LogEntry>) {
     let mut commit = rpc.leader_commit.map(id);
     if planted(Bug::CommitAhead) {
         commit = rpc.entries.last().map(|e| id(e.log_id())).or(commit);
     }
     let head = encode(&AppendHead { vote: vote(&rpc.vote), prev: rpc.prev_log_id.map(id), commit });
-    let entries = rpc.entries.iter().map(|e| LogEntry::encode_wire(slice::from_ref(e.as_log()))).collect();
-    (head, entries)
+    (head, rpc.entries.into_iter().map(Entry::into_log).collect())
 }
 
 /// Decodes an AppendEntries request. Verifies every entry's checksums, and that the entries follow each other: Raft
