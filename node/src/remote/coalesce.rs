@@ -1,10 +1,11 @@
-//! Coalesces small puts on their way to a leader: those that arrive while one is in flight share the next call.
+//! Coalesces small puts on their way to a leader: those that arrive just after a call has left share the next one, which does not
+//! wait for the response to the first.
 //!
 //! A forwarded call costs more CPU time than all the rest of a single record's way. Most clients of the Kinesis API send
 //! single records, and two of three reach a node that does not lead the record's group.
 //!
 //! Invariant: a put has the outcome that it would have had alone. It is sent at once if nothing is in flight for its group
-//! and stream, and after [`WAIT_MAX`] at the latest.
+//! and stream, and after [`PAUSE_MAX`] at the latest.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -24,9 +25,10 @@ use tokio::sync::oneshot;
 use super::{CallError, Remote};
 use crate::call::{Error, PutOptions, Reason, Verdict};
 
-/// How long a put waits for the call in flight. Longer than a healthy round, so that it only ends the wait for a distant or
-/// silent leader.
-const WAIT_MAX: Duration = Duration::from_millis(20);
+/// The pause between two calls to a destination, for each destination that is busy. So a node makes about one call in this time,
+/// however its puts are spread over streams and groups.
+const PAUSE: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// A put of more than this part of a call's limits gains little from sharing one.
 const SMALL_PART: usize = 10;
@@ -82,7 +84,7 @@ impl Remote {
         while let Some((puts, is_full)) = self.connections.coalescer.take(&destination) {
             let call = task::spawn(self.clone().send_together(destination.2.clone(), puts));
             if !is_full {
-                let _ = time::timeout(WAIT_MAX, call).await;
+                let _ = time::timeout(self.connections.coalescer.pause(), call).await;
             }
         }
     }
@@ -154,6 +156,11 @@ impl Coalescer {
         Some((waiting.drain(..count).collect(), !waiting.is_empty()))
     }
 
+    /// How long the next call to a destination waits for more puts, unless the last one ends earlier.
+    fn pause(&self) -> Duration {
+        PAUSE.saturating_mul(u32::try_from(self.lock().len()).unwrap_or(u32::MAX)).min(PAUSE_MAX)
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Destination, VecDeque<Waiting>>> {
         self.0.lock().expect("no panic while locked")
     }
@@ -187,6 +194,17 @@ mod tests {
             assert_eq!((tasks, calls), (1, vec![(10, true), (2, false)]));
             assert!(coalescer.push(&destination, put(count, bytes)), "the first task has ended");
         }
+    }
+
+    #[test]
+    fn the_pause_grows_with_the_number_of_busy_destinations() {
+        let (coalescer, stream) = (Coalescer::default(), StreamName::parse("clicks").unwrap());
+        let pause_after = |group| {
+            coalescer.push(&(NodeId(2), GroupId(group), stream.clone()), put(1, 1));
+            coalescer.pause()
+        };
+        let pauses: Vec<Duration> = (1..=30).map(pause_after).collect();
+        assert_eq!([pauses[0], pauses[3], pauses[29]], [PAUSE, 4 * PAUSE, PAUSE_MAX]);
     }
 
     #[test]
