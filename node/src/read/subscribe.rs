@@ -32,8 +32,9 @@ pub const SUBSCRIPTION: Duration = Duration::from_secs(300);
 /// notice a lost connection sooner.
 pub const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
-/// An event's size: half a second's worth, so that pacing is smooth and a slow reader holds little memory.
-const EVENT_BYTES: u64 = SUBSCRIBER_BYTES_PER_S / 2;
+/// An event's size. Building one blocks a thread, and appends wait behind the events of all subscriptions that catch up. Smaller
+/// events cost more CPU time per record.
+const EVENT_BYTES: u64 = 256 << 10;
 const EVENT_RECORDS: usize = 2_000;
 
 /// How long a subscription waits until it looks for memory again.
