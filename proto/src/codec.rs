@@ -45,7 +45,7 @@ where
 
 /// Each call allocates a buffer per direction. tonic's 8 KiB are far more than most messages need; larger ones reserve their size.
 fn buffer_settings() -> BufferSettings {
-    BufferSettings::new(2 << 10, 32 << 10)
+    BufferSettings::new(4 << 10, 32 << 10)
 }
 
 /// Reserves a message's length first. A buffer that grows field by field copies a large message several times.

@@ -10,6 +10,7 @@
 //!
 //! Not here: admission (`throttle.rs`), and the clock.
 
+use std::hint::select_unpredictable;
 use std::time::Duration;
 
 use crate::hash::{HashKey, HashRange};
@@ -49,6 +50,8 @@ pub struct ShardLoad {
     /// The number of the newest slot.
     slot: u64,
     keys: Vec<Key>,
+    /// One for each of `keys`. Every record searches them, so they lie close together.
+    counters: Vec<Counter>,
     bins: [u64; BINS],
     /// How often keys and bins have been halved.
     halved: u64,
@@ -70,9 +73,15 @@ struct Slot {
 struct Key {
     hash: HashKey,
     text: String,
-    demand: u64,
-    /// At most this part of `demand` may belong to other keys.
+    /// At most this part of its demand may belong to other keys.
     error: u64,
+}
+
+#[derive(Copy, Clone, Debug)]
+struct Counter {
+    /// The low half of the key's hash.
+    tag: u64,
+    demand: u64,
 }
 
 /// Rates per second, over `window`.
@@ -125,23 +134,40 @@ impl ShardLoad {
             slots: [Slot::default(); SLOTS],
             slot: slot_of(now),
             keys: Vec::new(),
+            counters: Vec::new(),
             bins: [0; BINS],
             halved: halvings(now),
         }
     }
 
-    /// Counts a record of `bytes` (data plus key) that was admitted or refused. Costs two passes over the keys.
+    /// Counts a record of `bytes` (data plus key) that was admitted or refused.
     pub fn write(&mut self, now: Duration, limits: &Limits, hash: HashKey, text: &str, bytes: u64, admitted: bool) {
-        let demand = demand(limits, bytes);
-        let slot = self.slot_at(now);
-        slot.demand += demand;
-        match admitted {
-            true => (slot.records_in, slot.bytes_in) = (slot.records_in + 1, slot.bytes_in + bytes),
-            false => slot.refused += 1,
-        }
+        self.write_all(now, limits, [(hash, text, bytes)], admitted);
+    }
+
+    /// The same for several records, each as its hash key, partition key and bytes.
+    pub fn write_all<'a>(
+        &mut self,
+        now: Duration,
+        limits: &Limits,
+        records: impl IntoIterator<Item = (HashKey, &'a str, u64)>,
+        admitted: bool,
+    ) {
         self.halve(now);
-        self.bins[self.bin_of(hash)] += demand;
-        self.see(hash, text, demand);
+        let (mut count, mut all_bytes, mut all_demand) = (0, 0, 0);
+        for (hash, text, bytes) in records {
+            let demand = demand(limits, bytes);
+            (count, all_bytes, all_demand) = (count + 1, all_bytes + bytes, all_demand + demand);
+            self.bins[self.bin_of(hash)] += demand;
+            self.see(hash, text, demand);
+        }
+        let slot = self.slot_at(now);
+        slot.demand += all_demand;
+        if admitted {
+            (slot.records_in, slot.bytes_in) = (slot.records_in + count, slot.bytes_in + all_bytes);
+        } else {
+            slot.refused += count;
+        }
     }
 
     /// Counts an admitted read.
@@ -183,14 +209,14 @@ impl ShardLoad {
     pub fn hottest(&mut self, now: Duration, most: usize) -> Vec<HotKey> {
         self.halve(now);
         let total = self.total().max(1) as f64;
-        let mut keys: Vec<&Key> = self.keys.iter().filter(|it| it.demand > it.error).collect();
-        keys.sort_by_key(|it| (std::cmp::Reverse(it.demand - it.error), it.hash));
+        let mut keys: Vec<_> = self.demands().filter(|(key, demand)| *demand > key.error).collect();
+        keys.sort_by_key(|(key, demand)| (std::cmp::Reverse(demand - key.error), key.hash));
         let percent = |demand: u64| demand as f64 * 100.0 / total;
-        let hot = |it: &&Key| HotKey {
-            hash: it.hash,
-            text: it.text.clone(),
-            percent: percent(it.demand),
-            error_percent: percent(it.error),
+        let hot = |(key, demand): &(&Key, u64)| HotKey {
+            hash: key.hash,
+            text: key.text.clone(),
+            percent: percent(*demand),
+            error_percent: percent(key.error),
         };
         keys.iter().take(most).map(hot).collect()
     }
@@ -228,6 +254,10 @@ impl ShardLoad {
         (total > 0).then(|| (best.1, best.0 as f64 * 100.0 / total as f64))
     }
 
+    fn demands(&self) -> impl Iterator<Item = (&Key, u64)> {
+        self.keys.iter().zip(self.counters.iter().map(|counter| counter.demand))
+    }
+
     fn total(&self) -> u64 {
         self.bins.iter().sum()
     }
@@ -238,8 +268,8 @@ impl ShardLoad {
         let whole: u64 = self.bins[..bin].iter().sum();
         let (start, end) = (self.bin_start(bin), self.bin_start(bin + 1));
         let (mut rest, mut below) = (self.bins[bin], 0);
-        for key in self.keys.iter().filter(|it| self.bin_of(it.hash) == bin) {
-            let certain = (key.demand - key.error).min(rest);
+        for (key, demand) in self.demands().filter(|(key, _)| self.bin_of(key.hash) == bin) {
+            let certain = (demand - key.error).min(rest);
             rest -= certain;
             below += if key.hash < at { certain } else { 0 };
         }
@@ -268,20 +298,25 @@ impl ShardLoad {
     /// Space-Saving (Metwally, Agrawal, El Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data
     /// Streams", 2005): a new key replaces the one with the least demand, and inherits that demand.
     fn see(&mut self, hash: HashKey, text: &str, demand: u64) {
-        if let Some(known) = self.keys.iter_mut().find(|it| it.hash == hash) {
-            known.demand += demand;
-            return;
+        let (tag, mut least, mut least_demand) = (hash.0 as u64, 0, u64::MAX);
+        for (nth, counter) in self.counters.iter_mut().enumerate() {
+            if counter.tag == tag && self.keys[nth].hash == hash {
+                counter.demand += demand;
+                return;
+            }
+            (least, least_demand) =
+                select_unpredictable(counter.demand < least_demand, (nth, counter.demand), (least, least_demand));
         }
         if self.keys.len() < KEYS {
-            let text = beginning(text).to_owned();
-            self.keys.push(Key { hash, text, demand, error: 0 });
+            self.keys.push(Key { hash, text: beginning(text).to_owned(), error: 0 });
+            self.counters.push(Counter { tag, demand });
             return;
         }
-        let least = self.keys.iter_mut().min_by_key(|it| it.demand).expect("all places are taken");
-        least.text.clear();
-        least.text.push_str(beginning(text));
-        (least.hash, least.error) = (hash, least.demand);
-        least.demand += demand;
+        let key = &mut self.keys[least];
+        key.text.clear();
+        key.text.push_str(beginning(text));
+        (key.hash, key.error) = (hash, least_demand);
+        self.counters[least] = Counter { tag, demand: least_demand + demand };
     }
 
     fn halve(&mut self, now: Duration) {
@@ -291,10 +326,13 @@ impl ShardLoad {
         }
         self.halved = halvings(now);
         self.bins.iter_mut().for_each(|it| *it >>= times);
-        // Round errors up, because they are upper bounds.
-        self.keys.iter_mut().for_each(|it| (it.demand, it.error) = (it.demand >> times, it.error.div_ceil(1 << times)));
-        self.keys.iter_mut().for_each(|it| it.error = it.error.min(it.demand));
-        self.keys.retain(|it| it.demand > 0);
+        let halved = self.keys.drain(..).zip(self.counters.drain(..)).filter_map(|(key, counter)| {
+            let demand = counter.demand >> times;
+            // Round errors up, because they are upper bounds.
+            let error = key.error.div_ceil(1 << times).min(demand);
+            (demand > 0).then_some((Key { error, ..key }, Counter { demand, ..counter }))
+        });
+        (self.keys, self.counters) = halved.unzip();
     }
 
     /// The slot of `now`. Clears slots that are older than a minute. If time seems to go back, returns the newest slot.

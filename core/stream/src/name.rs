@@ -161,14 +161,17 @@ impl PartitionKey {
         if bytes.len() > 4 * PARTITION_KEY_CHARS_MAX {
             return Err(PartitionKeyError::TooLong { bytes: bytes.len() });
         }
-        let Ok(text) = std::str::from_utf8(bytes) else {
-            return Err(PartitionKeyError::NotUtf8);
-        };
+        PartitionKey::check_text(std::str::from_utf8(bytes).map_err(|_| PartitionKeyError::NotUtf8)?)
+    }
+
+    /// The same for what is known to be UTF-8.
+    #[inline]
+    pub fn check_text(text: &str) -> Result<&str, PartitionKeyError> {
         match text.len() {
             0 => Err(PartitionKeyError::Empty),
             1..=PARTITION_KEY_CHARS_MAX => Ok(text),
             _ if text.chars().count() <= PARTITION_KEY_CHARS_MAX => Ok(text),
-            _ => Err(PartitionKeyError::TooLong { bytes: bytes.len() }),
+            bytes => Err(PartitionKeyError::TooLong { bytes }),
         }
     }
 

@@ -116,7 +116,12 @@ impl Membership {
 
     /// The directory and the groups, once this node belongs to a cluster.
     pub fn joined(&self) -> Option<(Directory, Arc<Groups>)> {
-        self.directory.get().map(|d| (d.clone(), self.groups.clone()))
+        self.as_joined().map(|(directory, groups)| (directory.clone(), groups.clone()))
+    }
+
+    /// The same without clones, which would cost every call dozens of atomic operations.
+    pub fn as_joined(&self) -> Option<(&Directory, &Arc<Groups>)> {
+        self.directory.get().map(|directory| (directory, &self.groups))
     }
 
     /// How well the links to the other nodes work, once this node belongs to a cluster.

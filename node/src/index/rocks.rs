@@ -8,7 +8,7 @@
 //! simulator uses [`super::ordered::OrderedIndex`] instead.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::hash_map::Entry;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -21,6 +21,7 @@ use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, ErrorKind, LogLevel, Options,
     ReadOptions, WriteBatch, WriteOptions,
 };
+use rustc_hash::FxHashMap;
 
 use super::keys::{
     FORMAT, FORMAT_BEFORE, FORMAT_KEY, MARK_KEY_LEN, PACK_KEY_LEN, decode_mark, decode_pack, encode_mark, encode_pack,
@@ -77,7 +78,7 @@ pub struct RocksIndex {
 
 /// The newest entries of each shard in a group, fewer than a pack. They follow all entries that the database has for
 /// the shard.
-type Tails = BTreeMap<ShardId, Vec<IndexEntry>>;
+type Tails = FxHashMap<ShardId, Vec<IndexEntry>>;
 
 impl RocksIndex {
     /// Opens the database in directory `path`. If it is unusable, removes it and creates an empty one.
@@ -488,7 +489,9 @@ impl RecordIndex for RocksIndex {
         {
             let mut tails = tails.lock().expect("no panic while locked");
             let mut batch = WriteBatch::default();
-            tails.values().filter(|tail| !tail.is_empty()).for_each(|tail| put_pack(&mut batch, group, tail));
+            let mut packs: Vec<_> = tails.iter().filter(|(_, tail)| !tail.is_empty()).collect();
+            packs.sort_unstable_by_key(|(shard, _)| **shard);
+            packs.into_iter().for_each(|(_, tail)| put_pack(&mut batch, group, tail));
             batch.put(mark_key(group), encode_mark(mark));
             self.write(batch)?;
             tails.clear();

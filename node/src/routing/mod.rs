@@ -26,6 +26,7 @@ use braid_stream::name::StreamName;
 use braid_stream::shard_map::ShardMap;
 
 use crate::control::Membership;
+use crate::peer::Directory;
 use crate::replication::{CatalogHandle, GroupHandle, Groups, ProposeError};
 use leaders::LeaderHints;
 
@@ -157,7 +158,7 @@ impl Router {
 
     /// This node's replica of the catalog.
     pub fn catalog(&self) -> Result<CatalogHandle, RouteError> {
-        self.groups()?.catalog().ok_or(RouteError::NotReady)
+        self.joined()?.1.catalog().ok_or(RouteError::NotReady)
     }
 
     /// Waits until this node's replica of the catalog is open. Before that, the node knows no stream.
@@ -176,17 +177,21 @@ impl Router {
 
     /// The replicas on this node.
     pub fn groups(&self) -> Result<Arc<Groups>, RouteError> {
-        Ok(self.membership.joined().ok_or(RouteError::NotReady)?.1)
+        Ok(self.joined()?.1.clone())
+    }
+
+    fn joined(&self) -> Result<(&Directory, &Arc<Groups>), RouteError> {
+        self.membership.as_joined().ok_or(RouteError::NotReady)
     }
 
     /// This node's replica of a data group.
     pub fn group(&self, group: GroupId) -> Result<GroupHandle, RouteError> {
-        self.groups()?.get(group).ok_or_else(|| RouteError::NotHere { group, leader: self.leader_address(group) })
+        self.joined()?.1.get(group).ok_or_else(|| RouteError::NotHere { group, leader: self.leader_address(group) })
     }
 
     /// This node's id, once it belongs to a cluster.
     pub fn me(&self) -> Result<NodeId, RouteError> {
-        Ok(self.membership.joined().ok_or(RouteError::NotReady)?.0.me().node)
+        Ok(self.joined()?.0.me().node)
     }
 
     /// The address at which `node` serves clients, if it is registered.
@@ -376,7 +381,7 @@ impl Router {
 
     /// The leader of `group`, as far as this node knows.
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
-        let groups = self.groups().ok()?;
+        let (_, groups) = self.joined().ok()?;
         match group {
             GroupId::CATALOG => groups.catalog().and_then(|it| it.leader()),
             _ => groups.get(group).and_then(|it| it.leader()),
@@ -393,12 +398,12 @@ impl Router {
     ///
     /// `forwarded`: another node sent the request here, so this node must not forward it again.
     pub fn target_now(&self, group: GroupId, forwarded: bool) -> Result<Target, RouteError> {
-        let groups = self.groups()?;
+        let (_, groups) = self.joined()?;
         let (leads, has_replica) = match group {
             GroupId::CATALOG => (groups.catalog().is_some_and(|it| it.is_leader()), groups.catalog().is_some()),
             _ => groups.get(group).map_or((false, false), |it| (it.is_leader(), true)),
         };
-        if self.is_cut_off(group, &groups) {
+        if self.is_cut_off(group, groups) {
             reachable!(Mark::RefusedWithoutQuorum);
             return Err(RouteError::NoQuorum(group));
         }

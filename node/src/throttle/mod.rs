@@ -21,6 +21,7 @@ use braid_stream::load::ShardLoad;
 use braid_stream::record::Record;
 use braid_stream::slice::EncodedRecords;
 use braid_stream::throttle::{ShardThrottle, Throttled};
+use rustc_hash::FxHashMap;
 
 use crate::metrics::NodeMetrics;
 use crate::metrics::shards::ShardSeries;
@@ -41,7 +42,7 @@ struct GroupGates {
     since: Duration,
     /// About 1,600 bytes per shard, and up to 4 KiB for the keys of a busy one. An entry is removed with the term or
     /// with its shard. Boxed, so that the map itself is small enough to stay in the CPU's cache during a search.
-    shards: BTreeMap<ShardId, Box<Gate>>,
+    shards: FxHashMap<ShardId, Box<Gate>>,
 }
 
 struct Gate {
@@ -143,7 +144,7 @@ impl ThrottleTable {
 
     fn gates(&self, group: GroupId, term: Term) -> Arc<Mutex<GroupGates>> {
         let now = self.now();
-        let new = || GroupGates { term, since: now, shards: BTreeMap::new() };
+        let new = || GroupGates { term, since: now, shards: FxHashMap::default() };
         let gates = {
             let mut groups = self.groups.lock().expect("no panic while locked");
             groups.entry(group).or_insert_with(|| Arc::new(Mutex::new(new()))).clone()
@@ -208,10 +209,8 @@ impl Rates<'_> {
             true => gate.throttle.write_all(now, count, bytes).inspect_err(|_| gate.series.throttled_records(count)),
             false => Ok(()),
         };
-        for (hash, record) in records {
-            let key = record.partition_key.as_str();
-            gate.load.write(now, &facts.limits, *hash, key, record.size(), verdict.is_ok());
-        }
+        let each = records.iter().map(|(hash, record)| (*hash, record.partition_key.as_str(), record.size()));
+        gate.load.write_all(now, &facts.limits, each, verdict.is_ok());
         verdict.map(|()| gate.series.clone())
     }
 
@@ -231,9 +230,8 @@ impl Rates<'_> {
         {
             return None;
         }
-        for (record, hash) in records.iter().zip(hashes) {
-            gate.load.write(now, &facts.limits, *hash, record.partition_key, record.size(), true);
-        }
+        let each = records.iter().zip(hashes).map(|(record, hash)| (*hash, record.partition_key, record.size()));
+        gate.load.write_all(now, &facts.limits, each, true);
         Some(gate.series.clone())
     }
 

@@ -22,7 +22,7 @@ use braid_env::random;
 use braid_env::time::Instant;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
-use http::header::{CONNECTION, CONTENT_TYPE, HeaderValue};
+use http::header::{CONNECTION, CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
@@ -217,9 +217,9 @@ fn identify(headers: &mut HeaderMap) {
     random::fill(&mut id);
     let mut longer = [0; 72];
     random::fill(&mut longer);
-    let value = |text: String| HeaderValue::from_str(&text).expect("digits and letters");
-    headers.insert("x-amzn-requestid", value(wire::uuid(id)));
-    headers.insert("x-amz-id-2", value(STANDARD.encode(longer)));
+    let value = |text: String| HeaderValue::try_from(text).expect("digits and letters");
+    headers.insert(const { HeaderName::from_static("x-amzn-requestid") }, value(wire::uuid(id)));
+    headers.insert(const { HeaderName::from_static("x-amz-id-2") }, value(STANDARD.encode(longer)));
 }
 
 async fn reply(api: &Shared, request: Request<Body>, unread: Unread) -> Reply {

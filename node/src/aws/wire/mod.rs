@@ -102,6 +102,13 @@ pub fn write(form: Form, output: &Structure) -> Bytes {
 
 /// Formats random bytes as a version 4 UUID.
 pub(super) fn uuid(bytes: [u8; 16]) -> String {
-    let hex = format!("{:032x}", u128::from_be_bytes(bytes));
-    format!("{}-{}-4{}-a{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..])
+    let mut digits = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
+    let fill = |place: u8| {
+        if place == b'-' {
+            return place;
+        }
+        let digit = b"0123456789abcdef"[usize::from(digits.next().expect("32 digits"))];
+        if place == b'x' { digit } else { place }
+    };
+    String::from_utf8(b"xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx".map(fill).into()).expect("ASCII")
 }
