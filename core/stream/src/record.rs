@@ -35,12 +35,12 @@ impl Record {
     }
 
     pub fn check(&self, limits: &Limits) -> Result<(), RecordError> {
-        let bytes = self.size();
-        match bytes > limits.record_bytes_max {
-            true => Err(RecordError { bytes, max: limits.record_bytes_max }),
-            false => Ok(()),
-        }
+        check_size(self.size(), limits)
     }
+}
+
+fn check_size(bytes: u64, limits: &Limits) -> Result<(), RecordError> {
+    if bytes > limits.record_bytes_max { Err(RecordError { bytes, max: limits.record_bytes_max }) } else { Ok(()) }
 }
 
 /// A record as a batch holds it.
@@ -79,12 +79,16 @@ pub fn check_request(records: &[Record], limits: &Limits) -> Result<(), RequestE
     if records.is_empty() || records.len() > PUT_RECORDS_MAX {
         return Err(RequestError::Count { records: records.len() });
     }
-    for (nth, record) in records.iter().enumerate() {
-        if let Err(error) = record.check(limits) {
-            return Err(RequestError::Record { nth, error });
-        }
+    check_sizes(records.iter().map(Record::size), limits)
+}
+
+/// The part of [`check_request`] that concerns bytes, for records of these sizes.
+pub fn check_sizes(sizes: impl Iterator<Item = u64>, limits: &Limits) -> Result<(), RequestError> {
+    let mut bytes = 0;
+    for (nth, size) in sizes.enumerate() {
+        check_size(size, limits).map_err(|error| RequestError::Record { nth, error })?;
+        bytes += size;
     }
-    let bytes = records.iter().map(Record::size).sum();
     let max = limits.put_bytes_max();
     match bytes > max {
         true => Err(RequestError::Bytes { bytes, max }),

@@ -25,7 +25,7 @@ use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard::Shard;
 
 use super::Service;
-use super::put::{Admitted, Item, Judged, Put, all_failed, facts, failed, verdict_on};
+use super::put::{Admitted, Facts, Item, Judged, Put, all_failed, failed, verdict_on};
 use crate::call::{Error, Numbers, Reason, Verdict};
 use crate::replication::{AppendOutcome, GroupHandle};
 
@@ -124,12 +124,12 @@ impl Service {
         parts: Vec<Part<'i>>,
         judged: &mut Judged,
     ) -> (Vec<Admitted<'i>>, Vec<(usize, Terms)>) {
-        let facts = facts(put, handle, parts.iter().flat_map(|part| part.items.iter().copied()));
+        let facts = Facts::new(put, handle, parts.iter().flat_map(|part| part.items.iter().copied()));
         let (mut admitted, mut terms) = (Vec::new(), Vec::new());
         self.throttle.admit(handle, |rates| {
             for part in parts {
                 let records: Vec<(HashKey, &Record)> = part.items.iter().map(|it| (it.hash, it.record)).collect();
-                match rates.write_all(&facts[&part.shard], &records) {
+                match rates.write_all(facts.of(part.shard), &records) {
                     Ok(series) => {
                         terms.push((part.items.len(), part.terms));
                         admitted.extend(part.items.into_iter().map(|item| Admitted { item, series: series.clone() }));

@@ -103,13 +103,7 @@ impl Service {
         } else if options.has_terms() {
             Box::pin(self.in_force(Level::PRODUCERS)).await?;
         }
-        let _permit = self.shed_or_admit(call, &routes, shedding::cost(&records))?;
-        let mut judged = self.put_across_reshards(call, routes, &records, options).await?;
-        if !planted(Bug::VerdictsShifted) {
-            judged.sort_by_cached_key(|(nth, _)| *nth);
-        }
-        assert!(judged.len() == records.len(), "every record has one verdict");
-        let mut verdicts: Vec<Verdict> = judged.into_iter().map(|(_, verdict)| verdict).collect();
+        let mut verdicts = self.admit_and_put(call, routes, &records, options).await?;
         if let Some(numbers) = options.numbers.as_ref().filter(|_| !call.is_forwarded()) {
             find_repeated(&records, numbers, &mut verdicts);
         }
@@ -117,8 +111,27 @@ impl Service {
         Ok(verdicts)
     }
 
+    /// Puts valid records, unless their stream overloads this node. Returns one verdict per record, in order.
+    pub(super) async fn admit_and_put(
+        &self,
+        call: &Call,
+        routes: Arc<StreamRoutes>,
+        records: &[Record],
+        options: &PutOptions,
+    ) -> Result<Vec<Verdict>, Error> {
+        let permit = self.shed_or_admit(call, &routes, shedding::cost(records))?;
+        let mut judged = self.put_across_reshards(call, routes, records, options).await?;
+        if !judged.is_sorted_by_key(|(nth, _)| *nth) && !planted(Bug::VerdictsShifted) {
+            judged.sort_by_cached_key(|(nth, _)| *nth);
+        }
+        assert!(judged.len() == records.len(), "every record has one verdict");
+        let verdicts: Vec<Verdict> = judged.into_iter().map(|(_, verdict)| verdict).collect();
+        permit.iter().for_each(|permit| permit.note(&verdicts, Instant::now()));
+        Ok(verdicts)
+    }
+
     /// Sends each record to its shard, and on to that shard's children if it was just closed. The verdicts are in no order.
-    pub(super) async fn put_across_reshards(
+    async fn put_across_reshards(
         &self,
         call: &Call,
         routes: Arc<StreamRoutes>,
@@ -152,8 +165,8 @@ impl Service {
                 break;
             }
             let groups = by_group.into_iter().map(|(group, items)| self.put_group(&put, group, items));
-            let mut round = Judged::with_capacity(held.len());
-            join_all(groups).await.into_iter().for_each(|verdicts| round.extend(verdicts));
+            let mut round = Judged::new();
+            join_all(groups).await.into_iter().for_each(|verdicts| append(&mut round, verdicts));
             // Records that a just-closed shard refused wait for its children, and then go to them.
             let may_wait = !call.is_forwarded() && Instant::now() < until;
             let outdated = self.is_outdated(&round, &put.routes);
@@ -262,21 +275,22 @@ impl Service {
             // The other node may know of a split that this node did not, and mean the child's group. `put` handles
             // that.
             let outdated = self.is_outdated(&round, &put.routes);
-            let mut again = BTreeSet::new();
+            let mut again = Vec::new();
             let mut hint = None;
             round.retain(|(nth, verdict)| match &verdict.outcome {
                 Err(why) if may_retry && !outdated && why.is_elsewhere() => {
                     hint = why.leader().and_then(|address| self.router.node_at(address)).or(hint);
-                    again.insert(*nth);
+                    again.push(*nth);
                     false
                 }
                 _ => true,
             });
             append(&mut judged, round);
-            items.retain(|item| again.contains(&item.nth));
-            if items.is_empty() {
+            if again.is_empty() {
                 return judged;
             }
+            again.sort_unstable();
+            items.retain(|item| again.binary_search(&item.nth).is_ok());
             reachable!(Mark::PutLooksAgain);
             self.router.look_again(group, hint).await;
         }
@@ -361,7 +375,7 @@ impl Service {
 
     /// Returns the records that the shards' limits admit, and verdicts for the others.
     fn admit<'i>(&self, put: &Put<'_>, handle: &GroupHandle, items: &'i [Item<'i>]) -> (Vec<Admitted<'i>>, Judged) {
-        let facts = facts(put, handle, items);
+        let facts = Facts::new(put, handle, items);
         let mut refused: BTreeSet<ShardId> = BTreeSet::new();
         let (mut admitted, mut judged) = (Vec::with_capacity(items.len()), Vec::new());
         let mut charged: BTreeMap<ShardId, Arc<ShardSeries>> = BTreeMap::new();
@@ -379,7 +393,7 @@ impl Service {
                     judged.push(failed(item, &Error::predecessor_refused(shard)));
                     continue;
                 }
-                match rates.write(&facts[&shard], item.hash, item.record) {
+                match rates.write(facts.of(shard), item.hash, item.record) {
                     Ok(series) => {
                         if planted(Bug::ChargedPerRequest) {
                             charged.insert(shard, series.clone());
@@ -471,18 +485,24 @@ fn not_reached(items: &[Item<'_>]) -> Error {
     Error::not_leader(group, None)
 }
 
-/// What the throttle needs to know about these records' shards.
-pub(super) fn facts<'p, 'i>(
-    put: &'p Put<'_>,
-    handle: &GroupHandle,
-    items: impl IntoIterator<Item = &'i Item<'i>>,
-) -> BTreeMap<ShardId, ShardFacts<'p>> {
-    let ranges: BTreeMap<ShardId, HashRange> =
-        items.into_iter().map(|item| (item.route.shard, item.route.range)).collect();
-    shard_facts(&put.routes, handle, ranges).into_iter().map(|facts| (facts.shard, facts)).collect()
+/// What the throttle needs to know about a put's shards, sorted by shard.
+pub(super) struct Facts<'p>(Vec<ShardFacts<'p>>);
+
+impl<'p> Facts<'p> {
+    pub fn new<'i>(put: &'p Put<'_>, handle: &GroupHandle, items: impl IntoIterator<Item = &'i Item<'i>>) -> Facts<'p> {
+        let mut routes: Vec<(ShardId, &HashRange)> =
+            items.into_iter().map(|item| (item.route.shard, &item.route.range)).collect();
+        routes.sort_unstable_by_key(|(shard, _)| *shard);
+        routes.dedup_by_key(|(shard, _)| *shard);
+        Facts(shard_facts(&put.routes, handle, routes.into_iter().map(|(shard, range)| (shard, *range))))
+    }
+
+    pub fn of(&self, shard: ShardId) -> &ShardFacts<'p> {
+        &self.0[self.0.binary_search_by_key(&shard, |facts| facts.shard).expect("a shard of the put")]
+    }
 }
 
-/// The same for these shards, in order.
+/// What the throttle needs to know about these shards, in their order.
 pub(super) fn shard_facts<'r>(
     routes: &'r StreamRoutes,
     handle: &GroupHandle,

@@ -4,7 +4,8 @@
 //! costs about as much as accepting it. Under overload the nodes would do little else, and every Raft message would wait
 //! behind that work.
 //!
-//! Invariant: a put is refused only if its own stream has much in progress on this node, and its recent puts are slow.
+//! Invariant: a put is refused only if its own stream has much in progress on this node, and its recent puts are slow or were
+//! refused by a group's backlog.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -14,6 +15,8 @@ use braid_env::time::Instant;
 use braid_stream::ids::StreamId;
 use braid_stream::record::Record;
 use braid_stream::slice::EncodedRecords;
+
+use crate::call::{Reason, Verdict};
 
 /// The least that a record counts: small records take time too.
 const RECORD_BYTES_MIN: u64 = 1 << 10;
@@ -27,8 +30,8 @@ const PUT_BYTES_MIN: u64 = 16 << 10;
 /// A stream may have this much in progress, however slow the disks are. It is enough for one producer at full speed.
 const ALLOWANCE_MAX: u64 = 8 << 20;
 
-/// The allowance just after another stream's small put was slow. On a node that is short of CPU time, that put waits behind
-/// everything in progress, in queues that know nothing of streams.
+/// The allowance just after a group has refused the stream's records, or another stream's small put was slow. On a node that is
+/// short of CPU time, that put waits behind everything in progress, in queues that know nothing of streams.
 const ALLOWANCE_MIN: u64 = 2 << 20;
 
 /// The allowance grows back by this much per second. All at once, it would make the next small puts slow again.
@@ -53,13 +56,13 @@ struct Load {
     streams: BTreeMap<StreamId, InProgress>,
     /// When the last slow put of any other stream ended.
     slow_at: Option<Instant>,
+    /// When a group last refused a stream's large put. Such puts end quickly, so their times show no overload.
+    refused_at: BTreeMap<StreamId, Instant>,
 }
 
-impl Load {
-    fn allowance(&self, now: Instant) -> u64 {
-        let grown = |at: Instant| ALLOWANCE_MIN + ((now - at).as_secs_f64() * ALLOWANCE_GROWTH) as u64;
-        self.slow_at.map_or(ALLOWANCE_MAX, grown).min(ALLOWANCE_MAX)
-    }
+/// The allowance that was cut `at`, unless it has grown back.
+fn reduced_allowance(at: Instant, now: Instant) -> Option<u64> {
+    Some(ALLOWANCE_MIN + ((now - at).as_secs_f64() * ALLOWANCE_GROWTH) as u64).filter(|bytes| *bytes < ALLOWANCE_MAX)
 }
 
 struct InProgress {
@@ -94,11 +97,13 @@ impl Shedder {
             return Ok(PutPermit { shedder: self, stream, bytes: 0, began: now });
         }
         let mut load = self.lock();
-        let allowance = load.allowance(now);
+        let allowance = load.slow_at.and_then(|at| reduced_allowance(at, now)).unwrap_or(ALLOWANCE_MAX);
+        let after_refusal = load.refused_at.get(&stream).and_then(|at| reduced_allowance(*at, now));
         let in_progress = load.streams.entry(stream).or_insert(InProgress { bytes: 0, newest_ended: now });
         let delay = now - in_progress.newest_ended;
-        if in_progress.bytes >= allowance && delay > DELAY_MAX {
-            return Err(delay.min(RETRY_MAX));
+        let is_behind = in_progress.bytes >= allowance && delay > DELAY_MAX;
+        if is_behind || after_refusal.is_some_and(|allowance| in_progress.bytes >= allowance) {
+            return Err(delay.clamp(DELAY_MAX, RETRY_MAX));
         }
         in_progress.bytes += bytes;
         Ok(PutPermit { shedder: self, stream, bytes, began: now })
@@ -115,6 +120,19 @@ impl Shedder {
 
     fn lock(&self) -> MutexGuard<'_, Load> {
         self.0.lock().expect("no panic while locked")
+    }
+}
+
+impl PutPermit<'_> {
+    /// Learns from the put's verdicts whether a group had no room for it.
+    pub fn note<'v>(&self, verdicts: impl IntoIterator<Item = &'v Verdict>, now: Instant) {
+        let is_refused =
+            |verdict: &Verdict| verdict.outcome.as_ref().is_err_and(|why| why.reason == Reason::Overloaded);
+        if self.bytes > 0 && verdicts.into_iter().any(is_refused) {
+            let refused_at = &mut self.shedder.lock().refused_at;
+            refused_at.retain(|_, at| reduced_allowance(*at, now).is_some());
+            refused_at.insert(self.stream, now);
+        }
     }
 }
 
@@ -137,9 +155,11 @@ impl Drop for PutPermit<'_> {
 mod tests {
     use std::mem;
 
+    use braid_stream::ids::ShardId;
     use braid_stream::name::PartitionKey;
 
     use super::*;
+    use crate::call::Error;
 
     const FLOOD: StreamId = StreamId(1);
 
@@ -179,6 +199,24 @@ mod tests {
         assert!(admits(0), "only its own put was slow");
         shedder.small_put_ended(StreamId(2), began, now);
         assert_eq!([0, 3, 4].map(admits), [false, false, true]);
+    }
+
+    /// A flood's puts were forwarded and then refused, which took most of the CPU time. Because they ended quickly, none was shed.
+    #[test]
+    fn a_flood_that_a_group_refuses_is_shed_although_its_puts_end_quickly() {
+        let (shedder, now) = (Shedder::default(), Instant::now());
+        let permits = flood(&shedder, now);
+        let refused = |reason| [Verdict::new(ShardId { stream: FLOOD, index: 0 }, Err(Error::new(reason, "")))];
+        permits[0].note(&refused(Reason::NoLeader), now);
+        assert!(shedder.admit(FLOOD, records(500), now).is_ok());
+        permits[0].note(&refused(Reason::Overloaded), now);
+        drop(permits);
+        let admitted = |stream, now| {
+            (0..30).map_while(|_| shedder.admit(stream, records(500), now).ok()).collect::<Vec<_>>().len()
+        };
+        let after = |seconds| now + Duration::from_secs(seconds);
+        assert_eq!([0, 3, 6].map(|seconds| admitted(FLOOD, after(seconds))), [5, 11, 30]);
+        assert_eq!(admitted(StreamId(2), now), 30);
     }
 
     #[test]

@@ -10,19 +10,21 @@
 
 use std::sync::Arc;
 
+use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog::StreamShard;
 use braid_stream::hash::HashKey;
 use braid_stream::ids::GroupId;
 use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
 use braid_stream::name::StreamName;
-use braid_stream::record::{Record, RecordError, RequestError};
+use braid_stream::record::{Record, RequestError, check_sizes};
 use braid_stream::sequence::SequenceNumber;
+use braid_stream::slice::EncodedRecords;
 use futures_util::{StreamExt, stream};
 
 use super::put::shard_facts;
 use super::{Service, shedding};
-use crate::call::{Call, Error, PutOptions, Run, Slice, SlicesAppended, Verdict};
+use crate::call::{Call, Error, Numbers, PutOptions, Run, Slice, SlicesAppended, Verdict};
 use crate::replication::{AppendOutcome, GroupHandle};
 use crate::routing::{StreamRoutes, Target};
 
@@ -47,9 +49,9 @@ impl Service {
         slices: &[Slice],
     ) -> Result<SlicesAppended, Error> {
         let routes = self.router.serving_stream(name).await?;
-        check_sizes(slices, &routes.limits)?;
+        check_slice_sizes(slices, &routes.limits)?;
         let cost = slices.iter().map(|slice| shedding::slice_cost(&slice.records)).sum();
-        let _permit = self.shed_or_admit(call, &routes, cost)?;
+        let permit = self.shed_or_admit(call, &routes, cost)?;
         let (mut whole, mut leader) = (vec![None; slices.len()], None);
         if let Some(&StreamShard { group, .. }) = routes.stream.shards.get(&slices[0].shard) {
             match self.router.target_now(group, call.is_forwarded()) {
@@ -58,6 +60,7 @@ impl Service {
                 Err(_) => {}
             }
         }
+        permit.iter().for_each(|permit| permit.note(whole.iter().flatten(), Instant::now()));
         let others = slices.iter().zip(&whole).filter(|(_, verdict)| verdict.is_none()).map(|(slice, _)| slice);
         let mut single = self.put_slices(call, &routes, others.collect()).await.into_iter();
         let mut runs = Vec::with_capacity(slices.len());
@@ -71,6 +74,24 @@ impl Service {
         let appended = runs.iter().filter(|run| run.verdict.outcome.is_ok()).map(|run| run.count as usize).sum();
         self.note_use(call, "PutRecords", name, Some(appended));
         Ok(SlicesAppended { runs, leader })
+    }
+
+    /// The same for numbered records. They take the long path as one put, because a repeated call is recognized by all its records.
+    pub async fn append_numbered(
+        &self,
+        call: &Call,
+        name: &StreamName,
+        slices: &[Slice],
+        numbers: Numbers,
+    ) -> Result<SlicesAppended, Error> {
+        let records = slices.iter().flat_map(|slice| slice.records.records()).collect();
+        let options = PutOptions { keep_order: true, numbers: Some(numbers), ..PutOptions::default() };
+        let verdicts = self.put(call, name, records, &options).await?;
+        let group =
+            self.router.stream(name).ok().and_then(|routes| Some(routes.stream.shards.get(&slices[0].shard)?.group));
+        let leader = group.and_then(|group| self.router.leader(group)).filter(|node| self.router.me() != Ok(*node));
+        let runs = verdicts.into_iter().map(|verdict| Run { count: 1, verdict }).collect();
+        Ok(SlicesAppended { runs, leader: leader.and_then(|node| self.router.client_address(node)) })
     }
 
     /// The short path. Gives a verdict to each slice that it appends or may have appended.
@@ -145,31 +166,18 @@ impl Service {
         shard: u32,
         records: Vec<Record>,
     ) -> Vec<Verdict> {
-        let judged = async {
-            let _permit = self.shed_or_admit(call, routes, shedding::cost(&records))?;
-            let options = PutOptions { keep_order: true, ..PutOptions::default() };
-            self.put_across_reshards(call, routes.clone(), &records, &options).await
-        };
-        match judged.await {
-            Ok(mut judged) => {
-                judged.sort_by_cached_key(|(nth, _)| *nth);
-                judged.into_iter().map(|(_, verdict)| verdict).collect()
-            }
-            Err(why) => vec![Verdict::new(routes.stream.shard_id(shard), Err(why)); records.len()],
-        }
+        let options = PutOptions { keep_order: true, ..PutOptions::default() };
+        let verdicts = self.admit_and_put(call, routes.clone(), &records, &options).await;
+        verdicts.unwrap_or_else(|why| vec![Verdict::new(routes.stream.shard_id(shard), Err(why)); records.len()])
     }
 }
 
-/// The limits on bytes of `check_request`. One record that is too large refuses the whole call.
-fn check_sizes(slices: &[Slice], limits: &Limits) -> Result<(), RequestError> {
-    let max = limits.record_bytes_max;
-    if slices.iter().any(|slice| slice.records.largest() > max) {
-        let sizes = slices.iter().flat_map(|slice| slice.records.iter()).map(|record| record.size());
-        let (nth, bytes) = sizes.enumerate().find(|(_, bytes)| *bytes > max).expect("the largest one");
-        return Err(RequestError::Record { nth, error: RecordError { bytes, max } });
-    }
-    let (bytes, max) = (slices.iter().map(|slice| slice.records.size()).sum(), limits.put_bytes_max());
-    if bytes > max { Err(RequestError::Bytes { bytes, max }) } else { Ok(()) }
+/// Looks at single records only if the slices' sums show that a limit is exceeded.
+fn check_slice_sizes(slices: &[Slice], limits: &Limits) -> Result<(), RequestError> {
+    let all = || slices.iter().map(|slice| &slice.records);
+    let fits = all().all(|records| records.largest() <= limits.record_bytes_max)
+        && all().map(EncodedRecords::size).sum::<u64>() <= limits.put_bytes_max();
+    if fits { Ok(()) } else { check_sizes(all().flat_map(EncodedRecords::iter).map(|record| record.size()), limits) }
 }
 
 /// The slices of the group's open shards that hold only their own shard's records, and the hash keys of those records.
