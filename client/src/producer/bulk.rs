@@ -8,7 +8,6 @@ use std::collections::VecDeque;
 use std::error::Error as StdError;
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use braid_env::time::Instant;
@@ -17,7 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::gates::Places;
 use super::record::{PutFailed, PutRecord};
 use super::run::Message;
-use super::{Outcome, Producer, RECORD_OVERHEAD_BYTES, closed, task_ended};
+use super::{Outcome, Producer, closed, cost, task_ended};
 use crate::error::Error;
 
 /// The most records in a chunk. Its share of the memory limit is returned with its last outcome.
@@ -117,9 +116,7 @@ impl Producer {
             let places = self.gates.enter_all(self.next_chunk(rest.as_slice())).await;
             let count = places.records();
             let records: Vec<PutRecord> = rest.by_ref().take(count).collect();
-            let cost = records.iter().map(cost).sum::<usize>().min(self.budget_bytes);
-            let cost = u32::try_from(cost).expect("the budget fits 32 bits");
-            let share = Arc::clone(&self.budget).acquire_many_owned(cost).await.expect("the budget is never closed");
+            let share = self.share_of_budget(records.iter().map(cost).sum()).await;
             let (reply, outcome) = oneshot::channel();
             let tally = Tally { first, unresolved: count, failures: Vec::new(), places, _share: share, reply };
             match self.inbox.send(Message::PutAll(Box::new(Chunk { records, put_at: Instant::now(), tally }))) {
@@ -142,10 +139,6 @@ impl Producer {
         };
         &records[..records.iter().take(CHUNK_RECORDS_MAX).take_while(fits).count().max(1)]
     }
-}
-
-fn cost(record: &PutRecord) -> usize {
-    record.size() + RECORD_OVERHEAD_BYTES
 }
 
 #[derive(Debug)]

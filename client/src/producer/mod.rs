@@ -14,6 +14,7 @@
 
 mod append;
 mod bulk;
+mod calls;
 mod gates;
 mod import;
 mod numbering;
@@ -34,6 +35,7 @@ use std::time::Duration;
 
 use braid_env::task;
 use braid_env::time::Instant;
+use braid_stream::name::PartitionKey;
 use braid_stream::{HashKey, limits};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
@@ -319,20 +321,20 @@ impl Producer {
             return Err(closed());
         }
         let place = self.gates.enter(record.hash, bytes).await;
-        let cost = (bytes + RECORD_OVERHEAD_BYTES).min(self.budget_bytes);
-        let share = Arc::clone(&self.budget)
-            .acquire_many_owned(u32::try_from(cost).expect("the budget fits 32 bits"))
-            .await
-            .expect("the budget is never closed");
+        let share = self.share_of_budget(cost(record)).await;
         Ok(Permit { inbox: &self.inbox, hash: record.hash, bytes, place, share })
+    }
+
+    /// Waits for this much of the memory limit, or for all of it.
+    async fn share_of_budget(&self, bytes: usize) -> OwnedSemaphorePermit {
+        let bytes = u32::try_from(bytes.min(self.budget_bytes)).expect("the budget fits 32 bits");
+        Arc::clone(&self.budget).acquire_many_owned(bytes).await.expect("the budget is never closed")
     }
 
     /// Checks a record against the limits.
     fn check(&self, record: &PutRecord) -> Result<(), Error> {
-        let is_short = (1..=limits::PARTITION_KEY_CHARS_MAX).contains(&record.key.len());
-        let chars = if is_short { 1 } else { record.key.chars().count() };
-        if !(1..=limits::PARTITION_KEY_CHARS_MAX).contains(&chars) {
-            let message = format!("a partition key has 1 to 256 characters, not {chars}");
+        if PartitionKey::check_text(&record.key).is_err() {
+            let message = format!("a partition key has 1 to 256 characters, not {}", record.key.chars().count());
             return Err(Error::new(ErrorKind::InvalidArgument, message));
         }
         if record.number.is_some() && self.numbering.is_none() {
@@ -436,6 +438,11 @@ impl fmt::Debug for Permit<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Permit").field("bytes", &self.bytes).finish_non_exhaustive()
     }
+}
+
+/// What a record takes of the memory limit.
+fn cost(record: &PutRecord) -> usize {
+    record.size() + RECORD_OVERHEAD_BYTES
 }
 
 fn closed() -> Error {

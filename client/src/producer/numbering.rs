@@ -14,9 +14,11 @@ use braid_proto::v1;
 use braid_stream::producer::NUMBER_MAX;
 use braid_stream::{GroupId, HashKey, HashRange};
 
+use super::calls::{self, FALLBACK, is_unsupported};
 use super::import::History;
 use super::run::is_passing;
-use crate::caller::{Effect, Failure, Purpose, Reason, Repeat, backoff};
+use super::slices;
+use crate::caller::{Effect, Failure, Reason, Repeat, backoff};
 use crate::client::Client;
 use crate::error::Error;
 use crate::wire;
@@ -35,12 +37,15 @@ pub(super) struct Numbering {
     opening: tokio::sync::Mutex<()>,
 }
 
+#[derive(Default)]
 struct State {
     epoch: u64,
     next: u64,
     /// The run is being opened again: some shards may know an epoch that this producer does not.
     opening: bool,
     has_sent: bool,
+    /// When to try AppendSlices again.
+    fallback_until: Option<Instant>,
 }
 
 /// What an answer asks for.
@@ -54,7 +59,7 @@ enum Next {
     Reopen { in_doubt: bool },
 }
 
-type Answer = Result<v1::PutRecordsResponse, Failure>;
+type Answer = Result<v1::AppendSlicesResponse, Failure>;
 
 impl Numbering {
     /// Begins a new run of the producer. From then on, no earlier run can write to the stream.
@@ -68,7 +73,7 @@ impl Numbering {
             stream: stream.to_owned(),
             producer: producer.to_owned(),
             stored,
-            state: Mutex::new(State { epoch, next: history.newest + 1, opening: false, has_sent: false }),
+            state: Mutex::new(State { epoch, next: history.newest + 1, ..State::default() }),
             history,
             opening: tokio::sync::Mutex::new(()),
         })
@@ -102,21 +107,14 @@ impl Numbering {
 
     /// Sends a batch until its outcome is known, or until `until`. The answer then is the last one; records in doubt are
     /// unknown in it.
-    pub(super) async fn send(&self, group: GroupId, mut request: v1::PutRecordsRequest, until: Instant) -> Answer {
+    pub(super) async fn send(&self, group: GroupId, mut request: v1::AppendSlicesRequest, until: Instant) -> Answer {
         let (mut attempts, mut in_doubt) = (0, false);
         self.state().has_sent = true;
         loop {
             let epoch = self.epoch();
             let run = request.producer.get_or_insert_default();
             (run.name, run.epoch) = (self.producer.clone(), epoch);
-            let attempt = request.clone();
-            let caller = &self.client.caller;
-            let answer = caller
-                .ask_group(Some(group), Purpose::Calls, |mut node| async move { node.put_records(attempt).await });
-            let answer = answer.await;
-            for result in answer.iter().flat_map(|answer| &answer.records) {
-                caller.nodes().learn_leader(group, &result.leader_address);
-            }
+            let answer = self.attempt(group, &request).await;
             let after = match self.next_step(&answer, epoch, in_doubt) {
                 Next::Settled { in_doubt } => return if in_doubt { doubted(answer) } else { answer },
                 _ if Instant::now() >= until => return if in_doubt { doubted(answer) } else { answer },
@@ -138,9 +136,23 @@ impl Numbering {
         }
     }
 
+    /// Sends the batch once: as slices, unless a node has recently not known them.
+    async fn attempt(&self, group: GroupId, request: &v1::AppendSlicesRequest) -> Answer {
+        let fallback_until = self.state().fallback_until;
+        if fallback_until.is_none_or(|until| until <= Instant::now()) {
+            match calls::append_slices(&self.client, group, request.clone()).await {
+                Err(failure) if is_unsupported(&failure) => {
+                    self.state().fallback_until = Some(Instant::now() + FALLBACK);
+                }
+                answer => return answer,
+            }
+        }
+        calls::put_records(&self.client, group, slices::to_put_records(request)).await.map(slices::from_put_records)
+    }
+
     /// `epoch`: the one of the attempt. `in_doubt`: whether an earlier attempt may have appended records.
     fn next_step(&self, answer: &Answer, epoch: u64, in_doubt: bool) -> Next {
-        let results = match answer {
+        let response = match answer {
             Err(failure) if failure.effect == Effect::Unknown => {
                 return Next::Again { after: failure.retry_after, in_doubt: true };
             }
@@ -149,15 +161,15 @@ impl Numbering {
             }
             // Refused as a whole, by a node that has not looked whether the records are stored.
             Err(_) => return Next::Settled { in_doubt },
-            Ok(answer) => &answer.records,
+            Ok(response) => response,
         };
         let is_unknown = |it: &v1::PutRecordsResultEntry| {
             matches!(it.outcome(), v1::Outcome::Unknown | v1::Outcome::Unspecified)
                 && Reason::of(it.error_code()) != Reason::NumberPassed
         };
-        let in_doubt = in_doubt || results.iter().any(is_unknown) && !planted(Bug::DoubtForgotten);
+        let in_doubt = in_doubt || slices::failures(response).any(is_unknown) && !planted(Bug::DoubtForgotten);
         let mut next = Next::Settled { in_doubt: false };
-        for result in results {
+        for result in slices::failures(response) {
             let (reason, after) =
                 (Reason::of(result.error_code()), Duration::from_millis(result.retry_after_ms.into()));
             match (result.outcome(), reason) {
@@ -211,7 +223,8 @@ fn doubted(answer: Answer) -> Answer {
     match answer {
         Err(failure) => Err(Failure { effect: Effect::Unknown, ..failure }),
         Ok(mut answer) => {
-            for result in answer.records.iter_mut().filter(|it| it.outcome() == v1::Outcome::Refused) {
+            let failures = answer.runs.iter_mut().filter_map(|run| run.failure.as_mut());
+            for result in failures.filter(|result| result.outcome() == v1::Outcome::Refused) {
                 result.set_outcome(v1::Outcome::Unknown);
             }
             Ok(answer)
@@ -232,12 +245,12 @@ mod tests {
             error_code: reason.into(),
             ..Default::default()
         };
-        Ok(v1::PutRecordsResponse { records: vec![result], failed_record_count: 1 })
+        Ok(slices::from_put_records(v1::PutRecordsResponse { records: vec![result], failed_record_count: 1 }))
     }
 
     async fn numbering() -> Numbering {
         let client = FakeCluster::start().await.client().await;
-        let state = State { epoch: 7, next: 1, opening: false, has_sent: false };
+        let state = State { epoch: 7, next: 1, ..State::default() };
         Numbering {
             client,
             stream: "s".into(),
@@ -270,7 +283,7 @@ mod tests {
     #[tokio::test]
     async fn a_record_with_an_unknown_outcome_is_sent_again() {
         let mut answer = refused(ErrorReason::OutcomeUnknown);
-        answer.as_mut().unwrap().records[0].set_outcome(v1::Outcome::Unknown);
+        answer.as_mut().unwrap().runs[0].failure.as_mut().unwrap().set_outcome(v1::Outcome::Unknown);
         let again = Next::Again { after: Duration::ZERO, in_doubt: true };
         assert_eq!(numbering().await.next_step(&answer, 7, false), again);
     }

@@ -26,6 +26,7 @@ use braid_env::time::Instant;
 use braid_probe::{Mark, sometimes};
 use braid_stream::{GroupId, HashRange};
 use indexmap::IndexMap;
+use rustc_hash::FxBuildHasher;
 
 use super::Outcome;
 use super::routes::{Route, Routes};
@@ -80,7 +81,7 @@ pub(super) struct Queues<T> {
     next_routes: Option<Routes>,
     /// An IndexMap, because each record looks it up several times among up to ten thousand shards. Its order depends
     /// only on the puts and the installed routes, so a simulated run is reproducible.
-    shards: IndexMap<ShardId, ShardQueue<T>>,
+    shards: IndexMap<ShardId, ShardQueue<T>, FxBuildHasher>,
     lanes: BTreeMap<GroupId, Lane>,
     /// The shards in `State::Paused`, in order of the end of their pause.
     paused: BTreeSet<(Instant, ShardId)>,
@@ -162,7 +163,7 @@ impl<T> Queues<T> {
             rules,
             routes,
             next_routes: None,
-            shards: IndexMap::new(),
+            shards: IndexMap::default(),
             lanes: BTreeMap::new(),
             paused: BTreeSet::new(),
             in_flight: BTreeMap::new(),
@@ -250,11 +251,7 @@ impl<T> Queues<T> {
             let is_acked = theirs.iter().all(|verdict| matches!(verdict, Verdict::Acked(_)));
             let slice = records.by_ref().take(count).zip(verdicts.by_ref().take(count));
             let after = if is_acked {
-                settled.resolved.extend(slice.map(|(record, verdict)| match verdict {
-                    Verdict::Acked(ack) => (record.token, Ok(ack)),
-                    other => unreachable!("{other:?} is no acknowledgement"),
-                }));
-                After { again: Vec::new(), acked: true, pause: None, cause: None }
+                After::all_acked(slice, &mut settled.resolved)
             } else {
                 self.rules.judge(slice.collect(), now, &mut settled.resolved)
             };

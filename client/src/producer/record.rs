@@ -72,14 +72,13 @@ impl PutRecord {
         &self.data
     }
 
-    /// The record for a request, without a number.
+    /// The record for a PutRecords call without numbers.
     pub(super) fn entry(&self) -> v1::PutRecordsRequestEntry {
         v1::PutRecordsRequestEntry {
             data: self.data.clone(),
             partition_key: self.key.clone(),
             explicit_hash_key: self.explicit.map_or_else(String::new, |it| it.to_string()),
-            number: 0,
-            bookmark: self.bookmark.as_ref().map(|bookmark| Bytes::copy_from_slice(&bookmark.0)).unwrap_or_default(),
+            ..Default::default()
         }
     }
 

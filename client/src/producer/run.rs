@@ -13,13 +13,13 @@ use braid_env::time::Instant;
 use braid_env::{random, task, time};
 use braid_probe::{Bug, planted};
 use braid_proto::v1;
-use braid_stream::GroupId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
-use tracing::{Instrument, debug, debug_span};
+use tracing::debug;
 
 use super::bulk::{Chunk, Tally};
+use super::calls::{self, FALLBACK, is_unsupported};
 use super::gates::{Gates, Place};
 use super::numbering::Numbering;
 use super::pack::{Pack, packs};
@@ -29,7 +29,7 @@ use super::routes::Routes;
 use super::verdict::{Pending, Verdict};
 use super::{Outcome, Summary, slices};
 use crate::admin::shards::Shard;
-use crate::caller::{Effect, Failure, Purpose, Reason};
+use crate::caller::{Effect, Failure, Reason};
 use crate::client::Client;
 use crate::error::Error;
 use crate::wire;
@@ -40,9 +40,6 @@ const INTAKE_MAX: usize = 1_024;
 
 /// Minimum time between two listings of the shards. After a failover every batch reports outdated routes.
 const RELIST_PAUSE: Duration = Duration::from_millis(100);
-
-/// How long to use PutRecords after a node has not known AppendSlices. It may have been upgraded by then.
-const FALLBACK: Duration = Duration::from_secs(60);
 
 pub(super) enum Message {
     Put(Put),
@@ -336,17 +333,16 @@ impl Worker {
                 break;
             }
             let (client, group, numbering) = (self.client.clone(), batch.group, self.packing.numbering.clone());
-            let sending = if is_encoded {
-                task::spawn(send_slices(client, group, slices::request(&self.stream, batch)))
-            } else {
-                let request = request_of(&self.stream, batch, &self.packing);
+            let sending = if let Some(numbering) = numbering {
+                let request = slices::numbered_request(&self.stream, batch, || numbering.next());
                 let oldest = batch.records.iter().map(|record| record.put_at).min().unwrap_or(now);
-                task::spawn(async move {
-                    Answer::Records(match numbering {
-                        Some(numbering) => numbering.send(group, request, oldest + patience).await,
-                        None => send(client, group, request).await,
-                    })
-                })
+                task::spawn(async move { Answer::Slices(numbering.send(group, request, oldest + patience).await) })
+            } else if is_encoded {
+                let request = slices::request(&self.stream, batch);
+                task::spawn(async move { Answer::Slices(calls::append_slices(&client, group, request).await) })
+            } else {
+                let request = request_of(&self.stream, batch, self.packing.aggregate);
+                task::spawn(async move { Answer::Records(calls::put_records(&client, group, request).await) })
             };
             self.sent.push(Box::pin(async move {
                 let died = |why| Answer::Records(Err(Failure::unreadable(format!("the sending task died: {why}"))));
@@ -358,21 +354,12 @@ impl Worker {
 
     fn settle(&mut self, id: BatchId, answer: Answer) {
         let batch = self.queues.in_flight(id).expect("answers are to batches");
-        let (count, nodes) = (batch.records.len(), self.client.caller.nodes());
+        let count = batch.records.len();
         let verdicts = match answer {
-            Answer::Records(Ok(answer)) => {
-                answer.records.iter().for_each(|result| nodes.learn_leader(batch.group, &result.leader_address));
-                verdicts_on(batch, answer, self.packing.aggregate)
-            }
-            Answer::Slices(Ok(answer)) => {
-                let failures = answer.runs.iter().filter_map(|run| run.failure.as_deref());
-                let leaders = failures.map(|failure| &failure.leader_address);
-                [&answer.leader_address].into_iter().chain(leaders).for_each(|at| nodes.learn_leader(batch.group, at));
-                slices::verdicts(answer.runs, count)
-            }
-            Answer::Slices(Err(failure))
-                if (failure.effect, failure.reason) == (Effect::NotDone, Reason::Unsupported) =>
-            {
+            Answer::Records(Ok(answer)) => verdicts_on(batch, answer, self.packing.aggregate),
+            Answer::Slices(Ok(answer)) => slices::verdicts(answer.runs, count),
+            // `Numbering` falls back by itself: a batch in doubt must keep its numbers.
+            Answer::Slices(Err(failure)) if is_unsupported(&failure) && self.packing.numbering.is_none() => {
                 self.fallback_until = Some(Instant::now() + FALLBACK);
                 self.queues.set_encoded(false);
                 vec![Verdict::Unsupported; count]
@@ -423,42 +410,9 @@ async fn sleep_until(wake: Option<Instant>) {
     }
 }
 
-fn request_of(stream: &str, batch: &Batch<Ticket>, packing: &Packing) -> v1::PutRecordsRequest {
-    let mut records: Vec<_> = packs(batch, packing.aggregate).iter().map(Pack::entry).collect();
-    if let Some(numbering) = &packing.numbering {
-        for (entry, record) in records.iter_mut().zip(&batch.records) {
-            entry.number = record.record.number.unwrap_or_else(|| numbering.next());
-        }
-    }
-    // `Numbering` adds the name and the epoch.
-    let producer = packing.numbering.as_ref().map(|_| v1::ProducerRun {
-        hash_key_ranges: batch.ranges.iter().copied().map(wire::to_range).collect(),
-        ..Default::default()
-    });
-    v1::PutRecordsRequest { stream_name: stream.to_owned(), records, keep_order: true, producer, ..Default::default() }
-}
-
-/// Makes one attempt, at the group's leader as far as known.
-async fn send(
-    client: Client,
-    group: GroupId,
-    request: v1::PutRecordsRequest,
-) -> Result<v1::PutRecordsResponse, Failure> {
-    let span = debug_span!("braid call", method = "PutRecords", records = request.records.len());
-    client
-        .caller
-        .ask_group(Some(group), Purpose::Calls, |mut node| async move { node.put_records(request).await })
-        .instrument(span)
-        .await
-}
-
-/// The same for slices.
-async fn send_slices(client: Client, group: GroupId, request: v1::AppendSlicesRequest) -> Answer {
-    let span = debug_span!("braid call", method = "AppendSlices", slices = request.slices.len());
-    let call = client
-        .caller
-        .ask_group(Some(group), Purpose::Calls, |mut node| async move { node.append_slices(request).await });
-    Answer::Slices(call.instrument(span).await)
+fn request_of(stream: &str, batch: &Batch<Ticket>, aggregate: Option<usize>) -> v1::PutRecordsRequest {
+    let records = packs(batch, aggregate).iter().map(Pack::entry).collect();
+    v1::PutRecordsRequest { stream_name: stream.to_owned(), records, keep_order: true, ..Default::default() }
 }
 
 fn verdicts_on(batch: &Batch<Ticket>, answer: v1::PutRecordsResponse, aggregate: Option<usize>) -> Vec<Verdict> {

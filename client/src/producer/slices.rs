@@ -1,15 +1,16 @@
 //! A batch as an AppendSlices call: the records in the log's own encoding, and outcomes for runs of them.
 //!
-//! Pure. Not here: aggregated and numbered records, which travel as PutRecords (`pack.rs`).
+//! Pure. Not here: aggregated records, which travel as PutRecords (`pack.rs`).
 
 use std::iter;
 
 use braid_proto::v1;
 use braid_stream::SequenceNumber;
-use bytes::BytesMut;
+use braid_stream::slice::EncodedRecords;
+use bytes::{Bytes, BytesMut};
 
 use super::queue::Batch;
-use super::record::Ack;
+use super::record::{Ack, PutRecord};
 use super::run::verdict_on;
 use super::verdict::Verdict;
 use crate::admin::shards::ShardId;
@@ -23,7 +24,56 @@ pub(super) fn request<T>(stream: &str, batch: &Batch<T>) -> v1::AppendSlicesRequ
         records.iter().for_each(|pending| pending.record.view().encode(&mut buffer));
         v1::Slice { shard_index: shard.0, records: buffer.split().freeze() }
     });
-    v1::AppendSlicesRequest { stream_name: stream.to_owned(), slices: slices.collect() }
+    v1::AppendSlicesRequest { stream_name: stream.to_owned(), slices: slices.collect(), ..Default::default() }
+}
+
+/// The same with numbers; `next` gives one to a record that has none. The producer's name and epoch are still missing.
+pub(super) fn numbered_request<T>(stream: &str, batch: &Batch<T>, next: impl Fn() -> u64) -> v1::AppendSlicesRequest {
+    let records = || batch.records.iter().map(|pending| &pending.record);
+    let bookmark = |record: &PutRecord| record.bookmark.as_ref().map(|bookmark| Bytes::copy_from_slice(&bookmark.0));
+    let has_bookmarks = records().any(|record| record.bookmark.is_some());
+    let hash_key_ranges = batch.ranges.iter().copied().map(wire::to_range).collect();
+    v1::AppendSlicesRequest {
+        producer: Some(v1::ProducerRun { hash_key_ranges, ..Default::default() }),
+        numbers: records().map(|record| record.number.unwrap_or_else(&next)).collect(),
+        bookmarks: records().filter(|_| has_bookmarks).map(|record| bookmark(record).unwrap_or_default()).collect(),
+        ..request(stream, batch)
+    }
+}
+
+/// The call that does the same as a [`numbered_request`], for a node that does not know AppendSlices.
+pub(super) fn to_put_records(request: &v1::AppendSlicesRequest) -> v1::PutRecordsRequest {
+    let mut records = Vec::with_capacity(request.numbers.len());
+    for slice in &request.slices {
+        for record in EncodedRecords::parse(slice.records.clone()).expect("checked when they were put").iter() {
+            records.push(v1::PutRecordsRequestEntry {
+                data: slice.records.slice_ref(record.data),
+                partition_key: record.partition_key.to_owned(),
+                explicit_hash_key: record.explicit_hash.map(|hash| hash.to_string()).unwrap_or_default(),
+                number: request.numbers[records.len()],
+                bookmark: request.bookmarks.get(records.len()).cloned().unwrap_or_default(),
+            });
+        }
+    }
+    let (stream_name, producer) = (request.stream_name.clone(), request.producer.clone());
+    v1::PutRecordsRequest { stream_name, records, keep_order: true, producer, ..Default::default() }
+}
+
+/// The response to that call, as AppendSlices would give it.
+pub(super) fn from_put_records(response: v1::PutRecordsResponse) -> v1::AppendSlicesResponse {
+    let run = |result: v1::PutRecordsResultEntry| {
+        let appended = wire::appended_at(&result).ok().filter(|_| result.outcome() == v1::Outcome::Appended);
+        let first = appended.map(|(_, SequenceNumber { created_s, shard_index, offset, arrival_s })| {
+            v1::RecordPosition { shard_index, shard_created_s: created_s, offset: offset.0, arrival_s }
+        });
+        v1::AppendRun { count: 1, failure: first.is_none().then(|| Box::new(result)), first }
+    };
+    v1::AppendSlicesResponse { runs: response.records.into_iter().map(run).collect(), ..Default::default() }
+}
+
+/// The results of the runs that were not appended.
+pub(super) fn failures(response: &v1::AppendSlicesResponse) -> impl Iterator<Item = &v1::PutRecordsResultEntry> {
+    response.runs.iter().filter_map(|run| run.failure.as_deref())
 }
 
 /// One verdict for each of `count` records.
@@ -54,6 +104,8 @@ pub(super) fn verdicts(runs: Vec<v1::AppendRun>, count: usize) -> Vec<Verdict> {
 
 #[cfg(test)]
 mod tests {
+    use braid_stream::HashKey;
+
     use super::*;
 
     fn appended(count: u32, offset: u64) -> v1::AppendRun {
@@ -75,6 +127,29 @@ mod tests {
         let failure = v1::PutRecordsResultEntry { outcome: v1::Outcome::Refused.into(), ..Default::default() };
         let refused = v1::AppendRun { count: 2, first: None, failure: Some(Box::new(failure)) };
         assert_eq!(outcomes(vec![appended(2, 7), refused], 4), ["3@7", "3@8", "refused", "refused"]);
+    }
+
+    #[test]
+    fn an_older_node_gets_the_same_records_numbers_and_bookmarks() {
+        let records = [PutRecord::new("a", "1"), PutRecord::new("b", "").explicit_hash_key(HashKey(5))];
+        let slice = |record: &PutRecord| {
+            let mut records = BytesMut::new();
+            record.view().encode(&mut records);
+            v1::Slice { shard_index: 0, records: records.freeze() }
+        };
+        let request = v1::AppendSlicesRequest {
+            stream_name: "s".into(),
+            slices: records.iter().map(slice).collect(),
+            producer: Some(v1::ProducerRun { name: "billing".into(), epoch: 7, ..Default::default() }),
+            numbers: vec![9, 8],
+            bookmarks: vec![Bytes::new(), "mark".into()],
+        };
+        let put = to_put_records(&request);
+        let expected = [
+            v1::PutRecordsRequestEntry { number: 9, ..records[0].entry() },
+            v1::PutRecordsRequestEntry { number: 8, bookmark: "mark".into(), ..records[1].entry() },
+        ];
+        assert_eq!((&put.records[..], put.keep_order, put.producer), (&expected[..], true, request.producer));
     }
 
     #[test]

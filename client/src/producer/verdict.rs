@@ -34,7 +34,7 @@ pub(super) struct Rules {
     pub retry_unknown: bool,
     /// The records have numbers: of those for one shard in a batch, all are appended or none.
     pub whole_slices: bool,
-    /// Batches travel as AppendSlices, not as PutRecords.
+    /// Batches may exceed the limits of PutRecords, because they travel only as AppendSlices.
     pub encoded: bool,
 }
 
@@ -81,6 +81,17 @@ pub(super) struct After<T> {
     pub cause: Option<Error>,
 }
 
+impl<T> After<T> {
+    /// Settles a slice whose records are all acknowledged. [`Rules::judge`] would do the same, at a higher cost.
+    pub fn all_acked(slice: impl Iterator<Item = (Pending<T>, Verdict)>, resolved: &mut Vec<(T, Outcome)>) -> After<T> {
+        resolved.extend(slice.map(|(record, verdict)| match verdict {
+            Verdict::Acked(ack) => (record.token, Ok(ack)),
+            other => unreachable!("{other:?} is no acknowledgement"),
+        }));
+        After { again: Vec::new(), acked: true, pause: None, cause: None }
+    }
+}
+
 impl Rules {
     /// The records and bytes of a full batch.
     pub fn full_batch(&self) -> (usize, u64) {
@@ -119,17 +130,13 @@ impl Rules {
         // Go backwards, so that each record knows whether a later one of its key is, or may be, in the stream already.
         let mut ahead: BTreeSet<String> = BTreeSet::new();
         let first_resolved = resolved.len();
-        let mut slice = slice.into_iter();
-        while let Some((mut record, verdict)) = slice.next_back() {
+        for (mut record, verdict) in slice.into_iter().rev() {
             let overtaken = ahead.contains(&record.record.key);
             let expired = self.is_expired(&record, now);
             match verdict {
                 Verdict::Acked(ack) => {
                     after.acked = true;
-                    // An optimization: most batches to many shards have one record per shard.
-                    if slice.len() > 0 {
-                        ahead.insert(record.record.key);
-                    }
+                    ahead.insert(record.record.key);
                     resolved.push((record.token, Ok(ack)));
                 }
                 Verdict::Unknown(error) => {

@@ -21,7 +21,7 @@ use crate::wire::records::{
     to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
-use crate::wire::slices::{from_slices, to_appended};
+use crate::wire::slices::{from_slices, numbers_of, to_appended};
 
 /// The events of a subscription, as API messages.
 pub type Told = Pin<Box<dyn Stream<Item = Result<v1::SubscribeToShardEvent, Status>> + Send>>;
@@ -84,16 +84,24 @@ pub async fn put(
 pub async fn append_slices(
     service: &Service,
     call: &Call,
-    message: v1::AppendSlicesRequest,
+    mut message: v1::AppendSlicesRequest,
 ) -> Result<v1::AppendSlicesResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    service.append_slices(call, &name, &from_slices(message.slices)?).await.map(to_appended)
+    let slices = from_slices(std::mem::take(&mut message.slices))?;
+    let appended = match numbers_of(message, &slices)? {
+        Some(numbers) => Box::pin(service.append_numbered(call, &name, &slices, numbers)).await,
+        None => service.append_slices(call, &name, &slices).await,
+    };
+    appended.map(to_appended)
 }
 
 /// The records' numbers, if their producer gives them any.
 fn numbers(message: &v1::PutRecordsRequest) -> Result<Option<Numbers>, Error> {
     match &message.producer {
-        Some(run) => from_run(run, &message.records).map(Some),
+        Some(run) => {
+            let each = message.records.iter().map(|record| record.number).collect();
+            from_run(run, each, message.records.iter().map(|record| &record.bookmark)).map(Some)
+        }
         None if message.records.iter().any(|record| record.number > 0 || !record.bookmark.is_empty()) => {
             Err(Error::invalid("producer", "is missing: only a producer's records have numbers and bookmarks"))
         }

@@ -38,9 +38,12 @@ pub fn from_record(
     Ok(Record { partition_key, explicit_hash, data })
 }
 
-/// The run of a producer that numbers its records.
-pub fn from_run(it: &v1::ProducerRun, records: &[v1::PutRecordsRequestEntry]) -> Result<Numbers, Error> {
-    let each: Vec<u64> = records.iter().map(|record| record.number).collect();
+/// The run of a producer that numbers its records. `each` and `bookmarks` are in the order of the records.
+pub fn from_run<'a>(
+    it: &v1::ProducerRun,
+    each: Vec<u64>,
+    bookmarks: impl Iterator<Item = &'a Bytes>,
+) -> Result<Numbers, Error> {
     let producer = ProducerName::parse(&it.name).map_err(|e| Error::invalid("producer.name", e))?;
     let is_sound = |number: &u64| (1..=NUMBER_MAX).contains(number);
     if !is_sound(&it.epoch) {
@@ -52,14 +55,13 @@ pub fn from_run(it: &v1::ProducerRun, records: &[v1::PutRecordsRequestEntry]) ->
         return Err(Error::invalid(format!("records[{nth}].number"), why));
     }
     let ranges = if it.hash_key_ranges.is_empty() { vec![HashRange::FULL] } else { from_ranges(&it.hash_key_ranges)? };
-    let bookmarks =
-        records.iter().enumerate().filter(|(_, record)| !record.bookmark.is_empty()).map(|(nth, record)| {
-            let bytes = record.bookmark[..].try_into().map_err(|_| {
-                let why = format!("has {} bytes, not {}", record.bookmark.len(), Bookmark::BYTES);
-                Error::invalid(format!("records[{nth}].bookmark"), why)
-            })?;
-            Ok((nth, Bookmark(bytes)))
-        });
+    let bookmarks = bookmarks.enumerate().filter(|(_, bookmark)| !bookmark.is_empty()).map(|(nth, bookmark)| {
+        let bytes = bookmark[..].try_into().map_err(|_| {
+            let why = format!("has {} bytes, not {}", bookmark.len(), Bookmark::BYTES);
+            Error::invalid(format!("records[{nth}].bookmark"), why)
+        })?;
+        Ok((nth, Bookmark(bytes)))
+    });
     Ok(Numbers { producer, epoch: Epoch(it.epoch), each, bookmarks: bookmarks.collect::<Result<_, Error>>()?, ranges })
 }
 

@@ -4,8 +4,8 @@ use braid_proto::v1;
 use braid_stream::limits::{APPEND_RECORDS_MAX, PUT_RECORDS_MAX};
 use braid_stream::slice::EncodedRecords;
 
-use super::records::{to_position, to_verdict};
-use crate::call::{Error, Run, Slice, SlicesAppended};
+use super::records::{from_run, to_position, to_verdict};
+use crate::call::{Error, Numbers, Run, Slice, SlicesAppended};
 
 /// Checks everything that does not depend on the stream.
 pub fn from_slices(messages: Vec<v1::Slice>) -> Result<Vec<Slice>, Error> {
@@ -27,6 +27,20 @@ pub fn from_slices(messages: Vec<v1::Slice>) -> Result<Vec<Slice>, Error> {
     match shards.windows(2).find(|pair| pair[0] == pair[1]) {
         Some(pair) => Err(Error::invalid("slices", format!("shard {} has two slices: one is allowed", pair[0]))),
         None => Ok(slices),
+    }
+}
+
+/// The numbers of a request's `slices`, if their producer gives them any.
+pub fn numbers_of(request: v1::AppendSlicesRequest, slices: &[Slice]) -> Result<Option<Numbers>, Error> {
+    let v1::AppendSlicesRequest { producer, numbers, bookmarks, .. } = request;
+    let records: usize = slices.iter().map(|slice| slice.records.count() as usize).sum();
+    let miscounted = |field, count| Err(Error::invalid(field, format!("has {count} entries for {records} records")));
+    match producer {
+        None if numbers.is_empty() && bookmarks.is_empty() => Ok(None),
+        None => Err(Error::invalid("producer", "is missing: only a producer's records have numbers and bookmarks")),
+        Some(_) if numbers.len() != records => miscounted("numbers", numbers.len()),
+        Some(_) if ![0, records].contains(&bookmarks.len()) => miscounted("bookmarks", bookmarks.len()),
+        Some(run) => from_run(&run, numbers, bookmarks.iter()).map(Some),
     }
 }
 

@@ -24,7 +24,7 @@ fn slice(shard_index: u32, records: &[(u128, &str)]) -> v1::Slice {
 }
 
 fn request(slices: Vec<v1::Slice>) -> v1::AppendSlicesRequest {
-    v1::AppendSlicesRequest { stream_name: "s".into(), slices }
+    v1::AppendSlicesRequest { stream_name: "s".into(), slices, ..Default::default() }
 }
 
 /// Each run as `COUNT at SHARD/OFFSET`, or `COUNT REASON`.
@@ -92,6 +92,40 @@ async fn a_slice_beyond_the_limit_is_cut_where_a_put_would_be_and_a_malformed_ca
     let slices = vec![slice(0, &[(LOW, &large[..400_000]); 5]), good()];
     let response = client.append_slices(request(slices)).await.unwrap().into_inner();
     assert_eq!(runs(&response), ["2 at 0/0", "1 Throttled", "2 PredecessorRefused", "1 at 1/0"]);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn numbered_slices_are_stored_once_whichever_node_gets_them() {
+    let mut cluster = TestCluster::start_with(|config| (config.data_groups, config.throttle) = (1, false)).await;
+    let mut first = client(&cluster, 0).await;
+    create(&mut first, "s", 2).await;
+    let open = v1::OpenProducerRequest { stream_name: "s".into(), producer: "billing".into() };
+    let epoch = first.open_producer(open).await.unwrap().into_inner().epoch;
+    let numbered = v1::AppendSlicesRequest {
+        producer: Some(v1::ProducerRun { name: "billing".into(), epoch, ..Default::default() }),
+        numbers: vec![3, 1, 2],
+        ..request(vec![slice(1, &[(HIGH, "c")]), slice(0, &[(LOW, "a"), (LOW, "b")])])
+    };
+    let too_many = vec![slice(0, &[(LOW, ""); 500]), slice(1, &[(HIGH, "")])];
+    for (wrong, field) in [
+        (v1::AppendSlicesRequest { producer: None, ..numbered.clone() }, "producer"),
+        (v1::AppendSlicesRequest { numbers: vec![1, 2], ..numbered.clone() }, "numbers"),
+        (v1::AppendSlicesRequest { numbers: vec![3, 0, 2], ..numbered.clone() }, "records[1].number"),
+        (v1::AppendSlicesRequest { bookmarks: vec![vec![0; 32].into()], ..numbered.clone() }, "bookmarks"),
+        (v1::AppendSlicesRequest { slices: too_many, numbers: (1..=501).collect(), ..numbered.clone() }, "records"),
+    ] {
+        let refusal = detail(&first.append_slices(wrong).await.unwrap_err());
+        assert_eq!((refusal.reason(), refusal.field.as_str()), (ErrorReason::InvalidArgument, field));
+    }
+    let mut hints = 0;
+    for node in 0..3 {
+        let response = client(&cluster, node).await.append_slices(numbered.clone()).await.unwrap().into_inner();
+        assert_eq!(runs(&response), ["1 at 1/0", "2 at 0/0"]);
+        hints += usize::from(!response.leader_address.is_empty());
+    }
+    assert_eq!(hints, 2, "the other nodes name the leader");
+    assert_eq!([stored(&mut first, 0).await, stored(&mut first, 1).await].concat(), ["a", "b", "c"]);
     cluster.stop_all().await;
 }
 
