@@ -254,7 +254,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("read", &["clock", "index", "memory", "replication", "sealing"]),
     ("control", &["clock", "config", "peer", "replication", "tls"]),
     ("maintenance", &["clock", "index", "peer", "replication"]),
-    ("routing", &["control", "replication"]),
+    ("routing", &["control", "peer", "replication"]),
     ("call", &["access", "clock", "config", "memory", "peer", "read", "replication", "routing", "sealing"]),
     ("wire", &["call", "clock", "peer", "read", "replication"]),
     ("remote", &["call", "peer", "replication", "routing", "wire"]),
