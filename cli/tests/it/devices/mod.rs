@@ -14,7 +14,8 @@ fn run(file: &str) {
     assert!(tools.status.success(), "the MQTT clients can't be installed");
     let mut python = command(format!("{}/python", String::from_utf8_lossy(&tools.stdout).trim()));
     python.arg("-B").arg(cli.join("tests/it/devices").join(file)).env("BRAID", env!("CARGO_BIN_EXE_braid"));
-    assert!(python.status().unwrap().success());
+    let status = python.status().unwrap();
+    assert!(status.success(), "{file} ended with {status}");
 }
 
 #[test]

@@ -380,7 +380,8 @@ def an_offline_device_finds_its_command_with_awsiotsdk():
     equal(heard.get(timeout=BOUND_S).state, {"on": True, "minutes": 5})
     connection.disconnect().result(BOUND_S)
 
-    client = mqtt5_client_builder.mtls_from_path(**tls, on_lifecycle_connection_success=heard.put)
+    tls.update(on_lifecycle_connection_success=heard.put, on_lifecycle_stopped=heard.put)
+    client = mqtt5_client_builder.mtls_from_path(**tls)
     client.start()
     assert isinstance(heard.get(timeout=BOUND_S), mqtt5.LifecycleConnectSuccessData)
     shadow = iotshadow.IotShadowClientV2(client, mqtt_request_response.ClientOptions(2, 2, BOUND_S))
@@ -389,7 +390,9 @@ def an_offline_device_finds_its_command_with_awsiotsdk():
     stale = shadow.update_shadow(iotshadow.UpdateShadowRequest(thing_name="sprinkler", state=state, version=1))
     equal(stale.exception().modeled_error.code, 409)
     equal(shadow.get_shadow(iotshadow.GetShadowRequest(thing_name="sprinkler")).result().state.delta, {"minutes": 5})
+    # awscrt crashes the process if a client is dropped while its thread still handles the last message.
     client.stop()
+    assert isinstance(heard.get(timeout=BOUND_S), mqtt5.LifecycleStoppedData)
 
 
 def boto3_publishes_and_keeps_shadows():
