@@ -149,15 +149,15 @@ impl Scene {
 
     /// Writes to the selected cases, and rotates them.
     fn rotate(&mut self, selects: fn(&Case) -> bool) {
-        // With dateext, logrotate's names have seconds.
-        let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
-        self.host.wait_until("the next second", || now() > self.rotated_at);
+        // With dateext, logrotate's names have seconds. They come from time(2), which lags this clock by a timer tick or so.
+        let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        self.host.wait_until("the next second", || (now() - Duration::from_millis(100)).as_secs() > self.rotated_at);
         self.round += 1;
         for case in self.cases.iter_mut().filter(|case| selects(case)) {
             case.write(&self.host);
             case.rotate(&self.host, self.round);
             if matches!(case.tool, Tool::Logrotate(_)) {
-                self.rotated_at = now();
+                self.rotated_at = now().as_secs();
             }
         }
     }
