@@ -116,10 +116,17 @@ impl Endpoints {
         if let Some(address) = listening(addresses).await {
             // The error may be that of another node, which was asked last.
             options.call_timeout = PROBE;
-            if let Err(own) = Client::connect(vec![address.to_string()], options).await
-                && own.reason().is_some()
-            {
-                return refused(own);
+            if let Err(own) = Client::connect(vec![address.to_string()], options).await {
+                if own.reason().is_some() {
+                    return refused(own);
+                }
+                // rustls' words: the client's error keeps only the text of its cause.
+                if own.to_string().contains("invalid peer certificate") {
+                    return Failure::new(Exit::Unreachable, own.to_string()).hint(format!(
+                        "The certificate of {address} is not trusted. --ca or BRAID_CA must name that cluster's ca.pem,\n\
+                         and the certificate must be valid now and for this host name."
+                    ));
+                }
             }
             let other_scheme = match address.strip_prefix("https://") {
                 Some(plain) => format!("If the port has no TLS: --endpoint {plain}"),
