@@ -74,6 +74,7 @@ async fn records_go_over_tls_to_a_node_that_the_ca_vouches_for() {
     let mixed = format!("{secure},{address}");
     for (endpoint, ca, code, word) in [
         (secure.clone(), None, 2, "--ca FILE"),
+        (secure.clone(), Some(other_ca.as_path()), 6, "invalid peer certificate"),
         (secure.clone(), Some(other_ca.as_path()), 6, "BRAID_CA must name that cluster's ca.pem"),
         (secure.clone(), Some(Path::new("/nowhere.pem")), 2, "/nowhere.pem"),
         (secure, Some(ours.path().join("node.key").as_path()), 2, "no certificate"),
