@@ -257,6 +257,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use bytes::Bytes;
+    use http_body_util::{BodyExt, Full};
     use tokio::io::AsyncWriteExt;
     use tokio::sync::oneshot;
     use tower::{ServiceExt, service_fn};
@@ -292,7 +294,7 @@ mod tests {
     }
 
     /// A node that stopped in good order left writers with unknown outcomes: their next calls waited in the queue of a
-    /// connection that closed.
+    /// connection that closed. The headers of such a call may arrive, but a gRPC method runs only with its message.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_call_that_was_never_sent_is_not_served() {
         const CALLS: usize = 200;
@@ -302,15 +304,20 @@ mod tests {
             let address = listener.local_addr().unwrap().to_string();
             let served = Arc::new(AtomicUsize::new(0));
             let counted = served.clone();
-            let service = service_fn(move |_: http::Request<Body>| {
-                counted.fetch_add(1, Ordering::Relaxed);
-                async { Ok::<_, Infallible>(http::Response::new(Body::empty())) }
+            let service = service_fn(move |mut request: http::Request<Body>| {
+                let counted = counted.clone();
+                async move {
+                    if request.body_mut().frame().await.is_some_and(|frame| frame.is_ok()) {
+                        counted.fetch_add(1, Ordering::Relaxed);
+                    }
+                    Ok::<_, Infallible>(http::Response::new(Body::empty()))
+                }
             });
             let (stop, stopped) = oneshot::channel::<()>();
             let server = task::spawn(serve(listener, SERVES, None, service, async { drop(stopped.await) }));
             let channel = Channel::connect(&address, OPTIONS, None).await.unwrap();
-            let calls: Vec<_> =
-                (0..CALLS).map(|_| task::spawn(channel.clone().oneshot(http::Request::new(Body::empty())))).collect();
+            let request = || http::Request::new(Body::new(Full::new(Bytes::from_static(b"a message"))));
+            let calls: Vec<_> = (0..CALLS).map(|_| task::spawn(channel.clone().oneshot(request()))).collect();
             while served.load(Ordering::Relaxed) < 1 + round {
                 tokio::task::yield_now().await;
             }

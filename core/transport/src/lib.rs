@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Invariant: both variants use only `env`'s sockets, tasks and timers; and a call counts as "not sent"
-//! ([`never_sent`]) only if no byte of it left this process.
+//! ([`never_sent`]) only if no byte of its body left this process.
 //!
 //! Deliberately absent: retries, any knowledge of the services, and cryptography on a simulated host's network. Both variants
 //! encode and frame messages as gRPC specifies. The simulated one only omits HTTP/2's own framing and flow control,
