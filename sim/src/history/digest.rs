@@ -17,6 +17,7 @@ impl History {
         let history = History {
             end: events.last().map_or(At { ns: 0, nth: 0 }, |last| last.at),
             events: Vec::new(),
+            notes: (0..events.len()).filter(|nth| matches!(events[*nth].what, What::Note(_))).collect(),
             puts: Vec::new(),
             values: BTreeMap::new(),
             reads: Vec::new(),

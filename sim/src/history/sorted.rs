@@ -14,6 +14,8 @@ use super::{
 #[derive(Debug)]
 pub struct History {
     pub events: Vec<Event>,
+    /// Where the notes are in `events`. Some checkers go through them once for each value.
+    pub(super) notes: Vec<usize>,
     /// Ordered by invocation.
     pub puts: Vec<Put>,
     /// By value id: every value that was sent or seen.
@@ -262,7 +264,7 @@ impl History {
     }
 
     pub fn notes(&self) -> impl Iterator<Item = (At, &Note)> {
-        self.events.iter().filter_map(|event| match &event.what {
+        self.notes.iter().map(|nth| &self.events[*nth]).filter_map(|event| match &event.what {
             What::Note(note) => Some((event.at, note)),
             _ => None,
         })
