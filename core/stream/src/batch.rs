@@ -32,10 +32,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::limits::STREAM_NAME_CHARS_MAX;
-use crate::name::{PartitionKey, PartitionKeyError, ProducerName};
+use crate::name::{PartitionKeyError, ProducerName};
 use crate::producer::{Bookmark, Epoch, Numbered};
-use crate::record::{Record, Stored};
-use crate::slice::EncodedRecords;
+use crate::record::Stored;
+pub use crate::slice::Records;
+use crate::slice::{EncodedRecords, HASH_BYTES, RECORD_FLAG_SEALED, RECORD_HEADER};
 
 pub(crate) const VERSION: u8 = 1;
 /// The command tag of an append; see `command.rs`.
@@ -43,10 +44,6 @@ pub(crate) const TAG: u8 = 1;
 
 const BATCH_HEADER: usize = 16;
 const SLICE_HEADER: usize = 20;
-pub(crate) const RECORD_HEADER: usize = 8;
-pub(crate) const HASH_BYTES: usize = 16;
-pub(crate) const RECORD_FLAG_HASH: u8 = 1;
-pub(crate) const RECORD_FLAG_SEALED: u8 = 2;
 const SLICE_FLAG_NEXT: u8 = 1;
 const SLICE_FLAG_NUMBERED: u8 = 2;
 const SLICE_FLAG_BOOKMARK: u8 = 4;
@@ -58,7 +55,6 @@ const NUMBERED_BYTES: usize = 3 * 8 + 2 * HASH_BYTES + 4;
 const _: () = assert!(usize::BITS >= 64);
 const _: () = assert!(BATCH_HEADER == 1 + 1 + 1 + 1 + 4 + 8);
 const _: () = assert!(SLICE_HEADER == 4 + 4 + 4 + 4 + 1 + 1 + 2);
-const _: () = assert!(RECORD_HEADER == 1 + 1 + 2 + 4);
 const _: () = assert!(NEXT_BYTES + NUMBERED_BYTES + Bookmark::BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);
 
 /// The terms on which a slice is appended: all of its records, or none.
@@ -404,13 +400,13 @@ impl BatchView {
     /// A slice and its records, from the slice's own bytes: those from its `pos` to the end of its [`Slice::records`].
     pub fn of_slice(bytes: &Bytes) -> Result<(Slice, Records), BatchError> {
         let slice = slice_at(bytes, 0)?;
-        Ok((slice, Records { region: bytes.slice(slice.records()), at: 0, left: slice.count }))
+        Ok((slice, Records::new(bytes.slice(slice.records()), slice.count)))
     }
 
     /// The records of the slice at `pos`. They share the payload's buffer.
     pub fn records_at(payload: &Bytes, pos: u32) -> Result<Records, BatchError> {
         let slice = BatchView::slice_at(payload, pos)?;
-        Ok(Records { region: payload.slice(slice.records()), at: 0, left: slice.count })
+        Ok(Records::new(payload.slice(slice.records()), slice.count))
     }
 }
 
@@ -472,111 +468,12 @@ fn slice_at(payload: &[u8], at: usize) -> Result<Slice, BatchError> {
     Ok(slice)
 }
 
-/// The records of one slice, in offset order. The iterator ends after the first error.
-#[derive(Clone, Debug)]
-pub struct Records {
-    region: Bytes,
-    at: usize,
-    left: u32,
-}
-
-/// The positions of a record's parts, relative to the start of its slice's records.
-pub(crate) struct Spans {
-    pub flags: u8,
-    pub key: usize,
-    pub data: usize,
-    pub end: usize,
-}
-
-impl Spans {
-    /// Reads the header of the record that starts at byte `at` of `region`.
-    pub(crate) fn at(region: &[u8], at: usize) -> Result<Spans, BatchError> {
-        if region.len() - at < RECORD_HEADER {
-            return Err(BatchError::Truncated { at });
-        }
-        let [flags, zero] = array_at(region, at);
-        let hash_bytes = usize::from(flags & RECORD_FLAG_HASH) * HASH_BYTES;
-        let key_bytes = u16::from_le_bytes(array_at(region, at + 2)) as usize;
-        let known = flags <= RECORD_FLAG_HASH || flags == RECORD_FLAG_SEALED && key_bytes == 0;
-        if !known || zero != 0 {
-            return Err(BatchError::UnknownFlags { at });
-        }
-        let data_bytes = u32_at(region, at + 4) as usize;
-        let key = at + RECORD_HEADER + hash_bytes;
-        let data = key + key_bytes;
-        let end = data + data_bytes;
-        if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
-    }
-
-    pub(crate) fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
-        let has_hash = self.flags & RECORD_FLAG_HASH != 0;
-        has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.key - HASH_BYTES))))
-    }
-}
-
-impl Records {
-    /// Number of records that are left.
-    pub fn left(&self) -> u32 {
-        self.left
-    }
-
-    /// Skips up to `count` records. Reads only their headers.
-    pub fn skip_records(&mut self, count: u32) -> Result<(), BatchError> {
-        for _ in 0..count.min(self.left) {
-            let spans = Spans::at(&self.region, self.at).inspect_err(|_| self.left = 0)?;
-            self.at = spans.end;
-            self.left -= 1;
-        }
-        Ok(())
-    }
-
-    fn take(&mut self) -> Result<Stored, BatchError> {
-        let at = self.at;
-        let spans = Spans::at(&self.region, self.at)?;
-        if self.left == 1 && spans.end != self.region.len() {
-            return Err(BatchError::TrailingBytes { bytes: self.region.len() - spans.end });
-        }
-        if spans.flags == RECORD_FLAG_SEALED {
-            self.at = spans.end;
-            return Ok(Stored::Sealed(self.region.slice(spans.data..spans.end)));
-        }
-        let key = PartitionKey::new(self.region.slice(spans.key..spans.data))
-            .map_err(|error| BatchError::Key { at, error })?;
-        self.at = spans.end;
-        Ok(Stored::Clear(Record {
-            partition_key: key,
-            explicit_hash: spans.explicit_hash(&self.region),
-            data: self.region.slice(spans.data..spans.end),
-        }))
-    }
-}
-
-impl Iterator for Records {
-    type Item = Result<Stored, BatchError>;
-
-    fn next(&mut self) -> Option<Result<Stored, BatchError>> {
-        if self.left == 0 {
-            return None;
-        }
-        let record = self.take();
-        self.left = match record {
-            Ok(_) => self.left - 1,
-            Err(_) => 0,
-        };
-        Some(record)
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (0, Some(self.left as usize))
-    }
-}
-
 /// Reads N bytes. The caller has checked that they exist.
-fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub(crate) fn array_at<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("N bytes were sliced")
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
+pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array_at(bytes, at))
 }
 

@@ -9,10 +9,17 @@ use std::iter;
 
 use bytes::{BufMut, Bytes};
 
-use crate::batch::{BatchError, HASH_BYTES, RECORD_FLAG_HASH, RECORD_FLAG_SEALED, RECORD_HEADER, Spans};
+use crate::batch::{BatchError, array_at, u32_at};
 use crate::hash::HashKey;
 use crate::name::PartitionKey;
-use crate::record::Record;
+use crate::record::{Record, Stored};
+
+pub(crate) const RECORD_HEADER: usize = 8;
+pub(crate) const HASH_BYTES: usize = 16;
+const RECORD_FLAG_HASH: u8 = 1;
+pub(crate) const RECORD_FLAG_SEALED: u8 = 2;
+
+const _: () = assert!(RECORD_HEADER == 1 + 1 + 2 + 4);
 
 /// A record that borrows its key and data.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -128,5 +135,108 @@ impl EncodedRecords {
             explicit_hash: record.explicit_hash,
             data: self.bytes.slice_ref(record.data),
         })
+    }
+}
+
+/// The records of one slice, in offset order. The iterator ends after the first error.
+#[derive(Clone, Debug)]
+pub struct Records {
+    region: Bytes,
+    at: usize,
+    left: u32,
+}
+
+/// The positions of a record's parts, relative to the start of its slice's records.
+struct Spans {
+    flags: u8,
+    key: usize,
+    data: usize,
+    end: usize,
+}
+
+impl Spans {
+    /// Reads the header of the record that starts at byte `at` of `region`.
+    fn at(region: &[u8], at: usize) -> Result<Spans, BatchError> {
+        if region.len() - at < RECORD_HEADER {
+            return Err(BatchError::Truncated { at });
+        }
+        let [flags, zero] = array_at(region, at);
+        let hash_bytes = usize::from(flags & RECORD_FLAG_HASH) * HASH_BYTES;
+        let key_bytes = u16::from_le_bytes(array_at(region, at + 2)) as usize;
+        let known = flags <= RECORD_FLAG_HASH || flags == RECORD_FLAG_SEALED && key_bytes == 0;
+        if !known || zero != 0 {
+            return Err(BatchError::UnknownFlags { at });
+        }
+        let data_bytes = u32_at(region, at + 4) as usize;
+        let key = at + RECORD_HEADER + hash_bytes;
+        let data = key + key_bytes;
+        let end = data + data_bytes;
+        if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
+    }
+
+    fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
+        let has_hash = self.flags & RECORD_FLAG_HASH != 0;
+        has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.key - HASH_BYTES))))
+    }
+}
+
+impl Records {
+    pub(crate) fn new(region: Bytes, count: u32) -> Records {
+        Records { region, at: 0, left: count }
+    }
+
+    /// Number of records that are left.
+    pub fn left(&self) -> u32 {
+        self.left
+    }
+
+    /// Skips up to `count` records. Reads only their headers.
+    pub fn skip_records(&mut self, count: u32) -> Result<(), BatchError> {
+        for _ in 0..count.min(self.left) {
+            let spans = Spans::at(&self.region, self.at).inspect_err(|_| self.left = 0)?;
+            self.at = spans.end;
+            self.left -= 1;
+        }
+        Ok(())
+    }
+
+    fn take(&mut self) -> Result<Stored, BatchError> {
+        let at = self.at;
+        let spans = Spans::at(&self.region, self.at)?;
+        if self.left == 1 && spans.end != self.region.len() {
+            return Err(BatchError::TrailingBytes { bytes: self.region.len() - spans.end });
+        }
+        if spans.flags == RECORD_FLAG_SEALED {
+            self.at = spans.end;
+            return Ok(Stored::Sealed(self.region.slice(spans.data..spans.end)));
+        }
+        let key = PartitionKey::new(self.region.slice(spans.key..spans.data))
+            .map_err(|error| BatchError::Key { at, error })?;
+        self.at = spans.end;
+        Ok(Stored::Clear(Record {
+            partition_key: key,
+            explicit_hash: spans.explicit_hash(&self.region),
+            data: self.region.slice(spans.data..spans.end),
+        }))
+    }
+}
+
+impl Iterator for Records {
+    type Item = Result<Stored, BatchError>;
+
+    fn next(&mut self) -> Option<Result<Stored, BatchError>> {
+        if self.left == 0 {
+            return None;
+        }
+        let record = self.take();
+        self.left = match record {
+            Ok(_) => self.left - 1,
+            Err(_) => 0,
+        };
+        Some(record)
+    }
+
+    fn size_hint(&self) -> (usize, Option<usize>) {
+        (0, Some(self.left as usize))
     }
 }
