@@ -156,6 +156,7 @@ impl PartitionKey {
     }
 
     /// The text of a key that [`PartitionKey::new`] would accept.
+    #[inline]
     pub fn check(bytes: &[u8]) -> Result<&str, PartitionKeyError> {
         // Check the number of bytes first, so that a hostile megabyte is refused without scanning it.
         if bytes.len() > 4 * PARTITION_KEY_CHARS_MAX {

@@ -59,6 +59,7 @@ impl<'a> RecordView<'a> {
     }
 
     /// The record that starts at byte `at`, and where it ends.
+    #[inline]
     fn decode(bytes: &'a [u8], at: usize) -> Result<(RecordView<'a>, usize), BatchError> {
         let spans = Spans::at(bytes, at)?;
         if spans.flags == RECORD_FLAG_SEALED {
@@ -118,6 +119,15 @@ impl EncodedRecords {
         self.largest
     }
 
+    pub fn has_explicit_hashes(&self) -> bool {
+        self.bytes.len() != EncodedRecords::len_without_hashes(self.count as usize, self.size)
+    }
+
+    /// The encoded length of `count` records with this total [size](RecordView::size), if none has an explicit hash key.
+    pub fn len_without_hashes(count: usize, size: u64) -> usize {
+        count * RECORD_HEADER + size as usize
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = RecordView<'_>> {
         let mut at = 0;
         iter::repeat_n((), self.count as usize).map(move |()| {
@@ -156,6 +166,7 @@ struct Spans {
 
 impl Spans {
     /// Reads the header of the record that starts at byte `at` of `region`.
+    #[inline]
     fn at(region: &[u8], at: usize) -> Result<Spans, BatchError> {
         if region.len() - at < RECORD_HEADER {
             return Err(BatchError::Truncated { at });
@@ -174,6 +185,7 @@ impl Spans {
         if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
     }
 
+    #[inline]
     fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
         let has_hash = self.flags & RECORD_FLAG_HASH != 0;
         has_hash.then(|| HashKey(u128::from_le_bytes(array_at(region, self.key - HASH_BYTES))))
@@ -198,6 +210,21 @@ impl Records {
             self.left -= 1;
         }
         Ok(())
+    }
+
+    /// Takes the next records without copying them, for as long as `fits` accepts their [sizes](RecordView::size). Stops before a
+    /// record that is encrypted or invalid, and leaves it to the iterator.
+    pub fn take_encoded(&mut self, mut fits: impl FnMut(u64) -> bool) -> Option<EncodedRecords> {
+        let (start, mut count, mut size, mut largest) = (self.at, 0, 0, 0);
+        while self.left > 0
+            && let Ok((record, end)) = RecordView::decode(&self.region, self.at)
+            && (self.left > 1 || end == self.region.len())
+            && fits(record.size())
+        {
+            (count, size, largest) = (count + 1, size + record.size(), largest.max(record.size()));
+            (self.at, self.left) = (end, self.left - 1);
+        }
+        (count > 0).then(|| EncodedRecords { bytes: self.region.slice(start..self.at), count, size, largest })
     }
 
     fn take(&mut self) -> Result<Stored, BatchError> {

@@ -13,7 +13,7 @@ use braid_stream::sequence::SequenceNumber;
 use futures_util::Stream;
 
 use super::{Error, Reader, Reason};
-use crate::read::StoredRecord;
+use crate::read::StoredRecords;
 
 /// How records are to be appended.
 #[derive(Clone, Debug, Default)]
@@ -165,7 +165,7 @@ pub struct Begun {
 #[derive(Clone, Debug)]
 pub struct Read {
     /// In shard order.
-    pub records: Vec<StoredRecord>,
+    pub records: StoredRecords,
     /// The next iterator; or, at the end of a closed shard, the shards that continue it.
     pub next: Result<String, Vec<Child>>,
     /// How far the reader is behind the tip, in milliseconds.
@@ -186,7 +186,7 @@ pub struct Child {
 #[derive(Clone, Debug)]
 pub struct Event {
     /// In shard order; empty in a sign of life.
-    pub records: Vec<StoredRecord>,
+    pub records: StoredRecords,
     /// Resume after this sequence number; `None` while the shard has never had a record.
     pub continuation: Option<SequenceNumber>,
     /// How far the subscriber is behind the tip, in milliseconds.

@@ -7,6 +7,7 @@
 //! slices of the log entry that contains it.
 
 pub mod position;
+mod records;
 pub mod subscribe;
 
 use std::fmt;
@@ -20,7 +21,6 @@ use braid_stream::batch::{BatchError, BatchView, Records, Slice};
 use braid_stream::ids::{NodeId, Offset, ShardId};
 use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, Limits};
 use braid_stream::record::{Record, Stored};
-use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard::{Shard, ShardState, WrongSequence};
 use bytes::Bytes;
 
@@ -28,6 +28,8 @@ use crate::index::{IndexEntry, IndexError, RecordIndex};
 use crate::memory::{Held, Part};
 use crate::replication::{CatalogHandle, GroupHandle};
 use crate::sealing::{SealError, Sealing};
+use records::cost;
+pub use records::{Run, StoredRecord, StoredRecords};
 
 /// Index entries per lookup: 512 records if each batch has one, and far more than a full answer if batches are large.
 const SCAN: usize = 512;
@@ -44,9 +46,6 @@ const SLICES_AT_ONCE: (usize, usize) = (16, 128);
 /// How long a read may take once it has found records. A group's log holds the records of many shards in turns, so on a slow
 /// disk a full answer may take minutes, and the caller would ask again from the same place.
 const ENOUGH: Duration = Duration::from_secs(1);
-
-/// Counted for each record besides its data and key, so that a full answer of small records fits into a message.
-const RECORD_OVERHEAD: u64 = 64;
 
 /// Why a read failed.
 #[derive(Debug)]
@@ -132,35 +131,11 @@ impl From<LogError> for ReadError {
     }
 }
 
-/// A record with its position and arrival time.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredRecord {
-    /// Its sequence number.
-    pub sequence_number: SequenceNumber,
-    /// When the leader received it, in milliseconds since the Unix epoch.
-    pub arrival_ms: u64,
-    /// Its data and partition key.
-    pub record: Record,
-}
-
-impl StoredRecord {
-    /// Its part of an answer's memory.
-    pub fn cost(&self) -> u64 {
-        cost(&self.record)
-    }
-}
-
-fn cost(record: &Record) -> u64 {
-    record.size() + RECORD_OVERHEAD
-}
-
 /// The result of a read.
 #[derive(Debug)]
 pub struct Chunk {
     /// In offset order.
-    pub records: Vec<StoredRecord>,
-    /// Size of the records' data and keys.
-    pub bytes: u64,
+    pub records: StoredRecords,
     /// The offset to read next.
     pub next: Offset,
     /// Whether `next` is the shard's current end.
@@ -174,7 +149,7 @@ pub struct Chunk {
 impl Chunk {
     /// How far behind the tip the reader is after this chunk, in milliseconds.
     pub fn behind_ms(&self, now_ms: u64) -> u64 {
-        match self.records.last() {
+        match self.records.runs().last() {
             Some(last) if !self.at_tip || planted(Bug::BehindAtTip) => now_ms.saturating_sub(last.arrival_ms),
             _ => 0,
         }
@@ -321,8 +296,8 @@ impl GroupReader {
         }
         let at_tip = gathered.next >= extent.shard.next;
         let ended = extent.ended(gathered.next);
-        let Gathered { records, bytes, next, held, .. } = gathered;
-        Ok(Chunk { records, bytes, next, at_tip, ended, held })
+        let Gathered { records, next, held, .. } = gathered;
+        Ok(Chunk { records, next, at_tip, ended, held })
     }
 
     /// Reads the whole log entries of the first of `slices`, as far as they are consecutive. Returns how many it has read.
@@ -385,8 +360,7 @@ impl GroupReader {
 
 /// Records collected for an answer.
 struct Gathered<'a> {
-    records: Vec<StoredRecord>,
-    bytes: u64,
+    records: StoredRecords,
     cost: u64,
     /// Size of the log entries that these records came from.
     fetched: u64,
@@ -401,7 +375,16 @@ impl Gathered<'_> {
     fn new(from: Offset, budget: Budget<'_>) -> Gathered<'_> {
         let held = budget.memory.hold_nothing();
         let until = Instant::now() + budget.time;
-        Gathered { records: Vec::new(), bytes: 0, cost: 0, fetched: 0, next: from, budget, until, held, full: false }
+        Gathered {
+            records: StoredRecords::default(),
+            cost: 0,
+            fetched: 0,
+            next: from,
+            budget,
+            until,
+            held,
+            full: false,
+        }
     }
 
     fn full(&self) -> bool {
@@ -486,12 +469,13 @@ impl Gathered<'_> {
         }
         let skip = u32::try_from(self.next.0 - slice.first.0).expect("within the slice");
         records.skip_records(skip).map_err(of_batch)?;
+        self.take_encoded(extent, slice, &mut records);
         for record in records {
             let record = match record.map_err(of_batch)? {
                 Stored::Clear(record) => record,
                 Stored::Sealed(sealed) => open(&sealed)?,
             };
-            let cost = cost(&record);
+            let cost = cost(1, record.size());
             if self.full() || (!self.records.is_empty() && self.cost + cost > self.budget.bytes) {
                 reachable!(Mark::PageFull);
                 if planted(Bug::PageDropsRecord) && self.cost + cost > self.budget.bytes {
@@ -505,7 +489,6 @@ impl Gathered<'_> {
                 return if self.records.is_empty() { Err(ReadError::NoRoom) } else { Ok(()) };
             }
             self.cost += cost;
-            self.bytes += record.size();
             self.records.push(StoredRecord {
                 sequence_number: extent.shard.sequence_number(self.next, slice.time_ms),
                 arrival_ms: slice.time_ms,
@@ -515,6 +498,24 @@ impl Gathered<'_> {
         }
         assert_eq!(self.next, slice.end(), "a slice was read to its end");
         Ok(())
+    }
+
+    /// Adds the first of `records` as they are stored. Leaves every record that needs a decision: one that is encrypted or corrupt,
+    /// or that may not fit into the answer or the node's memory.
+    fn take_encoded(&mut self, extent: &Extent, slice: &IndexEntry, records: &mut Records) {
+        let (mut rest, mut count, mut total) = (records.clone(), 0, self.cost);
+        let Some(encoded) = rest.take_encoded(|size| {
+            (count, total) = (count + 1, total + cost(1, size));
+            !self.full && count <= self.missing() && total <= self.budget.bytes
+        }) else {
+            return;
+        };
+        let total = self.cost + cost(encoded.count() as usize, encoded.size());
+        if self.held.grow_to(total) {
+            let first = extent.shard.sequence_number(self.next, slice.time_ms);
+            (*records, self.cost, self.next) = (rest, total, self.next.advance(encoded.count().into()));
+            self.records.push_encoded(first, slice.time_ms, encoded);
+        }
     }
 }
 

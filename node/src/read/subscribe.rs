@@ -20,7 +20,7 @@ use braid_stream::sequence::SequenceNumber;
 use braid_stream::throttle::TokenBucket;
 use futures_util::Stream;
 
-use super::{Budget, Chunk, GroupReader, ReadError, StoredRecord};
+use super::{Budget, Chunk, GroupReader, ReadError, StoredRecords};
 use crate::clock::NodeClock;
 use crate::memory::{Part, Unread};
 use crate::replication::Waiter;
@@ -44,7 +44,7 @@ const NO_ROOM: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct Event {
     /// In offset order; empty in a sign of life.
-    pub records: Vec<StoredRecord>,
+    pub records: StoredRecords,
     /// Continue after this sequence number; `None` while the shard never had a record.
     pub continuation: Option<SequenceNumber>,
     /// How far the reader is behind the tip, in milliseconds.
@@ -153,7 +153,7 @@ impl Subscription {
                 }
             };
             if !chunk.records.is_empty() || chunk.ended.is_some() {
-                self.wait_for_pace(chunk.bytes).await;
+                self.wait_for_pace(chunk.records.size()).await;
                 return Some(Ok(self.deliver(chunk)));
             }
             // The first event is sent at once: it fixes where the subscription begins.
@@ -207,9 +207,7 @@ impl Subscription {
         }
         self.heard = Some(Instant::now());
         self.over = chunk.ended.is_some();
-        if let Some(last) = chunk.records.last() {
-            self.continuation = Some(last.sequence_number);
-        }
+        self.continuation = chunk.records.last_number().or(self.continuation);
         let behind_ms = chunk.behind_ms(self.clock.now_ms());
         self.unread.hold(chunk.held);
         Event { continuation: self.continuation, behind_ms, ended: chunk.ended, records: chunk.records }

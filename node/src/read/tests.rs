@@ -5,9 +5,10 @@ use std::sync::LazyLock;
 
 use braid_log::{EntryKind, LogId, LogIndex, Term};
 use braid_stream::batch::BatchBuilder;
-use braid_stream::hash::HashRange;
+use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::StreamId;
 use braid_stream::name::PartitionKey;
+use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 
 use super::*;
@@ -75,8 +76,8 @@ fn entry(log_index: u64, first: u64, data: &[&str]) -> (Entry, IndexEntry) {
     (Entry::new(LogId { term: Term(1), index: slice.log_index }, EntryKind::Normal, payload), slice)
 }
 
-fn texts<'a>(gathered: &'a Gathered<'_>) -> Vec<&'a str> {
-    gathered.records.iter().map(|it| std::str::from_utf8(&it.record.data).unwrap()).collect()
+fn texts(gathered: &Gathered<'_>) -> Vec<&'static str> {
+    gathered.records.iter().map(|stored| &*String::from_utf8(stored.record.data.to_vec()).unwrap().leak()).collect()
 }
 
 #[test]
@@ -86,9 +87,9 @@ fn a_slice_is_entered_in_its_middle_and_numbers_follow_the_offsets() {
     gathered.take(&extent(13), &slice, &log, none).unwrap();
     assert_eq!(texts(&gathered), ["b", "c"]);
     assert_eq!(gathered.next, Offset(13));
-    let number = gathered.records[0].sequence_number;
+    let number = gathered.records.iter().next().unwrap().sequence_number;
     assert_eq!((number.offset, number.created_s, number.arrival_s), (Offset(11), CREATED_S, 7));
-    assert_eq!(gathered.bytes, 4);
+    assert_eq!(gathered.records.size(), 4);
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn the_budget_ends_a_batch_within_a_slice_but_never_before_the_first_record() {
 #[test]
 fn a_short_memory_makes_short_answers_and_refuses_only_what_has_no_room_at_all() {
     let (log, slice) = entry(1, 0, &["aaaa", "bbbb", "cccc"]);
-    let memory = Part::new(2 * (5 + RECORD_OVERHEAD) + 10);
+    let memory = Part::new(2 * cost(1, 5) + 10);
     let read = || {
         let mut gathered = Gathered::new(Offset(0), Budget::of(100, 1 << 20, &memory));
         gathered.take(&extent(3), &slice, &log, none).map(|()| gathered)
@@ -128,6 +129,39 @@ fn a_short_memory_makes_short_answers_and_refuses_only_what_has_no_room_at_all()
     assert!(matches!(read(), Err(ReadError::NoRoom)));
     drop(first);
     assert_eq!((memory.held(), texts(&read().unwrap()).len()), (0, 2));
+}
+
+#[test]
+fn an_answer_has_the_same_records_one_by_one_and_encoded_without_explicit_hash_keys() {
+    let hashed = Record { explicit_hash: Some(HashKey(7)), ..record("b") };
+    let stored = [record("a").into(), hashed.into(), Stored::Sealed("c".into()), record("d").into()];
+    let open = |sealed: &Bytes| Ok(record(std::str::from_utf8(sealed).unwrap()));
+    for (from, count) in (0..4).flat_map(|from| (1..=4 - from).map(move |count| (from, count))) {
+        let mut batch = BatchBuilder::new(0);
+        stored.iter().for_each(|record: &Stored| batch.push(shard(0), record.clone()));
+        let slice = IndexEntry { count: 4, ..entry(1, 0, &["a"]).1 };
+        let log = Entry::new(LogId { term: Term(1), index: LogIndex(1) }, EntryKind::Normal, batch.finish().payload);
+        let mut gathered = Gathered::new(Offset(from as u64), budget(count, 1 << 20));
+        gathered.take(&extent(4), &slice, &log, open).unwrap();
+
+        let expected = &["a", "b", "c", "d"][from..from + count];
+        assert_eq!(texts(&gathered), expected);
+        let offsets = gathered.records.iter().map(|stored| stored.sequence_number.offset.0 as usize);
+        assert!(offsets.eq(from..from + count));
+        assert_eq!(gathered.records.last_number().unwrap().offset.advance(1), gathered.next);
+        assert_eq!((gathered.records.cost(), gathered.cost), (cost(count, 2 * count as u64), gathered.records.cost()));
+        let encoded = EncodedRecords::parse(gathered.records.encode()).unwrap();
+        assert!(encoded.records().eq(expected.iter().map(|text| record(text))), "{count} from {from}");
+    }
+}
+
+#[test]
+fn a_slice_stays_in_its_entrys_buffer() {
+    let (log, slice) = entry(1, 0, &["a", "b", "c"]);
+    let mut gathered = Gathered::new(Offset(1), budget(100, 1 << 20));
+    gathered.take(&extent(3), &slice, &log, none).unwrap();
+    assert_eq!(gathered.records.runs().len(), 1);
+    assert!(log.payload().as_ptr_range().contains(&gathered.records.encode().as_ptr()));
 }
 
 #[test]
@@ -213,8 +247,7 @@ fn behind_is_zero_at_the_tip() {
     let mut gathered = Gathered::new(Offset(0), budget(1, 1 << 20));
     gathered.take(&extent(2), &slice, &log, none).unwrap();
     let (records, held) = (&gathered.records, || Part::new(0).hold_nothing());
-    let chunk =
-        |at_tip| Chunk { records: records.clone(), bytes: 0, next: Offset(1), at_tip, ended: None, held: held() };
+    let chunk = |at_tip| Chunk { records: records.clone(), next: Offset(1), at_tip, ended: None, held: held() };
     assert_eq!(chunk(false).behind_ms(9_500), 2_500);
     assert_eq!(chunk(false).behind_ms(1), 0, "a clock behind the stamps");
     assert_eq!(chunk(true).behind_ms(9_500), 0);

@@ -12,12 +12,12 @@ use braid_stream::ids::ShardId;
 use braid_stream::limits::GET_RECORDS_MAX;
 use futures_util::{Stream, StreamExt, stream};
 
-use super::get::{Subject, cost, facts, told};
+use super::get::{Subject, facts, told};
 use super::leader::{Effect, Leader};
 use super::{Service, Target};
 use crate::call::{Call, Error, Fetch, Fetched, Tip, Tips, Watch};
 use crate::read::subscribe::{Event, SIGN_OF_LIFE, SUBSCRIPTION};
-use crate::read::{Budget, ReadError};
+use crate::read::{Budget, ReadError, StoredRecords};
 use crate::remote::CallError;
 use crate::replication::GroupHandle;
 
@@ -30,7 +30,7 @@ impl Service {
         let subject = &self.subject_named(&fetch.stream, fetch.shard).await?;
         let there = |leader: Leader| async move {
             let fetched = leader.remote.fetch(fetch, call.deadline).await?;
-            self.hold(&call.unread, cost(&fetched.event.records)).map_err(CallError::Refused)?;
+            self.hold(&call.unread, fetched.event.records.cost()).map_err(CallError::Refused)?;
             Ok(Fetched { leader: self.router.client_address(leader.node), ..fetched })
         };
         let here = || self.fetch_here(call, subject, fetch);
@@ -52,19 +52,20 @@ impl Service {
             self.throttle.admit(&reader.group, |rates| rates.fetch(&facts, &fetch.reader, records, bytes))
         };
         charge(0, 0)?;
-        let mut event = Event { records: Vec::new(), continuation: None, behind_ms: 0, ended: extent.ended(from) };
+        let mut event =
+            Event { records: StoredRecords::default(), continuation: None, behind_ms: 0, ended: extent.ended(from) };
         let (mut next, mut has_more, mut throttle) = (from, from < extent.shard.next, Duration::ZERO);
         if has_more && fetch.bytes_max > 0 {
             let budget = Budget::of(GET_RECORDS_MAX, fetch.bytes_max, &self.memory.answers).within(call.deadline);
             let chunk = reader.read(shard, from, budget).await.map_err(failed)?;
-            throttle = charge(chunk.records.len() as u64, chunk.bytes)?;
+            throttle = charge(chunk.records.len() as u64, chunk.records.size())?;
             (next, has_more) = (chunk.next, !chunk.at_tip);
             event.behind_ms = chunk.behind_ms(self.clock.now_ms()).max(has_more.into());
             (event.records, event.ended) = (chunk.records, chunk.ended);
             call.unread.hold(chunk.held);
         }
-        event.continuation = match event.records.last() {
-            Some(last) => Some(last.sequence_number),
+        event.continuation = match event.records.last_number() {
+            Some(last) => Some(last),
             None => reader.number_before(shard, next).map_err(failed)?,
         };
         let event = told(Ok(event), &self.router, subject.group, shard).await?;

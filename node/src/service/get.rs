@@ -21,7 +21,7 @@ use super::Service;
 use super::leader::{Effect, Leader};
 use crate::call::{Begun, Call, Child, Error, Event, Events, Read, Reader, Reason, Subscribe};
 use crate::read::subscribe::{self, Interrupted, subscribe};
-use crate::read::{Budget, Extent, GroupReader, ReadError, StoredRecord};
+use crate::read::{Budget, Extent, GroupReader, ReadError};
 use crate::remote::CallError;
 use crate::replication::ProposeError;
 use crate::routing::{RouteError, Router, StreamRoutes};
@@ -80,7 +80,7 @@ impl Service {
         };
         let there = |leader: Leader| async move {
             let read = leader.remote.records(iterator, limit, reader, call.deadline).await?;
-            self.hold(&call.unread, cost(&read.records)).map_err(CallError::Refused)?;
+            self.hold(&call.unread, read.records.cost()).map_err(CallError::Refused)?;
             Ok(read)
         };
         let read = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
@@ -148,7 +148,7 @@ impl Service {
         };
         let behind_ms = chunk.behind_ms(self.clock.now_ms());
         let count = chunk.records.len() as u64;
-        self.throttle.read_done(&reader.group, subject.shard, count, chunk.bytes);
+        self.throttle.read_done(&reader.group, subject.shard, count, chunk.records.size());
         self.readers.note(subject.group, subject.shard, &Reader::Client(who.to_string()), chunk.next);
         let next = match children {
             Some(children) => Err(children),
@@ -169,7 +169,7 @@ impl Service {
             let (service, unread) = (self.clone(), call.unread.clone());
             let events = events.map(move |event| {
                 let event = event?;
-                service.hold(&unread, cost(&event.records))?;
+                service.hold(&unread, event.records.cost())?;
                 Ok(event)
             });
             Ok(Box::pin(events) as Events)
@@ -229,8 +229,7 @@ impl Service {
         Ok(Box::pin(events.then(move |event| {
             let _held_until_the_end = &seat;
             if let Ok(event) = &event {
-                let bytes = event.records.iter().map(|it| it.record.size()).sum();
-                let records = event.records.len() as u64;
+                let (records, bytes) = (event.records.len() as u64, event.records.size());
                 series.outgoing(records, bytes);
                 service.throttle.look_at(group, shard, |load, now| load.read(now, records, bytes));
                 let next = event.continuation.map_or(Offset::ZERO, |last| last.offset.advance(1));
@@ -344,11 +343,6 @@ pub(super) async fn told(
         },
     };
     Ok(Event { records, continuation, behind_ms, ended })
-}
-
-/// The memory of records that another node has sent. Until they are here, they count there.
-pub(super) fn cost(records: &[StoredRecord]) -> u64 {
-    records.iter().map(StoredRecord::cost).sum()
 }
 
 fn subscribed() -> Error {

@@ -11,14 +11,13 @@ use braid_stream::name::{PartitionKey, ProducerName, StreamName};
 use braid_stream::producer::{Bookmark, Epoch, NUMBER_MAX, Receipt};
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;
-use braid_stream::slice::RecordView;
 use bytes::Bytes;
 use tonic::Code;
 
 use super::error::{from_detail, to_detail};
 use super::{from_range, to_range};
 use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
-use crate::read::StoredRecord;
+use crate::read::{Run, StoredRecord, StoredRecords};
 
 // ---------------------------------------------------------------- writing
 
@@ -295,7 +294,7 @@ fn from_stored(it: v1::Record) -> Result<StoredRecord, Error> {
     Ok(StoredRecord { sequence_number, arrival_ms, record })
 }
 
-fn from_all_stored(records: Vec<v1::Record>) -> Result<Vec<StoredRecord>, Error> {
+fn from_all_stored(records: Vec<v1::Record>) -> Result<StoredRecords, Error> {
     records.into_iter().map(from_stored).collect()
 }
 
@@ -326,7 +325,7 @@ pub fn to_read(it: Read) -> v1::GetRecordsResponse {
         Err(children) => (String::new(), children),
     };
     v1::GetRecordsResponse {
-        records: it.records.into_iter().map(to_stored).collect(),
+        records: it.records.iter().map(to_stored).collect(),
         next_shard_iterator: next,
         millis_behind_latest: it.behind_ms,
         child_shards: children.into_iter().map(to_child).collect(),
@@ -343,10 +342,14 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
 
 /// `encoded`: whether the client accepts the records in one buffer.
 pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
-    let (encoded, records) = if encoded { (to_encoded(&it.records), Vec::new()) } else { (None, it.records) };
+    let (encoded, records) = if encoded {
+        (to_encoded(&it.records), Vec::new())
+    } else {
+        (None, it.records.iter().map(to_stored).collect())
+    };
     v1::SubscribeToShardEvent {
         encoded,
-        records: records.into_iter().map(to_stored).collect(),
+        records,
         continuation_sequence_number: it.continuation.map(|number| number.to_string()).unwrap_or_default(),
         millis_behind_latest: it.behind_ms,
         end_of_shard: it.ended.is_some(),
@@ -355,14 +358,12 @@ pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
 }
 
 /// `None` if there are no records.
-fn to_encoded(records: &[StoredRecord]) -> Option<v1::EncodedRecords> {
-    let first = Some(to_position(records.first()?.sequence_number));
-    let views = || records.iter().map(|stored| RecordView { explicit_hash: None, ..stored.record.view() });
-    let mut bytes = Vec::with_capacity(views().map(|record| record.encoded_len()).sum());
-    views().for_each(|record| record.encode(&mut bytes));
-    let runs = records.chunk_by(|a, b| a.arrival_ms == b.arrival_ms);
-    let (run_lengths, run_arrival_ms) = runs.map(|run| (run.len() as u32, run[0].arrival_ms)).unzip();
-    Some(v1::EncodedRecords { records: bytes.into(), first, run_lengths, run_arrival_ms })
+fn to_encoded(records: &StoredRecords) -> Option<v1::EncodedRecords> {
+    let first = Some(to_position(records.runs().first()?.first));
+    let runs = records.runs().chunk_by(|a, b| a.arrival_ms == b.arrival_ms);
+    let (run_lengths, run_arrival_ms) =
+        runs.map(|runs| (runs.iter().map(Run::count).sum::<u32>(), runs[0].arrival_ms)).unzip();
+    Some(v1::EncodedRecords { records: records.encode(), first, run_lengths, run_arrival_ms })
 }
 
 pub fn to_position(number: SequenceNumber) -> v1::RecordPosition {

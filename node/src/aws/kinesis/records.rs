@@ -176,7 +176,7 @@ impl KinesisCall<'_> {
             fault => fault,
         })?;
         let encryption = self.encryption(&stream.name);
-        let records: Vec<Structure> = read.records.into_iter().map(|it| stored(it, encryption)).collect();
+        let records: Vec<Structure> = read.records.iter().map(|it| stored(it, encryption)).collect();
         let (next, ended) = match read.next {
             Ok(next) => (Some(iterator::encode(&next, stream.name.as_str())), None),
             Err(shards) => (None, Some(children(shards))),

@@ -88,7 +88,7 @@ impl KinesisCall<'_> {
 fn to_event(event: Event, first_number: SequenceNumber, encryption: Option<&'static str>) -> Structure {
     let continuation = event.ended.is_none().then(|| event.continuation.unwrap_or(first_number).to_string());
     Structure::new()
-        .with("Records", event.records.into_iter().map(|it| stored(it, encryption)).collect::<Vec<_>>())
+        .with("Records", event.records.iter().map(|it| stored(it, encryption)).collect::<Vec<_>>())
         .with_some("ContinuationSequenceNumber", continuation)
         .with("MillisBehindLatest", event.behind_ms as i64)
         .with_some("ChildShards", event.ended.map(children))
@@ -145,7 +145,7 @@ mod tests {
         let (first, next) = (SequenceNumber::beginning(4, 0), SequenceNumber::beginning(5, 0));
         let told = |event: &Event| to_event(event.clone(), first, None);
         let number = |it: &Structure| it.text("ContinuationSequenceNumber").map(str::to_string);
-        let event = Event { records: Vec::new(), continuation: None, behind_ms: 0, ended: None };
+        let event = Event { records: Default::default(), continuation: None, behind_ms: 0, ended: None };
         assert_eq!(number(&told(&event)), Some(first.to_string()));
         let with = Event { continuation: Some(next), ..event };
         assert_eq!(number(&told(&with)), Some(next.to_string()));
