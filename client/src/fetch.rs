@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 use braid_env::time::from_unix_ms;
 use braid_proto::v1;
 use braid_stream::{GroupId, SequenceNumber};
-use bytes::Bytes;
 
 use crate::admin::shards::{Shard, ShardId};
 use crate::caller::{Reason, Repeat};
 use crate::client::Client;
 use crate::consumer::{Position, Record};
 use crate::error::Error;
+use crate::slice::RecordSlice;
 use crate::wire::{self, Unreadable};
 
 /// The result of [`Client::fetch`].
@@ -62,14 +62,47 @@ impl Client {
         self.fetch_in_group(stream, (shard.id, shard.group), from, max_bytes, reader).await
     }
 
+    /// Like [`fetch`](Client::fetch), but without an allocation or a copy for each record. The records come as a slice, and
+    /// [`Fetched::records`] is empty.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Those of `fetch`.
+    pub async fn fetch_slice(
+        &self,
+        stream: &str,
+        shard: &Shard,
+        from: Position,
+        max_bytes: u64,
+        reader: &str,
+    ) -> Result<(RecordSlice, Fetched), Error> {
+        self.fetch_slice_in_group(stream, (shard.id, shard.group), from, max_bytes, reader).await
+    }
+
     pub(crate) async fn fetch_in_group(
+        &self,
+        stream: &str,
+        shard: (ShardId, GroupId),
+        from: Position,
+        max_bytes: u64,
+        reader: &str,
+    ) -> Result<Fetched, Error> {
+        let (slice, fetched) = self.fetch_slice_in_group(stream, shard, from, max_bytes, reader).await?;
+        // Copied: a record that the caller keeps would otherwise keep the response's whole buffer alive.
+        let mut records = Vec::with_capacity(slice.len());
+        records.extend(slice.iter().map(|record| record.to_record()));
+        Ok(Fetched { records, ..fetched })
+    }
+
+    async fn fetch_slice_in_group(
         &self,
         stream: &str,
         (shard, group): (ShardId, GroupId),
         from: Position,
         max_bytes: u64,
         reader: &str,
-    ) -> Result<Fetched, Error> {
+    ) -> Result<(RecordSlice, Fetched), Error> {
         let (kind, sequence_number, timestamp_ms) = wire::position(from);
         let request = v1::FetchRecordsRequest {
             stream_name: stream.to_owned(),
@@ -88,20 +121,17 @@ impl Client {
                 decode(response).map_err(|error| error.in_answer_to("FetchRecords"))
             }
             Err(error) if error.reason() == Some(Reason::ShardForgotten) => {
-                Ok(Fetched { end_of_shard: true, ..Fetched::default() })
+                Ok((RecordSlice::default(), Fetched { end_of_shard: true, ..Fetched::default() }))
             }
             Err(error) => Err(error.of_shard(shard).context(format!("{shard} can't be read"))),
         }
     }
 }
 
-fn decode(response: v1::FetchRecordsResponse) -> Result<Fetched, Unreadable> {
+fn decode(response: v1::FetchRecordsResponse) -> Result<(RecordSlice, Fetched), Unreadable> {
     let event = response.event.unwrap_or_default();
-    let mut records = wire::records(event.records, event.encoded)?;
-    // Copied: a record that the caller keeps would otherwise keep the response's whole buffer alive.
-    records.iter_mut().for_each(|record| record.data = Bytes::copy_from_slice(&record.data));
-    Ok(Fetched {
-        records,
+    let fetched = Fetched {
+        records: Vec::new(),
         continuation: wire::sequence_number(&event.continuation_sequence_number)?,
         behind_latest: Duration::from_millis(event.millis_behind_latest),
         has_more: response.has_more,
@@ -109,5 +139,6 @@ fn decode(response: v1::FetchRecordsResponse) -> Result<Fetched, Unreadable> {
         children: event.child_shards.iter().map(|child| wire::shard_id(&child.shard_id)).collect::<Result<_, _>>()?,
         throttle: Duration::from_millis(response.throttle_ms.into()),
         time: (response.time_ms > 0).then(|| from_unix_ms(response.time_ms)),
-    })
+    };
+    Ok((RecordSlice::decode(event.records, event.encoded)?, fetched))
 }

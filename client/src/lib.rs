@@ -40,6 +40,7 @@ mod fetch;
 mod group;
 mod options;
 mod producer;
+mod slice;
 mod stream;
 #[cfg(feature = "testing")]
 pub mod testing;
@@ -77,6 +78,7 @@ pub use producer::{
     Ack, Import, Permit, Producer, ProducerOptions, PutAllFailed, PutAllFuture, PutFailed, PutFuture, PutRecord,
     Summary,
 };
+pub use slice::{RecordRef, RecordSlice};
 pub use stream::StreamHandle;
 
 /// Compiles the programs in the guide.

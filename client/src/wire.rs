@@ -10,14 +10,12 @@ mod resources;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::iter::repeat_n;
 use std::time::Duration;
 
 use braid_env::time::{from_unix_ms, unix_ms};
 use braid_proto::v1;
 use braid_stream::Offset;
 use braid_stream::sequence::SECOND_MAX;
-use braid_stream::slice::EncodedRecords;
 use braid_stream::{GroupId, HashKey, HashRange, NodeId, SequenceNumber};
 
 pub(crate) use self::resources::{assignment, resource, secrets, to_worker_report};
@@ -44,7 +42,7 @@ use crate::group::Lease;
 pub(crate) struct Unreadable(String);
 
 impl Unreadable {
-    fn because(why: impl fmt::Display) -> Unreadable {
+    pub(crate) fn because(why: impl fmt::Display) -> Unreadable {
         Unreadable(why.to_string())
     }
 
@@ -330,28 +328,6 @@ pub(crate) fn record(wire: v1::Record) -> Result<Record, Unreadable> {
         partition_key: wire.partition_key,
         data: wire.data,
     })
-}
-
-/// The records of an event, whichever way the node has sent them.
-pub(crate) fn records(single: Vec<v1::Record>, encoded: Option<v1::EncodedRecords>) -> Result<Vec<Record>, Unreadable> {
-    let Some(encoded) = encoded else { return single.into_iter().map(record).collect() };
-    let parsed = EncodedRecords::parse(encoded.records).map_err(Unreadable::because)?;
-    let (count, lengths) = (parsed.count() as usize, encoded.run_lengths);
-    let timed: usize = lengths.iter().map(|length| *length as usize).sum();
-    if timed != count || lengths.len() != encoded.run_arrival_ms.len() {
-        return Err(Unreadable::because(format!("the arrival times don't match {count} records")));
-    }
-    let first = sequence_at(encoded.first.ok_or_else(|| Unreadable::because("records without a position"))?, count)?;
-    let times = lengths.into_iter().zip(encoded.run_arrival_ms).flat_map(|(length, ms)| repeat_n(ms, length as usize));
-    let mut records = Vec::with_capacity(count);
-    records.extend(parsed.iter().zip(times).zip(0..).map(|((view, ms), nth)| Record {
-        sequence_number: SequenceNumber { offset: first.offset.advance(nth), arrival_s: ms / 1_000, ..first },
-        arrival: from_unix_ms(ms),
-        place: None,
-        partition_key: view.partition_key.to_owned(),
-        data: parsed.bytes().slice_ref(view.data),
-    }));
-    Ok(records)
 }
 
 /// The sequence number of the first of `count` consecutive records.

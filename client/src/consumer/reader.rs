@@ -22,6 +22,7 @@ use crate::admin::shards::ShardId;
 use crate::caller::{Contact, Failure, Purpose, Reason, backoff};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
+use crate::slice::RecordSlice;
 use crate::wire::{self, Unreadable};
 
 /// A subscription sends a heartbeat every 5 s. After three missed ones it counts as dead.
@@ -212,7 +213,8 @@ impl Reader {
 
     async fn take_event(&mut self, event: v1::SubscribeToShardEvent) -> Result<(), Pause> {
         let resumed = self.is_served();
-        let mut records = wire::records(event.records, event.encoded).map_err(|e| self.unreadable(&e))?;
+        let mut records =
+            RecordSlice::decode(event.records, event.encoded).map_err(|e| self.unreadable(&e))?.into_records();
         if planted(Bug::ResumeSwallowsEvent) && resumed {
             records.clear();
         }
@@ -277,7 +279,7 @@ impl Reader {
                 Ok(children) => children,
                 Err(pause) => return pause,
             };
-            let records = match wire::records(answer.records, None) {
+            let records = match RecordSlice::decode(answer.records, None).map(RecordSlice::into_records) {
                 Ok(records) => records,
                 Err(why) => return self.unreadable(&why),
             };
