@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use braid_client::{Client, Position, Record, Shard};
+use braid_client::{Client, Position, RecordSlice, Shard};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -133,8 +133,8 @@ impl Scan {
         // A shard whose range starts at offset 0 is empty, unless the range ends before the shard does.
         let candidates = self.shards.iter().filter(|(_, range)| range.start > 0 || self.source.until.is_some());
         for (shard, _) in candidates.rev().take(SHARDS_AT_ONCE) {
-            let fetched = client.fetch(&self.stream, shard, Position::TrimHorizon, PAGE_BYTES, reader).await?;
-            encoder.encode(&unpack(fetched.records), &mut Vec::new())?;
+            let (page, _) = client.fetch_slice(&self.stream, shard, Position::TrimHorizon, PAGE_BYTES, reader).await?;
+            encoder.encode(page.iter(), &mut Vec::new())?;
             if encoder.contents.rows > 0 {
                 break;
             }
@@ -149,33 +149,39 @@ impl Scan {
         let mut writer = Writer { scan: self.clone(), encoder, file: File::create(&path)?, lines: Vec::new() };
         let mut cursor = Some(self.source.start());
         let (mut page, mut expired) = (self.next_page(shard, range.end, &mut cursor).await?, range.end - range.start);
-        while !page.is_empty() {
-            expired = expired.saturating_sub(page.len() as u64);
-            let written = spawn_blocking(move || writer.write(page));
+        while let Some(current) = page {
+            expired = expired.saturating_sub(current.count as u64);
+            let written = spawn_blocking(move || writer.write(&current));
             page = self.next_page(shard, range.end, &mut cursor).await?;
             writer = written.await.expect("the encoder does not panic")?;
         }
         Ok(Part { file: path, contents: writer.encoder.contents, expired })
     }
 
-    /// The next records before the offset `end`. Empty only at the end.
-    async fn next_page(&self, shard: &Shard, end: u64, cursor: &mut Option<Position>) -> Result<Vec<Record>, Error> {
+    /// The next records before the offset `end`, if there are any.
+    async fn next_page(&self, shard: &Shard, end: u64, cursor: &mut Option<Position>) -> Result<Option<Page>, Error> {
         let Source { client, reader, .. } = &self.source;
         while let Some(from) = *cursor {
-            let mut fetched = client.fetch(&self.stream, shard, from, PAGE_BYTES, reader).await?;
+            let (records, fetched) = client.fetch_slice(&self.stream, shard, from, PAGE_BYTES, reader).await?;
             let reached = fetched.continuation;
             let has_more = fetched.has_more && reached.is_none_or(|last| last.offset.0 + 1 < end);
             *cursor = has_more.then(|| reached.map_or(from, Position::AfterSequence));
             if has_more && !fetched.throttle.is_zero() {
                 sleep(fetched.throttle).await;
             }
-            fetched.records.truncate(fetched.records.partition_point(|record| record.sequence_number.offset.0 < end));
-            if !fetched.records.is_empty() {
-                return Ok(fetched.records);
+            let first = records.iter().next().map_or(end, |record| record.sequence_number.offset.0);
+            if first < end {
+                return Ok(Some(Page { count: records.len().min((end - first) as usize), records }));
             }
         }
-        Ok(Vec::new())
+        Ok(None)
     }
+}
+
+/// The first `count` of the records are in the scan's range.
+struct Page {
+    records: RecordSlice,
+    count: usize,
 }
 
 struct Writer {
@@ -186,23 +192,18 @@ struct Writer {
 }
 
 impl Writer {
-    fn write(mut self, page: Vec<Record>) -> Result<Writer, Error> {
+    fn write(mut self, page: &Page) -> Result<Writer, Error> {
         let (progress, bytes_max) = (&self.scan.progress, self.scan.source.spool_bytes_max);
-        let stored = page.len() as u64;
         self.lines.clear();
-        self.encoder.encode(&unpack(page), &mut self.lines)?;
+        self.encoder.encode(page.records.iter().take(page.count), &mut self.lines)?;
         let bytes = self.lines.len() as u64;
         if progress.spooled_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > bytes_max {
             return Err(Error::TooMuchData(bytes_max));
         }
         self.file.write_all(&self.lines)?;
-        progress.read.fetch_add(stored, Ordering::Relaxed);
+        progress.read.fetch_add(page.count as u64, Ordering::Relaxed);
         Ok(self)
     }
-}
-
-fn unpack(page: Vec<Record>) -> Vec<Record> {
-    page.into_iter().flat_map(Record::unpack).collect()
 }
 
 /// Runs `work` in parallel to its caller. Dropping the future cancels it.

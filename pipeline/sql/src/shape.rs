@@ -66,9 +66,25 @@ impl FieldBudget {
 }
 
 impl Shape {
-    /// Returns the value's kind, or `None` for null. Fails for valid JSON that DuckDB may refuse: a lone surrogate, a
-    /// number beyond `DOUBLE`, more than 128 levels.
+    /// `json` is valid, without white space around it. Returns its kind, or `None` for null. Fails for what DuckDB may refuse: a
+    /// lone surrogate, a number beyond `DOUBLE`, more than 128 levels.
     pub fn observe(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
+        let is_plain = |bytes: &[u8]| bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
+        match json.as_bytes() {
+            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => {
+                Observer { shape: self, budget, depth: 0 }.visit_str(&json[1..=text.len()])
+            }
+            // Its type does not depend on its value. Only -0 is a fraction without a point.
+            number if number.len() < WIDE_DIGITS_MIN && is_plain(number) && number != b"-0" => {
+                self.has_fraction = self.has_fraction || number.contains(&b'.');
+                Observer { shape: self, budget, depth: 0 }.saw(Kind::Number)
+            }
+            _ => self.parse(json, budget),
+        }
+    }
+
+    /// The same for any value, at a higher cost.
+    fn parse(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
         let kind =
             Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))?;
         // The parser passes on an integer beyond 64 bits as a fraction.
@@ -348,6 +364,18 @@ mod tests {
                 merged.merge(shape(&values[split..]), &mut FieldBudget::default());
                 assert_eq!(merged.sql_type(), expected, "{values:?}, split at {split}");
             }
+        }
+    }
+
+    #[test]
+    fn a_scalar_has_the_same_shape_without_the_parser() {
+        let numbers = ["0", "-0", "-0.0", "7", "-7", "1.0", "1e2", "999999999999999", "9007199254740993", "1e999"];
+        let texts =
+            [r#""""#, r#""é""#, r#""007""#, r#""1.5""#, r#""2026-01-31T12:00:00Z""#, r#""\u0031""#, r#""\ud800""#];
+        for json in numbers.into_iter().chain(texts).chain(["null", "true"]) {
+            let (mut observed, mut parsed, budget) = (Shape::default(), Shape::default(), &mut FieldBudget::default());
+            assert_eq!(observed.observe(json, budget).ok(), parsed.parse(json, budget).ok(), "{json}");
+            assert_eq!(format!("{observed:?}"), format!("{parsed:?}"), "{json}");
         }
     }
 

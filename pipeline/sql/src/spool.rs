@@ -7,7 +7,7 @@ use std::fmt;
 use std::io::Write;
 use std::sync::Arc;
 
-use braid_client::{Record, SequenceNumber};
+use braid_client::{RecordRef, SequenceNumber};
 use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
 use indexmap::IndexMap;
@@ -47,24 +47,28 @@ impl Attribute {
         }
     }
 
-    /// `*` leaves out the data, which would double the work. The shard is always there: a table needs a column.
+    /// The columns of the view. The shard is always there, because a table needs a column.
     pub fn selected(projection: &Projection) -> Vec<Attribute> {
-        let is_selected = |attribute: &Attribute| match attribute {
-            Attribute::Shard => true,
-            Attribute::Data => projection.names(attribute.definition().0),
-            _ => projection.includes(attribute.definition().0),
-        };
-        Attribute::ALL.into_iter().filter(is_selected).collect()
+        Attribute::ALL
+            .into_iter()
+            .filter(|attribute| *attribute == Attribute::Shard || attribute.is_read(projection))
+            .collect()
     }
 
-    fn write(self, record: &Record, line: &mut Vec<u8>) {
+    /// `*` leaves out the data, which would double the work.
+    fn is_read(self, projection: &Projection) -> bool {
+        let name = self.definition().0;
+        if self == Attribute::Data { projection.names(name) } else { projection.includes(name) }
+    }
+
+    fn write(self, record: &RecordRef<'_>, line: &mut Vec<u8>) {
         write_key(self.definition().1, line);
         let written = match self {
-            Attribute::Key => serde_json::to_writer(line, &record.partition_key),
+            Attribute::Key => serde_json::to_writer(line, record.partition_key),
             Attribute::Shard => serde_json::to_writer(line, &record.sequence_number.shard_index),
             Attribute::SequenceNumber => write!(line, "\"{}\"", record.sequence_number).map_err(serde_json::Error::io),
             Attribute::Arrival => serde_json::to_writer(line, &unix_ms(record.arrival)),
-            Attribute::Data => serde_json::to_writer(line, &String::from_utf8_lossy(&record.data)),
+            Attribute::Data => serde_json::to_writer(line, &String::from_utf8_lossy(record.data)),
         };
         written.expect("a vector grows");
     }
@@ -78,7 +82,7 @@ pub struct Tally {
 }
 
 impl Tally {
-    fn count(&mut self, record: &Record) {
+    fn count(&mut self, record: &RecordRef<'_>) {
         self.records += 1;
         self.example.get_or_insert(record.sequence_number);
     }
@@ -175,30 +179,48 @@ pub struct Encoder {
 
 impl Encoder {
     pub fn new(projection: Arc<Projection>, keeps_non_json: bool) -> Encoder {
-        let attributes = Attribute::selected(&projection);
+        let attributes = Attribute::ALL.into_iter().filter(|attribute| attribute.is_read(&projection)).collect();
         Encoder { projection, attributes, keeps_non_json, contents: Contents::default() }
     }
 
-    /// Appends a line for each row. Aggregates must be unpacked.
-    pub fn encode(&mut self, records: &[Record], lines: &mut Vec<u8>) -> Result<(), Error> {
+    /// Appends a line for each row.
+    pub fn encode<'a>(
+        &mut self,
+        records: impl Iterator<Item = RecordRef<'a>>,
+        lines: &mut Vec<u8>,
+    ) -> Result<(), Error> {
         let mut values = Vec::new();
-        for record in records {
-            self.contents.records += 1;
-            let start = lines.len();
-            let text = std::str::from_utf8(&record.data).unwrap_or_default();
-            if self.split(text, &mut values) {
-                self.write_line(record, &values, lines);
-            } else if !self.write_without_non_finite(record, text, lines) {
-                self.contents.not_json.count(record);
-                if !self.keeps_non_json {
-                    continue;
-                }
-                self.write_line(record, &[], lines);
+        records.for_each(|record| match record.unpack() {
+            None => self.encode_one(&record, &mut values, lines),
+            Some(parts) => {
+                let mut values = Vec::new();
+                parts.iter().for_each(|part| self.encode_one(&part.into(), &mut values, lines));
             }
-            self.contents.rows += 1;
-            self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
-        }
+        });
         self.contents.check_width()
+    }
+
+    /// `values` is scratch space.
+    fn encode_one<'a>(
+        &mut self,
+        record: &RecordRef<'a>,
+        values: &mut Vec<(usize, Option<&'a str>)>,
+        lines: &mut Vec<u8>,
+    ) {
+        self.contents.records += 1;
+        let start = lines.len();
+        let text = std::str::from_utf8(record.data).unwrap_or_default();
+        if self.split(text, values) {
+            self.write_line(record, values, lines);
+        } else if !self.write_without_non_finite(record, text, lines) {
+            self.contents.not_json.count(record);
+            if !self.keeps_non_json {
+                return;
+            }
+            self.write_line(record, &[], lines);
+        }
+        self.contents.rows += 1;
+        self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
     }
 
     /// Lists the fields by index, with the values of the needed ones. False unless `text` is one JSON object.
@@ -209,7 +231,7 @@ impl Encoder {
     }
 
     /// False unless `text` is a JSON object but for Python's `NaN` and `Infinity`.
-    fn write_without_non_finite(&mut self, record: &Record, text: &str, line: &mut Vec<u8>) -> bool {
+    fn write_without_non_finite(&mut self, record: &RecordRef<'_>, text: &str, line: &mut Vec<u8>) -> bool {
         let Some((text, offsets)) = non_finite_to_null(text) else { return false };
         let mut values = Vec::new();
         if !self.split(&text, &mut values) {
@@ -226,7 +248,7 @@ impl Encoder {
         true
     }
 
-    fn write_line(&mut self, record: &Record, values: &[(usize, Option<&str>)], line: &mut Vec<u8>) {
+    fn write_line(&mut self, record: &RecordRef<'_>, values: &[(usize, Option<&str>)], line: &mut Vec<u8>) {
         let Contents { fields, budget, records, .. } = &mut self.contents;
         line.push(b'{');
         // Backwards, because the last of two equal keys wins.
@@ -252,7 +274,7 @@ impl Encoder {
             attribute.write(record, line);
             line.push(b',');
         }
-        line.pop();
+        line.pop_if(|last| *last == b',');
         line.extend_from_slice(b"}\n");
     }
 }
