@@ -42,8 +42,10 @@ pub fn slice(bytes: &[u8]) {
     let mut batch = BatchBuilder::new(0);
     batch.push(ShardId { stream: StreamId(1), index: 0 }, Part::Encoded(records.clone()));
     let batch = BatchView::decode(batch.finish().payload).expect("every replica can apply it");
-    let stored = batch.slices().flat_map(|slice| BatchView::records_at(batch.payload(), slice.pos).expect("a slice"));
-    assert!(stored.eq(records.records().map(|record| Ok(record.into()))));
+    let slice = batch.slices().next().expect("a batch has a slice");
+    let mut stored = BatchView::records_at(batch.payload(), slice.pos).expect("a slice");
+    assert!(stored.clone().eq(records.records().map(|record| Ok(record.into()))));
+    assert_eq!(stored.take_encoded(|_| true), Some(records));
 }
 
 /// A CBOR body. The first byte of the input chooses the operation.
