@@ -59,7 +59,7 @@ impl Client {
         max_bytes: u64,
         reader: &str,
     ) -> Result<Fetched, Error> {
-        self.fetch_in_group(stream, (shard.id, shard.group), from, max_bytes, reader).await
+        self.fetch_slice(stream, shard, from, max_bytes, reader).await.map(copy_records)
     }
 
     /// Like [`fetch`](Client::fetch), but without an allocation or a copy for each record. The records come as a slice, and
@@ -77,25 +77,10 @@ impl Client {
         max_bytes: u64,
         reader: &str,
     ) -> Result<(RecordSlice, Fetched), Error> {
-        self.fetch_slice_in_group(stream, (shard.id, shard.group), from, max_bytes, reader).await
+        self.fetch_in_group(stream, (shard.id, shard.group), from, max_bytes, reader).await
     }
 
     pub(crate) async fn fetch_in_group(
-        &self,
-        stream: &str,
-        shard: (ShardId, GroupId),
-        from: Position,
-        max_bytes: u64,
-        reader: &str,
-    ) -> Result<Fetched, Error> {
-        let (slice, fetched) = self.fetch_slice_in_group(stream, shard, from, max_bytes, reader).await?;
-        // Copied: a record that the caller keeps would otherwise keep the response's whole buffer alive.
-        let mut records = Vec::with_capacity(slice.len());
-        records.extend(slice.iter().map(|record| record.to_record()));
-        Ok(Fetched { records, ..fetched })
-    }
-
-    async fn fetch_slice_in_group(
         &self,
         stream: &str,
         (shard, group): (ShardId, GroupId),
@@ -126,6 +111,13 @@ impl Client {
             Err(error) => Err(error.of_shard(shard).context(format!("{shard} can't be read"))),
         }
     }
+}
+
+/// Copies the records, because one that the caller keeps would otherwise keep the response's whole buffer alive.
+pub(crate) fn copy_records((slice, fetched): (RecordSlice, Fetched)) -> Fetched {
+    let mut records = Vec::with_capacity(slice.len());
+    records.extend(slice.iter().map(|record| record.to_record()));
+    Fetched { records, ..fetched }
 }
 
 fn decode(response: v1::FetchRecordsResponse) -> Result<(RecordSlice, Fetched), Unreadable> {

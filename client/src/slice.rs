@@ -71,7 +71,7 @@ impl RecordSlice {
         self.encoded.iter().flat_map(Encoded::iter).chain(self.single.iter().map(RecordRef::from))
     }
 
-    /// The records share the buffer: one that is kept keeps all of it alive.
+    /// The records share one buffer, which is freed only when the last of them is dropped.
     pub(crate) fn into_records(self) -> Vec<Record> {
         let Some(encoded) = &self.encoded else { return self.single };
         let mut records = Vec::with_capacity(self.len());

@@ -16,7 +16,7 @@ use super::tips::{Tip, Tips};
 use crate::admin::shards::ShardId;
 use crate::consumer::{Cursor, Position, Record, ShardRecords};
 use crate::error::{Error, ErrorKind};
-use crate::fetch::Fetched;
+use crate::fetch::{Fetched, copy_records};
 
 /// Reads a shard without reading ahead: wait with [`ready`](ShardReader::ready), find memory, then [`read`](ShardReader::read).
 ///
@@ -156,5 +156,7 @@ async fn fetch(tips: Arc<Tips>, shard: ShardId, from: Position, max_bytes: u64) 
     let client = member.client.bounded();
     let _permit = tips.fetches.acquire().await.expect("never closed");
     // Boxed, so that the future of a reader that only waits stays small.
-    Box::pin(client.fetch_in_group(&member.stream, (shard, tips.group), from, max_bytes, &member.group)).await
+    Box::pin(client.fetch_in_group(&member.stream, (shard, tips.group), from, max_bytes, &member.group))
+        .await
+        .map(copy_records)
 }
