@@ -330,7 +330,7 @@ impl GroupReader {
         gathered: &mut Gathered<'_>,
     ) -> Result<usize, ReadError> {
         let at_once = if gathered.records.is_empty() { SLICES_AT_ONCE.0 } else { SLICES_AT_ONCE.1 };
-        let room = gathered.budget.bytes.saturating_sub(gathered.cost).min(FETCH_BYTES) as usize;
+        let room = gathered.budget.bytes.saturating_sub(gathered.records.cost()).min(FETCH_BYTES) as usize;
         let found = self.group.read_slices(&slices[..slices.len().min(at_once)], room).await;
         for (slice, bytes) in slices.iter().zip(&found) {
             if !gathered.full() {
@@ -361,7 +361,6 @@ impl GroupReader {
 /// Records collected for an answer.
 struct Gathered<'a> {
     records: StoredRecords,
-    cost: u64,
     /// Size of the log entries that these records came from.
     fetched: u64,
     next: Offset,
@@ -375,16 +374,7 @@ impl Gathered<'_> {
     fn new(from: Offset, budget: Budget<'_>) -> Gathered<'_> {
         let held = budget.memory.hold_nothing();
         let until = Instant::now() + budget.time;
-        Gathered {
-            records: StoredRecords::default(),
-            cost: 0,
-            fetched: 0,
-            next: from,
-            budget,
-            until,
-            held,
-            full: false,
-        }
+        Gathered { records: StoredRecords::default(), fetched: 0, next: from, budget, until, held, full: false }
     }
 
     fn full(&self) -> bool {
@@ -414,8 +404,9 @@ impl Gathered<'_> {
     /// Bytes of log entries to read next. Entries also hold other shards' records. So this assumes that the next ones
     /// hold as much for this shard as those before, and the first ones nothing else.
     fn fetch_bytes(&self) -> usize {
-        let room = self.budget.bytes.saturating_sub(self.cost);
-        let bytes = (room * self.fetched.max(self.cost)).checked_div(self.cost).unwrap_or(room);
+        let cost = self.records.cost();
+        let room = self.budget.bytes.saturating_sub(cost);
+        let bytes = (room * self.fetched.max(cost)).checked_div(cost).unwrap_or(room);
         bytes.min(FETCH_BYTES) as usize
     }
 
@@ -475,20 +466,19 @@ impl Gathered<'_> {
                 Stored::Clear(record) => record,
                 Stored::Sealed(sealed) => open(&sealed)?,
             };
-            let cost = cost(1, record.size());
-            if self.full() || (!self.records.is_empty() && self.cost + cost > self.budget.bytes) {
+            let total = self.records.cost() + cost(1, record.size());
+            if self.full() || (!self.records.is_empty() && total > self.budget.bytes) {
                 reachable!(Mark::PageFull);
-                if planted(Bug::PageDropsRecord) && self.cost + cost > self.budget.bytes {
+                if planted(Bug::PageDropsRecord) && total > self.budget.bytes {
                     self.next = self.next.advance(1);
                 }
                 self.full = true;
                 return Ok(());
             }
-            if !self.held.grow_to(self.cost + cost) {
+            if !self.held.grow_to(total) {
                 self.full = true;
                 return if self.records.is_empty() { Err(ReadError::NoRoom) } else { Ok(()) };
             }
-            self.cost += cost;
             self.records.push(StoredRecord {
                 sequence_number: extent.shard.sequence_number(self.next, slice.time_ms),
                 arrival_ms: slice.time_ms,
@@ -500,20 +490,20 @@ impl Gathered<'_> {
         Ok(())
     }
 
-    /// Adds the first of `records` as they are stored. Leaves every record that needs a decision: one that is encrypted or corrupt,
-    /// or that may not fit into the answer or the node's memory.
+    /// Adds the leading records in their stored encoding. Stops at a record that is encrypted, corrupt or over the budget, and adds
+    /// nothing if the node lacks the memory. The caller handles the rest one by one.
     fn take_encoded(&mut self, extent: &Extent, slice: &IndexEntry, records: &mut Records) {
-        let (mut rest, mut count, mut total) = (records.clone(), 0, self.cost);
+        let (mut rest, mut count, mut total) = (records.clone(), 0, self.records.cost());
         let Some(encoded) = rest.take_encoded(|size| {
             (count, total) = (count + 1, total + cost(1, size));
             !self.full && count <= self.missing() && total <= self.budget.bytes
         }) else {
             return;
         };
-        let total = self.cost + cost(encoded.count() as usize, encoded.size());
+        let total = self.records.cost() + cost(encoded.count() as usize, encoded.size());
         if self.held.grow_to(total) {
             let first = extent.shard.sequence_number(self.next, slice.time_ms);
-            (*records, self.cost, self.next) = (rest, total, self.next.advance(encoded.count().into()));
+            (*records, self.next) = (rest, self.next.advance(encoded.count().into()));
             self.records.push_encoded(first, slice.time_ms, encoded);
         }
     }

@@ -1,6 +1,6 @@
 //! The records of one answer, in the encoding in which the log stores them.
 //!
-//! Invariant: the records are consecutive. Only an API that sends single records pays for each of them.
+//! Invariant: the records are consecutive.
 
 use braid_stream::record::Record;
 use braid_stream::sequence::SequenceNumber;

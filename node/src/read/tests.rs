@@ -149,7 +149,7 @@ fn an_answer_has_the_same_records_one_by_one_and_encoded_without_explicit_hash_k
         let offsets = gathered.records.iter().map(|stored| stored.sequence_number.offset.0 as usize);
         assert!(offsets.eq(from..from + count));
         assert_eq!(gathered.records.last_number().unwrap().offset.advance(1), gathered.next);
-        assert_eq!((gathered.records.cost(), gathered.cost), (cost(count, 2 * count as u64), gathered.records.cost()));
+        assert_eq!(gathered.records.cost(), cost(count, 2 * count as u64));
         let encoded = EncodedRecords::parse(gathered.records.encode()).unwrap();
         assert!(encoded.records().eq(expected.iter().map(|text| record(text))), "{count} from {from}");
     }
@@ -206,7 +206,9 @@ fn a_read_fetches_no_more_than_the_answer_can_hold() {
     let mut gathered = Gathered::new(Offset(0), budget(100, 1_000_000));
     assert_eq!(gathered.fetch_bytes(), 1_000_000);
     // The entries hold three times as much for other shards, and then ten thousand times as much.
-    (gathered.cost, gathered.fetched) = (200_000, 800_000);
+    let (log, slice) = entry(1, 0, &[&"a".repeat(200_000 - cost(1, 1) as usize)]);
+    gathered.take(&extent(1), &slice, &log, none).unwrap();
+    gathered.fetched = 800_000;
     assert_eq!(gathered.fetch_bytes(), 3_200_000);
     gathered.fetched = 2_000_000_000;
     assert_eq!(gathered.fetch_bytes() as u64, FETCH_BYTES);
