@@ -136,8 +136,11 @@ impl Reader {
 
     /// Fills the buffer. Returns whether there may be more to read.
     fn read(&mut self) -> bool {
-        let mut data = Vec::new();
+        let (mut data, held) = (Vec::new(), self.tracker.held_logs());
         for index in 0..self.tracker.tails.len() {
+            if held.contains(self.tracker.tails[index].state.log()) {
+                continue;
+            }
             loop {
                 let (tail, mut notable) = (&mut self.tracker.tails[index], None);
                 let read = tail.read(&self.flow, &mut |text| {

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::host::Host;
+use super::host::{Host, lines};
 
 #[derive(Copy, Clone)]
 enum Tool {
@@ -238,6 +238,29 @@ async fn logrotate_compresses_an_equal_generation_of_the_same_second_which_is_no
     host.logrotate("copytruncate, olddir old, compress, delaycompress");
     host.start();
     host.assert_once(&host.sent(), "started\nmore\n");
+}
+
+#[tokio::test]
+async fn new_lines_wait_for_the_last_lines_of_a_truncated_file_whose_archive_is_being_written() {
+    let mut host = Host::new(1, json!({})).await;
+    fs::create_dir(host.path("old")).unwrap();
+    host.append("app.log", lines(0..1));
+    host.start();
+    host.sent();
+
+    host.signal(Signal::STOP);
+    host.append("app.log", lines(1..2));
+    let compressed = Command::new("gzip").arg("-c").arg(host.path("app.log")).output().unwrap().stdout;
+    let (first_half, second_half) = compressed.split_at(compressed.len() / 2);
+    host.append("old/app.log-20260131.gz", first_half);
+    fs::write(host.path("app.log"), lines(2..3)).unwrap();
+    host.signal(Signal::CONT);
+    host.wait_until("the agent sees the truncation", || {
+        host.metric("unread_bytes") > 0.0 || host.metric("stored_records_total") > 1.0
+    });
+    host.append("old/app.log-20260131.gz", second_half);
+    host.wait_for_metric("stored_records_total", 3.0);
+    assert_eq!(host.sent().concat(), lines(0..3));
 }
 
 #[tokio::test]

@@ -53,6 +53,8 @@ pub struct Tracker {
     /// This scan has added a naming.
     has_learned: bool,
     next_search: Instant,
+    /// An orphan has had no search yet, or files have changed under the last one.
+    is_searching: bool,
     start: Option<Start>,
     /// For archives that are not tails yet: their size, when they were decompressed, and their end if they are complete.
     archives: BTreeMap<(u64, u64), (u64, Instant, Option<Position>)>,
@@ -128,6 +130,7 @@ impl Tracker {
             namings: history.namings,
             has_learned: false,
             next_search: Instant::now(),
+            is_searching: false,
             start: Some(start),
             archives: BTreeMap::new(),
             checkpoint: checkpoint.to_owned(),
@@ -161,7 +164,7 @@ impl Tracker {
                 changes.entry(file.path.clone()).or_insert_with(change);
             }
         }
-        let (heirs, mut is_searched) = self.search(flow, &files, start.as_ref(), changes);
+        let (heirs, is_searched) = self.search(flow, &files, start.as_ref(), changes);
         if std::mem::take(&mut self.has_learned) || !heirs.is_empty() {
             files = self.list(flow, &mut problems);
         }
@@ -176,7 +179,8 @@ impl Tracker {
                 Ok(()) => {}
                 // It was renamed since it was listed, or is still being compressed.
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::WouldBlock) => {
-                    (is_complete, is_searched) = (false, false);
+                    is_complete = false;
+                    self.search_again();
                 }
                 Err(error) => {
                     is_complete &= error.kind() == ErrorKind::Unsupported;
@@ -184,7 +188,7 @@ impl Tracker {
                 }
             }
         }
-        if is_searched {
+        if is_searched && !self.is_searching {
             self.report_gaps(started_ms);
         }
         self.forget_orphans(flow, started_ms, is_complete);
@@ -220,7 +224,11 @@ impl Tracker {
     fn orphan(&mut self, mut state: FileState) {
         (state.missing_since_ms, state.lineage.seen_ns) = (Some(wall_ms()), self.scanned_ns);
         self.orphans.push(state);
-        self.next_search = Instant::now();
+        self.search_again();
+    }
+
+    fn search_again(&mut self) {
+        (self.next_search, self.is_searching) = (Instant::now(), true);
     }
 
     fn list(&self, flow: &Flow, problems: &mut Vec<String>) -> Vec<Listed> {

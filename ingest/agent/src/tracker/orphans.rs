@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use braid_env::time::wall_ms;
+
 use super::search::{Namesake, Search};
 use super::{ARCHIVE_RETRY, FILES_MAX, Start, Tracker};
 use crate::config::Flow;
@@ -15,6 +17,9 @@ use crate::tail::{End, FileState, Identity, modified_ns};
 
 /// An orphan is searched for twice before it becomes a gap: a file can move while the search runs.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a log's newer lines wait at most for a search that files keep changing under.
+const HEIR_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A log gets a further naming when its rotation is reconfigured.
 const NAMINGS_PER_LOG_MAX: usize = 4;
@@ -33,7 +38,15 @@ pub struct Change {
 pub type Changes = BTreeMap<PathBuf, Change>;
 
 impl Tracker {
-    /// Returns the heirs that it has found, and whether the other orphans have none.
+    /// The logs that must not be read now, because the next scan may find older lines of them.
+    pub fn held_logs(&self) -> BTreeSet<PathBuf> {
+        let now_ms = wall_ms();
+        let is_awaited =
+            |orphan: &&FileState| self.is_searching && orphan.is_unexplained() && age(orphan, now_ms) < HEIR_WAIT_MAX;
+        self.orphans.iter().filter(is_awaited).map(|orphan| orphan.log().to_owned()).collect()
+    }
+
+    /// Returns the heirs that it has found, and whether it has looked for those of all orphans.
     pub(super) fn search(
         &mut self,
         flow: &Flow,
@@ -42,6 +55,7 @@ impl Tracker {
         mut changes: Changes,
     ) -> (Vec<Listed>, bool) {
         let is_due = Instant::now() >= self.next_search;
+        self.is_searching = false;
         let is_wanted = |orphan: &&FileState| match orphan.lineage.end {
             _ if orphan.is_closed => false,
             End::Unknown => is_due,
@@ -86,10 +100,12 @@ impl Tracker {
             let namesakes = search.namesakes(&change.target, change.since_ns);
             self.adopt(log, change, namesakes, start.is_some(), lost.contains(log));
         }
-        if is_due {
+        if search.is_pending {
+            self.search_again();
+        } else if is_due {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
         }
-        (heirs, is_due && !search.is_pending)
+        (heirs, is_due)
     }
 
     /// Notes that rotation has made `generation` from a live file, which the agent had seen at `since_ns`.

@@ -39,7 +39,7 @@ pub struct Search<'a> {
     /// The files that the agent has identified. None of them is another one's copy.
     known: BTreeSet<Identity>,
     surroundings: BTreeMap<PathBuf, Vec<Entry>>,
-    /// An archive that is still being written may be the wanted file.
+    /// The wanted file may be an archive that is still being written, or one that has replaced a listed file.
     pub is_pending: bool,
 }
 
@@ -68,16 +68,24 @@ impl<'a> Search<'a> {
         if orphan.path() != orphan.log() && orphan.path().parent() != orphan.target().parent() {
             places.push(orphan.path());
         }
-        let (mut renamed, mut copies) = (Vec::new(), Vec::new());
+        let (mut renamed, mut copies, mut has_vanished) = (Vec::new(), Vec::new(), false);
         for place in places {
             for entry in self.entries(place) {
-                if entry.inode == orphan.identity.inode {
-                    renamed.extend(regular_file(entry.path.clone(), &mut Vec::new()));
+                let found = if entry.inode == orphan.identity.inode {
+                    &mut renamed
                 } else if orphan.position.offset > 0 && is_named_like_copy(orphan, &entry.path) {
-                    copies.extend(regular_file(entry.path.clone(), &mut Vec::new()));
+                    &mut copies
+                } else {
+                    continue;
+                };
+                let mut problems = Vec::new();
+                match regular_file(entry.path.clone(), &mut problems) {
+                    Some(file) => found.push(file),
+                    None => has_vanished |= problems.is_empty(),
                 }
             }
         }
+        self.is_pending |= has_vanished;
         // Without a birth time, an unread file can't be told from a stranger that has reused its inode.
         let is_certain = orphan.identity.born_ns > 0 || orphan.position.offset > 0;
         if let Some(file) = renamed.iter().find(|file| is_certain && orphan.is_in(file)) {
@@ -100,7 +108,10 @@ impl<'a> Search<'a> {
         });
         let mut first = |test: fn(&FileState, &Listed) -> io::Result<bool>| {
             copies.iter().find(|file| {
-                test(orphan, file).inspect_err(|_| self.is_pending |= is_fresh(&file.metadata)).unwrap_or(false)
+                test(orphan, file).unwrap_or_else(|error| {
+                    self.is_pending |= error.kind() == io::ErrorKind::NotFound || is_fresh(&file.metadata);
+                    false
+                })
             })
         };
         first(is_whole_copy).or_else(|| first(is_short_copy)).cloned()
