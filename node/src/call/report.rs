@@ -30,7 +30,7 @@ pub struct NodeReport {
     pub wall_ms: u64,
     /// Its replicas, as they see themselves.
     pub groups: Vec<GroupReport>,
-    /// Whether each of its groups has a leader, and none of its replicas has stopped.
+    /// Whether the cluster has a data group, each of this node's groups has a leader, and none of its replicas has stopped.
     pub ready: bool,
     /// An operator stops it, or asks it to stop if that is safe.
     pub stopping: bool,

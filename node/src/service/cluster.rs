@@ -122,6 +122,8 @@ impl Service {
         // A node that restarts opens the catalog first, and takes seconds for the rest.
         let is_tried = |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|it| it.group == *group);
         let is_open = catalog.state(|c| c.groups_on(me.node)).iter().all(is_tried);
+        // A new cluster's catalog has a leader before it knows any node or group.
+        let is_founded = catalog.state(|c| !c.groups().is_empty());
         let missing_cluster_key = self.missing_cluster_key();
         warnings.extend(missing_cluster_key.iter().map(|what| format!("cluster_key lacks the key for {what}")));
         Ok(NodeReport {
@@ -133,7 +135,7 @@ impl Service {
             uptime: self.started.elapsed(),
             wall_ms: time::wall_ms(),
             warnings,
-            ready: is_open && reports.iter().all(|it| it.leader.is_some() && it.stopped.is_none()),
+            ready: is_founded && is_open && reports.iter().all(|it| it.leader.is_some() && it.stopped.is_none()),
             stopping: false,
             groups: reports,
             space: self.space.now(),

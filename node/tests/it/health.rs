@@ -24,6 +24,21 @@ async fn wait_for_status(ports: [SocketAddr; 2], request: &str, status: u16) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_founder_is_not_ready_before_its_cluster_has_nodes_and_a_data_group() {
+    let mut cluster = TestCluster::empty();
+    cluster.spawn(1, |_| {}).await;
+    let (mut founder, start) = (client(&cluster, 0), Instant::now());
+    // No pause: the founding takes only a few fsyncs.
+    while !founder.node_status(v1::NodeStatusRequest {}).await.is_ok_and(|own| own.get_ref().ready) {
+        assert!(start.elapsed() < BOUND, "the node is never ready");
+    }
+    let status = founder.cluster_status(v1::ClusterStatusRequest {}).await.unwrap().into_inner();
+    assert_eq!(status.nodes.len(), 1);
+    assert!(status.groups.len() > 1, "it has only the catalog");
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_quorum_is_live_but_not_ready_and_says_why() {
     let mut cluster = TestCluster::start_with(|config| config.kinesis_listen = "127.0.0.1:0".parse().ok()).await;
     let ports = [cluster.node(0).client_address(), cluster.node(0).kinesis_address()];

@@ -69,14 +69,23 @@ impl TestCluster {
 
     /// Starts `nodes` nodes. A single node has groups of one replica.
     pub async fn start_nodes(nodes: usize, change: impl Fn(&mut NodeConfig)) -> TestCluster {
-        let dir = tempfile::tempdir().unwrap();
-        let mut this = TestCluster { dir, seeds: String::new(), configs: Vec::new(), nodes: Vec::new() };
+        let mut this = TestCluster::empty();
         this.start_at_new_addresses(nodes, change).await;
         this
     }
 
+    pub fn empty() -> TestCluster {
+        TestCluster { dir: tempfile::tempdir().unwrap(), seeds: String::new(), configs: Vec::new(), nodes: Vec::new() }
+    }
+
     /// Starts all nodes with their data, if they have any, at other addresses than before.
     pub async fn start_at_new_addresses(&mut self, nodes: usize, change: impl Fn(&mut NodeConfig)) {
+        self.spawn(nodes, change).await;
+        self.ready().await;
+    }
+
+    /// The same, but returns as soon as they listen.
+    pub async fn spawn(&mut self, nodes: usize, change: impl Fn(&mut NodeConfig)) {
         let mut listeners = Vec::new();
         for _ in 0..nodes {
             listeners.push(Listeners { peer: bind().await, client: bind().await });
@@ -98,7 +107,6 @@ impl TestCluster {
             self.configs.push(config.clone());
             self.nodes.push(Some(Node::start_on(config, l).await.unwrap()));
         }
-        self.ready().await;
     }
 
     /// Starts node `i` again with its data, at another address, of which only its own configuration knows.
