@@ -21,7 +21,7 @@ pub use marks::{Kind, Mark};
 #[macro_export]
 macro_rules! reachable {
     ($mark:expr) => {
-        $crate::watch::reached($mark)
+        $crate::watch::reached(const { $mark })
     };
 }
 
