@@ -39,7 +39,7 @@ pub struct Search<'a> {
     /// The files that the agent has identified. None of them is another one's copy.
     known: BTreeSet<Identity>,
     surroundings: BTreeMap<PathBuf, Vec<Entry>>,
-    /// The wanted file may be an archive that is still being written, or one that has replaced a listed file.
+    /// The search must be repeated: an archive is still being written, or a candidate has vanished since it was listed.
     pub is_pending: bool,
 }
 
