@@ -19,6 +19,7 @@
 //! the simulated one is [`sim`].
 
 mod direct;
+mod huge_page;
 mod real;
 pub mod sim;
 mod threads;

@@ -13,20 +13,19 @@
 //! The first write to a preallocated block also changes the file's extents, so its fsync has to commit the file system's
 //! journal. Small writes therefore write zeroes ahead, once for many of them.
 
-use std::cell::RefCell;
 use std::fs;
-use std::io;
+use std::io::{self, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::Mutex;
 
 use bytes::Bytes;
 
+use super::huge_page::HugePage;
+
 /// A multiple of the sector size of common disks.
 const BLOCK: usize = 4096;
-
-/// The most bytes in one system call.
-const STAGE_BYTES: usize = 2 << 20;
 
 /// A larger write is not worth writing its blocks twice.
 const SMALL_BYTES: u64 = 64 << 10;
@@ -35,10 +34,8 @@ const SMALL_BYTES: u64 = 64 << 10;
 /// same entry's on all replicas, so that no quorum could hide it.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
-thread_local! {
-    /// Room for [`STAGE_BYTES`] at an aligned address. Reused, so that its pages are mapped only once.
-    static STAGE: RefCell<Vec<u8>> = RefCell::new(vec![0; STAGE_BYTES + BLOCK]);
-}
+/// The aligned buffers that no write is using, at most one for each write thread. The last one is the likeliest to be in the CPU's cache.
+static STAGES: Mutex<Vec<HugePage>> = Mutex::new(Vec::new());
 
 pub(super) struct DirectWriter {
     /// `None` once the file system has refused a direct write.
@@ -63,10 +60,11 @@ impl DirectWriter {
     /// write them through that handle instead.
     pub(super) fn write(&mut self, buffered: &fs::File, offset: u64, bufs: &[Bytes]) -> io::Result<bool> {
         let known = self.tail.take().filter(|(end, _)| *end == offset);
-        let Some(direct) = &self.direct else { return Ok(false) };
+        let Some(mut direct) = self.direct.as_ref() else { return Ok(false) };
         let end = offset + super::bytes_in(bufs);
-        // The zeroes must not make the file longer, and it may have been cut since the last write.
-        let room = buffered.metadata()?.len() / BLOCK as u64 * BLOCK as u64;
+        // The zeroes must not make the file longer, and it may have been cut since the last write. After a `stat`, Linux
+        // would give the next write a finer timestamp, and so change the inode every time.
+        let room = direct.seek(SeekFrom::End(0))? / BLOCK as u64 * BLOCK as u64;
         if end > room {
             return Ok(false);
         }
@@ -81,10 +79,10 @@ impl DirectWriter {
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
         let ahead = zeroes_ahead(offset..end, self.zeroed, room, crate::random::below);
-        let written = STAGE.with_borrow_mut(|stage| {
-            let tail = write_blocks(direct, start, pieces, aligned(stage))?;
+        let written = with_stage(|stage| {
+            let tail = write_blocks(direct, start, pieces, stage)?;
             let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
-            write_blocks(direct, ahead.start, std::iter::once(zeroes), aligned(stage)).map(|_| tail)
+            write_blocks(direct, ahead.start, std::iter::once(zeroes), stage).map(|_| tail)
         });
         match written {
             Ok(tail) => (self.tail, self.zeroed) = (Some((end, tail)), self.zeroed.max(ahead.end)),
@@ -129,9 +127,13 @@ fn write_blocks<'a>(
     Ok(stage[filled - filled % BLOCK..filled].to_vec())
 }
 
-fn aligned(stage: &mut [u8]) -> &mut [u8] {
-    let skip = stage.as_ptr().align_offset(BLOCK);
-    &mut stage[skip..skip + STAGE_BYTES]
+fn with_stage<T>(write: impl FnOnce(&mut [u8]) -> io::Result<T>) -> io::Result<T> {
+    let stages = || STAGES.lock().expect("no panic while locked");
+    let unused = stages().pop();
+    let mut stage = unused.map_or_else(HugePage::new, Ok)?;
+    let written = write(stage.bytes());
+    stages().push(stage);
+    written
 }
 
 fn is_refusal(error: &io::Error) -> bool {
