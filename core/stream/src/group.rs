@@ -20,6 +20,7 @@ mod opening;
 mod producers;
 mod refused;
 mod settings;
+mod shard_table;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -171,7 +172,7 @@ impl Group {
 
     /// All shards, open and closed, by id.
     pub fn shards(&self) -> impl ExactSizeIterator<Item = &Shard> {
-        self.shards.by_id.values()
+        self.shards.by_id.all().iter()
     }
 
     /// Tables of leases. Only one group has any.
@@ -279,7 +280,7 @@ impl Group {
         let at_ms = self.head.advance_time(command.at_ms);
         let opened = self.shards.open(&command.shards, at_ms, &self.gone)?;
         for id in &opened {
-            self.producers.inherit(&self.shards.by_id[id], &command.producers);
+            self.producers.inherit(self.shards.by_id.get(id).expect("it was just opened"), &command.producers);
             if !planted(Bug::ChildTakesAll) {
                 self.only_producers.set(id.stream, command.only_producer.clone());
             }

@@ -17,13 +17,13 @@ use super::gone::Gone;
 use super::head::Head;
 use super::producers::Producers;
 use super::settings::Settings;
+use super::shard_table::ShardTable;
 use super::shards::Shards;
 use crate::consumer_group::ConsumerGroups;
 use crate::ids::{GroupId, ShardId, StreamId};
 use crate::level::Level;
 use crate::producer::OnlyProducers;
 use crate::sections::{self, Sections};
-use crate::shard::Shard;
 use crate::tables::Tables;
 use crate::versioned::{self, DecodeError};
 
@@ -57,7 +57,7 @@ type Flat = (
     Option<u64>,
     u64,
     Option<u64>,
-    BTreeMap<ShardId, Shard>,
+    ShardTable,
     BTreeMap<StreamId, u64>,
     BTreeMap<StreamId, u64>,
     BTreeMap<ShardId, u64>,

@@ -5,12 +5,11 @@
 //!
 //! Not here: how shards are opened (`opening.rs`).
 
-use std::collections::BTreeMap;
-
 use braid_probe::{Bug, Mark, planted, sometimes};
 use serde::{Deserialize, Serialize};
 
 use super::producers::Producers;
+use super::shard_table::ShardTable;
 use super::{Placed, Refused, SealRefused, SliceResult, TrimRefused, Violation};
 use crate::batch::{BatchView, Slice, Terms};
 use crate::command::{SealShard, SetSettings, ShardTrim};
@@ -22,13 +21,12 @@ use crate::shard::{Shard, ShardState};
 /// The section's state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Shards {
-    pub(super) by_id: BTreeMap<ShardId, Shard>,
+    pub(super) by_id: ShardTable,
 }
 
 impl Shards {
     pub(super) fn of(&self, stream: StreamId) -> impl Iterator<Item = &Shard> {
-        let bound = |index| ShardId { stream, index };
-        self.by_id.range(bound(0)..=bound(u32::MAX)).map(|(_, shard)| shard)
+        self.by_id.of_stream(stream).iter()
     }
 
     /// Returns one result per slice, in the payload's order.
@@ -152,8 +150,7 @@ impl Shards {
 
     /// Returns the number of shards whose settings changed.
     pub(super) fn set(&mut self, command: &SetSettings) -> usize {
-        let bound = |index| ShardId { stream: command.stream, index };
-        let shards = self.by_id.range_mut(bound(0)..=bound(u32::MAX)).map(|(_, shard)| shard);
+        let shards = self.by_id.of_stream_mut(command.stream).iter_mut();
         shards.map(|shard| (shard.retention_ms, shard.limits) = (command.retention_ms, command.limits)).count()
     }
 
@@ -163,9 +160,7 @@ impl Shards {
         if planted(Bug::DropLeavesShard) && gone.len() > 1 {
             gone.pop();
         }
-        for id in &gone {
-            self.by_id.remove(id);
-        }
+        self.by_id.remove_all(&gone);
         gone
     }
 
@@ -173,14 +168,12 @@ impl Shards {
     pub(super) fn remove_closed(&mut self, shards: &[ShardId]) -> Vec<ShardId> {
         let is_closed = |id: &ShardId| self.by_id.get(id).is_some_and(|shard| !shard.is_open());
         let gone: Vec<ShardId> = shards.iter().copied().filter(is_closed).collect();
-        for id in &gone {
-            self.by_id.remove(id);
-        }
+        self.by_id.remove_all(&gone);
         gone
     }
 
     pub(super) fn check(&self, group_time_ms: u64, found: &mut Vec<Violation>) {
-        for (&key, shard) in &self.by_id {
+        for (&key, shard) in self.by_id.iter() {
             if key != shard.id {
                 found.push(Violation::WrongKey { key, id: shard.id });
             }
@@ -210,7 +203,7 @@ impl Shards {
     }
 
     fn check_overlaps(&self, found: &mut Vec<Violation>) {
-        let mut open: Vec<&Shard> = self.by_id.values().filter(|shard| shard.is_open()).collect();
+        let mut open: Vec<&Shard> = self.by_id.all().iter().filter(|shard| shard.is_open()).collect();
         open.sort_by_key(|shard| (shard.id.stream, shard.range));
         for pair in open.windows(2) {
             let [a, b] = pair else { continue };
