@@ -20,7 +20,11 @@ impl HashKey {
 
     /// The MD5 of the key's UTF-8 bytes, read as a big-endian number, as in Kinesis.
     pub fn of_partition_key(key: &str) -> HashKey {
-        HashKey(u128::from_be_bytes(Md5::digest(key.as_bytes()).into()))
+        HashKey::of_key_bytes(key.as_bytes())
+    }
+
+    pub(crate) fn of_key_bytes(key: &[u8]) -> HashKey {
+        HashKey(u128::from_be_bytes(Md5::digest(key).into()))
     }
 
     /// Parses `0` or a decimal number below 2^128 without a sign or leading zeros (Kinesis' pattern

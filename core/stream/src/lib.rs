@@ -24,6 +24,7 @@ pub mod level;
 pub mod limits;
 pub mod listing;
 pub mod load;
+mod md5_lanes;
 pub mod moves;
 pub mod name;
 pub mod outage;

@@ -72,7 +72,8 @@ struct Slot {
 #[derive(Clone, Debug)]
 struct Key {
     hash: HashKey,
-    text: String,
+    /// The first [`KEY_BYTES`] of its UTF-8, which may end within a character.
+    text: Vec<u8>,
     /// At most this part of its demand may belong to other keys.
     error: u64,
 }
@@ -142,15 +143,15 @@ impl ShardLoad {
 
     /// Counts a record of `bytes` (data plus key) that was admitted or refused.
     pub fn write(&mut self, now: Duration, limits: &Limits, hash: HashKey, text: &str, bytes: u64, admitted: bool) {
-        self.write_all(now, limits, [(hash, text, bytes)], admitted);
+        self.write_all(now, limits, [(hash, text.as_bytes(), bytes)], admitted);
     }
 
-    /// The same for several records, each as its hash key, partition key and bytes.
+    /// The same for several records, each as its hash key, partition key in UTF-8, and bytes.
     pub fn write_all<'a>(
         &mut self,
         now: Duration,
         limits: &Limits,
-        records: impl IntoIterator<Item = (HashKey, &'a str, u64)>,
+        records: impl IntoIterator<Item = (HashKey, &'a [u8], u64)>,
         admitted: bool,
     ) {
         self.halve(now);
@@ -159,7 +160,7 @@ impl ShardLoad {
             let demand = demand(limits, bytes);
             (count, all_bytes, all_demand) = (count + 1, all_bytes + bytes, all_demand + demand);
             self.bins[self.bin_of(hash)] += demand;
-            self.see(hash, text, demand);
+            self.see(hash, &text[..text.len().min(KEY_BYTES)], demand);
         }
         let slot = self.slot_at(now);
         slot.demand += all_demand;
@@ -214,7 +215,7 @@ impl ShardLoad {
         let percent = |demand: u64| demand as f64 * 100.0 / total;
         let hot = |(key, demand): &(&Key, u64)| HotKey {
             hash: key.hash,
-            text: key.text.clone(),
+            text: key.text.utf8_chunks().next().map_or("", |chunk| chunk.valid()).to_owned(),
             percent: percent(*demand),
             error_percent: percent(key.error),
         };
@@ -297,7 +298,7 @@ impl ShardLoad {
 
     /// Space-Saving (Metwally, Agrawal, El Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data
     /// Streams", 2005): a new key replaces the one with the least demand, and inherits that demand.
-    fn see(&mut self, hash: HashKey, text: &str, demand: u64) {
+    fn see(&mut self, hash: HashKey, text: &[u8], demand: u64) {
         let (tag, mut least, mut least_demand) = (hash.0 as u64, 0, u64::MAX);
         for (nth, counter) in self.counters.iter_mut().enumerate() {
             if counter.tag == tag && self.keys[nth].hash == hash {
@@ -308,13 +309,13 @@ impl ShardLoad {
                 select_unpredictable(counter.demand < least_demand, (nth, counter.demand), (least, least_demand));
         }
         if self.keys.len() < KEYS {
-            self.keys.push(Key { hash, text: beginning(text).to_owned(), error: 0 });
+            self.keys.push(Key { hash, text: text.to_vec(), error: 0 });
             self.counters.push(Counter { tag, demand });
             return;
         }
         let key = &mut self.keys[least];
         key.text.clear();
-        key.text.push_str(beginning(text));
+        key.text.extend_from_slice(text);
         (key.hash, key.error) = (hash, least_demand);
         self.counters[least] = Counter { tag, demand: least_demand + demand };
     }
@@ -359,10 +360,4 @@ fn halvings(now: Duration) -> u64 {
 fn demand(limits: &Limits, bytes: u64) -> u64 {
     let by_bytes = bytes.saturating_mul(1_000_000) / limits.write_bytes_per_s;
     by_bytes.max(1_000_000 / limits.write_records_per_s).max(1)
-}
-
-/// The beginning of `text`: at most [`KEY_BYTES`] bytes, and only whole characters.
-fn beginning(text: &str) -> &str {
-    let end = (0..=text.len().min(KEY_BYTES)).rev().find(|at| text.is_char_boundary(*at));
-    &text[..end.unwrap_or(0)]
 }

@@ -11,6 +11,8 @@ use bytes::{BufMut, Bytes};
 
 use crate::batch::{BatchError, array_at, u32_at};
 use crate::hash::HashKey;
+use crate::limits::PARTITION_KEY_CHARS_MAX;
+use crate::md5_lanes::Hashes;
 use crate::name::PartitionKey;
 use crate::record::{Record, Stored};
 
@@ -29,7 +31,7 @@ pub struct RecordView<'a> {
     pub data: &'a [u8],
 }
 
-impl<'a> RecordView<'a> {
+impl RecordView<'_> {
     /// The hash key that chooses the record's shard.
     pub fn hash_key(&self) -> HashKey {
         self.explicit_hash.unwrap_or_else(|| HashKey::of_partition_key(self.partition_key))
@@ -57,18 +59,6 @@ impl<'a> RecordView<'a> {
         out.put_slice(self.partition_key.as_bytes());
         out.put_slice(self.data);
     }
-
-    /// The record that starts at byte `at`, and where it ends.
-    #[inline]
-    fn decode(bytes: &'a [u8], at: usize) -> Result<(RecordView<'a>, usize), BatchError> {
-        let spans = Spans::at(bytes, at)?;
-        if spans.flags == RECORD_FLAG_SEALED {
-            return Err(BatchError::UnknownFlags { at });
-        }
-        let key = PartitionKey::check(&bytes[spans.key..spans.data]).map_err(|error| BatchError::Key { at, error })?;
-        let data = &bytes[spans.data..spans.end];
-        Ok((RecordView { partition_key: key, explicit_hash: spans.explicit_hash(bytes), data }, spans.end))
-    }
 }
 
 impl Record {
@@ -94,8 +84,8 @@ impl EncodedRecords {
         }
         let (mut at, mut count, mut size, mut largest) = (0, 0, 0, 0);
         while count == 0 || at < bytes.len() {
-            let (record, end) = RecordView::decode(&bytes, at)?;
-            (at, count, size, largest) = (end, count + 1, size + record.size(), largest.max(record.size()));
+            let record = Spans::checked(&bytes, at)?;
+            (at, count, size, largest) = (record.end, count + 1, size + record.size(), largest.max(record.size()));
         }
         Ok(EncodedRecords { bytes, count, size, largest })
     }
@@ -129,11 +119,36 @@ impl EncodedRecords {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = RecordView<'_>> {
+        self.spans().map(|spans| RecordView {
+            partition_key: std::str::from_utf8(spans.key(&self.bytes)).expect("checked when parsed"),
+            explicit_hash: spans.explicit_hash(&self.bytes),
+            data: &self.bytes[spans.data..spans.end],
+        })
+    }
+
+    /// Each record's partition key, as UTF-8, and its [size](RecordView::size).
+    pub fn keys_and_sizes(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.spans().map(|spans| (spans.key(&self.bytes), spans.size()))
+    }
+
+    /// The [hash keys](RecordView::hash_key) of all records of `slices`, in order. Several times faster than one by one.
+    pub fn hash_keys<'a>(slices: impl Iterator<Item = &'a EncodedRecords> + Clone) -> Vec<HashKey> {
+        let mut hashes = Hashes::with_capacity(slices.clone().map(|slice| slice.count as usize).sum());
+        for slice in slices {
+            slice.spans().for_each(|spans| match spans.explicit_hash(&slice.bytes) {
+                Some(hash) => hashes.push_explicit(hash),
+                None => hashes.push_key(spans.key(&slice.bytes)),
+            });
+        }
+        hashes.finish()
+    }
+
+    fn spans(&self) -> impl Iterator<Item = Spans> {
         let mut at = 0;
         iter::repeat_n((), self.count as usize).map(move |()| {
-            let (record, end) = RecordView::decode(&self.bytes, at).expect("checked when parsed");
-            at = end;
-            record
+            let spans = Spans::at(&self.bytes, at).expect("checked when parsed");
+            at = spans.end;
+            spans
         })
     }
 
@@ -185,6 +200,30 @@ impl Spans {
         if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
     }
 
+    /// The same for a record that must be in clear text, with a valid key.
+    #[inline]
+    fn checked(region: &[u8], at: usize) -> Result<Spans, BatchError> {
+        let spans = Spans::at(region, at)?;
+        if spans.flags == RECORD_FLAG_SEALED {
+            return Err(BatchError::UnknownFlags { at });
+        }
+        let key = spans.key(region);
+        if !((1..=PARTITION_KEY_CHARS_MAX).contains(&key.len()) && key.is_ascii()) {
+            PartitionKey::check(key).map_err(|error| BatchError::Key { at, error })?;
+        }
+        Ok(spans)
+    }
+
+    #[inline]
+    fn key<'a>(&self, region: &'a [u8]) -> &'a [u8] {
+        &region[self.key..self.data]
+    }
+
+    #[inline]
+    fn size(&self) -> u64 {
+        (self.end - self.key) as u64
+    }
+
     #[inline]
     fn explicit_hash(&self, region: &[u8]) -> Option<HashKey> {
         let has_hash = self.flags & RECORD_FLAG_HASH != 0;
@@ -217,12 +256,12 @@ impl Records {
     pub fn take_encoded(&mut self, mut fits: impl FnMut(u64) -> bool) -> Option<EncodedRecords> {
         let (start, mut count, mut size, mut largest) = (self.at, 0, 0, 0);
         while self.left > 0
-            && let Ok((record, end)) = RecordView::decode(&self.region, self.at)
-            && (self.left > 1 || end == self.region.len())
+            && let Ok(record) = Spans::checked(&self.region, self.at)
+            && (self.left > 1 || record.end == self.region.len())
             && fits(record.size())
         {
             (count, size, largest) = (count + 1, size + record.size(), largest.max(record.size()));
-            (self.at, self.left) = (end, self.left - 1);
+            (self.at, self.left) = (record.end, self.left - 1);
         }
         (count > 0).then(|| EncodedRecords { bytes: self.region.slice(start..self.at), count, size, largest })
     }

@@ -39,6 +39,11 @@ pub fn slice(bytes: &[u8]) {
     let mut encoded = Vec::new();
     records.iter().for_each(|record| record.encode(&mut encoded));
     assert_eq!(encoded, bytes);
+    // Repeated, so that even one record fills the lanes of the MD5.
+    let slices = std::iter::repeat_n(&records, 20);
+    let hashes: Vec<_> = slices.clone().flat_map(EncodedRecords::iter).map(|record| record.hash_key()).collect();
+    assert_eq!(EncodedRecords::hash_keys(slices), hashes);
+    assert!(records.keys_and_sizes().eq(records.iter().map(|record| (record.partition_key.as_bytes(), record.size()))));
     let mut batch = BatchBuilder::new(0);
     batch.push(ShardId { stream: StreamId(1), index: 0 }, Part::Encoded(records.clone()));
     let batch = BatchView::decode(batch.finish().payload).expect("every replica can apply it");

@@ -19,6 +19,7 @@ use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
 use braid_stream::name::StreamName;
 use braid_stream::record::{Record, RequestError, check_sizes};
 use braid_stream::sequence::SequenceNumber;
+use braid_stream::shard_map::Route;
 use braid_stream::slice::EncodedRecords;
 use futures_util::{StreamExt, stream};
 
@@ -35,9 +36,8 @@ const PUTS_AT_ONCE: usize = 4;
 struct Checked<'a> {
     /// Its index in the call.
     nth: usize,
-    shard: &'a StreamShard,
-    /// Where its records' hash keys begin among those of the call.
-    first_hash: usize,
+    route: &'a Route,
+    hashes: &'a [HashKey],
 }
 
 impl Service {
@@ -103,13 +103,14 @@ impl Service {
         verdicts: &mut [Option<Verdict>],
     ) {
         let Some(handle) = self.takes_encoded(routes, group).await else { return };
-        let (checked, hashes) = check_ranges(routes, group, slices);
-        let id = |checked: &Checked<'_>| routes.stream.shard_id(slices[checked.nth].shard);
-        let facts = shard_facts(routes, &handle, checked.iter().map(|checked| (id(checked), checked.shard.range)));
+        let hashes = EncodedRecords::hash_keys(slices.iter().map(|slice| &slice.records));
+        let checked = check_ranges(routes, group, slices, &hashes);
+        let facts =
+            shard_facts(routes, &handle, checked.iter().map(|checked| (checked.route.shard, checked.route.range)));
         let admitted: Vec<_> = self.throttle.admit(&handle, |rates| {
             let admit = |(checked, facts): (&'_ Checked<'_>, _)| {
-                let series = rates.write_slice(facts, &slices[checked.nth].records, &hashes[checked.first_hash..])?;
-                Some((checked.nth, id(checked), checked.shard.created_s, series))
+                let series = rates.write_slice(facts, &slices[checked.nth].records, checked.hashes)?;
+                Some((checked.nth, checked.route.shard, checked.route.created_s, series))
             };
             checked.iter().zip(&facts).filter_map(admit).collect()
         });
@@ -180,18 +181,22 @@ fn check_slice_sizes(slices: &[Slice], limits: &Limits) -> Result<(), RequestErr
     if fits { Ok(()) } else { check_sizes(all().flat_map(EncodedRecords::iter).map(|record| record.size()), limits) }
 }
 
-/// The slices of the group's open shards that hold only their own shard's records, and the hash keys of those records.
-fn check_ranges<'a>(routes: &'a StreamRoutes, group: GroupId, slices: &[Slice]) -> (Vec<Checked<'a>>, Vec<HashKey>) {
+/// The slices of the group's open shards that hold only their own shard's records. `hashes` are those of all records.
+fn check_ranges<'a>(
+    routes: &'a StreamRoutes,
+    group: GroupId,
+    slices: &[Slice],
+    mut hashes: &'a [HashKey],
+) -> Vec<Checked<'a>> {
     let mut checked = Vec::with_capacity(slices.len());
-    let mut hashes = Vec::with_capacity(slices.iter().map(|slice| slice.records.count() as usize).sum());
     for (nth, slice) in slices.iter().enumerate() {
-        let shard = routes.stream.shards.get(&slice.shard).filter(|shard| shard.group == group && shard.is_open());
-        let Some(shard) = shard else { continue };
-        let first_hash = hashes.len();
-        hashes.extend(slice.records.iter().map(|record| record.hash_key()));
-        if hashes[first_hash..].iter().all(|hash| shard.range.contains(*hash)) {
-            checked.push(Checked { nth, shard, first_hash });
+        let hashes = hashes.split_off(..slice.records.count() as usize).expect("each record has a hash key");
+        let route = routes.map.lookup(hashes[0]);
+        if (route.shard.index, route.group) == (slice.shard, group)
+            && hashes.iter().all(|hash| route.range.contains(*hash))
+        {
+            checked.push(Checked { nth, route, hashes });
         }
     }
-    (checked, hashes)
+    checked
 }

@@ -209,7 +209,7 @@ impl Rates<'_> {
             true => gate.throttle.write_all(now, count, bytes).inspect_err(|_| gate.series.throttled_records(count)),
             false => Ok(()),
         };
-        let each = records.iter().map(|(hash, record)| (*hash, record.partition_key.as_str(), record.size()));
+        let each = records.iter().map(|(hash, record)| (*hash, &record.partition_key.as_bytes()[..], record.size()));
         gate.load.write_all(now, &facts.limits, each, verdict.is_ok());
         verdict.map(|()| gate.series.clone())
     }
@@ -230,7 +230,7 @@ impl Rates<'_> {
         {
             return None;
         }
-        let each = records.iter().zip(hashes).map(|(record, hash)| (*hash, record.partition_key, record.size()));
+        let each = records.keys_and_sizes().zip(hashes).map(|((key, size), hash)| (*hash, key, size));
         gate.load.write_all(now, &facts.limits, each, true);
         Some(gate.series.clone())
     }
