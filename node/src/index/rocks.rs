@@ -40,8 +40,12 @@ const WRITE_BUFFERS: i32 = 2;
 const BACKGROUND_JOBS: i32 = 2;
 /// Entries stored under one key. A batch for ten thousand shards has one slice for each of them, and with one key per
 /// slice, writing these keys would be most of the cost of applying it. So a shard's last few entries wait in memory, 56
-/// bytes each, until there are this many or the index is flushed.
+/// bytes each, until there are at least this many or the index is flushed.
 const PACK_ENTRIES: usize = 16;
+/// Tails may grow to several packs while a group's tails stay within about this many entries. A shard's first pack costs RocksDB a
+/// search through cold memory, and the next ones are inserted beside it.
+const TAIL_ENTRIES_PER_GROUP: usize = 16 << 10;
+const TAIL_PACKS_MAX: usize = 8;
 /// Deletions per write batch, so that trimming a shard that was idle for a long time does not create one huge batch.
 const TRIM_BATCH: usize = 4096;
 /// Greater than every key.
@@ -76,7 +80,7 @@ pub struct RocksIndex {
     stuck: AtomicBool,
 }
 
-/// The newest entries of each shard in a group, fewer than a pack. They follow all entries that the database has for
+/// The newest entries of each shard in a group. They follow all entries that the database has for
 /// the shard.
 type Tails = FxHashMap<ShardId, Vec<IndexEntry>>;
 
@@ -185,10 +189,13 @@ impl RocksIndex {
         self.tails.lock().expect("no panic while locked").entry(group).or_default().clone()
     }
 
-    /// Read the tail before the database: entries that move from the tail to the database in between are then seen at
-    /// least once.
-    fn tail(&self, group: GroupId, shard: ShardId) -> Vec<IndexEntry> {
-        self.tails(group).lock().expect("no panic while locked").get(&shard).cloned().unwrap_or_default()
+    /// The tail, from its last entry that begins at or before `from`. Read the tail before the database: entries that move from the
+    /// tail to the database in between are then seen at least once.
+    fn tail(&self, group: GroupId, shard: ShardId, from: Offset) -> Vec<IndexEntry> {
+        let tails = self.tails(group);
+        let tails = tails.lock().expect("no panic while locked");
+        let tail = tails.get(&shard).map_or(&[][..], Vec::as_slice);
+        tail[tail.iter().rposition(|entry| entry.first <= from).unwrap_or(0)..].to_vec()
     }
 
     fn cut_tail(&self, group: GroupId, shard: ShardId, keep: impl Fn(&IndexEntry) -> bool) {
@@ -313,6 +320,10 @@ fn options(create: bool) -> Options {
     options
 }
 
+fn put_packs(batch: &mut WriteBatch, group: GroupId, entries: &[IndexEntry]) {
+    entries.chunks(PACK_ENTRIES).for_each(|pack| put_pack(batch, group, pack));
+}
+
 fn put_pack(batch: &mut WriteBatch, group: GroupId, pack: &[IndexEntry]) {
     batch.put(pack_key(group, pack[0].shard, pack[0].first), encode_pack(pack));
 }
@@ -332,7 +343,8 @@ impl RecordIndex for RocksIndex {
     fn put(&self, group: GroupId, batch: &[IndexEntry]) -> Result<(), IndexError> {
         let tails = self.tails(group);
         let mut tails = tails.lock().expect("no panic while locked");
-        let mut write = WriteBatch::default();
+        let tail_max = (TAIL_ENTRIES_PER_GROUP / tails.len().max(1)).clamp(PACK_ENTRIES, TAIL_PACKS_MAX * PACK_ENTRIES);
+        let mut write = None;
         for slices in batch.chunk_by(|a, b| a.shard == b.shard) {
             let tail = tails.entry(slices[0].shard).or_default();
             for entry in slices {
@@ -340,21 +352,22 @@ impl RecordIndex for RocksIndex {
                 assert!(tail.last().is_none_or(|last| last.end() <= entry.first), "an entry is put behind the others");
                 tail.push(*entry);
             }
-            let packs = tail.chunks_exact(PACK_ENTRIES);
-            let left = packs.remainder().len();
-            packs.for_each(|pack| put_pack(&mut write, group, pack));
-            tail.drain(..tail.len() - left);
+            if tail.len() >= tail_max {
+                let whole = tail.len() - tail.len() % PACK_ENTRIES;
+                put_packs(write.get_or_insert_default(), group, &tail[..whole]);
+                tail.drain(..whole);
+            }
         }
-        self.write(write)
+        write.map_or(Ok(()), |write| self.write(write))
     }
 
     fn seek(&self, group: GroupId, shard: ShardId, offset: Offset) -> Result<Option<IndexEntry>, IndexError> {
-        let tail = self.tail(group, shard);
+        let tail = self.tail(group, shard, offset);
         self.floor(&mut self.iterate(shard_range(group, shard)), &tail, (group, shard), offset)
     }
 
     fn scan(&self, group: GroupId, shard: ShardId, from: Offset, limit: usize) -> Result<Vec<IndexEntry>, IndexError> {
-        let tail = self.tail(group, shard);
+        let tail = self.tail(group, shard, from);
         let in_tail = |offset: Offset| tail.first().is_some_and(|first| first.first <= offset);
         let mut found = Vec::new();
         if !in_tail(from) {
@@ -378,7 +391,7 @@ impl RecordIndex for RocksIndex {
     }
 
     fn seek_time(&self, group: GroupId, shard: ShardId, ms: u64) -> Result<Option<IndexEntry>, IndexError> {
-        let tail = self.tail(group, shard);
+        let tail = self.tail(group, shard, Offset::ZERO);
         let mut at = self.iterate(shard_range(group, shard));
         at.seek_to_first();
         let Some(head) = self.pack(&at)?.as_ref().unwrap_or(&tail).first().copied() else { return Ok(None) };
@@ -491,10 +504,12 @@ impl RecordIndex for RocksIndex {
             let mut batch = WriteBatch::default();
             let mut packs: Vec<_> = tails.iter().filter(|(_, tail)| !tail.is_empty()).collect();
             packs.sort_unstable_by_key(|(shard, _)| **shard);
-            packs.into_iter().for_each(|(_, tail)| put_pack(&mut batch, group, tail));
+            packs.into_iter().for_each(|(_, tail)| put_packs(&mut batch, group, tail));
             batch.put(mark_key(group), encode_mark(mark));
             self.write(batch)?;
-            tails.clear();
+            // A shard that was written in this segment will probably need its memory in the next one.
+            tails.retain(|_, tail| !tail.is_empty());
+            tails.values_mut().for_each(Vec::clear);
         }
         self.flush_to_disk()
     }
@@ -545,6 +560,23 @@ mod tests {
             n += 1;
             Box::new(open(&dir.path().join(n.to_string())).0)
         });
+    }
+
+    #[test]
+    fn a_long_tail_becomes_whole_packs_and_every_entry_is_found_throughout() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = open(&dir.path().join("index"));
+        let entries: Vec<_> = (0..400).map(|n| entry(shard(1), n * 5, 5, n, n)).collect();
+        for end in (10..=entries.len()).step_by(10) {
+            index.put(GROUP, &entries[end - 10..end]).unwrap();
+            assert!(index.tail(GROUP, shard(1), Offset::ZERO).len() < TAIL_PACKS_MAX * PACK_ENTRIES);
+            for from in (0..end).step_by(9) {
+                let within = entries[from].first.advance(2);
+                assert_eq!(index.scan(GROUP, shard(1), within, 400).unwrap(), entries[from..end]);
+                assert_eq!(index.seek(GROUP, shard(1), within), Ok(Some(entries[from])));
+                assert_eq!(index.seek_time(GROUP, shard(1), from as u64), Ok(Some(entries[from])));
+            }
+        }
     }
 
     #[test]
