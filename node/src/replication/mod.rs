@@ -14,6 +14,7 @@
 
 mod backlog;
 mod catalog;
+mod commit_lag;
 mod failover;
 mod group;
 mod groups;

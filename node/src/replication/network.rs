@@ -24,6 +24,7 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend, RPCTypes};
 
+use super::commit_lag::{COMMIT_DELAY, CommitLag};
 use super::lease::{Answered, Grant, Moment};
 use super::raft::{CommittedLeaderId, LogId, Member, TypeConfig, Vote, to_log_vote};
 use super::wire;
@@ -34,10 +35,6 @@ use crate::peer::{Lane, LinkError, Links};
 /// Unanswered appends to one follower. With at most 2 MiB each, this limits how much of this node's memory a slow
 /// follower can occupy.
 const APPENDS_IN_FLIGHT: usize = 16;
-
-/// How long a data group's new commit index waits for an entry to travel with. Its followers serve no reads, so nobody waits
-/// for them to apply. In a busy group, this halves the number of requests.
-const COMMIT_DELAY: Duration = Duration::from_millis(25);
 
 /// A follower answers an append after its fsync; one that takes longer than this counts as unreachable.
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
@@ -219,6 +216,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             in_flight: FuturesOrdered::new(),
             sent_up_to: None,
             held: None,
+            commit_lag: CommitLag::default(),
             ended: false,
         };
         let boxed: BoxStream<'s, _> = Box::pin(stream::unfold(pipeline, |mut p| async move {
@@ -288,8 +286,10 @@ struct Pipeline<'s, S> {
     in_flight: FuturesOrdered<BoxFuture<'s, Answer>>,
     /// The last entry of the requests sent so far.
     sent_up_to: Option<LogId>,
-    /// A request with nothing but a new commit index, and when to send it. Any later request replaces it.
+    /// A request with nothing but a new commit index, and when to send it. Any later request replaces it, which halves the
+    /// requests of a busy group.
     held: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
+    commit_lag: CommitLag<Option<LogId>>,
     /// The first failure, conflict or partial success ends the stream: the later requests assumed that this one
     /// succeeded.
     ended: bool,
@@ -349,11 +349,15 @@ where
         }
     }
 
-    async fn send(&mut self, rpc: AppendEntriesRequest<TypeConfig>) {
+    async fn send(&mut self, mut rpc: AppendEntriesRequest<TypeConfig>) {
         let client = self.client;
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|e| e.log_id()).or(prev);
         self.sent_up_to = last;
+        if client.group != GroupId::CATALOG.0 {
+            let bytes = rpc.entries.iter().map(|entry| entry.as_log().wire_len()).sum();
+            rpc.leader_commit = self.commit_lag.index_to_send(rpc.leader_commit, last, bytes, Instant::now());
+        }
         let (term, began) = (to_log_vote(&rpc.vote).term, Moment::now());
         let (body, entries) = wire::encode_append(rpc);
         // While the queue of a silent node is full, nobody looks at the answers that are late.
