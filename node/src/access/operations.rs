@@ -5,11 +5,11 @@
 //!
 //! Not here: the actions that depend on a request's content (`service/intent.rs`).
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use braid_pipeline::Location;
 use braid_stream::Level;
+use rustc_hash::FxHashMap;
 
 use self::Scope::{Account, Cluster, Consumer, Destination, Function, Resource, Stream, StreamOrConsumer, Table};
 
@@ -273,7 +273,7 @@ const fn per_kind(id: &'static str) -> Operation {
 impl Operation {
     /// The operation `name` of a service.
     pub fn find(service: &str, name: &str) -> Option<&'static Operation> {
-        static INDEX: LazyLock<BTreeMap<(&str, &str), &Operation>> =
+        static INDEX: LazyLock<FxHashMap<(&str, &str), &Operation>> =
             LazyLock::new(|| OPERATIONS.iter().map(|row| ((row.service(), row.name()), row)).collect());
         INDEX.get(&(service, name)).copied()
     }

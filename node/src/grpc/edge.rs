@@ -114,7 +114,7 @@ impl<S> Layer<S> for EdgeLayer {
     type Service = Edge<S>;
 
     fn layer(&self, inner: S) -> Edge<S> {
-        Edge { inner, layer: self.clone() }
+        Edge { inner, layer: Arc::new(self.clone()) }
     }
 }
 
@@ -122,7 +122,8 @@ impl<S> Layer<S> for EdgeLayer {
 #[derive(Clone)]
 pub struct Edge<S> {
     inner: S,
-    layer: EdgeLayer,
+    /// Shared, because the server clones its service for every request.
+    layer: Arc<EdgeLayer>,
 }
 
 impl<S> Service<Request<Body>> for Edge<S>

@@ -3,11 +3,12 @@
 //! Invariant: labels are the names of our own methods and of gRPC's codes, never text from a client. So the number of
 //! series is limited.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{LazyLock, RwLock};
 use std::time::Duration;
 
 use metrics::{Counter, Gauge, Histogram};
+use rustc_hash::{FxHashMap, FxHashSet};
 
 use super::{Registry, names};
 use crate::access::{OPERATIONS, Operation};
@@ -40,9 +41,9 @@ pub const CODES: &[&str] = &[
 /// The API's series.
 pub struct RequestTable {
     registry: Registry,
-    seconds: BTreeMap<&'static str, Histogram>,
+    seconds: FxHashMap<&'static str, Histogram>,
     /// Registered on first use: most of the 300 pairs never occur.
-    answered: RwLock<BTreeMap<(&'static str, &'static str), Counter>>,
+    answered: RwLock<FxHashMap<(&'static str, &'static str), Counter>>,
     /// Requests refused because too many were in progress.
     pub shed: Counter,
     /// Requests forwarded to the leader's node.
@@ -83,7 +84,8 @@ impl RequestTable {
 
 /// The method's name in [`METHODS`], or `other`.
 pub fn method(name: &str) -> &'static str {
-    METHODS.get(name).copied().unwrap_or("other")
+    static INDEX: LazyLock<FxHashSet<&str>> = LazyLock::new(|| METHODS.iter().copied().collect());
+    INDEX.get(name).copied().unwrap_or("other")
 }
 
 /// The name of the gRPC code `number`.

@@ -277,6 +277,14 @@ impl Router {
     /// to have everything that was acknowledged before the call: clients treat "there is no such stream" and "no such
     /// shard" as final.
     async fn certainly<T>(&self, look: impl Fn() -> Result<T, RouteError>) -> Result<T, RouteError> {
+        match look() {
+            Ok(found) => Ok(found),
+            // Boxed, like the other rare steps of a put: every call would copy their futures several times.
+            Err(_) => Box::pin(self.look_until_certain(look)).await,
+        }
+    }
+
+    async fn look_until_certain<T>(&self, look: impl Fn() -> Result<T, RouteError>) -> Result<T, RouteError> {
         let until = Instant::now() + CATALOG_WAIT;
         let mut certain = false;
         loop {
@@ -292,11 +300,10 @@ impl Router {
                 return Err(refused);
             }
             if catalog.is_leader() {
-                // Boxed, like the other rare steps of a put: every call would copy their futures several times.
-                Box::pin(self.confirm_catalog()).await?;
+                self.confirm_catalog().await?;
                 certain = true;
             } else if time::timeout_at(until, changed.changed()).await.is_err() {
-                certain = planted(Bug::UnheardIsAbsent) || Box::pin(catalog.is_current()).await;
+                certain = planted(Bug::UnheardIsAbsent) || catalog.is_current().await;
                 if !certain {
                     // This node's catalog is behind, and the node can't tell by how much.
                     reachable!(Mark::CatalogBehind);

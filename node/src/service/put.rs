@@ -164,9 +164,12 @@ impl Service {
                 }
                 break;
             }
-            let groups = by_group.into_iter().map(|(group, items)| self.put_group(&put, group, items));
-            let mut round = Judged::new();
-            join_all(groups).await.into_iter().for_each(|verdicts| append(&mut round, verdicts));
+            let mut groups = by_group.into_iter().map(|(group, items)| Box::pin(self.put_group(&put, group, items)));
+            let mut round = if groups.len() == 1 {
+                groups.next().expect("there is one").await
+            } else {
+                join_all(groups).await.into_iter().flatten().collect()
+            };
             // Records that a just-closed shard refused wait for its children, and then go to them.
             let may_wait = !call.is_forwarded() && Instant::now() < until;
             let outdated = self.is_outdated(&round, &put.routes);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use regex::Regex;
+use rustc_hash::FxHashMap;
 
 /// A named type with its constraints.
 #[derive(Debug)]
@@ -90,7 +91,7 @@ pub struct Operation {
 
 /// The whole table.
 pub struct Table {
-    shapes: BTreeMap<&'static str, Shape>,
+    shapes: FxHashMap<&'static str, Shape>,
     operations: BTreeMap<&'static str, Operation>,
 }
 
@@ -134,7 +135,7 @@ impl Table {
     }
 
     fn parse(text: &'static str) -> Table {
-        let mut table = Table { shapes: BTreeMap::new(), operations: BTreeMap::new() };
+        let mut table = Table { shapes: FxHashMap::default(), operations: BTreeMap::new() };
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (word, rest) = line.split_once(' ').unwrap_or_else(|| panic!("{line:?} has no name"));
             let (name, rest) = rest.split_once(' ').unwrap_or((rest, ""));
