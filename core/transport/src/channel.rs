@@ -107,7 +107,8 @@ fn endpoint(address: &str, options: ChannelOptions, tls: bool) -> Result<Endpoin
     Ok(endpoint
         .map_err(|_| InvalidAddress(address.to_owned()))?
         .executor(EnvExecutor)
-        .max_frame_size(frame_bytes(options.stream_window))
+        // A client has few connections, so it can afford larger frames than a server.
+        .max_frame_size(frame_bytes(options.stream_window.saturating_mul(8)))
         .initial_stream_window_size(options.stream_window)
         .initial_connection_window_size(options.connection_window)
         .http2_keep_alive_interval(ASK_EVERY)
