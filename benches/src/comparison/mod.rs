@@ -73,6 +73,8 @@ enum Part {
     Subscriber,
     /// Reading a backlog during writes
     CatchUp,
+    /// GetRecords by the Kinesis API
+    Polling,
     /// 10,000 shards against ten
     Shards,
     /// From a leader's kill to the next acknowledgement
@@ -217,6 +219,9 @@ async fn measure_braid(mut braid: Braid, plan: &Plan, column: &mut Column<'_>) {
     }
     if plan.has(Part::CatchUp) {
         reads::catch_up(&braid, plan.duration, column).await;
+    }
+    if plan.has(Part::Polling) {
+        reads::polling(&braid, plan.duration, column).await;
     }
     if plan.has(Part::Shards) {
         stress::shards(&braid, plan.duration, column).await;

@@ -1,16 +1,19 @@
-//! Consumers during writes: one at the tip of all shards, and one that catches up.
+//! Consumers: one at the tip of all shards, one that catches up during writes, and one that polls.
 
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, ConsumerOptions, Position};
+use braid_client::{Client, ConsumerOptions, Position, ProducerOptions, PutRecord};
 use bytes::{Buf, Bytes};
+use serde_json::{Value, json};
 
 use super::braid::Braid;
 use super::load::{Latencies, Noise, Pace, drive, drive_until, noise};
 use super::results::Column;
 use super::writes::{FULL_SPEED, ORDINARY_RATE, RECORD_BYTES, System, WARM_UP};
+use crate::kinesis::{Connection, JSON};
 
 const SUBSCRIBED_RATE: u32 = 10_000;
+const PAGE_RECORDS: usize = 500;
 
 /// From the moment when a record is due until the application has it.
 pub async fn subscriber(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
@@ -67,4 +70,29 @@ pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>
     let written = drive_until(&producer, ORDINARY_RATE, |_| reader.is_finished(), noise(RECORD_BYTES)).await;
     column.add("catch-up beside 15,000/s: records/s read", reader.await.expect("the consumer does not panic"));
     column.add("catch-up beside 15,000/s: writes' p99 ms", written.latencies.quantile_ms(0.99));
+}
+
+/// Gets the same page of recent records from each node in turn, one call at a time.
+pub async fn polling(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
+    let (producer, noise) = (braid.producer("polled", 1, ProducerOptions::default()).await, Noise::new(RECORD_BYTES));
+    let records = (0..PAGE_RECORDS).map(|nth| PutRecord::new(nth.to_string(), noise.next()));
+    producer.put_all(records).await.expect("a cluster at rest");
+    let start = json!({"StreamName": "polled", "ShardId": "shardId-000000000000", "ShardIteratorType": "TRIM_HORIZON"});
+    let parse = |body: Bytes| serde_json::from_slice::<Value>(&body).expect("JSON");
+    let mut nodes = Vec::new();
+    for address in braid.cluster.endpoints() {
+        let mut node = Connection::open(&address, None).await;
+        let iterator = node.call(node.sign("Kinesis_20131202.GetShardIterator", JSON, start.to_string().into())).await;
+        let request = node.sign("Kinesis_20131202.GetRecords", JSON, iterator);
+        assert_eq!(parse(node.call(request.clone()).await)["Records"].as_array().map(Vec::len), Some(PAGE_RECORDS));
+        nodes.push((node, request));
+    }
+    let (began, mut read) = (Instant::now(), 0);
+    while began.elapsed() < duration {
+        for (node, request) in &mut nodes {
+            node.call(request.clone()).await;
+            read += PAGE_RECORDS;
+        }
+    }
+    column.add("GetRecords, Kinesis, one caller: records/s", read as f64 / began.elapsed().as_secs_f64());
 }
