@@ -92,7 +92,7 @@ async fn measure(cluster: &Cluster, stream: &str, arguments: &[&str], args: &Arg
     }
     let lines_per_s = args.lines as f64 / started.elapsed().as_secs_f64();
     let run = Run { lines_per_s, cpu: cpu_time(child.id()), peak_mib: peak_memory_mib(child.id()).unwrap_or(peak_mib) };
-    child.kill().and_then(|()| child.wait()).expect("it ends");
+    braid_jepsen::cluster::end_all([&mut child]);
     assert_eq!(stored, args.lines, "records in {stream}");
     run
 }

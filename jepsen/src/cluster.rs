@@ -31,6 +31,24 @@ pub fn signal(process: u32, signal: Signal) {
     kill_process(id, signal).expect("our own process");
 }
 
+/// Kills the processes. If they collect a profile (scripts/build-pgo), they may first exit by themselves, which writes it.
+pub fn end_all<'a>(children: impl IntoIterator<Item = &'a mut Child>) {
+    let is_running = |child: &mut &mut Child| matches!(child.try_wait(), Ok(None));
+    let mut children = Vec::from_iter(children);
+    if std::env::var_os("LLVM_PROFILE_FILE").is_some() {
+        children.retain_mut(is_running);
+        children.iter().for_each(|child| signal(child.id(), Signal::TERM));
+        let began = Instant::now();
+        while children.iter_mut().any(is_running) && began.elapsed() < BOUND {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    for child in children {
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
 /// The CPU time that the process `id` has used, in user and kernel mode.
 pub fn cpu_time(id: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{id}/stat")).expect("a process of ours");
@@ -302,10 +320,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        for child in self.children.iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        end_all(self.children.iter_mut().flatten());
     }
 }
 
