@@ -1,0 +1,107 @@
+{{- $node := list . "node" }}
+{{- $config := include "braid.node.toml" . }}
+{{- $script := .Files.Get "files/node.sh" }}
+
+{{- /* Scaling down stops a pod in every zone at once. A drained node's pod is not ready. */}}
+{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-node") }}
+{{- range untilStep (int .Values.node.replicas) (dig "spec" "replicas" 0 $running | int) 1 }}
+  {{- $pod := printf "%s-node-%d" $.Release.Name . }}
+  {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "containerStatuses" list }}
+    {{- if and (eq .name "node") .ready }}
+      {{- fail (printf "drain and remove the node of %s before you lower node.replicas" $pod) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {{- include "braid.metadata" $node | nindent 2 }}
+data:
+  # Not in the pods' environment, so that scaling restarts no node.
+  replicas: {{ quote .Values.node.replicas }}
+  node.toml: | {{- nindent 4 $config }}
+  node.sh: | {{- nindent 4 $script }}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {{- include "braid.metadata" $node | nindent 2 }}
+spec:
+  replicas: {{ .Values.node.replicas }}
+  serviceName: {{ .Release.Name }}-node-pods
+  # No node is ready without a quorum. Updates still take one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "braid.labels" $node | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "braid.labels" $node | nindent 8 }}
+      annotations:
+        checksum/config: {{ print $config $script | sha256sum }}
+    spec:
+      {{- include "braid.pod" $node | nindent 6 }}
+      # After the wait, the node needs up to 40 s to hand over its leaderships and flush.
+      terminationGracePeriodSeconds: {{ add .Values.node.safeStopSeconds 45 }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - { key: topology.kubernetes.io/zone, operator: In, values: {{ toJson .Values.zones }} }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          minDomains: 3
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{- include "braid.labels" $node | nindent 14 }}
+      containers:
+        - {{- include "braid.container" $node | nindent 10 }}
+            - { name: BRAID_CA, value: /etc/braid/secret/ca.pem }
+            - { name: BRAID_KEY_FILE, value: /etc/braid/secret/admin.key }
+            - name: BRAID_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - { name: DOMAIN, value: {{ include "braid.domain" . }} }
+            - { name: ZONES, value: {{ join " " .Values.zones | quote }} }
+            - { name: SAFE_STOP_SECONDS, value: {{ quote .Values.node.safeStopSeconds }} }
+          command: [bash, /etc/braid/config/node.sh, start]
+          startupProbe:
+            httpGet: { path: /livez, port: 7070, scheme: HTTPS }
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: { path: /livez, port: 7070, scheme: HTTPS }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            exec: { command: [bash, /etc/braid/config/node.sh, ready] }
+            periodSeconds: 5
+            timeoutSeconds: 15
+          lifecycle:
+            preStop:
+              exec: { command: [bash, /etc/braid/config/node.sh, wait-until-safe] }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/braid }
+            - { name: config, mountPath: /etc/braid/config }
+            - { name: secret, mountPath: /etc/braid/secret }
+            - { name: tmp, mountPath: /tmp }
+      volumes:
+        - { name: config, configMap: { name: {{ .Release.Name }}-node } }
+        - { name: secret, secret: { secretName: {{ quote .Values.secret }}, defaultMode: 0440 } }
+        - { name: tmp, emptyDir: { medium: Memory } }
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: {{ .Values.node.storage.size }} } }
+        {{- with .Values.node.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "braid.metadata" $node | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "braid.labels" $node | nindent 6 }}

@@ -1,0 +1,55 @@
+{{- /* For clients. */}}
+{{- range $name, $ports := dict "node" (dict "client" 7070) "gateway" (dict "mqtt" 8883 "https" 8443) "console" (dict "https" 7080) }}
+{{- $values := get $.Values $name }}
+{{- if $values.replicas }}
+---
+apiVersion: v1
+kind: Service
+metadata: {{- include "braid.metadata" (list $ $name) | nindent 2 }}
+  annotations: {{ toJson $values.service.annotations }}
+spec:
+  type: {{ $values.service.type }}
+  selector: {{- include "braid.labels" (list $ $name) | nindent 4 }}
+  ports:
+    {{- range $port, $number := $ports }}
+    - { name: {{ $port }}, port: {{ $number }} }
+    {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* For the nodes' DNS names and for Prometheus. The alerts of packaging/watch expect these job names. */}}
+{{- range $name, $job := dict "node" "braid" "worker" "braid-worker" "gateway" "braid-gateway" }}
+{{- if (get $.Values $name).replicas }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-{{ $name }}-pods
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "braid.labels" (list $ $name) | nindent 4 }}
+    braid-job: {{ $job }}
+spec:
+  clusterIP: None
+  # Nodes must reach each other to become ready.
+  publishNotReadyAddresses: true
+  selector: {{- include "braid.labels" (list $ $name) | nindent 4 }}
+  ports: [{ name: metrics, port: 7072 }]
+{{- end }}
+{{- end }}
+
+{{- if .Values.serviceMonitor.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata:
+  name: {{ quote .Release.Name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels: {{ toJson .Values.serviceMonitor.labels }}
+spec:
+  jobLabel: braid-job
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: braid
+      app.kubernetes.io/instance: {{ quote .Release.Name }}
+  endpoints: [{ port: metrics }]
+{{- end }}
