@@ -40,7 +40,8 @@ pub struct Invite {
 #[derive(clap::Args)]
 pub struct Join {
     /// What `braid cluster invite` has printed
-    invitation: Invitation,
+    // Not parsed by clap, whose error would repeat the secret.
+    invitation: String,
 
     /// This machine's zone, and the host name or address where clients and other nodes reach it
     #[arg(value_name = "ZONE=HOST[:PORT]", value_parser = parse_place)]
@@ -75,7 +76,7 @@ impl FromStr for Invitation {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Invitation, String> {
-        let malformed = || format!("it is not like {SCHEME}…; `braid cluster invite` prints one");
+        let malformed = || format!("the invitation is not like {SCHEME}…; `braid cluster invite` prints one");
         let parts = text.trim().strip_prefix(SCHEME).and_then(|rest| rest.split_once('@'));
         let (key, (hosts, authorities)) =
             parts.and_then(|(key, rest)| Some((key, rest.rsplit_once('/')?))).ok_or_else(malformed)?;
@@ -116,6 +117,7 @@ pub fn invite(args: &Invite, endpoints: &Endpoints, format: Format) -> Result<()
 
 pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), Failure> {
     let Join { invitation, place, new_zone, installed_in, data_dir, metrics } = args;
+    let invitation: Invitation = invitation.parse().map_err(Failure::usage)?;
     if let Some(path) = ["node.key", "cluster.key"].map(|name| installed_in.join(name)).iter().find(|it| it.exists()) {
         return Err(Failure::new(Exit::Refused, format!("{} exists: this machine has a node already", path.display()))
             .hint("If that node never ran, or is removed from its cluster, delete its files first."));
