@@ -475,6 +475,9 @@ impl Braid for Node {
         drain_node DrainNodeRequest DrainNodeResponse;
         remove_node RemoveNodeRequest RemoveNodeResponse;
         rebalance RebalanceRequest RebalanceResponse;
+        describe_balancer DescribeBalancerRequest DescribeBalancerResponse;
+        configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
+        move_shards MoveShardsRequest MoveShardsResponse;
         safe_to_stop SafeToStopRequest SafeToStopResponse;
         stop_node StopNodeRequest StopNodeResponse;
         accept_time AcceptTimeRequest AcceptTimeResponse;

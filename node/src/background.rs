@@ -25,7 +25,7 @@ use crate::maintenance::relocate::{self, Relocate};
 use crate::maintenance::scrub::{self, Scrub};
 use crate::maintenance::trim;
 use crate::peer::{Links, probe_peers};
-use crate::replication::{CatalogHandle, GroupOptions, Groups};
+use crate::replication::{CatalogHandle, CopyLimit, GroupOptions, Groups};
 use crate::service::Service;
 
 /// How long a node that hears from no other zone tries to agree on the time before it opens its replicas.
@@ -154,11 +154,12 @@ impl Background {
         use Scope::{EveryNode, EveryReplica, GroupLeader};
         use When::Every;
         let CatalogLeader { catalog, groups, links, .. } = leader;
-        let (clock, index, service) = (&self.clock, self.index.as_ref(), &self.service);
+        let (clock, service) = (&self.clock, &self.service);
         let (me, health) = (links.directory().me().node, links.directory().health());
         let seconds = |n| Every(Duration::from_secs(n));
         // A record outlives its retention by this much at most. Disk space is freed by whole segments anyway.
         let trims = Every(Duration::from_millis(self.config.trim_every_ms));
+        let rounds = Every(Duration::from_millis(self.config.balance_every_ms));
         let grace = Duration::from_millis(self.config.forget_grace_ms);
         let lease = Duration::from_millis(self.config.election_timeout_max_ms);
         let mut jobs = vec![
@@ -169,12 +170,18 @@ impl Background {
             Job::new("make the cluster", Scope::CatalogLeader, CHANGED, |_| control.make_cluster(catalog)),
             Job::new("carry streams on", Scope::CatalogLeader, CHANGED, |stream| leader.carry_stream_on(StreamId(stream)))
                 .for_each(|| leader.streams_under_way()),
+            Job::new("move shards", Scope::CatalogLeader, CHANGED, |stream| service.complete_moves(catalog, StreamId(stream)))
+                .for_each(|| catalog.state(|c| c.shard_moves().keys().map(|stream| stream.0).collect())),
+            Job::new("spread shards over the nodes", Scope::CatalogLeader, seconds(1), |_| service.spread(catalog)),
+            Job::new("balance by load", Scope::CatalogLeader, rounds, |_| service.follow_load(catalog)),
+            Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.heal(catalog, self.config.replace_after)),
             Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| control.change_replicas(catalog, GroupId(group))),
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
             Job::new("move leaderships off faulty links", EveryReplica, Every(relocate::EVERY), |group| relocate.run(groups, health, GroupId(group))),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
-            Job::new("trim old records", GroupLeader, trims, move |group| trim::trim(groups, GroupId(group), index, clock)),
+            Job::new("trim old records", GroupLeader, trims, |group| service.trim(GroupId(group))),
+            Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),
             Job::new("purge the log", EveryReplica, trims, |group| trim::purge(groups, GroupId(group))),
             Job::new("free unreadable records", EveryReplica, trims, |group| trim::reclaim(groups, GroupId(group))),
             Job::new("read stored records", EveryReplica, Every(scrub.pause()), |group| scrub.run(groups, GroupId(group))),
@@ -192,6 +199,7 @@ impl Background {
             Job::new("tend consumer groups and resources", GroupLeader, seconds(1), |group| self.tend_consumers(catalog, GroupId(group))),
             Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.tell_consumer_groups(catalog, links, GroupId(group))),
             Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.expire_items(GroupId(group))),
+            Job::new("learn arrival times in sealed extents", GroupLeader, seconds(5), |group| service.learn_arrivals(GroupId(group))),
             Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
             Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.clear_counts(catalog)),
         ];
@@ -229,6 +237,8 @@ impl Background {
             disk_full: self.membership.groups().disk_full().clone(),
             repairing: Arc::default(),
             opening: Arc::default(),
+            rebuilds: c.replace_after.is_some(),
+            copy_limit: Arc::new(CopyLimit::new(c.copy_bytes_per_s)),
             index: self.index.clone(),
             links: links.clone(),
             reached: self.past.reached(),

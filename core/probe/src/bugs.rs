@@ -157,6 +157,22 @@ bugs! {
         "a producer that is paused, replaced by a new run, and continues";
     ChildForgetsNumbers "child-forgets-numbers" Lineage "a shard that continues others begins without their producers' numbers",
         "a producer whose answer is lost while the shard is split or merged";
+    SuccessorForgetsEpoch "successor-forgets-epoch" Lineage "a shard's successor begins without its producers' epochs",
+        "an idempotent producer, and a split or move into another group";
+    RepeatedSealForgets "repeated-seal-forgets" Lineage "a seal that is repeated hands over no producers",
+        "an idempotent producer, and a crash between a split's seal and its opening";
+    ConditionOffByOne "condition-off-by-one" Apply "a conditional append succeeds one record too late",
+        "two clients that append on a condition to one shard";
+    TwoOpenExtents "two-open-extents" Lineage "a shard that moves stays open in its former group", "a move";
+    BorderSkipsOffset "border-skips-offset" Lineage "a shard that has moved continues one offset too late", "a move";
+    BorderRepeatsOffset "border-repeats-offset" Lineage "a shard that has moved gives out its last offset again", "a move";
+    MoveLosesNumbers "move-loses-numbers" Lineage "a shard moves without its producers' numbers",
+        "an idempotent producer, and a move";
+    MoveLosesEpochs "move-loses-epochs" Lineage "a shard moves without the epochs of producers that have not written to it",
+        "an idempotent producer, and a move";
+    MoveFillsBuckets "move-fills-buckets" Throttle "a shard that moves gets full token buckets", "a move under overload";
+    ExtentTrimmedEarly "extent-trimmed-early" Apply "a former home drops a shard's records before retention has passed them",
+        "a move, and a trim";
     ProducerForgottenEarly "producer-forgotten-early" Apply "a producer is forgotten after a second without records",
         "a trim between a producer's call and its repetition";
     OneParentsNumbers "one-parents-numbers" Lineage "a merged shard takes over its producers' numbers from one parent only",

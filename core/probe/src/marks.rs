@@ -206,6 +206,20 @@ marks! {
         "a group that moved away has its directory renamed, but not removed yet";
     GroupForgotten "control.group_forgotten" Reachable "all data of a group that moved away is removed";
     ParentsSealed "control.parents_sealed" Reachable "a step's parents are sealed, but its children are not open yet";
+    SealRepeated "apply.seal_repeated" Sometimes "a closed shard is sealed again";
+    ShardMoveBegun "extents.move_begun" Reachable "the catalog has a move of shards, and its source is not asked yet";
+    ExtentsSealed "extents.sealed" Reachable "moving shards have left their source, and are not open in their target yet";
+    ExtentsSealedAgain "extents.sealed_again" Sometimes "the seal of a move is repeated";
+    ExtentsOpen "extents.open" Reachable "moving shards are open in their target, but the catalog does not know yet";
+    ShardReturned "extents.shard_returned" Sometimes "a shard moves to a group that has some of its records";
+    SealedExtentRead "extents.read" Reachable "a shard's home reads records from a former one";
+    SealedExtentTrimmed "extents.trimmed" Reachable "a former home follows a shard's trim horizon";
+    SubscriptionFollowed "extents.subscription_followed" Reachable "a subscription continues in its shard's next home";
+    GroupAdded "catalog.group_added" Reachable "a running cluster gets another group";
+    GroupRetired "catalog.group_retired" Reachable "a group takes no more shards";
+    GroupRemoved "catalog.group_removed" Reachable "an empty group is removed";
+    NodeEvacuated "catalog.node_evacuated" Reachable "the cluster drains a dead node by itself";
+    ReplicaDiscarded "control.replica_discarded" Reachable "a corrupt replica has stored its promises, and its files are still there";
     ChildrenOpen "control.children_open" Reachable "a step's children are open, but the catalog does not know yet";
     StreamBeforeDropped "control.stream_before_dropped" Sometimes
         "no group has a stream's shards any more, but the catalog does not know yet";

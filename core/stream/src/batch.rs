@@ -40,7 +40,7 @@ use crate::slice::{EncodedRecords, HASH_BYTES, RECORD_FLAG_SEALED, RECORD_HEADER
 
 pub(crate) const VERSION: u8 = 1;
 /// The command tag of an append; see `command.rs`.
-pub(crate) const TAG: u8 = 1;
+pub const TAG: u8 = 1;
 
 const BATCH_HEADER: usize = 16;
 const SLICE_HEADER: usize = 20;

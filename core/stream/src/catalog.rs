@@ -29,11 +29,13 @@ mod resources;
 mod restoring;
 mod rollover;
 mod scaling;
+mod shard_moves;
 mod stream;
 mod stream_keys;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod topology;
 
 use std::collections::BTreeMap;
 
@@ -65,10 +67,13 @@ pub use resources::{
 pub use restoring::{NewCluster, longer_ms};
 pub use rollover::RolloverError;
 pub use scaling::{Progress, Scaling};
+pub use shard_moves::{Hop, HopOrders, Hops, ShardMoves};
 pub use stream::{Stream, StreamMode, StreamShard, StreamStatus};
 pub use stream_keys::StreamKey;
 use stream_keys::StreamKeys;
 use streams::{Former, Streams};
+use topology::Topology;
+pub use topology::{TopologyChange, TopologyError};
 
 use crate::catalog_command::CatalogCommand;
 use crate::ids::{GroupId, NodeId, StreamId};
@@ -90,6 +95,8 @@ pub struct Catalog {
     only_producers: OnlyProducers,
     resources: Resources,
     packing: Packing,
+    shard_moves: BTreeMap<StreamId, ShardMoves>,
+    topology: Topology,
 }
 
 /// The state that all commands use.
@@ -163,6 +170,7 @@ pub enum CatalogReply {
     AccessChanged,
     ResourceChanged,
     PackingSet,
+    TopologyChanged,
 }
 
 impl Catalog {
@@ -236,6 +244,7 @@ impl Catalog {
             CatalogCommand::SetQuota(it) => self.set_quota(it)?,
             CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
             CatalogCommand::SetPacking(packing) => self.set_packing(packing),
+            CatalogCommand::ChangeTopology(change) => self.change_topology(change)?,
         };
         self.head.revision += 1;
         note(&reply);
@@ -275,6 +284,6 @@ fn note(reply: &CatalogReply) {
         CatalogReply::AttributesChanged { .. } | CatalogReply::ConsumersSettled { .. } | CatalogReply::AccountSet => {}
         CatalogReply::LevelSet => reachable!(Mark::LevelSet),
         CatalogReply::AccessChanged => reachable!(Mark::AccessChanged),
-        CatalogReply::ResourceChanged | CatalogReply::PackingSet => {}
+        CatalogReply::ResourceChanged | CatalogReply::PackingSet | CatalogReply::TopologyChanged => {}
     }
 }

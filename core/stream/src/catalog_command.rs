@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::autoscale::Bounds;
 use crate::catalog::{
     Addresses, ChangeResource, ClusterKeyName, Quota, ResourceChange, Settings, ShardMetric, Standing, StreamMode,
-    TokenKey, UserId,
+    TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -60,6 +60,7 @@ const TAG_SET_QUOTA: u8 = 40;
 const TAG_PATCH_STREAM: u8 = 45;
 const TAG_CHANGE_RESOURCE: u8 = 50;
 const TAG_SET_PACKING: u8 = 51;
+const TAG_CHANGE_TOPOLOGY: u8 = 52;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -98,6 +99,7 @@ pub enum CatalogCommand {
     PatchStream(PatchStream),
     ChangeResource(ChangeResource),
     SetPacking(SetPacking),
+    ChangeTopology(TopologyChange),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -476,6 +478,7 @@ impl CatalogCommand {
             | CatalogCommand::SetAccount(_) => Level::FIRST,
             CatalogCommand::PatchStream(_) => Level::FENCING,
             CatalogCommand::SetPacking(_) => Level::PACKING,
+            CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
                 | ResourceChange::Update(_)
@@ -508,9 +511,16 @@ impl CatalogCommand {
             | CatalogCommand::SetStanding(_)
             | CatalogCommand::SetRebalancing(_)
             | CatalogCommand::SetLevel(_)
+            | CatalogCommand::ChangeTopology(
+                TopologyChange::BeginShardMoves { .. }
+                | TopologyChange::SetBalancer { .. }
+                | TopologyChange::SetSpreading { .. }
+                | TopologyChange::SetMaintenance { .. },
+            )
             | CatalogCommand::SetQuota(_) => {}
             CatalogCommand::Init(_)
             | CatalogCommand::SetPacking(_)
+            | CatalogCommand::ChangeTopology(_)
             | CatalogCommand::PutNode(_)
             | CatalogCommand::CreateGroup(_)
             | CatalogCommand::StreamOpened(_)
@@ -563,6 +573,7 @@ impl CatalogCommand {
             CatalogCommand::PatchStream(it) => versioned::encode(&[VERSION, TAG_PATCH_STREAM], it),
             CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
             CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
+            CatalogCommand::ChangeTopology(change) => versioned::encode(&[VERSION, TAG_CHANGE_TOPOLOGY], change),
         })
     }
 
@@ -607,6 +618,7 @@ impl CatalogCommand {
             TAG_PATCH_STREAM => CatalogCommand::PatchStream(versioned::decode_body(body)?),
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),
+            TAG_CHANGE_TOPOLOGY => CatalogCommand::ChangeTopology(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

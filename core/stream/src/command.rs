@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, BatchView};
 use crate::consumer_group::ConsumerGroupCommand;
+use crate::extent::ExtentCommand;
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::limits::Limits;
@@ -40,6 +41,7 @@ const TAG_CONSUMER_GROUP: u8 = 14;
 const TAG_OPEN_RESERVED: u8 = 15;
 /// A `SetSettings` with an only producer.
 const TAG_SET_RESERVED: u8 = 16;
+const TAG_EXTENTS: u8 = 17;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
@@ -54,6 +56,7 @@ pub enum GroupCommand {
     Tables(TableCommand),
     OpenProducer(OpenProducer),
     ConsumerGroup(ConsumerGroupCommand),
+    Extents(ExtentCommand),
 }
 
 /// Opens shards in this group: all of them or none. Idempotent.
@@ -147,6 +150,7 @@ impl GroupCommand {
         match self {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             GroupCommand::Tables(command) => command.level(),
+            GroupCommand::Extents(_) => Level::EXTENTS,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,
@@ -192,6 +196,7 @@ impl GroupCommand {
             GroupCommand::Tables(it) => versioned::encode(&[VERSION, TAG_TABLES], it),
             GroupCommand::OpenProducer(it) => versioned::encode(&[VERSION, TAG_OPEN_PRODUCER], it),
             GroupCommand::ConsumerGroup(it) => versioned::encode(&[VERSION, TAG_CONSUMER_GROUP], it),
+            GroupCommand::Extents(command) => versioned::encode(&[VERSION, TAG_EXTENTS], command),
         };
         Bytes::from(encoded)
     }
@@ -231,6 +236,7 @@ impl GroupCommand {
             TAG_TABLES => GroupCommand::Tables(versioned::decode_body(body)?),
             TAG_OPEN_PRODUCER => GroupCommand::OpenProducer(versioned::decode_body(body)?),
             TAG_CONSUMER_GROUP => GroupCommand::ConsumerGroup(versioned::decode_body(body)?),
+            TAG_EXTENTS => GroupCommand::Extents(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -12,6 +12,7 @@
 
 mod check;
 mod checkpoint;
+mod extents;
 #[cfg(test)]
 mod golden_tests;
 mod gone;
@@ -25,9 +26,10 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
-use braid_probe::{Bug, Mark, planted, reachable};
+use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 
 pub use check::Violation;
+use extents::Extents;
 use gone::Gone;
 use head::Head;
 use producers::Producers;
@@ -39,6 +41,7 @@ use crate::command::{
     DropStream, ForgetShards, GroupCommand, OpenProducer, OpenShards, SealShard, SetSettings, ShardTrim, Trim,
 };
 use crate::consumer_group::{Change, ConsumerGroupCommand, ConsumerGroupRefused, ConsumerGroups};
+use crate::extent::{ExtentRefused, ExtentsChanged};
 use crate::ids::{GroupId, Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::name::ProducerName;
@@ -56,6 +59,7 @@ pub struct Group {
     producers: Producers,
     consumers: ConsumerGroups,
     only_producers: OnlyProducers,
+    extents: Extents,
 }
 
 /// What a command did.
@@ -80,6 +84,7 @@ pub enum Applied {
     ConsumerGroup(Result<(), ConsumerGroupRefused>),
     /// The incarnation that was issued to a member of a consumer group.
     Incarnation(u64),
+    Extents(Result<ExtentsChanged, ExtentRefused>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -134,6 +139,7 @@ impl Group {
             producers: Producers::default(),
             consumers: ConsumerGroups::default(),
             only_producers: OnlyProducers::default(),
+            extents: Extents::default(),
         }
     }
 
@@ -190,6 +196,11 @@ impl Group {
         self.producers.areas(shard, producer)
     }
 
+    /// The epochs of all producers of the shard's stream, each with its numbers in this shard.
+    pub fn producers_of(&self, shard: ShardId) -> Vec<Inherited> {
+        self.producers.legacy(shard)
+    }
+
     /// Whether this run of a producer may write to a stream's shards in this group.
     pub fn may_write(&self, stream: StreamId, producer: &ProducerName, epoch: Epoch) -> Result<(), ProducerRefused> {
         self.producers.may_write(stream, producer, epoch, self.head.last_time_ms)
@@ -229,7 +240,10 @@ impl Group {
             GroupCommand::Append(batch) => {
                 reachable!(Mark::AppliedAppend);
                 let time_ms = self.head.advance_time(batch.time_ms());
-                let slices = self.shards.append(batch, time_ms, &mut self.producers, &self.only_producers);
+                let mut slices = self.shards.append(batch, time_ms, &mut self.producers, &self.only_producers);
+                for slice in slices.iter_mut().filter(|slice| slice.outcome.is_err() && self.has_left(slice.shard)) {
+                    slice.outcome = Err(Refused::Moved { shard: slice.shard, from: self.id() });
+                }
                 Applied::Appended(Appended { time_ms, slices })
             }
             GroupCommand::OpenShards(it) => {
@@ -247,6 +261,7 @@ impl Group {
             }
             GroupCommand::SetSettings(it) => Applied::SettingsSet { shards: self.set(it) },
             GroupCommand::ForgetShards(it) => Applied::Dropped(self.forget(it)),
+            GroupCommand::Extents(command) => Applied::Extents(self.change_extents(command)),
             GroupCommand::SetLevel(it) => {
                 self.head.raise_level(it.level);
                 Applied::LevelSet
@@ -278,6 +293,9 @@ impl Group {
 
     fn open(&mut self, command: &OpenShards) -> Result<Vec<ShardId>, OpenRefused> {
         let at_ms = self.head.advance_time(command.at_ms);
+        if let Some(spec) = command.shards.iter().find(|spec| self.has_left(spec.id)) {
+            return Err(OpenRefused::Moved { shard: spec.id });
+        }
         let opened = self.shards.open(&command.shards, at_ms, &self.gone)?;
         for id in &opened {
             self.producers.inherit(self.shards.by_id.get(id).expect("it was just opened"), &command.producers);
@@ -291,7 +309,12 @@ impl Group {
     /// A closed shard's producers don't change any more, so a repeated command gets the same answer, or a newer epoch.
     fn seal(&mut self, command: &SealShard) -> Result<Sealed, SealRefused> {
         let at_ms = self.head.advance_time(command.at_ms);
+        let is_repeated = self.shard(command.shard).is_some_and(|shard| !shard.is_open());
+        sometimes!(is_repeated, Mark::SealRepeated);
         let (last, at_ms) = self.shards.seal(command, at_ms)?;
+        if is_repeated && planted(Bug::RepeatedSealForgets) {
+            return Ok(Sealed { last, at_ms, producers: Vec::new() });
+        }
         Ok(Sealed { last, at_ms, producers: self.producers.legacy(command.shard) })
     }
 
@@ -313,13 +336,14 @@ impl Group {
         self.settings.revisions.remove(&command.stream);
         self.producers.remove_stream(command.stream);
         self.only_producers.set(command.stream, None);
-        self.shards.remove_stream(command.stream)
+        [self.shards.remove_stream(command.stream), self.extents.remove_stream(command.stream)].concat()
     }
 
     fn forget(&mut self, command: &ForgetShards) -> Vec<ShardId> {
         let at_ms = self.head.advance_time(command.at_ms);
         let gone = self.shards.remove_closed(&command.shards);
         self.producers.remove_shards(&gone);
+        self.extents.remove_shards(&gone);
         for id in &gone {
             if self.shards.of(id.stream).next().is_none() {
                 self.only_producers.set(id.stream, None); // it comes again with the stream's next shard here
@@ -336,7 +360,12 @@ impl Group {
         {
             return Err(TrimRefused::BeyondLog { through, log_index });
         }
+        // The shard's next home has not heard of this trim, and would miss what `through` purges.
+        if let Some(trim) = command.shards.iter().find(|trim| self.has_left(trim.shard)) {
+            return Err(TrimRefused::Moved { shard: trim.shard });
+        }
         self.shards.may_trim(&command.shards)?;
+        self.extents.expire(&command.shards, now_ms);
         self.head.trimmed_through = self.head.trimmed_through.max(command.through);
         self.gone.expire(now_ms);
         // Not by the group's time: it may have jumped forward. This is the time by which records are old, too.

@@ -13,6 +13,7 @@
 
 use braid_probe::{Mark, reachable};
 use hmac::{Hmac, KeyInit, Mac};
+use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
 use crate::ids::{Offset, ShardId, StreamId};
@@ -32,7 +33,7 @@ pub enum IteratorKind {
     AtTimestamp(u64),
 }
 
-#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub enum Position {
     /// The offset of the next record.
     Offset(Offset),

@@ -31,6 +31,7 @@
 //! | 8 | the tables of devices have their own budget of bytes, tables and idempotency tokens, with a reserve for the registry |
 //! | 8 | the key of the devices' CA is stored encrypted, and a rule with its author |
 //! | 9 | `SetPacking`: a stream's new shards go to as few groups as its limits need |
+//! | 10 | shards move between groups; groups are added and removed; several replicas move at once; dead nodes are evacuated |
 
 use std::fmt;
 
@@ -61,8 +62,10 @@ impl Level {
     pub const BUDGETS: Level = Level(8);
     /// See the table above.
     pub const PACKING: Level = Level(9);
+    /// See the table above.
+    pub const EXTENTS: Level = Level(10);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::PACKING;
+    pub const NEWEST: Level = Level::EXTENTS;
 }
 
 impl Default for Level {

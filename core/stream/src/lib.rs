@@ -9,15 +9,18 @@
 
 pub mod access_key;
 pub mod autoscale;
+pub mod balance;
 pub mod batch;
 pub mod catalog;
 pub mod catalog_command;
 pub mod command;
 pub mod consumer_group;
+pub mod extent;
 #[cfg(test)]
 mod golden;
 pub mod group;
 pub mod hash;
+pub mod healing;
 pub mod ids;
 pub mod iterator;
 pub mod level;

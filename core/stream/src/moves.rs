@@ -3,7 +3,7 @@
 //! Invariant: after a move, a group's replicas are still in distinct zones. Every plan ends: draining removes a replica
 //! from its node for good, and balancing lowers the sum of the squared loads.
 //!
-//! Not here: carrying out a move, which takes a while. Only one move is in progress at a time (`catalog/moving.rs`).
+//! Not here: carrying out a move, which takes a while. See `catalog/moving.rs`.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -81,12 +81,22 @@ pub type Placement = BTreeMap<GroupId, Vec<NodeId>>;
 /// The next replica to move off a draining node: the node with the lowest id, and its lowest group that another node
 /// can take. An error if there are replicas to move, but no node can take any of them.
 pub fn next_to_empty(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> Option<Result<Move, NoPlace>> {
+    next_free_to_empty(nodes, placement, |_| true)
+}
+
+/// The same, among the moves that can begin now.
+pub(crate) fn next_free_to_empty(
+    nodes: &BTreeMap<NodeId, Place>,
+    placement: &Placement,
+    is_free: impl Fn(Move) -> bool,
+) -> Option<Result<Move, NoPlace>> {
     let load = loads(nodes, placement);
     let mut stuck = None;
     for (&from, _) in nodes.iter().filter(|(_, place)| place.emptied) {
         for (&group, replicas) in placement.iter().filter(|(_, replicas)| replicas.contains(&from)) {
             let to = takers(nodes, replicas, from).min_by_key(|to| (load[to], *to));
             match to {
+                Some(to) if !is_free(Move { group, from, to }) => {}
                 Some(to) => return Some(Ok(Move { group, from, to })),
                 None => stuck = stuck.or_else(|| Some(no_place(nodes, group, replicas, from))),
             }
@@ -98,6 +108,15 @@ pub fn next_to_empty(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> 
 /// The next move that balances the nodes: from a node to one with at least two replicas fewer, where the difference is
 /// greatest. Moves only replicas of data groups, and ignores draining nodes. `None` if nothing can be improved.
 pub fn next_to_even(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> Option<Move> {
+    next_free_to_even(nodes, placement, |_| true)
+}
+
+/// The same, among the moves that can begin now.
+pub(crate) fn next_free_to_even(
+    nodes: &BTreeMap<NodeId, Place>,
+    placement: &Placement,
+    is_free: impl Fn(Move) -> bool,
+) -> Option<Move> {
     let load = loads(nodes, placement);
     let mut best: Option<(u32, Move)> = None;
     for (&group, replicas) in placement.iter().filter(|(group, _)| **group != GroupId::CATALOG) {
@@ -105,7 +124,7 @@ pub fn next_to_even(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> O
         for from in givers {
             for to in takers(nodes, replicas, from) {
                 let gain = load[&from].saturating_sub(load[&to]);
-                if gain >= 2 && best.is_none_or(|(most, _)| gain > most) {
+                if gain >= 2 && best.is_none_or(|(most, _)| gain > most) && is_free(Move { group, from, to }) {
                     best = Some((gain, Move { group, from, to }));
                 }
             }

@@ -3,7 +3,7 @@
 //! Invariant (checked by `Group::check`): `trimmed <= next`. A closed shard's `last` is always the offset before
 //! `next`. Hash range, creation second and parents never change after the shard is opened.
 //!
-//! Not here: the records. They are in the group's log and nowhere else.
+//! Not here: the records. They are in the group's log, and in those of its former homes (`extent.rs`).
 
 use std::fmt;
 
@@ -78,6 +78,11 @@ impl Shard {
             retention_ms: spec.retention_ms,
             limits: spec.limits,
         }
+    }
+
+    pub(crate) fn spec(&self) -> ShardSpec {
+        let Shard { id, range, created_s, parents, retention_ms, limits, .. } = *self;
+        ShardSpec { id, range, created_s, parents, retention_ms, limits }
     }
 
     /// Whether this shard was opened with `spec`: compares the parts that never change.

@@ -35,6 +35,7 @@ const SETTINGS: &[SharedSetting] = &[
         "A node with more adds Raft groups when it leads the catalog, and Raft groups can't be removed",
     ),
     advised("shards_per_group", "How many Raft groups a stream gets depends on the node that leads the catalog"),
+    advised("replace_after", "Whether a dead node is evacuated depends on the node that leads the catalog"),
     advised("heartbeat_ms", ELECTIONS),
     advised("election_timeout_min_ms", ELECTIONS),
     advised("election_timeout_max_ms", ELECTIONS),

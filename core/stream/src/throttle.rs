@@ -12,6 +12,7 @@ use std::fmt;
 use std::time::Duration;
 
 use braid_probe::{Bug, Mark, planted, reachable};
+use serde::{Deserialize, Serialize};
 
 use crate::limits::Limits;
 
@@ -131,6 +132,10 @@ impl fmt::Display for Throttled {
 
 impl std::error::Error for Throttled {}
 
+/// The levels of a shard's buckets. By default they are empty.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Tokens([i128; 4]);
+
 /// The four buckets of one shard, on its leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShardThrottle {
@@ -164,6 +169,28 @@ impl ShardThrottle {
             bytes_out: bucket(limits.read_bytes_per_s),
             calls_out: bucket(limits.read_calls_per_s),
         }
+    }
+
+    /// The tokens that are left now. They go with a shard that moves, so that it neither gains a burst nor loses one.
+    pub fn tokens(mut self, now: Duration) -> Tokens {
+        Tokens(self.buckets().map(|bucket| {
+            bucket.refill(now);
+            bucket.level
+        }))
+    }
+
+    /// For a shard that has moved here.
+    pub fn with_tokens(limits: &Limits, tokens: Tokens, now: Duration) -> ShardThrottle {
+        let mut throttle = ShardThrottle::empty(limits, now);
+        for (bucket, level) in throttle.buckets().into_iter().zip(tokens.0) {
+            bucket.level =
+                if planted(Bug::MoveFillsBuckets) { bucket.capacity() } else { level.min(bucket.capacity()) };
+        }
+        throttle
+    }
+
+    fn buckets(&mut self) -> [&mut TokenBucket; 4] {
+        [&mut self.bytes_in, &mut self.records_in, &mut self.bytes_out, &mut self.calls_out]
     }
 
     pub fn set_limits(&mut self, limits: &Limits, now: Duration) {

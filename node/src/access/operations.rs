@@ -92,6 +92,7 @@ pub const OPERATIONS: &[Operation] = &[
     per_kind("braid:ChangeResourceTags"),
     quiet("braid:ClusterStatus", Cluster).for_operators(),
     quiet("braid:CommitLease", Stream).needs("kinesis:GetRecords"),
+    logged("braid:ConfigureBalancer", Cluster).for_operators().since(Level::EXTENTS),
     quiet("braid:ConsumerGroupHeartbeat", Stream).needs("kinesis:GetRecords"),
     logged("braid:CreateQuery", Resource("query")).since(Level::RESOURCES),
     per_kind("braid:CreateResource"),
@@ -102,6 +103,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("braid:DeleteTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:DescribeAccess", Cluster),
     optional("braid:DescribeAttributes", Stream, "kinesis:DescribeStream").system(),
+    quiet("braid:DescribeBalancer", Cluster).for_operators().since(Level::EXTENTS),
     quiet("braid:DescribeConsumerGroups", Stream),
     quiet("braid:DescribeQuery", Resource("query")).since(Level::RESOURCES),
     per_kind("braid:DescribeResource"),
@@ -117,6 +119,7 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("braid:ListTagsForQuery", Resource("query")).since(Level::RESOURCES),
     quiet("braid:ListTagsForTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:ListTriggers", Resource("trigger")).since(Level::RESOURCES),
+    logged("braid:MoveShards", Cluster).for_operators().since(Level::EXTENTS),
     // Every Braid client calls it when it connects, whether it may or not.
     row("braid:NodeStatus", Cluster, Audit::Never).for_operators(),
     logged("braid:OpenProducer", Stream).needs("kinesis:PutRecords"),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog::{
     AccessError, AttributeError, CatalogError, GroupError, NodeError, ReshardError, ResourceError, ShardCountError,
-    StreamError, StreamStatus,
+    StreamError, StreamStatus, TopologyError,
 };
 use braid_stream::consumer_group::ConsumerGroupRefused;
 use braid_stream::group::Refused;
@@ -84,7 +84,7 @@ pub enum Reason {
     ShardForgotten(Option<u32>),
     /// The shard was split or merged.
     ShardClosed(Option<u32>),
-    /// The hash key is not in the shard's range.
+    /// The hash key is not in the shard's range, or the shard has just left the group: the route is outdated.
     WrongRange,
     /// The stream has no such consumer.
     ConsumerNotFound,
@@ -227,6 +227,9 @@ impl Error {
             ReadError::NoRoom => Error::unread(),
             ReadError::WrongSequence(_) => Error::new(Reason::WrongNumber, text),
             ReadError::Damaged { .. } => Error::new(Reason::Damaged, text).of_group(group),
+            ReadError::Former { group, is_corrupt: true, .. } => Error::new(Reason::Damaged, text).of_group(*group),
+            // Not `NoLeader`: this group has one, and callers would look for another.
+            ReadError::Former { .. } => Error::new(Reason::Overloaded, text).retry(ELECTION_RETRY),
             ReadError::Sealed { .. } => Error::new(Reason::NoStreamKey, text),
             ReadError::Stopped { .. } => Error::new(Reason::Stopping, text).retry(ELECTION_RETRY),
         }
@@ -273,7 +276,7 @@ impl Error {
         matches!(self.reason, Reason::NotLeader(_) | Reason::NoLeader) && self.certainty == Certainty::NotDone
     }
 
-    /// Whether certainly nothing was done, and another shard has the hash key by now.
+    /// Whether certainly nothing was done, and another shard or group has the hash key by now.
     pub fn has_moved(&self) -> bool {
         matches!(self.reason, Reason::ShardClosed(_) | Reason::WrongRange) && self.certainty == Certainty::NotDone
     }
@@ -288,7 +291,7 @@ impl Error {
 }
 
 /// The error for a shard that this node's catalog has, but its group does not. The catalog is a moment behind: the
-/// stream was deleted, or the shard forgotten. There may even be a new stream with the same name. So the answer is not
+/// stream was deleted, or the shard forgotten or moved. There may even be a new stream with the same name. So the answer is not
 /// "not found" but "try again": by then the node knows for certain.
 fn catalog_behind(text: &str) -> Error {
     Error::new(Reason::NoLeader, format!("{text}, and this node's catalog is behind")).retry(ELECTION_RETRY)
@@ -360,6 +363,7 @@ impl From<Refused> for Error {
             Refused::NoSuchShard { .. } => catalog_behind(&text),
             Refused::Closed { .. } => Error::new(Reason::ShardClosed(None), text).retry(ELECTION_RETRY),
             Refused::WrongRange { .. } => Error::new(Reason::WrongRange, text).retry(ELECTION_RETRY),
+            Refused::Moved { from, .. } => Error::new(Reason::WrongRange, text).of_group(from).retry(ELECTION_RETRY),
             Refused::NotNext { last, .. } => Error::new(Reason::NotLast(Some(last)), text),
             Refused::Producer(refused) => refused.into(),
         }
@@ -440,7 +444,13 @@ impl From<CatalogError> for Error {
             CatalogError::Resource(refused) => refused.into(),
             CatalogError::Group(GroupError::TooMany) => Error::new(Reason::LimitExceeded, text),
             CatalogError::Node(NodeError::Unknown { .. }) => Error::new(Reason::NodeNotFound, text),
-            CatalogError::Node(_) | CatalogError::Level(_) => Error::new(Reason::NotPossible, text),
+            CatalogError::Topology(TopologyError::ShardsMoving | TopologyError::ShardElsewhere { .. }) => {
+                Error::new(Reason::NotPossible, text).retry(ELECTION_RETRY)
+            }
+            CatalogError::Topology(TopologyError::NoSuchGroup(_)) => Error::new(Reason::GroupNotFound, text),
+            CatalogError::Node(_) | CatalogError::Level(_) | CatalogError::Topology(_) => {
+                Error::new(Reason::NotPossible, text)
+            }
             CatalogError::Init(_) | CatalogError::Group(_) => Error::new(Reason::Internal, text),
         }
     }

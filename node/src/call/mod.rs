@@ -5,6 +5,7 @@
 mod contents;
 mod copies;
 mod error;
+mod extents;
 mod fetch;
 mod groups;
 mod records;
@@ -18,6 +19,7 @@ use braid_env::time::Instant;
 pub use contents::{Reader, ReaderAt, ReaderLag, ReaderPlace, ShardContents, StreamContents};
 pub use copies::{CatalogCopy, LogCopy};
 pub use error::{Certainty, Error, Reason, status_name};
+pub use extents::{BalancerView, ExtentCall, ExtentReply, Transit};
 pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};
 pub use groups::{Described, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Metadata};
 pub use records::{Begun, Child, Event, Events, Numbers, OpenedProducer, PutOptions, Read, Subscribe, Verdict};

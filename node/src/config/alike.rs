@@ -104,6 +104,7 @@ mod tests {
     const OTHERS: &[(&str, &str, bool)] = &[
         ("data_groups", "12", false),
         ("shards_per_group", "0", false),
+        ("replace_after", "1800s", false),
         ("heartbeat_ms", "200", false),
         ("election_timeout_min_ms", "760", false),
         ("election_timeout_max_ms", "1300", false),

@@ -260,9 +260,10 @@ impl Check {
 }
 
 /// Fields of [`NodeConfig`] that are not settings: only tests change them.
-fn not_settings() -> [(String, Value); 4] {
+fn not_settings() -> [(String, Value); 5] {
     [
         ("retention_floor_ms", json!(RETENTION_MS_MIN)),
+        ("balance_every_ms", json!(10_000)),
         ("trim_every_ms", json!(60_000)),
         // Far more than an iterator's five minutes plus any clock error.
         ("forget_grace_ms", json!(3_600_000)),

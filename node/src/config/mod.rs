@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use braid_env::text;
 use braid_stream::Level;
@@ -172,6 +173,12 @@ pub struct NodeConfig {
     pub disk_reserve_bytes: u64,
     /// Each stored record is read and checked once in this time. 0: never.
     pub scrub_hours: u64,
+    /// How long a node may be silent before its replicas are rebuilt on others. `None`: healing is off.
+    pub replace_after: Option<Duration>,
+    /// The bandwidth with which this node copies logs to new replicas; 0: no limit.
+    pub copy_bytes_per_s: u64,
+    /// Time between two rounds of the balancer and of healing. Not a setting: ten seconds, except in tests.
+    pub balance_every_ms: u64,
     /// Retention of streams that are created without one.
     pub default_retention_hours: u64,
     /// How long a consumer group stays without members. 0: for ever.

@@ -4,10 +4,11 @@
 //! [`NodeConfig`](super::NodeConfig) deserializes.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use braid_stream::ids::Zone;
 use braid_stream::limits::ADDRESS_CHARS_MAX;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use super::error::Mistake;
 
@@ -37,6 +38,14 @@ pub fn size(text: &str, min: u64, max: u64) -> Parsed {
         .filter(|bytes| (min..=max).contains(bytes))
         .map(Value::from)
         .ok_or(Mistake::Value)
+}
+
+/// A whole number of seconds, minutes, hours or days.
+pub fn delay(text: &str) -> Parsed {
+    let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
+    let seconds = units.into_iter().find_map(|(unit, factor)| digits(text.strip_suffix(unit)?)?.checked_mul(factor));
+    let seconds = seconds.filter(|seconds| (10..=7 * 86_400).contains(seconds)).ok_or(Mistake::Value)?;
+    Ok(json!(Duration::from_secs(seconds)))
 }
 
 pub fn switch(text: &str) -> Parsed {

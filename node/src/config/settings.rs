@@ -127,6 +127,11 @@ pub const SETTINGS: &[Setting] = &[
         "Free disk space that is not for records; with less, the node refuses writes and says DISK_FULL"),
     setting("scrub_hours", hours(0, 8_760), Text("24"),
         "Each stored record is read and checked once in this time; 0 turns that off"),
+    setting("replace_after", DELAY, Text("off"),
+        "Healing: rebuild the replicas of a node that has been silent for this long on others of its zone, and a corrupt replica at once")
+        .alike(|c| c.replace_after.map_or("off".into(), |after| format!("{}s", after.as_secs()))),
+    setting("copy_bytes_per_s", Kind::Size { min: 0, max: 1024 * GIB }, Text("100MiB"),
+        "Bandwidth with which this node copies logs to new replicas; 0 means no limit"),
     setting("default_retention_hours", hours(1, 8_760), Text("24"),
         "Retention of a stream created without one")
         .rule("at most retention_ceiling_hours")
@@ -259,6 +264,11 @@ const ISSUER: Kind = Kind::Text {
     placeholder: "URL",
     allowed: "a URL such as https://id.example.com; or none",
     parse: |text| parse::unless("none", text, parse::word),
+};
+const DELAY: Kind = Kind::Text {
+    placeholder: "TIME",
+    allowed: "off, or a time from 10s to 7d, such as 30m",
+    parse: |text| parse::unless("off", text, parse::delay),
 };
 const AUDIENCE: Kind = Kind::Text { placeholder: "TEXT", allowed: "a text without spaces", parse: parse::word };
 

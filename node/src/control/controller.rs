@@ -11,16 +11,19 @@ use std::time::Duration;
 use braid_env::{disk, random, task, time, watch};
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
-use braid_stream::catalog::{Node, Settings, TokenKey};
+use braid_stream::balance::leaders;
+use braid_stream::catalog::{Node, Settings, TokenKey, TopologyChange};
 use braid_stream::catalog_command::{CatalogCommand, CreateGroup, Init, NameVoters, SetLevel, SetPacking};
 use braid_stream::ids::{ClusterId, GroupId, NodeId, Zone};
-use braid_stream::placement::{place_groups, place_leaders};
+use braid_stream::placement::place_groups;
 
 use super::membership::Membership;
 use super::remote::decide;
 use super::{StepError, Unable, levels, moved_away, put_node, replicas};
-use crate::peer::{Directory, Links, PeerEntry};
-use crate::replication::{CatalogHandle, GroupOptions, GroupReplica, Groups, OpenError, Remedy, open_group};
+use crate::peer::{Directory, Links, PeerEntry, Refusal};
+use crate::replication::{
+    CatalogHandle, Failure, GroupOptions, GroupReplica, Groups, OpenError, Remedy, open_group, recover_promise,
+};
 
 /// How long a new group's intended leader may take to write the group's first membership. After that, another replica
 /// writes it.
@@ -28,6 +31,9 @@ const FIRST_LEADER: Duration = Duration::from_secs(3);
 
 /// Pause between two looks whether a replica can be opened again.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// Pause after the other replicas were not ready for a rebuild.
+const REBUILD_AGAIN: Duration = Duration::from_secs(3);
 
 /// How often a replica may fail in a row before the process ends, so that whoever started it starts it anew: some two
 /// minutes of attempts.
@@ -162,7 +168,8 @@ impl Controller {
         let ended = |group| self.groups.replica(group).is_some_and(|it| it.running().is_err());
         let wanted = self.placed_here(catalog).into_keys().filter(|it| ended(*it) || self.groups.may_open(*it));
         let left = moved_away::left(catalog, &self.groups, self.me(), &self.stored);
-        wanted.chain(left).map(|group| group.0).collect()
+        let lost = self.groups.failures().into_keys().filter(|group| self.rebuilds(*group));
+        wanted.chain(left).chain(lost).map(|group| group.0).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Opens this node's replica of a group, or removes it, whichever the catalog says now. Closes a replica that
@@ -170,12 +177,41 @@ impl Controller {
     pub async fn settle(&self, catalog: &CatalogHandle, group: GroupId) {
         if moved_away::has_left(catalog, self.me(), group) {
             moved_away::forget(catalog, &self.groups, &self.options, &self.stored, group).await;
+        } else if self.rebuilds(group) {
+            if let Err(why) = self.rebuild(catalog, group).await {
+                tracing::warn!(group = group.0, "this replica can't be rebuilt yet: {why}");
+                time::sleep(REBUILD_AGAIN).await;
+            }
         } else if self.groups.may_open(group) {
             self.open(catalog, group).await;
         } else {
             // The failure is noted; this node's other groups are served.
             let _ = self.close_ended(group).await;
         }
+    }
+
+    fn rebuilds(&self, group: GroupId) -> bool {
+        self.options.rebuilds
+            && group != GroupId::CATALOG
+            && self.groups.failures().get(&group).is_some_and(Failure::awaits_rebuild)
+    }
+
+    /// Deletes a corrupt replica, if both others are sound. It is then opened empty, and its leader fills it.
+    async fn rebuild(&self, catalog: &CatalogHandle, group: GroupId) -> Result<(), Refusal> {
+        let voters = self.placed_here(catalog).remove(&group).unwrap_or_default();
+        if !voters.contains(&self.me()) {
+            return Err("it is moving to another node".into());
+        }
+        let promise = recover_promise(&self.links, group, &voters.into_iter().collect()).await?;
+        promise.store(&self.options.groups_dir(), group).await?;
+        reachable!(Mark::ReplicaDiscarded);
+        moved_away::discard(group, &self.options).await?;
+        self.groups.clear_failure(group);
+        tracing::warn!(
+            group = group.0,
+            "this replica was corrupt, and is being rebuilt from its peers; check this node's disk"
+        );
+        Ok(())
     }
 
     /// Closes a group's replica if it ended.
@@ -266,18 +302,21 @@ impl Controller {
         // A replica that is moving away still votes until the move is done, so it has to be open. Otherwise, after a
         // restart, a group that had lost another replica never had a majority again: simulator, the bug
         // `leaving-not-opened`.
-        let leaving = catalog.state(|c| c.moving()).filter(|it| it.from == me && !planted(Bug::LeavingNotOpened));
-        let is_here = |group: &GroupId, replicas: &[NodeId]| {
-            replicas.contains(&me) || leaving.is_some_and(|it| it.group == *group)
-        };
-        let mut placement = catalog.state(|c| c.groups().clone());
-        placement.retain(|group, replicas| is_here(group, replicas));
-        placement
+        catalog.state(|c| {
+            let is_leaving =
+                |group| c.move_of(group).is_some_and(|it| it.from == me) && !planted(Bug::LeavingNotOpened);
+            let here = c.groups().iter().filter(|(group, replicas)| replicas.contains(&me) || is_leaving(**group));
+            here.map(|(group, replicas)| (*group, replicas.clone())).collect()
+        })
     }
 
     /// If the replica fails again and again, its stored data may be the reason. So all of it is checked.
     async fn open_replica(&self, group: GroupId) -> Result<Arc<GroupReplica>, OpenError> {
-        open_group(group, &self.options, self.groups.keeps_failing(group)).await
+        // A node that has taken over others' replicas must not multiply its cache.
+        let (mut options, shares) = (self.options.clone(), self.new_cluster.data_groups as usize + 1);
+        let held = self.groups.catalog().map_or(0, |catalog| self.placed_here(&catalog).len()) + 1;
+        options.log.cache_bytes = options.log.cache_bytes * shares / shares.max(held);
+        open_group(group, &options, self.groups.keeps_failing(group)).await
     }
 
     async fn open(&self, catalog: &CatalogHandle, group: GroupId) {
@@ -291,9 +330,12 @@ impl Controller {
                 // A replica that replaces another one, or was moved here, gets its membership from the group's leader.
                 let successor = catalog.state(|c| c.replaced().values().any(|by| *by == self.me()));
                 let moved = catalog.state(|c| c.was_moved(group)) && !planted(Bug::BegunOnceMoved);
-                if fresh && !successor && !moved {
-                    let leaders = place_leaders(&catalog.state(|c| c.groups().clone()));
-                    self.begin(group, &replicas, leaders.get(&group) == Some(&self.me()));
+                let first = match catalog.state(|c| c.first_replicas(group).map(<[_]>::to_vec)) {
+                    Some(first) => first.contains(&self.me()).then_some(first),
+                    None => (!successor).then_some(replicas),
+                };
+                if let Some(first) = first.filter(|_| fresh && !moved) {
+                    self.begin(group, &first, catalog.state(leaders).get(&group) == Some(&self.me()));
                 }
             }
             Err(e) => {
@@ -358,6 +400,9 @@ impl Controller {
         let shards_per_group = self.new_cluster.shards_per_group;
         if catalog.state(|c| c.level() >= Level::PACKING && c.shards_per_group() != shards_per_group) {
             decide(catalog, CatalogCommand::SetPacking(SetPacking { shards_per_group })).await?;
+        }
+        if catalog.state(|c| c.groups().is_empty() && c.level() >= Level::EXTENTS && !c.balances_automatically()) {
+            decide(catalog, CatalogCommand::ChangeTopology(TopologyChange::SetBalancer { automatic: true })).await?;
         }
         let known: BTreeSet<NodeId> = catalog.state(|c| c.nodes().keys().copied().collect());
         for (node, entry) in self.membership.founder_entries() {

@@ -83,6 +83,7 @@ pub async fn forget(catalog: &CatalogHandle, groups: &Groups, options: &GroupOpt
         Ok(()) => {
             reachable!(Mark::GroupForgotten);
             stored.lock().remove(&group);
+            groups.clear_failure(group);
             tracing::info!(group = group.0, "moved to another node, and forgotten here");
         }
         Err(e) => {
@@ -98,11 +99,17 @@ async fn sure(catalog: &CatalogHandle) -> bool {
 
 async fn remove(group: GroupId, options: &GroupOptions) -> io::Result<()> {
     let (groups_dir, dir) = (options.groups_dir(), options.group_dir(group));
-    let gone = groups_dir.join(format!("{}{GONE}", group.0));
-    let is_there = disk::exists(&dir).await?;
-    if is_there {
+    if disk::exists(&dir).await? {
         Promise::keep(&groups_dir, &dir, options.log_identity(group), options.log.clone()).await?;
     }
+    discard(group, options).await
+}
+
+/// Deletes a closed replica whose promises are stored.
+pub async fn discard(group: GroupId, options: &GroupOptions) -> io::Result<()> {
+    let (groups_dir, dir) = (options.groups_dir(), options.group_dir(group));
+    let gone = groups_dir.join(format!("{}{GONE}", group.0));
+    let is_there = disk::exists(&dir).await?;
     if disk::exists(&gone).await? {
         disk::remove_dir_all(&gone).await?;
     }
@@ -112,5 +119,5 @@ async fn remove(group: GroupId, options: &GroupOptions) -> io::Result<()> {
     disk::fsync_dir(&groups_dir).await?;
     reachable!(Mark::GroupRenamed);
     options.index.clear(group).map_err(io::Error::other)?;
-    disk::remove_dir_all(&gone).await
+    if is_there { disk::remove_dir_all(&gone).await } else { Ok(()) }
 }

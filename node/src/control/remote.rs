@@ -133,6 +133,7 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::Trim(_)
         | GroupCommand::SetLevel(_)
         | GroupCommand::Tables(_)
+        | GroupCommand::Extents(_)
         | GroupCommand::ConsumerGroup(_) => {
             Err("a Raft group takes no such command from a node: its leader proposes it".into())
         }

@@ -82,6 +82,8 @@ async fn step(catalog: &CatalogHandle, replica: &Arc<GroupReplica>, links: &Link
 fn wanted(catalog: &CatalogHandle, group: GroupId, now: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     catalog.state(|c| match c.groups().get(&group) {
         Some(nodes) => nodes.iter().copied().collect(),
+        // The group was removed.
+        None if group != GroupId::CATALOG => now.clone(),
         None if planted(Bug::ReplacedOnce) => now.iter().map(|n| c.replaced().get(n).copied().unwrap_or(*n)).collect(),
         // The catalog's voters are not named yet: the founders vote, or the nodes that replaced them.
         None if c.voters().is_empty() => now.iter().map(|n| c.holder(*n)).collect(),
@@ -148,10 +150,10 @@ async fn advance_move(
     if replica.settled_voters().as_ref() != Some(wanted) {
         return Ok(());
     }
-    let (moving, next) = catalog.state(|c| (c.moving(), c.next_move()));
+    let (moving, next) = catalog.state(|c| (c.move_of(group), c.next_move()));
     let command = match (moving, next) {
         (_, Some(Ok(next))) if next.group == group => CatalogCommand::BeginMove(next),
-        (Some(moving), _) if moving.group == group => CatalogCommand::EndMove(moving),
+        (Some(moving), _) => CatalogCommand::EndMove(moving),
         _ => return Ok(()),
     };
     // A former leader may still have the voters of an earlier move. After a move ends, a replica is deleted.

@@ -69,15 +69,14 @@ impl Reshard {
 fn task(catalog: &Catalog, stream: &Stream) -> Option<Task> {
     let work = match (stream.status, catalog.change(stream.id)) {
         _ if catalog.has_unsettled_consumers(stream.id) => Work::Consumers,
+        // The groups of its shards are not settled yet.
+        _ if catalog.shard_moves().contains_key(&stream.id) => return None,
         (StreamStatus::Creating, _) => {
             Work::Open(stream.groups().into_iter().map(|group| (group, stream.specs_in(group))).collect())
         }
         (StreamStatus::Deleting, _) => Work::Drop(catalog.groups_of(stream).into_iter().collect()),
         (StreamStatus::Updating, Some(Change::Settings { revision })) => {
-            let (retention_ms, limits) = (stream.retention_ms, stream.limits.resolve());
-            let only_producer = catalog.only_producer(stream.id).cloned();
-            let settings = SetSettings { stream: stream.id, revision: *revision, retention_ms, limits, only_producer };
-            Work::Settings(stream.groups().into_iter().collect(), settings)
+            Work::Settings(stream.groups().into_iter().collect(), catalog.settings_of(stream, *revision))
         }
         (StreamStatus::Updating, Some(Change::Reshard(steps))) => {
             Work::Reshard(steps.iter().map(|step| Reshard::of(catalog, stream, step)).collect())

@@ -10,6 +10,7 @@
 
 mod access;
 mod attributes;
+mod balancer;
 mod cluster;
 mod edge;
 mod groups;
@@ -161,6 +162,9 @@ calls! {
     plan_replacement(PlanReplacementRequest) -> v1::PlanReplacementResponse = cluster::plan_replacement;
     drain_node(DrainNodeRequest) -> v1::DrainNodeResponse = cluster::drain;
     remove_node(RemoveNodeRequest) -> v1::RemoveNodeResponse = cluster::remove;
+    describe_balancer(DescribeBalancerRequest) -> v1::DescribeBalancerResponse = balancer::describe;
+    configure_balancer(ConfigureBalancerRequest) -> v1::ConfigureBalancerResponse = balancer::configure;
+    move_shards(MoveShardsRequest) -> v1::MoveShardsResponse = balancer::move_shards;
     rebalance(RebalanceRequest) -> v1::RebalanceResponse = cluster::rebalance;
     safe_to_stop(SafeToStopRequest) -> v1::SafeToStopResponse = cluster::safe_to_stop;
     stop_node(StopNodeRequest) -> v1::StopNodeResponse = cluster::stop;

@@ -31,6 +31,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tower::{BoxError, Layer, ServiceExt};
 
 use super::REQUEST_BYTES_MAX;
+use crate::call::Error;
 use crate::clock::{self, NodeClock};
 use crate::control::{Membership, Past, on_propose};
 use crate::grpc::{Api, EdgeLayer};
@@ -269,6 +270,18 @@ impl PeerService {
     }
 }
 
+/// Serves a call, unless its sender has left the cluster.
+async fn for_member(
+    service: &Service,
+    frame: &PeerFrame,
+    serve: impl Future<Output = Result<Bytes, Error>>,
+) -> Result<Bytes, Refusal> {
+    Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
+        Ok(()) => serve.await,
+        Err(refused) => Err(refused),
+    }))
+}
+
 async fn answer(
     replica: &GroupReplica,
     groups: &Groups,
@@ -291,18 +304,11 @@ async fn answer(
             Ok(()) => service.on_change(&frame.body).await,
             Err(refused) => Err(refused),
         })),
-        Kind::Tables => Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
-            Ok(()) => service.on_tables(&frame.body).await,
-            Err(refused) => Err(refused),
-        })),
-        Kind::ConsumerGroups => Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
-            Ok(()) => service.on_groups(&frame.body).await,
-            Err(refused) => Err(refused),
-        })),
-        Kind::Resources => Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
-            Ok(()) => service.on_resources(&frame.body).await,
-            Err(refused) => Err(refused),
-        })),
+        Kind::Tables => for_member(service, frame, service.on_tables(&frame.body)).await,
+        Kind::ConsumerGroups => for_member(service, frame, service.on_groups(&frame.body)).await,
+        Kind::Resources => for_member(service, frame, service.on_resources(&frame.body)).await,
+        Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
+        Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,
     }
 }

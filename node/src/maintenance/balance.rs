@@ -10,8 +10,8 @@ use std::time::Duration;
 use braid_env::time::{self, Instant};
 use braid_log::LogIndex;
 use braid_probe::{Bug, Mark, planted, sometimes};
+use braid_stream::balance::leaders;
 use braid_stream::ids::{GroupId, NodeId};
-use braid_stream::placement::place_leaders;
 use futures_util::future::join_all;
 
 use crate::peer::Health;
@@ -26,7 +26,7 @@ pub(super) const MOVE: Duration = Duration::from_secs(2);
 /// Hands over one group that another node should lead, if that node is ready and as well connected as this one.
 pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, health: &Health, me: NodeId) {
     let connectivity = health.connectivity(Instant::now());
-    let wanted = place_leaders(&catalog.state(|c| c.groups().clone()));
+    let wanted = catalog.state(leaders);
     // An offer to a node that is down takes a second, so make only one per round.
     let mut silent = BTreeSet::new();
     for replica in groups.all() {

@@ -8,23 +8,31 @@
 //! Invariant: a record's age is measured by the leader's clock, which follows the zones' agreed time (`crate::clock`).
 //! So one node's wall clock alone can't make a record too old, and the clocks of two zones only by an hour.
 
+use std::collections::BTreeMap;
+
 use braid_log::{LogIndex, SegmentInfo};
 use braid_probe::{Mark, reachable};
 use braid_stream::command::{GroupCommand, ShardTrim, Trim};
-use braid_stream::ids::GroupId;
+use braid_stream::ids::{GroupId, Offset, ShardId};
+use braid_stream::{Position, Shard};
 
 use crate::clock::NodeClock;
 use crate::index::{IndexError, RecordIndex};
+use crate::read::GroupReader;
 use crate::replication::{GroupHandle, Groups};
 
 /// Full segments of the catalog's log that stay for replicas that were away.
 const CATALOG_SEGMENTS: usize = 2;
 
 /// As a group's leader: proposes to trim the records that are past retention.
-pub async fn trim(groups: &Groups, group: GroupId, index: &dyn RecordIndex, clock: &NodeClock) {
+pub async fn trim(reader: &GroupReader, clock: &NodeClock) {
+    let (handle, group, now_ms) = (&reader.group, reader.group.id(), clock.deletion_ms());
+    let first_kept = locate_in_sealed(reader, now_ms).await;
     // A new leader may not know yet that a retention has become longer.
-    let Some(handle) = groups.get(group).filter(GroupHandle::has_caught_up) else { return };
-    match plan(&handle, index, clock.deletion_ms()) {
+    if !handle.has_caught_up() {
+        return;
+    }
+    match plan(handle, reader.index.as_ref(), now_ms, &first_kept) {
         Ok(Some(trim)) => {
             reachable!(Mark::TrimProposed);
             if let Err(e) = handle.propose(GroupCommand::Trim(trim)).await {
@@ -65,24 +73,70 @@ fn applied_long_ago(segments: &[SegmentInfo]) -> Option<LogIndex> {
     full.nth(CATALOG_SEGMENTS - 1)?.first_index.previous()
 }
 
+/// A shard's first record to keep, by the shard and the retention for which it was looked up.
+type FirstKept = BTreeMap<(ShardId, u64), Offset>;
+
+/// Asks former homes for the first records to keep that are in their sealed extents.
+async fn locate_in_sealed(reader: &GroupReader, now_ms: u64) -> FirstKept {
+    let (mut wanted, mut retentions) = (Vec::new(), BTreeMap::new());
+    for extent in reader.moved_in() {
+        let oldest_kept = Position::Time(now_ms.saturating_sub(extent.shard.retention_ms));
+        wanted.extend(extent.sealed_at(oldest_kept).map(|sealed| (sealed.group, extent.shard.id, oldest_kept)));
+        retentions.insert(extent.shard.id, extent.shard.retention_ms);
+    }
+    reader
+        .locate_all(wanted)
+        .await
+        .into_iter()
+        .map(|(shard, found)| ((shard, retentions[&shard]), found.first))
+        .collect()
+}
+
 /// The trim to propose now; `None` if no record or producer is old enough, and no segment would be
 /// freed.
-fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64) -> Result<Option<Trim>, IndexError> {
+fn plan(
+    handle: &GroupHandle,
+    index: &dyn RecordIndex,
+    now_ms: u64,
+    located: &FirstKept,
+) -> Result<Option<Trim>, IndexError> {
     let group: GroupId = handle.id();
     let (shards, applied, trimmed_through) = handle.state(|g| {
-        let shards: Vec<_> = g.shards().map(|s| (s.id, s.trimmed, s.next, s.retention_ms)).collect();
+        let row = |shard: &Shard| {
+            let oldest_kept_ms = now_ms.saturating_sub(shard.retention_ms);
+            // For a departed shard, its home decides. Within a sealed extent, only that extent's group knows the times.
+            let is_kept_elsewhere =
+                g.sealed_extents(shard.id).last().is_some_and(|last| last.last_time_ms >= oldest_kept_ms);
+            let first_kept = if g.has_left(shard.id) {
+                Position::Offset(shard.trimmed)
+            } else if is_kept_elsewhere {
+                Position::Offset(
+                    located
+                        .get(&(shard.id, shard.retention_ms))
+                        .map_or(shard.trimmed, |first| shard.trimmed.max(*first)),
+                )
+            } else {
+                Position::Time(oldest_kept_ms)
+            };
+            (shard.id, shard.trimmed, shard.next, first_kept)
+        };
+        let shards: Vec<_> = g.stored_shards().map(row).collect();
         (shards, g.applied().map(LogIndex), g.trimmed_through().map(LogIndex))
     });
     let mut trims = Vec::new();
     // The log may be removed up to the entry before the first one that still holds a readable record.
     let mut through = applied;
-    for (shard, trimmed, next, retention_ms) in shards {
+    for (shard, trimmed, next, first_kept) in shards {
         if trimmed == next {
             continue;
         }
-        let oldest_kept_ms = now_ms.saturating_sub(retention_ms);
-        let first_kept = index.seek_time(group, shard, oldest_kept_ms)?;
-        let below = first_kept.map_or(next, |entry| entry.first.max(trimmed));
+        let (below, first_kept) = match first_kept {
+            Position::Offset(below) => (below, index.scan(group, shard, below, 1)?.pop()),
+            Position::Time(ms) => {
+                let entry = index.seek_time(group, shard, ms)?;
+                (entry.map_or(next, |entry| entry.first.max(trimmed)), entry)
+            }
+        };
         if below > trimmed {
             trims.push(ShardTrim { shard, below });
         }

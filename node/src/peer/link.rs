@@ -58,6 +58,8 @@ pub enum Lane {
     Control,
     /// Probes of the link.
     Probe,
+    /// Reads of sealed extents. Their large responses must delay neither entries nor heartbeats.
+    Reads,
 }
 
 /// Why a request to a peer has no answer.

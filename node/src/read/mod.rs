@@ -6,6 +6,7 @@
 //! Deliberately absent: read limits (`throttle`), finding the leader (`routing`), and copies: a record's bytes are
 //! slices of the log entry that contains it.
 
+pub mod former;
 pub mod position;
 mod records;
 pub mod subscribe;
@@ -18,7 +19,9 @@ use braid_env::time::Instant;
 use braid_log::{Entry, ReadError as LogError, SegmentSeq};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::batch::{BatchError, BatchView, Records, Slice};
-use braid_stream::ids::{NodeId, Offset, ShardId};
+use braid_stream::extent::SealedExtent;
+use braid_stream::ids::{GroupId, NodeId, Offset, ShardId};
+use braid_stream::iterator::Position;
 use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, Limits};
 use braid_stream::record::{Record, Stored};
 use braid_stream::shard::{Shard, ShardState, WrongSequence};
@@ -73,6 +76,15 @@ pub enum ReadError {
         /// Why.
         why: String,
     },
+    /// A former home of the shard did not return its records.
+    Former {
+        /// That group.
+        group: GroupId,
+        /// Why.
+        why: String,
+        /// Whether they are corrupt there. Otherwise a later read may succeed.
+        is_corrupt: bool,
+    },
     /// The replica can't read now.
     Stopped {
         /// Why.
@@ -92,6 +104,9 @@ impl fmt::Display for ReadError {
             ReadError::NotLeader { leader: Some(node) } => write!(f, "not the leader; node {} leads", node.0),
             ReadError::NotLeader { leader: None } => write!(f, "not the leader; no leader is known"),
             ReadError::Sealed { why } => f.write_str(why),
+            ReadError::Former { group, why, .. } => {
+                write!(f, "the shard's older records in Raft group {group} cannot be read: {why}")
+            }
             ReadError::Stopped { why } => write!(f, "replica stopped: {why}"),
         }
     }
@@ -184,6 +199,8 @@ impl Budget<'_> {
 pub struct Extent {
     /// The shard.
     pub shard: Shard,
+    /// Where its records are that came before those in this group.
+    pub sealed: Vec<SealedExtent>,
 }
 
 impl Extent {
@@ -231,18 +248,32 @@ pub struct GroupReader {
     pub sealing: Sealing,
     /// Has the keys that the node has not opened yet.
     pub catalog: CatalogHandle,
+    /// Reaches the groups that have sealed extents of this one's shards.
+    pub ask_former: former::AskFormer,
 }
 
 impl GroupReader {
     /// The applied state of `shard`.
     pub fn extent(&self, shard: ShardId) -> Result<Extent, ReadError> {
-        let found = self.group.state(|g| g.shard(shard).cloned());
-        found.map(|shard| Extent { shard }).ok_or(ReadError::NoSuchShard(shard))
+        let found = self
+            .group
+            .state(|g| Some(Extent { shard: g.shard(shard)?.clone(), sealed: g.sealed_extents(shard).to_vec() }));
+        found.ok_or(ReadError::NoSuchShard(shard))
     }
 
     /// Reads records from `from` on, up to what is applied now. An empty chunk means that the reader is at the tip.
     pub async fn read(&self, shard: ShardId, from: Offset, budget: Budget<'_>) -> Result<Chunk, ReadError> {
-        let mut extent = self.extent(shard)?;
+        self.read_with(|| self.extent(shard), from, budget).await
+    }
+
+    /// `current` returns the shard's state.
+    async fn read_with(
+        &self,
+        current: impl Fn() -> Result<Extent, ReadError>,
+        from: Offset,
+        budget: Budget<'_>,
+    ) -> Result<Chunk, ReadError> {
+        let mut extent = current()?;
         let mut failed_at = None;
         loop {
             let from = extent.readable(from);
@@ -252,7 +283,7 @@ impl GroupReader {
             };
             // A trim may remove index entries and log while a read is in progress; that is not damage. Each round
             // begins at a later offset than the last, so the loop ends.
-            extent = self.extent(shard)?;
+            extent = current()?;
             sometimes!(extent.shard.trimmed > from, Mark::ReadOvertakenByTrim);
             if extent.shard.trimmed > from {
                 continue;
@@ -278,6 +309,9 @@ impl GroupReader {
     async fn read_extent(&self, extent: &Extent, from: Offset, budget: Budget<'_>) -> Result<Chunk, ReadError> {
         let shard = extent.shard.id;
         let mut gathered = Gathered::new(from, budget);
+        if extent.sealed_at(Position::Offset(from)).is_some() {
+            Box::pin(self.take_sealed(extent, &mut gathered)).await?;
+        }
         while gathered.next < extent.shard.next && !gathered.full() {
             let entries = self.index.scan(self.group.id(), shard, gathered.next, gathered.missing().min(SCAN))?;
             let needed = gathered.needed(&entries, extent.shard.next);

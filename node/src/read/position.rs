@@ -5,14 +5,15 @@
 
 use braid_probe::{Bug, planted};
 use braid_stream::ids::{Offset, ShardId};
-use braid_stream::iterator::IteratorKind;
+use braid_stream::iterator::{IteratorKind, Position};
 use braid_stream::sequence::SequenceNumber;
 
+use super::former::trimmed;
 use super::{GroupReader, ReadError};
 
 impl GroupReader {
     /// The offset at which an iterator of this `kind` begins now.
-    pub fn position(&self, shard: ShardId, kind: IteratorKind) -> Result<Offset, ReadError> {
+    pub async fn position(&self, shard: ShardId, kind: IteratorKind) -> Result<Offset, ReadError> {
         let extent = self.extent(shard)?;
         let it = &extent.shard;
         let offset = match kind {
@@ -31,8 +32,13 @@ impl GroupReader {
             // Kinesis.
             IteratorKind::AtTimestamp(ms) => {
                 let ms = if planted(Bug::TimestampSkipsEqual) { ms.saturating_add(1) } else { ms };
-                let found = self.index.seek_time(self.group.id(), shard, ms)?;
-                found.map_or(it.next, |entry| entry.first.min(it.next))
+                if let Some(sealed) = extent.sealed_at(Position::Time(ms)) {
+                    let found = self.locate(sealed.group, vec![(shard, Position::Time(ms))]).await?[0];
+                    found.ok_or_else(|| trimmed(sealed.group))?.first.min(sealed.end)
+                } else {
+                    let found = self.index.seek_time(self.group.id(), shard, ms)?;
+                    found.map_or(it.next, |entry| entry.first.min(it.next))
+                }
             }
         };
         Ok(extent.readable(offset))
@@ -40,12 +46,22 @@ impl GroupReader {
 
     /// The sequence number of the record before `next`, after which a reader continues; `None` if there never was a
     /// record.
-    pub fn number_before(&self, shard: ShardId, next: Offset) -> Result<Option<SequenceNumber>, ReadError> {
+    pub async fn number_before(&self, shard: ShardId, next: Offset) -> Result<Option<SequenceNumber>, ReadError> {
         let Some(last) = next.previous() else { return Ok(None) };
         let extent = self.extent(shard)?;
-        let entry = self.index.seek(self.group.id(), shard, last)?;
+        let time_ms = match extent.sealed_at(Position::Offset(last)).filter(|_| last >= extent.shard.trimmed) {
+            Some(sealed) if sealed.end == next => Some(sealed.last_time_ms),
+            Some(sealed) => {
+                let found = self.locate(sealed.group, vec![(shard, Position::Offset(last))]).await?[0];
+                found.filter(|slice| slice.first <= last).map(|slice| slice.time_ms)
+            }
+            None => self
+                .index
+                .seek(self.group.id(), shard, last)?
+                .filter(|entry| entry.holds(last))
+                .map(|entry| entry.time_ms),
+        };
         // A trimmed record's time is lost. The offset inside its sequence number is not, and only that matters here.
-        let time_ms = entry.filter(|entry| entry.holds(last)).map_or(0, |entry| entry.time_ms);
-        Ok(Some(extent.shard.sequence_number(last, time_ms)))
+        Ok(Some(extent.shard.sequence_number(last, time_ms.unwrap_or(0))))
     }
 }

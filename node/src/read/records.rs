@@ -143,6 +143,18 @@ impl Run {
         }
     }
 
+    /// Its records, as a slice stores them.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        match &self.content {
+            Content::Encoded(records) => records.bytes().to_vec(),
+            Content::Single(record) => {
+                let mut bytes = Vec::with_capacity(record.view().encoded_len());
+                record.view().encode(&mut bytes);
+                bytes
+            }
+        }
+    }
+
     fn number(&self, nth: u32) -> SequenceNumber {
         SequenceNumber { offset: self.first.offset.advance(nth.into()), ..self.first }
     }

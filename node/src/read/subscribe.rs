@@ -91,7 +91,7 @@ struct Subscription {
 
 /// Pushes the records of `shard` from `from` on, for five minutes or until a closed shard is read to its end. The records
 /// count in `memory`, and are handed to `unread`.
-pub fn subscribe(
+pub async fn subscribe(
     reader: GroupReader,
     shard: ShardId,
     from: Offset,
@@ -101,7 +101,7 @@ pub fn subscribe(
     is_paced: bool,
 ) -> Result<impl Stream<Item = Result<Event, Interrupted>> + Send, ReadError> {
     let subscription = Subscription {
-        continuation: reader.number_before(shard, from)?,
+        continuation: reader.number_before(shard, from).await?,
         waiter: reader.group.waiter(shard),
         memory,
         unread,
@@ -154,13 +154,13 @@ impl Subscription {
             };
             if !chunk.records.is_empty() || chunk.ended.is_some() {
                 self.wait_for_pace(chunk.records.size()).await;
-                return Some(Ok(self.deliver(chunk)));
+                return Some(Ok(self.deliver(chunk).await));
             }
             // The first event is sent at once: it fixes where the subscription begins.
             let sign_of_life = self.heard.map_or(self.started, |heard| heard + SIGN_OF_LIFE);
             if Instant::now() >= sign_of_life {
                 sometimes!(self.heard.is_some(), Mark::SignOfLife);
-                return Some(Ok(self.deliver(chunk)));
+                return Some(Ok(self.deliver(chunk).await));
             }
             if planted(Bug::MarkedAfterLooking) {
                 // Here another thread could apply a record. The simulator has only one, so leave it to the others.
@@ -194,11 +194,11 @@ impl Subscription {
         pace.take(self.started.elapsed(), bytes);
     }
 
-    fn deliver(&mut self, chunk: Chunk) -> Event {
+    async fn deliver(&mut self, chunk: Chunk) -> Event {
         assert!(chunk.next >= self.next, "a subscription never goes back");
         if chunk.ended.is_some() && chunk.records.is_empty() && chunk.next > self.next {
             // The rest was trimmed before it could be sent. The reader learns how much that was.
-            let last = self.reader.number_before(self.shard, chunk.next);
+            let last = self.reader.number_before(self.shard, chunk.next).await;
             self.continuation = last.ok().flatten().or(self.continuation);
         }
         self.next = chunk.next;

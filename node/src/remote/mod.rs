@@ -33,9 +33,9 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Response, Status};
 
 use crate::call::{
-    Begun, CoordinatorCall, CoordinatorReply, Error, Events, Fetch, Fetched, GroupCall, GroupReply, LogCopy,
-    NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, StreamContents, Subscribe, TableCall, TableReply,
-    Tips, Verdict, Watch,
+    BalancerView, Begun, CoordinatorCall, CoordinatorReply, Error, Events, ExtentCall, ExtentReply, Fetch, Fetched,
+    GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, StreamContents,
+    Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
@@ -376,6 +376,34 @@ pub async fn ask_coordinator(
     ask_leader(catalog, leader, Kind::Resources, request, deadline).await
 }
 
+/// Asks the catalog's leader what the balancer plans.
+pub async fn ask_balancer(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    rebalance: bool,
+    deadline: Instant,
+) -> Result<BalancerView, CallError> {
+    ask_leader(catalog, leader, Kind::Balancer, &rebalance, deadline).await
+}
+
+/// Asks a group's leader about shards that move.
+pub async fn ask_extents(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    group: GroupId,
+    request: &ExtentCall,
+    deadline: Instant,
+) -> Result<ExtentReply, CallError> {
+    let lane =
+        if matches!(request, ExtentCall::Former(_) | ExtentCall::Horizons(_)) { Lane::Reads } else { Lane::Control };
+    let body = postcard::to_stdvec(request).expect("a call can be encoded").into();
+    match catalog.links().call(leader, lane, group.0, Kind::Extents, body, deadline - Instant::now()).await {
+        Ok(reply) => decode_reply(&reply),
+        // The request may be repeated, so the next leader gets it.
+        Err(_) => Err(CallError::Silent(leader)),
+    }
+}
+
 /// Makes a call whose request and reply travel as postcard.
 async fn ask_leader<R: DeserializeOwned>(
     catalog: &CatalogHandle,
@@ -385,8 +413,11 @@ async fn ask_leader<R: DeserializeOwned>(
     deadline: Instant,
 ) -> Result<R, CallError> {
     let body = postcard::to_stdvec(request).expect("a call can be encoded");
-    let reply = catalog.ask(leader, kind, body.into(), deadline - Instant::now()).await?;
-    let answer = error::from_tables(&reply).map_err(CallError::Refused)?;
+    decode_reply(&catalog.ask(leader, kind, body.into(), deadline - Instant::now()).await?)
+}
+
+fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<R, CallError> {
+    let answer = error::from_tables(reply).map_err(CallError::Refused)?;
     postcard::from_bytes(&answer).map_err(|e| CallError::Lost(Error::lost(e)))
 }
 

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use super::group::{GroupReplica, ProposeError};
 use super::raft::Reply;
 use super::replica::State;
-use crate::peer::{Lane, LinkError};
+use crate::peer::{Lane, LinkError, Links};
 
 /// How long the check whether this catalog is up to date may take.
 const CURRENT: Duration = Duration::from_secs(2);
@@ -112,6 +112,11 @@ impl CatalogHandle {
         within: Duration,
     ) -> Result<Bytes, LinkError> {
         self.0.links().call(leader, Lane::Control, group.0, kind, body, within).await
+    }
+
+    /// Connections to the other nodes.
+    pub fn links(&self) -> &Links {
+        self.0.links()
     }
 
     /// Answers another node's [`CatalogHandle::is_current`]: the index up to which that node must have applied the log.

@@ -57,6 +57,11 @@ pub enum Remedy {
 }
 
 impl Failure {
+    /// Whether the replica has to be rebuilt, and no leader can rely on its lease any more.
+    pub fn awaits_rebuild(&self) -> bool {
+        self.remedy == Remedy::Rebuild && self.again <= Instant::now()
+    }
+
     /// Whether the node will open the replica again by itself.
     pub fn is_passing(&self) -> bool {
         self.remedy == Remedy::Reopen
@@ -97,6 +102,11 @@ impl Groups {
         let open = self.open.lock().expect("no panic while locked");
         let failures = self.failures.lock().expect("no panic while locked");
         failures.iter().filter(|(group, _)| !open.contains_key(group)).map(|(group, it)| (*group, it.clone())).collect()
+    }
+
+    /// Forgets the failures of a replica whose data is gone.
+    pub fn clear_failure(&self, group: GroupId) {
+        self.failures.lock().expect("no panic while locked").remove(&group);
     }
 
     /// Whether the group's replica has failed more than once in a row.

@@ -19,7 +19,8 @@ use braid_probe::{AppliedEntry, Bug, Mark, always, planted, reachable};
 use braid_stream::Level;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::GroupCommand;
-use braid_stream::group::Applied;
+use braid_stream::extent::ExtentsChanged;
+use braid_stream::group::{Applied, Trimmed};
 use braid_stream::ids::{GroupId, NodeId, Offset};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -185,6 +186,14 @@ impl Machine {
             (GroupCommand::SealShard(it), Applied::Sealed(Ok(_))) => waiters.wake([it.shard]),
             (_, Applied::Trimmed(Ok(it))) => waiters.wake(it.shards.iter().map(|trim| trim.shard)),
             (_, Applied::Dropped(shards)) => waiters.wake(shards.iter().copied()),
+            (_, Applied::Extents(Ok(ExtentsChanged::Sealed { hand_over, .. }))) => {
+                waiters.wake(hand_over.shards.iter().map(|moved| moved.shard.id));
+            }
+            (_, Applied::Extents(Ok(ExtentsChanged::Opened(arrived)))) => {
+                waiters.wake(arrived.iter().map(|(shard, _)| *shard))
+            }
+            // Readers wait in a shard's home, and not at its sealed extents.
+            (_, Applied::Extents(_)) => {}
             // A shard has no readers before it is open, and settings don't change what they read.
             (_, Applied::Opened(_) | Applied::SettingsSet { .. } | Applied::LevelSet) => {}
             (
@@ -211,8 +220,11 @@ impl Machine {
             Applied::Opened(Ok(shards)) | Applied::Dropped(shards) => {
                 shards.iter().try_for_each(|shard| records.truncate_from(group, *shard, Offset::ZERO))
             }
-            Applied::Trimmed(Ok(trimmed)) => {
-                trimmed.shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below))
+            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => {
+                arrived.iter().try_for_each(|(shard, end)| records.truncate_from(group, *shard, *end))
+            }
+            Applied::Trimmed(Ok(Trimmed { shards, .. })) | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards))) => {
+                shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below))
             }
             _ => Ok(()),
         }

@@ -12,9 +12,11 @@
 //!
 //! Invariant: no type of openraft leaves this module.
 
+mod amnesia;
 mod backlog;
 mod catalog;
 mod commit_lag;
+mod copy_limit;
 mod failover;
 mod group;
 mod groups;
@@ -41,7 +43,9 @@ mod wire;
 
 use bytes::Bytes;
 
+pub use amnesia::recover_promise;
 pub use catalog::CatalogHandle;
+pub use copy_limit::CopyLimit;
 pub use failover::suspect_leader;
 pub use group::{GroupHandle, GroupReplica, GroupStatus, ProposeError, ReplicaStatus};
 pub use groups::{Failure, Groups, Remedy};

@@ -25,6 +25,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend, RPCTypes};
 
 use super::commit_lag::{COMMIT_DELAY, CommitLag};
+use super::copy_limit::Copies;
 use super::lease::{Answered, Grant, Moment};
 use super::raft::{CommittedLeaderId, LogId, Member, TypeConfig, Vote, to_log_vote};
 use super::wire;
@@ -61,17 +62,18 @@ pub struct Network {
     group: u32,
     answered: Arc<Answered>,
     deferring: Deferring,
+    copies: Arc<Copies>,
 }
 
 impl Network {
     /// The network of `group`'s replica on this node. It records the followers' answers in `answered`.
-    pub fn new(links: Arc<Links>, group: u32, answered: Arc<Answered>) -> Network {
-        Network { links, group, answered, deferring: Deferring::default() }
+    pub fn new(links: Arc<Links>, group: u32, answered: Arc<Answered>, copies: Arc<Copies>) -> Network {
+        Network { links, group, answered, deferring: Deferring::default(), copies }
     }
 
     fn client(&self, target: NodeId, lane: Lane) -> Client {
-        let Network { links, group, answered, deferring } = self.clone();
-        Client { links, group, answered, deferring, target, lane }
+        let Network { links, group, answered, deferring, copies } = self.clone();
+        Client { links, group, answered, deferring, copies, target, lane }
     }
 }
 
@@ -93,6 +95,7 @@ pub struct Client {
     group: u32,
     answered: Arc<Answered>,
     deferring: Deferring,
+    copies: Arc<Copies>,
     target: NodeId,
     lane: Lane,
 }
@@ -216,6 +219,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             in_flight: FuturesOrdered::new(),
             sent_up_to: None,
             held: None,
+            paused_until: None,
             commit_lag: CommitLag::default(),
             ended: false,
         };
@@ -289,6 +293,8 @@ struct Pipeline<'s, S> {
     /// A request with nothing but a new commit index, and when to send it. Any later request replaces it, which halves the
     /// requests of a busy group.
     held: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
+    /// When a learner may get more entries.
+    paused_until: Option<Instant>,
     commit_lag: CommitLag<Option<LogId>>,
     /// The first failure, conflict or partial success ends the stream: the later requests assumed that this one
     /// succeeded.
@@ -308,7 +314,8 @@ where
         }
         while self.input.is_some() || self.held.is_some() || !self.in_flight.is_empty() {
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT;
-            let request = self.input.as_mut().filter(|_| room).map(StreamExt::next);
+            let request = self.input.as_mut().filter(|_| room && self.paused_until.is_none()).map(StreamExt::next);
+            let resumed = self.paused_until.map(time::sleep_until);
             let due = self.held.as_ref().filter(|_| room).map(|(_, due)| time::sleep_until(*due));
             tokio::select! {
                 biased;
@@ -317,6 +324,7 @@ where
                     None => self.input = None,
                 },
                 Some(answer) = self.in_flight.next() => return Some(self.settle(answer)),
+                Some(()) = OptionFuture::from(resumed) => self.paused_until = None,
                 Some(()) = OptionFuture::from(due) => {
                     let (rpc, _) = self.held.take().expect("it is due");
                     self.send(rpc).await;
@@ -327,6 +335,8 @@ where
     }
 
     async fn send_or_hold(&mut self, rpc: AppendEntriesRequest<TypeConfig>) {
+        let bytes = rpc.entries.iter().map(|entry| entry.as_log().wire_len() as u64).sum();
+        self.paused_until = self.client.copies.charge(self.client.target, bytes);
         let replaced = self.held.take();
         let only_commits = rpc.entries.is_empty() && self.sent_up_to.is_some() && rpc.prev_log_id == self.sent_up_to;
         if only_commits && self.client.group != GroupId::CATALOG.0 {

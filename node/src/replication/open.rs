@@ -35,6 +35,7 @@ use openraft::{Config, SnapshotPolicy};
 use tokio::sync::mpsc;
 
 use super::RaftHandle;
+use super::copy_limit::{Copies, CopyLimit};
 use super::group::{GroupReplica, SharedWithRaft};
 use super::groups::Remedy;
 use super::lease::Answered;
@@ -77,6 +78,10 @@ pub struct GroupOptions {
     /// Held while a log is opened. Its last segment is in memory as a whole then, so a start takes the memory of one
     /// segment, and not of one per group.
     pub opening: Arc<tokio::sync::Mutex<()>>,
+    /// Whether a replica that is corrupt beyond repair is deleted, and filled again from its peers.
+    pub rebuilds: bool,
+    /// The bandwidth for copies to new replicas.
+    pub copy_limit: Arc<CopyLimit>,
     /// The node's record index.
     pub index: Arc<dyn RecordIndex>,
     /// Streams to the other nodes.
@@ -247,7 +252,8 @@ pub async fn open_group(
     let reclaim = Reclaim::new(replica.clone(), options, &working);
     let machine = Machine::new(replica.clone(), last, membership, trim.clone(), options.level, working);
     let answered = Arc::new(Answered::default());
-    let network = Network::new(options.links.clone(), group.0, answered.clone());
+    let copies = Arc::new(Copies::new(options.copy_limit.clone()));
+    let network = Network::new(options.links.clone(), group.0, answered.clone(), copies.clone());
     let config = Arc::new(raft_config(group, options)?);
     let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
     let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine).await;
@@ -255,6 +261,9 @@ pub async fn open_group(
         Some(why) => OpenError::Unable(why.to_owned()),
         None => OpenError::Raft(e.to_string()),
     })?;
+    if group != GroupId::CATALOG {
+        copies.watch(&raft);
+    }
     let floor = promise.and_then(|it| it.floor());
     // Enable elections only here, whether the clock is settled already or not. An earlier version checked the clock
     // twice, for the setting above and here. If the clock was settled in between, the replica never stood for election:
@@ -337,7 +346,7 @@ fn prepare_index(group: GroupId, state: &State, kept: bool, index: &dyn RecordIn
         sometimes!(data.applied().is_some(), Mark::IndexRebuilt);
         return index.clear(group);
     }
-    for shard in data.shards() {
+    for shard in data.stored_shards() {
         index.truncate_from(group, shard.id, shard.next)?;
     }
     Ok(())

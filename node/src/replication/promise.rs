@@ -58,11 +58,16 @@ impl Promise {
         let (log, _) = Log::open(dir, id, options).await.map_err(io::Error::other)?;
         let promise = before.and(log.vote(), log.last_id());
         log.close().await?;
-        let bytes = serde_json::to_vec(&promise).expect("encoding into memory cannot fail");
+        promise.store(groups_dir, group).await
+    }
+
+    /// Stores the promises in place of earlier ones; durable on return.
+    pub async fn store(&self, groups_dir: &Path, group: GroupId) -> io::Result<()> {
+        let bytes = serde_json::to_vec(self).expect("encoding into memory cannot fail");
         disk::write_file_durably(Promise::path(groups_dir, group), Bytes::from(bytes)).await
     }
 
-    fn and(self, vote: Option<Vote>, last: Option<LogId>) -> Promise {
+    pub(super) fn and(self, vote: Option<Vote>, last: Option<LogId>) -> Promise {
         let vote = vote.map(|it| (it.term.0, it.node));
         // There is one vote per term: a new replica starts with the last replica's vote.
         let vote = if vote.map(|it| it.0) > self.vote.map(|it| it.0) { vote } else { self.vote };

@@ -134,7 +134,7 @@ impl Reclaim {
                 return None;
             }
             // If all records live equally long, the unreadable ones are in segments that the next trim removes.
-            let mut retentions = group.shards().map(|shard| shard.retention_ms);
+            let mut retentions = group.stored_shards().map(|shard| shard.retention_ms);
             let first = retentions.next();
             let is_mixed = retentions.any(|it| Some(it) != first) || group.has_lost_shards();
             if !is_mixed && seen.ended.is_some() {
@@ -143,7 +143,7 @@ impl Reclaim {
             if seen.last.is_none() {
                 seen.began = group.applied();
             }
-            Some(group.shards().map(|shard| (shard.id, shard.trimmed)).collect())
+            Some(group.stored_shards().map(|shard| (shard.id, shard.trimmed)).collect())
         })
     }
 
@@ -212,8 +212,8 @@ impl Reclaim {
 /// The size of the records between two states that may still be readable. Counts a shard whole if one of them is.
 fn readable_bytes(before: &Group, after: &Group, readable: &Readable) -> u64 {
     let ends_later = |shard: &&braid_stream::Shard| readable.get(&shard.id).is_some_and(|first| *first < shard.next);
-    let bytes = after.shards().filter(ends_later);
-    bytes.map(|shard| shard.bytes - before.shard(shard.id).map_or(0, |it| it.bytes)).sum()
+    let bytes = after.stored_shards().filter(ends_later);
+    bytes.map(|shard| shard.bytes.saturating_sub(before.stored_shard(shard.id).map_or(0, |it| it.bytes))).sum()
 }
 
 /// Where the segment's unreadable records are. `group` is the state before its first entry.

@@ -5,11 +5,15 @@
 //! ```
 //! Invariant: a fetch is linearizable and never waits for records. A watch carries no records, and is only a hint.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::future::ready;
 use std::time::Duration;
 
 use braid_env::time;
-use braid_stream::ids::ShardId;
+use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::limits::GET_RECORDS_MAX;
+use braid_stream::{Catalog, Level};
+use futures_util::future::try_join_all;
 use futures_util::{Stream, StreamExt, stream};
 
 use super::get::{Subject, facts, told};
@@ -20,6 +24,7 @@ use crate::read::subscribe::{Event, SIGN_OF_LIFE, SUBSCRIPTION};
 use crate::read::{Budget, ReadError, StoredRecords};
 use crate::remote::CallError;
 use crate::replication::GroupHandle;
+use crate::routing::StreamRoutes;
 
 /// This many watched shards count as one subscription: they need less memory than one of its events.
 const SHARDS_PER_PERMIT: usize = 1_000;
@@ -33,20 +38,26 @@ impl Service {
             self.hold(&call.unread, fetched.event.records.cost()).map_err(CallError::Refused)?;
             Ok(Fetched { leader: self.router.client_address(leader.node), ..fetched })
         };
-        let here = || self.fetch_here(call, subject, fetch);
-        let fetched = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
+        let here = |group| self.fetch_here(call, subject, group, fetch);
+        let fetched = self.at_leader_of(|| self.home(subject), Effect::Reads, call, here, there).await?;
         self.note_use(call, "FetchRecords", &fetch.stream, Some(fetched.event.records.len()));
         Ok(fetched)
     }
 
-    async fn fetch_here(&self, call: &Call, subject: &Subject, fetch: &Fetch) -> Result<Fetched, Error> {
-        let (reader, shard) = (self.reader(subject.group)?, subject.shard);
-        let failed = |error: ReadError| self.read_failed(subject.group, &error);
+    async fn fetch_here(
+        &self,
+        call: &Call,
+        subject: &Subject,
+        group: GroupId,
+        fetch: &Fetch,
+    ) -> Result<Fetched, Error> {
+        let (reader, shard) = (self.reader(group)?, subject.shard);
+        let failed = |error: ReadError| self.read_failed(group, &error);
         let time_ms = self.clock.now_ms();
         self.confirm(&reader).await?;
         // The extent comes first. A time in the future resolves to the tip, and a record appended there meanwhile is too early.
         let extent = reader.extent(shard).map_err(failed)?;
-        let from = reader.position(shard, fetch.from).map_err(failed)?;
+        let from = reader.position(shard, fetch.from).await.map_err(failed)?;
         let facts = facts(subject, &extent, true);
         let charge = |records, bytes| {
             self.throttle.admit(&reader.group, |rates| rates.fetch(&facts, &fetch.reader, records, bytes))
@@ -66,19 +77,39 @@ impl Service {
         }
         event.continuation = match event.records.last_number() {
             Some(last) => Some(last),
-            None => reader.number_before(shard, next).map_err(failed)?,
+            None => reader.number_before(shard, next).await.map_err(failed)?,
         };
-        let event = told(Ok(event), &self.router, subject.group, shard).await?;
+        let event = told(Ok(event), &self.router, group, shard).await?;
         Ok(Fetched { event, has_more, throttle, time_ms, leader: None })
     }
 
     /// Reports where shards end: at once, and whenever that changes.
+    ///
+    /// A client names the group that its shards had when it got them. So each shard is watched in its current home.
     pub async fn watch(&self, call: &Call, watch: &Watch) -> Result<Tips, Error> {
         let routes = &self.router.serving_stream(&watch.stream).await?;
-        if !routes.stream.shards.values().any(|shard| shard.group == watch.group) {
+        let has_shard = routes.stream.shards.values().any(|shard| shard.group == watch.group);
+        let may_have_had =
+            |c: &Catalog| c.level() >= Level::EXTENTS && (GroupId(1)..c.next_group()).contains(&watch.group);
+        if !has_shard && !call.is_forwarded() && !self.in_catalog(may_have_had) {
             return Err(Error::invalid("group", format!("the stream has no shard in Raft group {}", watch.group)));
         }
         let permits = self.subscription_permits(watch.shards.len().div_ceil(SHARDS_PER_PERMIT) as u32)?;
+        let mut by_home: BTreeMap<GroupId, Watch> = BTreeMap::new();
+        // A forgotten shard is reported as absent. Any group can do that, but the one that was named may be gone.
+        let fallback = if has_shard || call.is_forwarded() { watch.group } else { routes.map.routes()[0].group };
+        for &index in &watch.shards {
+            let group =
+                routes.stream.shards.get(&index).filter(|_| !call.is_forwarded()).map_or(fallback, |shard| shard.group);
+            let part = || Watch { stream: watch.stream.clone(), group, shards: BTreeSet::new() };
+            by_home.entry(group).or_insert_with(part).shards.insert(index);
+        }
+        let parts = try_join_all(by_home.values().map(|part| self.watch_group(call, routes, part))).await?;
+        let tips = self.while_authorized(call, Target::Stream(watch.stream.clone()), merge(parts))?;
+        Ok(self.until_shutdown(tips, permits))
+    }
+
+    async fn watch_group(&self, call: &Call, routes: &StreamRoutes, watch: &Watch) -> Result<Tips, Error> {
         let here = || async move {
             let reader = self.reader(watch.group)?;
             self.confirm(&reader).await?;
@@ -87,19 +118,26 @@ impl Service {
         let there = |leader: Leader| async move {
             Ok(self.unless_lost(watch.group, leader.node, leader.remote.watch(watch).await?))
         };
-        let tips = self.at_leader(watch.group, Effect::Reads, call, here, there).await?;
-        let tips = self.while_authorized(call, Target::Stream(watch.stream.clone()), tips)?;
-        Ok(self.until_shutdown(tips, permits))
+        self.at_leader(watch.group, Effect::Reads, call, here, there).await
     }
+}
+
+/// Ends with the first part that ends, so that the client watches all its shards again.
+fn merge(parts: Vec<Tips>) -> Tips {
+    let parts = parts.into_iter().map(|part| part.map(Some).chain(stream::iter([None])));
+    stream::select_all(parts).scan((), |(), event| ready(event)).boxed()
 }
 
 /// An event is built only when the connection can take it, so changes coalesce for a slow client.
 fn watch_here(group: GroupHandle, shards: Vec<ShardId>) -> Tips {
     let changes = stream::select_all(shards.iter().map(|shard| tips(group.clone(), *shard).boxed()));
-    let events = stream::unfold(Some((changes.ready_chunks(shards.len()), group)), |state| async move {
+    let stream = shards[0].stream;
+    let events = stream::unfold(Some((changes.ready_chunks(shards.len()), group)), move |state| async move {
         let (mut changes, group) = state?;
+        let has_left =
+            |tip: &Tip| tip.next.is_none() && group.state(|state| state.has_left(ShardId { stream, index: tip.shard }));
         match time::timeout(SIGN_OF_LIFE, changes.next()).await.unwrap_or(Some(Vec::new())) {
-            Some(tips) if group.is_leader() => Some((Ok(tips), Some((changes, group)))),
+            Some(tips) if group.is_leader() && !tips.iter().any(has_left) => Some((Ok(tips), Some((changes, group)))),
             _ => Some((Err(Error::not_leader(group.id(), None)), None)),
         }
     });

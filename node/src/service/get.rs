@@ -34,10 +34,12 @@ const CONFIRM: Duration = Duration::from_secs(2);
 const CHILDREN: Duration = Duration::from_secs(2);
 
 /// The shard to read.
+#[derive(Clone)]
 pub(super) struct Subject {
     pub routes: Arc<StreamRoutes>,
     pub shard: ShardId,
-    pub group: GroupId,
+    /// Its home when the call began.
+    group: GroupId,
 }
 
 impl Service {
@@ -50,16 +52,16 @@ impl Service {
         from: IteratorKind,
     ) -> Result<Begun, Error> {
         let subject = &self.subject_named(stream, shard).await?;
-        let here = || async {
-            let reader = self.reader(subject.group)?;
+        let here = |group| async move {
+            let reader = self.reader(group)?;
             let position = self.begin(&reader, subject.shard, from).await?;
-            let before = reader.number_before(subject.shard, position);
-            let before = before.map_err(|error| self.read_failed(subject.group, &error))?;
+            let before = reader.number_before(subject.shard, position).await;
+            let before = before.map_err(|error| self.read_failed(group, &error))?;
             Ok(Begun { iterator: self.token(subject.shard, position)?, before })
         };
         let there =
             |leader: Leader| async move { leader.remote.iterator(stream, subject.shard, from, call.deadline).await };
-        self.at_leader(subject.group, Effect::Reads, call, here, there).await
+        self.at_leader_of(|| self.home(subject), Effect::Reads, call, here, there).await
     }
 
     /// Reads at most `limit` records at an iterator. `reader`: the name that the reader gives itself.
@@ -73,17 +75,17 @@ impl Service {
             return Err(RouteError::NotServing(routes.stream.name.clone(), routes.stream.status).into());
         }
         let (subject, token) = (&subject(&routes, token.shard)?, &token);
-        let here = || async move {
+        let here = |group| async move {
             // By the leader's clock, which also stamped the iterator.
             token.check_age(self.clock.now_ms())?;
-            self.records_here(call, subject, token.position, limit, reader).await
+            self.records_here(call, subject, group, token.position, limit, reader).await
         };
         let there = |leader: Leader| async move {
             let read = leader.remote.records(iterator, limit, reader, call.deadline).await?;
             self.hold(&call.unread, read.records.cost()).map_err(CallError::Refused)?;
             Ok(read)
         };
-        let read = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
+        let read = self.at_leader_of(|| self.home(subject), Effect::Reads, call, here, there).await?;
         self.note_use(call, "GetRecords", &routes.stream.name, Some(read.records.len()));
         Ok(read)
     }
@@ -112,12 +114,13 @@ impl Service {
         &self,
         call: &Call,
         subject: &Subject,
+        group: GroupId,
         position: Position,
         limit: usize,
         who: &str,
     ) -> Result<Read, Error> {
-        let reader = self.reader(subject.group)?;
-        let failed = |error: ReadError| self.read_failed(subject.group, &error);
+        let reader = self.reader(group)?;
+        let failed = |error: ReadError| self.read_failed(group, &error);
         let caught_up = reader.group.has_caught_up();
         let extent = match reader.extent(subject.shard) {
             // A new leader may not have applied yet that the shard was opened.
@@ -133,7 +136,9 @@ impl Service {
         self.confirm(&reader).await?;
         let from = match position {
             Position::Offset(offset) => offset,
-            Position::Time(ms) => reader.position(subject.shard, IteratorKind::AtTimestamp(ms)).map_err(failed)?,
+            Position::Time(ms) => {
+                reader.position(subject.shard, IteratorKind::AtTimestamp(ms)).await.map_err(failed)?
+            }
         };
         let budget = Budget::of(limit, GET_BYTES_MAX, &self.memory.answers).within(call.deadline);
         let chunk = reader.read(subject.shard, from, budget).await.map_err(failed)?;
@@ -149,7 +154,7 @@ impl Service {
         let behind_ms = chunk.behind_ms(self.clock.now_ms());
         let count = chunk.records.len() as u64;
         self.throttle.read_done(&reader.group, subject.shard, count, chunk.records.size());
-        self.readers.note(subject.group, subject.shard, &Reader::Client(who.to_string()), chunk.next);
+        self.readers.note(group, subject.shard, &Reader::Client(who.to_string()), chunk.next);
         let next = match children {
             Some(children) => Err(children),
             None => Ok(self.token(subject.shard, chunk.next)?),
@@ -160,12 +165,21 @@ impl Service {
 
     /// Pushes a shard's records as they are committed.
     pub async fn subscribe(&self, call: &Call, it: &Subscribe) -> Result<Events, Error> {
-        let subject = &self.subject_named(&it.stream, it.shard).await?;
+        let subject = self.subject_named(&it.stream, it.shard).await?;
         let permit = self.subscription_permits(1)?;
-        let here = || self.events_here(call, subject, it);
+        let events = self.events(call, &subject, it).await?;
+        let events = self.across_moves(call, subject, it, events);
+        let events = self.while_authorized(call, self.subscribed(&it.stream, &it.who()), events)?;
+        self.note_use(call, "SubscribeToShard", &it.stream, None);
+        Ok(self.until_shutdown(events, permit))
+    }
+
+    /// Subscribes in the shard's home.
+    pub(super) async fn events(&self, call: &Call, subject: &Subject, it: &Subscribe) -> Result<Events, Error> {
+        let here = |group| self.events_here(call, subject, group, it);
         let there = |leader: Leader| async move {
             let events = leader.remote.subscribe(it, subject.shard).await?;
-            let events = self.unless_lost(subject.group, leader.node, events);
+            let events = self.unless_lost(leader.group, leader.node, events);
             let (service, unread) = (self.clone(), call.unread.clone());
             let events = events.map(move |event| {
                 let event = event?;
@@ -174,10 +188,13 @@ impl Service {
             });
             Ok(Box::pin(events) as Events)
         };
-        let events = self.at_leader(subject.group, Effect::Reads, call, here, there).await?;
-        let events = self.while_authorized(call, self.subscribed(&it.stream, &it.who()), events)?;
-        self.note_use(call, "SubscribeToShard", &it.stream, None);
-        Ok(self.until_shutdown(events, permit))
+        self.at_leader_of(|| self.home(subject), Effect::Reads, call, here, there).await
+    }
+
+    /// The shard's group, as this node's catalog has it now.
+    pub(super) fn home(&self, subject: &Subject) -> GroupId {
+        let ShardId { stream, index } = subject.shard;
+        self.in_catalog(|c| Some(c.stream_by_id(stream)?.shards.get(&index)?.group)).unwrap_or(subject.group)
     }
 
     pub(super) fn subscription_permits(&self, count: u32) -> Result<OwnedSemaphorePermit, Error> {
@@ -203,8 +220,14 @@ impl Service {
         }))
     }
 
-    async fn events_here(&self, call: &Call, subject: &Subject, it: &Subscribe) -> Result<Events, Error> {
-        let (reader, group) = (self.reader(subject.group)?, subject.group);
+    async fn events_here(
+        &self,
+        call: &Call,
+        subject: &Subject,
+        group: GroupId,
+        it: &Subscribe,
+    ) -> Result<Events, Error> {
+        let reader = self.reader(group)?;
         let seat = match it.consumer.as_str() {
             "" => None,
             consumer => Some(self.seats.take(subject.shard, consumer).ok_or_else(subscribed)?),
@@ -212,6 +235,7 @@ impl Service {
         let from = self.begin(&reader, subject.shard, it.from).await?;
         let (clock, memory, unread) = (self.clock.clone(), self.memory.answers.clone(), call.unread.clone());
         let events = subscribe(reader.clone(), subject.shard, from, clock, memory, unread, self.throttle.is_enforced())
+            .await
             .map_err(|error| self.read_failed(group, &error))?;
         if let Some(seat) = &seat {
             seat.keep();
@@ -263,7 +287,7 @@ impl Service {
     /// The offset at which `kind` begins, at some moment after the call came in.
     async fn begin(&self, reader: &GroupReader, shard: ShardId, kind: IteratorKind) -> Result<Offset, Error> {
         self.confirm(reader).await?;
-        reader.position(shard, kind).map_err(|error| self.read_failed(reader.group.id(), &error))
+        reader.position(shard, kind).await.map_err(|error| self.read_failed(reader.group.id(), &error))
     }
 
     pub(super) fn reader(&self, group: GroupId) -> Result<GroupReader, Error> {
@@ -272,6 +296,7 @@ impl Service {
             index: self.index.clone(),
             sealing: self.sealing.clone(),
             catalog: self.router.catalog()?,
+            ask_former: self.ask_former(),
         })
     }
 

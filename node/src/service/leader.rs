@@ -33,6 +33,7 @@ pub(super) enum Effect {
 
 /// The node that is believed to lead a group.
 pub(super) struct Leader {
+    pub group: GroupId,
     pub node: NodeId,
     pub remote: Remote,
 }
@@ -52,14 +53,31 @@ impl Service {
         Here: Future<Output = Result<R, Error>>,
         There: Future<Output = Result<R, CallError>>,
     {
+        self.at_leader_of(|| group, effect, call, |_| here(), there).await
+    }
+
+    /// The same for a shard that may move: `home` returns its group before each attempt.
+    pub(super) async fn at_leader_of<R, Here, There>(
+        &self,
+        home: impl Fn() -> GroupId,
+        effect: Effect,
+        call: &Call,
+        here: impl Fn(GroupId) -> Here,
+        there: impl Fn(Leader) -> There,
+    ) -> Result<R, Error>
+    where
+        Here: Future<Output = Result<R, Error>>,
+        There: Future<Output = Result<R, CallError>>,
+    {
         let until = call.deadline.min(Instant::now() + LEADER_WAIT);
         loop {
+            let group = home();
             let served = match self.router.target(group, call.is_forwarded(), until).await? {
-                Target::Here => here().await,
+                Target::Here => here(group).await,
                 Target::There { node, address } => {
                     self.metrics.requests.forwarded.increment(1);
                     reachable!(Mark::CallForwarded);
-                    let leader = Leader { node, remote: self.nodes.at(node, address) };
+                    let leader = Leader { group, node, remote: self.nodes.at(node, address) };
                     self.unless_replaced(group, node, there(leader)).await.map_err(|error| match error {
                         // That node will not lead for long: treat this as its own answer "not the leader".
                         CallError::NotSent => Error::not_leader(group, None),
@@ -141,7 +159,7 @@ impl Service {
     }
 
     /// Runs on the catalog's leader: proposes the command. Returns the log index up to which the catalog is applied.
-    async fn decide(&self, command: CatalogCommand) -> Result<LogIndex, Error> {
+    pub(super) async fn decide(&self, command: CatalogCommand) -> Result<LogIndex, Error> {
         let catalog = self.router.catalog()?;
         match catalog.propose(command).await {
             Ok(Ok(_)) => Ok(*catalog.applied().borrow()),

@@ -6,6 +6,8 @@
 //!                       ├─ get ─▶ routing ─▶ throttle ─▶ read
 //!                       ├─ streams, reshard, attributes, moves, upgrade, access: a command to the catalog
 //!                       ├─ on_terms, producers: records that their producer numbers
+//!                       ├─ shard_moves, sealed_extents, following: shards that change their group
+//!                       ├─ balancer, healing: what the catalog's leader decides by itself
 //!                       ├─ groups: who reads which shard, for consumer groups
 //!                       ├─ resources: deliveries and triggers, and what workers are to run
 //!                       ├─ intent, authorization, revocation: whether the caller may
@@ -27,12 +29,15 @@ mod attributes;
 mod audit;
 mod authorization;
 mod autoscale;
+mod balancer;
 mod cluster;
 mod copies;
 mod devices;
 mod fetch;
+mod following;
 mod get;
 mod groups;
+mod healing;
 mod intent;
 mod leader;
 mod leaders;
@@ -46,7 +51,9 @@ mod readers;
 mod reshard;
 mod resources;
 mod revocation;
+mod sealed_extents;
 mod seats;
+mod shard_moves;
 mod shedding;
 mod slices;
 mod streams;
@@ -87,8 +94,10 @@ use admission::Gifts;
 pub use attributes::{AccountUse, Carried, Changed};
 pub use authorization::AuthorizationError;
 use autoscale::Scalers;
+use balancer::Balancer;
 pub use cluster::NodeSummary;
 use groups::Members;
+use healing::Healer;
 pub use intent::{Intent, TableTarget, Target};
 pub use load::SHARDS_MAX;
 pub use moves::{Moving, NodeStanding};
@@ -96,6 +105,7 @@ use readers::Readers;
 pub use reshard::Scale;
 use resources::Coordinator;
 pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, resource_kind};
+use sealed_extents::Arrivals;
 use seats::Seats;
 use shedding::Shedder;
 pub use streams::{Freshness, NewStream, ShardFrom, ShardPage, StreamChange, StreamFrom};
@@ -126,6 +136,9 @@ pub struct Shared {
     /// Held while the shards of a consumer group are spread over its members.
     balancing: tokio::sync::Mutex<()>,
     scalers: Scalers,
+    balancer: Balancer,
+    healer: Healer,
+    arrivals: Arrivals,
     coordinator: Coordinator,
     home: Home,
     /// `None`: it can't take new nodes in.
@@ -198,6 +211,9 @@ impl Service {
             members: Members::default(),
             balancing: tokio::sync::Mutex::default(),
             scalers: Scalers::default(),
+            balancer: Balancer::default(),
+            healer: Healer::default(),
+            arrivals: Arrivals::default(),
             coordinator: Coordinator::default(),
             home: Home::of(config),
             gifts: Gifts::of(config),

@@ -5,7 +5,9 @@
 use std::collections::BTreeSet;
 
 use braid_probe::{Bug, planted};
-use braid_stream::catalog::{Catalog, CatalogError, Standing};
+use braid_stream::Level;
+use braid_stream::balance::{self, History, Survey};
+use braid_stream::catalog::{Catalog, CatalogError, Standing, TopologyChange};
 use braid_stream::catalog_command::{CatalogCommand, SetRebalancing, SetStanding};
 use braid_stream::ids::{GroupId, NodeId, Zone};
 use braid_stream::moves::Move;
@@ -24,8 +26,8 @@ pub(super) const SILENT_TIMEOUTS: u64 = 2;
 /// Moves of replicas: under way and planned.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The move that is under way.
-    pub moving: Option<Move>,
+    /// The moves that are under way.
+    pub moving: Vec<Move>,
     /// The moves that follow, as planned now; at most [`PLANNED_MAX`].
     pub planned: Vec<Move>,
     /// Whether the cluster rebalances: moves replicas from nodes with many to nodes with few.
@@ -61,9 +63,9 @@ pub enum Moving {
 pub(super) fn plan(catalog: &Catalog) -> Plan {
     let planned = catalog.planned_moves(false);
     Plan {
-        moving: catalog.moving(),
+        moving: catalog.replica_moves().collect(),
         planned: first(planned.moves),
-        rebalancing: catalog.is_rebalancing(),
+        rebalancing: catalog.is_rebalancing() || catalog.is_spreading(),
         stuck: planned.stuck.map(|stuck| stuck.to_string()),
     }
 }
@@ -103,13 +105,21 @@ impl Service {
         self.at_catalog(call, CatalogCommand::SetStanding(command)).await
     }
 
-    /// Moves replicas from nodes with many to nodes with few. Returns the planned moves.
+    /// Adds the groups that the nodes need, and spreads shards and replicas. Returns the planned moves of replicas.
     pub async fn rebalance(&self, call: &Call, moving: Moving) -> Result<Vec<Move>, Error> {
         let on = moving != Moving::Cancel;
+        let spreads = self.current_catalog(call).await?.state(|c| c.level() >= Level::EXTENTS);
         if moving != Moving::Look {
+            if spreads {
+                self.change_topology(call, TopologyChange::SetSpreading { on }).await?;
+            }
             self.at_catalog(call, CatalogCommand::SetRebalancing(SetRebalancing { on })).await?;
         }
-        Ok(first(self.current_catalog(call).await?.state(|c| c.planned_moves(on)).moves))
+        let mut catalog = self.current_catalog(call).await?.state(Catalog::clone);
+        if spreads && on {
+            balance::preview(&mut catalog, Survey::default(), History::default(), true); // new groups save copies
+        }
+        Ok(first(catalog.planned_moves(on).moves))
     }
 
     /// Why these nodes, together with all nodes of `zone`, can't be stopped at the same time; empty if they can. Also
@@ -149,7 +159,7 @@ fn meant(catalog: &Catalog, named: &[NodeId], zone: Option<&Zone>) -> Result<BTr
 }
 
 /// Every group, as the nodes have just reported it.
-fn views(catalog: &Catalog, answers: &Answers, silent_ms: u64) -> Vec<GroupView> {
+pub(super) fn views(catalog: &Catalog, answers: &Answers, silent_ms: u64) -> Vec<GroupView> {
     let merged = merge(answers);
     let groups = catalog.groups().keys().copied().chain([GroupId::CATALOG]);
     groups
@@ -192,7 +202,7 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
         .collect();
     let wanted: BTreeSet<NodeId> = catalog.placement().remove(&group).unwrap_or_default().into_iter().collect();
     let changing = !wanted.is_empty() && wanted != voters.iter().map(|it| it.node).collect();
-    let under_way = catalog.moving().filter(|it| it.group == group);
+    let under_way = catalog.move_of(group);
     let moving = changing || under_way.is_some();
     if moving && !planted(Bug::JoiningNotCounted) {
         // The leader's report may be from before they got a vote: a node that does not answer keeps the question waiting.

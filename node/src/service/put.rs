@@ -3,7 +3,7 @@
 //! ```text
 //!  records ─▶ by group ─┬─▶ group led here: throttle ─▶ GroupHandle::append
 //!      ▲                └─▶ group led there: PutRecords to that node, once
-//!      └── refused by a shard that was just closed: wait for its children
+//!      └── refused by a shard that was just closed or moved: wait for the new route
 //! ```
 //! Records that their producer numbers go another way to the log (`on_terms.rs`).
 //!
@@ -248,11 +248,16 @@ impl Service {
 
     /// The routes to try next for records that closed shards refused; `None` if there are none before `until`.
     async fn follow(&self, routes: &Arc<StreamRoutes>, moved: &Judged, until: Instant) -> Option<Arc<StreamRoutes>> {
-        let is_open = |shard: ShardId| routes.shard(shard).is_some_and(|it| it.is_open());
-        if self.router.has_newer(routes) || moved.iter().any(|(_, verdict)| is_open(verdict.shard)) {
+        let contradicts = |verdict: &Verdict| {
+            let left = verdict.outcome.as_ref().err().and_then(|why| why.group);
+            routes
+                .shard(verdict.shard)
+                .is_some_and(|shard| shard.is_open() && left.is_none_or(|left| left == shard.group))
+        };
+        if self.router.has_newer(routes) || moved.iter().any(|(_, verdict)| contradicts(verdict)) {
             return self.router.newer_routes(routes, until).await;
         }
-        // The other node has not heard of the split or merge yet.
+        // The other node has not heard of the split, merge or move yet.
         time::sleep(BEHIND).await;
         Some(routes.clone())
     }

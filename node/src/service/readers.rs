@@ -10,15 +10,16 @@
 //!
 //! Deliberately absent: what a reader has processed. A node only knows what it has sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
 use braid_env::task;
-use braid_env::time::Instant;
+use braid_env::time::{self, Instant};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
+use futures_util::future::join_all;
 
 use super::Service;
 use super::groups::TELL_ALL;
@@ -39,6 +40,9 @@ const PASSING: Duration = Duration::from_secs(60);
 
 /// How long to remember a consumer group that is not told any more: it was deleted.
 const UNTOLD: Duration = Duration::from_secs(5 * TELL_ALL.as_secs());
+
+/// How long a report waits for the arrival times in sealed extents. After that, the last known ones serve.
+const ARRIVALS_WAIT: Duration = Duration::from_millis(500);
 
 /// Where the readers are, in the shards of which this node has a replica.
 #[derive(Default)]
@@ -82,6 +86,11 @@ impl OfShard {
 }
 
 impl Place {
+    fn told(&self, shard: ShardId, reader: &Reader) -> ReaderPlace {
+        let (at, silent) = (ReaderAt::Next(self.next), self.silence());
+        ReaderPlace { shard, reader: reader.clone(), at, is_group: self.is_group, silent }
+    }
+
     fn silence(&self) -> Duration {
         self.silent + self.noted.elapsed()
     }
@@ -98,6 +107,7 @@ impl Readers {
     fn learn(&self, group: GroupId, shard: ShardId, reader: Reader, place: Place) {
         let mut shards = self.shards.lock().expect("no panic while locked");
         let of_shard = shards.entry(shard).or_insert_with(|| OfShard { group, places: BTreeMap::new() });
+        of_shard.group = group;
         let places = &mut of_shard.places;
         if let Some(known) = places.get_mut(&reader) {
             if place.is_group || place.silent <= known.silence() {
@@ -151,14 +161,20 @@ impl Readers {
         let own = places.filter(|(_, _, place)| !place.is_group);
         let news = own.filter(|(_, _, place)| since.is_none_or(|last| place.noted >= last && !place.heard));
         let named = news.filter(|(_, reader, _)| **reader != Reader::Client(String::new()));
-        let place = |(shard, reader, place): (ShardId, &Reader, &Place)| ReaderPlace {
-            shard,
-            reader: reader.clone(),
-            at: ReaderAt::Next(place.next),
-            is_group: false,
-            silent: place.silence(),
-        };
-        named.map(place).collect()
+        named.map(|(shard, reader, place)| place.told(shard, reader)).collect()
+    }
+
+    /// Where the readers of these shards are.
+    pub(super) fn of_shards(&self, wanted: &BTreeSet<ShardId>) -> Vec<ReaderPlace> {
+        let shards = self.shards.lock().expect("no panic while locked");
+        let known = wanted.iter().filter_map(|shard| shards.get_key_value(shard));
+        known.flat_map(|(shard, known)| known.places.iter().map(|(reader, place)| place.told(*shard, reader))).collect()
+    }
+
+    /// The first offset that each of a shard's readers has not read.
+    pub(super) fn offsets(&self, shard: ShardId) -> Vec<Offset> {
+        let shards = self.shards.lock().expect("no panic while locked");
+        shards.get(&shard).into_iter().flat_map(|known| known.places.values()).map(|place| place.next).collect()
     }
 
     /// The shards that have readers, with their groups.
@@ -192,6 +208,8 @@ impl Service {
         {
             wanted.entry(shard.group).or_default().push(index);
         }
+        let led = wanted.keys().filter(|group| self.router.group(**group).is_ok_and(|group| group.is_leader()));
+        let _ = time::timeout(ARRIVALS_WAIT, join_all(led.map(|group| self.learn_arrivals(*group)))).await;
         let here = |group, shards: &[u32]| {
             let shards = shards.iter().filter_map(|&index| self.contents_here(&routes, group, index)).collect();
             StreamContents { shards, missing: Vec::new() }
@@ -257,6 +275,11 @@ impl Service {
         if offset >= shard.next {
             return None;
         }
+        if let Some(sealed) =
+            group.state(|state| state.sealed_extents(shard.id).iter().copied().find(|sealed| sealed.end > offset))
+        {
+            return Some(self.arrivals.near(group.id(), shard.id, offset).unwrap_or(sealed.last_time_ms));
+        }
         let found = self.index.scan(group.id(), shard.id, offset, 1).ok()?;
         found.first().map(|entry| entry.time_ms)
     }
@@ -273,6 +296,7 @@ impl Service {
             let replica = replicas.entry(group).or_insert_with(|| self.router.group(group).ok());
             let routes = streams.entry(shard.stream).or_insert_with(|| self.router.stream_of(shard).ok());
             let routes = routes.as_ref().filter(|routes| !routes.has_forgotten(shard));
+            let replica = replica.as_ref().filter(|replica| !replica.state(|state| state.has_left(shard)));
             let (Some(replica), Some(routes)) = (replica, routes) else {
                 self.readers.forget(shard);
                 self.metrics.shards.forget_readers(shard);
@@ -298,7 +322,10 @@ impl Service {
     }
 
     /// Notes where readers are, as another node says: the leader of their shards' group, or that of the consumer groups.
-    pub fn learn_readers(&self, group: GroupId, places: Vec<ReaderPlace>) {
+    pub fn learn_readers(&self, group: GroupId, mut places: Vec<ReaderPlace>) {
+        if let Ok(replica) = self.router.group(group) {
+            replica.state(|state| places.retain(|place| !state.has_left(place.shard)));
+        }
         for ReaderPlace { shard, reader, at, is_group, silent } in places {
             let next = match at {
                 ReaderAt::Next(next) => Some(next),
@@ -316,10 +343,14 @@ impl Service {
     }
 
     /// The offset of the first record that arrived at this time or later, or will. `None` if the shard is not here.
+    /// Within a sealed extent, it is that extent's beginning: the lag shown is then too high, until the first commit.
     fn first_since(&self, group: GroupId, shard: ShardId, ms: u64) -> Option<Offset> {
-        let end = self.router.group(group).ok()?.state(|it| it.shard(shard).map(|it| it.next))?;
+        let extent = self.reader(group).ok()?.extent(shard).ok()?;
+        if let Some(nth) = extent.sealed.iter().position(|sealed| sealed.last_time_ms >= ms) {
+            return Some(extent.sealed[..nth].last().map_or(extent.shard.trimmed, |before| before.end));
+        }
         let found = self.index.seek_time(group, shard, ms).ok()?;
-        Some(found.map_or(end, |it| it.first))
+        Some(found.map_or(extent.shard.next, |it| it.first))
     }
 }
 

@@ -5,7 +5,7 @@
 //! For [`SETTLED`] after a successful call, the node refuses another one, even if the subscription has ended. The
 //! shard's leader keeps this state in memory. If the leadership moves, the state is lost, and so are the subscriptions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ struct Seat {
     kept: bool,
     /// Whether the subscription has ended.
     left: bool,
+    /// Whether its shard moves. The subscription is then made again at once, perhaps on this node.
+    moves: bool,
     /// The subscription that this one replaces when its call succeeds.
     before: Option<Box<Seat>>,
 }
@@ -49,6 +51,12 @@ pub struct Seated {
 }
 
 impl Seats {
+    /// Lets the subscribers of shards that are about to move subscribe again without waiting.
+    pub fn release(&self, shards: &BTreeSet<ShardId>) {
+        let mut taken = self.0.lock().expect("no panic while locked");
+        taken.by.iter_mut().for_each(|((shard, _), seat)| seat.moves |= shards.contains(shard));
+    }
+
     /// Takes the seat of `consumer` at `shard`; `None` if it was taken less than [`SETTLED`] ago.
     pub fn take(&self, shard: ShardId, consumer: &str) -> Option<Seated> {
         let mut taken = self.0.lock().expect("no panic while locked");
@@ -56,7 +64,7 @@ impl Seats {
         let now = Instant::now();
         // Drop the seats whose subscription has ended and that no other subscription took over.
         taken.by.retain(|_, seat| !seat.left || now < seat.since + SETTLED);
-        if taken.by.get(&key).is_some_and(|seat| now < seat.since + SETTLED) {
+        if taken.by.get(&key).is_some_and(|seat| !seat.moves && now < seat.since + SETTLED) {
             return None;
         }
         let before = taken.by.remove(&key).and_then(|seat| match seat.kept {
@@ -69,7 +77,7 @@ impl Seats {
         let id = taken.next;
         taken.next += 1;
         let (end, ended) = watch::channel(false);
-        taken.by.insert(key.clone(), Seat { id, since: now, end, kept: false, left: false, before });
+        taken.by.insert(key.clone(), Seat { id, since: now, end, kept: false, left: false, moves: false, before });
         Some(Seated { seats: self.clone(), key, id, ended })
     }
 }

@@ -62,6 +62,9 @@ impl Service {
         }
         permit.iter().for_each(|permit| permit.note(whole.iter().flatten(), Instant::now()));
         let others = slices.iter().zip(&whole).filter(|(_, verdict)| verdict.is_none()).map(|(slice, _)| slice);
+        if leader.is_none() && whole.iter().any(Option::is_none) {
+            leader = self.hint_if_scattered(&routes, slices);
+        }
         let mut single = self.put_slices(call, &routes, others.collect()).await.into_iter();
         let mut runs = Vec::with_capacity(slices.len());
         for (slice, verdict) in slices.iter().zip(whole) {
@@ -87,11 +90,20 @@ impl Service {
         let records = slices.iter().flat_map(|slice| slice.records.records()).collect();
         let options = PutOptions { keep_order: true, numbers: Some(numbers), ..PutOptions::default() };
         let verdicts = self.put(call, name, records, &options).await?;
-        let group =
-            self.router.stream(name).ok().and_then(|routes| Some(routes.stream.shards.get(&slices[0].shard)?.group));
+        let routes = self.router.stream(name).ok();
+        let group = routes.as_ref().and_then(|routes| Some(routes.stream.shards.get(&slices[0].shard)?.group));
         let leader = group.and_then(|group| self.router.leader(group)).filter(|node| self.router.me() != Ok(*node));
         let runs = verdicts.into_iter().map(|verdict| Run { count: 1, verdict }).collect();
-        Ok(SlicesAppended { runs, leader: leader.and_then(|node| self.router.client_address(node)) })
+        let leader = leader.and_then(|node| self.router.client_address(node));
+        Ok(SlicesAppended { runs, leader: leader.or_else(|| self.hint_if_scattered(routes.as_ref()?, slices)) })
+    }
+
+    /// This node's own address, if a move has put the slices into several groups. Any hint makes a producer list the shards again.
+    fn hint_if_scattered(&self, routes: &StreamRoutes, slices: &[Slice]) -> Option<String> {
+        let mut groups =
+            slices.iter().filter_map(|slice| routes.stream.shards.get(&slice.shard)).map(|shard| shard.group);
+        let first = groups.next()?;
+        groups.any(|group| group != first).then(|| self.client_advertise.clone())
     }
 
     /// The short path. Gives a verdict to each slice that it appends or may have appended.

@@ -93,7 +93,7 @@ impl Service {
 }
 
 /// The nodes that belong to the cluster: neither replaced nor removed.
-fn present(catalog: &Catalog) -> BTreeMap<NodeId, Node> {
+pub(super) fn present(catalog: &Catalog) -> BTreeMap<NodeId, Node> {
     catalog.places().into_keys().map(|id| (id, catalog.nodes()[&id].clone())).collect()
 }
 

@@ -14,13 +14,15 @@ use std::time::Duration;
 use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::Shard;
+use braid_stream::balance::load_of;
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::limits::Limits;
 use braid_stream::load::ShardLoad;
 use braid_stream::record::Record;
 use braid_stream::slice::EncodedRecords;
-use braid_stream::throttle::{ShardThrottle, Throttled};
+use braid_stream::throttle::{ShardThrottle, Throttled, Tokens};
 use rustc_hash::FxHashMap;
 
 use crate::metrics::NodeMetrics;
@@ -246,6 +248,23 @@ impl Rates<'_> {
             gate.series.throttled_read();
             gate.load.read_refused(now);
         })
+    }
+
+    /// Forgets a shard that has left the group. Returns the tokens that it takes along.
+    pub fn depart(&mut self, shard: &Shard) -> Tokens {
+        let throttle = self.gates.shards.remove(&shard.id).map(|gate| gate.throttle);
+        throttle.unwrap_or_else(|| ShardThrottle::empty(&shard.limits, self.gates.since)).tokens(self.now)
+    }
+
+    /// Gives a shard that is about to arrive the tokens that it has brought.
+    pub fn arrive(&mut self, facts: &ShardFacts<'_>, tokens: Tokens) {
+        self.gates.shards.remove(&facts.shard);
+        self.gate(facts).throttle = ShardThrottle::with_tokens(&facts.limits, tokens, self.now);
+    }
+
+    /// The load of each shard that has had a request in this term, in no order.
+    pub fn loads(&mut self) -> Vec<(ShardId, u64)> {
+        self.gates.shards.iter_mut().map(|(shard, gate)| (*shard, load_of(&gate.load.rates(self.now)))).collect()
     }
 
     fn gate(&mut self, facts: &ShardFacts<'_>) -> &mut Gate {

@@ -157,8 +157,8 @@ async fn a_node_is_drained_under_load_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replicas_are_evened_out_over_new_nodes() {
-    let mut cluster = TestCluster::start().await;
+async fn below_level_10_replicas_are_evened_out_over_new_nodes() {
+    let mut cluster = TestCluster::start_with(|config| config.level = braid_stream::Level::PACKING).await;
     let mut asked = client(&cluster, 0);
     let even = |dry_run| v1::RebalanceRequest { dry_run, cancel: false };
     assert_eq!(asked.rebalance(even(false)).await.unwrap().into_inner().planned_moves, []);

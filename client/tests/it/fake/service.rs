@@ -420,6 +420,9 @@ impl Braid for Node {
         drain_node DrainNodeRequest DrainNodeResponse;
         remove_node RemoveNodeRequest RemoveNodeResponse;
         rebalance RebalanceRequest RebalanceResponse;
+        describe_balancer DescribeBalancerRequest DescribeBalancerResponse;
+        configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
+        move_shards MoveShardsRequest MoveShardsResponse;
         safe_to_stop SafeToStopRequest SafeToStopResponse;
         upgrade_cluster UpgradeClusterRequest UpgradeClusterResponse;
         join_cluster JoinClusterRequest JoinClusterResponse;

@@ -128,6 +128,10 @@ pub enum Violation {
     WrongAccess,
     /// A stream that this resource uses is deleted.
     ResourceWithoutStream(ResourceKey),
+    /// A moving shard is not open in its source, or its target does not exist.
+    WrongShardMoves {
+        stream: StreamId,
+    },
     /// The account has more than its quota, and than it had when that was set.
     OverQuota {
         namespace: String,
@@ -158,6 +162,7 @@ impl Catalog {
         self.check_scalings(&mut found);
         self.check_forgetting(&mut found);
         self.check_moves(&mut found);
+        self.check_shard_moves(&mut found);
         for (&stream, it) in &self.attributes.streams {
             let within = it.consumers.len() <= CONSUMERS_MAX && it.tags.len() <= TAGS_MAX;
             if !self.streams.by_id.contains_key(&stream) || !within || *it == Attributes::default() {
@@ -204,7 +209,7 @@ impl Catalog {
     }
 
     fn check_moves(&self, found: &mut Vec<Violation>) {
-        if let Some(it) = self.replicas.moving {
+        for it in self.replica_moves() {
             let placement = self.placement();
             let replicas = placement.get(&it.group);
             if !replicas.is_some_and(|nodes| nodes.contains(&it.to) && !nodes.contains(&it.from)) {
@@ -444,6 +449,7 @@ impl fmt::Display for Violation {
                 write!(f, "stream {stream} has keys and is not there, or lacks the key for new records")
             }
             Violation::ResourceWithoutStream(key) => write!(f, "{key} uses a stream that is deleted"),
+            Violation::WrongShardMoves { stream } => write!(f, "stream {stream} has moves that don't fit its shards"),
             Violation::WrongAccess => write!(f, "an access key belongs to nobody, or there are too many users"),
             Violation::OverQuota { namespace } => write!(f, "the account {namespace:?} has more than its quota"),
             Violation::WrongStep { stream, parents } => {

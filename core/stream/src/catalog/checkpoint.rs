@@ -24,6 +24,7 @@ use super::scaling::Scaling;
 use super::stream::Stream;
 use super::stream_keys::StreamKeys;
 use super::streams::{Former, Streams};
+use super::topology::Topology;
 use super::{Catalog, Head};
 use crate::autoscale::Bounds;
 use crate::ids::{GroupId, NodeId, StreamId};
@@ -55,7 +56,9 @@ const QUOTAS: u8 = 10;
 const ONLY_PRODUCERS: u8 = 11;
 const RESOURCES: u8 = 12;
 const PACKING: u8 = 13;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=PACKING;
+const SHARD_MOVES: u8 = 14;
+const TOPOLOGY: u8 = 15;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=TOPOLOGY;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -77,6 +80,8 @@ impl Catalog {
         sections::write(&mut out, ONLY_PRODUCERS, &self.only_producers);
         sections::write(&mut out, RESOURCES, &self.resources);
         sections::write(&mut out, PACKING, &self.packing);
+        sections::write(&mut out, SHARD_MOVES, &self.shard_moves);
+        sections::write(&mut out, TOPOLOGY, &self.topology);
         Bytes::from(out)
     }
 
@@ -110,6 +115,8 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         only_producers: found.read(ONLY_PRODUCERS)?,
         resources: found.read(RESOURCES)?,
         packing: found.read(PACKING)?,
+        shard_moves: found.read(SHARD_MOVES)?,
+        topology: found.read(TOPOLOGY)?,
     })
 }
 
@@ -142,7 +149,7 @@ struct Flat {
 impl Flat {
     fn of(it: Catalog) -> Flat {
         let Catalog { head, members, replicas, streams, changes, attributes, former, access, .. } = it;
-        let Catalog { stream_keys, quotas, only_producers, resources, packing, .. } = it;
+        let Catalog { stream_keys, quotas, only_producers, resources, packing, shard_moves, topology, .. } = it;
         assert!(former == Former::default(), "nothing is kept of former streams before level 2");
         let none = access == AccessTable::default() && stream_keys == StreamKeys::default();
         assert!(none, "there are neither users nor streams' keys before level 3");
@@ -150,6 +157,7 @@ impl Flat {
         assert!(only_producers == OnlyProducers::default(), "everybody may write before level 6");
         assert!(resources == Resources::default(), "there are no resources before level 7");
         assert!(packing == Packing::default(), "streams are spread before level 9");
+        assert!(shard_moves.is_empty() && topology == Topology::default(), "shards and groups stay before level 10");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -213,6 +221,8 @@ impl Flat {
             only_producers: OnlyProducers::default(),
             resources: Resources::default(),
             packing: Packing::default(),
+            shard_moves: BTreeMap::new(),
+            topology: Topology::default(),
         }
     }
 }

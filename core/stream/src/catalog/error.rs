@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use super::TopologyError;
 use super::access::AccessError;
 use super::attributes::AttributeError;
 use super::moving::Standing;
@@ -43,6 +44,8 @@ pub enum CatalogError {
     Access(AccessError),
     #[error(transparent)]
     Resource(#[from] ResourceError),
+    #[error(transparent)]
+    Topology(#[from] TopologyError),
 }
 
 impl From<InitError> for CatalogError {
@@ -212,8 +215,8 @@ pub enum GroupError {
     /// The move does not match the group's replicas.
     #[error("{0} is not possible: the first must have a replica of the Raft group, and the other none")]
     NotPossible(Move),
-    /// Another move is in progress, and only one is allowed at a time.
-    #[error("a replica is on its way ({0}), and only one is at a time")]
+    /// This move has to end first.
+    #[error("a replica is on its way ({0}), and has to arrive first")]
     Moving(Move),
 }
 

@@ -1,10 +1,11 @@
-//! The moves of replicas between nodes: nodes that are drained and removed, and the one move in progress.
+//! The moves of replicas between nodes: nodes that are drained and removed, and the moves in progress.
 //!
 //! ```text
 //!  drain, rebalance ─▶ next move (`moves.rs`) ─▶ BeginMove ─▶ learner ─▶ voter, old replica out ─▶ EndMove ─▶ next …
 //! ```
 //!
-//! Invariant: at most one replica moves at a time in the whole cluster. A group's list of replicas is the desired
+//! Invariant: a group moves one replica at a time, and a node receives one. Below level 10, the whole cluster moves one.
+//! A group's list of replicas is the desired
 //! state: the group's leader changes the membership to match it and then proposes EndMove. Only after that may the old
 //! node delete its replica. If a group's list ever changed, an empty replica never starts the group anew.
 //!
@@ -18,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, CatalogReply, GroupError, NodeError};
 use crate::catalog_command::{NameVoters, SetRebalancing, SetStanding};
 use crate::ids::{GroupId, NodeId};
+use crate::level::Level;
 use crate::moves::{self, Move, Moves, NoPlace, Place, Placement};
 
 /// A node's standing, if it is not an ordinary member.
@@ -40,9 +42,30 @@ impl Catalog {
         &self.replicas.voters
     }
 
-    /// The move in progress.
+    /// One of the moves in progress.
     pub fn moving(&self) -> Option<Move> {
-        self.replicas.moving
+        self.replica_moves().next()
+    }
+
+    /// The moves in progress.
+    pub fn replica_moves(&self) -> impl Iterator<Item = Move> {
+        self.replicas.moving.into_iter().chain(self.topology.replica_moves.values().copied())
+    }
+
+    /// The group's move in progress.
+    pub fn move_of(&self, group: GroupId) -> Option<Move> {
+        self.replica_moves().find(|moving| moving.group == group)
+    }
+
+    /// The move that has to end before `next` can begin.
+    fn blocker(&self, next: Move) -> Option<Move> {
+        let is_serial = self.level() < Level::EXTENTS;
+        self.replica_moves().find(|moving| is_serial || moving.group == next.group || moving.to == next.to)
+    }
+
+    fn clear_move(&mut self, group: GroupId) {
+        self.replicas.moving.take_if(|moving| moving.group == group);
+        self.topology.replica_moves.remove(&group);
     }
 
     /// Whether replicas are being balanced among the nodes.
@@ -58,14 +81,14 @@ impl Catalog {
     /// Whether `node` has no replica of the data group, and no move of the group is in progress.
     pub fn has_left(&self, node: NodeId, group: GroupId) -> bool {
         let elsewhere = self.replicas.groups.get(&group).is_some_and(|replicas| !replicas.contains(&node));
-        elsewhere && self.replicas.moving.is_none_or(|it| it.group != group)
+        elsewhere && self.move_of(group).is_none() || self.was_removed(group)
     }
 
     /// The nodes that may lead the data group: those with a replica and, during a move, the node that the replica
     /// leaves.
     pub fn may_lead(&self, group: GroupId) -> BTreeSet<NodeId> {
         let replicas = self.replicas.groups.get(&group).into_iter().flatten().copied();
-        let moving = self.replicas.moving.filter(|it| it.group == group && !planted(Bug::SourceReplicaNotAsked));
+        let moving = self.move_of(group).filter(|_| !planted(Bug::SourceReplicaNotAsked));
         replicas.chain(moving.map(|it| it.from)).collect()
     }
 
@@ -95,21 +118,23 @@ impl Catalog {
 
     /// The next move to begin. If a move is in progress but its target is being drained too, this is the way back.
     pub fn next_move(&self) -> Option<Result<Move, NoPlace>> {
-        match self.replicas.moving {
-            Some(moving) if self.standing(moving.to) == Some(Standing::Draining) => {
-                let back = self.standing(moving.from).is_none() && self.is_present(moving.from);
-                back.then(|| Ok(moving.reverse()))
-            }
-            Some(_) => None,
-            None => {
-                let (places, placement) = (self.places(), self.placement());
-                match moves::next_to_empty(&places, &placement) {
-                    Some(Ok(next)) => Some(Ok(next)),
-                    stuck => {
-                        let even = moves::next_to_even(&places, &placement).filter(|_| self.replicas.rebalancing);
-                        even.map(Ok).or(stuck)
-                    }
-                }
+        let turns_back = |moving: &Move| {
+            self.standing(moving.to) == Some(Standing::Draining)
+                && self.standing(moving.from).is_none()
+                && self.is_present(moving.from)
+        };
+        if let Some(moving) = self.replica_moves().find(turns_back) {
+            return Some(Ok(moving.reverse()));
+        }
+        let (places, placement) = (self.places(), self.placement());
+        let is_free = |next: Move| self.blocker(next).is_none();
+        match moves::next_free_to_empty(&places, &placement, is_free) {
+            Some(Ok(next)) => Some(Ok(next)),
+            stuck => {
+                // New groups come first, because they even the nodes out without a copy.
+                let evens = self.replicas.rebalancing && !crate::balance::lacks_groups(self);
+                let even = evens.then(|| moves::next_free_to_even(&places, &placement, is_free)).flatten();
+                even.map(Ok).or(stuck.filter(|_| self.moving().is_none()))
             }
         }
     }
@@ -174,7 +199,7 @@ impl Catalog {
             }
             Some(Standing::Removed) => {
                 let groups = self.groups_on(node);
-                let moving = self.replicas.moving.filter(|it| it.from == node || it.to == node).map(|it| it.group);
+                let moving = self.replica_moves().filter(|it| it.from == node || it.to == node).map(|it| it.group);
                 let groups: Vec<GroupId> = groups.into_iter().chain(moving).collect();
                 if !groups.is_empty() {
                     return Err(NodeError::StillNeeded { node, groups });
@@ -182,6 +207,7 @@ impl Catalog {
                 self.members.standing.insert(node, Standing::Removed);
             }
         }
+        self.topology.evacuated.remove(&node);
         Ok(CatalogReply::NodePut)
     }
 
@@ -192,10 +218,10 @@ impl Catalog {
 
     pub(super) fn begin_move(&mut self, it: Move) -> Result<CatalogReply, GroupError> {
         let begun = CatalogReply::MoveBegun { group: it.group };
-        if self.replicas.moving == Some(it) {
+        if self.move_of(it.group) == Some(it) {
             return Ok(begun);
         }
-        if let Some(moving) = self.replicas.moving.filter(|moving| moving.reverse() != it) {
+        if let Some(moving) = self.blocker(it).filter(|_| self.move_of(it.group) != Some(it.reverse())) {
             return Err(GroupError::Moving(moving));
         }
         let replicas = match it.group {
@@ -212,13 +238,18 @@ impl Catalog {
             group => drop(self.replicas.groups.insert(group, after)),
         }
         self.replicas.moved.insert(it.group);
-        self.replicas.moving = Some(it);
+        self.clear_move(it.group);
+        if self.replicas.moving.is_none() {
+            self.replicas.moving = Some(it);
+        } else {
+            self.topology.replica_moves.insert(it.group, it);
+        }
         Ok(begun)
     }
 
     pub(super) fn end_move(&mut self, it: Move) -> Result<CatalogReply, GroupError> {
-        match self.replicas.moving {
-            Some(moving) if moving == it => self.replicas.moving = None,
+        match if self.level() < Level::EXTENTS { self.moving() } else { self.move_of(it.group) } {
+            Some(moving) if moving == it => self.clear_move(it.group),
             Some(moving) => return Err(GroupError::Moving(moving)),
             // A repeated command.
             None => {}
@@ -233,15 +264,18 @@ impl Catalog {
             *voter = to;
         }
         self.replicas.voters.sort_unstable();
-        if let Some(moving) = self.replicas.moving.as_mut().filter(|moving| moving.to == from) {
+        let moves = self.replicas.moving.iter_mut().chain(self.topology.replica_moves.values_mut());
+        for moving in moves.filter(|moving| moving.to == from) {
             moving.to = to;
         }
         // A replica that was moving from `to` to `from` has arrived.
         self.replicas.moving = self.replicas.moving.filter(|it| it.from != it.to || planted(Bug::MoveToItself));
+        self.topology.replica_moves.retain(|_, moving| moving.from != moving.to);
+        self.topology.evacuated.remove(&from);
         self.members.standing.remove(&from);
     }
 
-    fn could_be_more_even(&self) -> bool {
+    pub(super) fn could_be_more_even(&self) -> bool {
         moves::next_to_even(&self.places(), &self.placement()).is_some()
     }
 

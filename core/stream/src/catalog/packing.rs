@@ -47,6 +47,7 @@ impl Catalog {
             load.entry(group).and_modify(|shards| *shards -= 1);
             own.insert(group, 0);
         }
+        load.retain(|group, _| !self.is_retired(*group));
         if self.shards_per_group() == 0 {
             return placement::place_shards(&load, new);
         }

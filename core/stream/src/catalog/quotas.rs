@@ -98,7 +98,7 @@ impl Catalog {
     }
 
     /// How many default shards it takes to have the throughput of one with these limits.
-    pub(super) fn shard_weight(&self, limits: LimitOverrides) -> u32 {
+    pub(crate) fn shard_weight(&self, limits: LimitOverrides) -> u32 {
         if self.head.level < Level::FENCING {
             return 1;
         }

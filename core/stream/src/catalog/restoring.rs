@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{Cluster, Members, Node, Settings};
 use super::replicas::Replicas;
-use super::{Catalog, CatalogError, GroupError};
+use super::{Catalog, CatalogError, GroupError, Stream};
 use crate::command::SetSettings;
 use crate::ids::{ClusterId, GroupId, NodeId, Zone};
 use crate::limits::{HOUR_MS, RETENTION_MS_CEILING};
@@ -75,6 +75,8 @@ impl Catalog {
             only_producers: self.only_producers,
             resources: self.resources.paused(),
             packing: self.packing,
+            shard_moves: self.shard_moves,
+            topology: self.topology.restored(),
         })
     }
 
@@ -82,13 +84,17 @@ impl Catalog {
     /// catalog.
     pub fn settings_in(&self, group: GroupId) -> Vec<SetSettings> {
         let here = self.streams().filter(|stream| stream.groups().contains(&group));
-        here.map(|stream| SetSettings {
+        here.map(|stream| self.settings_of(stream, self.revision())).collect()
+    }
+
+    /// The command that gives a group the stream's current settings.
+    pub fn settings_of(&self, stream: &Stream, revision: u64) -> SetSettings {
+        SetSettings {
             stream: stream.id,
-            revision: self.revision(),
+            revision,
             retention_ms: stream.retention_ms,
             limits: stream.limits.resolve(),
             only_producer: self.only_producer(stream.id).cloned(),
-        })
-        .collect()
+        }
     }
 }

@@ -15,12 +15,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use super::{Catalog, Change, Step, Stream, StreamShard, StreamStatus};
+use super::{Catalog, Change, HopOrders, Step, Stream, StreamShard, StreamStatus};
 use crate::catalog_command::{CommitReshard, SealedParent};
-use crate::command::{GroupCommand, OpenShards, SealShard};
+use crate::command::{GroupCommand, OpenShards, SealShard, ShardTrim, Trim};
+use crate::extent::{ExtentCommand, ExtentsChanged, OpenExtents};
 use crate::group::{Applied, Group, Sealed};
 use crate::hash::{HashKey, HashRange};
-use crate::ids::{GroupId, StreamId};
+use crate::ids::{GroupId, ShardId, StreamId};
 use crate::producer::Inherited;
 use crate::shard::{ShardSpec, ShardState};
 
@@ -36,7 +37,7 @@ impl RolloverError {
 }
 
 impl Catalog {
-    /// Rolls all open shards over, here and in `groups`, which are the data groups at the backup's end. Splits and merges in
+    /// Rolls all open shards over, here and in `groups`, which are the data groups at the backup's end. Moves, splits and merges in
     /// progress are completed first. Returns the commands to append to each group's log.
     ///
     /// Both times are in milliseconds since the Unix epoch. Shards close at the earlier one: group time never goes back, so one
@@ -47,12 +48,16 @@ impl Catalog {
         backup_ms: u64,
         restore_ms: u64,
     ) -> Result<BTreeMap<GroupId, Vec<GroupCommand>>, RolloverError> {
-        let kept = self.streams().filter(|stream| stream.status != StreamStatus::Deleting);
-        let streams: Vec<StreamId> = kept.map(|stream| stream.id).collect();
+        let streams: Vec<StreamId> = self.streams().map(|stream| stream.id).collect();
         let mut commands = BTreeMap::new();
         for id in streams {
             let (at_ms, created_s) = (backup_ms.min(restore_ms), restore_ms / 1000);
             let mut rollover = Rollover { catalog: self, groups, commands: &mut commands, id, at_ms, created_s };
+            rollover.settle_moves()?;
+            if rollover.stream().status == StreamStatus::Deleting {
+                continue;
+            }
+            rollover.align_horizons()?;
             rollover.complete_change()?;
             let open = rollover.stream().shards.iter().filter(|(_, shard)| shard.is_open());
             for index in open.map(|(index, _)| *index).collect::<Vec<_>>() {
@@ -76,6 +81,68 @@ struct Rollover<'a> {
 }
 
 impl Rollover<'_> {
+    /// The groups' logs end at slightly different moments. A move whose seal is in the backup is completed. Any other is undone: its
+    /// target may begin after records that the source's log lacks.
+    fn settle_moves(&mut self) -> Result<(), RolloverError> {
+        for HopOrders { hop, seal, settings } in self.catalog.hop_orders(self.id, self.at_ms) {
+            let (shard, revision) = (self.stream().shard_id(seal.shards[0]), seal.revision);
+            if self.group(hop.from)?.has_left(shard) {
+                if let ExtentsChanged::Sealed { hand_over, .. } =
+                    self.change_extents(hop.from, ExtentCommand::Seal(seal))?
+                {
+                    self.change_extents(
+                        hop.to,
+                        ExtentCommand::Open(OpenExtents { at_ms: self.at_ms, settings, hand_over }),
+                    )?;
+                    self.catalog.end_shard_moves(self.id, revision, hop);
+                }
+            } else if self.group(hop.to)?.shard(shard).is_some() {
+                self.change_extents(hop.to, ExtentCommand::Seal(seal))?;
+            }
+        }
+        self.catalog.shard_moves.remove(&self.id);
+        Ok(())
+    }
+
+    /// A former home may have followed a trim that came after the end of the home's log.
+    fn align_horizons(&mut self) -> Result<(), RolloverError> {
+        for home in self.stream().groups() {
+            let mut shards = Vec::new();
+            for shard in self.group(home)?.shards_of(self.id) {
+                shards.extend(self.horizon(home, shard.id)?.filter(|trim| trim.below > shard.trimmed));
+            }
+            if !shards.is_empty() {
+                self.apply(home, GroupCommand::Trim(Trim { at_ms: 0, through: None, shards }))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// How far the shard's former homes have trimmed it.
+    fn horizon(&self, home: GroupId, shard: ShardId) -> Result<Option<ShardTrim>, RolloverError> {
+        let mut horizon = None;
+        for extent in self.group(home)?.sealed_extents(shard) {
+            let former = self.group(extent.group)?;
+            horizon = horizon.max(match former.stored_shard(shard) {
+                Some(stored) if stored.next >= extent.end => Some(stored.trimmed.min(extent.end)),
+                None if former.has_left(shard) => Some(extent.end),
+                _ => return Err(RolloverError(format!("Raft group {} lacks records of shard {shard}", extent.group))),
+            });
+        }
+        Ok(horizon.map(|below| ShardTrim { shard, below }))
+    }
+
+    fn change_extents(&mut self, group: GroupId, command: ExtentCommand) -> Result<ExtentsChanged, RolloverError> {
+        match self.apply(group, GroupCommand::Extents(command))? {
+            Applied::Extents(changed) => changed.map_err(RolloverError::new),
+            other => unreachable!("a command for extents was answered with {other:?}"),
+        }
+    }
+
+    fn group(&self, id: GroupId) -> Result<&Group, RolloverError> {
+        self.groups.get(&id).ok_or_else(|| RolloverError(format!("Raft group {id} is missing")))
+    }
+
     /// Does what the catalog's leader had left to do: the old cluster went on to write to these shards, too.
     fn complete_change(&mut self) -> Result<(), RolloverError> {
         if self.stream().status == StreamStatus::Creating {

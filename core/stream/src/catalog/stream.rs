@@ -53,7 +53,7 @@ pub struct Stream {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct StreamShard {
     pub range: HashRange,
-    /// Never changes.
+    /// Its home. Only an open shard moves.
     pub group: GroupId,
     pub created_s: u64,
     pub parents: [Option<u32>; 2],

@@ -54,6 +54,11 @@ impl Catalog {
         self.streams.by_id.get(&id)
     }
 
+    /// Whether there was such a stream, and its deletion is complete. That stays true.
+    pub fn was_dropped(&self, id: StreamId) -> bool {
+        (1..self.streams.next).contains(&id.0) && !self.streams.by_id.contains_key(&id)
+    }
+
     /// All streams, by id.
     pub fn streams(&self) -> impl ExactSizeIterator<Item = &Stream> {
         self.streams.by_id.values()
@@ -159,8 +164,7 @@ impl Catalog {
 
     pub(super) fn stream_dropped(&mut self, id: StreamId) -> Result<CatalogReply, StreamError> {
         let dropped = CatalogReply::StreamDropped { stream: id };
-        let gone = (1..self.streams.next).contains(&id.0) && !self.streams.by_id.contains_key(&id);
-        if gone {
+        if self.was_dropped(id) {
             return Ok(dropped);
         }
         let stream = self.stream_mut(id)?;
@@ -182,6 +186,7 @@ impl Catalog {
         }
         self.changes.shard_count_calls.remove(&id);
         self.changes.forgetting.remove(&id);
+        self.shard_moves.remove(&id);
         self.changes.autoscale.remove(&id);
         self.attributes.streams.remove(&id);
         self.stream_keys.0.remove(&id);

@@ -1065,6 +1065,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::WrongStreamKeys { .. } => 24,
         Violation::OverQuota { .. } => 25,
         Violation::ResourceWithoutStream(_) => 26,
+        Violation::WrongShardMoves { .. } => 27,
     }
 }
 
@@ -1077,7 +1078,8 @@ fn every_rule_can_be_seen_broken() {
     fn shard(catalog: &mut Catalog, index: u32) -> &mut StreamShard {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
-    let corruptions: [fn(&mut Catalog); 35] = [
+    let corruptions: [fn(&mut Catalog); 36] = [
+        |c| drop(c.shard_moves.insert(StreamId(1), ShardMoves { revision: 1, hops: Hops::new() })),
         |c| c.resources = resources::with_resource().resources,
         |c| c.members.cluster = None,
         |c| {
@@ -1165,7 +1167,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=26).collect());
+    assert_eq!(seen, (0..=27).collect());
 }
 
 #[test]

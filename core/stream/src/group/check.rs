@@ -72,6 +72,14 @@ pub enum Violation {
     Table(String),
     Producers(String),
     Consumers(String),
+    /// A shard's sealed extents are out of order, trimmed, or beyond its end.
+    BrokenChain {
+        shard: ShardId,
+    },
+    /// A shard has moved to another group, and is still this one's.
+    LeftAndStayed {
+        shard: ShardId,
+    },
 }
 
 impl Group {
@@ -80,6 +88,7 @@ impl Group {
         let mut found = Vec::new();
         self.head.check(&mut found);
         self.shards.check(self.head.last_time_ms, &mut found);
+        self.check_extents(&mut found);
         self.gone.check(&self.shards, &mut found);
         self.settings.check(&self.gone, &mut found);
         self.producers.check(&self.shards, &mut found);
@@ -129,6 +138,8 @@ impl fmt::Display for Violation {
             Violation::TrimmedBeyondApplied { through, applied } => {
                 write!(f, "the log is trimmed through {through}, applied is {applied:?}")
             }
+            Violation::BrokenChain { shard } => write!(f, "the sealed extents of shard {shard} don't fit it"),
+            Violation::LeftAndStayed { shard } => write!(f, "shard {shard} has left, and is still here"),
             Violation::Table(why) | Violation::Producers(why) | Violation::Consumers(why) => f.write_str(why),
         }
     }

@@ -13,6 +13,7 @@ use braid_probe::{Bug, planted};
 use bytes::Bytes;
 
 use super::Group;
+use super::extents::Extents;
 use super::gone::Gone;
 use super::head::Head;
 use super::producers::Producers;
@@ -48,7 +49,8 @@ const TABLE_TOKENS: u8 = 11;
 const INCARNATIONS: u8 = 12;
 const COMMITS: u8 = 13;
 const DEVICE_TOKENS: u8 = 14;
-const TAGS: RangeInclusive<u8> = HEAD..=DEVICE_TOKENS;
+const EXTENTS: u8 = 15;
+const TAGS: RangeInclusive<u8> = HEAD..=EXTENTS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -66,7 +68,7 @@ type Flat = (
 impl Group {
     /// Encodes the checkpoint.
     pub fn encode(&self) -> Bytes {
-        let Group { head, shards, gone, settings, tables, producers, consumers, only_producers } = self;
+        let Group { head, shards, gone, settings, tables, producers, consumers, only_producers, extents } = self;
         if head.level < Level::SECTIONS {
             let flat = (
                 head.id,
@@ -95,6 +97,7 @@ impl Group {
         sections::write(&mut out, INCARNATIONS, &consumers.incarnations);
         sections::write(&mut out, COMMITS, &consumers.commits);
         sections::write(&mut out, DEVICE_TOKENS, &tables.device_tokens);
+        sections::write(&mut out, EXTENTS, extents);
         Bytes::from(out)
     }
 
@@ -133,7 +136,17 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         consumers = ConsumerGroups::default();
     }
     let only_producers = found.read(ONLY_PRODUCERS)?;
-    Ok(Group { head, shards, gone, settings, tables, producers, consumers, only_producers })
+    Ok(Group {
+        head,
+        shards,
+        gone,
+        settings,
+        tables,
+        producers,
+        consumers,
+        only_producers,
+        extents: found.read(EXTENTS)?,
+    })
 }
 
 fn from_flat(body: &[u8]) -> Result<Group, DecodeError> {
@@ -148,5 +161,6 @@ fn from_flat(body: &[u8]) -> Result<Group, DecodeError> {
         producers: Producers::default(),
         consumers: ConsumerGroups::default(),
         only_producers: OnlyProducers::default(),
+        extents: Extents::default(),
     })
 }

@@ -9,7 +9,7 @@ fn checkpoint() {
     let empty = Group { head: sample(), ..Group::new(sample()) };
     let mut checkpoints = section_samples! { Group, empty;
         head, shards, gone, settings, tables, producers, consumers, only_producers, consumers.idle,
-        tables.settings, tables.tokens, consumers.incarnations, consumers.commits, tables.device_tokens,
+        tables.settings, tables.tokens, consumers.incarnations, consumers.commits, tables.device_tokens, extents,
     };
     assert_all_sections(&checkpoints, Group::decode);
 

@@ -155,19 +155,25 @@ impl Producers {
     /// What the successors of a closed shard have to know.
     pub(super) fn legacy(&self, shard: ShardId) -> Vec<Inherited> {
         let producers = self.streams.get(&shard.stream).into_iter().flatten();
-        let inherited = producers.map(|(producer, it)| Inherited {
-            producer: producer.clone(),
-            epoch: it.epoch,
-            last_ms: it.last_ms,
-            areas: it.shards.get(&shard.index).cloned().unwrap_or_default(),
-        });
-        inherited.collect()
+        producers.map(|(name, known)| known.handed_on(name, self.areas(shard, name))).collect()
+    }
+
+    /// The producers that have numbers in the shard.
+    pub(super) fn of_shard(&self, shard: ShardId) -> Vec<Inherited> {
+        let producers = self.streams.get(&shard.stream).into_iter().flatten();
+        producers.filter_map(|(name, known)| Some(known.handed_on(name, known.shards.get(&shard.index)?))).collect()
+    }
+
+    /// All producers of the stream, without their numbers.
+    pub(super) fn epochs(&self, stream: StreamId) -> Vec<Inherited> {
+        self.streams.get(&stream).into_iter().flatten().map(|(name, known)| known.handed_on(name, &[])).collect()
     }
 
     /// A shard was opened that continues others.
     pub(super) fn inherit(&mut self, shard: &Shard, legacy: &[Inherited]) {
         for it in legacy {
-            let known = self.enter(shard.id.stream, it.producer.clone(), it.epoch, it.last_ms);
+            let epoch = if planted(Bug::SuccessorForgetsEpoch) { Epoch::default() } else { it.epoch };
+            let known = self.enter(shard.id.stream, it.producer.clone(), epoch, it.last_ms);
             let clipped = it.areas.iter().filter_map(|area| {
                 let range = area.range.intersection(&shard.range)?;
                 Some(Area { range, ..*area })
@@ -251,6 +257,10 @@ fn kept_ms(stream: StreamId, shards: &Shards) -> u64 {
 }
 
 impl Producer {
+    fn handed_on(&self, name: &ProducerName, areas: &[Area]) -> Inherited {
+        Inherited { producer: name.clone(), epoch: self.epoch, last_ms: self.last_ms, areas: areas.to_vec() }
+    }
+
     fn is_kept(&self, kept_ms: u64, now_ms: u64) -> bool {
         now_ms.saturating_sub(self.last_ms) < kept_ms
     }

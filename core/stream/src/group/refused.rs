@@ -8,7 +8,7 @@
 use std::fmt;
 
 use crate::hash::{HashKey, HashRange};
-use crate::ids::{Offset, ShardId};
+use crate::ids::{GroupId, Offset, ShardId};
 use crate::producer::ProducerRefused;
 use crate::sequence::{SECOND_MAX, SequenceNumber};
 
@@ -35,6 +35,10 @@ pub enum Refused {
         last: SequenceNumber,
     },
     Producer(ProducerRefused),
+    Moved {
+        shard: ShardId,
+        from: GroupId,
+    },
 }
 
 /// Users read this, so it names shards as they do, without the stream's id.
@@ -52,6 +56,7 @@ impl fmt::Display for Refused {
             Refused::NotNext { shard, last } => {
                 write!(f, "the last record of {} is {last} by now: somebody has written to it since", shard.name())
             }
+            Refused::Moved { shard, from } => write!(f, "{} is moving out of Raft group {from}", shard.name()),
             Refused::Producer(refused) => refused.fmt(f),
         }
     }
@@ -76,6 +81,8 @@ pub enum OpenRefused {
     NotAfterParent { shard: ShardId, parent: ShardId },
     #[error("shard {shard}'s creation second {created_s} is too large: at most {SECOND_MAX}")]
     Time { shard: ShardId, created_s: u64 },
+    #[error("shard {shard} has moved to another Raft group")]
+    Moved { shard: ShardId },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -97,6 +104,8 @@ pub enum TrimRefused {
     BeyondLog { through: u64, log_index: u64 },
     #[error("can't trim shard {shard} below {below}: its next offset is {next}")]
     BeyondNext { shard: ShardId, below: Offset, next: Offset },
+    #[error("can't trim shard {shard}: it has moved to another Raft group")]
+    Moved { shard: ShardId },
 }
 
 #[cfg(test)]

@@ -78,7 +78,7 @@ impl Shards {
             let producer = numbered.as_ref().map(|it| &it.producer);
             only.admit(slice.shard.stream, producer).map_err(Refused::Producer)?;
         }
-        if next.is_some_and(|next| next != first) {
+        if next.is_some_and(|next| next != first && !(planted(Bug::ConditionOffByOne) && next.advance(1) == first)) {
             return Err(Refused::NotNext { shard: slice.shard, last: shard.last_number() });
         }
         let gap = planted(Bug::GapAfterLargeSlice) && slice.count > 20;

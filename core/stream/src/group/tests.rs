@@ -609,6 +609,8 @@ fn kind(violation: &Violation) -> usize {
         Violation::Table(_) => 12,
         Violation::Producers(_) => 13,
         Violation::Consumers(_) => 14,
+        Violation::BrokenChain { .. } => 15,
+        Violation::LeftAndStayed { .. } => 16,
     }
 }
 
@@ -617,7 +619,9 @@ fn every_rule_can_be_seen_broken() {
     fn shard(group: &mut Group, stream: u32, index: u32) -> &mut Shard {
         group.shards.by_id.get_mut(&shard_id(stream, index)).unwrap()
     }
-    let corruptions: [fn(&mut Group); 16] = [
+    let corruptions: [fn(&mut Group); 18] = [
+        |g| drop(g.extents.chains.insert(shard_id(1, 0), Vec::new())),
+        |g| g.extents.tombstones.extend([(shard_id(1, 0), 0)]),
         |g| shard(g, 1, 0).id = shard_id(1, 4),
         |g| shard(g, 1, 0).trimmed = Offset(4),
         |g| shard(g, 2, 0).next = Offset(4),
@@ -663,7 +667,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=14).collect());
+    assert_eq!(seen, (0..=16).collect());
 }
 
 /// A slice whose producer numbers its only record, and one without terms.

@@ -1,0 +1,190 @@
+//! The balancer's working copy of where shards are, and its rules for moving them.
+//!
+//! Invariant: a shard moves at most once in a plan, and only to a group that reports, is not retired and has disk space.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::{Cause, Step, Survey, capacity, leaders};
+use crate::catalog::Hop;
+use crate::ids::{GroupId, NodeId, ShardId};
+use crate::{Catalog, Stream, StreamStatus};
+
+/// Shards that one plan moves. This bounds the size of a hand-over, and so the pause of its writers.
+const MOVES_MAX: usize = 2_000;
+
+pub(super) struct Board {
+    groups: BTreeMap<GroupId, Bin>,
+    /// The load that a group is meant for.
+    capacity: u64,
+    packs: bool,
+    moves: BTreeMap<(Hop, Cause), Vec<ShardId>>,
+    moved: usize,
+}
+
+/// A group that reports.
+struct Bin {
+    leader: NodeId,
+    takes_shards: bool,
+    /// Of all its open shards.
+    size: Size,
+    movable: Vec<(ShardId, Size)>,
+}
+
+#[derive(Copy, Clone, Default)]
+struct Size {
+    shards: u64,
+    load: u64,
+    /// The load that the shards' limits allow.
+    limit: u64,
+}
+
+impl Size {
+    fn combine(&mut self, other: Size, operation: fn(u64, u64) -> u64) {
+        self.shards = operation(self.shards, other.shards);
+        self.load = operation(self.load, other.load);
+        self.limit = operation(self.limit, other.limit);
+    }
+}
+
+/// Whether the catalog would begin a move of the stream's shards.
+pub(super) fn can_move(catalog: &Catalog, stream: &Stream) -> bool {
+    stream.status == StreamStatus::Active && !catalog.shard_moves().contains_key(&stream.id)
+}
+
+impl Board {
+    pub fn new(catalog: &Catalog, survey: &Survey) -> Board {
+        let mut groups = BTreeMap::new();
+        for (group, leader) in leaders(catalog) {
+            let Some(load) = survey.groups.get(&group) else { continue };
+            let takes_shards = !catalog.is_retired(group) && survey.short_replica(catalog, group).is_none();
+            let size = Size { load: load.total, ..Size::default() };
+            groups.insert(group, Bin { leader, takes_shards, size, movable: Vec::new() });
+        }
+        for stream in catalog.streams() {
+            let size = Size { shards: 1, load: 0, limit: 1_000 * u64::from(catalog.shard_weight(stream.limits)) };
+            for (&index, shard) in stream.shards.iter().filter(|(_, shard)| shard.is_open()) {
+                let Some(bin) = groups.get_mut(&shard.group) else { continue };
+                let (id, report) = (stream.shard_id(index), &survey.groups[&shard.group]);
+                bin.size.combine(size, u64::saturating_add);
+                if can_move(catalog, stream) && !report.pinned.contains(&id) {
+                    bin.movable.push((id, Size { load: report.busiest.get(&id).copied().unwrap_or(0), ..size }));
+                }
+            }
+        }
+        // The last ones move first. Fibonacci hashing mixes the streams, so that each gives its share.
+        let scatter = |id: &ShardId| id.index.wrapping_add(id.stream.0.wrapping_mul(10_007)).wrapping_mul(0x9e37_79b9);
+        groups.values_mut().for_each(|bin| bin.movable.sort_by_key(|(id, _)| scatter(id)));
+        let packs = catalog.shards_per_group() > 0;
+        Board { groups, capacity: capacity(catalog), packs, moves: BTreeMap::new(), moved: 0 }
+    }
+
+    pub fn is_unchanged(&self) -> bool {
+        self.moved == 0
+    }
+
+    pub fn into_steps(self) -> impl Iterator<Item = Step> {
+        self.moves.into_iter().map(|((hop, why), shards)| Step::MoveShards { hop, shards, why })
+    }
+
+    /// Moves all shards out of the groups that have a cause, to the nodes with the fewest.
+    pub fn vacate(&mut self, cause: impl Fn(GroupId) -> Option<Cause>) {
+        for from in Vec::from_iter(self.groups.keys().copied()) {
+            let Some(why) = cause(from) else { continue };
+            while let Some(last) = self.groups[&from].movable.len().checked_sub(1)
+                && let Some((to, _)) = self.target(&self.by_node(|size| size.shards))
+            {
+                self.shift(Hop { from, to }, last, why);
+            }
+        }
+    }
+
+    /// Moves shards until no node leads two more than another.
+    pub fn even_out(&mut self) {
+        loop {
+            let shards = self.by_node(|size| size.shards);
+            let sources = self.groups.iter().filter(|(_, bin)| !bin.movable.is_empty());
+            let source = sources.max_by_key(|(_, bin)| (shards[&bin.leader], bin.size.shards));
+            match source.zip(self.target(&shards)) {
+                Some(((&from, bin), (to, fewest))) if shards[&bin.leader] >= fewest + 2 => {
+                    self.shift(Hop { from, to }, bin.movable.len() - 1, Cause::Uneven(bin.leader));
+                }
+                _ => return,
+            }
+        }
+    }
+
+    /// Moves busy shards from each hot node to the coolest ones, until it is well below the threshold or no move is worth it.
+    pub fn cool(&mut self) {
+        let mut hot = Vec::from_iter(self.by_node(|size| size.load));
+        hot.retain(|(_, load)| *load > self.capacity / 2);
+        hot.sort_by_key(|(_, load)| Reverse(*load));
+        for (node, load) in hot {
+            while let Some((hop, nth)) = self.relief(node) {
+                self.shift(hop, nth, Cause::Hot { node, load });
+            }
+        }
+    }
+
+    /// The busiest shard of `node` that leaves its target no busier than `node`.
+    fn relief(&self, node: NodeId) -> Option<(Hop, usize)> {
+        let loads = self.by_node(|size| size.load);
+        let (load, (to, least)) = (loads[&node], self.target(&loads)?);
+        // Loads that differ by less than a fifth count as equal, so that noise moves nothing.
+        if load <= self.capacity * 3 / 8 || least * 5 >= load * 4 {
+            return None;
+        }
+        let led = self.groups.iter().filter(|(_, bin)| bin.leader == node);
+        let shards = led.flat_map(|(&from, bin)| {
+            bin.movable.iter().enumerate().map(move |(nth, (_, size))| (size.load, from, nth))
+        });
+        let (_, from, nth) = shards.filter(|(shard, ..)| (1..=(load - least) / 2).contains(shard)).max()?;
+        Some((Hop { from, to }, nth))
+    }
+
+    /// Moves all shards of one idle group to a busier one that has room for their limits. A group without any load costs
+    /// nothing, and stays.
+    pub fn pack(&mut self, is_idle: impl Fn(GroupId) -> bool) {
+        let loads = self.by_node(|size| size.load);
+        let fits = |source: &Bin, target: &Bin| {
+            target.takes_shards
+                && target.size.load >= source.size.load
+                && target.size.limit + source.size.limit <= self.capacity
+                && loads[&target.leader] + source.size.load <= self.capacity / 4
+        };
+        let is_free =
+            |bin: &Bin| (1..=MOVES_MAX).contains(&bin.movable.len()) && bin.movable.len() as u64 == bin.size.shards;
+        let mut sources =
+            self.groups.iter().rev().filter(|(group, bin)| is_idle(**group) && bin.size.load > 0 && is_free(bin));
+        let hop = sources.find_map(|(&from, source)| {
+            let targets = self.groups.iter().filter(|(to, target)| **to != from && fits(source, target));
+            targets.min_by_key(|(_, target)| Reverse(target.size.load)).map(|(&to, _)| Hop { from, to })
+        });
+        if let Some(hop) = hop.filter(|_| self.packs) {
+            (0..self.groups[&hop.from].movable.len()).rev().for_each(|nth| self.shift(hop, nth, Cause::Idle));
+        }
+    }
+
+    fn by_node(&self, measure: fn(&Size) -> u64) -> BTreeMap<NodeId, u64> {
+        let mut sums = BTreeMap::new();
+        self.groups.values().for_each(|bin| *sums.entry(bin.leader).or_default() += measure(&bin.size));
+        sums
+    }
+
+    /// A group of the node with the least sum, and that sum. A node fills one group before it uses another.
+    fn target(&self, sums: &BTreeMap<NodeId, u64>) -> Option<(GroupId, u64)> {
+        let takers = self.groups.iter().filter(|(_, bin)| bin.takes_shards && self.moved < MOVES_MAX);
+        let fill = |limit: u64| (limit >= self.capacity, limit.abs_diff(self.capacity));
+        let (&group, bin) = takers.min_by_key(|(_, bin)| (sums[&bin.leader], bin.leader, fill(bin.size.limit)))?;
+        Some((group, sums[&bin.leader]))
+    }
+
+    fn shift(&mut self, hop: Hop, nth: usize, why: Cause) {
+        let source = self.groups.get_mut(&hop.from).expect("a group of the board");
+        let (shard, size) = source.movable.swap_remove(nth);
+        source.size.combine(size, u64::saturating_sub);
+        self.groups.get_mut(&hop.to).expect("a group of the board").size.combine(size, u64::saturating_add);
+        self.moves.entry((hop, why)).or_default().push(shard);
+        self.moved += 1;
+    }
+}

@@ -1,0 +1,115 @@
+//! Extents: how a shard moves to another group without copying a record.
+//!
+//! ```text
+//!  shard 7:   [0 ...... 9,000)      [9,000 ...... 52,000)     [52,000 ......
+//!             group 2, sealed       group 5, sealed           group 11: the shard's home
+//! ```
+//! Invariant: a shard has at most one home. The home has all of the shard's state, and alone decides what retention removes. The
+//! other groups only store records, until the home's trim horizon has passed them.
+//!
+//! Not here: what the commands do (`group/extents.rs`), and which shards move (`balance.rs`).
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{SetSettings, ShardTrim};
+use crate::group::OpenRefused;
+use crate::ids::{GroupId, Offset, ShardId, StreamId};
+use crate::iterator::Position;
+use crate::producer::Inherited;
+use crate::shard::Shard;
+
+/// A shard with this many sealed extents does not move until retention has removed one.
+pub const SEALED_EXTENTS_MAX: usize = 16;
+
+/// Consecutive records of a shard in a former home. They begin where the extent before ends.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SealedExtent {
+    pub group: GroupId,
+    /// The offset after its last record.
+    pub end: Offset,
+    /// When its last record arrived.
+    pub last_time_ms: u64,
+}
+
+impl SealedExtent {
+    /// Whether its last record is at or after `position`.
+    pub fn reaches(&self, position: Position) -> bool {
+        match position {
+            Position::Offset(offset) => self.end > offset,
+            Position::Time(ms) => self.last_time_ms >= ms,
+        }
+    }
+}
+
+/// A data group's commands for moves. All are idempotent. The order of the variants is the format.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ExtentCommand {
+    Seal(SealExtents),
+    Open(OpenExtents),
+    /// Tells a former home the trim horizons of departed shards. At the catalog's `revision`, their streams had no move in progress.
+    Trim {
+        revision: u64,
+        horizons: Vec<ShardTrim>,
+    },
+}
+
+/// Ends the group's time as the home of these open shards: of all of them or none.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SealExtents {
+    pub at_ms: u64,
+    pub stream: StreamId,
+    /// The catalog's revision that began the move. It fences the commands of the stream's earlier moves.
+    pub revision: u64,
+    pub shards: Vec<u32>,
+}
+
+/// Makes the group the home of shards that another group has sealed: of all of them or none.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct OpenExtents {
+    pub at_ms: u64,
+    /// The stream's settings, with the revision that began the move.
+    pub settings: SetSettings,
+    pub hand_over: HandOver,
+}
+
+/// All that the next home has to know.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct HandOver {
+    pub shards: Vec<MovedShard>,
+    /// The epochs of all the stream's producers, without their numbers.
+    pub epochs: Vec<Inherited>,
+}
+
+/// A shard at the moment of its seal.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovedShard {
+    pub shard: Shard,
+    /// Where its readable records are, oldest first.
+    pub extents: Vec<SealedExtent>,
+    /// The producers that have numbers in it.
+    pub producers: Vec<Inherited>,
+}
+
+/// What an [`ExtentCommand`] did.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ExtentsChanged {
+    Sealed {
+        hand_over: HandOver,
+        /// False if the command was a repetition.
+        is_new: bool,
+    },
+    /// The shards that have arrived, each with the end of the records that this group already had.
+    Opened(Vec<(ShardId, Offset)>),
+    Trimmed(Vec<ShardTrim>),
+}
+
+/// Why an [`ExtentCommand`] changed no shard.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ExtentRefused {
+    #[error("the move of revision {revision} is over: the Raft group knows revision {known}")]
+    Stale { revision: u64, known: u64 },
+    #[error("shard {shard} is not open in this Raft group")]
+    NotOpen { shard: ShardId },
+    #[error(transparent)]
+    Open(#[from] OpenRefused),
+}

@@ -1,0 +1,61 @@
+//! What nodes ask a group's leader about shards that move, and what the balancer shows. All of it travels as postcard.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_stream::balance::{GroupLoad, Step};
+use braid_stream::command::{SetSettings, ShardTrim};
+use braid_stream::extent::{HandOver, SealExtents};
+use braid_stream::ids::{GroupId, NodeId, ShardId};
+use braid_stream::throttle::Tokens;
+use serde::{Deserialize, Serialize};
+
+use crate::read::former::{FormerReply, FormerRequest};
+
+/// Each may be repeated. The order of the variants is the format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ExtentCall {
+    /// Whether the group has a leader that could open extents now.
+    Probe,
+    Seal(SealExtents),
+    Open(SetSettings, Transit),
+    Former(FormerRequest),
+    /// The trim horizons of these shards, as far as the group is their home.
+    Horizons(Vec<ShardId>),
+    Load,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ExtentReply {
+    Done,
+    Sealed(Transit),
+    Former(FormerReply),
+    Horizons(Vec<ShardTrim>),
+    Load(GroupLoad),
+}
+
+/// Shards on their way: their replicated state, and what only their leader knew.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Transit {
+    pub hand_over: HandOver,
+    /// By shard index. Empty after a repeated seal: then the shards start with empty buckets, as after a failover.
+    pub tokens: BTreeMap<u32, Tokens>,
+    /// Where their readers are, encoded as for other replicas.
+    pub readers: Vec<u8>,
+}
+
+/// The balancer's state and plan.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BalancerView {
+    pub automatic: bool,
+    pub rebalancing: bool,
+    pub steps: Vec<Step>,
+    /// What a rebalance waits for.
+    pub obstacle: Option<String>,
+    pub moving_shards: usize,
+    pub retired: Vec<GroupId>,
+    pub evacuated: BTreeSet<NodeId>,
+    /// Why silent nodes are not evacuated.
+    pub restraint: Option<String>,
+    /// `None`: no maintenance is announced.
+    pub maintenance_until_ms: Option<u64>,
+}

@@ -1,0 +1,187 @@
+//! Reads the sealed extents of a shard that has moved (`braid_stream::extent`): the home's side, and a former home's.
+//!
+//! Invariant: readers talk only to the home, so their limits, positions and subscriptions are in one place. A former home serves
+//! exactly the offsets that it is asked for, or fails.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_env::time::Instant;
+use braid_probe::{Mark, reachable};
+use braid_stream::extent::SealedExtent;
+use braid_stream::ids::{GroupId, Offset, ShardId};
+use braid_stream::iterator::Position;
+use braid_stream::slice::EncodedRecords;
+use futures_util::future::{BoxFuture, join_all};
+use serde::{Deserialize, Serialize};
+
+use super::{Budget, Extent, Gathered, GroupReader, ReadError, cost};
+use crate::memory::Part;
+
+/// The most that one request returns, but for a larger record. All such requests between two nodes share a connection.
+const PAGE_BYTES: u64 = 2 << 20;
+
+/// Sends a request to the leader of a former home.
+pub type AskFormer =
+    Arc<dyn Fn(GroupId, FormerRequest) -> BoxFuture<'static, Result<FormerReply, ReadError>> + Send + Sync>;
+
+/// What a shard's home asks a former one.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum FormerRequest {
+    /// The first slice at or after each position.
+    Locate(Vec<(ShardId, Position)>),
+    Read {
+        shard: ShardId,
+        from: Offset,
+        end: Offset,
+        records: usize,
+        bytes: u64,
+        time: Duration,
+    },
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum FormerReply {
+    Located(Vec<Option<Located>>),
+    /// Runs of encoded records, each with its arrival time.
+    Read(Vec<(u64, Vec<u8>)>),
+}
+
+/// A slice's first offset and arrival time.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Located {
+    pub first: Offset,
+    pub time_ms: u64,
+}
+
+impl Extent {
+    /// The sealed extent that has the first record at or after `position`, unless this group's log has it.
+    pub fn sealed_at(&self, position: Position) -> Option<SealedExtent> {
+        self.sealed.iter().copied().find(|extent| extent.reaches(position))
+    }
+}
+
+impl GroupReader {
+    /// This group's shards that have sealed extents.
+    pub fn moved_in(&self) -> Vec<Extent> {
+        self.group.state(|group| {
+            group.moved_in().map(|(shard, sealed)| Extent { shard: shard.clone(), sealed: sealed.to_vec() }).collect()
+        })
+    }
+
+    /// Looks positions up with one request for each former home. Leaves out those whose group does not respond.
+    pub async fn locate_all(&self, wanted: Vec<(GroupId, ShardId, Position)>) -> Vec<(ShardId, Located)> {
+        let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
+        for (group, shard, position) in wanted {
+            by_group.entry(group).or_default().push((shard, position));
+        }
+        let asked = by_group.into_iter().map(|(group, positions)| async move {
+            let found = self.locate(group, positions.clone()).await.unwrap_or_default();
+            positions.into_iter().zip(found).filter_map(|((shard, _), found)| Some((shard, found?)))
+        });
+        join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    pub(super) async fn locate(
+        &self,
+        group: GroupId,
+        positions: Vec<(ShardId, Position)>,
+    ) -> Result<Vec<Option<Located>>, ReadError> {
+        let count = positions.len();
+        match (self.ask_former)(group, FormerRequest::Locate(positions)).await? {
+            FormerReply::Located(found) if found.len() == count => Ok(found),
+            _ => Err(unreadable(group)),
+        }
+    }
+
+    /// Adds records until the page is full, or has reached this group's log. A border does not cut a page short.
+    pub(super) async fn take_sealed(&self, extent: &Extent, gathered: &mut Gathered<'_>) -> Result<(), ReadError> {
+        while !gathered.full()
+            && let Some(sealed) = extent.sealed_at(Position::Offset(gathered.next))
+        {
+            reachable!(Mark::SealedExtentRead);
+            let taken = self.take_page(extent, sealed, gathered).await;
+            gathered.look_at_time();
+            gathered.full |= matches!(taken, Err(ReadError::NoRoom)) && !gathered.records.is_empty();
+            // The next read meets the error again, and this one's records are not lost to it.
+            if !gathered.full {
+                taken?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn take_page(
+        &self,
+        extent: &Extent,
+        sealed: SealedExtent,
+        gathered: &mut Gathered<'_>,
+    ) -> Result<(), ReadError> {
+        let request = FormerRequest::Read {
+            shard: extent.shard.id,
+            from: gathered.next,
+            end: sealed.end,
+            records: gathered.missing(),
+            bytes: gathered.budget.bytes.saturating_sub(gathered.records.cost()),
+            time: gathered.until - Instant::now(),
+        };
+        let runs = match (self.ask_former)(sealed.group, request).await? {
+            FormerReply::Read(runs) if !runs.is_empty() => runs,
+            _ => return Err(unreadable(sealed.group)),
+        };
+        for (time_ms, encoded) in runs {
+            let encoded = EncodedRecords::parse(encoded.into()).map_err(|_| unreadable(sealed.group))?;
+            let total = gathered.records.cost() + cost(encoded.count() as usize, encoded.size());
+            if !gathered.records.is_empty() && total > gathered.budget.bytes || !gathered.held.grow_to(total) {
+                return Err(ReadError::NoRoom);
+            }
+            let first = extent.shard.sequence_number(gathered.next, time_ms);
+            gathered.next = gathered.next.advance(encoded.count().into());
+            gathered.records.push_encoded(first, time_ms, encoded);
+        }
+        Ok(())
+    }
+
+    /// As the confirmed leader of a former home: serves the home's request.
+    pub async fn serve_home(&self, request: &FormerRequest, memory: &Part) -> Result<FormerReply, ReadError> {
+        match *request {
+            FormerRequest::Locate(ref positions) => {
+                let found = positions.iter().map(|&(shard, position)| self.locate_here(shard, position));
+                found.collect::<Result<_, _>>().map(FormerReply::Located)
+            }
+            FormerRequest::Read { shard, from, end, records, bytes, time } => {
+                let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
+                let chunk = self.read_with(|| self.stored_extent(shard, from, end), from, budget).await?;
+                Ok(FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()))
+            }
+        }
+    }
+
+    fn locate_here(&self, shard: ShardId, position: Position) -> Result<Option<Located>, ReadError> {
+        let found = match position {
+            Position::Offset(offset) => self.index.scan(self.group.id(), shard, offset, 1)?.pop(),
+            Position::Time(ms) => self.index.seek_time(self.group.id(), shard, ms)?,
+        };
+        Ok(found.map(|entry| Located { first: entry.first, time_ms: entry.time_ms }))
+    }
+
+    /// The shard as if it ended at `end`. Fails if retention has passed `from`: the home then knows where to continue.
+    fn stored_extent(&self, id: ShardId, from: Offset, end: Offset) -> Result<Extent, ReadError> {
+        let stored = self.group.state(|group| group.stored_shard(id).cloned());
+        let mut shard = stored
+            .filter(|shard| shard.trimmed <= from && end <= shard.next)
+            .ok_or_else(|| trimmed(self.group.id()))?;
+        shard.next = end;
+        Ok(Extent { shard, sealed: Vec::new() })
+    }
+}
+
+/// A former home lacks a record that was readable when it was asked.
+pub(super) fn trimmed(group: GroupId) -> ReadError {
+    ReadError::Former { group, why: "it no longer has the position that was asked for".into(), is_corrupt: false }
+}
+
+fn unreadable(group: GroupId) -> ReadError {
+    ReadError::Former { group, why: "its response can't be decoded".into(), is_corrupt: false }
+}

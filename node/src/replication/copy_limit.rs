@@ -1,0 +1,76 @@
+//! Limits the bandwidth with which a node copies its logs to new replicas.
+//!
+//! Invariant: only learners of data groups wait. A voter that lags puts the quorum at risk, and every node routes by the catalog.
+
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use braid_env::time::Instant;
+use braid_stream::ids::NodeId;
+use braid_stream::throttle::TokenBucket;
+use openraft::async_runtime::watch::WatchReceiver;
+
+use super::RaftHandle;
+
+/// Shared by all replicas of a node.
+pub struct CopyLimit {
+    started: Instant,
+    /// `None`: there is no limit.
+    bucket: Option<Mutex<TokenBucket>>,
+}
+
+impl CopyLimit {
+    /// 0 means no limit.
+    pub fn new(bytes_per_s: u64) -> CopyLimit {
+        let bucket = (bytes_per_s > 0).then(|| Mutex::new(TokenBucket::full(bytes_per_s, Duration::ZERO)));
+        CopyLimit { started: Instant::now(), bucket }
+    }
+
+    /// Counts bytes that are sent at `now`. Returns when the next ones may follow.
+    fn charge(&self, bytes: u64, now: Instant) -> Option<Instant> {
+        let mut bucket = self.bucket.as_ref()?.lock().expect("no panic while locked");
+        bucket.take(now - self.started, bytes);
+        Some(now + bucket.wait(now - self.started, 0)).filter(|next| *next > now)
+    }
+}
+
+type IsLearner = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
+
+/// One group's use of the limit. It is made before the group's Raft, and limits nothing until it [watches](Copies::watch) that.
+pub struct Copies {
+    limit: Arc<CopyLimit>,
+    is_learner: OnceLock<IsLearner>,
+}
+
+impl Copies {
+    pub fn new(limit: Arc<CopyLimit>) -> Copies {
+        Copies { limit, is_learner: OnceLock::new() }
+    }
+
+    pub fn watch(&self, raft: &RaftHandle) {
+        let metrics = raft.server_metrics();
+        self.is_learner.get_or_init(|| {
+            Box::new(move |node| metrics.borrow_watched().membership_config.voter_ids().all(|voter| voter != node))
+        });
+    }
+
+    /// Counts entries for `target`. Returns when it may get the next ones, if it has to wait.
+    pub fn charge(&self, target: NodeId, bytes: u64) -> Option<Instant> {
+        (bytes > 0 && self.is_learner.get()?(target)).then(|| self.limit.charge(bytes, Instant::now())).flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_share_the_limit_after_a_burst_of_one_second() {
+        let limit = CopyLimit::new(1_000);
+        let after = |ms| limit.started + Duration::from_millis(ms);
+        assert_eq!(limit.charge(1_000, after(0)), None);
+        assert_eq!(limit.charge(500, after(0)), Some(after(500)));
+        assert_eq!(limit.charge(500, after(100)), Some(after(1_000)));
+        assert_eq!(CopyLimit::new(0).charge(u64::MAX, after(0)), None);
+    }
+}

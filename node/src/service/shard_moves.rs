@@ -1,0 +1,213 @@
+//! Moves shards between groups (`braid_stream::extent`).
+//!
+//! ```text
+//!  the catalog's leader:  is the target there? ─▶ source: seal ─▶ target: open ─▶ catalog: commit
+//!                                                 └──────────── writers wait ─────────────┘
+//! ```
+//! Invariant: every step may be repeated, by the same leader of the catalog or the next one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_probe::{Mark, reachable};
+use braid_stream::catalog::{CatalogError, Hop, HopOrders, Hops, TopologyChange};
+use braid_stream::command::{SetSettings, ShardTrim};
+use braid_stream::extent::{ExtentCommand, ExtentsChanged, OpenExtents, SEALED_EXTENTS_MAX, SealExtents};
+use braid_stream::ids::{GroupId, ShardId, StreamId};
+use braid_stream::{Applied, CatalogCommand, GroupCommand, Level, Shard, StreamName};
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::Service;
+use super::get::no_shard;
+use super::leader::{Effect, Leader};
+use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason, Transit};
+use crate::remote::ask_extents;
+use crate::replication::{CatalogHandle, GroupHandle};
+use crate::throttle::ShardFacts;
+use crate::wire::contents::{from_places, to_places};
+
+/// How long a group's leader may take for one step.
+const STEP: Duration = Duration::from_secs(5);
+
+/// Pause after a step has failed.
+const AGAIN: Duration = Duration::from_millis(50);
+
+impl Service {
+    /// Begins to move open shards to a group. Those that are there already stay.
+    pub async fn move_shards(&self, call: &Call, name: &StreamName, shards: &[u32], to: GroupId) -> Result<(), Error> {
+        self.in_force(Level::EXTENTS).await?;
+        self.current_catalog(call).await?.state(|c| c.check_takes_shards(to)).map_err(CatalogError::from)?;
+        let routes = self.router.serving_stream(name).await?;
+        let mut hops = Hops::new();
+        for &index in shards {
+            let from = routes.stream.shards.get(&index).ok_or_else(|| no_shard(&routes, index))?.group;
+            hops.entry(Hop { from, to }).or_default().insert(index);
+        }
+        hops.retain(|hop, _| hop.from != to);
+        self.ask_group(call, to, &ExtentCall::Probe).await?;
+        for (hop, shards) in &hops {
+            let pinned = self.load_of_group(call, hop.from).await?.pinned;
+            if let Some(&index) = shards.iter().find(|index| pinned.contains(&routes.stream.shard_id(**index))) {
+                let why = format!(
+                    "{} has {SEALED_EXTENTS_MAX} sealed extents, which is the most: it can move again when retention has removed one",
+                    ShardId::name_of(index)
+                );
+                return Err(Error::new(Reason::LimitExceeded, why));
+            }
+        }
+        self.change_topology(call, TopologyChange::BeginShardMoves { stream: routes.stream.id, hops }).await
+    }
+
+    pub(super) async fn change_topology(&self, call: &Call, change: TopologyChange) -> Result<(), Error> {
+        self.at_catalog(call, CatalogCommand::ChangeTopology(change)).await
+    }
+
+    /// Works on a stream's moves until they are complete, or until this node no longer leads the catalog.
+    pub async fn complete_moves(&self, catalog: &CatalogHandle, stream: StreamId) {
+        loop {
+            let orders = catalog.state(|c| c.hop_orders(stream, 0));
+            if orders.is_empty() || !catalog.is_leader() {
+                return;
+            }
+            // Each by itself: one group without a leader must not keep the shards of the others sealed.
+            join_all(orders.iter().map(|orders| async move {
+                let is_due = || catalog.state(|c| c.is_hopping(stream, orders.seal.revision, orders.hop));
+                while catalog.is_leader() && is_due() && let Err(error) = self.hop(catalog, orders).await {
+                    tracing::info!(stream = stream.0, hop = ?orders.hop, "shards have not moved yet: {}", error.message);
+                    time::sleep(AGAIN).await;
+                }
+            }))
+            .await;
+        }
+    }
+
+    async fn hop(&self, catalog: &CatalogHandle, orders: &HopOrders) -> Result<(), Error> {
+        let (HopOrders { hop, seal, settings }, call) = (orders.clone(), || Call::of_node(Instant::now() + STEP));
+        let commit = TopologyChange::EndShardMoves { stream: seal.stream, revision: seal.revision, hop };
+        reachable!(Mark::ShardMoveBegun);
+        self.ask_group(&call(), hop.to, &ExtentCall::Probe).await?;
+        let ExtentReply::Sealed(transit) = self.ask_group(&call(), hop.from, &ExtentCall::Seal(seal)).await? else {
+            return Err(wrong_reply(hop.from));
+        };
+        reachable!(Mark::ExtentsSealed);
+        self.ask_group(&call(), hop.to, &ExtentCall::Open(settings, transit)).await?;
+        reachable!(Mark::ExtentsOpen);
+        self.decide(CatalogCommand::ChangeTopology(commit)).await?;
+        catalog.announce().await; // writers on every node wait for this
+        Ok(())
+    }
+
+    /// Has a group's leader serve `request`.
+    pub(super) async fn ask_group(
+        &self,
+        call: &Call,
+        group: GroupId,
+        request: &ExtentCall,
+    ) -> Result<ExtentReply, Error> {
+        let catalog = &self.router.catalog()?;
+        let there = |leader: Leader| ask_extents(catalog, leader.node, group, request, call.deadline);
+        let served = self.at_leader(group, Effect::Reads, call, || self.serve_extents(group, request), there);
+        let late = || Error::unknown(Reason::Late, format!("the leader of Raft group {group} did not respond in time"));
+        time::timeout_at(call.deadline, Box::pin(served)).await.map_err(|_| late())?
+    }
+
+    /// Serves another node's request.
+    pub async fn on_extents(&self, group: GroupId, request: &[u8]) -> Result<Bytes, Error> {
+        let request =
+            postcard::from_bytes(request).map_err(|error| Error::new(Reason::Unsupported, error.to_string()))?;
+        self.router.target_now(group, true)?;
+        let reply = self.serve_extents(group, &request).await?;
+        Ok(postcard::to_stdvec(&reply).expect("a reply can be encoded").into())
+    }
+
+    async fn serve_extents(&self, id: GroupId, request: &ExtentCall) -> Result<ExtentReply, Error> {
+        let reader = self.reader(id)?;
+        let group = &reader.group;
+        self.confirm(&reader).await?;
+        self.needs_level(group, Level::EXTENTS).await?;
+        match request {
+            ExtentCall::Probe => Ok(ExtentReply::Done),
+            ExtentCall::Seal(seal) => self.seal_extents(group, seal).await.map(ExtentReply::Sealed),
+            ExtentCall::Open(settings, transit) => {
+                self.open_extents(group, settings, transit).await.map(|()| ExtentReply::Done)
+            }
+            ExtentCall::Former(request) => {
+                let reply = reader.serve_home(request, &self.memory.answers).await;
+                reply.map(ExtentReply::Former).map_err(|error| self.read_failed(id, &error))
+            }
+            ExtentCall::Horizons(shards) => Ok(ExtentReply::Horizons(group.state(|state| {
+                shards
+                    .iter()
+                    .filter_map(|&shard| Some(ShardTrim { shard, below: state.shard(shard)?.trimmed }))
+                    .collect()
+            }))),
+            ExtentCall::Load => Ok(ExtentReply::Load(self.measure_group(group))),
+        }
+    }
+
+    async fn seal_extents(&self, group: &GroupHandle, seal: &SealExtents) -> Result<Transit, Error> {
+        let shards: BTreeSet<ShardId> =
+            seal.shards.iter().map(|&index| ShardId { stream: seal.stream, index }).collect();
+        self.seats.release(&shards);
+        let command = ExtentCommand::Seal(SealExtents { at_ms: self.clock.now_ms(), ..seal.clone() });
+        let ExtentsChanged::Sealed { hand_over, is_new } = self.change_extents(group, command).await? else {
+            return Err(wrong_reply(group.id()));
+        };
+        let left = hand_over.shards.iter().map(|moved| &moved.shard).filter(|_| is_new);
+        let tokens: BTreeMap<_, _> =
+            self.throttle.admit(group, |rates| left.map(|shard| (shard.id.index, rates.depart(shard))).collect());
+        Ok(Transit { hand_over, tokens, readers: to_places(&self.readers.of_shards(&shards)).into() })
+    }
+
+    async fn open_extents(&self, group: &GroupHandle, settings: &SetSettings, transit: &Transit) -> Result<(), Error> {
+        let shards = transit.hand_over.shards.iter().map(|moved| &moved.shard);
+        let new: Vec<&Shard> = group.state(|state| shards.filter(|shard| state.shard(shard.id).is_none()).collect());
+        // Before the shards can take a record: otherwise they would start with the tokens of the group's whole term.
+        if let Some(first) = new.first() {
+            let name = self.stream_with(first.id).await?;
+            self.throttle.admit(group, |rates| {
+                for shard in new {
+                    let facts = ShardFacts {
+                        shard: shard.id,
+                        range: shard.range,
+                        limits: settings.limits,
+                        stream: name.as_str(),
+                        untouched: false,
+                    };
+                    rates.arrive(&facts, transit.tokens.get(&shard.id.index).copied().unwrap_or_default());
+                }
+            });
+        }
+        let open = OpenExtents {
+            at_ms: self.clock.now_ms(),
+            settings: settings.clone(),
+            hand_over: transit.hand_over.clone(),
+        };
+        self.change_extents(group, ExtentCommand::Open(open)).await?;
+        self.learn_readers(group.id(), from_places(&transit.readers).map_err(Error::lost)?);
+        Ok(())
+    }
+
+    pub(super) async fn change_extents(
+        &self,
+        group: &GroupHandle,
+        command: ExtentCommand,
+    ) -> Result<ExtentsChanged, Error> {
+        match group
+            .propose(GroupCommand::Extents(command))
+            .await
+            .map_err(|error| self.not_proposed(group.id(), error))?
+        {
+            Applied::Extents(changed) => {
+                changed.map_err(|refused| Error::new(Reason::NotPossible, refused.to_string()))
+            }
+            other => panic!("a command for extents was answered with {other:?}"),
+        }
+    }
+}
+
+pub(super) fn wrong_reply(group: GroupId) -> Error {
+    Error::new(Reason::Internal, format!("the leader of Raft group {group} responded to another request"))
+}
