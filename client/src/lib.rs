@@ -48,6 +48,7 @@ mod wire;
 
 pub use access_key::{AccessKey, KeyLimits};
 pub use admin::access::{AccessExplained, AccountUsage, Quota, UnscopedUser, User, UserKey};
+pub use admin::balancer::{BalancerStatus, BalancerStep};
 pub use admin::cluster::{
     ClusterNode, ClusterStatus, FailedReplica, FeatureLevels, FoundingNode, GroupStatus, LinkFault, NewNode, NodeDebug,
     NodeDetails, NodeLevel, NodeStanding, NodeStatus, Replacement, Replica, ReplicaMove, ReplicaRemedy, StopCheck,

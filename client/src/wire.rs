@@ -395,6 +395,13 @@ pub(crate) fn cluster_status(wire: v1::ClusterStatusResponse) -> ClusterStatus {
         shards: wire.shard_count,
         answered_by: NodeId(wire.answered_by),
         moving: wire.moving.map(replica_move),
+        // Older nodes only set the first.
+        moves_in_progress: wire
+            .moving
+            .into_iter()
+            .chain(wire.moves_in_progress.into_iter().skip(1))
+            .map(replica_move)
+            .collect(),
         planned_moves: wire.planned_moves.into_iter().map(replica_move).collect(),
         rebalancing: wire.rebalancing,
         stuck_reason: present(wire.stuck_reason),

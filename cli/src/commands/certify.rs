@@ -338,7 +338,8 @@ impl Plan {
             peer: it.peer(),
             client: it.client(),
         };
-        let setting = self.load_balancer_setting();
+        let mut settings = vec![("replace_after".into(), "30m".into())];
+        settings.extend(self.load_balancer_setting());
         let file = NodeFile {
             id: nth as u64 + 1,
             cluster: &self.name,
@@ -348,7 +349,7 @@ impl Plan {
             data_dir,
             founders: &self.nodes[..self.founders].iter().enumerate().map(founder).collect::<Vec<_>>(),
             files: self.shared_files(),
-            settings: setting.as_slice(),
+            settings: &settings,
         };
         file.text()
     }

@@ -10,6 +10,7 @@ use braid_client::{
 };
 use serde_json::{Value, json};
 
+use super::balancer;
 use super::certify;
 use super::health;
 use super::join;
@@ -21,6 +22,12 @@ use crate::output::watch::Watch;
 use crate::output::{Format, print_json, print_line, print_result, print_table, table};
 use crate::units::size::bytes_text;
 use crate::units::time::{duration_text, utc};
+
+/// Rows of a table in `cluster status`, unless more need attention.
+const ROWS_MAX: usize = 20;
+
+/// A busy Raft group's followers may lack this many entries.
+const LAG_USUAL: u64 = 64;
 
 /// Look at the cluster
 #[derive(clap::Subcommand)]
@@ -38,6 +45,9 @@ pub enum Command {
     Status {
         #[command(flatten)]
         watch: Watch,
+        /// List every node and Raft group, also if there are more than 20
+        #[arg(long)]
+        all: bool,
     },
     Health(health::Args),
     /// Make the configuration and the certificates of a new cluster
@@ -81,8 +91,9 @@ pub enum Command {
         #[arg(long, value_name = "NODE")]
         to: u64,
     },
-    /// Spread replicas evenly over all nodes, one at a time: after nodes have joined
+    /// Spread shards and replicas evenly over all nodes: after nodes have joined
     ///
+    /// New nodes get new Raft groups, and shards move there without copying a record.
     /// Writers and readers go on. You can interrupt the command: the cluster continues by itself.
     ///
     /// Examples:
@@ -91,6 +102,8 @@ pub enum Command {
     ///   braid cluster rebalance --cancel
     #[command(verbatim_doc_comment)]
     Rebalance(members::Rebalance),
+    Balancer(balancer::Balancer),
+    Maintenance(balancer::Maintenance),
     /// Show which feature level is in force, or raise it after all nodes were upgraded
     ///
     /// Nodes of two versions work together, and each can go back to the older one until you
@@ -139,18 +152,20 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         | Command::Rebalance(_)
         | Command::ReplaceNode(_)
         | Command::Health(_) => unreachable!("taken above"),
-        Command::Status { watch } => {
+        Command::Status { watch, all } => {
             let client = &client;
             let show = || async move {
                 let view = ClusterView::fetch(client).await?;
                 watch.clear(format)?;
                 match format {
                     Format::Json => Ok(print_json(&json!(braid_admin::json::Cluster::new(&view)))?),
-                    Format::Table => print_status(&view),
+                    Format::Table => print_status(&view, if all { usize::MAX } else { ROWS_MAX }),
                 }
             };
             watch.run(format, show).await
         }
+        Command::Balancer(args) => balancer::balancer(&client, args, format).await,
+        Command::Maintenance(args) => balancer::maintenance(&client, args, format).await,
         Command::AcceptTime { force } => accept_time(&client, force, format).await,
         Command::Upgrade { finalize: false } => print_levels(&client.feature_levels().await?, format),
         Command::Upgrade { finalize: true } => print_levels(&client.finalize_upgrade().await?, format),
@@ -241,7 +256,7 @@ fn is_gone(view: &ClusterView, node: &ClusterNode) -> bool {
     left && !node.live && !view.nodes.contains_key(&node.id)
 }
 
-fn print_status(view: &ClusterView) -> Result<(), Failure> {
+fn print_status(view: &ClusterView, rows_max: usize) -> Result<(), Failure> {
     let c = &view.cluster;
     print_line(&format!(
         "cluster {}  version {}  {}, {}  (as node {} sees it)\n",
@@ -251,9 +266,9 @@ fn print_status(view: &ClusterView) -> Result<(), Failure> {
         counted(c.open_shards.into(), "open shard"),
         c.answered_by
     ))?;
-    print_nodes(view)?;
+    print_nodes(view, rows_max)?;
     print_line("")?;
-    print_groups(view)?;
+    print_groups(view, rows_max)?;
     if let Some(line) = members::progress(c) {
         print_line(&format!("\n{line}"))?;
     }
@@ -268,7 +283,7 @@ fn print_status(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_nodes(view: &ClusterView) -> Result<(), Failure> {
+fn print_nodes(view: &ClusterView, rows_max: usize) -> Result<(), Failure> {
     let mut nodes = table(&[
         "node",
         "zone",
@@ -283,6 +298,11 @@ fn print_nodes(view: &ClusterView) -> Result<(), Failure> {
         "disk free",
     ]);
     let (gone, here): (Vec<_>, Vec<_>) = view.cluster.nodes.iter().partition(|node| is_gone(view, node));
+    let is_well = |node: &&ClusterNode| {
+        node.standing == NodeStanding::Member
+            && view.nodes.get(&node.id).is_some_and(|own| own.ready && own.warnings.is_empty())
+    };
+    let (here, omitted) = shorten(here, rows_max, is_well);
     for node in here {
         let own = view.nodes.get(&node.id);
         let of_own = |text: fn(&NodeStatus) -> String| own.map_or("-".to_string(), text);
@@ -301,6 +321,7 @@ fn print_nodes(view: &ClusterView) -> Result<(), Failure> {
         ]);
     }
     print_table(&nodes)?;
+    print_omitted(omitted, "healthy node")?;
     if !gone.is_empty() {
         let each = gone.iter().map(|it| format!("node {} ({})", it.id, standing_name(it.standing)));
         print_line(&format!("Permanently removed: {}", each.collect::<Vec<_>>().join(", ")))?;
@@ -308,9 +329,12 @@ fn print_nodes(view: &ClusterView) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_groups(view: &ClusterView) -> Result<(), Failure> {
+fn print_groups(view: &ClusterView, rows_max: usize) -> Result<(), Failure> {
     let mut groups = table(&["group", "leader", "term", "replicas", "lag", "committed", "applied", "shards", "log"]);
-    for seen in view.groups() {
+    let (shown, omitted) = shorten(view.groups(), rows_max, |seen| {
+        view.leader(seen).is_some() && replica_lag(seen.status).is_some_and(|lag| lag <= LAG_USUAL)
+    });
+    for seen in shown {
         let group = seen.status;
         groups.add_row([
             if group.id == GroupId::CATALOG { "0 (catalog)".to_string() } else { group.id.to_string() },
@@ -324,7 +348,24 @@ fn print_groups(view: &ClusterView) -> Result<(), Failure> {
             bytes_text(group.log_bytes),
         ]);
     }
-    Ok(print_table(&groups)?)
+    print_table(&groups)?;
+    print_omitted(omitted, "healthy Raft group")
+}
+
+/// Leaves out the last rows that are well, until `most` are left. Returns the others, and how many it has left out.
+fn shorten<T>(mut rows: Vec<T>, most: usize, is_well: impl Fn(&T) -> bool) -> (Vec<T>, usize) {
+    let all = rows.len();
+    let mut room = 0..most.saturating_sub(rows.iter().filter(|row| !is_well(row)).count());
+    rows.retain(|row| !is_well(row) || room.next().is_some());
+    let omitted = all - rows.len();
+    (rows, omitted)
+}
+
+fn print_omitted(count: usize, noun: &str) -> Result<(), Failure> {
+    if count > 0 {
+        print_line(&format!("Not shown: {}; --all lists everything", counted(count as u64, noun)))?;
+    }
+    Ok(())
 }
 
 /// Nodes send 0 for a size that they don't know.
@@ -351,4 +392,16 @@ fn replicas_text(group: &GroupStatus) -> String {
         format!("{}:{}{lag}{role}", replica.node, replica.zone)
     });
     replicas.collect::<Vec<_>>().join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_table_keeps_every_row_that_needs_attention() {
+        assert_eq!(shorten(Vec::from_iter(1..=100), 4, |node| node % 50 != 0), (vec![1, 2, 50, 100], 96));
+        assert_eq!(shorten(Vec::from_iter(1..=100), 2, |node| node % 30 != 0), (vec![30, 60, 90], 97));
+        assert_eq!(shorten(vec![1, 2, 3], usize::MAX, |_| true), (vec![1, 2, 3], 0));
+    }
 }

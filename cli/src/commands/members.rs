@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use braid_admin::cluster::{ClusterView, standing_name};
-use braid_client::{Client, ClusterStatus, ErrorKind, GroupId, NodeId, ReplicaMove};
+use braid_client::{BalancerStatus, Client, ClusterStatus, ErrorKind, GroupId, NodeId, Reason, ReplicaMove};
 use serde_json::json;
 
+use super::balancer::print_steps;
 use super::join;
 use super::stop;
 use crate::connect::Endpoints;
@@ -183,9 +184,27 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
             json!({ "rebalancing": false }),
         )?);
     }
+    let spread = match client.plan_spread().await {
+        // An older cluster moves only replicas, and an older policy may allow only the rebalance itself.
+        Err(error)
+            if matches!(
+                error.reason(),
+                Some(Reason::Unsupported | Reason::InvalidArgument | Reason::PermissionDenied)
+            ) =>
+        {
+            crate::output::print_stderr(&format!("Only moves of replicas are shown: {error}"));
+            BalancerStatus::default()
+        }
+        planned => planned?,
+    };
     let moves = if dry_run { client.plan_rebalance().await? } else { client.rebalance().await? };
-    print_moves(&moves, format)?;
-    if dry_run || no_wait || moves.is_empty() {
+    if format == Format::Table {
+        print_steps(&spread)?;
+    }
+    if format == Format::Json || !moves.is_empty() || spread.steps.is_empty() && spread.waiting_for.is_none() {
+        print_moves(&moves, format)?;
+    }
+    if dry_run || no_wait {
         return Ok(());
     }
     follow(&client, |view| !view.rebalancing && view.moving.is_none()).await
@@ -273,7 +292,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 
 fn drained(view: &ClusterStatus, node: NodeId) -> bool {
     let holds = view.nodes.iter().any(|it| it.id == node && !it.groups.is_empty());
-    let moving = view.moving.as_ref().is_some_and(|it| it.from == node || it.to == node);
+    let moving = view.moves_in_progress.iter().any(|it| it.from == node || it.to == node);
     !holds && !moving
 }
 
@@ -303,8 +322,9 @@ pub fn print_moves(moves: &[ReplicaMove], format: Format) -> Result<(), Failure>
 /// The current move, and how many will follow; `None` if nothing moves.
 pub fn progress(view: &ClusterStatus) -> Option<String> {
     let stuck = view.stuck_reason.as_ref().map(|why| format!("stuck: {why}"));
+    let moves: Vec<String> = view.moves_in_progress.iter().map(move_text).collect();
     let moving =
-        view.moving.as_ref().map(|it| format!("moving {}, {} to come", move_text(it), view.planned_moves.len()));
+        (!moves.is_empty()).then(|| format!("moving {}, {} to come", moves.join("; "), view.planned_moves.len()));
     match (moving, stuck) {
         (Some(moving), Some(stuck)) => Some(format!("{moving}; {stuck}")),
         (moving, stuck) => moving.or(stuck),

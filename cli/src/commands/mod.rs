@@ -4,6 +4,7 @@ pub mod access;
 pub mod agent;
 pub mod audit;
 pub mod backup;
+pub mod balancer;
 pub mod bench;
 pub mod certify;
 pub mod cluster;

@@ -1,6 +1,6 @@
-//! `braid shard`: lists the shards of a stream with their leaders, shows their load, splits and merges them.
+//! `braid shard`: lists the shards of a stream with their leaders, shows their load, splits, merges and moves them.
 
-use braid_client::{Client, HashKey, Shard, ShardId};
+use braid_client::{Client, GroupId, HashKey, Shard, ShardId};
 use serde_json::{Value, json};
 
 use super::get::parse_shard;
@@ -9,7 +9,7 @@ use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, print_json, print_table, table, waiting};
 
-/// Look at, split or merge the shards of a stream
+/// Look at, split, merge or move the shards of a stream
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// List a stream's shards: their keys, their Raft group, and who leads it
@@ -88,6 +88,24 @@ pub enum Command {
         #[arg(long)]
         no_wait: bool,
     },
+    /// Move shards to another Raft group while they are used, without copying a record
+    ///
+    /// They keep their ids and sequence numbers. Writes to them wait for some milliseconds.
+    ///
+    /// Examples:
+    ///   braid shard move clicks shardId-000000000001 --to-group 4
+    ///   braid shard move clicks 2 3 --to-group 5
+    #[command(verbatim_doc_comment)]
+    Move {
+        /// The stream
+        stream: String,
+        /// Open shards, by id or number
+        #[arg(required = true)]
+        shards: Vec<String>,
+        /// The Raft group that takes their next records
+        #[arg(long, value_name = "GROUP")]
+        to_group: u32,
+    },
 }
 
 fn parse_hash(text: &str) -> Result<HashKey, String> {
@@ -108,6 +126,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             client.split_shard(&stream, shard, at).await?;
             (stream, !no_wait)
+        }
+        Command::Move { stream, shards, to_group } => {
+            let shards: Vec<ShardId> = shards.iter().map(|shard| parse_shard(shard)).collect::<Result<_, _>>()?;
+            client.move_shards(&stream, &shards, GroupId(to_group)).await?;
+            (stream, false)
         }
         Command::Merge { stream, shard, adjacent, no_wait } => {
             client.merge_shards(&stream, parse_shard(&shard)?, parse_shard(&adjacent)?).await?;

@@ -32,11 +32,13 @@ pub struct ClusterStatus {
     pub shards: u32,
     /// The node that answered.
     pub answered_by: NodeId,
-    /// The replica move in progress.
+    /// The first of `moves_in_progress`.
     pub moving: Option<ReplicaMove>,
-    /// The moves planned after it, as things stand now; at most 1,000.
+    /// The replica moves in progress.
+    pub moves_in_progress: Vec<ReplicaMove>,
+    /// The moves planned after them, as things stand now; at most 1,000.
     pub planned_moves: Vec<ReplicaMove>,
-    /// Whether replicas are being balanced among the nodes.
+    /// Whether a rebalance is in progress.
     pub rebalancing: bool,
     /// Why a replica cannot leave a draining node.
     pub stuck_reason: Option<String>,
@@ -526,7 +528,7 @@ impl Client {
         call.await.map(drop)
     }
 
-    /// Balances replicas among the nodes, one move at a time. Returns the planned moves.
+    /// Adds the Raft groups that the nodes need, and spreads shards and replicas evenly. Returns the planned moves of replicas.
     ///
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///

@@ -4,6 +4,7 @@
 //! `caller` retries them. Deliberately not here: writing (`producer`) and reading (`consumer`).
 
 pub(crate) mod access;
+pub(crate) mod balancer;
 pub(crate) mod cluster;
 pub(crate) mod contents;
 pub(crate) mod copies;

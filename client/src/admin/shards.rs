@@ -49,7 +49,7 @@ pub struct Shard {
     pub ending_number: Option<SequenceNumber>,
     /// The shards that it was split or merged from; empty for a stream's first shards.
     pub parents: Vec<ShardId>,
-    /// The Raft group that holds it. It never changes.
+    /// The Raft group that serves it. An open shard may move to another.
     pub group: GroupId,
     /// The node that leads the group, as far as the answering node knows.
     pub leader: Option<NodeId>,

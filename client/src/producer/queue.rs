@@ -176,7 +176,7 @@ impl<T> Queues<T> {
         let route = self.routes.lookup(record.record.hash);
         let next = &self.next_routes;
         let queue = self.shards.entry(route.shard).or_insert_with(|| {
-            let retiring = next.as_ref().is_some_and(|next| !next.has(route.shard));
+            let retiring = next.as_ref().is_some_and(|next| next.group_of(route.shard) != Some(route.group));
             ShardQueue::new(route, retiring, self.rules.slice_records_max())
         });
         let (size, ready_at) = (record.size(), record.put_at + self.rules.linger);
@@ -386,7 +386,7 @@ impl<T> Queues<T> {
             Some(_) if after.acked => 1,
             Some(_) => queue.attempts.saturating_add(1),
         };
-        let retiring = self.next_routes.as_ref().is_some_and(|r| !r.has(shard));
+        let retiring = self.next_routes.as_ref().is_some_and(|next| next.group_of(shard) != Some(queue.group));
         match (queue.waiting.front(), after.pause) {
             _ if retiring => queue.state = State::Held,
             (None, _) => queue.state = State::Empty,
@@ -402,12 +402,12 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Removes the shards that `next_routes` lacks from their lanes and pauses. Puts back the shards that only an
+    /// Removes the shards that `next_routes` lacks or has in another group from their lanes and pauses. Puts back the shards that only an
     /// earlier `next_routes` lacked.
     fn hold_retiring(&mut self, now: Instant) {
         let next = self.next_routes.as_ref().expect("set by the caller");
         for (&shard, queue) in &mut self.shards {
-            let retiring = !next.has(shard);
+            let retiring = next.group_of(shard) != Some(queue.group);
             match (queue.state, retiring) {
                 (State::Ready, true) => {
                     let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
@@ -436,13 +436,21 @@ impl<T> Queues<T> {
         let Some(next) = &self.next_routes else {
             return;
         };
-        let settled = self.shards.iter().all(|(shard, queue)| next.has(*shard) || queue.state == State::Held);
+        let settled = self
+            .shards
+            .iter()
+            .all(|(shard, queue)| next.group_of(*shard) == Some(queue.group) || queue.state == State::Held);
         if !settled {
             return;
         }
         self.routes = self.next_routes.take().expect("it was there");
         sometimes!(!self.in_flight.is_empty(), Mark::RoutesChangedInFlight);
-        let gone: Vec<ShardId> = self.shards.keys().copied().filter(|shard| !self.routes.has(*shard)).collect();
+        let gone: Vec<ShardId> = self
+            .shards
+            .iter()
+            .filter(|(shard, queue)| self.routes.group_of(**shard) != Some(queue.group))
+            .map(|(shard, _)| *shard)
+            .collect();
         let mut moved = Vec::new();
         for shard in gone {
             moved.extend(self.shards.swap_remove(&shard).expect("it was listed").waiting);

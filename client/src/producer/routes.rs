@@ -4,7 +4,7 @@
 //! shard. A listing whose ranges do not is refused. Deliberately not here: whether the snapshot is still current (a
 //! node refuses records if not), and who leads (see `nodes`).
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::error::Error;
 use std::fmt;
 
@@ -27,7 +27,7 @@ pub(crate) struct Routes {
     routes: Vec<Route>,
     /// The start of each range, in a separate array so that the binary search touches few cache lines.
     starts: Vec<HashKey>,
-    shards: BTreeSet<ShardId>,
+    shards: BTreeMap<ShardId, GroupId>,
 }
 
 impl Routes {
@@ -47,7 +47,7 @@ impl Routes {
         }
         match (next, routes.is_empty()) {
             (None, false) => {
-                let shards = routes.iter().map(|route| route.shard).collect();
+                let shards = routes.iter().map(|route| (route.shard, route.group)).collect();
                 let starts = routes.iter().map(|route| route.range.start()).collect();
                 Ok(Routes { routes, starts, shards })
             }
@@ -72,9 +72,9 @@ impl Routes {
         self.routes.iter().map(|route| route.shard)
     }
 
-    /// Whether the shard is open in this snapshot.
-    pub fn has(&self, shard: ShardId) -> bool {
-        self.shards.contains(&shard)
+    /// The shard's Raft group, if the shard is open in this snapshot.
+    pub fn group_of(&self, shard: ShardId) -> Option<GroupId> {
+        self.shards.get(&shard).copied()
     }
 }
 
@@ -135,6 +135,6 @@ pub(crate) mod tests {
         let closed = Some(SequenceNumber::ending(1, 9, 2));
         shards.push(Shard { ending_number: closed, ..shard(9, HashRange::FULL, 1) });
         let routes = Routes::of(&shards).unwrap();
-        assert!(!routes.has(ShardId(9)) && routes.has(ShardId(1)));
+        assert!(routes.group_of(ShardId(9)).is_none() && routes.group_of(ShardId(1)).is_some());
     }
 }

@@ -41,6 +41,9 @@ const INTAKE_MAX: usize = 1_024;
 /// Minimum time between two listings of the shards. After a failover every batch reports outdated routes.
 const RELIST_PAUSE: Duration = Duration::from_millis(100);
 
+/// Minimum time between two listings because a node has forwarded records. Behind a load balancer, that may never end.
+const FORWARDED_PAUSE: Duration = Duration::from_secs(5);
+
 pub(super) enum Message {
     Put(Put),
     PutAll(Box<Chunk>),
@@ -355,6 +358,10 @@ impl Worker {
     fn settle(&mut self, id: BatchId, answer: Answer) {
         let batch = self.queues.in_flight(id).expect("answers are to batches");
         let count = batch.records.len();
+        // A shard that has moved takes its records all the same, but by a detour.
+        if matches!(&answer, Answer::Slices(Ok(answer)) if !answer.leader_address.is_empty()) {
+            self.relist_wanted |= Instant::now() >= self.relist_not_before + FORWARDED_PAUSE;
+        }
         let verdicts = match answer {
             Answer::Records(Ok(answer)) => verdicts_on(batch, answer, self.packing.aggregate),
             Answer::Slices(Ok(answer)) => slices::verdicts(answer.runs, count),

@@ -18,7 +18,7 @@ pub struct Facts {
     pub groups: BTreeMap<GroupId, Group>,
     /// The node that described the cluster.
     pub answered_by: NodeId,
-    pub moving: Option<Move>,
+    pub moving: Vec<Move>,
     /// Why a replica can't leave a node that is being drained.
     pub stuck: Option<String>,
     /// The feature level in force; `None` if `answered_by` is too old to say.
@@ -134,7 +134,11 @@ impl Facts {
             nodes,
             groups,
             answered_by: cluster.answered_by,
-            moving: cluster.moving.map(|it| Move { group: it.group, from: it.from, to: it.to }),
+            moving: cluster
+                .moves_in_progress
+                .iter()
+                .map(|it| Move { group: it.group, from: it.from, to: it.to })
+                .collect(),
             stuck: cluster.stuck_reason.clone(),
             level: cluster.feature_level,
             unused_id: NodeId(cluster.nodes.iter().map(|node| node.id.0).max().unwrap_or(0) + 1),

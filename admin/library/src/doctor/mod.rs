@@ -3,6 +3,7 @@
 //! `facts.rs` gathers the nodes' reports, and `rules.rs` decides what they mean. The other files examine one topic each.
 
 mod access;
+mod balancer;
 mod budgets;
 mod devices;
 mod facts;
@@ -52,9 +53,10 @@ pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
     if facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
         return Diagnosis::new(&facts, Vec::new());
     }
-    let (resources, devices) = tokio::join!(resources::examine(client), devices::examine(client));
+    let (resources, devices, balancer) =
+        tokio::join!(resources::examine(client), devices::examine(client), balancer::examine(client, &facts));
     let (budgets, access) = (budgets::diagnose(&facts), access::examine(client, &facts).await);
-    Diagnosis::new(&facts, [resources, devices, budgets, access].concat())
+    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer].concat())
 }
 
 impl Diagnosis {

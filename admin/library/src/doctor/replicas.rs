@@ -232,8 +232,8 @@ fn finding(facts: &Facts, id: NodeId, fault: Fault, affected: &[(GroupId, String
         }
         _ => passing(&facts.nodes[&id], id, fault, &groups, known),
     };
-    if let Some(moving) = facts.moving.filter(|it| it.to == id && groups.contains(&it.group)) {
-        impact += &format!(" No other replica can move before that of {} is there.", groups_text(&[moving.group]));
+    if let Some(&moving) = facts.moving.iter().find(|it| it.to == id && groups.contains(&it.group)) {
+        impact += &format!(" Other replicas wait until that of {} is there.", groups_text(&[moving.group]));
         steps.push(move_back(moving));
     }
     Finding { urgency, summary, impact, steps }

@@ -23,7 +23,7 @@ fn well() -> Facts {
         nodes: ids.into_iter().zip(["a", "b", "c"]).map(|(id, zone)| (id, node(id, zone, &groups))).collect(),
         groups: groups.iter().map(group).collect(),
         answered_by: NodeId(1),
-        moving: None,
+        moving: Vec::new(),
         stuck: None,
         level: Some(2),
         unused_id: NodeId(4),
@@ -105,7 +105,7 @@ impl Facts {
     /// A replica moves: the new one does not vote yet.
     fn begin_move(&mut self, group: u32, from: u64, to: u64) {
         let it = Move { group: GroupId(group), from: NodeId(from), to: NodeId(to) };
-        self.moving = Some(it);
+        self.moving = vec![it];
         self.node(from).groups.remove(&it.group);
         self.node(to).groups.insert(it.group);
         self.report(to).running.insert(it.group, None);
@@ -312,7 +312,7 @@ const MOVES: &[Row] = &[
         |facts| {
             facts.join(4, "c");
             facts.begin_move(2, 3, 4);
-            facts.moving = None;
+            facts.moving.clear();
             facts.nodes.remove(&NodeId(3));
         },
         &[(

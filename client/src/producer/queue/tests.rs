@@ -121,7 +121,7 @@ impl World {
                     log.push(*token);
                 }
                 lost()
-            } else if !open.has(shard) {
+            } else if open.group_of(shard).is_none() {
                 refused(Reason::ShardClosed)
             } else if self.keep_order && failed.contains(&shard) {
                 refused(Reason::PredecessorRefused)
