@@ -280,8 +280,13 @@ pub enum Admin {
         node: u64,
         cancel: bool,
     },
-    /// Move replicas to nodes that have fewer.
+    /// Add the groups that the nodes need, and spread shards and replicas.
     Rebalance,
+    MoveShards {
+        stream: Arc<str>,
+        shards: Vec<Arc<str>>,
+        to: u32,
+    },
     /// Ask whether these nodes can be stopped now.
     SafeToStop {
         nodes: Vec<u64>,

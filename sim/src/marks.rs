@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use braid_probe::{AppliedEntry, Bug, Kind, Mark};
 
 use crate::checkers::Violation;
+use crate::checkers::hand_over::HandOvers;
 use crate::checkers::replicas::{Observation, Replicas};
 use crate::checkers::terms::Terms;
 use crate::director::Director;
@@ -37,6 +38,7 @@ struct Inner {
     planted: u64,
     replicas: Replicas,
     terms: Terms,
+    hand_overs: HandOvers,
     /// States and entries that differ between replicas.
     differing: Vec<Violation>,
 }
@@ -88,11 +90,15 @@ impl Heard {
     fn applied(&self, at_ns: Nanos, node: u64, entry: &AppliedEntry<'_>, state: &[u8]) {
         let AppliedEntry { group, index, term, payload } = *entry;
         let digest = u64::from(crc32fast::hash(state)) << 32 | state.len() as u64;
+        // Without the lock: decoding a state asks which bug is planted.
+        let mut hand_overs = std::mem::take(&mut self.inner().hand_overs);
+        let lost = hand_overs.applied(entry, state);
         let mut inner = self.inner();
+        inner.hand_overs = hand_overs;
         let differs = inner.replicas.observe(Observation { at_ns, node, group, index, digest });
         let changed = inner.terms.applied(at_ns, node, group, index, term, payload.map(crc32fast::hash));
         if inner.differing.len() < KEPT {
-            inner.differing.extend(differs.into_iter().chain(changed));
+            inner.differing.extend(differs.into_iter().chain(changed).chain(lost));
         }
     }
 }

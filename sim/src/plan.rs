@@ -8,6 +8,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use braid_probe::Mark;
 use serde::{Deserialize, Serialize};
 
 use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
@@ -151,7 +152,40 @@ impl Plan {
             },
         };
         plan.draw_faults(&mut Rng::of(seed, "faults"), profile);
+        let mut rng = Rng::of(seed, "hand-overs");
+        let is_alone = plan.faults.iter().any(|scheduled| scheduled.fault.kind.is_alone());
+        if profile == Profile::Swarm && !is_alone && rng.chance(500) {
+            plan.draw_hand_overs(&mut rng);
+        }
         plan
+    }
+
+    /// Shards change hands, groups come and go, the cluster heals, and nodes crash between the steps.
+    fn draw_hand_overs(&mut self, rng: &mut Rng) {
+        const STEPS: [Mark; 12] = [
+            Mark::ParentsSealed,
+            Mark::ChildrenOpen,
+            Mark::ShardMoveBegun,
+            Mark::ExtentsSealed,
+            Mark::ExtentsOpen,
+            Mark::SealedExtentRead,
+            Mark::SealedExtentTrimmed,
+            Mark::GroupAdded,
+            Mark::GroupRetired,
+            Mark::GroupRemoved,
+            Mark::NodeEvacuated,
+            Mark::ReplicaDiscarded,
+        ];
+        self.topology.groups = self.topology.groups.max(2);
+        self.topology.balance_every_ms = Some(rng.within(500..=2_000));
+        self.topology.replace_after_ms = rng.chance(400).then(|| rng.within(1_000..=5_000));
+        self.workload.add_hand_overs(rng.u64(), self.topology.groups);
+        for step in STEPS {
+            if rng.chance(200) && !self.faults.is_empty() {
+                let trigger = Trigger::Mark { name: step.name().into(), skip: 0 };
+                self.triggers.push(Arming { trigger, ..Trigger::draw(self.duration_ms / 2, rng) });
+            }
+        }
     }
 
     fn draw_faults(&mut self, rng: &mut Rng, profile: Profile) {
@@ -329,6 +363,8 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         segment_bytes: 256 << 10,
         cache_bytes: 1 << 20,
         retention_floor_ms: 10_000,
+        balance_every_ms: None,
+        replace_after_ms: None,
         trim_every_ms: 20_000,
         forget_grace_ms: 3_600_000,
         upgraded: false,
@@ -350,6 +386,8 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         segment_bytes: rng.skewed(16 << 10..=4 << 20).next_multiple_of(4096),
         cache_bytes: rng.skewed(64 << 10..=16 << 20),
         retention_floor_ms: 10_000,
+        balance_every_ms: None,
+        replace_after_ms: None,
         trim_every_ms: *rng.pick(&[5_000, 5_000, 10_000, 60_000]).expect("not empty"),
         forget_grace_ms: *rng.pick(&[0, 0, 5_000, 3_600_000]).expect("not empty"),
         upgraded: profile == Profile::Swarm && rng.chance(120),

@@ -74,9 +74,36 @@ pub struct Topology {
     pub forget_grace_ms: u64,
     /// Whether nodes begin as [`OLDER_VERSION`] and are upgraded during the run.
     pub upgraded: bool,
+    /// Time between two rounds of the balancer, in milliseconds, if it is not the default.
+    #[serde(default)]
+    pub balance_every_ms: Option<u64>,
+    /// The nodes' `replace_after`, in milliseconds.
+    #[serde(default)]
+    pub replace_after_ms: Option<u64>,
 }
 
 impl Topology {
+    /// Three nodes with one small group, and the default timing.
+    pub fn production() -> Topology {
+        Topology {
+            zones: [1, 1, 1],
+            groups: 1,
+            shards_per_group: 0,
+            heartbeat_ms: 250,
+            election_ms: (750, 1_200),
+            mixed_timeouts: false,
+            read_lease: true,
+            segment_bytes: 256 << 10,
+            cache_bytes: 1 << 20,
+            retention_floor_ms: 3_600_000,
+            balance_every_ms: None,
+            replace_after_ms: None,
+            trim_every_ms: 60_000,
+            forget_grace_ms: 3_600_000,
+            upgraded: false,
+        }
+    }
+
     /// Number of founding nodes.
     pub fn nodes(&self) -> u32 {
         self.zones.iter().sum()
@@ -222,6 +249,8 @@ impl World {
             retention_floor_ms: t.retention_floor_ms,
             trim_every_ms: t.trim_every_ms,
             forget_grace_ms: t.forget_grace_ms,
+            balance_every_ms: t.balance_every_ms.unwrap_or(config.balance_every_ms),
+            replace_after: t.replace_after_ms.map(std::time::Duration::from_millis),
             metrics_listen: None,
             ..config
         };

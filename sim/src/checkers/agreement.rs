@@ -65,7 +65,9 @@ pub fn check(facts: &ReplicaFacts<'_, Group>, index: Option<&dyn RecordIndex>) -
     for (index, shard) in index.into_iter().flat_map(|index| facts.state.shards().map(move |shard| (index, shard))) {
         let expected: BTreeMap<Offset, &IndexEntry> =
             written.iter().filter(|it| it.shard == shard.id).map(|it| (it.first, it)).collect();
-        wrong.extend(judge.index(index, shard, &log, &expected).err());
+        // Readers check the sealed extents, whose offsets have gaps in this group.
+        let trimmed = facts.state.sealed_extents(shard.id).last().map_or(shard.trimmed, |sealed| sealed.end);
+        wrong.extend(judge.index(index, &Shard { trimmed, ..shard.clone() }, &log, &expected).err());
     }
     wrong
 }

@@ -18,6 +18,7 @@ mod commits;
 pub mod durable;
 mod fencing;
 pub mod final_reads;
+pub mod hand_over;
 pub mod iterators;
 pub mod kept;
 mod leased;
@@ -220,6 +221,7 @@ pub const ALL: &[Checker] = &[
 /// The names and promises of the checkers that look inside the cluster. They run during a run or at its end.
 pub const INSIDE: &[(&str, &str)] = &[
     (replicas::NAME, replicas::PROMISE),
+    (hand_over::NAME, hand_over::PROMISE),
     (terms::NAME, terms::PROMISE),
     (durable::NAME, durable::PROMISE),
     (kept::NAME, kept::PROMISE),

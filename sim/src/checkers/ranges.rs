@@ -1,7 +1,7 @@
 //! The hash ranges of the open shards cover every hash key once, and the shards' lineage is sound.
 //!
-//! Checks every listing that came in one answer, because only that shows a single moment. A shard's range, parents and
-//! group never change.
+//! Checks every listing that came in one answer, because only that shows a single moment. A shard's range and parents
+//! never change.
 
 use super::{Bounds, Checker, Violation};
 use crate::history::{Admin, AdminOp, History, Listing, ShardFacts, ShardKey};
@@ -33,7 +33,7 @@ pub fn check(history: &History, _: &Bounds) -> Vec<Violation> {
             if history.may_be_reborn(stream, by.invoked, at) {
                 continue;
             }
-            let same = |it: &ShardFacts| (it.range, it.parents.clone(), it.group, it.name.clone());
+            let same = |it: &ShardFacts| (it.range, it.parents.clone(), it.name.clone());
             if same(first) != same(facts) {
                 let what = format!("{key} is not what it was");
                 wrong.push(violation(what).because(format!("{first:?} by {}", by.op)).because(format!("{facts:?}")));

@@ -297,7 +297,8 @@ impl Director {
                 let (group, status) = (replica.id(), replica.status().replica);
                 let follow = status.voters.iter().filter(|voter| term(voter.0, group) == Some(status.term)).count();
                 let newest = follow > status.voters.len() / 2;
-                if newest && status.voters.contains(&NodeId(number)) && !self.stores(number, group) {
+                let is_removed = self.catalog_of(number).is_none_or(|catalog| catalog.state(|c| c.was_removed(group)));
+                if newest && !is_removed && status.voters.contains(&NodeId(number)) && !self.stores(number, group) {
                     self.state().wrong.push(members::forgotten(number, group.0));
                 }
             }

@@ -72,6 +72,10 @@ impl Director {
             let wrong = format!("node {number} found damage in what it stores, and nothing was done to it");
             self.state().wrong.push(Violation::new("damage", wrong));
         }
+        if mark == Mark::ReplicaDiscarded.name() {
+            // It has recovered its promises, so it may start again empty.
+            self.state().lost.retain(|(node, _)| *node != number);
+        }
         if mark == Mark::GroupForgotten.name() {
             // Not now: the code at a mark may hold a lock that looking at groups needs.
             self.after(0, move |d| d.check_forgotten(number));

@@ -82,6 +82,7 @@ impl fmt::Display for Admin {
             Admin::TransferLeader { group, to } => write!(f, "move the leadership of group {group} to node {to}"),
             Admin::Drain { node, cancel: false } => write!(f, "drain node {node}"),
             Admin::Drain { node, cancel: true } => write!(f, "let node {node} keep what it has"),
+            Admin::MoveShards { stream, shards, to } => write!(f, "move {shards:?} of {stream} to group {to}"),
             Admin::Rebalance => f.write_str("even out where replicas are"),
             Admin::SafeToStop { nodes } => write!(f, "ask whether nodes {nodes:?} can be stopped"),
             Admin::SetQuota { namespace, shards } => write!(f, "allow {shards} shards to {namespace}"),

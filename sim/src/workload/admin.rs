@@ -170,7 +170,7 @@ async fn reshard(actor: &mut Actor) {
 
 /// Drains a node, cancels a drain, or rebalances replicas. The client does not check which nodes exist, so some calls
 /// are refused. If it does only this (`always`), it mostly makes room first.
-async fn move_replicas(actor: &mut Actor, always: bool) {
+pub async fn move_replicas(actor: &mut Actor, always: bool) {
     let (node, last) = (actor.node(), actor.calls.nodes() as u64 + 1);
     let of = actor.dice.between(1, last);
     let call = match actor.dice.between(0, 9) {

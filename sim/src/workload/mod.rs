@@ -12,6 +12,7 @@ mod admin;
 mod backups;
 mod committer;
 mod consumer;
+mod contender;
 mod dice;
 mod editor;
 mod final_read;
@@ -22,6 +23,7 @@ mod lessee;
 mod liveness;
 mod member;
 mod moments;
+mod mover;
 pub mod node_client;
 mod outage;
 mod poller;
@@ -154,6 +156,12 @@ pub async fn run(
     }
     for it in &spec.keepers {
         tasks.push(task::spawn(keeper::work(Actor::new(&scene, &it.client, 0), it.clone())));
+    }
+    for mover in &spec.movers {
+        tasks.push(task::spawn(mover::work(Actor::new(&scene, &mover.client, 0), mover.clone())));
+    }
+    for contender in &spec.contenders {
+        tasks.push(task::spawn(contender::work(Actor::new(&scene, &contender.client, 0), contender.clone())));
     }
     for editor in &spec.editors {
         tasks.push(task::spawn(editor::work(Actor::new(&scene, &editor.client, 0), editor.clone())));

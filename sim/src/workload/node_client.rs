@@ -55,6 +55,45 @@ pub enum PutStyle {
     Batch { keep_order: bool },
     /// PutRecords of a producer that has begun now, with numbers from 1.
     Numbered,
+    /// PutRecords of one record, on the condition that this is its shard's last one.
+    After(SequenceNumber),
+    /// PutRecords of one record by a run of the producer [`CONTENDER`].
+    Run { epoch: u64, number: u64, is_fenced: bool },
+}
+
+pub const CONTENDER: &str = "contender";
+
+impl PutStyle {
+    fn number(self, nth: u64) -> u64 {
+        match self {
+            PutStyle::Numbered => nth,
+            PutStyle::Run { number, .. } => number,
+            _ => 0,
+        }
+    }
+
+    /// The request without its stream and records.
+    fn request(self, op: OpId) -> v1::PutRecordsRequest {
+        let mut request = v1::PutRecordsRequest::default();
+        let run = |name, epoch| Some(v1::ProducerRun { name, epoch, hash_key_ranges: vec![] });
+        match self {
+            PutStyle::Single => {}
+            PutStyle::Batch { keep_order } => request.keep_order = keep_order,
+            PutStyle::Numbered => request.producer = run(format!("stranger-{}", op.0), time::wall_ms().max(1)),
+            PutStyle::After(last) => request.after_sequence_number = last.to_string(),
+            PutStyle::Run { epoch, .. } => request.producer = run(CONTENDER.into(), epoch),
+        }
+        request
+    }
+
+    /// Whether a put of this style may store its first record under `number`.
+    fn allows(self, number: &SequenceNumber) -> bool {
+        match self {
+            PutStyle::After(last) => (number.shard_index, number.offset) == (last.shard_index, last.offset.advance(1)),
+            PutStyle::Run { is_fenced, .. } => !is_fenced,
+            _ => true,
+        }
+    }
 }
 
 /// An open subscription.
@@ -96,7 +135,7 @@ impl NodeClient {
                 data,
                 partition_key: sent.key.to_string(),
                 explicit_hash_key: hash(sent.explicit),
-                number: if style == PutStyle::Numbered { nth } else { 0 },
+                number: style.number(nth),
                 ..Default::default()
             })
             .collect();
@@ -121,12 +160,7 @@ impl NodeClient {
             }
             (_, entries) => {
                 let records = entries.map_or_else(|entries| entries, Vec::from);
-                let keep_order = style == PutStyle::Batch { keep_order: true };
-                let name = format!("stranger-{}", op.0);
-                let run = v1::ProducerRun { name, epoch: time::wall_ms().max(1), hash_key_ranges: vec![] };
-                let producer = (style == PutStyle::Numbered).then_some(run);
-                let request =
-                    v1::PutRecordsRequest { stream_name, records, keep_order, producer, ..Default::default() };
+                let request = v1::PutRecordsRequest { stream_name, records, ..style.request(op) };
                 let put = |mut node: BraidClient<Channel>, request| async move { node.put_records(request).await };
                 match self.ask(node, request, put).await {
                     Ok(answer) if answer.records.len() == count => {
@@ -141,9 +175,21 @@ impl NodeClient {
                 }
             }
         };
+        if let Some(Outcome::Acked { number, .. }) = outcomes.first()
+            && !style.allows(number)
+        {
+            self.malformed(op, format!("a put with the terms {style:?} was stored as {number:?}"));
+        }
         let outcomes: Arc<[Outcome]> = outcomes.into();
         self.recorder.returned(op, Returned::Put(outcomes.clone()));
         outcomes
+    }
+
+    /// Begins a new run of the producer [`CONTENDER`], and returns its epoch.
+    pub async fn open_contender(&self, node: usize, stream: &str) -> Option<u64> {
+        let request = v1::OpenProducerRequest { stream_name: stream.into(), producer: CONTENDER.into() };
+        let open = |mut node: BraidClient<Channel>, request| async move { node.open_producer(request).await };
+        Some(self.ask(node, request, open).await.ok()?.epoch)
     }
 
     /// GetShardIterator. Returns the call, which [`NodeClient::records`] needs, and the token.
@@ -362,7 +408,7 @@ impl NodeClient {
 /// A put call that sends each record once.
 pub fn put_call(stream: &Arc<str>, records: Vec<crate::history::Sent>, style: PutStyle) -> PutCall {
     let order = match style {
-        PutStyle::Single => Order::Free,
+        PutStyle::Single | PutStyle::After(_) | PutStyle::Run { .. } => Order::Free,
         PutStyle::Batch { keep_order: true } => Order::Kept,
         PutStyle::Batch { keep_order: false } | PutStyle::Numbered => Order::InCall,
     };

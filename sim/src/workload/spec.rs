@@ -31,6 +31,28 @@ pub struct WorkloadSpec {
     pub keepers: Vec<KeeperSpec>,
     #[serde(default)]
     pub editors: Vec<EditorSpec>,
+    #[serde(default)]
+    pub movers: Vec<MoverSpec>,
+    #[serde(default)]
+    pub contenders: Vec<ContenderSpec>,
+}
+
+/// Moves shards between groups.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoverSpec {
+    pub client: ClientSpec,
+    pub interval_ms: u64,
+    /// The number of data groups that the cluster begins with.
+    pub groups: u32,
+    /// Percentage of steps that drain a node, cancel a drain, or rebalance.
+    pub resize_percent: u32,
+}
+
+/// Appends on conditions, and as a fenced producer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ContenderSpec {
+    pub client: ClientSpec,
+    pub interval_ms: u64,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -349,6 +371,8 @@ impl WorkloadSpec {
         let own = self.lessees.iter().map(|it| &it.client).chain(self.importers.iter().map(|it| &it.client));
         let own = own.chain(self.members.iter().map(|it| &it.client)).chain(self.keepers.iter().map(|it| &it.client));
         let own = own.chain(self.editors.iter().map(|editor| &editor.client));
+        let own = own.chain(self.movers.iter().map(|mover| &mover.client));
+        let own = own.chain(self.contenders.iter().map(|contender| &contender.client));
         writers.chain(producers).chain(pollers).chain(subscribers).chain(consumers).chain(admins).chain(own)
     }
 
@@ -367,6 +391,28 @@ impl WorkloadSpec {
         self.members.retain(|_| kept());
         self.keepers.retain(|_| kept());
         self.editors.retain(|_| kept());
+        self.movers.retain(|_| kept());
+        self.contenders.retain(|_| kept());
+    }
+
+    /// Adds the clients that make shards change hands.
+    pub fn add_hand_overs(&mut self, seed: u64, groups: u32) {
+        let mut dice = Dice::of(seed);
+        let client =
+            |dice: &mut Dice, id| ClientSpec { nodes: NodeChoice::Random, deadline_ms: 3_000, ..draw_client(dice, id) };
+        if dice.percent(85) {
+            let (interval_ms, resize_percent) = (*dice.one_of(&[50, 200, 500, 2_000]), *dice.one_of(&[0, 0, 5, 30]));
+            self.movers.push(MoverSpec {
+                client: client(&mut dice, self.next_id()),
+                interval_ms,
+                groups,
+                resize_percent,
+            });
+        }
+        if dice.percent(70) {
+            let interval_ms = dice.between(30, 200);
+            self.contenders.push(ContenderSpec { client: client(&mut dice, self.next_id()), interval_ms });
+        }
     }
 
     /// The workload of a run in a swarm. Each seed has other kinds of clients with other settings.

@@ -48,6 +48,11 @@ impl NodeClient {
             Admin::TransferLeader { group, to } => self.transfer_leader(node, group, to).await,
             Admin::Drain { node: drained, cancel } => self.drain(node, drained, cancel).await,
             Admin::Rebalance => self.rebalance(node).await,
+            Admin::MoveShards { stream, shards, to } => {
+                let shard_ids = shards.iter().map(ToString::to_string).collect();
+                let request = v1::MoveShardsRequest { stream_name: stream.to_string(), shard_ids, to_group: to };
+                self.accept(node, request, |mut node, request| async move { node.move_shards(request).await }).await
+            }
             Admin::SafeToStop { nodes } => self.safe_to_stop(node, op, nodes).await,
             Admin::SetQuota { namespace, shards } => self.set_quota(node, &namespace, shards).await,
             Admin::Upgrade { finalize } => self.upgrade(node, finalize).await,

@@ -1,0 +1,118 @@
+//! What a shard's successor and the catalog know equals what the predecessor knew.
+//!
+//! Fed during a run, with each entry when the first replica applies it. It takes the predecessor's knowledge from its group's state
+//! just before the seal, and never from what the seal returns.
+
+use std::collections::BTreeMap;
+
+use braid_probe::AppliedEntry;
+use braid_stream::extent::ExtentCommand;
+use braid_stream::producer::{Area, Inherited};
+use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, Shard, ShardId, ShardState, batch};
+use bytes::Bytes;
+
+use super::Violation;
+
+pub const NAME: &str = "hand-over";
+pub const PROMISE: &str = "after a split, merge or move, the successor and the catalog know what the predecessor knew";
+
+#[derive(Default)]
+pub struct HandOvers {
+    /// Each group's newest applied index, and its state then.
+    newest: BTreeMap<u32, (u64, Vec<u8>)>,
+    /// Shards that were closed, or have left a group and not arrived yet.
+    sealed: BTreeMap<ShardId, Knowledge>,
+}
+
+struct Knowledge {
+    shard: Shard,
+    producers: Vec<Inherited>,
+}
+
+impl HandOvers {
+    pub fn applied(&mut self, entry: &AppliedEntry<'_>, state: &[u8]) -> Option<Violation> {
+        if self.newest.get(&entry.group).is_some_and(|(index, _)| *index >= entry.index) {
+            return None;
+        }
+        let (_, before) = self.newest.insert(entry.group, (entry.index, state.to_vec()))?;
+        let payload = entry.payload?;
+        let checked = if entry.group == 0 {
+            self.check_catalog(&CatalogCommand::decode(payload).ok()?, state)
+        } else if payload.get(1) == Some(&batch::TAG) {
+            Ok(())
+        } else {
+            match GroupCommand::decode(Bytes::copy_from_slice(payload)).ok()? {
+                GroupCommand::SealShard(_) | GroupCommand::Extents(ExtentCommand::Seal(_)) => {
+                    self.note_sealed(&Group::decode(&before).ok()?, &Group::decode(state).ok()?);
+                    Ok(())
+                }
+                command @ (GroupCommand::OpenShards(_) | GroupCommand::Extents(ExtentCommand::Open(_))) => {
+                    let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
+                    let mut new = after.shards().filter(|shard| before.shard(shard.id).is_none());
+                    let has_moved = matches!(command, GroupCommand::Extents(_));
+                    new.try_for_each(|shard| {
+                        if has_moved { self.check_moved(&after, shard) } else { self.check_child(&after, shard) }
+                    })
+                }
+                _ => Ok(()),
+            }
+        };
+        checked.err().map(|what| Violation::new(NAME, format!("group {}, entry {}: {what}", entry.group, entry.index)))
+    }
+
+    fn note_sealed(&mut self, before: &Group, after: &Group) {
+        for shard in
+            before.shards().filter(|shard| shard.is_open() && !after.shard(shard.id).is_some_and(Shard::is_open))
+        {
+            let known = after.shard(shard.id).unwrap_or(shard).clone();
+            self.sealed.insert(shard.id, Knowledge { shard: known, producers: before.producers_of(shard.id) });
+        }
+    }
+
+    fn check_moved(&mut self, group: &Group, shard: &Shard) -> Result<(), String> {
+        let known = self.sealed.remove(&shard.id).ok_or_else(|| format!("shard {} has two open extents", shard.id))?;
+        if *shard != (Shard { retention_ms: shard.retention_ms, limits: shard.limits, ..known.shard.clone() }) {
+            return Err(format!("{:?} has become {shard:?}", known.shard));
+        }
+        check_producers(group, shard, &[&known])
+    }
+
+    fn check_child(&self, group: &Group, child: &Shard) -> Result<(), String> {
+        let parents = child.parents.iter().flatten().map(|&index| self.sealed.get(&ShardId { index, ..child.id }));
+        let parents: Option<Vec<_>> = parents.collect();
+        check_producers(group, child, &parents.ok_or_else(|| format!("shard {} has an open parent", child.id))?)
+    }
+
+    fn check_catalog(&self, command: &CatalogCommand, state: &[u8]) -> Result<(), String> {
+        let CatalogCommand::CommitReshard(commit) = command else { return Ok(()) };
+        let catalog = Catalog::decode(state).map_err(|error| error.to_string())?;
+        let shards = catalog.stream_by_id(commit.stream).into_iter().flat_map(|stream| &stream.shards);
+        for (&index, listed) in shards.filter(|(_, listed)| listed.state != ShardState::Open) {
+            let known = self.sealed.get(&ShardId { stream: commit.stream, index }).map(|known| &known.shard.state);
+            if known != Some(&listed.state) {
+                return Err(format!("the catalog has shard {index} as {:?}, and its group as {known:?}", listed.state));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_producers(group: &Group, successor: &Shard, predecessors: &[&Knowledge]) -> Result<(), String> {
+    let (id, all) = (successor.id, || predecessors.iter().flat_map(|known| &known.producers));
+    for Inherited { producer, epoch, .. } in all() {
+        let current = group.producer_epoch(id.stream, producer);
+        if current < Some(*epoch) {
+            return Err(format!("producer {producer} had epoch {epoch}, and has {current:?} in shard {id}"));
+        }
+        let areas = all().filter(|other| other.producer == *producer).flat_map(|other| &other.areas);
+        let mut expected: Vec<Area> = areas
+            .filter_map(|area| Some(Area { range: area.range.intersection(&successor.range)?, ..*area }))
+            .collect();
+        expected.sort_by_key(|area| area.range);
+        let found = group.producer_areas(id, producer);
+        if found != expected {
+            return Err(format!("producer {producer} had {expected:?}, and has {found:?} in shard {id}"));
+        }
+    }
+    Ok(())
+}
