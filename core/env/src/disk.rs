@@ -374,6 +374,18 @@ pub async fn lock_exclusive(path: impl AsRef<Path>) -> io::Result<DirLock> {
     })
 }
 
+/// Keeps [`lock_exclusive`] off an existing file. Needs no write access. On a simulated disk, the lock is exclusive.
+///
+/// # Errors
+///
+/// `WouldBlock` if the file is locked exclusively; this never waits.
+pub async fn lock_shared(path: impl AsRef<Path>) -> io::Result<DirLock> {
+    match seam::disk() {
+        None => Ok(DirLock { _held: Held::Real(real::lock_shared(path.as_ref().to_owned()).await?) }),
+        Some(_) => lock_exclusive(path).await,
+    }
+}
+
 /// A lock, held until it is dropped.
 #[must_use = "the lock is held until this is dropped"]
 pub struct DirLock {

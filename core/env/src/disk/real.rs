@@ -289,6 +289,15 @@ pub(super) async fn lock_exclusive(path: PathBuf) -> io::Result<fs::File> {
     threads::write(move || lock_now(&path)).await
 }
 
+pub(super) async fn lock_shared(path: PathBuf) -> io::Result<fs::File> {
+    let lock = move || {
+        let file = fs::File::open(path)?;
+        file.try_lock_shared()?;
+        Ok(file)
+    };
+    threads::write(lock).await
+}
+
 fn lock_now(path: &Path) -> io::Result<fs::File> {
     let file = if path.is_dir() {
         fs::File::open(path)?
