@@ -22,7 +22,7 @@ use crate::segment::{HEADER_BLOCK, SegmentHeader};
 pub(crate) const PART_BYTES: usize = 1 << 20;
 
 /// Bytes that a disk loses together. What is around them can still be read.
-const SECTOR_BYTES: usize = 4 << 10;
+pub(crate) const SECTOR_BYTES: usize = 4 << 10;
 
 /// Checks the file of segment `seq`. Also returns `Ok` if the segment is not full, or was purged.
 pub(crate) async fn check(core: &Core, seq: SegmentSeq) -> Result<(), ReadError> {

@@ -27,6 +27,7 @@ mod recovery;
 mod repair;
 mod rewrite;
 mod ring;
+mod salvage;
 mod scan;
 mod seal;
 mod segment;
@@ -42,6 +43,7 @@ pub use open::{OpenError, Recovered};
 pub use part::EntryPart;
 pub use reader::ReadError;
 pub use repair::{Need, Repair, RepairError};
+pub use salvage::{Prefer, ReplicaScan, SalvagedLog};
 
 #[cfg(test)]
 mod golden_tests;

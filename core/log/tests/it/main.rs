@@ -9,5 +9,6 @@ mod power_cut;
 mod readers;
 mod readers_apart;
 mod repair;
+mod salvage;
 mod start;
 mod support;

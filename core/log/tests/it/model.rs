@@ -24,7 +24,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn life() -> impl Strategy<Value = Life> {
+pub fn life() -> impl Strategy<Value = Life> {
     let crash = prop_oneof![
         1 => Just(Crash::Power(Survive::Nothing)),
         1 => Just(Crash::Power(Survive::Everything)),
