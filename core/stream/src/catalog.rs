@@ -24,6 +24,7 @@ mod missing_keys;
 mod moving;
 mod packing;
 mod quotas;
+mod reconcile;
 mod replicas;
 mod resources;
 mod restoring;
@@ -58,6 +59,7 @@ pub use moving::Standing;
 use packing::Packing;
 use quotas::Quotas;
 pub use quotas::{Quota, Usage};
+pub use reconcile::{OriginalShard, ReconcileError, Reconciled, SalvagedExtent};
 use replicas::Replicas;
 use resources::Resources;
 pub use resources::{

@@ -1,6 +1,7 @@
 //! Random commands keep every rule, and a corrupted state breaks each rule.
 
 mod packing;
+mod reconcile;
 mod resources;
 
 use std::collections::BTreeSet;

@@ -9,7 +9,7 @@ use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use super::shards::Shards;
-use super::{OpenRefused, Violation};
+use super::{Group, OpenRefused, Violation};
 use crate::ids::{ShardId, StreamId};
 use crate::limits::DROPPED_MS;
 
@@ -20,6 +20,18 @@ pub(super) struct Gone {
     pub(super) streams: BTreeMap<StreamId, u64>,
     /// Forgotten shards, with the time in group time.
     pub(super) shards: BTreeMap<ShardId, u64>,
+}
+
+impl Group {
+    /// The streams that the group has dropped within the last day.
+    pub(crate) fn dropped_streams(&self) -> impl Iterator<Item = StreamId> {
+        self.gone.streams.keys().copied()
+    }
+
+    /// The indexes of the stream's shards that the group has forgotten within the last day.
+    pub(crate) fn forgotten_shards(&self, stream: StreamId) -> impl Iterator<Item = u32> {
+        self.gone.shards.keys().filter(move |id| id.stream == stream).map(|id| id.index)
+    }
 }
 
 impl Gone {
