@@ -48,4 +48,5 @@ pub use audit::hash_of;
 pub use aws as kinesis;
 pub use background::GaveUp;
 pub use node::{Listeners, Node, SimulatedMachine, StartError};
+pub use sealing::key_number;
 pub use tls::TlsFileError;

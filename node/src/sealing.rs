@@ -192,6 +192,11 @@ impl Cipher {
     }
 }
 
+/// The number of the stream's key that encrypted this record.
+pub fn key_number(sealed: &[u8]) -> Option<u32> {
+    sealed.first_chunk().copied().map(u32::from_le_bytes)
+}
+
 /// Appends nonce, sealed parts and tag to `out`.
 fn seal(cipher: &Aes256GcmSiv, about: &[u8], out: Vec<u8>, parts: &[&[u8]]) -> Vec<u8> {
     let mut nonce = [0; NONCE_BYTES];

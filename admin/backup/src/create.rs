@@ -18,7 +18,7 @@ use crate::BackupError;
 use crate::store::{Backup, GroupCopy, LogPart, Place, Start, Store, Writer, name_of};
 
 /// A log is copied to files of about this size, in bytes, each collected in memory. Retention frees whole files.
-const FILE_BYTES: u64 = 64 << 20;
+pub(crate) const FILE_BYTES: u64 = 64 << 20;
 
 /// How long to look for a moment at which the catalog does not change.
 const CUT_WITHIN: Duration = Duration::from_secs(60);

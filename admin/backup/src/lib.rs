@@ -15,6 +15,7 @@
 
 mod create;
 mod restore;
+mod salvage;
 mod storage;
 mod store;
 mod verify;
@@ -26,6 +27,7 @@ use braid_node::restore::RestoreError;
 
 pub use create::{Created, create};
 pub use restore::{Restored, restore};
+pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
 pub use storage::Storage;
 pub use store::{Backup, Store};
 pub use verify::{Contents, ShardCopy, replay_tables, verify};

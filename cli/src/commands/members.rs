@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::balancer::print_steps;
 use super::join;
+use super::salvage;
 use super::stop;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -82,6 +83,15 @@ pub enum Command {
     ///   sudo braid node join braid://… eu-1a=10.0.0.4
     #[command(verbatim_doc_comment)]
     Join(Box<join::Join>),
+    /// Make a backup from the data directories that survive a lost quorum
+    ///
+    /// It needs no running node, and changes nothing in the directories. It reports how far each shard
+    /// reaches, and what may be missing. `braid restore` makes a new cluster from the backup.
+    ///
+    /// Example:
+    ///   braid node salvage --data-dir /var/lib/braid --to /mnt/backups/salvaged
+    #[command(verbatim_doc_comment)]
+    Salvage(Box<salvage::Salvage>),
     /// Check whether the nodes at the endpoints take requests: for health checks
     ///
     /// Exit code: 0 if all of them do, 4 if one is up but does not, 6 if one can't be reached.
@@ -135,12 +145,13 @@ pub struct SafeToStop {
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     let command = match command {
         Command::Join(args) => return join::join(*args, endpoints.patience, format).await,
+        Command::Salvage(args) => return salvage::run(*args, format).await,
         command => command,
     };
     let client =
         if matches!(command, Command::Ready) { endpoints.connect_now().await? } else { endpoints.connect().await? };
     match command {
-        Command::Join(_) => unreachable!("taken above"),
+        Command::Join(_) | Command::Salvage(_) => unreachable!("taken above"),
         Command::List => list(&client, format).await,
         Command::Ready => ready(&client, format).await,
         Command::Drain { node, dry_run: true, .. } => print_moves(&client.plan_drain(NodeId(node)).await?, format),

@@ -34,6 +34,7 @@ pub mod query;
 pub mod replace;
 pub mod resource;
 pub mod rule;
+pub mod salvage;
 pub mod scale;
 pub mod shard;
 pub mod sql;

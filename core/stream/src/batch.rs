@@ -381,6 +381,13 @@ impl BatchView {
         })
     }
 
+    /// A copy in which these slices belong to stream 0. No stream has this id, so a group refuses them.
+    pub fn voided(&self, slices: &[Slice]) -> BatchView {
+        let mut payload = BytesMut::from(&self.payload[..]);
+        slices.iter().for_each(|slice| payload[slice.pos as usize..][..size_of::<StreamId>()].fill(0));
+        BatchView { payload: payload.freeze(), ..*self }
+    }
+
     /// The terms of one of these slices, if it has any.
     pub fn terms(&self, slice: &Slice) -> Option<Terms> {
         let extension = &self.payload[slice.pos as usize + SLICE_HEADER..slice.start()];

@@ -38,6 +38,7 @@ mod replica;
 mod restored;
 mod runtime;
 mod snapshot;
+mod voters;
 mod waiters;
 mod wire;
 
@@ -57,6 +58,7 @@ use raft::{LogId, Vote};
 pub use replica::{State, TooOld};
 pub use restored::RestoredLog;
 pub use snapshot::SnapshotError;
+pub use voters::Voters;
 pub use waiters::Waiter;
 
 use crate::peer::Refusal;

@@ -1,6 +1,6 @@
 //! The arguments that say where backups are: a directory, or a bucket and how to reach it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use braid_backup::Store;
 use braid_pipeline::secret::{S3_ACCESS_KEY_ID, S3_SECRET_ACCESS_KEY};
@@ -44,6 +44,13 @@ impl Location {
             (_, Some(flag)) => Err(Failure::usage(format!("{flag} applies only to s3://BUCKET/PATH"))),
             (_, None) => Ok(Store::at(&self.location)),
         }
+    }
+
+    /// Whether this is the local directory `dir`, or one below it.
+    pub fn is_inside(&self, dir: &Path) -> bool {
+        let existing = Path::new(".").join(&self.location).ancestors().find_map(|path| path.canonicalize().ok());
+        self.s3_endpoint.is_none()
+            && existing.zip(dir.canonicalize().ok()).is_some_and(|(path, dir)| path.starts_with(dir))
     }
 
     /// These arguments, for a shell.

@@ -5,7 +5,7 @@
 mod location;
 mod s3;
 
-pub use location::shell_word;
+pub use location::{Location, shell_word};
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -23,7 +23,6 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line, print_table, progress, table, waiting};
 use crate::units::size::bytes_text;
 use crate::units::time::{duration_text, utc};
-use location::Location;
 
 /// Copy all streams to a directory or to S3, and check such copies
 ///

@@ -4,6 +4,7 @@
 mod continuing;
 mod resources;
 mod s3;
+mod salvage;
 
 use std::path::Path;
 use std::process::Command;

@@ -78,3 +78,21 @@ fn released_backups_restore_whole() {
         node.shutdown().await;
     });
 }
+
+#[test]
+fn released_data_directories_are_salvaged_whole() {
+    check_each(&releases(), async |release| {
+        let fixture = Fixture::unpack(release);
+        let _clock = fixture.clock().enter();
+        let (data_dirs, store) = ([fixture.path("data-1")], || braid_backup::Store::at(&fixture.path("salvaged")));
+        let salvaged =
+            braid_backup::salvage(&data_dirs, store(), braid_backup::Prefer::Newest, |_, _| ()).await.unwrap();
+        assert_eq!(salvaged.notes, [""; 0]);
+        assert!(salvaged.shards.iter().all(|shard| shard.lost_before + shard.lost_after == 0 && !shard.may_lack_later));
+        let (config, listeners) = fixture.configure("restored").await;
+        braid_backup::restore(config.clone(), &store(), &salvaged.backup, None).await.unwrap();
+        let node = fixture.start(config, listeners).await;
+        assert_whole(&fixture, &node, release, has_restored_values).await;
+        node.shutdown().await;
+    });
+}

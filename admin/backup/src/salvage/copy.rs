@@ -1,0 +1,166 @@
+//! Copies a salvaged log into a backup, one file at a time.
+//!
+//! Invariant: the inventory lists only records that a node can read: their bytes and their encryption keys are there.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_log::{Entry, EntryKind, LogId};
+use braid_node::replication::State;
+use braid_stream::batch::Slice;
+use braid_stream::catalog::SalvagedExtent;
+use braid_stream::group::Appended;
+use braid_stream::record::Stored;
+use braid_stream::{Applied, BatchView, Catalog, Group, GroupCommand, GroupId, ShardId};
+use bytes::{Bytes, BytesMut};
+
+use super::source::Source;
+use crate::BackupError;
+use crate::create::FILE_BYTES;
+use crate::store::{GroupCopy, LogPart, Place, Start, Writer};
+
+/// The records of all copied logs.
+#[derive(Default)]
+pub struct Inventory {
+    pub extents: BTreeMap<ShardId, Vec<SalvagedExtent>>,
+    /// How many follow the committed mark.
+    pub unconfirmed: BTreeMap<ShardId, u64>,
+    /// How many were voided because an encryption key is lost.
+    pub voided: BTreeMap<ShardId, u64>,
+}
+
+pub struct Copier<'a> {
+    writer: &'a Writer,
+    /// Of the files' names.
+    prefix: String,
+    copy: GroupCopy,
+    /// The next file's entries.
+    buffer: BytesMut,
+    last: Option<Place>,
+}
+
+impl<'a> Copier<'a> {
+    pub fn new(writer: &'a Writer, prefix: &str, group: GroupId) -> Copier<'a> {
+        let copy = GroupCopy { group: group.0, start: None, logs: Vec::new() };
+        Copier { writer, prefix: format!("{prefix}-group-{group}"), copy, buffer: BytesMut::new(), last: None }
+    }
+
+    /// Returns the state after all entries.
+    pub async fn copy(
+        &mut self,
+        source: &mut Source,
+        catalog: &Catalog,
+        inventory: &mut Inventory,
+    ) -> Result<Group, BackupError> {
+        let (start, State::Data(mut group)) = source.start()? else { unreachable!("only group 0 is the catalog") };
+        if let Some(last) = start.map(place) {
+            let state =
+                self.writer.whole(format!("{}-{:012}.state", self.prefix, last.index), vec![group.encode()]).await?;
+            (self.copy.start, self.last) = (Some(Start { last, state }), Some(last));
+        }
+        let mut blocked = BTreeSet::new();
+        while let Some(mut entry) = source.next_entry().await? {
+            let id = entry.id();
+            if entry.kind() == EntryKind::Normal {
+                let mut command =
+                    source.decoded(id, GroupCommand::decode(entry.payload().clone()), GroupCommand::level)?;
+                if let GroupCommand::Append(batch) = &mut command
+                    && let Some(readable) = inventory.void_slices_without_key(batch, catalog, &mut blocked)
+                {
+                    entry = Entry::new(id, EntryKind::Normal, readable.payload().clone());
+                    *batch = readable;
+                }
+                if let (Applied::Appended(appended), GroupCommand::Append(batch)) =
+                    (group.apply(id.index.0, &command), &command)
+                {
+                    inventory.add(group.id(), batch, appended, source.is_committed(id.index));
+                }
+            } else {
+                group.pass(id.index.0);
+            }
+            self.push(&entry).await?;
+        }
+        self.flush().await?;
+        Ok(*group)
+    }
+
+    /// Ends the log with these commands.
+    pub async fn finish(mut self, commands: Vec<GroupCommand>) -> Result<GroupCopy, BackupError> {
+        if self.last.is_none() {
+            // To a node, index 0 also means that nothing is applied.
+            self.push(&Entry::new(Place { term: 0, index: 0 }.id(), EntryKind::Blank, Bytes::new())).await?;
+        }
+        let last = self.last.expect("entry 0 at least");
+        for (index, command) in (last.index + 1..).zip(commands) {
+            self.push(&Entry::new(Place { term: last.term.max(1), index }.id(), EntryKind::Normal, command.encode()))
+                .await?;
+        }
+        self.flush().await?;
+        Ok(self.copy)
+    }
+
+    async fn push(&mut self, entry: &Entry) -> Result<(), BackupError> {
+        if (self.buffer.len() + entry.wire_len()) as u64 > FILE_BYTES {
+            self.flush().await?;
+        }
+        self.buffer.extend_from_slice(&entry.wire_header());
+        self.buffer.extend_from_slice(entry.payload());
+        self.last = Some(place(entry.id()));
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), BackupError> {
+        let Some(last) = self.last.filter(|_| !self.buffer.is_empty()) else { return Ok(()) };
+        let name = format!("{}-{:012}.log", self.prefix, self.copy.last().map_or(0, |before| before.index + 1));
+        let entries = self.writer.whole(name, vec![std::mem::take(&mut self.buffer).freeze()]).await?;
+        self.copy.logs.push(LogPart { last, entries });
+        Ok(())
+    }
+}
+
+impl Inventory {
+    fn add(&mut self, group: GroupId, batch: &BatchView, appended: Appended, is_committed: bool) {
+        for (slice, result) in batch.slices().zip(appended.slices) {
+            // The trim or the deletion that allowed a compaction may be lost.
+            let is_compacted = batch.payload()[slice.records()].iter().all(|byte| *byte == 0);
+            let Some(placed) = result.outcome.ok().filter(|_| !is_compacted) else { continue };
+            let extents = self.extents.entry(slice.shard).or_default();
+            let continued = extents.pop_if(|last| last.group == group && last.offsets.end == placed.first);
+            let offsets =
+                continued.map_or(placed.first, |last| last.offsets.start)..placed.first.advance(placed.count.into());
+            extents.push(SalvagedExtent { group, offsets, last_time_ms: placed.time_ms });
+            if !is_committed {
+                *self.unconfirmed.entry(slice.shard).or_default() += u64::from(placed.count);
+            }
+        }
+    }
+
+    /// No reader could get past a record whose key the catalog lacks. So this voids its slice, and the later ones of the `blocked`
+    /// shards, which would get wrong offsets. `None` if the batch has no such slice.
+    fn void_slices_without_key(
+        &mut self,
+        batch: &BatchView,
+        catalog: &Catalog,
+        blocked: &mut BTreeSet<ShardId>,
+    ) -> Option<BatchView> {
+        let mut void: Vec<Slice> = Vec::new();
+        for slice in batch.slices().filter(|slice| !catalog.has_deleted(slice.shard.stream)) {
+            let lacks_key = |record: Stored| match record {
+                Stored::Sealed(sealed) => braid_node::key_number(&sealed)
+                    .and_then(|number| catalog.stream_key(slice.shard.stream, number))
+                    .is_none(),
+                Stored::Clear(_) => false,
+            };
+            let records = BatchView::records_at(batch.payload(), slice.pos).expect("a slice of this batch");
+            if blocked.contains(&slice.shard) || records.flatten().any(lacks_key) {
+                blocked.insert(slice.shard);
+                *self.voided.entry(slice.shard).or_default() += u64::from(slice.count);
+                void.push(slice);
+            }
+        }
+        (!void.is_empty()).then(|| batch.voided(&void))
+    }
+}
+
+fn place(id: LogId) -> Place {
+    Place { term: id.term.0, index: id.index.0 }
+}
