@@ -26,10 +26,14 @@ pub(crate) const SECTOR_BYTES: usize = 4 << 10;
 
 /// Checks the file of segment `seq`. Also returns `Ok` if the segment is not full, or was purged.
 pub(crate) async fn check(core: &Core, seq: SegmentSeq) -> Result<(), ReadError> {
+    // A rewrite must not come between: its file ends elsewhere than `known` says.
+    let replacing = core.replacing.lock().await;
     let Some(known) = core.lock().ledger.sealed(seq) else { return Ok(()) };
     let path = core.dir.join(seq.file_name());
     let file = || path.clone();
-    let checked = match File::open(&path, Open::Read).await {
+    let opened = File::open(&path, Open::Read).await;
+    drop(replacing);
+    let checked = match opened {
         Err(error) => Err(ReadError::Io { segment: seq, file: file(), error }),
         Ok(opened) => {
             let mut frames = Frames::new(Some(opened), known);

@@ -1,9 +1,10 @@
 //! A segment gives the space of useless bytes back: everything else in it stays as it was, whatever happens meanwhile.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use crate::support::{Crash, NEVER, State, Step, Trial, entry};
-use braid_env::disk::sim::Survive;
+use braid_env::disk::sim::{self, Latency, Survive};
 use braid_log::{Entry, EntryKind, Log, LogId, Need, ReadError, SegmentSeq, Unread};
 use bytes::{Bytes, BytesMut};
 
@@ -97,6 +98,29 @@ fn only_useless_bytes_change_and_their_space_is_free() {
         let (log, recovered) = trial.open().await.expect("all of it is intact");
         assert_eq!(compare(&log, trial.now(), &unread(trial.now())).await, hollow, "{recovered}");
     });
+}
+
+#[test]
+fn a_check_beside_a_compaction_finds_no_corruption() {
+    for seed in 0..8 {
+        let trial = trial(seed);
+        let _disk = sim::enter(&trial.disk);
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap().block_on(
+            async {
+                let ((log, _), unread) = (trial.open().await.unwrap(), unread(trial.now()));
+                let [read, write, fsync] = [(); 3].map(|()| Duration::from_millis(1)..=Duration::from_millis(20));
+                trial.disk.set_latency(Some(Latency { read, write, fsync, slow_per_mille: 0, slow_factor: 1 }));
+                for seq in log.segments().into_iter().map(|segment| segment.seq) {
+                    let checks = async {
+                        for _ in 0..8 {
+                            log.check(seq).await.unwrap();
+                        }
+                    };
+                    tokio::join!(biased; log.hollow(seq, &unread), checks).0.unwrap();
+                }
+            },
+        );
+    }
 }
 
 #[test]
