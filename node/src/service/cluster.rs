@@ -172,13 +172,17 @@ impl Service {
     pub async fn cluster_status(&self, _: &Call) -> Result<ClusterStatus, Error> {
         let mine = self.report()?;
         let catalog = self.router.catalog()?;
-        let (nodes, counts, plan, level) = catalog.state(|c| (c.nodes().clone(), counts(c), moves::plan(c), c.level()));
+        let nodes = catalog.state(|c| c.nodes().clone());
         let answers = self.ask_all(&mine, &nodes).await;
         let groups = merge(&answers);
-        let (streams, open_shards, shards) = counts;
+        // Of one moment. Otherwise a draining node could seem empty, while its last move is not listed yet.
+        let (nodes, (streams, open_shards, shards), plan, level) = catalog.state(|c| {
+            let nodes = nodes.iter().map(|(id, node)| summary(c, *id, node, &answers, &groups)).collect();
+            (nodes, counts(c), moves::plan(c), c.level())
+        });
         Ok(ClusterStatus {
             answered_by: mine,
-            nodes: catalog.state(|c| nodes.iter().map(|(id, it)| summary(c, *id, it, &answers, &groups)).collect()),
+            nodes,
             groups: groups.into_values().collect(),
             streams,
             open_shards,
