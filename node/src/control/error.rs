@@ -64,6 +64,8 @@ pub enum StepError {
     WrongAnswer { group: GroupId },
     /// The catalog refuses the command, usually because the stream was deleted in the meantime.
     Catalog(CatalogError),
+    /// The group has not reached the command's feature level.
+    Level { group: GroupId, needs: braid_stream::Level },
     /// The group refuses to open shards.
     Open(OpenRefused),
     /// The group refuses to seal a shard.
@@ -84,6 +86,9 @@ impl fmt::Display for StepError {
                 write!(f, "Raft group {group}: no leader took the command: node {node}: {error}")
             }
             StepError::NoLeader { group, last: None } => write!(f, "Raft group {group}: no leader is known"),
+            StepError::Level { group, needs } => {
+                write!(f, "Raft group {group} has not heard yet of feature level {needs}")
+            }
             StepError::WrongAnswer { group } => {
                 write!(f, "Raft group {group}: the leader's answer does not fit the command")
             }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use braid_probe::{Bug, planted};
 use braid_proto::peer::Kind;
-use braid_stream::Level;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Sealed};
@@ -137,10 +136,6 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::ConsumerGroup(_) => {
             Err("a Raft group takes no such command from a node: its leader proposes it".into())
         }
-        // Seed 50043: another node's catalog was behind, and some replicas did not know the command.
-        GroupCommand::OpenProducer(_) if handle.state(|it| it.level()) < Level::PRODUCERS => {
-            Err("the Raft group has not heard yet that producers may number their records".into())
-        }
         command => Ok(propose_here(&handle, command).await?.encode()),
     }
 }
@@ -156,6 +151,11 @@ pub async fn decide(catalog: &CatalogHandle, command: CatalogCommand) -> Result<
 
 /// As the group's leader, proposes a command. The group may apply it and still refuse it by its own rules.
 async fn propose_here(group: &GroupHandle, command: GroupCommand) -> Result<Outcome, StepError> {
+    // Below its level, some replica may not know the command. And a new group begins at the first level, whose checkpoints
+    // would drop what the command stores.
+    if group.state(|state| state.level()) < command.level() {
+        return Err(StepError::Level { group: group.id(), needs: command.level() });
+    }
     match group.propose(command).await {
         Ok(Applied::Opened(Err(refused))) => Err(StepError::Open(refused)),
         Ok(Applied::Sealed(Err(refused))) => Err(StepError::Seal(refused)),
