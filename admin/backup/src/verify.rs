@@ -48,15 +48,18 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
     let mut catalog = store.catalog(backup).await?;
     let mut groups = replay_all(store, backup).await?;
     check(backup, &catalog, &groups)?;
-    let copies = groups.values().flat_map(Group::shards).filter_map(|shard| {
-        let stream = catalog.stream_by_id(shard.id.stream)?.name.clone();
-        Some(ShardCopy { stream, shard: shard.clone() })
-    });
-    let contents = Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes() };
-    // As a restore would.
+    let departed = groups.values().flat_map(Group::departed).map(|moved| &moved.shard);
+    let states = BTreeMap::from_iter(
+        departed.chain(groups.values().flat_map(Group::shards)).map(|shard| (shard.id, shard.state.clone())),
+    );
+    // As a restore would. Only then does a moving shard have exactly one home.
     catalog.roll_over(&mut groups, backup.taken_ms, backup.taken_ms).map_err(RestoreError::Rollover)?;
     check(backup, &catalog, &groups)?;
-    Ok(contents)
+    let copies = groups.values().flat_map(Group::shards).filter_map(|shard| {
+        let stream = catalog.stream_by_id(shard.id.stream)?.name.clone();
+        Some(ShardCopy { stream, shard: Shard { state: states.get(&shard.id)?.clone(), ..shard.clone() } })
+    });
+    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes() })
 }
 
 /// The lease tables at the backup's end.
@@ -89,7 +92,8 @@ fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) 
             return broken(format!("Raft group {id} breaks a rule: {violation:?}"));
         }
     }
-    catalog.streams().find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
+    let mut settled = catalog.streams().filter(|stream| !catalog.shard_moves().contains_key(&stream.id));
+    settled.find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
 }
 
 /// The group's state after all of its entries.

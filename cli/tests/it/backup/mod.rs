@@ -2,6 +2,7 @@
 //! backup began is in each of them, at the same place.
 
 mod continuing;
+mod moved;
 mod resources;
 mod s3;
 mod salvage;

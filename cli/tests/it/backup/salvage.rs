@@ -175,14 +175,14 @@ fn assert_refused(result: Result<Value, (String, i32)>, code: i32, words: &str) 
     assert!(result.as_ref().is_err_and(|error| error.1 == code && error.0.contains(words)), "{result:?}");
 }
 
-async fn restore(backup: &str, settings: &str) -> Cluster {
+pub async fn restore(backup: &str, settings: &str) -> Cluster {
     let mut cluster = one_node(settings);
     braid(&["restore", backup, "--config", &file(&cluster, "node-1.toml")]).unwrap();
     cluster.start_all().await;
     cluster
 }
 
-async fn put(cluster: &Cluster, records: &[(&str, &str)]) {
+pub async fn put(cluster: &Cluster, records: &[(&str, &str)]) {
     let client = cluster.client().await;
     for (stream, text) in records {
         client.append(stream, vec![PutRecord::new("k", text.to_string())], None).await.unwrap();
@@ -190,7 +190,7 @@ async fn put(cluster: &Cluster, records: &[(&str, &str)]) {
 }
 
 /// A path in the cluster's temporary directory.
-fn file(cluster: &Cluster, name: &str) -> String {
+pub fn file(cluster: &Cluster, name: &str) -> String {
     cluster.config(0).with_file_name(name).display().to_string()
 }
 
