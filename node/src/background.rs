@@ -136,7 +136,9 @@ impl Background {
         let scrub = Scrub::new(Duration::from_secs(self.config.scrub_hours * 3_600));
         let (give_way, relocate) = (GiveWay::default(), Relocate::default());
         let jobs = self.jobs(control, leader, &scrub, &give_way, &relocate);
-        let probes = probe_peers(links, Duration::from_millis(self.config.heartbeat_ms));
+        let is_here = |replicas: &Vec<NodeId>| replicas.contains(&links.directory().me().node);
+        let neighbors = || catalog.state(|c| c.placement()).into_values().filter(is_here).flatten().collect();
+        let probes = probe_peers(links, Duration::from_millis(self.config.heartbeat_ms), neighbors);
         let work = join4(jobs::run(jobs, catalog, groups), probes, settled, ready);
         select(pin!(work), pin!(ended)).await;
     }
@@ -177,6 +179,7 @@ impl Background {
             Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.heal(catalog, self.config.replace_after)),
             Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| control.change_replicas(catalog, GroupId(group))),
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
+            Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.learn_leaders()),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
             Job::new("move leaderships off faulty links", EveryReplica, Every(relocate::EVERY), |group| relocate.run(groups, health, GroupId(group))),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),

@@ -193,7 +193,7 @@ impl PeerService {
         }
         match frame.kind() {
             Kind::Clock => Some(reply(frame, clock::answer(&self.clock))),
-            Kind::Probe => Some(reply(frame, answer_probe(directory.health()))),
+            Kind::Probe => Some(reply(frame, answer_probe(directory.health(), self.membership.groups().leaderships()))),
             Kind::Age => Some(match self.past.on_age(NodeId(frame.from_node), &frame.body) {
                 Ok(body) => reply(frame, body),
                 Err(why) => error(frame, &why),

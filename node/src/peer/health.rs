@@ -8,7 +8,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::time::Instant;
-use braid_stream::ids::NodeId;
+use braid_log::Term;
+use braid_stream::ids::{GroupId, NodeId};
 
 /// The answered probes by which a link's loss is judged.
 const WINDOW: usize = 20;
@@ -101,6 +102,8 @@ struct Link {
     faulty_at: Option<Instant>,
     /// The peer's own links, and when it told them.
     report: Option<(LinkStates, Instant)>,
+    /// The data groups that it led then, until the router takes them.
+    leaderships: Vec<(GroupId, Term)>,
 }
 
 impl Link {
@@ -163,6 +166,19 @@ impl Health {
     /// Notes what `peer` says of its own links.
     pub(super) fn learn(&self, peer: NodeId, states: LinkStates, now: Instant) {
         self.lock().entry(peer).or_default().report = Some((states, now));
+    }
+
+    pub(super) fn learn_leaderships(&self, peer: NodeId, leaderships: Vec<(GroupId, Term)>) {
+        self.lock().entry(peer).or_default().leaderships = leaderships;
+    }
+
+    /// What peers have claimed to lead since the last call.
+    pub fn take_leaderships(&self) -> Vec<(NodeId, GroupId, Term)> {
+        let mut links = self.lock();
+        links
+            .iter_mut()
+            .flat_map(|(peer, link)| link.leaderships.drain(..).map(|(group, term)| (*peer, group, term)))
+            .collect()
     }
 
     /// Forgets a node that has left the cluster.

@@ -9,11 +9,13 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
+use braid_log::Term;
 use braid_proto::peer::{self, Kind, ProbeReply};
-use braid_stream::ids::NodeId;
+use braid_stream::ids::{GroupId, NodeId};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::{join, pending};
@@ -32,6 +34,9 @@ const PROBE_BYTES: usize = 2 << 10;
 /// On a healthy link, every Nth probe has the largest size.
 const LARGEST_EVERY: usize = 4;
 
+/// In a cluster of up to this many nodes, every probe is padded.
+const FULLY_PADDED_NODES: usize = 9;
+
 static PADDING: [u8; PROBE_BYTES_MAX] = [0; PROBE_BYTES_MAX];
 
 /// The pause between two probes, unless heartbeats are rarer.
@@ -43,8 +48,29 @@ const PATIENT_INTERVALS: u32 = 3;
 /// See [`running_time`].
 const STEP: Duration = Duration::from_millis(50);
 
-/// Probes the cluster's nodes as they come and go.
-pub async fn probe_peers(links: &Links, heartbeat: Duration) -> Infallible {
+/// The size of probes on healthy links.
+#[derive(Default)]
+struct Padding {
+    nodes: usize,
+    neighbors: BTreeSet<NodeId>,
+}
+
+impl Padding {
+    /// In a large cluster, the peers that are no neighbors take turns. So a node's padding does not grow with the cluster.
+    fn bytes(&self, peer: NodeId, round: usize) -> usize {
+        if self.nodes <= FULLY_PADDED_NODES || self.neighbors.contains(&peer) {
+            if round.is_multiple_of(LARGEST_EVERY) { PROBE_BYTES_MAX } else { PROBE_BYTES }
+        } else if round % self.nodes == peer.0 as usize % self.nodes {
+            PROBE_BYTES_MAX
+        } else {
+            0
+        }
+    }
+}
+
+/// Probes the cluster's nodes as they come and go. `neighbors` returns those that share a Raft group with this one.
+pub async fn probe_peers(links: &Links, heartbeat: Duration, neighbors: impl Fn() -> BTreeSet<NodeId>) -> Infallible {
+    let padding = Mutex::new(Padding::default());
     let (directory, interval) = (links.directory(), heartbeat.max(INTERVAL_MIN));
     let (mut probed, mut probing) = (BTreeSet::from([directory.me().node]), FuturesUnordered::new());
     loop {
@@ -52,8 +78,10 @@ pub async fn probe_peers(links: &Links, heartbeat: Duration) -> Infallible {
         // If its link stayed down here alone, this node would hand its leaderships over, and get them back, for ever.
         let health = directory.health();
         health.states().into_keys().filter(|peer| directory.has_departed(*peer)).for_each(|peer| health.forget(peer));
+        *padding.lock().expect("no panic while locked") =
+            Padding { nodes: health.states().len() + 1, neighbors: neighbors() };
         let new = directory.all().into_iter().filter(|(node, _)| probed.insert(*node));
-        probing.extend(new.map(|(node, _)| probe_peer(links, node, interval)));
+        probing.extend(new.map(|(node, _)| probe_peer(links, node, interval, &padding)));
         let carry_on = async {
             while probing.next().await.is_some() {}
             pending::<()>().await
@@ -62,20 +90,27 @@ pub async fn probe_peers(links: &Links, heartbeat: Duration) -> Infallible {
     }
 }
 
-/// The answer to a peer's probe: how this node's own links are.
-pub fn answer_probe(health: &Health) -> Bytes {
+/// The answer to a peer's probe: how this node's own links are, and what it leads.
+pub fn answer_probe(health: &Health, leaderships: Vec<(GroupId, Term)>) -> Bytes {
     let unhealthy = health.states().into_iter().filter(|(_, state)| *state != LinkState::Healthy);
     let links = unhealthy.map(|(node, state)| peer::Link { node: node.0, state: encode(state).into() }).collect();
-    ProbeReply { links }.encode_to_vec().into()
+    let leaderships =
+        leaderships.into_iter().map(|(group, term)| peer::Leadership { group: group.0, term: term.0 }).collect();
+    ProbeReply { links, leaderships }.encode_to_vec().into()
 }
 
 /// Ends when the peer has left the cluster.
-async fn probe_peer(links: &Links, peer: NodeId, interval: Duration) {
+async fn probe_peer(links: &Links, peer: NodeId, interval: Duration, padding: &Mutex<Padding>) {
     let (directory, health) = (links.directory(), links.directory().health());
     for round in (1..).take_while(|_| !directory.has_departed(peer)) {
         // On a suspect link, a smaller probe that passes would hide the fault.
-        let largest = round % LARGEST_EVERY == 0 || health.state(peer) != LinkState::Healthy;
-        let (bytes, next) = (if largest { PROBE_BYTES_MAX } else { PROBE_BYTES }, Instant::now() + interval);
+        let is_suspect = health.state(peer) != LinkState::Healthy;
+        let bytes = if is_suspect {
+            PROBE_BYTES_MAX
+        } else {
+            padding.lock().expect("no panic while locked").bytes(peer, round)
+        };
+        let next = Instant::now() + interval;
         if let Some(probed) = probe(links, peer, bytes, interval * PATIENT_INTERVALS).await {
             let (before, now) = health.record(peer, probed, Instant::now());
             if now != before && now.is_faulty() {
@@ -120,6 +155,8 @@ async fn ask(links: &Links, peer: NodeId, lane: Lane, bytes: usize) -> bool {
         Ok(body) => {
             if let Ok(reply) = ProbeReply::decode(body) {
                 links.directory().health().learn(peer, decode(&reply), Instant::now());
+                let leaderships = reply.leaderships.iter().map(|led| (GroupId(led.group), Term(led.term)));
+                links.directory().health().learn_leaderships(peer, leaderships.collect());
             }
             true
         }
@@ -176,7 +213,18 @@ mod tests {
         let directory = Directory::new(me, Dialer::default());
         directory.health().record(NodeId(2), Probed::SmallOnly, Instant::now());
         directory.note_departed(BTreeSet::from([NodeId(2)]));
-        let _ = time::timeout(INTERVAL_MIN, probe_peers(&Links::new(directory.clone()), INTERVAL_MIN)).await;
+        let _ =
+            time::timeout(INTERVAL_MIN, probe_peers(&Links::new(directory.clone()), INTERVAL_MIN, BTreeSet::new)).await;
         assert_eq!(directory.health().states(), LinkStates::new());
+    }
+
+    #[test]
+    fn every_link_gets_large_probes_but_their_sum_does_not_grow_with_the_cluster() {
+        for nodes in [12, 1_000] {
+            let padding = Padding { nodes, neighbors: [NodeId(1)].into() };
+            let sizes = |peer| Vec::from_iter((1..=nodes).map(|round| padding.bytes(NodeId(peer), round)));
+            assert_eq!(sizes(1)[..4], [PROBE_BYTES, PROBE_BYTES, PROBE_BYTES, PROBE_BYTES_MAX]);
+            assert!((2..nodes as u64).all(|peer| sizes(peer).iter().sum::<usize>() == PROBE_BYTES_MAX));
+        }
     }
 }

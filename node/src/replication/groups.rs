@@ -129,6 +129,12 @@ impl Groups {
         self.open.lock().expect("no panic while locked").get(&group).cloned().map(GroupHandle::new)
     }
 
+    /// The data groups that this node leads.
+    pub fn leaderships(&self) -> Vec<(GroupId, braid_log::Term)> {
+        let led = self.all().into_iter().filter(|replica| replica.id() != GroupId::CATALOG && replica.is_leader());
+        led.map(GroupHandle::new).map(|group| (group.id(), group.term())).collect()
+    }
+
     /// The catalog's replica on this node.
     pub fn catalog(&self) -> Option<CatalogHandle> {
         self.open.lock().expect("no panic while locked").get(&GroupId(0)).cloned().map(CatalogHandle::new)

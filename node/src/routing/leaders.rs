@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use braid_log::Term;
 use braid_stream::ids::{GroupId, NodeId};
 
 #[derive(Default)]
@@ -12,6 +13,8 @@ struct Hint {
     leader: Option<NodeId>,
     /// Number of replicas asked without success; it selects the next one to ask.
     asked: usize,
+    /// The newest term in which a node has claimed to lead.
+    claimed: Option<Term>,
 }
 
 /// See the module's documentation. At most one entry per group.
@@ -32,6 +35,15 @@ impl LeaderHints {
         hint.leader = leader;
     }
 
+    /// Records a node's own claim. One that was heard before does not replace a redirect, which may be newer.
+    pub fn claim(&self, group: GroupId, leader: NodeId, term: Term) {
+        let mut hints = self.0.lock().expect("no panic while locked");
+        let hint = hints.entry(group).or_default();
+        if hint.claimed < Some(term) || hint.claimed == Some(term) && hint.leader.is_none() {
+            (hint.leader, hint.claimed) = (Some(leader), Some(term));
+        }
+    }
+
     /// The replica to ask when no leader is known: each of them in turn.
     pub fn guess(&self, group: GroupId, replicas: &[NodeId]) -> Option<NodeId> {
         let asked = self.0.lock().expect("no panic while locked").get(&group).map_or(0, |hint| hint.asked);
@@ -42,6 +54,20 @@ impl LeaderHints {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_newer_claim_replaces_a_known_leader() {
+        let (hints, group) = (LeaderHints::default(), GroupId(1));
+        let after_claim = |node, term| {
+            hints.claim(group, NodeId(node), Term(term));
+            hints.get(group).unwrap().0
+        };
+        assert_eq!([after_claim(1, 5), after_claim(2, 4), after_claim(2, 6)], [1, 1, 2]);
+        hints.learn(group, Some(NodeId(3)));
+        assert_eq!(after_claim(2, 6), 3);
+        hints.learn(group, None);
+        assert_eq!(after_claim(2, 6), 2);
+    }
 
     #[test]
     fn replicas_are_asked_in_turn_until_one_names_the_leader() {

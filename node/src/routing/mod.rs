@@ -511,6 +511,18 @@ impl Router {
         time::sleep(LOOK_AGAIN).await;
     }
 
+    /// Notes the leaders that probes have found for groups without a replica here.
+    pub fn learn_leaders(&self) {
+        let Ok((directory, groups)) = self.joined() else { return };
+        for (node, group, term) in directory.health().take_leaderships() {
+            if groups.replica(group).is_some() {
+                self.forget_leader(group)
+            } else {
+                self.hints.claim(group, node, term)
+            }
+        }
+    }
+
     /// Forgets which node is believed to lead the group, because it does not.
     pub fn forget_leader(&self, group: GroupId) {
         self.hints.learn(group, None);

@@ -30,6 +30,11 @@ pub(super) trait Part {
 }
 
 impl Service {
+    /// Lets listings name the leader of every shard, so that clients go there at once.
+    pub async fn learn_leaders(&self) {
+        self.router.learn_leaders();
+    }
+
     /// Collects what the leaders of the shards in `wanted` report, and the indexes of missing shards, in order. For a
     /// forwarded call, shards that this node does not lead are missing. `here` reports shards that this node leads;
     /// `there` asks another node.
