@@ -4,6 +4,8 @@
 //! Invariant: each part reads the catalog as it is now, and may be repeated. `background.rs` decides when each part
 //! runs.
 
+mod rebuild;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,10 +22,8 @@ use braid_stream::placement::place_groups;
 use super::membership::Membership;
 use super::remote::decide;
 use super::{StepError, Unable, levels, moved_away, put_node, replicas};
-use crate::peer::{Directory, Links, PeerEntry, Refusal};
-use crate::replication::{
-    CatalogHandle, Failure, GroupOptions, GroupReplica, Groups, OpenError, Remedy, open_group, recover_promise,
-};
+use crate::peer::{Directory, Links, PeerEntry};
+use crate::replication::{CatalogHandle, GroupOptions, GroupReplica, Groups, OpenError, Remedy, open_group};
 
 /// How long a new group's intended leader may take to write the group's first membership. After that, another replica
 /// writes it.
@@ -31,9 +31,6 @@ const FIRST_LEADER: Duration = Duration::from_secs(3);
 
 /// Pause between two looks whether a replica can be opened again.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-
-/// Pause after the other replicas were not ready for a rebuild.
-const REBUILD_AGAIN: Duration = Duration::from_secs(3);
 
 /// How often a replica may fail in a row before the process ends, so that whoever started it starts it anew: some two
 /// minutes of attempts.
@@ -168,7 +165,7 @@ impl Controller {
         let ended = |group| self.groups.replica(group).is_some_and(|it| it.running().is_err());
         let wanted = self.placed_here(catalog).into_keys().filter(|it| ended(*it) || self.groups.may_open(*it));
         let left = moved_away::left(catalog, &self.groups, self.me(), &self.stored);
-        let lost = self.groups.failures().into_keys().filter(|group| self.rebuilds(*group));
+        let lost = self.corrupt_replicas();
         wanted.chain(left).chain(lost).map(|group| group.0).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
@@ -177,41 +174,14 @@ impl Controller {
     pub async fn settle(&self, catalog: &CatalogHandle, group: GroupId) {
         if moved_away::has_left(catalog, self.me(), group) {
             moved_away::forget(catalog, &self.groups, &self.options, &self.stored, group).await;
-        } else if self.rebuilds(group) {
-            if let Err(why) = self.rebuild(catalog, group).await {
-                tracing::warn!(group = group.0, "this replica can't be rebuilt yet: {why}");
-                time::sleep(REBUILD_AGAIN).await;
-            }
+        } else if self.corrupt_replicas().contains(&group) {
+            self.rebuild(catalog, group).await;
         } else if self.groups.may_open(group) {
             self.open(catalog, group).await;
         } else {
             // The failure is noted; this node's other groups are served.
             let _ = self.close_ended(group).await;
         }
-    }
-
-    fn rebuilds(&self, group: GroupId) -> bool {
-        self.options.rebuilds
-            && group != GroupId::CATALOG
-            && self.groups.failures().get(&group).is_some_and(Failure::awaits_rebuild)
-    }
-
-    /// Deletes a corrupt replica, if both others are sound. It is then opened empty, and its leader fills it.
-    async fn rebuild(&self, catalog: &CatalogHandle, group: GroupId) -> Result<(), Refusal> {
-        let voters = self.placed_here(catalog).remove(&group).unwrap_or_default();
-        if !voters.contains(&self.me()) {
-            return Err("it is moving to another node".into());
-        }
-        let promise = recover_promise(&self.links, group, &voters.into_iter().collect()).await?;
-        promise.store(&self.options.groups_dir(), group).await?;
-        reachable!(Mark::ReplicaDiscarded);
-        moved_away::discard(group, &self.options).await?;
-        self.groups.clear_failure(group);
-        tracing::warn!(
-            group = group.0,
-            "this replica was corrupt, and is being rebuilt from its peers; check this node's disk"
-        );
-        Ok(())
     }
 
     /// Closes a group's replica if it ended.

@@ -427,6 +427,11 @@ impl GroupReplica {
         self.repairs.run().await;
     }
 
+    /// Whether only a rebuild can end its corruption.
+    pub fn is_beyond_repair(&self) -> bool {
+        self.repairs.is_hopeless()
+    }
+
     /// Frees disk space of records that nobody can read any more.
     pub async fn reclaim(&self) {
         self.reclaim.run().await;

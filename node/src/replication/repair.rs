@@ -81,7 +81,7 @@ struct Notes {
 struct Damage {
     why: String,
     /// Why the last attempt to repair it failed.
-    failed: Option<String>,
+    failed: Option<Failure>,
     pause: Duration,
     again: Instant,
 }
@@ -131,6 +131,12 @@ impl Repairs {
             None => it.why.clone(),
         });
         in_log.or_else(|| notes.other.clone())
+    }
+
+    /// Whether a segment has lost something that no other replica has.
+    pub fn is_hopeless(&self) -> bool {
+        let is_lost = |failed: &Failure| matches!(failed.downcast_ref(), Some(RepairError::Lost { .. }));
+        self.notes().segments.values().any(|damage| damage.failed.as_ref().is_some_and(is_lost))
     }
 
     /// The number of segments repaired, and the last repair if it was a short time ago.
@@ -195,7 +201,7 @@ impl Repairs {
                 && let Err(why) = self.repair(segment).await
             {
                 tracing::warn!(group = self.group.0, segment = segment.0, "not repaired yet: {why}");
-                self.postpone(segment, why.to_string());
+                self.postpone(segment, why);
                 return false;
             }
         }
@@ -203,7 +209,7 @@ impl Repairs {
         true
     }
 
-    fn postpone(&self, segment: SegmentSeq, why: String) {
+    fn postpone(&self, segment: SegmentSeq, why: Failure) {
         if let Some(damage) = self.notes().segments.get_mut(&segment) {
             damage.failed = Some(why);
             damage.again = Instant::now() + damage.pause;

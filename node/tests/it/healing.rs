@@ -243,3 +243,38 @@ async fn nodes_that_moved_are_found_at_their_new_addresses() {
     }
     cluster.stop_all().await;
 }
+
+/// No other replica has this log's own note that it was truncated.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_replica_is_rebuilt_if_its_repair_fails() {
+    const ORPHAN: &str = "never committed";
+    let mut cluster = TestCluster::start_with(|config| {
+        one_group(config);
+        (config.scrub_hours, config.replace_after) = (1, Some(BOUND));
+    })
+    .await;
+    create(&mut client(&cluster, 0), "s", 1).await;
+    let dir = cluster.data_dir(0).join("groups/1");
+    let member = braid_node::control::Identity::read(&cluster.data_dir(0)).await.unwrap().unwrap();
+    let identity = braid_log::Identity { cluster: member.cluster().unwrap(), node: 1, group: GROUP.0 };
+    cluster.stop(0).await;
+    let options = braid_log::LogOptions { segment_bytes: 64 << 10, ..Default::default() };
+    let (log, _) = braid_log::Log::open(&dir, identity, options).await.unwrap();
+    let last = log.last_id().unwrap();
+    let id = braid_log::LogId { term: braid_log::Term(1_000), index: last.index.next() };
+    log.append(vec![braid_log::Entry::new(id, braid_log::EntryKind::Normal, ORPHAN.into())], Box::new(|_| ())).unwrap();
+    log.truncate_after(Some(last.index)).await.unwrap();
+    log.close().await.unwrap();
+    cluster.restart(0).await;
+    fill(&client(&cluster, 0), 30).await;
+    eventually("later segments", || dir.join("checkpoint-000000000003").exists().then_some(())).await;
+
+    let path = dir.join("segment-000000000001");
+    let orphan = || fs::read(&path).ok()?.windows(ORPHAN.len()).position(|bytes| bytes == ORPHAN.as_bytes());
+    let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
+    file.write_all_at(&[0; 256], (orphan().unwrap() + ORPHAN.len()) as u64).unwrap();
+    eventually("the log to be deleted", || (dir.with_extension("left").exists() && orphan().is_none()).then_some(()))
+        .await;
+    assert_eq!(until("records from node 1", || read_here(&cluster, 0)).await, 30);
+    cluster.stop_all().await;
+}
