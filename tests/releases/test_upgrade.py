@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -59,11 +60,24 @@ def test_rolling_upgrade_and_rollback(cluster):
                 check_mixed(cluster, new=1, old=2)
         [levels] = cluster.braid(NEW, "cluster upgrade --finalize")
         assert levels["feature_level"] == levels["known_level"]
-        load.wait_for_puts(60)
+        assert not cluster.braid(NEW, "cluster balancer")[0]["automatic"]
+        followed = move_shards_under_old_readers(cluster, load)
+    assert all(len(set(records)) == len(records) and set(records) <= set(read_all(cluster, 2)) for records in followed)
     for program in (OLD, NEW):
         load.verify([record["data"] for record in cluster.braid(program, f"get {STREAM}")])
     load.verify(read_all(cluster, 1))
     assert not load.failures
+
+
+def move_shards_under_old_readers(cluster, load):
+    """Returns what each reader has got. It waits for records that are written after the moves."""
+    tail = f"tail {STREAM} --from trim-horizon -n {len(load.acknowledged) + 400}"
+    with ThreadPoolExecutor() as pool:
+        readers = [pool.submit(cluster.braid, OLD, line) for line in ([tail] if LEGACY else [tail, f"{tail} --group g"])]
+        for shards, group in [("0 1 2 3 4 5", 1), ("0 1 2", 2), ("0 3 4", 3), ("0 1", 1)]:
+            load.wait_for_puts(40)
+            cluster.braid(NEW, f"shard move {STREAM} {shards} --to-group {group}")
+        return [[record["data"] for record in reader.result()] for reader in readers]
 
 
 def restart(cluster, load, node, program):

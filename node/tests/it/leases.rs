@@ -12,11 +12,11 @@ use futures_util::future::{join_all, select_all};
 
 use crate::support::{BOUND, TestCluster, eventually};
 
-async fn bounded<T>(future: impl Future<Output = T>) -> T {
+pub async fn bounded<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(BOUND, future).await.expect("the wait ends")
 }
 
-async fn create(cluster: &TestCluster, shards: u32) -> (Client, StreamHandle) {
+pub async fn create(cluster: &TestCluster, shards: u32) -> (Client, StreamHandle) {
     let endpoints = cluster.configs.iter().map(|config| config.client_advertise.clone()).collect();
     let client = Client::connect(endpoints, ClientOptions::default()).await.unwrap();
     let stream = client.stream("s");
@@ -24,22 +24,22 @@ async fn create(cluster: &TestCluster, shards: u32) -> (Client, StreamHandle) {
     (client, stream)
 }
 
-async fn join(stream: &StreamHandle, member: &str) -> Leases {
+pub async fn join(stream: &StreamHandle, member: &str) -> Leases {
     stream.leases("g", GroupOptions::default().member(member).session(Duration::from_secs(600))).await.unwrap()
 }
 
-async fn next(leases: &mut Leases) -> ShardLease {
+pub async fn next(leases: &mut Leases) -> ShardLease {
     bounded(leases.next()).await.unwrap()
 }
 
 /// Returns the last record's sequence number.
-async fn put(stream: &StreamHandle, count: usize, bytes: usize) -> SequenceNumber {
+pub async fn put(stream: &StreamHandle, count: usize, bytes: usize) -> SequenceNumber {
     let producer = stream.producer(ProducerOptions::default().exactly_once("p")).await.unwrap();
     let acks = join_all((0..count).map(|_| producer.put(PutRecord::new("k", vec![7; bytes])))).await;
     acks.into_iter().map(|ack| ack.unwrap().sequence_number).max().unwrap()
 }
 
-async fn read(reader: &mut ShardReader, max_bytes: u64) -> ShardRecords {
+pub async fn read(reader: &mut ShardReader, max_bytes: u64) -> ShardRecords {
     bounded(reader.ready()).await.unwrap();
     reader.read(max_bytes).await.unwrap()
 }

@@ -131,7 +131,7 @@ async fn a_group_that_begins_now_has_a_lag_and_a_deleted_one_has_none() {
     cluster.stop_all().await;
 }
 
-async fn until(client: &mut Client, wanted: impl Fn(&v1::ShardContents) -> bool) {
+pub async fn until(client: &mut Client, wanted: impl Fn(&v1::ShardContents) -> bool) {
     let start = Instant::now();
     loop {
         let found = contents(client).await;

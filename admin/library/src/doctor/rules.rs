@@ -169,7 +169,7 @@ fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
              be undone. The space is free within two minutes:",
             "braid stream update STREAM --retention 12h",
         ),
-        Step::run("Or add a node, and then spread the replicas:", "braid cluster rebalance"),
+        Step::run("Or add nodes, and let them take new records:", "braid cluster rebalance"),
         Step::manual("Or enlarge the file system. You don't have to restart anything."),
     ];
     // Nobody should delete records to make room for other files.

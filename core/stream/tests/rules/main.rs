@@ -2,10 +2,14 @@
 //! because breaking an invariant on purpose takes private fields.
 
 mod autoscale;
+mod balance;
 mod batch;
+mod cluster;
 mod command;
 mod commits;
+mod extents;
 mod hash;
+mod healing;
 mod iterator;
 mod listing;
 mod load;

@@ -1,0 +1,206 @@
+//! The balancer over many rounds.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use braid_stream::balance::{self, COOLDOWN_ROUNDS, Cause, GroupLoad, History, IDLE_ROUNDS, Step, Survey};
+use braid_stream::catalog::TopologyChange;
+use braid_stream::catalog_command::SetRebalancing;
+use braid_stream::{CatalogCommand, GroupId, NodeId, ShardId};
+use proptest::prelude::*;
+
+use crate::cluster::Cluster;
+
+struct Balanced {
+    cluster: Cluster,
+    history: History,
+}
+
+impl Balanced {
+    /// With streams of these sizes.
+    fn new(streams: &[u32]) -> Balanced {
+        let mut cluster = Cluster::new();
+        cluster.change(TopologyChange::SetBalancer { automatic: true }).unwrap();
+        for &shards in streams {
+            cluster.create_stream(shards);
+        }
+        Balanced { cluster, history: History::default() }
+    }
+
+    fn shards(&self) -> impl Iterator<Item = (ShardId, GroupId)> {
+        self.cluster
+            .catalog
+            .streams()
+            .flat_map(|stream| stream.shards.iter().map(|(index, shard)| (stream.shard_id(*index), shard.group)))
+    }
+
+    /// How many shards the nodes lead that lead any, in ascending order.
+    fn led(&self) -> Vec<u32> {
+        let (leaders, mut led) = (balance::leaders(&self.cluster.catalog), BTreeMap::<NodeId, u32>::new());
+        self.shards().for_each(|(_, group)| *led.entry(leaders[&group]).or_default() += 1);
+        let mut counts = Vec::from_iter(led.into_values());
+        counts.sort_unstable();
+        counts
+    }
+
+    fn survey(&self, load: impl Fn(ShardId) -> u64) -> Survey {
+        let mut groups: BTreeMap<_, _> =
+            self.cluster.catalog.groups().keys().map(|group| (*group, GroupLoad::default())).collect();
+        for (shard, group) in self.shards() {
+            let report = groups.get_mut(&group).unwrap();
+            report.total += load(shard);
+            report.busiest.insert(shard, load(shard));
+        }
+        Survey { groups, short_of_space: BTreeSet::new() }
+    }
+
+    /// Runs rounds, completes their moves, and returns their steps.
+    fn run(&mut self, rounds: u32, survey: impl Fn(&Balanced) -> Survey) -> Vec<Step> {
+        let mut all = Vec::new();
+        for _ in 0..rounds {
+            let survey = survey(self);
+            self.history.observe(&self.cluster.catalog, &survey);
+            let steps = balance::plan(&self.cluster.catalog, &survey, &self.history);
+            steps.iter().for_each(|step| self.history.note(step));
+            balance::changes(&steps).into_iter().for_each(|change| self.cluster.change(change).unwrap());
+            for (stream, moves) in self.cluster.catalog.shard_moves().clone() {
+                for hop in moves.hops.into_keys() {
+                    self.cluster
+                        .change(TopologyChange::EndShardMoves { stream, revision: moves.revision, hop })
+                        .unwrap();
+                }
+            }
+            all.extend(steps);
+        }
+        all
+    }
+
+    fn rebalance(&mut self) -> Vec<Step> {
+        self.cluster.change(TopologyChange::SetSpreading { on: true }).unwrap();
+        self.cluster.decide(CatalogCommand::SetRebalancing(SetRebalancing { on: true })).unwrap();
+        assert_eq!(self.cluster.catalog.next_move(), None, "new groups come before copies");
+        let steps = self.run(4, each(0));
+        self.cluster.change(TopologyChange::SetSpreading { on: false }).unwrap();
+        steps
+    }
+}
+
+/// Every shard has this load.
+fn each(load: u64) -> impl Fn(&Balanced) -> Survey {
+    move |balanced| balanced.survey(|_| load)
+}
+
+#[test]
+fn a_rebalance_gives_every_node_its_share_as_previewed_and_copies_nothing() {
+    for nodes in [3, 6, 12, 48] {
+        let mut balanced = Balanced::new(&[90, 6]);
+        balanced.cluster.grow_to(nodes);
+        assert_eq!(balanced.run(COOLDOWN_ROUNDS, each(0)), [], "only an operator adds groups");
+        let preview =
+            balance::preview(&mut balanced.cluster.catalog.clone(), each(0)(&balanced), History::default(), true);
+        assert_eq!(balanced.rebalance(), preview);
+        assert_eq!(balanced.led(), vec![96 / nodes as u32; nodes as usize]);
+        let catalog = &balanced.cluster.catalog;
+        assert_eq!(
+            (catalog.groups().len() as u64, catalog.is_rebalancing(), catalog.next_move()),
+            (2 * nodes, false, None)
+        );
+        assert_eq!(balanced.rebalance(), []);
+    }
+}
+
+#[test]
+fn groups_that_fewer_nodes_do_not_need_are_retired_and_removed_once_empty() {
+    let mut balanced = Balanced::new(&[24]);
+    balanced.cluster.grow_to(12);
+    balanced.rebalance();
+    (4..=12).for_each(|node| balanced.cluster.drain(node));
+    balanced.run(3, each(0));
+    assert_eq!((balanced.led(), balanced.cluster.catalog.unused_groups().len()), (vec![8; 3], 18));
+    balanced.cluster.create_stream(1_000);
+    assert!(balanced.shards().all(|(_, group)| group <= GroupId(6)));
+    let emptied = |balanced: &Balanced| {
+        let mut survey = each(0)(balanced);
+        survey.groups.values_mut().for_each(|report| report.is_empty = true);
+        survey
+    };
+    assert_eq!(balanced.run(2, emptied), Vec::from_iter((7..=24).map(GroupId).map(Step::RemoveGroup)));
+    assert_eq!(
+        [0, 6, 7, 24, 25].map(|group| balanced.cluster.catalog.was_removed(GroupId(group))),
+        [false, false, true, true, false]
+    );
+    for change in [TopologyChange::RetireGroup, TopologyChange::RemoveGroup] {
+        assert_eq!(
+            balanced.cluster.change(change(GroupId(6))).unwrap_err().to_string(),
+            "Raft group 6 is still needed"
+        );
+    }
+}
+
+#[test]
+fn a_hot_group_is_spread_soon_and_packed_again_after_an_idle_hour() {
+    let mut balanced = Balanced::new(&[100]);
+    assert_eq!(balanced.run(COOLDOWN_ROUNDS - 1, each(1_000)), []);
+    assert_eq!(balanced.run(1, each(640)), [], "half of a group's capacity");
+    assert_eq!(balanced.run(1, each(1_000))[0].reason(), "node 1 leads the load of 100 full shards");
+    assert_eq!(balanced.led(), [26, 26, 48]);
+    assert_eq!(balanced.run(IDLE_ROUNDS - 1, each(10)), []);
+    let packed = balanced.run(COOLDOWN_ROUNDS + 1, each(10));
+    assert!(
+        matches!(packed[..], [Step::MoveShards { why: Cause::Idle, .. }, Step::MoveShards { why: Cause::Idle, .. }]),
+        "{packed:?}"
+    );
+    assert_eq!(balanced.led(), [100]);
+}
+
+#[test]
+fn nothing_moves_when_it_is_off_or_shards_are_pinned_or_no_target_reports() {
+    let rounds = 2 * COOLDOWN_ROUNDS;
+    let changes: [fn(&mut Survey); 2] = [
+        |survey| survey.groups.retain(|group, _| *group == GroupId(1)),
+        |survey| survey.groups.values_mut().for_each(|report| report.pinned = report.busiest.keys().copied().collect()),
+    ];
+    let mut balanced = Balanced::new(&[100]);
+    for change in changes {
+        let survey = |balanced: &Balanced| {
+            let mut survey = each(1_000)(balanced);
+            change(&mut survey);
+            survey
+        };
+        assert_eq!(balanced.run(rounds, survey), []);
+    }
+    balanced.cluster.change(TopologyChange::SetBalancer { automatic: false }).unwrap();
+    assert_eq!(balanced.run(rounds, each(1_000)), []);
+    assert_eq!(
+        balance::obstacle(&balanced.cluster.catalog, &Survey::default()).unwrap(),
+        "Raft group 1 has no leader that responds"
+    );
+}
+
+#[test]
+fn shards_leave_every_group_with_a_replica_on_a_nearly_full_disk() {
+    let mut balanced = Balanced::new(&[12]);
+    let short = |balanced: &Balanced| Survey { short_of_space: [NodeId(2)].into(), ..each(1)(balanced) };
+    assert_eq!(balanced.run(COOLDOWN_ROUNDS, short), [], "every group is on that node");
+    balanced.cluster.grow_to(6);
+    balanced.rebalance();
+    assert_eq!(balanced.run(COOLDOWN_ROUNDS, short)[0].reason(), "the disk of node 2 is nearly full");
+    assert!(balanced.shards().all(|(_, group)| !balanced.cluster.catalog.groups()[&group].contains(&NodeId(2))));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(8))]
+
+    /// A shard with raised limits can have any load.
+    #[test]
+    fn it_comes_to_rest_under_a_load_that_wavers(loads in prop::collection::vec(0..100u64, 12), scale in 1..400u64) {
+        let mut balanced = Balanced::new(&[9, 3]);
+        for round in 0..3 * IDLE_ROUNDS {
+            let load = |shard: ShardId| {
+                let nth = 9 * (shard.stream.0 - 1) + shard.index;
+                loads[nth as usize] * scale * u64::from(95 + (round * (nth + 1)) % 11) / 100
+            };
+            let steps = balanced.run(1, |balanced| balanced.survey(load));
+            prop_assert!(steps.is_empty() || round < 2 * IDLE_ROUNDS, "round {round}: {steps:?}");
+        }
+    }
+}
