@@ -15,6 +15,8 @@ pub mod payload;
 pub mod plan;
 pub mod rng;
 pub mod run;
+pub mod scale;
+mod scene;
 pub mod story;
 pub mod week;
 pub mod workload;

@@ -67,7 +67,7 @@ struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
-    /// What to run: swarm, reference, idle, or the name of one kind of fault to run alone.
+    /// What to run: swarm, reference, idle, elastic, or the name of one kind of fault to run alone.
     #[arg(long, default_value_t)]
     profile: Profile,
     /// Run the corpus's plan for this bug, which is planted only with `--bug`.
@@ -138,6 +138,15 @@ enum Command {
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
+    /// Grow a cluster of nodes with a fixed budget, and measure its throughput and its idle traffic.
+    Scale {
+        /// The clusters' sizes. The first is the baseline.
+        #[arg(long, value_delimiter = ',', default_value = "3,12,48", value_parser = clap::value_parser!(u64).range(3..=250))]
+        nodes: Vec<u64>,
+        /// Idle shards for the second measurement of traffic.
+        #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
+        shards: u32,
+    },
     /// Print each seed's fingerprint; for `determinism`.
     #[command(hide = true)]
     Fingerprints {
@@ -180,6 +189,7 @@ fn run(cli: Cli) -> Result<bool, String> {
         Some(Command::Corpus { jobs }) => command::corpus::run(jobs)?,
         Some(Command::Determinism { seeds, from }) => command::determinism::run(command::run::number(&from), seeds),
         Some(Command::Week { seed }) => command::week::run(seed),
+        Some(Command::Scale { nodes, shards }) => command::scale::run(&nodes, shards)?,
         Some(Command::Canary) => command::mutants::canary()?,
         Some(Command::Fingerprints { seeds, from }) => command::determinism::print(from, seeds),
     })

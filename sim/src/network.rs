@@ -12,6 +12,7 @@
 //!
 //! The network knows nothing of calls or nodes.
 
+mod budget;
 mod host;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -22,6 +23,8 @@ use std::time::Duration;
 
 use braid_env::host::{Host, Packet};
 
+use self::budget::Meter;
+pub use self::budget::{Budget, Traffic};
 use self::host::Interface;
 use crate::executor::{Executor, Nanos, Pid};
 use crate::rng::Rng;
@@ -127,6 +130,7 @@ struct Net {
 struct Machine {
     powered: bool,
     ip: std::net::IpAddr,
+    meter: Meter,
 }
 
 struct Listener {
@@ -239,7 +243,7 @@ impl Network {
     pub fn add_host(&self, ip: std::net::IpAddr) -> HostId {
         let mut net = self.net();
         let id = HostId(net.hosts.len() as u32);
-        net.hosts.insert(id, Machine { powered: true, ip });
+        net.hosts.insert(id, Machine { powered: true, ip, meter: Meter::default() });
         id
     }
 
@@ -370,7 +374,7 @@ impl Network {
         let Some(conn) = net.connections.get(&id) else { return };
         let (from, to) = (conn.ends[other(side)].host, conn.ends[side].host);
         let link = net.link(from, to);
-        let arrival = now + net.travel(&link, event.bytes());
+        let arrival = net.charge([from, to], event.bytes(), now) + net.travel(&link, event.bytes());
         let conn = net.connections.get_mut(&id).expect("looked at above");
         let way = &mut conn.ways[side];
         // In order: no event overtakes another.

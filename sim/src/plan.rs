@@ -72,6 +72,8 @@ pub enum Profile {
     Reference,
     /// One group, no load and no faults.
     Idle,
+    /// As `Swarm`, but shards always move, and the cluster always grows, shrinks and heals.
+    Elastic,
     /// As `Swarm`, but with faults of one kind only.
     Only(Kind),
 }
@@ -83,6 +85,7 @@ impl fmt::Display for Profile {
             Profile::Swarm => "swarm",
             Profile::Reference => "reference",
             Profile::Idle => "idle",
+            Profile::Elastic => "elastic",
             Profile::Only(kind) => kind.name(),
         })
     }
@@ -92,11 +95,11 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let known = [Profile::Swarm, Profile::Reference, Profile::Idle].into_iter();
+        let known = [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic].into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
-            format!("swarm, reference, idle, or one kind of fault:\n{}", kinds.join("\n"))
+            format!("swarm, reference, idle, elastic, or one kind of fault:\n{}", kinds.join("\n"))
         })
     }
 }
@@ -104,6 +107,11 @@ impl FromStr for Profile {
 impl Plan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
+        if profile == Profile::Elastic {
+            let mut seeds = Rng::of(seed, "elastic");
+            let plan = std::iter::repeat_with(|| Plan::draw(seeds.u64(), Profile::Swarm)).find(Plan::is_elastic);
+            return Plan { seed, ..plan.expect("the seeds never end") };
+        }
         let mut rng = Rng::of(seed, "plan");
         let mut topology = topology(&mut rng, profile);
         // From a source of its own, so that older seeds still draw the same plans otherwise.
@@ -111,7 +119,7 @@ impl Plan {
         topology.read_lease = profile != Profile::Swarm || !Rng::of(seed, "read lease").chance(100);
         let duration_ms = match profile {
             Profile::Swarm | Profile::Only(_) if rng.chance(30) => rng.within(120_000..=240_000),
-            Profile::Swarm | Profile::Only(_) => rng.within(8_000..=45_000),
+            Profile::Swarm | Profile::Elastic | Profile::Only(_) => rng.within(8_000..=45_000),
             Profile::Reference | Profile::Idle => 600_000,
         };
         let unlucky_zone = rng.below(3) as usize;
@@ -146,7 +154,7 @@ impl Plan {
             faults: Vec::new(),
             triggers: Vec::new(),
             workload: match profile {
-                Profile::Swarm | Profile::Only(_) => WorkloadSpec::draw(rng.u64()),
+                Profile::Swarm | Profile::Elastic | Profile::Only(_) => WorkloadSpec::draw(rng.u64()),
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),
             },
@@ -158,6 +166,15 @@ impl Plan {
             plan.draw_hand_overs(&mut rng);
         }
         plan
+    }
+
+    fn is_elastic(&self) -> bool {
+        let resizes = self.workload.movers.iter().any(|mover| mover.resize_percent > 0);
+        resizes
+            && self.topology.replace_after_ms.is_some()
+            && self.topology.nodes() > 3
+            && !self.faults.is_empty()
+            && self.duration_ms < 60_000
     }
 
     /// Shards change hands, groups come and go, the cluster heals, and nodes crash between the steps.
@@ -372,7 +389,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
     match profile {
         Profile::Reference => return fixed([2, 2, 1], 16),
         Profile::Idle => return fixed([1, 1, 1], 1),
-        Profile::Swarm | Profile::Only(_) => {}
+        Profile::Swarm | Profile::Elastic | Profile::Only(_) => {}
     }
     let zones = *rng.pick(&[[1, 1, 1], [1, 1, 1], [1, 1, 1], [2, 1, 1], [2, 2, 1], [2, 2, 2]]).expect("not empty");
     let heartbeat_ms = *rng.pick(&[100, 250, 250, 250]).expect("not empty");

@@ -7,19 +7,15 @@
 //! disk holds.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use braid_client::{Client, ClientOptions, ConsumerOptions, ProducerOptions, PutRecord, StreamSettings};
+use braid_client::{Client, ConsumerOptions, ProducerOptions, PutRecord, StreamSettings};
 use braid_env::disk::sim::Survive;
-use braid_env::seam::Seams;
 use braid_env::{task, time};
 
-use crate::executor::{Executor, Stuck};
-use crate::leaks;
-use crate::network::Network;
 use crate::rng::Rng;
+use crate::scene::{Scene, connect};
 use crate::world::{Crash, EPOCH_MS, Topology, World};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -69,59 +65,11 @@ pub struct Week {
 
 /// Simulates the week of `seed`.
 pub fn run(seed: u64) -> Week {
-    leaks::begin(seed);
-    let executor = Executor::new(Rng::of(seed, "executor").u64());
-    let network = Network::new(executor.clone(), seed);
-    let topology = Topology {
-        zones: [1, 1, 1],
-        groups: 1,
-        shards_per_group: 0,
-        heartbeat_ms: 250,
-        election_ms: (750, 1_200),
-        mixed_timeouts: false,
-        read_lease: true,
-        segment_bytes: 256 << 10,
-        cache_bytes: 1 << 20,
-        retention_floor_ms: HOUR_MS,
-        trim_every_ms: 60_000,
-        forget_grace_ms: HOUR_MS,
-        upgraded: false,
-    };
-    let world = World::new(executor.clone(), network.clone(), seed, topology);
-    let host = network.add_host(Ipv4Addr::new(10, 0, 9, 1).into());
-    let pid = executor.new_process(Duration::from_secs(1));
-    let clients = Seams::real()
-        .with_host(network.interface(host, pid))
-        .with_seed(Rng::of(seed, "clients").u64())
-        .with_wall_clock(&world.wall_clock());
-    let week = Arc::new(Mutex::new(Week::default()));
-    let scene = {
-        let (world, week) = (world.clone(), week.clone());
-        async move {
-            for node in world.nodes() {
-                world.start(node);
-            }
-            task::spawn(trouble(world.clone(), seed));
-            let living = {
-                let _here = clients.enter();
-                task::spawn(live(world, week))
-            };
-            if let Err(died) = living.await {
-                assert!(!died.is_panic(), "the week's clients panicked: {died}");
-            }
-        }
-    };
-    let limit = Duration::from_millis((HOURS + 2) * HOUR_MS);
-    let outcome = executor.block_on(world.seams_of_the_simulator(), limit, scene);
+    let (scene, week) = (Scene::new(seed, Topology::production()), Arc::new(Mutex::new(Week::default())));
+    let (world, limit) = (scene.world.clone(), Duration::from_millis((HOURS + 2) * HOUR_MS));
+    let outcome = scene.play(limit, trouble(world.clone(), seed), live(world, week.clone()));
     let mut week = std::mem::take(&mut *week.lock().unwrap_or_else(PoisonError::into_inner));
-    match outcome {
-        Ok(()) => {}
-        Err(Stuck::TimeUp) => week.wrong.push("the week did not come to its end".into()),
-        Err(stuck) => week.wrong.push(format!("the week got stuck: {stuck:?}")),
-    }
-    week.wrong.extend(executor.panics().into_iter().map(|(at, _, why)| format!("a panic at {at} ns: {why}")));
-    executor.clear();
-    world.clear();
+    week.wrong.extend(outcome.err());
     week
 }
 
@@ -150,12 +98,7 @@ fn now_ms() -> u64 {
 }
 
 async fn live(world: World, week: Arc<Mutex<Week>>) {
-    let client = loop {
-        match Client::connect(world.endpoints(), ClientOptions::default()).await {
-            Ok(client) => break client,
-            Err(_) => time::sleep(Duration::from_secs(1)).await, // the nodes are starting
-        }
-    };
+    let client = connect(&world).await;
     let kept = |hours: u64| hours * HOUR_MS;
     let settings = StreamSettings::of_retention(Duration::from_millis(kept(RETENTIONS[0].1)));
     client.create_and_wait_active(STREAM, 1, settings).await.expect("a stream");

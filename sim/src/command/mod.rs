@@ -4,6 +4,7 @@ pub mod corpus;
 pub mod determinism;
 pub mod mutants;
 pub mod run;
+pub mod scale;
 pub mod shrink;
 pub mod tally;
 pub mod week;
