@@ -139,6 +139,26 @@ impl Cluster {
         }
     }
 
+    /// Starts another node with the settings of the last one in its zone, and returns its index. Does not wait for it.
+    pub fn add_node(&mut self) -> usize {
+        let i = self.children.len();
+        let [peer, client] = [(); 2].map(|()| reserve_address().expect("a free port"));
+        let data_dir = self.dir.path().join(format!("node-{}", i + 1));
+        let text = std::fs::read_to_string(self.config(i - NODES)).expect("a configuration");
+        let mut config: toml::Table = text.parse().expect("TOML");
+        config["node_id"] = (i as i64 + 1).into();
+        config["data_dir"] = data_dir.to_str().expect("UTF-8").into();
+        (config["peer_listen"], config["client_listen"]) = (peer.as_str().into(), client.as_str().into());
+        std::fs::write(self.config(i), config.to_string()).expect("a configuration");
+        std::fs::create_dir(&data_dir).expect("a directory for the node's data");
+        self.peers.push(peer);
+        self.clients.push(client);
+        self.data_dirs.push(data_dir);
+        self.children.push(None);
+        self.start_node(i);
+        i
+    }
+
     /// Starts all nodes and waits until they serve requests.
     pub async fn start_all(&mut self) {
         let nodes: Vec<usize> = (0..self.children.len()).collect();

@@ -4,7 +4,7 @@
 //!
 //! The other modules run plain clusters on loopback, for the tests in `cli/tests`, for `benches/` and for measurements.
 //! [`cluster`] starts and kills nodes. [`load`] writes, reads and notes every outcome, and [`history`] checks that.
-//! [`reshard`] splits and merges shards meanwhile. [`soak`], [`once`], [`overload`] and [`limits`] are complete runs.
+//! [`reshard`] splits and merges shards meanwhile. [`soak`], [`once`], [`elastic`], [`overload`] and [`limits`] are complete runs.
 //!
 //! Invariant: a history contains only what a client really learned. A record whose outcome is *unknown* may be in the
 //! stream or not, and the checkers accept both.
@@ -13,6 +13,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod cluster;
+pub mod elastic;
 pub mod harness;
 pub mod history;
 pub mod hostile;

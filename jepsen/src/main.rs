@@ -11,7 +11,7 @@ use std::time::Duration;
 use braid_jepsen::harness::nemesis::Fault;
 use braid_jepsen::harness::plan::Options;
 use braid_jepsen::limits::Measured;
-use braid_jepsen::{harness, limits, once, overload, soak};
+use braid_jepsen::{elastic, harness, limits, once, overload, soak};
 use clap::{Parser, ValueEnum};
 use comfy_table::{Table, presets};
 
@@ -63,6 +63,15 @@ enum Command {
         /// Records per second
         #[arg(long, default_value_t = 8_000)]
         rate: u64,
+    },
+    /// Grow a cluster of three nodes under load, move shards, and shrink it again
+    Elastic {
+        /// The cluster's largest size
+        #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(4..=24))]
+        nodes: u32,
+        /// Moves of single shards, whose pauses are measured
+        #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=240))]
+        moves: u32,
     },
     /// Send twice as many records as the nodes can take, with hostile clients beside
     Overload {
@@ -147,6 +156,9 @@ async fn run(command: Command, braid: Option<PathBuf>) -> anyhow::Result<bool> {
             let (duration, kill_every) = (Duration::from_secs_f64(minutes * 60.0), Duration::from_secs_f64(kill_every));
             told_once(&once::run(&binary, once::Plan { duration, kill_every, rate }).await)
         }
+        Command::Elastic { nodes, moves } => {
+            told_elastic(&elastic::run(&binary, nodes as usize, moves as usize).await?)
+        }
         Command::Overload { minutes } => {
             told_overload(&overload::run(&binary, Duration::from_secs_f64(minutes * 60.0)).await)
         }
@@ -198,17 +210,32 @@ fn told_soak(report: &soak::Report) -> bool {
     );
     println!("{} records put, {} acknowledged", report.writes.len(), report.acked());
     println!("{} read beside the writers, {} afterwards", report.read.0, report.read.1);
+    told_waits(&report.waits(), &report.violations)
+}
+
+fn told_elastic(report: &elastic::Report) -> bool {
+    println!("every node led shards {:.1?} after the rebalance; the drains took {:.1?}", report.spread, report.drained);
+    println!("{} records put, {} acknowledged", report.put, report.acknowledged);
+    told_waits(&report.waits, &report.violations)
+}
+
+/// Returns whether there are no violations.
+fn told_waits(rows: &[soak::Waits], violations: &[String]) -> bool {
     let mut waits = table(&["a writer's longest wait, ms", "events", "median", "p90", "p99", "longest"]);
-    for it in report.waits() {
+    for it in rows {
         let [median, p90, p99, longest] = [0.5, 0.9, 0.99, 1.0].map(|q| ms(it.quantile(q)));
         waits.add_row([it.at.to_string(), it.events().to_string(), median, p90, p99, longest]);
     }
     println!("{waits}");
-    for wrong in report.violations.iter().take(20) {
+    told_violations(violations)
+}
+
+fn told_violations(violations: &[String]) -> bool {
+    for wrong in violations.iter().take(20) {
         println!("WRONG: {wrong}");
     }
-    println!("{} violations", report.violations.len());
-    report.violations.is_empty()
+    println!("{} violations", violations.len());
+    violations.is_empty()
 }
 
 fn told_once(report: &once::Report) -> bool {
@@ -223,11 +250,7 @@ fn told_once(report: &once::Report) -> bool {
         waits.add_row([it.at.to_string(), it.events().to_string(), median, p90, longest]);
     }
     println!("{waits}");
-    for wrong in report.violations.iter().take(20) {
-        println!("WRONG: {wrong}");
-    }
-    println!("{} violations", report.violations.len());
-    report.violations.is_empty()
+    told_violations(&report.violations)
 }
 
 fn told_overload(report: &overload::Report) -> bool {
@@ -250,11 +273,7 @@ fn told_overload(report: &overload::Report) -> bool {
     for (kind, times) in &report.hostility {
         println!("{times} {}", kind.about());
     }
-    for wrong in report.violations.iter().take(20) {
-        println!("WRONG: {wrong}");
-    }
-    println!("{} violations", report.violations.len());
-    report.violations.is_empty()
+    told_violations(&report.violations)
 }
 
 /// How far a shard's rate may be from its limit while it has a leader. Counting whole responses costs a few percent.

@@ -86,7 +86,7 @@ pub async fn run(binary: &Path, plan: Plan) -> Report {
 
 /// Compares the reader that ran during the writes (`beside`) with the later one. The later one must have read the same
 /// records, and at most its own end marks in addition.
-fn same(beside: &[Read], afterwards: &[Read]) -> Vec<String> {
+pub(crate) fn same(beside: &[Read], afterwards: &[Read]) -> Vec<String> {
     let sorted = |reads: &[Read]| {
         let mut sorted: Vec<_> = reads.iter().map(|it| (it.shard.clone(), it.offset, it.key.clone(), it.n)).collect();
         sorted.sort();
@@ -115,19 +115,20 @@ impl Report {
         let all = || self.changes.splits.iter().chain(&self.changes.merges);
         let undisturbed = |changes: &[crate::reshard::Change]| {
             let alone = changes.iter().filter(|it| !near_a_kill(it.from, it.to));
-            alone.map(|it| self.longest(|key| it.keys.contains(key), it.from, it.to)).collect()
+            alone.map(|it| longest(&self.writes, |key| it.keys.contains(key), it.from, it.to)).collect()
         };
         // For comparison: the same length of time and the same keys, just before the change.
         let quiet = all().filter(|it| !near_a_kill(it.from, it.to)).filter_map(|it| {
             let to = it.from.checked_sub(Duration::from_millis(50))?;
             let from = to.checked_sub(it.to - it.from)?;
             let calm = !all().any(|other| other.from < to && from < other.to) && !near_a_kill(from, to);
-            calm.then(|| self.longest(|key| it.keys.contains(key), from, to))
+            calm.then(|| longest(&self.writes, |key| it.keys.contains(key), from, to))
         });
         let quiet = quiet.collect();
         let disturbed = all().filter(|it| near_a_kill(it.from, it.to));
-        let disturbed = disturbed.map(|it| self.longest(|key| it.keys.contains(key), it.from, it.to)).collect();
-        let kills = self.kills.iter().map(|at| self.longest(|_| true, *at, *at + AFTERMATH)).collect();
+        let disturbed =
+            disturbed.map(|it| longest(&self.writes, |key| it.keys.contains(key), it.from, it.to)).collect();
+        let kills = self.kills.iter().map(|at| longest(&self.writes, |_| true, *at, *at + AFTERMATH)).collect();
         vec![
             Waits::new("no change, all nodes up", quiet),
             Waits::new("split, all nodes up", undisturbed(&self.changes.splits)),
@@ -136,13 +137,13 @@ impl Report {
             Waits::new("kill -9", kills),
         ]
     }
+}
 
-    /// The longest wait for an acknowledgement, of the records that match `keys` and waited between `from` and `to`.
-    fn longest(&self, keys: impl Fn(HashKey) -> bool, from: Instant, to: Instant) -> Duration {
-        let met = self.writes.iter().filter(|it| it.put < to && from < it.known);
-        let met = met.filter(|it| keys(HashKey::of_partition_key(&it.key)));
-        met.map(|it| it.known - it.put).max().unwrap_or_default()
-    }
+/// The longest wait for an acknowledgement, of the records that match `keys` and waited between `from` and `to`.
+pub(crate) fn longest(writes: &[Write], keys: impl Fn(HashKey) -> bool, from: Instant, to: Instant) -> Duration {
+    let met = writes.iter().filter(|it| it.put < to && from < it.known);
+    let met = met.filter(|it| keys(HashKey::of_partition_key(&it.key)));
+    met.map(|it| it.known - it.put).max().unwrap_or_default()
 }
 
 /// How long writers waited for acknowledgements: a wait for each event of one kind.

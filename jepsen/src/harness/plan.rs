@@ -77,7 +77,7 @@ impl Preset {
             // overload it.
             Preset::Ci => Defaults {
                 workloads: &[Append, Bulk, Idempotent, Conditional, Groups, Timestamps, Leases, Delivery],
-                faults: "halves,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,disk-full+delay".into(),
+                faults: "halves,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,shard-moves+kill,disk-full+delay".into(),
                 fault_seconds: 6,
                 calm_seconds: 2,
                 pace_ms: 800,
@@ -304,6 +304,9 @@ impl Plan {
         match fault {
             Fault::Ring if self.nodes < 5 => Some("--nodes 5"),
             Fault::Rollback if self.released.is_none() => Some("--released"),
+            Fault::ShardMoves | Fault::Resize | Fault::LostNode | Fault::LostLog if self.released.is_some() => {
+                Some("a run without --released, for feature level 10")
+            }
             Fault::Mtu | Fault::Loss if self.rootless => Some("root without --rootless, for nftables"),
             Fault::NoMemory if self.rootless => Some("root without --rootless, for control groups"),
             _ if fault.needs_disks() && self.rootless => Some("root without --rootless, for loop devices"),

@@ -72,7 +72,11 @@ async fn refuses(testbed: &Testbed, node: &Node, path: &Path, exits_before: u32)
     }
     let details = testbed.client.node_status(&node.address).await?.details;
     let mut failed = details.iter().flat_map(|details| &details.failed_replicas);
-    if failed.any(|replica| replica.remedy == ReplicaRemedy::Rebuild && directory.ends_with(replica.group.to_string()))
+    // It rebuilds a data group's replica, unless a release has written its configuration.
+    let stays_closed = testbed.plan.released.is_some() || directory.ends_with("groups/0");
+    if stays_closed
+        && failed
+            .any(|replica| replica.remedy == ReplicaRemedy::Rebuild && directory.ends_with(replica.group.to_string()))
     {
         return Ok(true);
     }

@@ -3,6 +3,7 @@
 //! Invariant: a fault repairs what it broke, and reports a measured effect. It leaves recovery to the nodes.
 
 mod corruption;
+mod elasticity;
 mod membership;
 mod network;
 mod process;
@@ -82,6 +83,14 @@ pub enum Fault {
     Membership,
     /// One node runs the program of --released
     Rollback,
+    /// The shards of all workloads move between Raft groups, again and again
+    ShardMoves,
+    /// A new node gets new Raft groups and shards, is killed meanwhile, and is drained again
+    Resize,
+    /// A new node takes over a node's replicas, and dies for good: the cluster must rebuild them by itself
+    LostNode,
+    /// One replica's log is deleted: its node must rebuild it
+    LostLog,
 }
 
 impl fmt::Display for Fault {
@@ -112,9 +121,9 @@ impl Fault {
         match self {
             Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
             ClockStep | ClockStrobe => Layer::Clock,
-            Membership => Layer::Membership,
+            Membership | ShardMoves | Resize | LostNode => Layer::Membership,
             Kill | Pause | PowerLoss | StaleMajority | BitFlip | MisdirectedWrite | LostIndex | DiskFull | DiskHang
-            | DiskFailure | FsyncError | NoDescriptors | NoMemory | Rollback => Layer::Machine,
+            | DiskFailure | FsyncError | NoDescriptors | NoMemory | Rollback | LostLog => Layer::Machine,
         }
     }
 
@@ -154,6 +163,10 @@ impl Fault {
             BitFlip | MisdirectedWrite => corruption::overwrite(turn, self == BitFlip).await,
             LostIndex => corruption::delete_index(turn).await,
             Membership => membership::replace_and_restore(turn).await,
+            ShardMoves => elasticity::move_shards(turn).await,
+            Resize => elasticity::grow_and_shrink(turn).await,
+            LostNode => elasticity::lose_node(turn).await,
+            LostLog => elasticity::lose_log(turn).await,
         }
     }
 }

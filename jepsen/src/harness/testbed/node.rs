@@ -24,16 +24,16 @@ use super::network::Network;
 use super::shim::{Shim, Word};
 use crate::cluster::signal;
 use crate::harness::history::Recorder;
+use crate::harness::nemesis::Fault;
 use crate::harness::plan::Plan;
 
 /// Short segments, so that logs roll over during a run. No throttling, because the readers poll more than Kinesis
-/// allows. The workloads' small streams cross Raft groups, as large ones do by default.
+/// allows.
 const SETTINGS: &str = r#"
     memory_bytes = "1GiB"
     segment_bytes = "32MiB"
     disk_reserve_bytes = "128MiB"
     throttle = false
-    shards_per_group = 1
     metrics_listen = "off"
 "#;
 
@@ -209,6 +209,13 @@ fn adapt(mut config: Table, folder: &Path, data_dir: &Path, site: &Site<'_>) -> 
     }
     let host = site.network.host(site.host);
     config.extend(SETTINGS.parse::<Table>()?);
+    // The workloads' small streams cross Raft groups, as large ones do by default, and as all do in a release.
+    if site.plan.released.is_none() {
+        config.insert("shards_per_group".into(), 1.into());
+    }
+    if site.plan.schedule.faults().any(|fault| fault == Fault::LostNode) {
+        config.insert("replace_after".into(), "20s".into());
+    }
     config.insert("data_dir".into(), text(&data_dir.display()));
     config.insert("client_listen".into(), text(&host.client));
     config.insert("peer_listen".into(), text(&host.peer_listen));

@@ -1,7 +1,7 @@
 //! After the last fault, reads every shard from each of its replicas.
 //!
 //! A follower forwards reads to its leader, so reading through every node would compare the leader with itself.
-//! Instead, each replica is made the leader in turn.
+//! Instead, each replica is made the leader in turn. Sealed extents come from whichever replica leads their group then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +16,15 @@ use crate::harness::testbed::{Testbed, retry};
 
 /// Records one [`Action::FinalRead`] for each replica of each shard.
 pub async fn read_every_replica(testbed: &Testbed) -> Result<()> {
+    if testbed.plan.released.is_none() {
+        retry("the shards to stay in their groups", || async {
+            testbed.client.set_balancer(false).await?;
+            let balancer = testbed.client.balancer().await?;
+            ensure!(balancer.moving_shards == 0 && balancer.steps.is_empty(), "{balancer:?}");
+            Ok(())
+        })
+        .await?;
+    }
     let mut shards: BTreeMap<GroupId, Vec<Shard>> = BTreeMap::new();
     for &stream in testbed.plan.workloads.iter().filter(|workload| workload.shards().is_some()) {
         let handle = testbed.client.stream(&stream.to_string());

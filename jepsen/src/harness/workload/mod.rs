@@ -54,7 +54,7 @@ impl fmt::Display for Workload {
 
 impl Workload {
     /// The number of shards that its stream starts with; `None` if it has no stream.
-    fn shards(self) -> Option<u32> {
+    pub fn shards(self) -> Option<u32> {
         match self {
             Workload::Probe => Some(PROBE_SHARDS),
             Workload::Bulk => Some(6),

@@ -1,0 +1,95 @@
+//! Makes shards move, groups come and go, and the cluster heal.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use braid_client::Shard;
+use braid_stream::GroupId;
+use rand::seq::IndexedRandom;
+
+use super::Turn;
+use super::membership::{Guest, drain, emptied_by, member};
+use crate::cluster::BOUND;
+use crate::harness::history::Effect;
+use crate::harness::testbed::retry;
+
+/// Another fault may hold a move up. The cluster completes it all the same.
+const MOVE_WAIT: Duration = Duration::from_secs(3);
+
+pub(super) async fn move_shards(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (plan, began, mut count) = (&turn.testbed.plan, Instant::now(), 0);
+    turn.target = "all streams".into();
+    turn.promise(2, None, false);
+    while began.elapsed() < plan.fault_time || count == 0 {
+        match tokio::time::timeout(MOVE_WAIT, move_one(turn)).await.context("a move takes long").flatten() {
+            Ok(()) => count += 1,
+            Err(error) if count == 0 && began.elapsed() > BOUND => return Err(error),
+            Err(_) => {}
+        }
+        tokio::time::sleep(plan.pace / 2).await;
+    }
+    Ok(Effect { count, unit: "shards moved".into() })
+}
+
+async fn move_one(turn: &mut Turn<'_>) -> Result<()> {
+    let (client, workloads) = (&turn.testbed.client, &turn.testbed.plan.workloads);
+    let streams = Vec::from_iter(workloads.iter().filter(|workload| workload.shards().is_some()));
+    let stream = streams.choose(&mut turn.rng).context("no workload has a stream")?.to_string();
+    let shards = Vec::from_iter(client.list_shards(&stream).await?.into_iter().filter(Shard::is_open));
+    let shard = shards.choose(&mut turn.rng).context("no shard is open")?;
+    let others = Vec::from_iter(
+        turn.testbed.leaders().into_keys().filter(|group| ![GroupId::CATALOG, shard.group].contains(group)),
+    );
+    Ok(client
+        .move_shards(&stream, &[shard.id], *others.choose(&mut turn.rng).context("no other group is known")?)
+        .await?)
+}
+
+pub(super) async fn grow_and_shrink(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (testbed, guest) = (turn.testbed, Guest::join(turn).await?);
+    let rebalance = async {
+        retry("the rebalance to start", || async { Ok(testbed.client.rebalance().await?) }).await?;
+        retry("the rebalance to end", || async {
+            let balancer = testbed.client.balancer().await?;
+            ensure!(!balancer.rebalancing, "{balancer:?}");
+            Ok(())
+        })
+        .await
+    };
+    let resized = async {
+        guest.crash_during(rebalance).await?;
+        drain(testbed, guest.node.id).await
+    };
+    let resized = resized.await;
+    Ok(Effect { count: guest.leave(resized).await?, unit: "replicas on the new node".into() })
+}
+
+pub(super) async fn lose_node(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (testbed, guest) = (turn.testbed, Guest::join(turn).await?);
+    let death = async {
+        ensure!(guest.node.kill().await, "the new node had ended by itself");
+        Ok(())
+    };
+    let healed = async {
+        guest.take_over().await?;
+        emptied_by(testbed, guest.node.id, death).await
+    };
+    let healed = healed.await;
+    Ok(Effect { count: guest.leave(healed).await?, unit: "replicas rebuilt".into() })
+}
+
+pub(super) async fn lose_log(turn: &mut Turn<'_>) -> Result<Effect> {
+    let (testbed, victim) = (turn.testbed, turn.victim());
+    let (node, groups) = (testbed.node(victim), retry("the node's replicas", || member(testbed, victim)).await?.groups);
+    let rebuilds = || anyhow::Ok(node.logged("is being rebuilt from its peers")?.len() as u64);
+    let before = rebuilds()?;
+    node.kill().await;
+    let data_groups = groups.iter().filter(|group| **group != GroupId::CATALOG);
+    let logs = Vec::from_iter(
+        data_groups.map(|group| node.data_dir.join(format!("groups/{group}"))).filter(|log| log.exists()),
+    );
+    logs.choose(&mut turn.rng).map(std::fs::remove_dir_all).transpose()?;
+    node.start(&testbed.plan.braid).await;
+    retry("the replica to be rebuilt", || testbed.check_node(node)).await?;
+    Ok(Effect { count: rebuilds()? - before, unit: "replicas rebuilt".into() })
+}
