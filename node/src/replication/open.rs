@@ -229,9 +229,8 @@ pub async fn open_group(
     drop(turn);
     tracing::info!(group = group.0, "log opened: {recovered:?}");
     braid_probe::opened(group.0, log.last_id().map(|id| id.index.0));
-    if promise.is_none() {
-        refuse_vanished(&log, group, &dir, options).await?;
-    }
+    let floor = promise.as_ref().and_then(Promise::floor);
+    refuse_vanished(&log, floor.map_or(LogIndex(0), |floor| floor.index), group, &dir, options).await?;
     if let Some(promise) = &promise {
         promise.renew(&log).await.map_err(OpenError::at(&dir))?;
     }
@@ -264,7 +263,6 @@ pub async fn open_group(
     if group != GroupId::CATALOG {
         copies.watch(&raft);
     }
-    let floor = promise.and_then(|it| it.floor());
     // Enable elections only here, whether the clock is settled already or not. An earlier version checked the clock
     // twice, for the setting above and here. If the clock was settled in between, the replica never stood for election:
     // simulator, seed 82103586183 of 7e145db.
@@ -282,15 +280,21 @@ pub async fn open_group(
 }
 
 /// Refuses a log that lacks what this node once had. Such a replica would vote for a leader that lacks what it had
-/// confirmed. (One that was moved away, and came back, has kept its promises.)
-async fn refuse_vanished(log: &Log, group: GroupId, dir: &Path, options: &GroupOptions) -> Result<(), OpenError> {
+/// confirmed. An earlier replica's promises cover the entries up to `promised`.
+async fn refuse_vanished(
+    log: &Log,
+    promised: LogIndex,
+    group: GroupId,
+    dir: &Path,
+    options: &GroupOptions,
+) -> Result<(), OpenError> {
     let end = log.last_id().map(|id| id.index);
     let is_new = end.is_none() && log.vote().is_none();
     let mut had = options.reached.get(&group).copied();
     if is_new && group != GroupId::CATALOG {
         had = had.max(options.index.mark(group).map_err(OpenError::at(dir))?);
     }
-    let Some(had) = had.filter(|had| *had > LogIndex(0) && end < Some(*had)) else { return Ok(()) };
+    let Some(had) = had.filter(|had| *had > promised && end < Some(*had)) else { return Ok(()) };
     log.close().await.map_err(OpenError::at(dir))?;
     if is_new {
         disk::remove_dir_all(dir).await.map_err(OpenError::at(dir))?;

@@ -200,7 +200,10 @@ async fn a_group_whose_directory_is_gone_does_not_begin_anew() {
     cluster.stop(2).await;
     let (dir, elsewhere) = (cluster.data_dir(2).join("groups/1"), cluster.data_dir(2).join("moved-by-mistake"));
     fs::rename(&dir, &elsewhere).unwrap();
-    for _ in 0..2 {
+    for had_an_earlier_replica in [false, true] {
+        if had_an_earlier_replica {
+            fs::write(dir.with_extension("left"), r#"{"vote":[1,1],"last":[1,2]}"#).unwrap();
+        }
         cluster.restart(2).await;
         let failed = || cluster.node(2).groups().failures().get(&GROUP).map(|it| it.why.clone());
         let why = eventually("the replica to be refused", failed).await;

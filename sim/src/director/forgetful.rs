@@ -72,7 +72,12 @@ impl Director {
         let unlucky = |n: u64| self.zone_of(n) == self.plan.unlucky_zone;
         let Some(number) = self.any_node(|n| unlucky(n) && self.world.node(n).is_some()) else { return false };
         let reached = self.past_of(number).and_then(|past| past["reached"].as_object().cloned()).unwrap_or_default();
-        let known = reached.iter().filter(|(_, index)| index.as_u64() > Some(0));
+        // The node can tell a loss only beyond the promises of an earlier replica.
+        let promised = |group: &str| {
+            let promise = self.world.machines()[&number].disk.durable(format!("/data/groups/{group}.left"))?;
+            serde_json::from_slice::<Value>(&promise).ok()?["last"][1].as_u64()
+        };
+        let known = reached.iter().filter(|(group, index)| index.as_u64() > promised(group).or(Some(0)));
         let known = known.filter_map(|(group, _)| group.parse().ok()).map(GroupId);
         let groups: Vec<GroupId> = known.filter(|group| self.stores(number, *group)).collect();
         let Some(group) = self.state().rng.pick(&groups).copied() else { return false };
