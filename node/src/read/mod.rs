@@ -162,10 +162,10 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// How far behind the tip the reader is after this chunk, in milliseconds.
+    /// How far behind the tip the reader is after this chunk, in milliseconds. Only 0 at the tip, because readers stop there.
     pub fn behind_ms(&self, now_ms: u64) -> u64 {
         match self.records.runs().last() {
-            Some(last) if !self.at_tip || planted(Bug::BehindAtTip) => now_ms.saturating_sub(last.arrival_ms),
+            Some(last) if !self.at_tip || planted(Bug::BehindAtTip) => now_ms.saturating_sub(last.arrival_ms).max(1),
             _ => 0,
         }
     }

@@ -252,6 +252,6 @@ fn behind_is_zero_at_the_tip() {
     let (records, held) = (&gathered.records, || Part::new(0).hold_nothing());
     let chunk = |at_tip| Chunk { records: records.clone(), next: Offset(1), at_tip, ended: None, held: held() };
     assert_eq!(chunk(false).behind_ms(9_500), 2_500);
-    assert_eq!(chunk(false).behind_ms(1), 0, "a clock behind the stamps");
+    assert_eq!(chunk(false).behind_ms(1), 1, "a clock behind the stamps");
     assert_eq!(chunk(true).behind_ms(9_500), 0);
 }

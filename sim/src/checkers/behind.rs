@@ -46,7 +46,7 @@ fn judge(bounds: &Bounds, read: &Read, view: &ShardView, whole: bool, page: &Pag
         return (said > 0).then(|| "no record was given, so it is at the tip".to_owned());
     };
     let end = last.offset() + 1;
-    let most = bounds.clock_max_ms(page.returned).saturating_sub(last.arrival_ms);
+    let most = bounds.clock_max_ms(page.returned).saturating_sub(last.arrival_ms).max(1);
     if said > most {
         return Some(format!("the newest record given is at most {most} ms old"));
     }
@@ -58,7 +58,7 @@ fn judge(bounds: &Bounds, read: &Read, view: &ShardView, whole: bool, page: &Pag
     }
     // The library passes on what a node said earlier, perhaps much earlier.
     let known = read.how == ReadKind::Poll && view.next_at_least(page.invoked) > end;
-    let least = bounds.clock_min_ms(page.invoked).saturating_sub(last.arrival_ms);
+    let least = bounds.clock_min_ms(page.invoked).saturating_sub(last.arrival_ms).max(1);
     (known && said < least).then(|| format!("offset {end} was there, and the newest given is {least} ms old"))
 }
 

@@ -397,7 +397,7 @@ impl Model {
         let end = next.min(from + limit);
         let records = shard.records[from as usize..end as usize].to_vec();
         let behind_ms = match records.last() {
-            Some(last) if end < next && !tip => clock_ms.saturating_sub(last.arrival_ms),
+            Some(last) if end < next && !tip => clock_ms.saturating_sub(last.arrival_ms).max(1),
             _ => 0,
         };
         let before = end.checked_sub(1).map(|last| shard.records[last as usize].number);

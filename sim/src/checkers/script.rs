@@ -182,7 +182,7 @@ impl Script {
 
     pub(super) fn page(&self, iterator: OpId, limit: u32, records: &[Seen]) {
         let behind = records.last().filter(|last| last.offset() + 1 < self.next.load(Ordering::Relaxed));
-        self.page_behind(iterator, limit, records, behind.map_or(0, |last| self.now_ms() - last.arrival_ms));
+        self.page_behind(iterator, limit, records, behind.map_or(0, |last| (self.now_ms() - last.arrival_ms).max(1)));
     }
 
     pub(super) fn page_behind(&self, iterator: OpId, limit: u32, records: &[Seen], behind_ms: u64) {
