@@ -151,7 +151,8 @@ async fn a_shared_or_corrupt_checkpoint_is_refused_and_a_lost_one_loses_nothing(
     fs::remove_file(stored).unwrap();
     host.append("app.log", "b\n");
     host.start();
-    assert_eq!(host.sent(), ["a\n", "a\n", "b\n"]);
+    let sent = host.sent();
+    assert!(sent == ["a\n", "a\n", "b\n"], "{sent:?}, then {:?}; the log: {:?}", host.records("s"), host.log());
 }
 
 #[tokio::test]
