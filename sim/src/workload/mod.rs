@@ -157,9 +157,8 @@ pub async fn run(
     for it in &spec.keepers {
         tasks.push(task::spawn(keeper::work(Actor::new(&scene, &it.client, 0), it.clone())));
     }
-    for mover in &spec.movers {
-        tasks.push(task::spawn(mover::work(Actor::new(&scene, &mover.client, 0), mover.clone())));
-    }
+    let movers = spec.movers.iter().map(|mover| mover::work(Actor::new(&scene, &mover.client, 0), mover.clone()));
+    tasks.extend(movers.map(task::spawn));
     for contender in &spec.contenders {
         tasks.push(task::spawn(contender::work(Actor::new(&scene, &contender.client, 0), contender.clone())));
     }

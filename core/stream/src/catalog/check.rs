@@ -387,9 +387,7 @@ impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Violation::NotInitialised => write!(f, "the catalog has content but no cluster"),
-            Violation::NameMismatch { name } => {
-                write!(f, "name {name} and its stream do not agree")
-            }
+            Violation::NameMismatch { name } => write!(f, "name {name} and its stream do not agree"),
             Violation::WrongStreamKey { key, id } => write!(f, "stream {id} is filed under {key}"),
             Violation::StreamIdNotBelowNext { stream, next } => {
                 write!(f, "stream id {stream} exists but {next} is the next one")
