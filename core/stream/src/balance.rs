@@ -20,6 +20,7 @@ use crate::catalog_command::CreateGroup;
 use crate::ids::{GroupId, NodeId, ShardId, StreamId};
 use crate::limits::{GROUPS_MAX, Limits};
 use crate::load::Rates;
+use crate::moves::Placement;
 use crate::placement::{place_groups, place_leaders};
 use crate::{Catalog, CatalogCommand};
 use board::Board;
@@ -123,13 +124,13 @@ pub enum Cause {
 impl fmt::Display for Cause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Cause::Retired => f.write_str("their group is retired"),
+            Cause::Retired => f.write_str("the source is retired"),
             Cause::ShortOfSpace(node) => write!(f, "the disk of node {node} is nearly full"),
             Cause::Uneven(node) => write!(f, "node {node} leads more shards than others"),
             Cause::Hot { node, load } => {
                 write!(f, "node {node} leads the load of {} full shards", load.div_ceil(1_000))
             }
-            Cause::Idle => f.write_str("their group is nearly idle, and one group costs less CPU time than two"),
+            Cause::Idle => f.write_str("the source is nearly idle, and one group costs less CPU time than two"),
         }
     }
 }
@@ -157,7 +158,7 @@ impl Step {
         match self {
             Step::AddGroup(_) => "the cluster has more nodes than its groups can use".into(),
             Step::RetireGroup(_) => "the cluster has more groups than its nodes need".into(),
-            Step::RemoveGroup(_) => "it is retired, and retention has removed its last record".into(),
+            Step::RemoveGroup(_) => "it is retired, and has no records".into(),
             Step::MoveShards { why, .. } => why.to_string(),
         }
     }
@@ -256,7 +257,20 @@ impl Survey {
 
 /// The node that should lead each group. Retired groups take no writes, so they don't displace the others.
 pub fn leaders(catalog: &Catalog) -> BTreeMap<GroupId, NodeId> {
-    let (retired, active) = catalog.groups().clone().into_iter().partition(|(group, _)| catalog.is_retired(*group));
+    leaders_in(catalog, catalog.groups().clone())
+}
+
+/// The same once all planned moves of replicas are done. Shards that followed each of these would move again and again.
+fn final_leaders(catalog: &Catalog) -> BTreeMap<GroupId, NodeId> {
+    let mut placement = catalog.groups().clone();
+    for planned in catalog.planned_moves(catalog.is_spreading()).moves {
+        placement.entry(planned.group).and_modify(|replicas| *replicas = planned.carry_out(replicas));
+    }
+    leaders_in(catalog, placement)
+}
+
+fn leaders_in(catalog: &Catalog, placement: Placement) -> BTreeMap<GroupId, NodeId> {
+    let (retired, active) = placement.into_iter().partition(|(group, _)| catalog.is_retired(*group));
     [retired, active].iter().flat_map(place_leaders).collect()
 }
 

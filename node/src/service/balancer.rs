@@ -91,7 +91,7 @@ impl Service {
         }
     }
 
-    async fn survey(&self, catalog: &Catalog) -> Survey {
+    pub(super) async fn survey(&self, catalog: &Catalog) -> Survey {
         let call = &Call::of_node(Instant::now() + REPORT);
         let loads = catalog
             .groups()

@@ -117,7 +117,10 @@ impl Service {
         }
         let mut catalog = self.current_catalog(call).await?.state(Catalog::clone);
         if spreads && on {
-            balance::preview(&mut catalog, Survey::default(), History::default(), true); // new groups save copies
+            // Groups that are added or removed save copies. Only a survey tells whether a retired one is empty.
+            let survey =
+                if catalog.unused_groups().is_empty() { Survey::default() } else { self.survey(&catalog).await };
+            balance::preview(&mut catalog, survey, History::default(), true);
         }
         Ok(first(catalog.planned_moves(on).moves))
     }

@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::{Cause, Step, Survey, capacity, leaders};
+use super::{Cause, Step, Survey, capacity, final_leaders};
 use crate::catalog::Hop;
 use crate::ids::{GroupId, NodeId, ShardId};
 use crate::{Catalog, Stream, StreamStatus};
@@ -55,7 +55,7 @@ pub(super) fn can_move(catalog: &Catalog, stream: &Stream) -> bool {
 impl Board {
     pub fn new(catalog: &Catalog, survey: &Survey) -> Board {
         let mut groups = BTreeMap::new();
-        for (group, leader) in leaders(catalog) {
+        for (group, leader) in final_leaders(catalog) {
             let Some(load) = survey.groups.get(&group) else { continue };
             let takes_shards = !catalog.is_retired(group) && survey.short_replica(catalog, group).is_none();
             let size = Size { load: load.total, ..Size::default() };
@@ -89,8 +89,14 @@ impl Board {
 
     /// Moves all shards out of the groups that have a cause, to the nodes with the fewest.
     pub fn vacate(&mut self, cause: impl Fn(GroupId) -> Option<Cause>) {
-        for from in Vec::from_iter(self.groups.keys().copied()) {
-            let Some(why) = cause(from) else { continue };
+        let mut sources = Vec::new();
+        for (&from, bin) in &mut self.groups {
+            if let Some(why) = cause(from) {
+                bin.size.shards -= bin.movable.len() as u64; // they no longer count against their node
+                sources.push((from, why));
+            }
+        }
+        for (from, why) in sources {
             while let Some(last) = self.groups[&from].movable.len().checked_sub(1)
                 && let Some((to, _)) = self.target(&self.by_node(|size| size.shards))
             {

@@ -361,7 +361,7 @@ impl fmt::Display for ReshardError {
             ReshardError::Nothing => write!(f, "no shard is named: nothing to split or merge"),
             ReshardError::NoSuchShard { shard } => write!(f, "{} does not exist", shard.name()),
             ReshardError::Closed { shard } => {
-                write!(f, "{} is closed: only open shards can be split or merged", shard.name())
+                write!(f, "{} is closed: only open shards can be split, merged or moved", shard.name())
             }
             ReshardError::Twice { shard } => write!(f, "{} is named twice", shard.name()),
             ReshardError::SplitKey { shard, at, range } => write!(

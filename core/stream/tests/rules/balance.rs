@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use braid_stream::balance::{self, COOLDOWN_ROUNDS, Cause, GroupLoad, History, IDLE_ROUNDS, Step, Survey};
 use braid_stream::catalog::TopologyChange;
-use braid_stream::catalog_command::SetRebalancing;
+use braid_stream::catalog_command::{SetRebalancing, SetStanding};
 use braid_stream::{CatalogCommand, GroupId, NodeId, ShardId};
 use proptest::prelude::*;
 
@@ -106,6 +106,29 @@ fn a_rebalance_gives_every_node_its_share_as_previewed_and_copies_nothing() {
         );
         assert_eq!(balanced.rebalance(), []);
     }
+}
+
+#[test]
+fn shards_move_once_although_replicas_move_beside_them() {
+    let mut balanced = Balanced::new(&[24]);
+    balanced.cluster.change(TopologyChange::SetBalancer { automatic: false }).unwrap();
+    balanced.cluster.grow_to(6);
+    balanced.rebalance();
+    let move_replicas = |balanced: &mut Balanced| {
+        while let Some(Ok(next)) = balanced.cluster.catalog.next_move() {
+            balanced.cluster.decide(CatalogCommand::BeginMove(next)).unwrap();
+            balanced.cluster.decide(CatalogCommand::EndMove(next)).unwrap();
+            assert_eq!(balanced.run(1, each(0)), [], "after {next}");
+        }
+    };
+    balanced.cluster.drain(4);
+    move_replicas(&mut balanced);
+    balanced.cluster.decide(CatalogCommand::SetStanding(SetStanding { node: NodeId(4), standing: None })).unwrap();
+    balanced.cluster.change(TopologyChange::SetSpreading { on: true }).unwrap();
+    balanced.cluster.decide(CatalogCommand::SetRebalancing(SetRebalancing { on: true })).unwrap();
+    balanced.run(1, each(0));
+    move_replicas(&mut balanced);
+    assert_eq!(balanced.led(), [4; 6]);
 }
 
 #[test]
