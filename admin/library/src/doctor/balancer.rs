@@ -20,11 +20,24 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
         return Vec::new();
     }
     match timeout(FETCH_TIMEOUT, client.balancer()).await {
-        Ok(Ok(status)) => notes(&status),
+        Ok(Ok(status)) => {
+            notes(&status).into_iter().chain(unused_node(facts).filter(|_| !status.rebalancing)).collect()
+        }
         Ok(Err(error)) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
         Ok(Err(error)) => vec![Finding::unexamined("The balancer", &error.to_string())],
         Err(_) => vec![Finding::unexamined("The balancer", "it did not respond in time")],
     }
+}
+
+pub(super) fn unused_node(facts: &Facts) -> Option<Finding> {
+    let (id, _) =
+        facts.nodes.iter().find(|(_, node)| node.answers_peers && !node.draining && node.groups.is_empty())?;
+    Some(Finding {
+        urgency: Urgency::Note,
+        summary: format!("Node {id} has no replicas."),
+        impact: "It stores nothing, and only forwards requests.".into(),
+        steps: vec![Step::run("Unless it is a spare, give it a share:", "braid cluster rebalance")],
+    })
 }
 
 fn notes(status: &BalancerStatus) -> Vec<Finding> {

@@ -283,7 +283,7 @@ fn start_or_remove(id: NodeId) -> Vec<Step> {
 }
 
 fn start_or_replace(facts: &Facts, id: NodeId) -> Vec<Step> {
-    let replace = catalog_first(facts).unwrap_or_else(|| {
+    let replace = catalog_first(facts).or_else(|| quorum_first(facts, id)).unwrap_or_else(|| {
         let (successor, get_it) = successor(facts, id);
         Step::run(
             format!("If its disk is lost, {get_it}give its replicas to node {successor}:"),
@@ -313,6 +313,17 @@ fn catalog_first(facts: &Facts) -> Option<Step> {
         nodes_text(&missing)
     );
     Some(Step::run(instruction, "braid restore DIR --config /etc/braid/node.toml"))
+}
+
+/// What to do if one of the node's groups has no majority, and so can't take a new replica.
+fn quorum_first(facts: &Facts, id: NodeId) -> Option<Step> {
+    let mut known = facts.nodes[&id].groups.iter().filter(|group| facts.groups.contains_key(group));
+    let group = known.find(|group| !state(facts, **group).has_majority())?;
+    let instruction = format!(
+        "It can't be replaced before Raft group {group} has a quorum again. If too many disks are lost for that, make a \
+         backup from the others:"
+    );
+    Some(Step::run(instruction, "braid node salvage --data-dir /var/lib/braid --to DIR"))
 }
 
 /// A node that can take the replicas of `id`. If there is none, the text says how to get one.

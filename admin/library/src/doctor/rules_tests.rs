@@ -180,6 +180,22 @@ const REPLICAS: &[Row] = &[
         &[(Soon, &["node_id = 6", "--from 4 --to 6"]), (Soon, &["node_id = 7", "--from 5 --to 7"])],
     ),
     (
+        "a data group has lost its quorum, and the catalog has not",
+        |facts| {
+            for (old, id, zone) in [(1, 4, "a"), (2, 5, "b")] {
+                facts.join(id, zone);
+                facts.node(old).groups.remove(&GroupId(3));
+                facts.report(old).running.remove(&GroupId(3));
+                facts.node(id).groups.insert(GroupId(3));
+                let members = &mut facts.groups.get_mut(&GroupId(3)).unwrap().members;
+                let member = members.remove(&NodeId(old)).unwrap();
+                members.insert(NodeId(id), member);
+                facts.stop(id);
+            }
+        },
+        &[(Now, &["before Raft group 3 has a quorum"]), (Now, &["braid node salvage"])],
+    ),
+    (
         "a node without replicas is down",
         |facts| {
             facts.join(4, "a");
@@ -301,7 +317,7 @@ const MOVES: &[Row] = &[
             Soon,
             &[
                 "Node 4 in zone a does not answer",
-                "Reads and writes go on. No other replica can move before that of Raft group 2 is there",
+                "Reads and writes go on. Other replicas wait until that of Raft group 2 is there",
                 "Or send the replica of Raft group 2 back to node 1",
                 "braid node drain 1 --cancel && braid node drain 4",
             ],
@@ -548,6 +564,14 @@ fn each_trouble_has_its_finding() {
             assert!(!finding.steps.is_empty(), "{name}: {text}");
         }
     }
+}
+
+#[test]
+fn a_new_node_calls_for_a_rebalance() {
+    let (mut facts, unused) = (well(), crate::doctor::balancer::unused_node);
+    assert_eq!(unused(&facts), None);
+    facts.join(4, "a");
+    assert!(text(&unused(&facts).unwrap()).contains("braid cluster rebalance"));
 }
 
 #[test]
