@@ -55,7 +55,9 @@ pub async fn balancer(client: &Client, args: Balancer, format: Format) -> Result
 
 pub async fn maintenance(client: &Client, args: Maintenance, format: Format) -> Result<(), Failure> {
     client.announce_maintenance(args.duration.unwrap_or_default()).await?;
-    print(&client.balancer().await?, format)
+    let mut status = client.balancer().await?;
+    status.healing_restraint = None; // it was judged before this change
+    print(&status, format)
 }
 
 fn print(status: &BalancerStatus, format: Format) -> Result<(), Failure> {

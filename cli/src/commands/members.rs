@@ -35,7 +35,7 @@ pub enum Command {
     ///   braid node list -o json
     #[command(verbatim_doc_comment)]
     List,
-    /// Move every replica off a node, one at a time, so that it can be removed
+    /// Move every replica off a node, so that it can be removed
     ///
     /// Writers and readers go on. You can interrupt the command: the cluster continues by itself, and
     /// the same command shows its progress again. Until you remove the node, --cancel lets it keep
@@ -189,11 +189,7 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
     let Rebalance { dry_run, cancel, no_wait } = args;
     if cancel {
         client.cancel_rebalance().await?;
-        return Ok(print_result(
-            format,
-            "no more replicas move after the one that is on its way",
-            json!({ "rebalancing": false }),
-        )?);
+        return Ok(print_result(format, "no further moves begin", json!({ "rebalancing": false }))?);
     }
     let spread = match client.plan_spread().await {
         // An older cluster moves only replicas, and an older policy may allow only the rebalance itself.
@@ -211,6 +207,9 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
     let moves = if dry_run { client.plan_rebalance().await? } else { client.rebalance().await? };
     if format == Format::Table {
         print_steps(&spread)?;
+    } else if !spread.steps.is_empty() {
+        let others = "`braid cluster balancer --if-rebalanced -o json` has the other steps";
+        crate::output::print_warning(&format!("only moves of replicas are listed: {others}"), format);
     }
     if format == Format::Json || !moves.is_empty() || spread.steps.is_empty() && spread.waiting_for.is_none() {
         print_moves(&moves, format)?;
@@ -218,7 +217,9 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
     if dry_run || no_wait {
         return Ok(());
     }
-    follow(&client, |view| !view.rebalancing && view.moving.is_none()).await
+    follow(&client, |view| !view.rebalancing && view.moving.is_none()).await?;
+    crate::output::note(format, "The rebalance has ended.");
+    Ok(())
 }
 
 pub async fn safe_to_stop(args: SafeToStop, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
