@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use braid_stream::ids::{Offset, ShardId};
+use serde::{Deserialize, Serialize};
 
 /// Who reads a shard.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reader {
     /// A program, by the name that it gives itself. Programs without a name have an empty one, and count as one.
     Client(String),
@@ -14,7 +15,7 @@ pub enum Reader {
 }
 
 /// Where a reader of a shard is.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReaderPlace {
     pub shard: ShardId,
     pub reader: Reader,
@@ -25,7 +26,7 @@ pub struct ReaderPlace {
     pub silent: Duration,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReaderAt {
     /// The first offset that it has not read.
     Next(Offset),

@@ -9,6 +9,7 @@ use braid_stream::ids::{GroupId, NodeId, ShardId};
 use braid_stream::throttle::Tokens;
 use serde::{Deserialize, Serialize};
 
+use super::ReaderPlace;
 use crate::read::former::{FormerReply, FormerRequest};
 
 /// Each may be repeated. The order of the variants is the format.
@@ -39,8 +40,8 @@ pub struct Transit {
     pub hand_over: HandOver,
     /// By shard index. Empty after a repeated seal: then the shards start with empty buckets, as after a failover.
     pub tokens: BTreeMap<u32, Tokens>,
-    /// Where their readers are, encoded as for other replicas.
-    pub readers: Vec<u8>,
+    /// Where their readers are.
+    pub readers: Vec<ReaderPlace>,
 }
 
 /// The balancer's state and plan.

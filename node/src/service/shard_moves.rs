@@ -26,7 +26,6 @@ use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason, Transit};
 use crate::remote::ask_extents;
 use crate::replication::{CatalogHandle, GroupHandle};
 use crate::throttle::ShardFacts;
-use crate::wire::contents::{from_places, to_places};
 
 /// How long a group's leader may take for one step.
 const STEP: Duration = Duration::from_secs(5);
@@ -158,7 +157,7 @@ impl Service {
         let left = hand_over.shards.iter().map(|moved| &moved.shard).filter(|_| is_new);
         let tokens: BTreeMap<_, _> =
             self.throttle.admit(group, |rates| left.map(|shard| (shard.id.index, rates.depart(shard))).collect());
-        Ok(Transit { hand_over, tokens, readers: to_places(&self.readers.of_shards(&shards)).into() })
+        Ok(Transit { hand_over, tokens, readers: self.readers.of_shards(&shards) })
     }
 
     async fn open_extents(&self, group: &GroupHandle, settings: &SetSettings, transit: &Transit) -> Result<(), Error> {
@@ -186,7 +185,7 @@ impl Service {
             hand_over: transit.hand_over.clone(),
         };
         self.change_extents(group, ExtentCommand::Open(open)).await?;
-        self.learn_readers(group.id(), from_places(&transit.readers).map_err(Error::lost)?);
+        self.learn_readers(group.id(), transit.readers.clone());
         Ok(())
     }
 
