@@ -103,6 +103,12 @@ mod tests {
         let mut shards = script.facts();
         shards[1].group = 2;
         script.list_as(shards);
+        only(&[], script.finish(&[]));
+
+        let script = Script::new(2);
+        let mut shards = script.facts();
+        (shards[0].range, shards[1].range) = (shards[1].range, shards[0].range);
+        script.list_as(shards);
         only(&["ranges"], script.finish(&[]));
     }
 

@@ -12,7 +12,7 @@ async fn incremental_backups_have_all_extents_and_the_balancers_setting() {
     run(&old, &["stream", "create", "s", "--shards", "1"], 0);
     assert_eq!(run(&old, &["cluster", "balancer"], 0), "balancer: on\nplan: nothing to do\n");
     assert!(run(&old, &["cluster", "maintenance", "--for", "4h"], 0).contains("maintenance: ends in"));
-    assert!(run(&old, &["cluster", "maintenance", "--for", "8d"], 4).contains("at most 7 days"));
+    assert!(run(&old, &["cluster", "maintenance", "--for", "8d"], 2).contains("at most 7 days"));
     assert!(run(&old, &["shard", "move", "s", "0", "--to-group", "3"], 3).contains("no data group 3"));
     run(&old, &["cluster", "balancer", "off"], 0);
     for (record, group) in [("a", "2"), ("b", "1"), ("c", "2")] {
