@@ -25,11 +25,11 @@ fn with_records(count: u64) -> Cluster {
     cluster
 }
 
-fn producer(name: &str) -> ProducerName {
+pub fn producer(name: &str) -> ProducerName {
     ProducerName::parse(name).unwrap()
 }
 
-fn numbered(name: &str, epoch: u64, number: u64) -> Terms {
+pub fn numbered(name: &str, epoch: u64, number: u64) -> Terms {
     let (producer, range) = (producer(name), HashRange::FULL);
     Terms {
         next: None,
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// Returns the record's offset and time.
-    fn append(&mut self, group: GroupId, time_ms: u64, terms: Terms) -> Result<(u64, u64), Refused> {
+    pub fn append(&mut self, group: GroupId, time_ms: u64, terms: Terms) -> Result<(u64, u64), Refused> {
         let mut batch = BatchBuilder::new(time_ms);
         batch.push_slice(
             SHARD,
@@ -115,7 +115,7 @@ impl Cluster {
         [(orders.hop.from, ExtentCommand::Seal(orders.seal)), (to, open)]
     }
 
-    fn trim(&mut self, group: GroupId, at_ms: u64, shards: Vec<ShardTrim>) -> Applied {
+    pub fn trim(&mut self, group: GroupId, at_ms: u64, shards: Vec<ShardTrim>) -> Applied {
         self.apply(group, GroupCommand::Trim(Trim { at_ms, through: None, shards }))
     }
 
@@ -225,6 +225,7 @@ fn a_former_home_keeps_records_until_it_is_told_and_remembers_the_shard_for_a_da
     for (horizon, trimmed, stored) in [(2, 2, 1), (1, 2, 1), (9, 3, 0)] {
         assert_eq!(cluster.follow(FIRST, horizon), ExtentsChanged::Trimmed(below(trimmed)));
         assert_eq!(cluster.groups[&FIRST].stored_shards().count(), stored);
+        assert!(cluster.groups[&FIRST].departed().all(|moved| moved.extents.is_empty()), "the hand-over is dropped");
     }
     cluster.trim(FIRST, DROPPED_MS - 1, vec![]);
     let late = GroupCommand::OpenShards(OpenShards { at_ms: 0, shards, producers: vec![], only_producer: None });

@@ -205,6 +205,7 @@ fn an_expiry_and_a_deletion_reach_the_catalog_and_all_groups() {
         (2 * RETENTION_MS_DEFAULT, history.stream().shards[&0].group, history.stream().shard_id(0));
     history.decide(CatalogCommand::ForgetShards(ForgetShards { at_ms, stream: STREAM, shards: vec![0] }));
     history.apply(group, GroupCommand::ForgetShards(command::ForgetShards { at_ms, shards: vec![shard] }));
+    assert!(history.groups[group.0 as usize - 1].last().unwrap().forgotten_shards(STREAM).eq([0]));
     history.check(&[0]);
     history.decide(delete_stream("s"));
     for group in [1, 2] {
