@@ -35,11 +35,11 @@ impl LeaderHints {
         hint.leader = leader;
     }
 
-    /// Records a node's own claim. One that was heard before does not replace a redirect, which may be newer.
+    /// Records a node's own claim. It replaces a redirect, which may have named the leader of a moved shard's new group.
     pub fn claim(&self, group: GroupId, leader: NodeId, term: Term) {
         let mut hints = self.0.lock().expect("no panic while locked");
         let hint = hints.entry(group).or_default();
-        if hint.claimed < Some(term) || hint.claimed == Some(term) && hint.leader.is_none() {
+        if hint.claimed <= Some(term) {
             (hint.leader, hint.claimed) = (Some(leader), Some(term));
         }
     }
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_newer_claim_replaces_a_known_leader() {
+    fn the_newest_terms_claim_replaces_any_other_hint() {
         let (hints, group) = (LeaderHints::default(), GroupId(1));
         let after_claim = |node, term| {
             hints.claim(group, NodeId(node), Term(term));
@@ -64,7 +64,7 @@ mod tests {
         };
         assert_eq!([after_claim(1, 5), after_claim(2, 4), after_claim(2, 6)], [1, 1, 2]);
         hints.learn(group, Some(NodeId(3)));
-        assert_eq!(after_claim(2, 6), 3);
+        assert_eq!([after_claim(1, 5), after_claim(2, 6)], [3, 2]);
         hints.learn(group, None);
         assert_eq!(after_claim(2, 6), 2);
     }
