@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use braid_client::{Client, HashRange, NodeId, StreamSettings};
+use braid_client::{Client, HashKey, HashRange, NodeId, StreamSettings};
 use futures_util::future::try_join_all;
 
 use crate::cluster::{Cluster, NODES};
 use crate::harness::testbed::retry;
-use crate::history::Seen;
+use crate::history::{Seen, Write};
 use crate::load::{Load, Reading, open_shards, read_all, violations};
 use crate::reshard::Change;
 use crate::soak::{Waits, longest, same};
@@ -19,8 +19,6 @@ use crate::soak::{Waits, longest, same};
 const STREAM: &str = "sensors";
 const SHARDS: u32 = 24;
 const WRITERS: usize = 96;
-/// Time between two records of a writer.
-const PACE: Duration = Duration::from_millis(50);
 /// Time between two moves. It is the control: the same keys without a move.
 const CALM: Duration = Duration::from_millis(150);
 
@@ -36,20 +34,21 @@ pub struct Report {
     pub waits: Vec<Waits>,
 }
 
-pub async fn run(binary: &Path, nodes: usize, moves: usize) -> Result<Report> {
+pub async fn run(binary: &Path, nodes: usize, moves: usize, rate: u32) -> Result<Report> {
     let mut cluster = Cluster::start(binary, "").await;
     let client = cluster.client().await;
     client.create_and_wait_active(STREAM, SHARDS, StreamSettings::default()).await?;
     let beside = Reading::start(&client, STREAM).await;
-    let load = Load::start(&client, STREAM, "w", WRITERS, PACE).await;
+    let load = Load::start(&client, STREAM, "w", WRITERS, Duration::from_secs(WRITERS as u64) / rate).await;
 
     let added: Vec<usize> = (NODES..nodes).map(|_| cluster.add_node()).collect();
     cluster.serving(&added).await;
     let rebalance = timed(HashRange::FULL, spread(&client, nodes)).await?;
-    let (calm, moved) = move_shards(&client, moves).await?;
+    let mut writes = Vec::new();
+    let (calm, moved) = move_shards(&client, moves, &mut writes).await?;
     let ids = || added.iter().map(|i| NodeId(*i as u64 + 1));
     let drains = timed(HashRange::FULL, drain(&client, ids().collect())).await?;
-    let writes = load.stop().await;
+    writes.extend(load.stop().await);
     added.iter().for_each(|i| cluster.kill(*i));
     try_join_all(ids().map(|node| client.remove_node(node))).await?;
 
@@ -95,18 +94,23 @@ async fn spread(client: &Client, nodes: usize) -> Result<()> {
 }
 
 /// Rotates the shards through their groups, so the load stays even. Returns the times before the moves, and the moves.
-async fn move_shards(client: &Client, count: usize) -> Result<(Vec<Change>, Vec<Change>)> {
+async fn move_shards(client: &Client, count: usize, writes: &mut Vec<Write>) -> Result<(Vec<Change>, Vec<Change>)> {
     let (mut shards, mut calm, mut moved) = (open_shards(client, STREAM).await, Vec::new(), Vec::new());
     let groups = BTreeSet::from_iter(shards.iter().map(|shard| shard.group));
     for nth in 0..count {
         let shard = &mut shards[nth % SHARDS as usize];
         shard.group = *groups.iter().find(|group| **group > shard.group).or(groups.first()).expect("a group");
+        // One more writer puts to this shard without a break, so that it meets the whole pause.
+        let is_in_shard = |name: &String| shard.keys.contains(HashKey::of_partition_key(&format!("{name}-0")));
+        let name = (0..u32::MAX).map(|salt| format!("probe-{nth}-{salt}")).find(is_in_shard).expect("a key");
+        let probe = Load::start(client, STREAM, &name, 1, Duration::ZERO).await;
         let from = Instant::now();
         tokio::time::sleep(CALM).await;
         let change =
             timed(shard.keys, async { Ok(client.move_shards(STREAM, &[shard.id], shard.group).await?) }).await?;
         calm.push(Change { from, to: from + (change.to - change.from).min(CALM / 2), ..change });
         moved.push(change);
+        writes.extend(probe.stop().await);
     }
     Ok((calm, moved))
 }

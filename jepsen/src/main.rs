@@ -72,6 +72,9 @@ enum Command {
         /// Moves of single shards, whose pauses are measured
         #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=240))]
         moves: u32,
+        /// Single puts per second. More than the machine can take would measure its queues
+        #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(100..=20_000))]
+        rate: u32,
     },
     /// Send twice as many records as the nodes can take, with hostile clients beside
     Overload {
@@ -156,8 +159,8 @@ async fn run(command: Command, braid: Option<PathBuf>) -> anyhow::Result<bool> {
             let (duration, kill_every) = (Duration::from_secs_f64(minutes * 60.0), Duration::from_secs_f64(kill_every));
             told_once(&once::run(&binary, once::Plan { duration, kill_every, rate }).await)
         }
-        Command::Elastic { nodes, moves } => {
-            told_elastic(&elastic::run(&binary, nodes as usize, moves as usize).await?)
+        Command::Elastic { nodes, moves, rate } => {
+            told_elastic(&elastic::run(&binary, nodes as usize, moves as usize, rate).await?)
         }
         Command::Overload { minutes } => {
             told_overload(&overload::run(&binary, Duration::from_secs_f64(minutes * 60.0)).await)
