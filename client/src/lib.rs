@@ -57,6 +57,7 @@ pub use admin::cluster::{
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 pub use admin::copies::{CatalogCopy, LogCopy, LogPosition};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
+pub use admin::keyed::{HomeGroup, HomeUsage};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};
 pub use admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 pub use admin::streams::{

@@ -478,6 +478,8 @@ impl Braid for Node {
         describe_balancer DescribeBalancerRequest DescribeBalancerResponse;
         configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
         move_shards MoveShardsRequest MoveShardsResponse;
+        describe_keyed_state DescribeKeyedStateRequest DescribeKeyedStateResponse;
+        move_keyed_state MoveKeyedStateRequest MoveKeyedStateResponse;
         safe_to_stop SafeToStopRequest SafeToStopResponse;
         stop_node StopNodeRequest StopNodeResponse;
         accept_time AcceptTimeRequest AcceptTimeResponse;

@@ -592,7 +592,13 @@ pub(crate) fn catalog_copy(wire: v1::ReadCatalogResponse) -> CatalogCopy {
 pub(crate) fn log_copy(wire: v1::ReadLogResponse) -> Result<LogCopy, Unreadable> {
     let position = |it: v1::LogPosition| LogPosition { term: it.term, index: it.index };
     let committed = wire.committed.map(position).ok_or_else(|| Unreadable::because("it has no committed entry"))?;
-    Ok(LogCopy { committed, trimmed: wire.trimmed.map(position), state: wire.state, entries: wire.entries })
+    Ok(LogCopy {
+        committed,
+        trimmed: wire.trimmed.map(position),
+        state: wire.state,
+        entries: wire.entries,
+        store_floor: wire.store_floor,
+    })
 }
 
 #[cfg(test)]

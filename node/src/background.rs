@@ -174,6 +174,8 @@ impl Background {
                 .for_each(|| leader.streams_under_way()),
             Job::new("move shards", Scope::CatalogLeader, CHANGED, |stream| service.complete_moves(catalog, StreamId(stream)))
                 .for_each(|| catalog.state(|c| c.shard_moves().keys().map(|stream| stream.0).collect())),
+            Job::new("migrate keyed state", Scope::CatalogLeader, CHANGED, |source| service.complete_migrations(catalog, GroupId(source)))
+                .for_each(|| catalog.state(|c| c.due_migrations().map(|(_, due)| due.hop.from.0).collect())),
             Job::new("spread shards over the nodes", Scope::CatalogLeader, seconds(1), |_| service.spread(catalog)),
             Job::new("balance by load", Scope::CatalogLeader, rounds, |_| service.follow_load(catalog)),
             Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.heal(catalog, self.config.replace_after)),
@@ -202,6 +204,7 @@ impl Background {
             Job::new("tend consumer groups and resources", GroupLeader, seconds(1), |group| self.tend_consumers(catalog, GroupId(group))),
             Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.tell_consumer_groups(catalog, links, GroupId(group))),
             Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.expire_items(GroupId(group))),
+            Job::new("expire and compact the device store", GroupLeader, trims, |group| service.tend_device_store(GroupId(group))),
             Job::new("learn arrival times in sealed extents", GroupLeader, seconds(5), |group| service.learn_arrivals(GroupId(group))),
             Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
             Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.clear_counts(catalog)),

@@ -11,11 +11,13 @@ mod support;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use braid_client::{Client, ClientOptions, GroupId};
 use libtest_mimic::{Arguments, Failed, Trial};
 use support::TestCluster;
 
-/// Functions of clients.py; each runs against its own cluster.
+/// Functions of clients.py; each runs against its own cluster. With the suffix `_while_moving`, shards and keyed state keep moving.
 const SCENARIOS: &[&str] = &[
     "table",
     "life_of_a_stream",
@@ -32,6 +34,7 @@ const SCENARIOS: &[&str] = &[
     "signatures",
     "command_line",
     "lease_tables",
+    "device_store_while_moving",
     "web_identity",
     "key_service",
     "prior_knowledge",
@@ -46,6 +49,7 @@ const GRPC_SCENARIOS: &[&str] = &["grpc_in_python"];
 const EXTENDED_SCENARIOS: &[&str] = &[
     "kcl_polling",
     "kcl_workers",
+    "kcl_workers_while_moving",
     "kcl_2",
     "kcl_2_polling",
     "kcl_2_workers",
@@ -109,7 +113,24 @@ fn program(name: &str) -> Result<(), String> {
     if asked.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&asked.stderr).into_owned()) }
 }
 
-fn run(python: &str, scenario: &str) -> Result<(), Failed> {
+/// Moves half of a group's keyed state, and now and then the shards of the stream `s`, until it is dropped.
+async fn keep_moving(cluster: &TestCluster) {
+    let endpoints = cluster.configs.iter().map(|config| config.client_advertise.clone()).collect();
+    let admin = Client::connect(endpoints, ClientOptions::default()).await.unwrap();
+    for round in 0.. {
+        let [from, to] = [round, round + 1].map(|nth| GroupId(1 + nth % 3));
+        admin.move_keyed_state(from, to, 50).await.unwrap();
+        if round % 20 == 0
+            && let Ok(shards) = admin.list_shards("s").await
+        {
+            admin.move_shards("s", &Vec::from_iter(shards.iter().map(|shard| shard.id)), to).await.unwrap();
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn run(python: &str, name: &str) -> Result<(), Failed> {
+    let scenario = name.trim_end_matches("_while_moving");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     runtime.block_on(async {
         let dir = tempfile::tempdir()?;
@@ -139,7 +160,10 @@ fn run(python: &str, scenario: &str) -> Result<(), Failed> {
             .env("CREDENTIALS", &credentials)
             .env("PROVIDER_KEYS", &provider_keys)
             .env("PYTHONDONTWRITEBYTECODE", "1");
-        let ended = tokio::task::spawn_blocking(move || command.output()).await??;
+        let ended = tokio::select! {
+            ended = tokio::task::spawn_blocking(move || command.output()) => ended??,
+            () = keep_moving(&cluster), if name != scenario => unreachable!("it never ends"),
+        };
         cluster.stop_all().await;
         let said = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
         println!("{said}");

@@ -468,6 +468,8 @@ pub enum Note {
     LeaseRetryRefused { client: ClientId, counter: u64 },
     /// A client has looked for the tag that it had set on the lease table.
     TableTagSeen { client: ClientId, found: bool },
+    /// What a bookkeeper has written, and what it has read or why it was refused.
+    Counters { client: ClientId, expected: Vec<(String, u64)>, found: Result<Vec<(String, u64)>, String> },
     /// The devices' budget refused a table after this many. `has_room`: no budget refused a lease table after that.
     DevicesFull { client: ClientId, tables: usize, has_room: bool },
     /// A call that began at `began_ns` or later has read or written this.

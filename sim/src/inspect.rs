@@ -7,17 +7,17 @@ use std::time::Duration;
 use braid_env::{task, time};
 use braid_log::{CheckpointError, Entry, Log, LogId, LogIndex};
 use braid_node::Node;
-use braid_node::index::RecordIndex;
+use braid_node::index::{GroupRows, RecordIndex};
 use braid_node::replication::{CatalogHandle, GroupReplica, State, checkpoint_state};
 use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{GroupId, NodeId};
-use braid_stream::{BatchView, GroupCommand, ShardState};
+use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::{self, Members};
 use crate::checkers::replicas::{self, Observation};
-use crate::checkers::{kept, resources, rest, settings};
+use crate::checkers::{counters, hand_over, kept, resources, rest, settings};
 use crate::payload::Payload;
 use crate::world::World;
 
@@ -184,13 +184,24 @@ pub async fn settings(world: &World, nodes: &[u64]) -> Vec<Violation> {
     carried_out(|| settings_now(world, nodes)).await
 }
 
-/// Reports what resources still lack or have left behind after two minutes.
+/// Reports what resources still lack or have left behind after two minutes, and migrations that are still not complete.
 pub async fn resources(world: &World, nodes: &[u64]) -> Vec<Violation> {
     let unreconciled = || {
         let running = running(world, nodes);
         let catalog = newest_catalog(&running)?.state(Catalog::clone);
-        let mut replicas = running.iter().filter_map(|(_, node)| node.groups().get(GroupId::PLACES));
-        Some(replicas.find(|replica| replica.is_leader())?.state(|places| resources::unreconciled(&catalog, places)))
+        let at_leader = |group| {
+            let mut replicas = running.iter().filter_map(|(_, node)| node.groups().get(group));
+            Some(replicas.find(|replica| replica.is_leader())?.state(Group::clone))
+        };
+        let homes: Vec<Group> = catalog.keyed_groups().into_iter().map(at_leader).collect::<Option<_>>()?;
+        let mut wrong = resources::unreconciled(&catalog, &homes);
+        let is_settled = |home: &Group| home.slots() == catalog.slots_in(home.id()) && !home.is_migrating();
+        if !catalog.migrations().is_empty() || !homes.iter().all(is_settled) {
+            let what =
+                format!("the slots are not where the catalog has them, with {} migrations", catalog.migrations().len());
+            wrong.push(Violation::new(hand_over::NAME, what));
+        }
+        Some(wrong)
     };
     carried_out(|| unreconciled().unwrap_or_default()).await
 }
@@ -384,12 +395,16 @@ async fn replica_facts(
     Some(match &state {
         State::Data(data) => {
             let checkpoints = of_kind(&checkpoints, |state| match state {
-                State::Data(group) => Some(braid_stream::Group::clone(group)),
+                State::Data(group) => Some(Group::clone(group)),
                 State::Catalog(_) => None,
             });
             let (entries, checkpoints) = (&entries[..], &checkpoints[..]);
             let facts = ReplicaFacts { node: number, group, entries, checkpoints, applied, state: &**data };
-            agreement::check(&facts, Some(index).filter(|_| applied.unwrap_or_default() >= newest))
+            let index = Some(index).filter(|_| applied.unwrap_or_default() >= newest);
+            let rows = index.and_then(|index| {
+                counters::check_rows(number, data, &GroupRows(index, data.id()), log.first_index().0)
+            });
+            agreement::check(&facts, index).into_iter().chain(rows).collect()
         }
         State::Catalog(catalog) => {
             let checkpoints = of_kind(&checkpoints, |state| match state {

@@ -67,7 +67,7 @@ struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
-    /// What to run: swarm, reference, idle, elastic, or the name of one kind of fault to run alone.
+    /// What to run: swarm, reference, idle, elastic, keyed, or the name of one kind of fault to run alone.
     #[arg(long, default_value_t)]
     profile: Profile,
     /// Run the corpus's plan for this bug, which is planted only with `--bug`.

@@ -74,6 +74,8 @@ pub enum Profile {
     Idle,
     /// As `Swarm`, but shards always move, and the cluster always grows, shrinks and heals.
     Elastic,
+    /// As `Swarm`, but keyed state always migrates.
+    Keyed,
     /// As `Swarm`, but with faults of one kind only.
     Only(Kind),
 }
@@ -86,6 +88,7 @@ impl fmt::Display for Profile {
             Profile::Reference => "reference",
             Profile::Idle => "idle",
             Profile::Elastic => "elastic",
+            Profile::Keyed => "keyed",
             Profile::Only(kind) => kind.name(),
         })
     }
@@ -95,11 +98,11 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let known = [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic].into_iter();
+        let known = [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic, Profile::Keyed].into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
-            format!("swarm, reference, idle, elastic, or one kind of fault:\n{}", kinds.join("\n"))
+            format!("swarm, reference, idle, elastic, keyed, or one kind of fault:\n{}", kinds.join("\n"))
         })
     }
 }
@@ -107,9 +110,10 @@ impl FromStr for Profile {
 impl Plan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
-        if profile == Profile::Elastic {
+        if let Profile::Elastic | Profile::Keyed = profile {
+            let fits = if profile == Profile::Elastic { Plan::is_elastic } else { Plan::migrates };
             let mut seeds = Rng::of(seed, "elastic");
-            let plan = std::iter::repeat_with(|| Plan::draw(seeds.u64(), Profile::Swarm)).find(Plan::is_elastic);
+            let plan = std::iter::repeat_with(|| Plan::draw(seeds.u64(), Profile::Swarm)).find(fits);
             return Plan { seed, ..plan.expect("the seeds never end") };
         }
         let mut rng = Rng::of(seed, "plan");
@@ -119,7 +123,7 @@ impl Plan {
         topology.read_lease = profile != Profile::Swarm || !Rng::of(seed, "read lease").chance(100);
         let duration_ms = match profile {
             Profile::Swarm | Profile::Only(_) if rng.chance(30) => rng.within(120_000..=240_000),
-            Profile::Swarm | Profile::Elastic | Profile::Only(_) => rng.within(8_000..=45_000),
+            Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => rng.within(8_000..=45_000),
             Profile::Reference | Profile::Idle => 600_000,
         };
         let unlucky_zone = rng.below(3) as usize;
@@ -154,7 +158,7 @@ impl Plan {
             faults: Vec::new(),
             triggers: Vec::new(),
             workload: match profile {
-                Profile::Swarm | Profile::Elastic | Profile::Only(_) => WorkloadSpec::draw(rng.u64()),
+                Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => WorkloadSpec::draw(rng.u64()),
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),
             },
@@ -166,6 +170,10 @@ impl Plan {
             plan.draw_hand_overs(&mut rng);
         }
         plan
+    }
+
+    fn migrates(&self) -> bool {
+        !self.workload.migrators.is_empty() && !self.faults.is_empty() && self.duration_ms < 60_000
     }
 
     fn is_elastic(&self) -> bool {
@@ -197,7 +205,29 @@ impl Plan {
         self.topology.balance_every_ms = Some(rng.within(500..=2_000));
         self.topology.replace_after_ms = rng.chance(400).then(|| rng.within(1_000..=5_000));
         self.workload.add_hand_overs(rng.u64(), self.topology.groups);
-        for step in STEPS {
+        self.crash_at(&STEPS, rng);
+        if rng.chance(600) {
+            self.draw_migrations(rng);
+        }
+    }
+
+    fn draw_migrations(&mut self, rng: &mut Rng) {
+        const STEPS: [Mark; 8] = [
+            Mark::MigrationBegun,
+            Mark::SlotsFrozen,
+            Mark::ImportedInPieces,
+            Mark::SlotsImported,
+            Mark::MigrationCommitted,
+            Mark::SlotsReleased,
+            Mark::TablesColocated,
+            Mark::StoreCompacted,
+        ];
+        self.workload.add_keyed_state(rng.u64(), self.topology.groups);
+        self.crash_at(&STEPS, rng);
+    }
+
+    fn crash_at(&mut self, steps: &[Mark], rng: &mut Rng) {
+        for step in steps {
             if rng.chance(200) && !self.faults.is_empty() {
                 let trigger = Trigger::Mark { name: step.name().into(), skip: 0 };
                 self.triggers.push(Arming { trigger, ..Trigger::draw(self.duration_ms / 2, rng) });
@@ -389,7 +419,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
     match profile {
         Profile::Reference => return fixed([2, 2, 1], 16),
         Profile::Idle => return fixed([1, 1, 1], 1),
-        Profile::Swarm | Profile::Elastic | Profile::Only(_) => {}
+        Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => {}
     }
     let zones = *rng.pick(&[[1, 1, 1], [1, 1, 1], [1, 1, 1], [2, 1, 1], [2, 2, 1], [2, 2, 2]]).expect("not empty");
     let heartbeat_ms = *rng.pick(&[100, 250, 250, 250]).expect("not empty");

@@ -4,13 +4,18 @@
 //! carried out by groups. So a backup may contain groups that are *ahead* of the catalog by steps of a change that is
 //! under way, because the new cluster repeats these steps. It may not contain groups that know of a change that the
 //! catalog does not. [`Cut::take`] finds such a moment without stopping anybody.
+//!
+//! Consumers' positions must not be ahead of the records, or of the results that they wrote. So the groups with keyed state are cut
+//! first. If there are several, they are cut again for their records, and a restore ignores keyed commands between their two cuts.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_client::{CatalogCopy, Client, GroupId, LogPosition};
 use braid_env::time::{self, Instant};
 use braid_log::Entry;
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::Catalog;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
@@ -77,28 +82,45 @@ pub async fn create(
 struct Cut {
     catalog: CatalogCopy,
     /// Where each group's log ends.
-    ends: Vec<(GroupId, LogPosition)>,
+    ends: BTreeMap<GroupId, End>,
+}
+
+#[derive(Copy, Clone)]
+struct End {
+    index: u64,
+    /// Where its keyed state ends.
+    keyed_index: u64,
+    /// The device store needed the log from here on at that point.
+    store_floor: Option<u64>,
 }
 
 impl Cut {
     /// Reads the catalog, then the end of each log. If the catalog has not changed in the meantime, no group knows more
     /// than it.
     async fn take(client: &Client) -> Result<Cut, BackupError> {
-        let end = async |group: &GroupId| {
-            let end = client.read_log(*group, 0..0, false).await?.committed;
-            Ok::<_, BackupError>((*group, end))
-        };
-        let ends = |groups: Vec<GroupId>| async move {
-            // Places first: otherwise, restored consumers could be ahead of the restored records, and skip new ones.
-            let (places, records): (Vec<_>, Vec<_>) = groups.iter().partition(|group| **group == GroupId::PLACES);
-            let mut ends = try_join_all(places.into_iter().map(end)).await?;
-            ends.extend(try_join_all(records.into_iter().map(end)).await?);
-            Ok(ends)
-        };
         let read = || async { Ok(client.read_catalog().await?) };
-        let (catalog, ends) = while_unchanged(read, |it| it.revision, |it| ends(it.groups.clone())).await?;
+        let (catalog, ends) =
+            while_unchanged(read, |it| it.revision, |catalog| find_ends(client, catalog.clone())).await?;
         Ok(Cut { catalog, ends })
     }
+}
+
+async fn find_ends(client: &Client, catalog: CatalogCopy) -> Result<BTreeMap<GroupId, End>, BackupError> {
+    let end = |group: GroupId| async move {
+        let log = client.read_log(group, 0..0, false).await?;
+        let index = log.committed.index;
+        Ok::<_, BackupError>((group, End { index, keyed_index: index, store_floor: log.store_floor }))
+    };
+    // In a newer version's catalog, any group may have keyed state.
+    let keyed = Catalog::decode(&catalog.state).map(|decoded| decoded.keyed_groups());
+    let (mut first, mut second) = (catalog.groups.clone(), catalog.groups);
+    first.retain(|group| keyed.as_ref().map_or(true, |keyed| keyed.contains(group)));
+    second.retain(|group| first != [*group]);
+    let mut ends = BTreeMap::from_iter(try_join_all(first.into_iter().map(end)).await?);
+    for (group, end) in try_join_all(second.into_iter().map(end)).await? {
+        ends.entry(group).or_insert(end).index = end.index;
+    }
+    Ok(ends)
 }
 
 /// Reads the catalog and runs `between`, again and again, until the catalog's revision is still the same afterwards.
@@ -134,7 +156,7 @@ struct Copy<'a> {
     /// The new backup's name.
     backup: &'a str,
     group: GroupId,
-    end: LogPosition,
+    end: End,
     copied_bytes: u64,
 }
 
@@ -145,7 +167,7 @@ impl Copy<'_> {
         let trimmed = self.client.read_log(self.group, 0..0, false).await?.trimmed.map(place);
         let mut copy = match before {
             Some(before) if trimmed.is_none_or(|it| it.index < from) => before,
-            _ => GroupCopy { group: self.group.0, start: None, logs: Vec::new() },
+            _ => GroupCopy::new(self.group.0),
         };
         // Begin where the cluster's log begins now, if that saves a file.
         let begins_later = match copy.logs.first() {
@@ -158,13 +180,16 @@ impl Copy<'_> {
             copy.start = Some(start);
         }
         self.entries(&mut copy).await?;
-        Ok(copy)
+        Ok(GroupCopy { keyed_end: Some(self.end.keyed_index).filter(|index| *index < self.end.index), ..copy })
     }
 
     /// The state where the cluster's log begins now.
     async fn start(&mut self) -> Result<Start, BackupError> {
         let read = self.client.read_log(self.group, 0..0, true).await?;
-        let Some(last) = read.trimmed.filter(|it| it.index <= self.end.index) else { return Err(self.too_slow()) };
+        let End { keyed_index, store_floor, .. } = self.end;
+        let is_early =
+            |last: &LogPosition| last.index <= keyed_index && store_floor.is_none_or(|floor| last.index < floor);
+        let Some(last) = read.trimmed.filter(is_early) else { return Err(self.too_slow()) };
         self.copied_bytes += read.state.len() as u64;
         let name = format!("{}-group-{}-{:012}.state", self.backup, self.group, last.index);
         Ok(Start { last: place(last), state: self.writer.whole(name, vec![read.state]).await? })
@@ -192,7 +217,7 @@ impl Copy<'_> {
 
     fn too_slow(&self) -> BackupError {
         BackupError::Refused(format!(
-            "Raft group {} deleted records past their retention before they were copied: try again",
+            "Raft group {} deleted old log entries before they were copied: try again",
             self.group
         ))
     }

@@ -122,6 +122,10 @@ pub async fn salvage(
     }
     let shards = report_shards(&catalog, &states, &groups, &inventory, &mut reconciled);
     notes.extend(reconciled.notes);
+    if inventory.lost_rows > 0 {
+        notes
+            .push(format!("the device store lacks {} rows, which were in lost parts of the logs", inventory.lost_rows));
+    }
     let catalog = writer.whole(format!("{prefix}-catalog"), vec![catalog.encode()]).await?;
     // These logs differ from the old cluster's. If that one comes back, its backups must not continue them.
     let backup = Backup::new(new_cluster_id().to_string(), taken_ms, catalog, copies);

@@ -20,9 +20,9 @@ use std::path::Path;
 use std::{fmt, io};
 
 use braid_env::disk::DirLock;
-use braid_log::{Entry, LogId, LogIndex, Term};
-use braid_stream::Catalog;
+use braid_log::{Entry, EntryKind, LogId, LogIndex, Term};
 use braid_stream::group::Group;
+use braid_stream::{Catalog, GroupCommand};
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime};
 use data_encoding::HEXLOWER;
@@ -33,6 +33,8 @@ use crate::BackupError;
 use crate::storage::{Directory, Storage};
 
 const FORMAT: u32 = 1;
+/// The same with [`GroupCopy::keyed_end`].
+const FORMAT_KEYED_END: u32 = 2;
 pub const FILES: &str = "files";
 const LIST: &str = ".json";
 const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
@@ -59,6 +61,9 @@ pub struct GroupCopy {
     pub start: Option<Start>,
     /// The group's entries, in order.
     pub logs: Vec<LogPart>,
+    /// Commands for keyed state after this index don't belong to the backup. A later one may need them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyed_end: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -98,7 +103,8 @@ pub struct Part {
 
 impl Backup {
     pub fn new(cluster: String, taken_ms: u64, catalog: Part, groups: Vec<GroupCopy>) -> Backup {
-        Backup { format: FORMAT, cluster, taken_ms, catalog, groups }
+        let format = if groups.iter().any(|group| group.keyed_end.is_some()) { FORMAT_KEYED_END } else { FORMAT };
+        Backup { format, cluster, taken_ms, catalog, groups }
     }
 
     /// Its name in the directory: the time at which it was begun, in UTC.
@@ -121,6 +127,11 @@ impl Backup {
 }
 
 impl GroupCopy {
+    /// Nothing is copied yet.
+    pub(crate) fn new(group: u32) -> GroupCopy {
+        GroupCopy { group, start: None, logs: Vec::new(), keyed_end: None }
+    }
+
     /// The last entry that was copied.
     pub fn last(&self) -> Option<Place> {
         self.logs.last().map(|log| log.last).or(self.start.as_ref().map(|start| start.last))
@@ -193,9 +204,12 @@ impl Store {
         let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
         let damaged = |why: String| BackupError::Damaged { path: path.clone(), why };
         let sealed: Sealed = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
-        if sealed.backup.format != FORMAT {
+        if !(FORMAT..=FORMAT_KEYED_END).contains(&sealed.backup.format) {
             let format = sealed.backup.format;
-            let why = format!("{}: format {format}; this version of Braid reads format {FORMAT}", path.display());
+            let why = format!(
+                "{}: format {format}; this version of Braid reads formats {FORMAT} to {FORMAT_KEYED_END}",
+                path.display()
+            );
             return Err(BackupError::Refused(why));
         }
         match sealed.sha256 == sha256(&listed(&sealed.backup)) {
@@ -232,7 +246,7 @@ impl Store {
     }
 
     /// Reads and checks the entries of one file. The first file may begin before the group's copy does; these entries
-    /// are left out.
+    /// are left out. Those that `keyed_end` excludes are blank.
     pub async fn entries(&self, group: &GroupCopy, log: &LogPart) -> Result<Vec<Entry>, BackupError> {
         let mut bytes = self.read(&log.entries).await?;
         let begins = group.start.as_ref().map_or(0, |start| start.last.index + 1);
@@ -240,7 +254,9 @@ impl Store {
         while !bytes.is_empty() {
             let entry = Entry::decode_wire(&mut bytes).map_err(|e| self.malformed(&log.entries, &e))?;
             if entry.id().index.0 >= begins {
-                entries.push(entry);
+                let is_keyed = entry.kind() == EntryKind::Normal && GroupCommand::is_keyed(entry.payload());
+                let is_excluded = is_keyed && group.keyed_end.is_some_and(|end| entry.id().index.0 > end);
+                entries.push(if is_excluded { Entry::new(entry.id(), EntryKind::Blank, Bytes::new()) } else { entry });
             }
         }
         Ok(entries)

@@ -65,12 +65,17 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
 /// The lease tables at the backup's end.
 ///
 /// # Errors
-/// The first file of their group that is missing or damaged.
+/// The first file of their groups that is missing or damaged.
 pub async fn replay_tables(store: &Store, backup: &Backup) -> Result<Tables, BackupError> {
-    match backup.groups.iter().find(|copy| GroupId(copy.group) == GroupId::PLACES) {
-        Some(copy) => Ok(replay(store, copy).await?.tables().clone()),
-        None => Ok(Tables::default()),
+    let (mut catalog, mut groups) = (store.catalog(backup).await?, BTreeMap::new());
+    let keyed = catalog.keyed_groups();
+    for copy in backup.groups.iter().filter(|copy| keyed.contains(&GroupId(copy.group))) {
+        groups.insert(GroupId(copy.group), replay(store, copy).await?);
     }
+    catalog.settle_slots(&mut groups);
+    let mut tables = Tables::default();
+    groups.values().for_each(|group| tables.absorb(group.tables().clone()));
+    Ok(tables)
 }
 
 /// All data groups at the backup's end.
@@ -111,6 +116,11 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
             apply(&mut group, &entry).map_err(|why| broken(format!("entry {index} can't be applied: {why}")))?;
             next += 1;
         }
+    }
+    if copy.start.as_ref().zip(group.device_store().floor()).is_some_and(|(start, floor)| floor <= start.last.index) {
+        return Err(broken(
+            "items of the device store were compacted while they were copied: make a new backup".into(),
+        ));
     }
     Ok(group)
 }

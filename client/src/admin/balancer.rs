@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
+use braid_env::backoff::Backoff;
 use braid_env::time::{self, Instant, from_unix_ms};
 use braid_proto::v1;
 use braid_stream::{GroupId, NodeId};
@@ -12,8 +13,8 @@ use crate::caller::Repeat;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 
-/// A move takes some milliseconds.
-const MOVE_POLL: Duration = Duration::from_millis(20);
+/// A move takes some milliseconds, unless a group has no leader. Each look lists all shards.
+const MOVE_POLL: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
 
 /// The balancer and healing, as the catalog's leader sees them.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -137,13 +138,15 @@ impl Client {
             .caller
             .call(Repeat::Idempotent, request, |mut node, request| async move { node.move_shards(request).await })
             .await?;
-        let moving = BTreeSet::from_iter(shards);
+        let (moving, mut looks) = (BTreeSet::from_iter(shards), 0);
         while client.list_shards(stream).await?.iter().any(|shard| shard.group != to && moving.contains(&shard.id)) {
-            if Instant::now() + MOVE_POLL >= client.caller.deadline() {
+            looks += 1;
+            let pause = MOVE_POLL.delay(looks);
+            if Instant::now() + pause >= client.caller.deadline() {
                 let message = format!("shards of stream {stream:?} are still on their way to Raft group {to}");
                 return Err(Error::new(ErrorKind::TimedOut, message));
             }
-            time::sleep(MOVE_POLL).await;
+            time::sleep(pause).await;
         }
         Ok(())
     }

@@ -46,6 +46,8 @@ pub struct LogCopy {
     pub state: Bytes,
     /// Consecutive entries, encoded. Empty if the log no longer has the first one asked for.
     pub entries: Bytes,
+    /// At `committed`, the device store needs the entries from this index on.
+    pub store_floor: Option<u64>,
 }
 
 impl Client {

@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod contents;
 pub(crate) mod copies;
 pub(crate) mod groups;
+pub(crate) mod keyed;
 pub(crate) mod resources;
 pub(crate) mod shards;
 pub(crate) mod streams;

@@ -1,9 +1,11 @@
 //! What every member of a consumer group does: builds and sends heartbeats, and decides which failures end its membership.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use braid_proto::v1;
+use braid_stream::GroupId;
 
 use super::GroupOptions;
 use crate::caller::{Reason, Repeat};
@@ -18,6 +20,7 @@ pub(super) struct Member {
     pub stream: Arc<str>,
     pub group: String,
     pub options: GroupOptions,
+    home: AtomicU32,
 }
 
 impl Member {
@@ -25,7 +28,18 @@ impl Member {
         if let Position::AtSequence(_) | Position::AfterSequence(_) = options.start {
             return Err(refused("start", options.start, "TrimHorizon, Latest or AtTimestamp".to_owned()));
         }
-        Ok(Member { client, stream: Arc::from(stream), group: group.to_owned(), options })
+        Ok(Member {
+            client,
+            stream: Arc::from(stream),
+            group: group.to_owned(),
+            options,
+            home: GroupId::PLACES.0.into(),
+        })
+    }
+
+    /// The Raft group that held the consumer group at the last heartbeat.
+    pub(super) fn home(&self) -> GroupId {
+        GroupId(self.home.load(Ordering::Relaxed))
     }
 
     /// A heartbeat that reports nothing.
@@ -52,7 +66,9 @@ impl Member {
         let response = caller.call(Repeat::Idempotent, request, |mut node, request| async move {
             node.consumer_group_heartbeat(request).await
         });
-        response.await
+        response
+            .await
+            .inspect(|response| self.home.store(response.home_group.unwrap_or(GroupId::PLACES.0), Ordering::Relaxed))
     }
 
     /// Whether a heartbeat's failure ends the membership. `silence`: the time since the last successful one.

@@ -173,6 +173,18 @@ bugs! {
     MoveFillsBuckets "move-fills-buckets" Throttle "a shard that moves gets full token buckets", "a move under overload";
     ExtentTrimmedEarly "extent-trimmed-early" Apply "a former home drops a shard's records before retention has passed them",
         "a move, and a trim";
+    FrozenSlotWritten "frozen-slot-written" Apply "a group applies a command for a slot that has left",
+        "a write that is proposed while its slot is being frozen";
+    IncarnationsRestart "incarnations-restart" Apply "a slot's new home issues lower incarnations than the former one",
+        "a migration to a group with a shorter log";
+    CommitsLeftBehind "commits-left-behind" Apply "a consumer group migrates without its commits' metadata",
+        "a migration after a commit";
+    TokensLeftBehind "tokens-left-behind" Apply "a table migrates without its transactions' tokens",
+        "a migration between a transaction and its repetition";
+    StoreTrimmedEarly "store-trimmed-early" Apply "a partition of the device store keeps the log only from its last write on",
+        "two items in one partition";
+    SlotOnBelief "slot-on-belief" Apply "a group answers a read for a slot that has left",
+        "a read during a migration";
     ProducerForgottenEarly "producer-forgotten-early" Apply "a producer is forgotten after a second without records",
         "a trim between a producer's call and its repetition";
     OneParentsNumbers "one-parents-numbers" Lineage "a merged shard takes over its producers' numbers from one parent only",

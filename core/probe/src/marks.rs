@@ -216,6 +216,17 @@ marks! {
     SealedExtentTrimmed "extents.trimmed" Reachable "a former home follows a shard's trim horizon";
     SubscriptionFollowed "extents.subscription_followed" Reachable "a subscription continues in its shard's next home";
     GroupAdded "catalog.group_added" Reachable "a running cluster gets another group";
+    MigrationBegun "slots.migration_begun" Reachable "the catalog has a migration, and its source is not asked yet";
+    SlotsFrozen "slots.frozen" Reachable "migrating slots are frozen, and their target lacks pieces";
+    FreezeRepeated "slots.freeze_repeated" Reachable "the freeze of a migration is repeated";
+    ImportedInPieces "slots.imported_in_pieces" Sometimes "a migration takes more than one piece";
+    SlotsImported "slots.imported" Reachable "the target serves migrating slots, but the catalog does not know yet";
+    MigrationCommitted "slots.committed" Reachable "slots have a new home, and the former one still has a copy";
+    SlotsReleased "slots.released" Reachable "the source has deleted its copy, and the catalog still has the migration";
+    SlotLeftBeforeApply "slots.left_before_apply" Reachable "a command follows the freeze of its slot in the log";
+    TablesColocated "slots.colocated" Reachable "a transaction makes its tables migrate to one group";
+    StoreConflict "store.conflict" Reachable "a write to the device store is based on an outdated read";
+    StoreCompacted "store.compacted" Reachable "a partition of the device store has written all its rows again";
     GroupRetired "catalog.group_retired" Reachable "a group takes no more shards";
     GroupRemoved "catalog.group_removed" Reachable "an empty group is removed";
     NodeEvacuated "catalog.node_evacuated" Reachable "the cluster drains a dead node by itself";

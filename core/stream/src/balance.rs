@@ -1,4 +1,4 @@
-//! The balancer: decides which groups the cluster has, and which shards move between them.
+//! The balancer: decides which groups the cluster has, and which shards and slots move between them.
 //!
 //! Invariant: a plan is a pure function of the catalog, the groups' reports and the [`History`]. A group that does not report is
 //! left alone. Load counts for the node that should lead its group, so a failover moves nothing.
@@ -8,6 +8,7 @@
 //! Not here: moves of replicas (`moves.rs`), and carrying a plan out.
 
 mod board;
+pub mod keyed;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,13 +16,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{Hop, Hops, TopologyChange};
+use crate::catalog::{HomeChange, Hop, Hops, TopologyChange};
 use crate::catalog_command::CreateGroup;
 use crate::ids::{GroupId, NodeId, ShardId, StreamId};
 use crate::limits::{GROUPS_MAX, Limits};
 use crate::load::Rates;
 use crate::moves::Placement;
 use crate::placement::{place_groups, place_leaders};
+use crate::slot::{SlotSet, SlotUsage, StateKind};
 use crate::{Catalog, CatalogCommand};
 use board::Board;
 
@@ -48,6 +50,7 @@ pub struct GroupLoad {
     pub pinned: BTreeSet<ShardId>,
     /// Whether it has no shard and no sealed extent.
     pub is_empty: bool,
+    pub keyed: SlotUsage,
 }
 
 /// What the balancer knows beside the catalog. The catalog must have been read before the reports.
@@ -88,8 +91,11 @@ impl History {
             .collect();
     }
 
-    /// Starts the cooldown. After any change but packing, groups have to be idle anew.
+    /// Starts the shards' cooldown. After any change but packing, groups have to be idle anew.
     pub fn note(&mut self, step: &Step) {
+        if matches!(step, Step::MoveSlots { .. }) {
+            return;
+        }
         self.calm = 0;
         if !matches!(step, Step::MoveShards { why: Cause::Idle, .. }) {
             self.idle.clear();
@@ -108,10 +114,20 @@ pub enum Step {
     AddGroup(CreateGroup),
     RetireGroup(GroupId),
     RemoveGroup(GroupId),
-    MoveShards { hop: Hop, shards: Vec<ShardId>, why: Cause },
+    MoveShards {
+        hop: Hop,
+        shards: Vec<ShardId>,
+        why: Cause,
+    },
+    /// Each batch is one migration.
+    MoveSlots {
+        hop: Hop,
+        batches: Vec<SlotSet>,
+        why: Cause,
+    },
 }
 
-/// Why shards move.
+/// Why shards or slots move.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub enum Cause {
     Retired,
@@ -119,6 +135,7 @@ pub enum Cause {
     Uneven(NodeId),
     Hot { node: NodeId, load: u64 },
     Idle,
+    Crowded(StateKind),
 }
 
 impl fmt::Display for Cause {
@@ -130,6 +147,7 @@ impl fmt::Display for Cause {
             Cause::Hot { node, load } => {
                 write!(f, "node {node} leads the load of {} full shards", load.div_ceil(1_000))
             }
+            Cause::Crowded(kind) => write!(f, "the source has more of the {kind} than others"),
             Cause::Idle => f.write_str("the source is nearly idle, and one group costs less CPU time than two"),
         }
     }
@@ -144,6 +162,14 @@ impl fmt::Display for Step {
             }
             Step::RetireGroup(group) => write!(f, "retire Raft group {group}"),
             Step::RemoveGroup(group) => write!(f, "remove Raft group {group}"),
+            Step::MoveSlots { hop: Hop { from, to }, batches, .. } => {
+                let count: usize = batches.iter().map(SlotSet::len).sum();
+                write!(
+                    f,
+                    "move {count} {} of keyed state from Raft group {from} to {to}",
+                    if count == 1 { "slot" } else { "slots" }
+                )
+            }
             Step::MoveShards { hop: Hop { from, to }, shards, .. } => {
                 let noun = if shards.len() == 1 { "shard" } else { "shards" };
                 write!(f, "move {} {noun} from Raft group {from} to {to}", shards.len())
@@ -159,7 +185,7 @@ impl Step {
             Step::AddGroup(_) => "the cluster has more nodes than its groups can use".into(),
             Step::RetireGroup(_) => "the cluster has more groups than its nodes need".into(),
             Step::RemoveGroup(_) => "it is retired, and has no records".into(),
-            Step::MoveShards { why, .. } => why.to_string(),
+            Step::MoveShards { why, .. } | Step::MoveSlots { why, .. } => why.to_string(),
         }
     }
 }
@@ -186,7 +212,7 @@ pub fn plan(catalog: &Catalog, survey: &Survey, history: &History) -> Vec<Step> 
             board.pack(|group| history.idle.get(&group).is_some_and(|rounds| *rounds >= IDLE_ROUNDS));
         }
     }
-    board.into_steps().collect()
+    board.into_steps().chain(keyed::plan(catalog, survey)).collect()
 }
 
 /// What a rebalance has to wait for, in words.
@@ -206,6 +232,9 @@ pub fn changes(steps: &[Step]) -> Vec<TopologyChange> {
             Step::AddGroup(create) => changes.push(TopologyChange::AddGroup(create.clone())),
             Step::RetireGroup(group) => changes.push(TopologyChange::RetireGroup(*group)),
             Step::RemoveGroup(group) => changes.push(TopologyChange::RemoveGroup(*group)),
+            Step::MoveSlots { hop, batches, .. } => changes.extend(batches.iter().map(|slots| {
+                TopologyChange::Homes(HomeChange::Begin { hop: *hop, slots: slots.clone(), pin: SlotSet::default() })
+            })),
             Step::MoveShards { hop, shards, .. } => {
                 for shard in shards {
                     moves.entry(shard.stream).or_default().entry(*hop).or_default().insert(shard.index);

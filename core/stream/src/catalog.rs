@@ -19,6 +19,7 @@ mod error;
 mod forgetting;
 #[cfg(test)]
 mod golden_tests;
+mod homes;
 mod members;
 mod missing_keys;
 mod moving;
@@ -52,6 +53,8 @@ pub use check::Violation;
 pub use error::{
     CatalogError, ForgetError, GroupError, InitError, NodeError, ReshardError, ShardCountError, StreamError,
 };
+use homes::Homes;
+pub use homes::{HomeChange, Migration};
 use members::Members;
 pub use members::{Addresses, Cluster, Node, Settings, TokenKey};
 pub use missing_keys::MissingClusterKey;
@@ -99,6 +102,7 @@ pub struct Catalog {
     packing: Packing,
     shard_moves: BTreeMap<StreamId, ShardMoves>,
     topology: Topology,
+    homes: Homes,
 }
 
 /// The state that all commands use.

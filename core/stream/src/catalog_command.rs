@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeResource, ClusterKeyName, Quota, ResourceChange, Settings, ShardMetric, Standing, StreamMode,
-    TokenKey, TopologyChange, UserId,
+    Addresses, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, Settings, ShardMetric, Standing,
+    StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -478,6 +478,7 @@ impl CatalogCommand {
             | CatalogCommand::SetAccount(_) => Level::FIRST,
             CatalogCommand::PatchStream(_) => Level::FENCING,
             CatalogCommand::SetPacking(_) => Level::PACKING,
+            CatalogCommand::ChangeTopology(TopologyChange::Homes(_)) => Level::SLOTS,
             CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
@@ -513,6 +514,7 @@ impl CatalogCommand {
             | CatalogCommand::SetLevel(_)
             | CatalogCommand::ChangeTopology(
                 TopologyChange::BeginShardMoves { .. }
+                | TopologyChange::Homes(HomeChange::Begin { .. })
                 | TopologyChange::SetBalancer { .. }
                 | TopologyChange::SetSpreading { .. }
                 | TopologyChange::SetMaintenance { .. },

@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::batch::{self, BatchView};
 use crate::consumer_group::ConsumerGroupCommand;
+use crate::device_store::StoreWrite;
 use crate::extent::ExtentCommand;
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::limits::Limits;
+use crate::migration::MigrationCommand;
 use crate::name::ProducerName;
 use crate::producer::{Epoch, Inherited};
 use crate::shard::ShardSpec;
@@ -42,6 +44,8 @@ const TAG_OPEN_RESERVED: u8 = 15;
 /// A `SetSettings` with an only producer.
 const TAG_SET_RESERVED: u8 = 16;
 const TAG_EXTENTS: u8 = 17;
+const TAG_MIGRATION: u8 = 18;
+const TAG_DEVICE_STORE: u8 = 19;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
@@ -57,6 +61,8 @@ pub enum GroupCommand {
     OpenProducer(OpenProducer),
     ConsumerGroup(ConsumerGroupCommand),
     Extents(ExtentCommand),
+    Migration(MigrationCommand),
+    DeviceStore(StoreWrite),
 }
 
 /// Opens shards in this group: all of them or none. Idempotent.
@@ -151,6 +157,7 @@ impl GroupCommand {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             GroupCommand::Tables(command) => command.level(),
             GroupCommand::Extents(_) => Level::EXTENTS,
+            GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,
@@ -167,6 +174,11 @@ impl GroupCommand {
             | GroupCommand::SetSettings(_)
             | GroupCommand::ForgetShards(_) => Level::FIRST,
         }
+    }
+
+    /// Whether an encoded command is for keyed state. No other command depends on such a one.
+    pub fn is_keyed(payload: &[u8]) -> bool {
+        matches!(payload, [VERSION, TAG_TABLES | TAG_CONSUMER_GROUP | TAG_MIGRATION | TAG_DEVICE_STORE, ..])
     }
 
     /// The payload of the command's log entry. For an append, this is the batch's own buffer.
@@ -197,6 +209,8 @@ impl GroupCommand {
             GroupCommand::OpenProducer(it) => versioned::encode(&[VERSION, TAG_OPEN_PRODUCER], it),
             GroupCommand::ConsumerGroup(it) => versioned::encode(&[VERSION, TAG_CONSUMER_GROUP], it),
             GroupCommand::Extents(command) => versioned::encode(&[VERSION, TAG_EXTENTS], command),
+            GroupCommand::Migration(command) => versioned::encode(&[VERSION, TAG_MIGRATION], command),
+            GroupCommand::DeviceStore(write) => versioned::encode(&[VERSION, TAG_DEVICE_STORE], write),
         };
         Bytes::from(encoded)
     }
@@ -237,6 +251,8 @@ impl GroupCommand {
             TAG_OPEN_PRODUCER => GroupCommand::OpenProducer(versioned::decode_body(body)?),
             TAG_CONSUMER_GROUP => GroupCommand::ConsumerGroup(versioned::decode_body(body)?),
             TAG_EXTENTS => GroupCommand::Extents(versioned::decode_body(body)?),
+            TAG_MIGRATION => GroupCommand::Migration(versioned::decode_body(body)?),
+            TAG_DEVICE_STORE => GroupCommand::DeviceStore(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

@@ -13,6 +13,7 @@
 mod commits;
 mod incarnations;
 mod refused;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -79,7 +80,7 @@ pub struct Leases {
     by_holder: BTreeMap<MemberName, BTreeSet<u32>>,
 }
 
-/// All consumer groups of a cluster: a section of the state of the data group that has them.
+/// The consumer groups whose home is one data group: a section of its state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ConsumerGroups {
     by_stream: BTreeMap<StreamId, BTreeMap<ConsumerName, ConsumerGroup>>,

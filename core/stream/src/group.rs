@@ -23,6 +23,7 @@ mod refused;
 mod settings;
 mod shard_table;
 mod shards;
+mod slots;
 #[cfg(test)]
 mod tests;
 
@@ -36,14 +37,17 @@ use producers::Producers;
 pub use refused::{OpenRefused, Refused, SealRefused, TrimRefused};
 use settings::Settings;
 use shards::Shards;
+use slots::Slots;
 
 use crate::command::{
     DropStream, ForgetShards, GroupCommand, OpenProducer, OpenShards, SealShard, SetSettings, ShardTrim, Trim,
 };
 use crate::consumer_group::{Change, ConsumerGroupCommand, ConsumerGroupRefused, ConsumerGroups};
+use crate::device_store::{Conflict, DeviceStore};
 use crate::extent::{ExtentRefused, ExtentsChanged};
 use crate::ids::{GroupId, Offset, ShardId, StreamId};
 use crate::level::Level;
+use crate::migration::{Migrated, MigrationRefused};
 use crate::name::ProducerName;
 use crate::producer::{Area, Epoch, Inherited, OnlyProducers, ProducerRefused, Progress};
 use crate::shard::Shard;
@@ -60,6 +64,8 @@ pub struct Group {
     consumers: ConsumerGroups,
     only_producers: OnlyProducers,
     extents: Extents,
+    slots: Slots,
+    device_store: DeviceStore,
 }
 
 /// What a command did.
@@ -85,6 +91,10 @@ pub enum Applied {
     /// The incarnation that was issued to a member of a consumer group.
     Incarnation(u64),
     Extents(Result<ExtentsChanged, ExtentRefused>),
+    Migration(Result<Migrated, MigrationRefused>),
+    DeviceStore(Result<(), Conflict>),
+    /// The command's slot has migrated. Nothing has changed.
+    SlotElsewhere,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -140,6 +150,8 @@ impl Group {
             consumers: ConsumerGroups::default(),
             only_producers: OnlyProducers::default(),
             extents: Extents::default(),
+            slots: Slots::default(),
+            device_store: DeviceStore::default(),
         }
     }
 
@@ -181,14 +193,23 @@ impl Group {
         self.shards.by_id.all().iter()
     }
 
-    /// Tables of leases. Only one group has any.
+    /// The tables of its slots.
     pub fn tables(&self) -> &Tables {
         &self.tables
     }
 
-    /// Consumer groups. Only one group has any.
+    /// The consumer groups of its slots.
     pub fn consumers(&self) -> &ConsumerGroups {
         &self.consumers
+    }
+
+    pub fn device_store(&self) -> &DeviceStore {
+        &self.device_store
+    }
+
+    /// For the state before a salvaged log: the device store's rows in earlier entries are lost.
+    pub fn forget_rows(&mut self) {
+        self.device_store.forget_rows(self.applied().map_or(0, |index| index + 1));
     }
 
     /// The newest records of a producer in a shard, in order of their hash keys. Empty if it has none, or is forgotten.
@@ -236,6 +257,10 @@ impl Group {
     /// may be behind its predecessor's, but time within a shard must not go back.
     pub fn apply(&mut self, log_index: u64, command: &GroupCommand) -> Applied {
         self.pass(log_index);
+        if self.has_lost_slot_of(command) {
+            reachable!(Mark::SlotLeftBeforeApply);
+            return Applied::SlotElsewhere;
+        }
         match command {
             GroupCommand::Append(batch) => {
                 reachable!(Mark::AppliedAppend);
@@ -262,6 +287,8 @@ impl Group {
             GroupCommand::SetSettings(it) => Applied::SettingsSet { shards: self.set(it) },
             GroupCommand::ForgetShards(it) => Applied::Dropped(self.forget(it)),
             GroupCommand::Extents(command) => Applied::Extents(self.change_extents(command)),
+            GroupCommand::Migration(command) => Applied::Migration(self.migrate(log_index, command)),
+            GroupCommand::DeviceStore(write) => Applied::DeviceStore(self.device_store.apply(log_index, write)),
             GroupCommand::SetLevel(it) => {
                 self.head.raise_level(it.level);
                 Applied::LevelSet
@@ -278,12 +305,19 @@ impl Group {
                 stream,
                 name,
                 change: Change::IssueIncarnation { member },
-            }) => Applied::Incarnation(self.consumers.incarnations.issue(*stream, name, member, log_index)),
+            }) => {
+                Applied::Incarnation(self.consumers.incarnations.issue(*stream, name, member, self.last_incarnation()))
+            }
             GroupCommand::ConsumerGroup(it) => {
                 reachable!(Mark::AppliedConsumerGroup);
                 Applied::ConsumerGroup(self.consumers.apply(it))
             }
         }
+    }
+
+    /// Applies a command as the next log entry.
+    pub fn apply_next(&mut self, command: &GroupCommand) -> Applied {
+        self.apply(self.applied().map_or(0, |index| index + 1), command)
     }
 
     /// Passes a log entry without a command (a blank entry or a membership change).
@@ -366,7 +400,7 @@ impl Group {
         }
         self.shards.may_trim(&command.shards)?;
         self.extents.expire(&command.shards, now_ms);
-        self.head.trimmed_through = self.head.trimmed_through.max(command.through);
+        self.head.trimmed_through = self.head.trimmed_through.max(self.device_store.limit_purge(command.through));
         self.gone.expire(now_ms);
         // Not by the group's time: it may have jumped forward. This is the time by which records are old, too.
         self.producers.expire(if planted(Bug::JumpForgetsProducers) { now_ms } else { command.at_ms }, &self.shards);

@@ -82,7 +82,7 @@ pub struct GroupId(pub u32);
 
 impl GroupId {
     pub const CATALOG: GroupId = GroupId(0);
-    /// The data group that has the consumer groups' places, and the tables of leases. Every cluster has it.
+    /// The first home of all consumer groups and tables. Every cluster has it.
     pub const PLACES: GroupId = GroupId(1);
 }
 

@@ -32,6 +32,7 @@
 //! | 8 | the key of the devices' CA is stored encrypted, and a rule with its author |
 //! | 9 | `SetPacking`: a stream's new shards go to as few groups as its limits need |
 //! | 10 | shards move between groups; groups are added and removed; several replicas move at once; dead nodes are evacuated |
+//! | 11 | consumer groups and tables migrate between groups; the device store; the limit of resources grows with the nodes |
 
 use std::fmt;
 
@@ -64,8 +65,10 @@ impl Level {
     pub const PACKING: Level = Level(9);
     /// See the table above.
     pub const EXTENTS: Level = Level(10);
+    /// See the table above.
+    pub const SLOTS: Level = Level(11);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::EXTENTS;
+    pub const NEWEST: Level = Level::SLOTS;
 }
 
 impl Default for Level {

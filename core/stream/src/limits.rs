@@ -116,13 +116,13 @@ pub const STREAMS_MAX: usize = 10_000;
 pub const NODES_MAX: usize = 1_000;
 pub const GROUPS_MAX: usize = 10_000;
 
-/// Tables in a cluster, for each [budget](crate::tables::Budget). They are for the leases of consumer applications: two or three for each.
+/// Tables in a data group, for each [budget](crate::tables::Budget). They are for the leases of consumer applications: two or three for each.
 pub const TABLES_MAX: usize = 1_000;
 
 /// An item of a table, in bytes. A lease has some hundred.
 pub const ITEM_BYTES_MAX: usize = 64 << 10;
 
-/// All items of one budget's tables, in bytes. They are in the memory of three nodes, and in each checkpoint of their group.
+/// All items of one budget's tables in a data group, in bytes. They are in the memory of three nodes, and in each checkpoint.
 pub const TABLES_BYTES_MAX: usize = 64 << 20;
 
 /// An account may use at most one part in this many of the tables and of their bytes, so that it can't block the consumers of
@@ -135,8 +135,17 @@ pub const REGISTRY_RESERVE_BYTES: usize = 8 << 20;
 /// How long a transaction's idempotency token is valid, as in DynamoDB.
 pub const TABLE_TOKEN_VALID_MS: u64 = 600_000;
 
-/// Idempotency tokens that a cluster remembers, for each budget. Each takes 54 bytes in every checkpoint of the tables' group.
+/// Idempotency tokens that a data group remembers, for each budget. Each takes 54 bytes in every checkpoint.
 pub const TABLE_TOKENS_MAX: usize = 100_000;
+
+/// An item of the device store: an MQTT payload of 128 KiB with its properties. A hundred of them fit into one response.
+pub const STORE_ITEM_BYTES_MAX: usize = 160 << 10;
+/// Its partition key, and its sort key.
+pub const STORE_KEY_BYTES_MAX: usize = 1_024;
+/// The items of one transaction, as in DynamoDB. They are one log entry.
+pub const STORE_WRITE_BYTES_MAX: usize = 4 << 20;
+/// An account's rows in one partition. A migration makes their callers wait while it copies them.
+pub const STORE_PARTITION_BYTES_MAX: u64 = 64 << 20;
 
 /// How long a group remembers a producer that numbers its records, at least. A record's number is also remembered for as
 /// long as the record is kept. No client repeats a call for nearly as long.
@@ -149,7 +158,7 @@ pub const PRODUCERS_MAX: usize = 100_000;
 /// The ranges of hash keys in which a producer counts, in one shard. One call can add some hundred beyond that.
 pub const PRODUCER_AREAS_MAX: usize = 1_000;
 
-/// Consumer groups in a cluster. One data group has the leases and places of all of them.
+/// Consumer groups in a data group. Its leader looks at each of them every second.
 pub const CONSUMER_GROUPS_MAX: usize = 1_000;
 
 /// Shards that a consumer group reads at the same time: as many as a stream can have.
@@ -159,7 +168,7 @@ pub const GROUP_LEASES_MAX: usize = SHARDS_PER_STREAM_MAX as usize;
 pub const COMMIT_METADATA_BYTES_MAX: usize = 8 << 10;
 /// Metadata of all shards of a consumer group: its description must fit into one message.
 pub const GROUP_METADATA_BYTES_MAX: usize = 10 << 20;
-/// Metadata of all consumer groups: every checkpoint of their data group contains it.
+/// Metadata of all consumer groups in a data group: each of its checkpoints contains it.
 pub const CLUSTER_METADATA_BYTES_MAX: usize = 32 << 20;
 
 /// Member names that a consumer group remembers: one for each shard of the largest stream, and a standby for each.
@@ -168,8 +177,10 @@ pub const GROUP_MEMBERS_MAX: usize = 2 * GROUP_LEASES_MAX;
 /// Former members whose names a consumer group remembers, so that an older process stays fenced after the newer one has left.
 pub const GROUP_FORMER_MEMBERS_KEPT: usize = 64;
 
-/// Resources of all kinds in a cluster. Each has up to two consumer groups, which leaves half of those to users.
+/// Resources of all kinds for every three nodes. Each has up to two consumer groups.
 pub const RESOURCES_MAX: usize = 250;
+/// Resources in a cluster of any size. Every worker runs all of them, and reports on them in one call.
+pub const RESOURCES_CEILING: usize = 2_000;
 /// A resource's encoded spec. It is in every node's memory, and in every checkpoint of the catalog.
 pub const RESOURCE_SPEC_BYTES_MAX: usize = 96 << 10;
 /// The state that a resource's workers share, such as an inferred schema.

@@ -105,6 +105,7 @@ pub const OPERATIONS: &[Operation] = &[
     optional("braid:DescribeAttributes", Stream, "kinesis:DescribeStream").system(),
     quiet("braid:DescribeBalancer", Cluster).for_operators().since(Level::EXTENTS),
     quiet("braid:DescribeConsumerGroups", Stream),
+    quiet("braid:DescribeKeyedState", Cluster).for_operators().since(Level::SLOTS),
     quiet("braid:DescribeQuery", Resource("query")).since(Level::RESOURCES),
     per_kind("braid:DescribeResource"),
     optional("braid:DescribeShardContents", Stream, "kinesis:DescribeStream").system(),
@@ -119,6 +120,7 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("braid:ListTagsForQuery", Resource("query")).since(Level::RESOURCES),
     quiet("braid:ListTagsForTrigger", Resource("trigger")).since(Level::RESOURCES),
     quiet("braid:ListTriggers", Resource("trigger")).since(Level::RESOURCES),
+    logged("braid:MoveKeyedState", Cluster).for_operators().since(Level::SLOTS),
     logged("braid:MoveShards", Cluster).for_operators().since(Level::EXTENTS),
     // Every Braid client calls it when it connects, whether it may or not.
     row("braid:NodeStatus", Cluster, Audit::Never).for_operators(),

@@ -27,6 +27,8 @@ pub struct LogCopy {
     pub state: Bytes,
     /// Consecutive entries, encoded for the wire.
     pub entries: Bytes,
+    /// At `committed`, the device store needs the entries from this index on.
+    pub store_floor: Option<u64>,
 }
 
 impl LogCopy {

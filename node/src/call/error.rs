@@ -84,7 +84,7 @@ pub enum Reason {
     ShardForgotten(Option<u32>),
     /// The shard was split or merged.
     ShardClosed(Option<u32>),
-    /// The hash key is not in the shard's range, or the shard has just left the group: the route is outdated.
+    /// The hash key is not in the shard's range, or the shard or slot has just left the group: the route is outdated.
     WrongRange,
     /// The stream has no such consumer.
     ConsumerNotFound,
@@ -254,6 +254,11 @@ impl Error {
     /// Says that the same call can succeed after this time.
     pub fn retry(self, after: Duration) -> Error {
         Error { retry_after: Some(after), ..self }
+    }
+
+    /// For the failure of a read that prepares a change.
+    pub fn not_done(self) -> Error {
+        Error { certainty: Certainty::NotDone, ..self }
     }
 
     /// Names the argument at fault.
@@ -444,9 +449,9 @@ impl From<CatalogError> for Error {
             CatalogError::Resource(refused) => refused.into(),
             CatalogError::Group(GroupError::TooMany) => Error::new(Reason::LimitExceeded, text),
             CatalogError::Node(NodeError::Unknown { .. }) => Error::new(Reason::NodeNotFound, text),
-            CatalogError::Topology(TopologyError::ShardsMoving | TopologyError::ShardElsewhere { .. }) => {
-                Error::new(Reason::NotPossible, text).retry(ELECTION_RETRY)
-            }
+            CatalogError::Topology(
+                TopologyError::ShardsMoving | TopologyError::SlotsMoving | TopologyError::ShardElsewhere { .. },
+            ) => Error::new(Reason::NotPossible, text).retry(ELECTION_RETRY),
             CatalogError::Topology(TopologyError::NoSuchGroup(_)) => Error::new(Reason::GroupNotFound, text),
             CatalogError::Node(_) | CatalogError::Level(_) | CatalogError::Topology(_) => {
                 Error::new(Reason::NotPossible, text)

@@ -6,6 +6,7 @@ use braid_stream::consumer_group::{Commit, ConsumerGroup, Place, Progress, Start
 use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::{ConsumerName, MemberName};
 use braid_stream::sequence::SequenceNumber;
+use braid_stream::slot::Slot;
 use serde::{Deserialize, Serialize};
 
 /// A consumer group of a stream.
@@ -13,6 +14,12 @@ use serde::{Deserialize, Serialize};
 pub struct GroupName {
     pub stream: StreamId,
     pub name: ConsumerName,
+}
+
+impl GroupName {
+    pub fn slot(&self) -> Slot {
+        Slot::of_consumer_group(self.stream, &self.name)
+    }
 }
 
 /// What a member says every few seconds.
@@ -51,7 +58,7 @@ pub struct Leases {
     pub next_ms: u64,
 }
 
-/// A call for the leader of the group that has the consumer groups. One node sends it to another as it is.
+/// A call for the leader of a consumer group's home. One node sends it to another as it is.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum GroupCall {
     Heartbeat(Heartbeat),

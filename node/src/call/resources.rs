@@ -26,7 +26,7 @@ pub enum CoordinatorCall {
     Report { worker: String, reports: BTreeMap<ResourceUid, WorkerReport> },
     /// Returns the reports about these resources.
     GetReports(Vec<ResourceUid>),
-    /// This resource was created or deleted: do now what follows from that.
+    /// This resource was created or deleted: do now what follows from that. For the home of its consumer group.
     Reconcile(ResourceKey),
 }
 

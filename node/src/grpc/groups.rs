@@ -3,7 +3,7 @@
 use braid_probe::{Bug, planted};
 use braid_proto::v1;
 use braid_stream::consumer_group::{Commit, Place, Progress, Start};
-use braid_stream::ids::ShardId;
+use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
 use braid_stream::name::{ConsumerName, MemberName};
@@ -56,12 +56,13 @@ pub async fn heartbeat(
         }
         _ => return Err(Error::invalid("metadata_shard_ids", "needs an incarnation")),
     };
+    let home = service.consumer_group_home(&stream, &name);
     match service.consumer_group(call, &stream, Some(name), &request).await? {
         GroupReply::Incarnation(issued) => {
             Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() })
         }
-        GroupReply::Leases(leases) => Ok(to_leases(&leases, Metadata::new())),
-        GroupReply::LeasesWithMetadata(leases, metadata) => Ok(to_leases(&leases, metadata)),
+        GroupReply::Leases(leases) => Ok(to_leases(&leases, Metadata::new(), home)),
+        GroupReply::LeasesWithMetadata(leases, metadata) => Ok(to_leases(&leases, metadata, home)),
         other => Err(unexpected(&other)),
     }
 }
@@ -115,7 +116,7 @@ fn start(service: &Service, position: Option<&v1::StartingPosition>, field: &'st
     }
 }
 
-fn to_leases(it: &Leases, mut metadata: Metadata) -> v1::ConsumerGroupHeartbeatResponse {
+fn to_leases(it: &Leases, mut metadata: Metadata, home: Option<GroupId>) -> v1::ConsumerGroupHeartbeatResponse {
     let begin = |place| match (place, it.start) {
         (Place::After(number), _) => IteratorKind::AfterSequence(number),
         (_, Start::Horizon) if planted(Bug::GroupBeginsLate) => IteratorKind::Latest,
@@ -131,7 +132,13 @@ fn to_leases(it: &Leases, mut metadata: Metadata) -> v1::ConsumerGroupHeartbeatR
         metadata: metadata.remove(&held.shard).map(Into::into),
     };
     let next_ms = u32::try_from(it.next_ms).unwrap_or(u32::MAX);
-    v1::ConsumerGroupHeartbeatResponse { leases: it.held.iter().map(lease).collect(), next_ms, incarnation: None }
+    let home_group = home.filter(|home| *home != GroupId::PLACES).map(|home| home.0);
+    v1::ConsumerGroupHeartbeatResponse {
+        leases: it.held.iter().map(lease).collect(),
+        next_ms,
+        incarnation: None,
+        home_group,
+    }
 }
 
 pub async fn describe(

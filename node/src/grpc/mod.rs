@@ -15,6 +15,7 @@ mod cluster;
 mod edge;
 mod groups;
 mod identity;
+mod keyed;
 mod records;
 mod requests;
 mod resources;
@@ -165,6 +166,8 @@ calls! {
     describe_balancer(DescribeBalancerRequest) -> v1::DescribeBalancerResponse = balancer::describe;
     configure_balancer(ConfigureBalancerRequest) -> v1::ConfigureBalancerResponse = balancer::configure;
     move_shards(MoveShardsRequest) -> v1::MoveShardsResponse = balancer::move_shards;
+    describe_keyed_state(DescribeKeyedStateRequest) -> v1::DescribeKeyedStateResponse = keyed::describe;
+    move_keyed_state(MoveKeyedStateRequest) -> v1::MoveKeyedStateResponse = keyed::migrate;
     rebalance(RebalanceRequest) -> v1::RebalanceResponse = cluster::rebalance;
     safe_to_stop(SafeToStopRequest) -> v1::SafeToStopResponse = cluster::safe_to_stop;
     stop_node(StopNodeRequest) -> v1::StopNodeResponse = cluster::stop;

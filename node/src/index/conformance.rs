@@ -1,8 +1,10 @@
 //! The conformance suite that every record index must pass.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use braid_log::LogIndex;
+use braid_stream::device_store::IndexUpdate;
 use braid_stream::ids::{GroupId, Offset, ShardId, StreamId};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
@@ -30,7 +32,32 @@ pub fn all(mut make: impl FnMut() -> Box<dyn RecordIndex>) {
     trim_keeps_a_slice_that_straddles(&*make());
     truncation_follows_the_log(&*make());
     marks_are_per_group_and_cleared(&*make());
+    rows_are_ordered_per_group_and_cleared(&*make());
     agrees_with_the_plain_model(&mut make);
+}
+
+fn rows_are_ordered_per_group_and_cleared(index: &dyn RecordIndex) {
+    let scan = |group, [first, end]: [u8; 2], backwards, most| {
+        let mut keys = Vec::<u8>::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            assert_eq!(value, key.repeat(2));
+            keys.extend(key);
+            if keys.len() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        index.scan_rows(group, &[first][..]..&[end][..], backwards, &mut visit).unwrap();
+        keys
+    };
+    let put = |key: u8| (vec![key], Some(vec![key; 2]));
+    for group in [GroupId(6), GROUP, GroupId(8)] {
+        index.update_rows(group, IndexUpdate { cleared: Vec::new(), entries: (1..7).map(put).collect() }).unwrap();
+    }
+    assert_eq!([scan(GROUP, [2, 5], false, 9), scan(GROUP, [2, 5], true, 9)], [[2, 3, 4], [4, 3, 2]]);
+    assert_eq!([scan(GROUP, [0, 9], false, 2), scan(GROUP, [0, 9], true, 2)], [[1, 2], [6, 5]]);
+    let entries = vec![put(3), (vec![1], None), (vec![6], None), put(6)];
+    index.update_rows(GROUP, IndexUpdate { cleared: vec![vec![2]..vec![5]], entries }).unwrap();
+    assert_eq!(scan(GROUP, [0, 9], false, 9), [3, 5, 6]);
+    index.clear(GROUP).unwrap();
+    assert_eq!([6, 7, 8].map(|group| scan(GroupId(group), [0, 9], false, 9).len()), [6, 0, 6]);
 }
 
 fn seek_finds_the_slice_that_holds_an_offset(index: &dyn RecordIndex) {

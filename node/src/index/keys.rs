@@ -4,6 +4,7 @@
 //! and so is a group, whose mark comes first. There are three kinds of keys, distinguished by length: format (1 byte),
 //! mark (4), pack (20). A pack contains consecutive entries of a shard, stored under the offset of the first one, so
 //! that a batch for thousands of shards does not need thousands of keys.
+//! The device store's rows have a prefix of their own.
 //! All keys share one column family on purpose: RocksDB writes memory tables to disk in the order in which they were
 //! filled, so a mark is never durable without the entries put before it.
 
@@ -41,6 +42,19 @@ pub fn pack_key(group: GroupId, shard: ShardId, first: Offset) -> [u8; PACK_KEY_
     key[8..12].copy_from_slice(&shard.index.to_be_bytes());
     key[12..].copy_from_slice(&first.0.to_be_bytes());
     key
+}
+
+/// Begins the keys of rows. No cluster has so many groups that an id begins with it.
+const ROWS: u8 = 0xfe;
+
+/// Key of a row of the device store.
+pub fn row_key(group: GroupId, key: &[u8]) -> Vec<u8> {
+    [&[ROWS], &mark_key(group)[..], key].concat()
+}
+
+/// The first key after a group's rows.
+pub fn rows_end(group: GroupId) -> Vec<u8> {
+    after_prefix(&row_key(group, &[])).expect("the first byte can grow")
 }
 
 /// The first key after all keys with this prefix; `None` if the prefix is all ones.

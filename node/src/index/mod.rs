@@ -8,6 +8,8 @@
 //! mark survived a crash, every entry put before it survived too. At restart, a replica truncates the index to the
 //! point from which it replays its log.
 //!
+//! It also has each group's rows of the [device store](braid_stream::device_store), as an ordered map of bytes under the same mark.
+//!
 //! Deliberately absent: record bytes, separate keys for times (times never decrease within a shard, so the offset keys
 //! can be searched by time), and any locking between groups.
 
@@ -24,6 +26,7 @@ use std::ops::Range;
 
 use braid_log::{Entry, LogIndex};
 use braid_stream::batch::BatchView;
+use braid_stream::device_store::{IndexUpdate, OrderedBytes, RowsError, Visit};
 use braid_stream::group::Appended;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 
@@ -140,18 +143,39 @@ pub trait RecordIndex: Send + Sync {
     /// durably. Used when the log turns out to be shorter than the index at startup. Reads the whole group.
     fn truncate_after(&self, group: GroupId, last_kept: LogIndex) -> Result<(), IndexError>;
 
+    /// Changes the group's rows, atomically. They become durable like entries.
+    fn update_rows(&self, group: GroupId, update: IndexUpdate) -> Result<(), IndexError>;
+
+    /// See [`OrderedBytes::scan`]. `visit` must not call the index.
+    fn scan_rows(
+        &self,
+        group: GroupId,
+        keys: Range<&[u8]>,
+        backwards: bool,
+        visit: Visit<'_>,
+    ) -> Result<(), IndexError>;
+
     /// Stores `mark`, and makes it and everything put before it durable.
     fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError>;
 
     /// The mark that was flushed last; `None` means "rebuild from the log's first entry".
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError>;
 
-    /// Removes a group and its mark, durably.
+    /// Removes a group with its mark and its rows, durably.
     fn clear(&self, group: GroupId) -> Result<(), IndexError>;
 
     /// Whether it takes no entries any more until the process is started again.
     fn is_stuck(&self) -> bool {
         false
+    }
+}
+
+/// One group's rows in an index.
+pub struct GroupRows<'a>(pub &'a dyn RecordIndex, pub GroupId);
+
+impl OrderedBytes for GroupRows<'_> {
+    fn scan(&self, keys: Range<&[u8]>, backwards: bool, visit: Visit<'_>) -> Result<(), RowsError> {
+        self.0.scan_rows(self.1, keys, backwards, visit).map_err(|error| RowsError(error.to_string()))
     }
 }
 

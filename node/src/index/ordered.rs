@@ -5,14 +5,17 @@
 //! flush.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
 
 use braid_log::LogIndex;
+use braid_stream::device_store::{IndexUpdate, Visit};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 
 use super::{IndexEntry, IndexError, RecordIndex, bisect_time};
 
 type Key = (GroupId, ShardId, Offset);
+type RowKey = (GroupId, Vec<u8>);
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -26,6 +29,9 @@ struct Maps {
     marks: BTreeMap<GroupId, LogIndex>,
     /// How to restore the state after the last flush: previous entries, newest last. `None` if this is not tracked.
     undo: Option<Vec<(Key, Option<IndexEntry>)>>,
+    rows: BTreeMap<RowKey, Vec<u8>>,
+    /// The same for rows.
+    undo_rows: Vec<(RowKey, Option<Vec<u8>>)>,
 }
 
 impl Maps {
@@ -45,7 +51,18 @@ impl Maps {
         }
     }
 
+    fn set_row(&mut self, key: RowKey, value: Option<Vec<u8>>) {
+        let before = match value {
+            Some(value) => self.rows.insert(key.clone(), value),
+            None => self.rows.remove(&key),
+        };
+        if self.undo.is_some() {
+            self.undo_rows.push((key, before));
+        }
+    }
+
     fn durable(&mut self) {
+        self.undo_rows.clear();
         if let Some(undo) = &mut self.undo {
             undo.clear();
         }
@@ -91,6 +108,10 @@ impl OrderedIndex {
                 None => maps.entries.remove(&key),
             };
         }
+        for (key, before) in std::mem::take(&mut maps.undo_rows).into_iter().rev() {
+            maps.set_row(key, before);
+        }
+        maps.durable();
     }
 
     /// Loses everything, as if the directory were gone or the database damaged.
@@ -174,6 +195,29 @@ impl RecordIndex for OrderedIndex {
         Ok(())
     }
 
+    fn update_rows(&self, group: GroupId, update: IndexUpdate) -> Result<(), IndexError> {
+        let mut maps = self.lock();
+        let cleared =
+            update.cleared.into_iter().flat_map(|keys| maps.rows.range((group, keys.start)..(group, keys.end)));
+        let cleared = Vec::from_iter(cleared.map(|((_, key), _)| (key.clone(), None)));
+        cleared.into_iter().chain(update.entries).for_each(|(key, value)| maps.set_row((group, key), value));
+        Ok(())
+    }
+
+    fn scan_rows(
+        &self,
+        group: GroupId,
+        keys: Range<&[u8]>,
+        backwards: bool,
+        visit: Visit<'_>,
+    ) -> Result<(), IndexError> {
+        let maps = self.lock();
+        let mut rows = maps.rows.range((group, keys.start.to_vec())..(group, keys.end.to_vec()));
+        let mut next = || if backwards { rows.next_back() } else { rows.next() };
+        while next().is_some_and(|((_, key), value)| visit(key, value).is_continue()) {}
+        Ok(())
+    }
+
     fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError> {
         let mut maps = self.lock();
         maps.marks.insert(group, mark);
@@ -190,6 +234,7 @@ impl RecordIndex for OrderedIndex {
         let gone = maps.group_keys(group);
         maps.remove_all(gone);
         maps.marks.remove(&group);
+        maps.rows.retain(|(of, _), _| *of != group);
         maps.durable();
         Ok(())
     }

@@ -9,12 +9,14 @@
 
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use braid_env::disk;
 use braid_log::LogIndex;
+use braid_stream::device_store::{IndexUpdate, Visit};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use bytes::Bytes;
 use rocksdb::{
@@ -25,7 +27,7 @@ use rustc_hash::FxHashMap;
 
 use super::keys::{
     FORMAT, FORMAT_BEFORE, FORMAT_KEY, MARK_KEY_LEN, PACK_KEY_LEN, decode_mark, decode_pack, encode_mark, encode_pack,
-    group_range, mark_key, pack_key, shard_range,
+    group_range, mark_key, pack_key, row_key, rows_end, shard_range,
 };
 use super::{IndexEntry, IndexError, RecordIndex, bisect_time};
 
@@ -497,6 +499,41 @@ impl RecordIndex for RocksIndex {
         self.flush_to_disk()
     }
 
+    fn update_rows(&self, group: GroupId, update: IndexUpdate) -> Result<(), IndexError> {
+        let mut batch = WriteBatch::default();
+        update
+            .cleared
+            .iter()
+            .for_each(|keys| batch.delete_range(row_key(group, &keys.start), row_key(group, &keys.end)));
+        for (key, value) in update.entries {
+            match value {
+                Some(value) => batch.put(row_key(group, &key), value),
+                None => batch.delete(row_key(group, &key)),
+            }
+        }
+        self.write(batch)
+    }
+
+    fn scan_rows(
+        &self,
+        group: GroupId,
+        keys: Range<&[u8]>,
+        backwards: bool,
+        visit: Visit<'_>,
+    ) -> Result<(), IndexError> {
+        let mut at = self.iterate((row_key(group, keys.start), Some(row_key(group, keys.end))));
+        if backwards {
+            at.seek_to_last()
+        } else {
+            at.seek_to_first()
+        }
+        let prefix = row_key(group, &[]).len();
+        while at.item().is_some_and(|(key, value)| visit(&key[prefix..], value).is_continue()) {
+            if backwards { at.prev() } else { at.next() }
+        }
+        at.status().map_err(|e| self.error(e))
+    }
+
     fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError> {
         let tails = self.tails(group);
         {
@@ -530,6 +567,7 @@ impl RecordIndex for RocksIndex {
         let (start, end) = group_range(group);
         let mut batch = WriteBatch::default();
         batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+        batch.delete_range(row_key(group, &[]), rows_end(group));
         self.write(batch)?;
         self.forget_hints(group);
         self.flush_to_disk()

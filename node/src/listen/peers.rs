@@ -288,6 +288,8 @@ async fn answer(
     service: &Service,
     frame: &PeerFrame,
 ) -> Result<Bytes, Refusal> {
+    // Versions before feature level 11 name no group for keyed state.
+    let home = GroupId(frame.group).max(GroupId::PLACES);
     match frame.kind() {
         Kind::Propose => {
             service.refuse_departed(NodeId(frame.from_node)).map_err(|refused| refused.message)?;
@@ -304,9 +306,10 @@ async fn answer(
             Ok(()) => service.on_change(&frame.body).await,
             Err(refused) => Err(refused),
         })),
-        Kind::Tables => for_member(service, frame, service.on_tables(&frame.body)).await,
-        Kind::ConsumerGroups => for_member(service, frame, service.on_groups(&frame.body)).await,
-        Kind::Resources => for_member(service, frame, service.on_resources(&frame.body)).await,
+        Kind::Tables => for_member(service, frame, service.on_tables(home, &frame.body)).await,
+        Kind::ConsumerGroups => for_member(service, frame, service.on_groups(home, &frame.body)).await,
+        Kind::Resources => for_member(service, frame, service.on_resources(home, &frame.body)).await,
+        Kind::Slots => for_member(service, frame, service.on_slots(home, &frame.body)).await,
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
         Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,

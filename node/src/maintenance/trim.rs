@@ -32,7 +32,7 @@ pub async fn trim(reader: &GroupReader, clock: &NodeClock) {
     if !handle.has_caught_up() {
         return;
     }
-    match plan(handle, reader.index.as_ref(), now_ms, &first_kept) {
+    match plan(handle, reader.index.as_ref(), now_ms, &first_kept).map(|trim| if_useful(handle, trim)) {
         Ok(Some(trim)) => {
             reachable!(Mark::TrimProposed);
             if let Err(e) = handle.propose(GroupCommand::Trim(trim)).await {
@@ -92,16 +92,10 @@ async fn locate_in_sealed(reader: &GroupReader, now_ms: u64) -> FirstKept {
         .collect()
 }
 
-/// The trim to propose now; `None` if no record or producer is old enough, and no segment would be
-/// freed.
-fn plan(
-    handle: &GroupHandle,
-    index: &dyn RecordIndex,
-    now_ms: u64,
-    located: &FirstKept,
-) -> Result<Option<Trim>, IndexError> {
+/// What retention allows now.
+fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &FirstKept) -> Result<Trim, IndexError> {
     let group: GroupId = handle.id();
-    let (shards, applied, trimmed_through) = handle.state(|g| {
+    let (shards, applied) = handle.state(|g| {
         let row = |shard: &Shard| {
             let oldest_kept_ms = now_ms.saturating_sub(shard.retention_ms);
             // For a departed shard, its home decides. Within a sealed extent, only that extent's group knows the times.
@@ -121,7 +115,7 @@ fn plan(
             (shard.id, shard.trimmed, shard.next, first_kept)
         };
         let shards: Vec<_> = g.stored_shards().map(row).collect();
-        (shards, g.applied().map(LogIndex), g.trimmed_through().map(LogIndex))
+        (shards, g.applied().map(LogIndex))
     });
     let mut trims = Vec::new();
     // The log may be removed up to the entry before the first one that still holds a readable record.
@@ -144,15 +138,28 @@ fn plan(
             through = through.map(|t| t.min(entry.log_index.previous().unwrap_or_default()));
         }
     }
+    Ok(Trim { at_ms: now_ms, through: through.map(|it| it.0), shards: trims })
+}
+
+/// `None` if no record or producer is old enough, and no segment would be freed.
+fn if_useful(handle: &GroupHandle, trim: Trim) -> Option<Trim> {
+    let ends = handle.state(|group| [group.trimmed_through(), group.device_store().limit_purge(trim.through)]);
+    let [trimmed_through, through] = ends.map(|end| end.map(LogIndex));
     // The records of a deleted stream belong to no shard. Their segments are freed even if nothing else gets too old.
     let frees =
         |segment: &SegmentInfo| segment.sealed && segment.last_index > trimmed_through && segment.last_index <= through;
     // Producers that have stored nothing have no records that get old.
-    let forgets = || handle.state(|group| group.has_expired_producers(now_ms));
-    if trims.is_empty() && !handle.replica().log().segments().iter().any(frees) && !forgets() {
-        return Ok(None);
-    }
-    Ok(Some(Trim { at_ms: now_ms, through: through.map(|it| it.0), shards: trims }))
+    let forgets = || handle.state(|group| group.has_expired_producers(trim.at_ms));
+    (!trim.shards.is_empty() || handle.replica().log().segments().iter().any(frees) || forgets()).then_some(trim)
+}
+
+/// The full segments that only the device store keeps in the log: their last index, and their original size.
+pub fn kept_for_rows(handle: &GroupHandle, clock: &NodeClock) -> Option<(u64, u64)> {
+    let floor = handle.state(|group| group.device_store().floor())?;
+    let through = plan(handle, handle.index(), clock.deletion_ms(), &FirstKept::new()).ok()?.through?;
+    let mut kept = handle.replica().log().segments();
+    kept.retain(|segment| segment.sealed && segment.last_index.is_some_and(|last| (floor..=through).contains(&last.0)));
+    Some((kept.last()?.last_index?.0, kept.iter().map(|segment| segment.bytes + segment.freed).sum()))
 }
 
 #[cfg(test)]

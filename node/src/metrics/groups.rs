@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use braid_log::LogIndex;
 use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::tables::BudgetUsage;
 use metrics::{Counter, Gauge};
 
 use super::{NodeMetrics, names};
@@ -113,9 +114,7 @@ pub fn follow(metrics: &Arc<NodeMetrics>, groups: Arc<Groups>) {
         metrics.replicas_down.set(groups.failures().len() as f64);
         let replicas = groups.all();
         metrics.groups.clear_others(&replicas.iter().map(|it| it.id()).collect());
-        let tables = groups.get(GroupId::PLACES);
-        let usage = tables.map(|tables| tables.state(|group| group.tables().usage(group.level())));
-        metrics.budgets.set(usage.unwrap_or_default());
+        metrics.budgets.set(BudgetUsage::fullest(groups.collect(|group| group.tables().usage(group.level()))));
         for replica in replicas {
             read(&metrics.groups.get(&metrics, replica.id()), &replica);
         }

@@ -12,9 +12,11 @@ use super::heading;
 type Gauge = (&'static str, &'static str, fn(&BudgetUsage) -> usize);
 
 pub(super) const GAUGES: &[Gauge] = &[
-    ("braid_table_budget_bytes", "Bytes of lease tables, by `budget` and `account`; `all` is the cluster.", |usage| {
-        usage.bytes
-    }),
+    (
+        "braid_table_budget_bytes",
+        "Bytes of lease tables in the node's fullest Raft group, by `budget` and `account`, or for `all`.",
+        |usage| usage.bytes,
+    ),
     ("braid_table_budget_limit_bytes", "The bytes that this budget allows.", BudgetUsage::bytes_max),
     ("braid_table_budget_tables", "Lease tables, by `budget` and `account`.", |usage| usage.tables),
     ("braid_table_budget_limit_tables", "The tables that this budget allows.", BudgetUsage::tables_max),

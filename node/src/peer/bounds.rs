@@ -52,7 +52,7 @@ impl fmt::Display for TooLong {
 /// Checks the length of a request's body. Its entries have a limit of their own: that of the whole frame.
 pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
     let most = match frame.kind() {
-        Kind::Propose | Kind::Extents => PROPOSAL_BYTES_MAX,
+        Kind::Propose | Kind::Extents | Kind::Slots => PROPOSAL_BYTES_MAX,
         Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups | Kind::Resources => COMMAND_BYTES_MAX,
         Kind::Readers => READERS_BYTES_MAX,
         Kind::Age => AGE_BYTES_MAX,

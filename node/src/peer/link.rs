@@ -58,7 +58,7 @@ pub enum Lane {
     Control,
     /// Probes of the link.
     Probe,
-    /// Reads of sealed extents. Their large responses must delay neither entries nor heartbeats.
+    /// Reads of sealed extents, and migrations of keyed state. Their large messages must delay neither entries nor heartbeats.
     Reads,
 }
 

@@ -34,8 +34,8 @@ use tonic::{Request, Response, Status};
 
 use crate::call::{
     BalancerView, Begun, CoordinatorCall, CoordinatorReply, Error, Events, ExtentCall, ExtentReply, Fetch, Fetched,
-    GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, StreamContents,
-    Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
+    GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, SlotCall, SlotReply,
+    StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
@@ -346,20 +346,20 @@ pub async fn open_producer(
     braid_stream::producer::decode_opened(&body).map_err(|e| CallError::Lost(Error::lost(e)))
 }
 
-/// Asks the node that leads the tables' group.
+/// Asks the node that leads the tables' home.
 pub async fn ask_tables(
     catalog: &CatalogHandle,
-    leader: NodeId,
+    leader: (NodeId, GroupId),
     asked: &TableCall,
     deadline: Instant,
 ) -> Result<TableReply, CallError> {
     ask_leader(catalog, leader, Kind::Tables, asked, deadline).await
 }
 
-/// Asks the node that leads the consumer groups' group.
+/// Asks the node that leads a consumer group's home.
 pub async fn ask_groups(
     catalog: &CatalogHandle,
-    leader: NodeId,
+    leader: (NodeId, GroupId),
     asked: &(StreamId, Option<ConsumerName>, &GroupCall),
     deadline: Instant,
 ) -> Result<GroupReply, CallError> {
@@ -369,7 +369,7 @@ pub async fn ask_groups(
 /// Asks the resources' coordinator.
 pub async fn ask_coordinator(
     catalog: &CatalogHandle,
-    leader: NodeId,
+    leader: (NodeId, GroupId),
     request: &CoordinatorCall,
     deadline: Instant,
 ) -> Result<CoordinatorReply, CallError> {
@@ -383,7 +383,7 @@ pub async fn ask_balancer(
     rebalance: bool,
     deadline: Instant,
 ) -> Result<BalancerView, CallError> {
-    ask_leader(catalog, leader, Kind::Balancer, &rebalance, deadline).await
+    ask_leader(catalog, (leader, GroupId::CATALOG), Kind::Balancer, &rebalance, deadline).await
 }
 
 /// Asks a group's leader about shards that move.
@@ -396,8 +396,29 @@ pub async fn ask_extents(
 ) -> Result<ExtentReply, CallError> {
     let lane =
         if matches!(request, ExtentCall::Former(_) | ExtentCall::Horizons(_)) { Lane::Reads } else { Lane::Control };
+    ask_repeatable(catalog, (leader, group), (lane, Kind::Extents), request, deadline).await
+}
+
+/// Asks a group's leader about its slots.
+pub async fn ask_slots(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    group: GroupId,
+    request: &SlotCall,
+    deadline: Instant,
+) -> Result<SlotReply, CallError> {
+    ask_repeatable(catalog, (leader, group), (Lane::Reads, Kind::Slots), request, deadline).await
+}
+
+async fn ask_repeatable<R: DeserializeOwned>(
+    catalog: &CatalogHandle,
+    (leader, group): (NodeId, GroupId),
+    (lane, kind): (Lane, Kind),
+    request: &impl Serialize,
+    deadline: Instant,
+) -> Result<R, CallError> {
     let body = postcard::to_stdvec(request).expect("a call can be encoded").into();
-    match catalog.links().call(leader, lane, group.0, Kind::Extents, body, deadline - Instant::now()).await {
+    match catalog.links().call(leader, lane, group.0, kind, body, deadline - Instant::now()).await {
         Ok(reply) => decode_reply(&reply),
         // The request may be repeated, so the next leader gets it.
         Err(_) => Err(CallError::Silent(leader)),
@@ -407,13 +428,13 @@ pub async fn ask_extents(
 /// Makes a call whose request and reply travel as postcard.
 async fn ask_leader<R: DeserializeOwned>(
     catalog: &CatalogHandle,
-    leader: NodeId,
+    (leader, group): (NodeId, GroupId),
     kind: Kind,
     request: &impl Serialize,
     deadline: Instant,
 ) -> Result<R, CallError> {
     let body = postcard::to_stdvec(request).expect("a call can be encoded");
-    decode_reply(&catalog.ask(leader, kind, body.into(), deadline - Instant::now()).await?)
+    decode_reply(&catalog.ask_of(group, leader, kind, body.into(), deadline - Instant::now()).await?)
 }
 
 fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<R, CallError> {

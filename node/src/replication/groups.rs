@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::Instant;
+use braid_stream::Group;
 use braid_stream::ids::GroupId;
 
 use super::catalog::CatalogHandle;
@@ -153,5 +154,10 @@ impl Groups {
     /// Every open replica, the catalog first.
     pub fn all(&self) -> Vec<Arc<GroupReplica>> {
         self.open.lock().expect("no panic while locked").values().cloned().collect()
+    }
+
+    /// What `read` finds in the state of each data group's replica.
+    pub fn collect<T>(&self, read: impl Fn(&Group) -> Vec<T>) -> Vec<T> {
+        self.all().iter().filter_map(|replica| self.get(replica.id())).flat_map(|group| group.state(&read)).collect()
     }
 }

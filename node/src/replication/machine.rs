@@ -19,6 +19,7 @@ use braid_probe::{AppliedEntry, Bug, Mark, always, planted, reachable};
 use braid_stream::Level;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::GroupCommand;
+use braid_stream::device_store::IndexUpdate;
 use braid_stream::extent::ExtentsChanged;
 use braid_stream::group::{Applied, Trimmed};
 use braid_stream::ids::{GroupId, NodeId, Offset};
@@ -166,7 +167,10 @@ impl Machine {
                 // Update the index while the state is locked. Otherwise: 1. the entry is applied here; 2. another task
                 // sees the new records in the state, but not in the index. A reader would take that for damage, and a
                 // trim would take the records for too old.
-                let indexed = self.index_appended(entry, &applied);
+                let indexed = match IndexUpdate::new(index.0, &command, &applied) {
+                    Some(update) => self.replica.index.update_rows(group.id(), update),
+                    None => self.index_appended(entry, &applied),
+                };
                 (applied, indexed)
             }
             State::Catalog(_) => unreachable!("only group 0 is the catalog"),
@@ -200,6 +204,7 @@ impl Machine {
                 _,
                 Applied::Tables(_) | Applied::ProducerOpened(_) | Applied::ConsumerGroup(_) | Applied::Incarnation(_),
             ) => {}
+            (_, Applied::Migration(_) | Applied::DeviceStore(_) | Applied::SlotElsewhere) => {}
             // Refused: nothing has changed.
             (_, Applied::Sealed(_) | Applied::Trimmed(_)) => {}
         }

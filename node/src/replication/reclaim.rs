@@ -136,7 +136,9 @@ impl Reclaim {
             // If all records live equally long, the unreadable ones are in segments that the next trim removes.
             let mut retentions = group.stored_shards().map(|shard| shard.retention_ms);
             let first = retentions.next();
-            let is_mixed = retentions.any(|it| Some(it) != first) || group.has_lost_shards();
+            let is_mixed = retentions.any(|it| Some(it) != first)
+                || group.has_lost_shards()
+                || group.device_store().floor().is_some();
             if !is_mixed && seen.ended.is_some() {
                 return None;
             }

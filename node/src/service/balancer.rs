@@ -13,21 +13,21 @@ use braid_stream::balance::{self, GroupLoad, History, Survey};
 use braid_stream::catalog::TopologyChange;
 use braid_stream::extent::SEALED_EXTENTS_MAX;
 use braid_stream::ids::{GroupId, NodeId};
-use braid_stream::{Catalog, CatalogCommand, Level};
+use braid_stream::{Catalog, CatalogCommand, Group, Level};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 
 use super::Service;
 use super::cluster::Answers;
-use super::leader::{Effect, Leader};
+use super::leader::{Effect, Leader, serve_encoded};
 use super::shard_moves::wrong_reply;
 use super::upgrade::present;
-use crate::call::{BalancerView, Call, Error, ExtentCall, ExtentReply, Reason};
+use crate::call::{BalancerView, Call, Error, ExtentCall, ExtentReply};
 use crate::remote::ask_balancer;
 use crate::replication::{CatalogHandle, GroupHandle};
 
 /// How long a group may take to report.
-const REPORT: Duration = Duration::from_secs(1);
+pub(super) const REPORT: Duration = Duration::from_secs(1);
 
 /// Shards whose own load a group reports. So a report's size does not grow with the group.
 const BUSIEST: usize = 256;
@@ -78,7 +78,7 @@ impl Service {
         }
         let mut changes = balance::changes(&steps);
         // Replicas that move change which node leads a group, so shards may have to be spread again.
-        let is_settled = !catalog.is_rebalancing() && catalog.moving().is_none();
+        let is_settled = !catalog.is_rebalancing() && catalog.moving().is_none() && catalog.migrations().is_empty();
         if catalog.is_spreading() && steps.is_empty() && is_settled && balance::obstacle(&catalog, &survey).is_none() {
             changes.push(TopologyChange::SetSpreading { on: false });
         }
@@ -122,7 +122,13 @@ impl Service {
         });
         loads.sort_unstable_by_key(|&(shard, load)| (Reverse(load), shard));
         let total = loads.iter().map(|(_, load)| load).sum();
-        GroupLoad { total, busiest: loads.into_iter().take(BUSIEST).collect(), pinned, is_empty }
+        GroupLoad {
+            total,
+            busiest: loads.into_iter().take(BUSIEST).collect(),
+            pinned,
+            is_empty,
+            keyed: group.state(Group::slot_usage),
+        }
     }
 
     /// The balancer's state and plan. `rebalance`: plan as if an operator had just asked for one.
@@ -135,10 +141,8 @@ impl Service {
 
     /// Serves another node's [`Service::describe_balancer`].
     pub async fn on_balancer(&self, request: &[u8]) -> Result<Bytes, Error> {
-        let rebalance =
-            postcard::from_bytes(request).map_err(|error| Error::new(Reason::Unsupported, error.to_string()))?;
         self.router.target_now(GroupId::CATALOG, true)?;
-        Ok(postcard::to_stdvec(&self.view_balancer(rebalance).await?).expect("a reply can be encoded").into())
+        serve_encoded(request, |rebalance| self.view_balancer(rebalance)).await
     }
 
     async fn view_balancer(&self, rebalance: bool) -> Result<BalancerView, Error> {

@@ -69,10 +69,12 @@ impl Service {
     ) -> Result<LogCopy, Error> {
         let here = self.router.group(group)?;
         let failed = |error| Error::of_proposal(group, error, self.router.leader_address(group));
-        let applied = match planted(Bug::CutOnBelief) {
+        let confirmed = match planted(Bug::CutOnBelief) {
             true => *here.replica().applied().borrow(),
             false => here.ensure_linearizable().await.map_err(failed)?,
         };
+        let (applied, store_floor) =
+            here.state(|state| (state.applied().map_or(confirmed, LogIndex), state.device_store().floor()));
         let start = if with_state { here.start().await.map_err(|e| damaged(group, &e))? } else { None };
         let log = here.replica().log();
         let committed = log.id_at(applied).ok_or(RouteError::NoLeader(group))?;
@@ -80,7 +82,8 @@ impl Service {
         let range = range.start..range.end.min(applied.next());
         let is_there = range.start < range.end && trimmed.is_none_or(|it| it.index < range.start);
         let entries = if is_there { read(&here, range).await.map_err(|e| damaged(group, &e))? } else { Bytes::new() };
-        let copy = LogCopy { committed, trimmed, state: start.map(|it| it.1).unwrap_or_default(), entries };
+        let copy =
+            LogCopy { committed, trimmed, state: start.map(|it| it.1).unwrap_or_default(), entries, store_floor };
         self.hold(&call.unread, copy.size())?;
         Ok(copy)
     }

@@ -1,4 +1,4 @@
-//! Consumer groups: who is alive, and who reads which shard. The leases and places are in the state of one data group; its
+//! Consumer groups: who is alive, and who reads which shard. The leases and places are in the state of a home group; its
 //! leader knows the members.
 //!
 //! ```text
@@ -17,9 +17,11 @@
 mod commits;
 mod fencing;
 mod members;
+mod routing;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::time::Duration;
 
 use braid_probe::{Bug, Mark, planted, reachable};
@@ -31,25 +33,23 @@ use braid_stream::consumer_group::{
 };
 use braid_stream::group::Applied;
 use braid_stream::ids::{GroupId, Offset, ShardId, StreamId};
-use braid_stream::name::{ConsumerName, StreamName};
+use braid_stream::name::ConsumerName;
 use braid_stream::shard::ShardState;
-use bytes::Bytes;
+use braid_stream::slot::{Slot, SlotSet};
 
 use super::Service;
-use super::leader::{Effect, Leader};
+use super::homes::tenure;
 use super::resources::managing_resource;
 use crate::call::{
-    Call, Described, Error, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Reader, ReaderAt,
-    ReaderPlace, Reason,
+    Described, Error, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Reader, ReaderAt, ReaderPlace,
+    Reason,
 };
 use crate::peer::Links;
-use crate::remote::{ask_groups, tell_readers};
-use crate::replication::{CatalogHandle, GroupHandle, ProposeError};
+use crate::remote::tell_readers;
+use crate::replication::{CatalogHandle, GroupHandle};
 use fencing::Sender;
 pub use members::Members;
 use members::ToTell;
-
-const GROUP: GroupId = GroupId::PLACES;
 
 /// How long a member may take to give back a shard. It has to finish what it processes, but must not block the others.
 const HAND_OVER: Duration = Duration::from_secs(30);
@@ -67,48 +67,19 @@ pub(super) const TELL_ALL: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 impl Service {
-    /// Asks the leader of the consumer groups, or changes one of them. Only [`GroupCall::Describe`] needs no name.
-    pub async fn consumer_group(
-        &self,
-        call: &Call,
-        stream: &StreamName,
-        name: Option<ConsumerName>,
-        asked: &GroupCall,
-    ) -> Result<GroupReply, Error> {
-        self.check_group_call(call, name.as_ref(), asked)?;
-        let stream = self.router.serving_stream(stream).await?.stream.id;
-        let catalog = self.router.catalog()?;
-        let effect = if matches!(asked, GroupCall::Describe | GroupCall::DescribeWithMetadata) {
-            Effect::Reads
-        } else {
-            Effect::Changes
-        };
-        let there = |leader: Leader| {
-            let (catalog, name) = (catalog.clone(), name.clone());
-            async move { ask_groups(&catalog, leader.node, &(stream, name, asked), call.deadline).await }
-        };
-        self.at_leader(GROUP, effect, call, || self.consumer_group_here(stream, name.as_ref(), asked), there).await
+    pub(super) fn members(&self, group: &GroupHandle) -> Arc<Members> {
+        self.members.lock().expect("no panic while locked").entry(group.id()).or_default().clone()
     }
 
-    /// Runs on the leader, for a call that came to another node.
-    pub async fn on_groups(&self, asked: &[u8]) -> Result<Bytes, Error> {
-        let unreadable =
-            |e: postcard::Error| Error::new(Reason::Unsupported, format!("this version can't read the call: {e}"));
-        let (stream, name, asked): (StreamId, Option<ConsumerName>, GroupCall) =
-            postcard::from_bytes(asked).map_err(unreadable)?;
-        let reply = self.consumer_group_here(stream, name.as_ref(), &asked).await?;
-        Ok(postcard::to_stdvec(&reply).expect("a reply can be encoded").into())
-    }
-
-    async fn consumer_group_here(
+    async fn serve_group_call(
         &self,
+        group: &GroupHandle,
         stream: StreamId,
         name: Option<&ConsumerName>,
         asked: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        let group = self.router.group(GROUP)?;
         if !matches!(asked, GroupCall::Describe | GroupCall::DescribeWithMetadata) {
-            self.needs_level(&group, Level::PRODUCERS).await?;
+            self.needs_level(group, Level::PRODUCERS).await?;
         }
         let named = || {
             let name = name.ok_or_else(|| Error::invalid("group_name", "it is needed"))?;
@@ -116,70 +87,79 @@ impl Service {
         };
         match asked {
             GroupCall::Describe => {
-                group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
-                Ok(GroupReply::Described(self.described(&group, stream, name)))
+                self.confirm_leader(group).await?;
+                self.described(group, &routing::slots(stream, name), stream, name).map(GroupReply::Described)
             }
-            GroupCall::Heartbeat(beat) => self.beat(&group, &named()?, beat, None).await.map(GroupReply::Leases),
+            GroupCall::Heartbeat(beat) => self.beat(group, &named()?, beat, None).await.map(GroupReply::Leases),
             GroupCall::HeartbeatAs { incarnation, beat } => {
-                self.beat(&group, &named()?, beat, Some(*incarnation)).await.map(GroupReply::Leases)
+                self.beat(group, &named()?, beat, Some(*incarnation)).await.map(GroupReply::Leases)
             }
             GroupCall::HeartbeatWithMetadata { incarnation, beat, shards } => {
-                let leases = self.beat(&group, &named()?, beat, Some(*incarnation)).await?;
-                Ok(commits::with_metadata(&group, &named()?, leases, shards))
+                let leases = self.beat(group, &named()?, beat, Some(*incarnation)).await?;
+                Ok(commits::with_metadata(group, &named()?, leases, shards))
             }
-            GroupCall::DescribeWithMetadata => self.describe_with_metadata(&group, &named()?).await,
-            GroupCall::Commit(commit) => self.commit(&group, &named()?, commit).await,
+            GroupCall::DescribeWithMetadata => self.describe_with_metadata(group, &named()?).await,
+            GroupCall::Commit(commit) => self.commit(group, &named()?, commit).await,
             GroupCall::IssueIncarnation(member) => {
-                self.issue_incarnation(&group, named()?, member.clone()).await.map(GroupReply::Incarnation)
+                self.issue_incarnation(group, named()?, member.clone()).await.map(GroupReply::Incarnation)
             }
             GroupCall::Reset { start, forced } => {
                 let name = &named()?;
-                self.has_no_members(&group, name, *forced).await?;
+                self.has_no_members(group, name, *forced).await?;
                 // Not while a plan is carried out: it could lease a shard whose parents are about to be read again.
-                let _one = self.balancing.lock().await;
-                self.change(&group, name, Change::Reset { start: *start }).await?;
+                let _one = self.members(group).balancing.clone().lock_owned().await;
+                self.change(group, name, Change::Reset { start: *start }).await?;
                 Ok(GroupReply::Done)
             }
             GroupCall::GoOn { after, forced } => {
                 let name = &named()?;
-                self.needs_level(&group, Level::ONLY_PRODUCERS).await?;
-                self.has_no_members(&group, name, *forced).await?;
+                self.needs_level(group, Level::ONLY_PRODUCERS).await?;
+                self.has_no_members(group, name, *forced).await?;
                 let shards = self.router.catalog()?.state(|c| c.stream_by_id(stream).map(facts)).unwrap_or_default();
                 let found = group.state(|it| it.consumers().get(name.stream, &name.name).cloned());
                 let is_known = shards.contains_key(&after.shard_index);
                 if is_known && found.is_some_and(|found| found.is_finished(after.shard_index, &shards)) {
                     return Err(ConsumerGroupRefused::Finished { shard: after.shard_index }.into());
                 }
-                self.change(&group, name, Change::GoOn { after: *after }).await?;
+                self.change(group, name, Change::GoOn { after: *after }).await?;
                 Ok(GroupReply::Done)
             }
             GroupCall::Delete { forced } => {
                 let name = &named()?;
-                self.has_no_members(&group, name, *forced).await?;
-                let _one = self.balancing.lock().await; // as above
-                self.change(&group, name, Change::Delete).await?;
+                self.has_no_members(group, name, *forced).await?;
+                let _one = self.members(group).balancing.clone().lock_owned().await; // as above
+                self.change(group, name, Change::Delete).await?;
                 Ok(GroupReply::Done)
             }
         }
     }
 
-    /// The stream's consumer groups, or the one with this name.
-    fn described(&self, group: &GroupHandle, stream: StreamId, name: Option<&ConsumerName>) -> Vec<Described> {
-        let found: Vec<(ConsumerName, ConsumerGroup)> = group.state(|it| {
-            let all = it.consumers().of(stream).filter(|(known, _)| name.is_none_or(|name| name == *known));
-            all.map(|(name, found)| (name.clone(), found.clone())).collect()
-        });
+    /// The stream's consumer groups in these slots, or the one with this name.
+    pub(super) fn described(
+        &self,
+        group: &GroupHandle,
+        slots: &SlotSet,
+        stream: StreamId,
+        name: Option<&ConsumerName>,
+    ) -> Result<Vec<Described>, Error> {
+        let is_wanted = |known: &ConsumerName| {
+            name.is_none_or(|name| name == known) && slots.contains(Slot::of_consumer_group(stream, known))
+        };
+        let found = group.state(|state| {
+            let all = state.consumers().of(stream).filter(|(known, _)| is_wanted(known));
+            tenure(state, slots).map(|_| Vec::from_iter(all.map(|(name, found)| (name.clone(), found.clone()))))
+        })?;
         let described = found.into_iter().map(|(name, found)| {
-            let members = self.members.alive(group.term(), &group_name(stream, &name), &found);
+            let members = self.members(group).alive(group.term(), &group_name(stream, &name), &found);
             Described { name, group: found, members: members.into_iter().collect() }
         });
-        described.collect()
+        Ok(described.collect())
     }
 
     async fn has_no_members(&self, group: &GroupHandle, name: &GroupName, forced: bool) -> Result<(), Error> {
-        group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+        self.confirm_leader(group).await?;
         let found = group.state(|it| it.consumers().get(name.stream, &name.name).cloned());
-        let members = found.map_or_else(BTreeSet::new, |found| self.members.alive(group.term(), name, &found));
+        let members = found.map_or_else(BTreeSet::new, |found| self.members(group).alive(group.term(), name, &found));
         match members.first() {
             Some(member) if !forced => {
                 let why = format!(
@@ -230,19 +210,19 @@ impl Service {
         let frees = !released.is_empty() || progress.iter().any(|it| it.place == Place::End);
         if progress.is_empty() && released.is_empty() {
             // Otherwise, a former leader would tell its members for ever what they hold.
-            group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+            self.confirm_leader(group).await?;
         } else {
             let report = Change::Report { member: member.clone(), progress: progress.clone(), released };
             self.change(group, name, report).await?;
         }
         let term = group.term();
-        let differs = sender.read(group, |found| self.members.hear(term, name, found, beat))?;
+        let differs = sender.read(group, |found| self.members(group).hear(term, name, found, beat))?;
         // Everything else that moves shards is seen within a second, by `tend_consumer_groups`.
         let moving = match differs || frees {
             true => self.balance(group, name).await?,
-            false => self.members.are_moving(term, name),
+            false => self.members(group).are_moving(term, name),
         };
-        let asked = self.members.asked(term, name, Duration::ZERO);
+        let asked = self.members(group).asked(term, name, Duration::ZERO);
         let (start, mut held) = sender.read(group, |found| {
             let held = found.leases_of(member).map(|(shard, lease)| {
                 let (epoch, place, asked) = (found.created_ms + lease.epoch, lease.place, asked.contains(&shard));
@@ -265,18 +245,18 @@ impl Service {
 
     /// Gives free shards to members, and asks those with too many for some. Returns whether there is more to do soon.
     async fn balance(&self, group: &GroupHandle, name: &GroupName) -> Result<bool, Error> {
-        let _one = self.balancing.lock().await;
+        let _one = self.members(group).balancing.clone().lock_owned().await;
         let Some(found) = group.state(|it| it.consumers().get(name.stream, &name.name).cloned()) else {
             return Ok(false);
         };
         let facts = self.router.catalog()?.state(|c| c.stream_by_id(name.stream).map(facts));
         let Some(shards) = facts else { return Ok(false) };
         let term = group.term();
-        let alive = self.members.alive(term, name, &found);
+        let alive = self.members(group).alive(term, name, &found);
         if alive.is_empty() {
             self.free_all(group, name, &found).await?;
         }
-        let overdue = self.members.asked(term, name, HAND_OVER);
+        let overdue = self.members(group).asked(term, name, HAND_OVER);
         let Plan { given, mut forgotten, asked } = consumer_group::plan(&found, &shards, &alive, &overdue);
         // This node's catalog may not know a new shard yet. Its place must not be lost.
         let catalog = self.router.catalog()?;
@@ -286,7 +266,7 @@ impl Service {
         };
         forgotten.retain(|shard| is_sure && lacks(shard));
         let moving = !given.is_empty() || !asked.is_empty();
-        self.members.ask(term, name, asked, moving);
+        self.members(group).ask(term, name, asked, moving);
         if !given.is_empty() || !forgotten.is_empty() {
             reachable!(Mark::ShardsLeased);
             self.change(group, name, Change::Assign { given, forgotten }).await?;
@@ -307,35 +287,35 @@ impl Service {
 
     pub(super) async fn change(&self, group: &GroupHandle, name: &GroupName, change: Change) -> Result<(), Error> {
         let command = ConsumerGroupCommand { stream: name.stream, name: name.name.clone(), change };
-        let failed = |error: ProposeError| self.not_proposed(GROUP, error);
-        match group.propose(GroupCommand::ConsumerGroup(command)).await.map_err(failed)? {
+        match self.propose_keyed(group, GroupCommand::ConsumerGroup(command)).await? {
             Applied::ConsumerGroup(done) => done.map_err(Error::from),
             other => panic!("a change of a consumer group was answered with {other:?}"),
         }
     }
 
-    /// As the leader of the consumer groups: gives the shards of dead members to others, and deletes the groups of deleted
+    /// As a Raft group's leader: gives the shards of dead members to others, and deletes the groups of deleted
     /// streams.
     pub async fn tend_consumer_groups(&self, catalog: &CatalogHandle, of: GroupId) {
         // A new leader may not know the last leases yet.
-        let Some(group) = self.router.group(GROUP).ok().filter(|it| of == GROUP && it.has_caught_up()) else { return };
+        let Some(group) = &self.router.group(of).ok().filter(GroupHandle::has_caught_up) else { return };
         let all: BTreeSet<GroupName> =
             group.state(|it| it.consumers().all().map(|(stream, name, _)| group_name(stream, name)).collect());
-        self.members.retain(|name| all.contains(name));
+        self.members(group).retain(|name| all.contains(name));
         for name in all {
-            if catalog.is_current().await && catalog.state(|c| c.stream_by_id(name.stream).is_none()) {
-                let _ = self.change(&group, &name, Change::Delete).await; // the next round tries again
+            let lacks_stream = || catalog.state(|c| c.stream_by_id(name.stream).is_none());
+            if lacks_stream() && catalog.is_current().await && lacks_stream() {
+                let _ = self.change(group, &name, Change::Delete).await; // the next round tries again
                 continue;
             }
-            self.expire_consumer_group(&group, &name).await;
-            let Some(digest) = self.digest(catalog, &group, &name) else { continue };
-            if self.members.are_at_rest(group.term(), &name, digest) {
+            self.expire_consumer_group(group, &name).await;
+            let Some(digest) = self.digest(catalog, group, &name) else { continue };
+            if self.members(group).are_at_rest(group.term(), &name, digest) {
                 continue;
             }
-            match self.balance(&group, &name).await {
+            match self.balance(group, &name).await {
                 // Otherwise the plan may have been made for something else.
-                Ok(false) if self.digest(catalog, &group, &name) == Some(digest) => {
-                    self.members.rest(group.term(), &name, digest);
+                Ok(false) if self.digest(catalog, group, &name) == Some(digest) => {
+                    self.members(group).rest(group.term(), &name, digest);
                 }
                 Ok(_) => {}
                 Err(why) => tracing::debug!("consumer group {}: {why:?}", name.name),
@@ -355,8 +335,8 @@ impl Service {
             (all.get(name.stream, &name.name).cloned(), all.idle_hours(name.stream, &name.name))
         });
         let Some(known) = known else { return };
-        let is_alive = !self.members.alive(group.term(), name, &known).is_empty();
-        if !self.members.has_idled(group.term(), name, is_alive, HOUR) {
+        let is_alive = !self.members(group).alive(group.term(), name, &known).is_empty();
+        if !self.members(group).has_idled(group.term(), name, is_alive, HOUR) {
             return;
         }
         let change = match u64::from(idle) < self.group_expiry_hours {
@@ -380,7 +360,7 @@ impl Service {
         })?;
         group.state(|it| {
             let found = it.consumers().get(name.stream, &name.name)?;
-            self.members.alive(group.term(), name, found).hash(&mut hasher);
+            self.members(group).alive(group.term(), name, found).hash(&mut hasher);
             (found.created_ms, found.start).hash(&mut hasher);
             for (shard, lease) in found.leases.iter() {
                 // Each new holder has a new epoch. So a shard that went away and came back counts as a change, too.
@@ -390,32 +370,34 @@ impl Service {
         })
     }
 
-    /// As the leader of the consumer groups: tells the shards' leaders how far each group is. So `braid consumer lag` shows
+    /// As a Raft group's leader: tells the shards' leaders how far each group is. So `braid consumer lag` shows
     /// what the group has not processed yet, also when all its members are dead.
     pub async fn tell_consumer_groups(&self, catalog: &CatalogHandle, links: &Links, of: GroupId) {
         // A new leader may not know the last leases yet, and would take their holders for strangers.
-        let Some(group) = self.router.group(GROUP).ok().filter(|it| of == GROUP && it.has_caught_up()) else { return };
+        let Some(group) = &self.router.group(of).ok().filter(GroupHandle::has_caught_up) else { return };
         let streams: BTreeSet<StreamId> = group.state(|it| it.consumers().all().map(|(stream, ..)| stream).collect());
         let opened = |it: &Stream| it.shards.iter().map(|(index, shard)| (*index, shard.created_s * 1_000)).collect();
         let shards: BTreeMap<StreamId, Vec<(u32, u64)>> =
             catalog.state(|c| streams.iter().filter_map(|it| Some((*it, opened(c.stream_by_id(*it)?)))).collect());
         let term = group.term();
         let all: BTreeMap<GroupName, Vec<(u32, ReaderAt)>> = group.state(|it| {
+            // Those that have migrated are not gone.
+            self.members(group).forget(&(&SlotSet::all() - &it.slots()));
             let of_group = |(stream, name, it): (StreamId, &ConsumerName, &ConsumerGroup)| {
                 let (name, shards) = (group_name(stream, name), shards.get(&stream)?);
-                self.members.alive(term, &name, it); // forgets the dead ones
+                self.members(group).alive(term, &name, it); // forgets the dead ones
                 Some((name, places(it, shards)))
             };
             it.consumers().all().filter_map(of_group).collect()
         });
-        for (name, places) in self.members.take_gone(term, &all.keys().cloned().collect()) {
+        for (name, places) in self.members(group).take_gone(term, &all.keys().cloned().collect()) {
             self.tell_places(catalog, links, &name, places).await;
         }
         for (name, places) in all {
             if group.term() != term {
                 return; // while others were told, this node has lost the leadership, and perhaps got it again
             }
-            let places = self.members.news(term, &name, places);
+            let places = self.members(group).news(term, &name, places);
             self.tell_places(catalog, links, &name, places).await;
         }
     }

@@ -10,8 +10,11 @@ use braid_log::LogIndex;
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::ids::{GroupId, NodeId};
+use bytes::Bytes;
 use futures_util::future::{Either, select};
 use futures_util::stream::{self, BoxStream, StreamExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::Service;
 use crate::access::{Principal, Who};
@@ -95,6 +98,8 @@ impl Service {
                 return Err(refused);
             }
             reachable!(Mark::CallLooksAgain);
+            // A node that knows of a shard's move names the leader of its new group.
+            let group = refused.group.filter(|_| refused.leader().is_some()).unwrap_or(group);
             self.router.look_again(group, refused.leader().and_then(|address| self.router.node_at(address))).await;
         }
     }
@@ -182,6 +187,23 @@ impl Service {
         self.router.catalog()?.announce().await;
         Ok(index)
     }
+}
+
+/// Serves another node's call, whose request and reply travel as postcard.
+pub(super) async fn serve_encoded<Request: DeserializeOwned, Reply: Serialize, Served>(
+    request: &[u8],
+    serve: impl FnOnce(Request) -> Served,
+) -> Result<Bytes, Error>
+where
+    Served: Future<Output = Result<Reply, Error>>,
+{
+    let unreadable = |error| Error::new(Reason::Unsupported, format!("this version can't read the call: {error}"));
+    let served = Box::pin(serve(postcard::from_bytes(request).map_err(unreadable)?));
+    Ok(postcard::to_stdvec(&served.await?).expect("a reply can be encoded").into())
+}
+
+pub(super) fn late(group: GroupId) -> Error {
+    Error::unknown(Reason::Late, format!("the leader of Raft group {group} did not respond in time"))
 }
 
 /// The error for a change whose outcome only a silent node knows.

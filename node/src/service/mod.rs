@@ -12,7 +12,8 @@
 //!                       ├─ resources: deliveries and triggers, and what workers are to run
 //!                       ├─ intent, authorization, revocation: whether the caller may
 //!                       ├─ admission: what a new machine needs to become a node
-//!                       ├─ tables: leases of consumer applications, at the group that holds them
+//!                       ├─ tables, device_store: leases of consumer applications, and devices' items
+//!                       ├─ homes, migrations: which group holds a consumer group, a table or an item
 //!                       ├─ devices: the authors of rules, and the key of the devices' CA
 //!                       ├─ cluster, load, readers: reports from the other nodes
 //!                       └─ copies: the catalog and the groups' logs, for backups
@@ -32,16 +33,19 @@ mod autoscale;
 mod balancer;
 mod cluster;
 mod copies;
+mod device_store;
 mod devices;
 mod fetch;
 mod following;
 mod get;
 mod groups;
 mod healing;
+mod homes;
 mod intent;
 mod leader;
 mod leaders;
 mod load;
+mod migrations;
 mod moves;
 mod on_terms;
 mod page;
@@ -61,9 +65,9 @@ mod tables;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::Instant;
@@ -96,8 +100,10 @@ pub use authorization::AuthorizationError;
 use autoscale::Scalers;
 use balancer::Balancer;
 pub use cluster::NodeSummary;
+use device_store::PartitionLocks;
 use groups::Members;
 use healing::Healer;
+use homes::RoomSearch;
 pub use intent::{Intent, TableTarget, Target};
 pub use load::SHARDS_MAX;
 pub use moves::{Moving, NodeStanding};
@@ -132,9 +138,10 @@ pub struct Shared {
     subscriptions: Arc<Semaphore>,
     seats: Seats,
     readers: Readers,
-    members: Members,
-    /// Held while the shards of a consumer group are spread over its members.
-    balancing: tokio::sync::Mutex<()>,
+    /// For each group that this node has led.
+    members: Mutex<BTreeMap<GroupId, Arc<Members>>>,
+    room_search: RoomSearch,
+    partition_locks: PartitionLocks,
     scalers: Scalers,
     balancer: Balancer,
     healer: Healer,
@@ -208,8 +215,9 @@ impl Service {
             subscriptions: Arc::new(Semaphore::new(config.max_subscriptions)),
             seats: Seats::default(),
             readers: Readers::default(),
-            members: Members::default(),
-            balancing: tokio::sync::Mutex::default(),
+            members: Mutex::default(),
+            room_search: RoomSearch::default(),
+            partition_locks: PartitionLocks::default(),
             scalers: Scalers::default(),
             balancer: Balancer::default(),
             healer: Healer::default(),

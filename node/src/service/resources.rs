@@ -38,7 +38,7 @@ pub use secrets::ResourceSecrets;
 pub use view::{Assignment, ResourceView};
 
 use super::{Freshness, Service};
-use crate::call::{Call, CoordinatorCall, Error, Reason};
+use crate::call::{Call, Error, Reason};
 
 /// The longest that a call waits for managed streams to open or to go. The cluster finishes that without the caller.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
@@ -103,8 +103,8 @@ impl Service {
         };
         self.change_resource(call, key, ResourceChange::Create(Box::new(create))).await?;
         let complete = async {
-            self.at_coordinator(call, &CoordinatorCall::Reconcile(key.clone())).await?;
             let resource = self.stored_resource(call, key, Freshness::Fresh).await?;
+            self.reconcile_now(call, key, &resource).await?;
             self.wait_for_streams(call, &resource).await;
             Ok(self.view(key.clone(), resource))
         };
@@ -144,9 +144,8 @@ impl Service {
     pub async fn delete_resource(&self, call: &Call, key: &ResourceKey) -> Result<(), Error> {
         let resource = self.stored_resource(call, key, Freshness::Fresh).await?;
         self.change_resource(call, key, ResourceChange::Delete).await?;
-        let reconcile = CoordinatorCall::Reconcile(key.clone());
-        // If this fails, the coordinator's next round deletes the consumer groups.
-        let _ = time::timeout(spare_time(call), self.at_coordinator(call, &reconcile)).await;
+        // If this fails, the next round deletes the consumer groups.
+        let _ = time::timeout(spare_time(call), self.reconcile_now(call, key, &resource)).await;
         self.wait_for_streams(call, &resource).await;
         Ok(())
     }

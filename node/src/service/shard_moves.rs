@@ -21,17 +21,17 @@ use futures_util::future::join_all;
 
 use super::Service;
 use super::get::no_shard;
-use super::leader::{Effect, Leader};
+use super::leader::{Effect, Leader, late, serve_encoded};
 use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason, Transit};
 use crate::remote::ask_extents;
 use crate::replication::{CatalogHandle, GroupHandle};
 use crate::throttle::ShardFacts;
 
 /// How long a group's leader may take for one step.
-const STEP: Duration = Duration::from_secs(5);
+pub(super) const STEP: Duration = Duration::from_secs(5);
 
 /// Pause after a step has failed.
-const AGAIN: Duration = Duration::from_millis(50);
+pub(super) const AGAIN: Duration = Duration::from_millis(50);
 
 impl Service {
     /// Begins to move open shards to a group. Those that are there already stay.
@@ -45,9 +45,9 @@ impl Service {
             hops.entry(Hop { from, to }).or_default().insert(index);
         }
         hops.retain(|hop, _| hop.from != to);
-        self.ask_group(call, to, &ExtentCall::Probe).await?;
+        self.ask_group(call, to, &ExtentCall::Probe).await.map_err(Error::not_done)?;
         for (hop, shards) in &hops {
-            let pinned = self.load_of_group(call, hop.from).await?.pinned;
+            let pinned = self.load_of_group(call, hop.from).await.map_err(Error::not_done)?.pinned;
             if let Some(&index) = shards.iter().find(|index| pinned.contains(&routes.stream.shard_id(**index))) {
                 let why = format!(
                     "{} has {SEALED_EXTENTS_MAX} sealed extents, which is the most: it can move again when retention has removed one",
@@ -108,17 +108,13 @@ impl Service {
         let catalog = &self.router.catalog()?;
         let there = |leader: Leader| ask_extents(catalog, leader.node, group, request, call.deadline);
         let served = self.at_leader(group, Effect::Reads, call, || self.serve_extents(group, request), there);
-        let late = || Error::unknown(Reason::Late, format!("the leader of Raft group {group} did not respond in time"));
-        time::timeout_at(call.deadline, Box::pin(served)).await.map_err(|_| late())?
+        time::timeout_at(call.deadline, Box::pin(served)).await.map_err(|_| late(group))?
     }
 
     /// Serves another node's request.
     pub async fn on_extents(&self, group: GroupId, request: &[u8]) -> Result<Bytes, Error> {
-        let request =
-            postcard::from_bytes(request).map_err(|error| Error::new(Reason::Unsupported, error.to_string()))?;
         self.router.target_now(group, true)?;
-        let reply = self.serve_extents(group, &request).await?;
-        Ok(postcard::to_stdvec(&reply).expect("a reply can be encoded").into())
+        serve_encoded(request, |request| async move { self.serve_extents(group, &request).await }).await
     }
 
     async fn serve_extents(&self, id: GroupId, request: &ExtentCall) -> Result<ExtentReply, Error> {

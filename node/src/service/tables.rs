@@ -1,35 +1,123 @@
-//! Tables of leases, which one group holds for the whole cluster.
+//! Tables: takes each call to the home of its tables, or of its items in the device store.
 //!
-//! Invariant: a read sees everything that was acknowledged before it.
+//! Invariant: a read sees everything that was acknowledged before it. A transaction is one log entry, so its tables migrate to one
+//! group first.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_probe::{Bug, planted};
-use braid_stream::Level;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Group};
 use braid_stream::ids::GroupId;
-use braid_stream::tables::{BudgetUsage, TableCommand};
+use braid_stream::slot::{Slot, SlotSet};
+use braid_stream::tables::{BudgetUsage, Item, TableAnswer, TableCommand, TableError, TableRead};
+use braid_stream::{Level, device_store};
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::try_join_all;
 
 use super::Service;
-use super::leader::{Effect, Leader};
-use crate::call::{Call, Error, Reason, TableCall, TableReply, TableResult};
+use super::homes::{elsewhere, tenure};
+use super::leader::{Effect, Leader, serve_encoded};
+use super::shard_moves::wrong_reply;
+use crate::call::{Call, Error, Reason, SlotCall, SlotReply, TableCall, TableReply, TableResult};
 use crate::remote::ask_tables;
-use crate::replication::ProposeError;
+use crate::replication::GroupHandle;
 
-const GROUP: GroupId = GroupId::PLACES;
+/// Like `?`, for the inner result of a [`TableReply`].
+macro_rules! or_refuse {
+    ($result:expr) => {
+        match $result {
+            Ok(value) => value,
+            Err(refused) => return Ok(Err(refused)),
+        }
+    };
+}
+pub(super) use or_refuse;
 
 impl Service {
     /// Asks the tables, or changes them.
-    pub async fn tables(&self, call: &Call, asked: &TableCall) -> Result<TableReply, Error> {
-        let downgraded = self.downgrade(asked).await?;
-        let asked = downgraded.as_ref().unwrap_or(asked);
-        let catalog = self.router.catalog()?;
-        let effect = if matches!(asked, TableCall::Read(_)) { Effect::Reads } else { Effect::Changes };
-        let there = |leader: Leader| {
-            let catalog = catalog.clone();
-            async move { ask_tables(&catalog, leader.node, asked, call.deadline).await }
-        };
-        self.at_leader(GROUP, effect, call, || self.tables_here(asked), there).await
+    pub async fn tables(&self, call: &Call, request: &TableCall) -> Result<TableReply, Error> {
+        let downgraded = self.downgrade(request).await?;
+        let request = downgraded.as_ref().unwrap_or(request);
+        match request {
+            TableCall::Read(TableRead::Get(keys)) => {
+                self.across_migrations(call, || self.get_items(call, keys).boxed()).await
+            }
+            TableCall::Read(TableRead::Scan(scan)) if request.is_for_store() => {
+                self.scan_store(call, scan).boxed().await
+            }
+            _ => {
+                let slots = or_refuse!(request.slots());
+                let first = slots.iter().next().ok_or_else(|| Error::invalid("table", "it is needed"))?;
+                let is_full = |result: &Result<_, _>| matches!(result, Ok(Err(TableError::Full(_))));
+                self.with_room(call, first, is_full, || self.call_tables(call, &slots, request).boxed()).await
+            }
+        }
+    }
+
+    async fn call_tables(&self, call: &Call, slots: &SlotSet, request: &TableCall) -> Result<TableReply, Error> {
+        let homes = Vec::from_iter(self.homes(slots)?);
+        match request {
+            TableCall::Read(list @ TableRead::List { limit, .. }) if homes.len() > 1 => {
+                self.list_tables(call, homes, list, *limit).await
+            }
+            TableCall::Change(command) if homes.len() > 1 => {
+                // A mistyped name must move nothing.
+                for table in BTreeSet::from_iter(command.tables()) {
+                    let describe = TableCall::Read(TableRead::Describe(table.into()));
+                    or_refuse!(self.tables_at(call, self.slot_home(Slot::of_table(table))?, &describe).await?);
+                }
+                let why = "the tables of one transaction must fit into the budget of one Raft group, and these don't";
+                if self.colocate(call, slots).await? { Err(elsewhere()) } else { Ok(Err(TableError::Full(why.into()))) }
+            }
+            _ => self.tables_at(call, homes[0].0, request).await,
+        }
+    }
+
+    async fn list_tables(
+        &self,
+        call: &Call,
+        homes: Vec<(GroupId, SlotSet)>,
+        list: &TableRead,
+        limit: usize,
+    ) -> Result<TableReply, Error> {
+        let parts = homes.into_iter().map(|(home, slots)| async move {
+            match self.ask_home(call, home, &SlotCall::ListTables { slots, list: list.clone() }).await? {
+                SlotReply::Tables(Ok(TableResult::Read(TableAnswer::Names(names, has_more)))) => Ok((names, has_more)),
+                _ => Err(wrong_reply(home)),
+            }
+        });
+        let (names, have_more): (Vec<_>, Vec<_>) = try_join_all(parts).await?.into_iter().unzip();
+        let names = BTreeSet::from_iter(names.into_iter().flatten());
+        let has_more = names.len() > limit || have_more.contains(&true);
+        Ok(Ok(TableResult::Read(TableAnswer::Names(names.into_iter().take(limit).collect(), has_more))))
+    }
+
+    async fn get_items(&self, call: &Call, keys: &[(String, Item)]) -> Result<TableReply, Error> {
+        let mut parts = BTreeMap::<_, Vec<usize>>::new();
+        for (nth, (table, key)) in keys.iter().enumerate() {
+            let is_store = device_store::is_table(table);
+            let slot = if is_store { or_refuse!(device_store::slot_of(table, key)) } else { Slot::of_table(table) };
+            parts.entry((self.slot_home(slot)?, is_store)).or_default().push(nth);
+        }
+        let replies = parts.into_iter().map(|((home, _), part)| async move {
+            let get = TableCall::Read(TableRead::Get(part.iter().map(|nth| keys[*nth].clone()).collect()));
+            self.tables_at(call, home, &get).await.map(|reply| (home, part, reply))
+        });
+        let mut items = vec![None; keys.len()];
+        for (home, part, reply) in try_join_all(replies).await? {
+            let TableResult::Read(TableAnswer::Items(found)) = or_refuse!(reply) else { return Err(wrong_reply(home)) };
+            part.into_iter().zip(found).for_each(|(nth, item)| items[nth] = item);
+        }
+        Ok(Ok(TableResult::Read(TableAnswer::Items(items))))
+    }
+
+    async fn tables_at(&self, call: &Call, home: GroupId, request: &TableCall) -> Result<TableReply, Error> {
+        let catalog = &self.router.catalog()?;
+        let effect = if matches!(request, TableCall::Read(_)) { Effect::Reads } else { Effect::Changes };
+        let there = |leader: Leader| ask_tables(catalog, (leader.node, home), request, call.deadline);
+        self.at_leader(home, effect, call, || self.tables_here(home, request), there).await
     }
 
     /// The call to make instead of `request` until an upgrade is finalized; `None` if it needs no change. SDKs put a token on
@@ -51,14 +139,14 @@ impl Service {
 
     /// Only those, because every client fetches a node's status when it connects.
     pub(super) fn half_used_budgets(&self) -> Vec<BudgetUsage> {
-        let mut all = self.in_own_tables(|group| group.tables().usage(group.level()));
+        let mut all = BudgetUsage::fullest(self.in_own_tables(|group| group.tables().usage(group.level())));
         all.retain(|usage| 2 * usage.bytes >= usage.bytes_max() || 2 * usage.tables >= usage.tables_max());
         all
     }
 
-    /// Reads this node's replica of the tables' group, which may lag. Without one, the result is empty.
-    pub(super) fn in_own_tables<R: Default>(&self, read: impl FnOnce(&Group) -> R) -> R {
-        self.router.group(GROUP).map(|group| group.state(read)).unwrap_or_default()
+    /// Reads this node's replicas, which may lag.
+    pub(super) fn in_own_tables<T>(&self, read: impl Fn(&Group) -> Vec<T>) -> Vec<T> {
+        self.membership.groups().collect(read)
     }
 
     /// Deletes the items whose time to live has ended. Runs on the group's leader.
@@ -72,32 +160,40 @@ impl Service {
         }
     }
 
-    /// Runs on the leader of the tables' group, for a call that came to another node. Returns the encoded [`TableReply`].
-    pub async fn on_tables(&self, asked: &[u8]) -> Result<Bytes, Error> {
-        let unreadable =
-            |e: postcard::Error| Error::new(Reason::Unsupported, format!("this version can't read the call: {e}"));
-        let reply = self.tables_here(&postcard::from_bytes(asked).map_err(unreadable)?).await?;
-        Ok(postcard::to_stdvec(&reply).expect("a reply can be encoded").into())
+    /// Runs on the leader of `home`, for a call that came to another node. Returns the encoded [`TableReply`].
+    pub async fn on_tables(&self, home: GroupId, request: &[u8]) -> Result<Bytes, Error> {
+        serve_encoded(request, |request| async move { self.tables_here(home, &request).await }).await
     }
 
-    async fn tables_here(&self, asked: &TableCall) -> Result<TableReply, Error> {
-        let group = self.router.group(GROUP)?;
-        let failed = |error: ProposeError| Error::of_proposal(GROUP, error, self.router.leader_address(GROUP));
-        self.needs_level(&group, asked.level()).await?;
-        match asked {
-            TableCall::Read(read) => {
-                if !planted(Bug::TableOnBelief) {
-                    group.ensure_linearizable().await.map_err(failed)?;
-                }
-                Ok(group.state(|it| it.tables().read(read)).map(TableResult::Read))
+    async fn tables_here(&self, home: GroupId, request: &TableCall) -> Result<TableReply, Error> {
+        let (group, slots) = (&self.router.group(home)?, &or_refuse!(request.slots()));
+        self.needs_level(group, request.level()).await?;
+        self.enter(group, slots).await?;
+        match (request, slots.iter().next().filter(|_| request.is_for_store())) {
+            (TableCall::Read(TableRead::Get(keys)), Some(_)) => self.get_from_store(group, slots, keys).await,
+            (TableCall::Change(TableCommand::Write(writes)), Some(slot)) => {
+                self.write_to_store(group, slot, writes, None).await
             }
-            TableCall::Change(command) => {
-                let command = command.clone().at(self.clock.now_ms());
-                match group.propose(GroupCommand::Tables(command)).await.map_err(failed)? {
+            (TableCall::Change(TableCommand::WriteOnce { token, writes, .. }), Some(slot)) => {
+                self.write_to_store(group, slot, writes, Some(token)).await
+            }
+            (TableCall::Read(request), _) => {
+                if !planted(Bug::TableOnBelief) {
+                    self.confirm_leader(group).await?;
+                }
+                read(group, slots, request)
+            }
+            (TableCall::Change(command), _) => {
+                match self.propose_keyed(group, GroupCommand::Tables(command.clone().at(self.clock.now_ms()))).await? {
                     Applied::Tables(done) => Ok(done.map(TableResult::Written)),
                     other => panic!("a change of the tables was answered with {other:?}"),
                 }
             }
         }
     }
+}
+
+/// As the group's confirmed leader.
+pub(super) fn read(group: &GroupHandle, slots: &SlotSet, request: &TableRead) -> Result<TableReply, Error> {
+    group.state(|state| tenure(state, slots).map(|_| state.tables().read(request).map(TableResult::Read)))
 }

@@ -20,13 +20,20 @@ pub fn to_log(it: LogCopy) -> v1::ReadLogResponse {
         trimmed: it.trimmed.map(to_position),
         state: it.state,
         entries: it.entries,
+        store_floor: it.store_floor,
     }
 }
 
 pub fn from_log(it: v1::ReadLogResponse) -> Result<LogCopy, Error> {
     let committed = it.committed.map(from_position);
     let committed = committed.ok_or_else(|| Error::lost("the leader's node did not say where its log ends"))?;
-    Ok(LogCopy { committed, trimmed: it.trimmed.map(from_position), state: it.state, entries: it.entries })
+    Ok(LogCopy {
+        committed,
+        trimmed: it.trimmed.map(from_position),
+        state: it.state,
+        entries: it.entries,
+        store_floor: it.store_floor,
+    })
 }
 
 fn to_position(it: LogId) -> v1::LogPosition {

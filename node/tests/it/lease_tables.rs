@@ -8,19 +8,19 @@ use serde_json::{Value, json};
 use crate::support::signed::{self, SIGNED};
 use crate::support::{TestCluster, calls, eventually};
 
-async fn call(cluster: &TestCluster, operation: &str, input: &Value) -> (u16, String) {
+pub async fn call(cluster: &TestCluster, operation: &str, input: &Value) -> (u16, String) {
     let mut request = signed::request(("test", "test"), operation, &input.to_string(), SIGNED);
     request.headers_mut().insert("x-amz-target", format!("DynamoDB_20120810.{operation}").parse().unwrap());
     signed::ask(cluster.node(0), request).await
 }
 
-async fn succeed(cluster: &TestCluster, operation: &str, input: &Value) -> Value {
+pub async fn succeed(cluster: &TestCluster, operation: &str, input: &Value) -> Value {
     let (status, body) = call(cluster, operation, input).await;
     assert_eq!(status, 200, "{operation}: {body}");
     serde_json::from_str(&body).unwrap()
 }
 
-async fn restart(cluster: &mut TestCluster) {
+pub async fn restart(cluster: &mut TestCluster) {
     cluster.stop(0).await;
     cluster.restart(0).await;
     cluster.ready().await;

@@ -19,6 +19,7 @@ mod forwarding;
 mod groups;
 mod healing;
 mod health;
+mod keyed_state;
 mod leadership;
 mod lease_tables;
 mod leases;

@@ -30,6 +30,7 @@ from botocore.exceptions import ClientError
 
 from cluster import ACCOUNT, BOUND_S, REGION, Kinesis, caller_identity, equal, refused, wait
 from kcl import KCL_2, KCL_3, Worker, java
+from device_store import device_store
 from key_service import key_service
 from lease_tables import clients as dynamodb
 from lease_tables import lease_tables

@@ -3,6 +3,8 @@
 //! Fed during a run, with each entry when the first replica applies it. It takes the predecessor's knowledge from its group's state
 //! just before the seal, and never from what the seal returns.
 
+mod slots;
+
 use std::collections::BTreeMap;
 
 use braid_probe::AppliedEntry;
@@ -14,7 +16,8 @@ use bytes::Bytes;
 use super::Violation;
 
 pub const NAME: &str = "hand-over";
-pub const PROMISE: &str = "after a split, merge or move, the successor and the catalog know what the predecessor knew";
+pub const PROMISE: &str =
+    "after a split, merge, move or migration, the successor and the catalog know what the predecessor knew";
 
 #[derive(Default)]
 pub struct HandOvers {
@@ -22,6 +25,7 @@ pub struct HandOvers {
     newest: BTreeMap<u32, (u64, Vec<u8>)>,
     /// Shards that were closed, or have left a group and not arrived yet.
     sealed: BTreeMap<ShardId, Knowledge>,
+    migrations: slots::Migrations,
 }
 
 struct Knowledge {
@@ -53,6 +57,9 @@ impl HandOvers {
                     new.try_for_each(|shard| {
                         if has_moved { self.check_moved(&after, shard) } else { self.check_child(&after, shard) }
                     })
+                }
+                GroupCommand::Migration(command) => {
+                    self.migrations.applied(&command, &Group::decode(&before).ok()?, &Group::decode(state).ok()?)
                 }
                 _ => Ok(()),
             }

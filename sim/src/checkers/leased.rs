@@ -1,7 +1,7 @@
 //! A lease in a table is taken by one client at a time, and nobody sees an older state than somebody saw before.
 //!
 //! The table also keeps its tags and its transactions' tokens. A lease that expires too early shows as a counter that goes back.
-//! The devices' budget holds exactly its own number of tables, and leaves the leases theirs.
+//! The devices' budget holds its own number of tables in each group, and leaves the leases theirs.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
             }
             // A jump of the cluster's clock may end a token's validity between two calls.
             Note::LeaseRetryRefused { .. } if bounds.ahead_ms + bounds.behind_ms > TABLE_TOKEN_VALID_MS / 2 => continue,
-            Note::DevicesFull { tables, has_room: true, .. } if tables == TABLES_MAX / TABLES_SHARE => continue,
+            Note::DevicesFull { tables, has_room: true, .. } if tables >= TABLES_MAX / TABLES_SHARE => continue,
             Note::LeaseRetryRefused { .. } | Note::TableTagSeen { found: false, .. } | Note::DevicesFull { .. } => {
                 wrong.push(Violation::new(CHECKER.name, note.to_string()).at(at));
                 continue;

@@ -15,6 +15,7 @@ mod backups;
 mod begin;
 pub mod behind;
 mod commits;
+pub mod counters;
 pub mod durable;
 mod fencing;
 pub mod final_reads;
@@ -211,6 +212,7 @@ pub const ALL: &[Checker] = &[
     sealed::CHECKER,
     resources::CHECKER,
     leased::CHECKER,
+    counters::CHECKER,
     numbered::CHECKER,
     shared::CHECKER,
     fencing::CHECKER,

@@ -35,13 +35,13 @@ fn check(history: &History, _: &Bounds) -> Vec<Violation> {
     wrong
 }
 
-/// Compares the catalog's resources with its streams, and with the consumer groups in `places`.
-pub fn unreconciled(catalog: &Catalog, places: &Group) -> Vec<Violation> {
+/// Compares the catalog's resources with its streams, and with the consumer groups in `homes`.
+pub fn unreconciled(catalog: &Catalog, homes: &[Group]) -> Vec<Violation> {
     let mut wanted = BTreeSet::new();
     for (key, resource) in catalog.resources() {
         wanted.extend([key.consumer_group(resource.uid).to_string(), resource.errors.name.to_string()]);
     }
-    let groups = places.consumers().all().map(|(_, name, _)| name);
+    let groups = homes.iter().flat_map(|home| home.consumers().all()).map(|(_, name, _)| name);
     let groups = groups.filter(|name| ResourceKey::parse_consumer_group(name).is_some()).map(ToString::to_string);
     let streams = catalog.names().keys().map(ToString::to_string).filter(|name| name == ERROR_STREAM);
     let found: BTreeSet<String> = groups.chain(streams).collect();

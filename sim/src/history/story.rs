@@ -229,6 +229,9 @@ impl fmt::Display for Note {
             Note::LeaseRetryRefused { client, counter } => {
                 write!(f, "{client} repeats its transaction from counter {counter}, and is refused")
             }
+            Note::Counters { client, expected, found } => {
+                write!(f, "{client} expects {expected:?}, and finds {found:?}")
+            }
             Note::TableTagSeen { client, found } => {
                 write!(f, "{client} {} its tag on the lease table", if *found { "finds" } else { "misses" })
             }

@@ -28,14 +28,17 @@ const SIGNED: &str = "AWS4-HMAC-SHA256 Credential=test/20300101/us-east-1/dynamo
 /// When the lease expires: later than any simulated clock shows.
 const FAR_FUTURE_S: &str = "99999999999";
 
+/// More than an account may have in one group. Where the balancer makes room, a hoarder stops here.
+const HOARD_MAX: usize = 600;
+
 /// The nodes' tables.
-struct Tables {
+pub(super) struct Tables {
     channels: BTreeMap<Arc<str>, Channel>,
     deadline: Duration,
 }
 
 /// What a call was answered, if anything is certain.
-enum Answer {
+pub(super) enum Answer {
     Done(Value),
     /// By its name: certainly nothing was done.
     Refused(String),
@@ -45,7 +48,14 @@ enum Answer {
 }
 
 impl Tables {
-    async fn call(&mut self, address: &Arc<str>, operation: &str, input: Value) -> Answer {
+    pub fn new(actor: &Actor) -> Tables {
+        Tables { channels: BTreeMap::new(), deadline: Duration::from_millis(actor.spec.deadline_ms) }
+    }
+
+    /// Calls the actor's next node.
+    pub async fn call(&mut self, actor: &mut Actor, operation: &str, input: &Value) -> Answer {
+        let node = actor.node();
+        let address = actor.calls.address(node);
         let options = ChannelOptions {
             connect_timeout: Duration::from_secs(2),
             stream_window: 1 << 20,
@@ -81,7 +91,7 @@ impl Tables {
 }
 
 pub async fn work(actor: Actor, spec: LesseeSpec) {
-    let tables = Tables { channels: BTreeMap::new(), deadline: Duration::from_millis(actor.spec.deadline_ms) };
+    let tables = Tables::new(&actor);
     let table = if spec.as_gateway { devices::TABLE } else { "leases" };
     let mut lessee = Lessee { actor, tables, table, is_tagged: false, hoarded: 0 };
     let mut round = 0_u64;
@@ -117,9 +127,7 @@ struct Lessee {
 
 impl Lessee {
     async fn call(&mut self, operation: &str, input: Value) -> Answer {
-        let node = self.actor.node();
-        let address = self.actor.calls.address(node).clone();
-        self.tables.call(&address, operation, input).await
+        self.tables.call(&mut self.actor, operation, &input).await
     }
 
     /// The lease's counter. Creates the table if it is missing.
@@ -144,7 +152,7 @@ impl Lessee {
         let refusal = loop {
             let arn = arn(&format!("xx-hoard-{}", self.hoarded), devices::TABLE);
             match self.call("CreateTable", definition(&arn)).await {
-                _ if self.actor.is_over() => return,
+                _ if self.actor.is_over() || self.hoarded >= HOARD_MAX => return,
                 Answer::Done(_) => self.hoarded += 1,
                 Answer::Refused(why) if why == "ResourceInUseException" => self.hoarded += 1,
                 Answer::Full(refusal) => break refusal,

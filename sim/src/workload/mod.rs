@@ -10,6 +10,7 @@
 
 mod admin;
 mod backups;
+mod bookkeeper;
 mod committer;
 mod consumer;
 mod contender;
@@ -22,6 +23,7 @@ mod knowledge;
 mod lessee;
 mod liveness;
 mod member;
+mod migrator;
 mod moments;
 mod mover;
 pub mod node_client;
@@ -165,11 +167,18 @@ pub async fn run(
     for editor in &spec.editors {
         tasks.push(task::spawn(editor::work(Actor::new(&scene, &editor.client, 0), editor.clone())));
     }
+    tasks.extend(spawn_keyed(&scene, spec));
     for task in tasks {
         if let Err(died) = task.await {
             assert!(!died.is_panic(), "a client's task panicked: {died}");
         }
     }
+}
+
+fn spawn_keyed(scene: &Shared, spec: &WorkloadSpec) -> impl Iterator<Item = task::JoinHandle<()>> {
+    let migrators = spec.migrators.iter().map(|own| migrator::work(Actor::new(scene, &own.client, 0), own.clone()));
+    let keepers = spec.bookkeepers.iter().map(|own| bookkeeper::work(Actor::new(scene, &own.client, 0), own.clone()));
+    migrators.map(task::spawn).chain(keepers.map(task::spawn))
 }
 
 /// Creates every stream and waits until it exists, if there is enough time.

@@ -2,6 +2,9 @@
 //!
 //! Every client has its own seed. If a run leaves out one client, the others still make the same choices.
 
+mod keyed;
+
+pub use keyed::{BookkeeperSpec, MigratorSpec};
 use serde::{Deserialize, Serialize};
 
 use super::dice::Dice;
@@ -33,6 +36,10 @@ pub struct WorkloadSpec {
     pub editors: Vec<EditorSpec>,
     #[serde(default)]
     pub movers: Vec<MoverSpec>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub migrators: Vec<MigratorSpec>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub bookkeepers: Vec<BookkeeperSpec>,
     #[serde(default)]
     pub contenders: Vec<ContenderSpec>,
 }
@@ -372,6 +379,8 @@ impl WorkloadSpec {
         let own = own.chain(self.members.iter().map(|it| &it.client)).chain(self.keepers.iter().map(|it| &it.client));
         let own = own.chain(self.editors.iter().map(|editor| &editor.client));
         let own = own.chain(self.movers.iter().map(|mover| &mover.client));
+        let own = own.chain(self.migrators.iter().map(|migrator| &migrator.client));
+        let own = own.chain(self.bookkeepers.iter().map(|keeper| &keeper.client));
         let own = own.chain(self.contenders.iter().map(|contender| &contender.client));
         writers.chain(producers).chain(pollers).chain(subscribers).chain(consumers).chain(admins).chain(own)
     }
@@ -392,6 +401,8 @@ impl WorkloadSpec {
         self.keepers.retain(|_| kept());
         self.editors.retain(|_| kept());
         self.movers.retain(|_| kept());
+        self.migrators.retain(|_| kept());
+        self.bookkeepers.retain(|_| kept());
         self.contenders.retain(|_| kept());
     }
 

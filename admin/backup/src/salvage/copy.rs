@@ -26,6 +26,8 @@ pub struct Inventory {
     pub unconfirmed: BTreeMap<ShardId, u64>,
     /// How many were voided because an encryption key is lost.
     pub voided: BTreeMap<ShardId, u64>,
+    /// The device store's rows that were last written before their salvaged log begins.
+    pub lost_rows: u64,
 }
 
 pub struct Copier<'a> {
@@ -40,7 +42,7 @@ pub struct Copier<'a> {
 
 impl<'a> Copier<'a> {
     pub fn new(writer: &'a Writer, prefix: &str, group: GroupId) -> Copier<'a> {
-        let copy = GroupCopy { group: group.0, start: None, logs: Vec::new() };
+        let copy = GroupCopy::new(group.0);
         Copier { writer, prefix: format!("{prefix}-group-{group}"), copy, buffer: BytesMut::new(), last: None }
     }
 
@@ -52,6 +54,9 @@ impl<'a> Copier<'a> {
         inventory: &mut Inventory,
     ) -> Result<Group, BackupError> {
         let (start, State::Data(mut group)) = source.start()? else { unreachable!("only group 0 is the catalog") };
+        // It goes on counting the rows of earlier entries.
+        let mut with_earlier_rows = group.clone();
+        group.forget_rows();
         if let Some(last) = start.map(place) {
             let state =
                 self.writer.whole(format!("{}-{:012}.state", self.prefix, last.index), vec![group.encode()]).await?;
@@ -63,6 +68,9 @@ impl<'a> Copier<'a> {
             if entry.kind() == EntryKind::Normal {
                 let mut command =
                     source.decoded(id, GroupCommand::decode(entry.payload().clone()), GroupCommand::level)?;
+                if matches!(command, GroupCommand::DeviceStore(_) | GroupCommand::Migration(_)) {
+                    with_earlier_rows.apply(id.index.0, &command);
+                }
                 if let GroupCommand::Append(batch) = &mut command
                     && let Some(readable) = inventory.void_slices_without_key(batch, catalog, &mut blocked)
                 {
@@ -80,6 +88,8 @@ impl<'a> Copier<'a> {
             self.push(&entry).await?;
         }
         self.flush().await?;
+        inventory.lost_rows +=
+            with_earlier_rows.device_store().usage().entries.saturating_sub(group.device_store().usage().entries);
         Ok(*group)
     }
 

@@ -2,7 +2,9 @@
 //!
 //! `braid cluster health` leaves them out: it gates restarts of nodes, which a full table must not block.
 
-use braid_client::{GroupId, TableBudget};
+use std::collections::BTreeMap;
+
+use braid_client::TableBudget;
 use braid_stream::limits::ITEM_BYTES_MAX;
 
 use super::facts::Facts;
@@ -13,9 +15,14 @@ use crate::text::bytes_text;
 const SHORT_PERCENT: u64 = 80;
 
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let leader = facts.groups.get(&GroupId::PLACES).and_then(|group| facts.nodes.get(&group.leader?));
-    let report = leader.and_then(|node| node.report.as_ref());
-    report.into_iter().flat_map(|report| &report.table_budgets).filter_map(finding).collect()
+    let mut fullest = BTreeMap::new();
+    // A node that leads nothing may be cut off, and report what was deleted long ago.
+    let leaders = facts.groups.values().filter_map(|group| facts.nodes.get(&group.leader?)?.report.as_ref());
+    for budget in leaders.flat_map(|report| &report.table_budgets) {
+        let known = fullest.entry((&budget.name, &budget.account)).or_insert_with(|| budget.clone());
+        (known.bytes, known.tables) = (known.bytes.max(budget.bytes), known.tables.max(budget.tables));
+    }
+    fullest.values().filter_map(finding).collect()
 }
 
 fn finding(budget: &TableBudget) -> Option<Finding> {
@@ -25,15 +32,19 @@ fn finding(budget: &TableBudget) -> Option<Finding> {
         return None;
     }
     let is_full = bytes + ITEM_BYTES_MAX as u64 > *bytes_max || tables >= tables_max;
-    let whose = account.as_ref().map_or("the cluster".into(), |account| format!("account {account}"));
+    let whose = account.as_ref().map_or("all accounts".into(), |account| format!("account {account}"));
     let things = Step::run(
         "Delete unused things, or lower retained_bytes_per_thing in the gateways' configuration:",
         "braid thing list",
     );
     let leases = Step::manual("Delete the tables of applications that no longer run, with DynamoDB's DeleteTable.");
+    let spread = Step::run(
+        "Each Raft group has this budget. Spread the tables, unless one alone fills it:",
+        "braid cluster rebalance",
+    );
     let (refused, steps) = match name.as_str() {
         "devices" => ("new retained messages, shadows and sessions", vec![things]),
-        "leases" => ("new tables and leases, so KCL reads no new shards", vec![leases]),
+        "leases" => ("new tables and leases, so KCL reads no new shards", vec![spread, leases]),
         _ => {
             let separate = Step::run("Give devices and leases a budget each:", "braid cluster upgrade --finalize");
             ("new leases, things, shadows and retained messages", vec![separate, things, leases])

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use braid_env::watch;
 use braid_proto::v1;
-use braid_stream::{GroupId, SequenceNumber};
+use braid_stream::SequenceNumber;
 use bytes::Bytes;
 
 use super::Shared;
@@ -135,7 +135,7 @@ impl ShardLease {
     }
 
     async fn send(&self, request: v1::CommitLeaseRequest) -> Result<(), Error> {
-        let caller = self.shared.member.client.caller.bounded().routed_to(GroupId::PLACES);
+        let caller = self.shared.member.client.caller.bounded().routed_to(self.shared.member.home());
         let _permit = self.shared.commits.acquire().await.expect("never closed");
         let call = caller
             .call(Repeat::Idempotent, request, |mut node, request| async move { node.commit_lease(request).await });

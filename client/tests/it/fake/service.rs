@@ -423,6 +423,8 @@ impl Braid for Node {
         describe_balancer DescribeBalancerRequest DescribeBalancerResponse;
         configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
         move_shards MoveShardsRequest MoveShardsResponse;
+        describe_keyed_state DescribeKeyedStateRequest DescribeKeyedStateResponse;
+        move_keyed_state MoveKeyedStateRequest MoveKeyedStateResponse;
         safe_to_stop SafeToStopRequest SafeToStopResponse;
         upgrade_cluster UpgradeClusterRequest UpgradeClusterResponse;
         join_cluster JoinClusterRequest JoinClusterResponse;

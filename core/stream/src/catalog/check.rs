@@ -132,6 +132,8 @@ pub enum Violation {
     WrongShardMoves {
         stream: StreamId,
     },
+    /// A slot has no home or several, or a migration does not begin at its home.
+    WrongHomes,
     /// The account has more than its quota, and than it had when that was set.
     OverQuota {
         namespace: String,
@@ -163,6 +165,7 @@ impl Catalog {
         self.check_forgetting(&mut found);
         self.check_moves(&mut found);
         self.check_shard_moves(&mut found);
+        self.check_homes(&mut found);
         for (&stream, it) in &self.attributes.streams {
             let within = it.consumers.len() <= CONSUMERS_MAX && it.tags.len() <= TAGS_MAX;
             if !self.streams.by_id.contains_key(&stream) || !within || *it == Attributes::default() {
@@ -448,6 +451,7 @@ impl fmt::Display for Violation {
             }
             Violation::ResourceWithoutStream(key) => write!(f, "{key} uses a stream that is deleted"),
             Violation::WrongShardMoves { stream } => write!(f, "stream {stream} has moves that don't fit its shards"),
+            Violation::WrongHomes => f.write_str("the homes and migrations of keyed state don't fit together"),
             Violation::WrongAccess => write!(f, "an access key belongs to nobody, or there are too many users"),
             Violation::OverQuota { namespace } => write!(f, "the account {namespace:?} has more than its quota"),
             Violation::WrongStep { stream, parents } => {

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::access::AccessTable;
 use super::attributes::AttributeTable;
 use super::change::{Change, Changes};
+use super::homes::Homes;
 use super::members::{Cluster, Members, Node};
 use super::moving::Standing;
 use super::packing::Packing;
@@ -58,7 +59,8 @@ const RESOURCES: u8 = 12;
 const PACKING: u8 = 13;
 const SHARD_MOVES: u8 = 14;
 const TOPOLOGY: u8 = 15;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=TOPOLOGY;
+const HOMES: u8 = 16;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=HOMES;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -82,6 +84,7 @@ impl Catalog {
         sections::write(&mut out, PACKING, &self.packing);
         sections::write(&mut out, SHARD_MOVES, &self.shard_moves);
         sections::write(&mut out, TOPOLOGY, &self.topology);
+        sections::write(&mut out, HOMES, &self.homes);
         Bytes::from(out)
     }
 
@@ -117,6 +120,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         packing: found.read(PACKING)?,
         shard_moves: found.read(SHARD_MOVES)?,
         topology: found.read(TOPOLOGY)?,
+        homes: found.read(HOMES)?,
     })
 }
 
@@ -149,7 +153,7 @@ struct Flat {
 impl Flat {
     fn of(it: Catalog) -> Flat {
         let Catalog { head, members, replicas, streams, changes, attributes, former, access, .. } = it;
-        let Catalog { stream_keys, quotas, only_producers, resources, packing, shard_moves, topology, .. } = it;
+        let Catalog { stream_keys, quotas, only_producers, resources, packing, shard_moves, topology, homes, .. } = it;
         assert!(former == Former::default(), "nothing is kept of former streams before level 2");
         let none = access == AccessTable::default() && stream_keys == StreamKeys::default();
         assert!(none, "there are neither users nor streams' keys before level 3");
@@ -158,6 +162,7 @@ impl Flat {
         assert!(resources == Resources::default(), "there are no resources before level 7");
         assert!(packing == Packing::default(), "streams are spread before level 9");
         assert!(shard_moves.is_empty() && topology == Topology::default(), "shards and groups stay before level 10");
+        assert!(homes == Homes::default(), "slots stay before level 11");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -223,6 +228,7 @@ impl Flat {
             packing: Packing::default(),
             shard_moves: BTreeMap::new(),
             topology: Topology::default(),
+            homes: Homes::default(),
         }
     }
 }

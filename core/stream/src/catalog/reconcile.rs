@@ -69,8 +69,9 @@ impl Catalog {
         let mut reconciler =
             Reconciler { catalog: self, groups, extents, before_gaps, at_ms, result: Reconciled::default() };
         reconciler.adopt_groups()?;
-        reconciler.adopt_streams()?;
         let revision = reconciler.catalog.revision();
+        reconciler.adopt_slots();
+        reconciler.adopt_streams()?;
         for mut stream in Vec::from_iter(reconciler.catalog.streams().cloned()) {
             reconciler.adopt_settings(&mut stream, revision);
             reconciler.end_changes(&mut stream);
@@ -113,6 +114,22 @@ impl Reconciler<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Before streams are adopted, so that frozen consumer groups count.
+    fn adopt_slots(&mut self) {
+        for home in self.catalog.keyed_groups() {
+            let lacking = self.catalog.lost_slots(home, self.groups);
+            if !lacking.is_empty() {
+                self.result.notes.push(format!(
+                    "Raft group {home} lacks {} of its slots: their consumer groups, tables and device state are lost, or older",
+                    lacking.len()
+                ));
+            }
+        }
+        for (group, reset) in self.catalog.settle_slots(self.groups) {
+            self.result.commands.entry(group).or_default().extend(reset);
+        }
     }
 
     /// Spreads the creations and deletions of streams.
@@ -280,7 +297,7 @@ impl Reconciler<'_> {
 
     fn apply(&mut self, id: GroupId, command: GroupCommand) -> Applied {
         let group = self.groups.get_mut(&id).expect("all groups are given");
-        let applied = group.apply(group.applied().map_or(0, |index| index + 1), &command);
+        let applied = group.apply_next(&command);
         self.result.commands.entry(id).or_default().push(command);
         applied
     }

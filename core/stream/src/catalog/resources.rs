@@ -25,14 +25,20 @@ use crate::catalog_command::CreateStream;
 use crate::ids::StreamId;
 use crate::level::{Level, LevelError};
 use crate::limits::{
-    LimitOverrides, RECORD_BYTES_CEILING, RESOURCE_SPEC_BYTES_MAX, RESOURCE_STATE_BYTES_MAX, RESOURCES_MAX,
-    RETENTION_MS_DEFAULT, RETENTION_MS_MAX, SECRETS_MAX, SHARDS_ON_DEMAND, STREAMS_MAX, TIME_MS_MAX,
+    LimitOverrides, RECORD_BYTES_CEILING, RESOURCE_SPEC_BYTES_MAX, RESOURCE_STATE_BYTES_MAX, RESOURCES_CEILING,
+    RESOURCES_MAX, RETENTION_MS_DEFAULT, RETENTION_MS_MAX, SECRETS_MAX, SHARDS_ON_DEMAND, STREAMS_MAX, TIME_MS_MAX,
 };
 use crate::name::StreamName;
 
 impl Catalog {
     pub fn resources(&self) -> &BTreeMap<ResourceKey, Resource> {
         &self.resources.0
+    }
+
+    /// How many resources the cluster may have.
+    pub fn resources_max(&self) -> usize {
+        let nodes = if self.level() >= Level::SLOTS { self.places().len() } else { 0 };
+        (RESOURCES_MAX * (nodes / 3)).clamp(RESOURCES_MAX, RESOURCES_CEILING)
     }
 
     /// The stream whose failed records `stream` holds, if that is a managed error stream.
@@ -66,7 +72,9 @@ impl Catalog {
         match self.resources().get(key) {
             Some(known) if known.created_by == create.request => return Ok(()),
             Some(_) => return Err(ResourceError::Exists(key.clone()).into()),
-            None if self.resources().len() >= RESOURCES_MAX => return Err(ResourceError::TooMany.into()),
+            None if self.resources().len() >= self.resources_max() => {
+                return Err(ResourceError::TooMany.into());
+            }
             None if !key.is_valid() => return Err(ResourceError::Name(key.clone()).into()),
             None => check_definition(&create.definition)?,
         }

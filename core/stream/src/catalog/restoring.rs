@@ -77,6 +77,7 @@ impl Catalog {
             packing: self.packing,
             shard_moves: self.shard_moves,
             topology: self.topology.restored(),
+            homes: self.homes,
         })
     }
 

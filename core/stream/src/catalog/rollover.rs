@@ -49,7 +49,7 @@ impl Catalog {
         restore_ms: u64,
     ) -> Result<BTreeMap<GroupId, Vec<GroupCommand>>, RolloverError> {
         let streams: Vec<StreamId> = self.streams().map(|stream| stream.id).collect();
-        let mut commands = BTreeMap::new();
+        let mut commands = self.settle_slots(groups);
         for id in streams {
             let (at_ms, created_s) = (backup_ms.min(restore_ms), restore_ms / 1000);
             let mut rollover = Rollover { catalog: self, groups, commands: &mut commands, id, at_ms, created_s };
@@ -235,7 +235,7 @@ impl Rollover<'_> {
 
     fn apply(&mut self, id: GroupId, command: GroupCommand) -> Result<Applied, RolloverError> {
         let group = self.groups.get_mut(&id).ok_or_else(|| RolloverError(format!("Raft group {id} is missing")))?;
-        let applied = group.apply(group.applied().map_or(0, |index| index + 1), &command);
+        let applied = group.apply_next(&command);
         self.commands.entry(id).or_default().push(command);
         Ok(applied)
     }

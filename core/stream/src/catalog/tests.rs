@@ -1067,6 +1067,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::OverQuota { .. } => 25,
         Violation::ResourceWithoutStream(_) => 26,
         Violation::WrongShardMoves { .. } => 27,
+        Violation::WrongHomes => 28,
     }
 }
 
@@ -1079,7 +1080,8 @@ fn every_rule_can_be_seen_broken() {
     fn shard(catalog: &mut Catalog, index: u32) -> &mut StreamShard {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
-    let corruptions: [fn(&mut Catalog); 36] = [
+    let corruptions: [fn(&mut Catalog); 37] = [
+        |c| c.homes.assign(&crate::slot::SlotSet::all(), GroupId(99)),
         |c| drop(c.shard_moves.insert(StreamId(1), ShardMoves { revision: 1, hops: Hops::new() })),
         |c| c.resources = resources::with_resource().resources,
         |c| c.members.cluster = None,
@@ -1168,7 +1170,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=27).collect());
+    assert_eq!(seen, (0..=28).collect());
 }
 
 #[test]

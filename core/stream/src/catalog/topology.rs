@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use braid_probe::{Mark, reachable};
 use serde::{Deserialize, Serialize};
 
-use super::{Catalog, CatalogError, CatalogReply, Hop, Hops, Standing};
+use super::{Catalog, CatalogError, CatalogReply, HomeChange, Hop, Hops, Standing};
 use crate::catalog_command::{CreateGroup, SetStanding};
 use crate::ids::{GroupId, NodeId, ShardId, StreamId};
 use crate::moves::Move;
@@ -66,6 +66,7 @@ pub enum TopologyChange {
     SetMaintenance {
         until_ms: u64,
     },
+    Homes(HomeChange),
 }
 
 /// Why a [`TopologyChange`] was refused.
@@ -73,7 +74,7 @@ pub enum TopologyChange {
 pub enum TopologyError {
     #[error("there is no data group {0}")]
     NoSuchGroup(GroupId),
-    #[error("Raft group {0} is retired, and takes no shards")]
+    #[error("Raft group {0} is retired, and takes no shards or keyed state")]
     Retired(GroupId),
     #[error("Raft group {0} is still needed")]
     Needed(GroupId),
@@ -81,6 +82,8 @@ pub enum TopologyError {
     ShardsMoving,
     #[error("{} is in Raft group {group} by now", ShardId::name_of(*shard))]
     ShardElsewhere { shard: u32, group: GroupId },
+    #[error("the keyed state is migrating: try again in a moment")]
+    SlotsMoving,
 }
 
 impl Topology {
@@ -107,14 +110,19 @@ impl Catalog {
         group != GroupId::CATALOG && group < self.next_group() && !self.groups().contains_key(&group)
     }
 
-    /// The retired groups that no stream and no move uses. Only they know whether they still store sealed extents.
+    /// The retired groups that no stream, slot or move uses. Only they know whether they still store sealed extents.
     pub fn unused_groups(&self) -> BTreeSet<GroupId> {
         if self.topology.retired.is_empty() {
             return BTreeSet::new();
         }
         let targets = self.shard_moves.values().flat_map(|moves| moves.hops.keys()).map(|hop| hop.to);
         let copied = self.replica_moves().map(|moving| moving.group);
-        let used = self.streams().flat_map(|stream| self.groups_of(stream)).chain(targets).chain(copied);
+        let used = self
+            .streams()
+            .flat_map(|stream| self.groups_of(stream))
+            .chain(targets)
+            .chain(copied)
+            .chain(self.keyed_groups());
         &self.topology.retired - &used.collect()
     }
 
@@ -138,7 +146,7 @@ impl Catalog {
         self.topology.maintenance_until_ms
     }
 
-    /// Whether shards may move to the group.
+    /// Whether shards and slots may move to the group.
     pub fn check_takes_shards(&self, group: GroupId) -> Result<(), TopologyError> {
         if !self.groups().contains_key(&group) {
             return Err(TopologyError::NoSuchGroup(group));
@@ -167,6 +175,7 @@ impl Catalog {
             }
             TopologyChange::Readmit(_) => {}
             TopologyChange::SetMaintenance { until_ms } => self.topology.maintenance_until_ms = until_ms,
+            TopologyChange::Homes(ref change) => self.change_homes(change)?,
         }
         Ok(CatalogReply::TopologyChanged)
     }

@@ -90,7 +90,9 @@ impl Commits {
         let replaced = last.map_or(0, |last| last.metadata.len());
         let group_bytes = stored.map_or(0, |stored| stored.metadata_bytes) - replaced + metadata.len();
         let cluster_bytes = self.metadata_bytes - replaced + metadata.len();
-        if group_bytes > GROUP_METADATA_BYTES_MAX || cluster_bytes > CLUSTER_METADATA_BYTES_MAX {
+        // A migration may have overfilled the data group. Commits that add nothing must still succeed.
+        let grows = metadata.len() > replaced;
+        if grows && (group_bytes > GROUP_METADATA_BYTES_MAX || cluster_bytes > CLUSTER_METADATA_BYTES_MAX) {
             return Err(ConsumerGroupRefused::TooMuchMetadata { group_bytes, cluster_bytes });
         }
         let stored = self.groups.entry(key).or_default();
@@ -98,6 +100,22 @@ impl Commits {
         (stored.metadata_bytes, self.metadata_bytes) = (group_bytes, cluster_bytes);
         group.advance(member, &progress);
         Ok(())
+    }
+
+    pub(super) fn metadata_bytes(&self, stream: StreamId, name: &ConsumerName) -> usize {
+        self.groups.get(&(stream, name.clone())).map_or(0, |group| group.metadata_bytes)
+    }
+
+    pub(super) fn split_off(&mut self, leaves: impl Fn(StreamId, &ConsumerName) -> bool) -> Commits {
+        let groups = BTreeMap::from_iter(self.groups.extract_if(.., |(stream, name), _| leaves(*stream, name)));
+        let metadata_bytes = groups.values().map(|group| group.metadata_bytes).sum();
+        self.metadata_bytes -= metadata_bytes;
+        Commits { groups, metadata_bytes }
+    }
+
+    pub(super) fn absorb(&mut self, other: Commits) {
+        self.groups.extend(other.groups);
+        self.metadata_bytes += other.metadata_bytes;
     }
 
     pub(super) fn remove_group(&mut self, stream: StreamId, name: &ConsumerName) {

@@ -3,7 +3,7 @@
 //! ```text
 //!  a process starts ─▶ IssueIncarnation: 812 ─▶ Join 812: the name's leases get new epochs ─▶ incarnations below 812 are refused
 //! ```
-//! An incarnation is the log index of the entry that issued it, so a later one is higher. Joining takes two steps because
+//! An incarnation follows the log index of the entry that issued it, so a later one is higher. Joining takes two steps because
 //! requests may be repeated or late: the first step changes nothing, and the second is idempotent. With one step, the late
 //! request of a dead process would fence its successor.
 //!

@@ -48,7 +48,11 @@ impl fmt::Display for ConsumerGroupRefused {
         match self {
             ConsumerGroupRefused::NoSuchGroup { name } => write!(f, "the stream has no consumer group {name}"),
             ConsumerGroupRefused::TooMany { most } => {
-                write!(f, "the cluster has {most} consumer groups already: delete some")
+                write!(
+                    f,
+                    "this consumer group's Raft group has {most} consumer groups already: delete some, or spread them with \
+                 `braid cluster rebalance`"
+                )
             }
             ConsumerGroupRefused::Fenced { group, member } => write!(
                 f,
@@ -63,7 +67,7 @@ impl fmt::Display for ConsumerGroupRefused {
             ConsumerGroupRefused::TooMuchMetadata { group_bytes, cluster_bytes } => write!(
                 f,
                 "too much commit metadata: the consumer group would have {group_bytes} of {GROUP_METADATA_BYTES_MAX} \
-                 bytes, and the cluster {cluster_bytes} of {CLUSTER_METADATA_BYTES_MAX}"
+                 bytes, and its Raft group {cluster_bytes} of {CLUSTER_METADATA_BYTES_MAX}"
             ),
             ConsumerGroupRefused::Finished { shard } => {
                 let name = ShardId::name_of(*shard);

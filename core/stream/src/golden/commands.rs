@@ -43,6 +43,7 @@ fn catalog_commands() {
 fn data_group_commands() {
     let mut commands = command_samples! { GroupCommand:
         OpenShards DropStream SealShard Trim SetSettings ForgetShards SetLevel Tables OpenProducer ConsumerGroup Extents
+        Migration DeviceStore
     };
     commands.extend(short_forms().into_iter().chain(appends()).map(|(name, command)| (name.to_owned(), command)));
     let mut encodings = Encodings::new();

@@ -88,7 +88,7 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
     type Error = Error;
 
     integers!(deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128 deserialize_i32 deserialize_i64);
-    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char str bytes byte_buf unit_struct identifier ignored_any);
+    serde::forward_to_deserialize_any!(i8 i16 f32 f64 char str byte_buf unit_struct identifier ignored_any);
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, Error> {
         Err(Error::custom(format!("add the type of the field {:?} to the sampler", self.field)))
@@ -109,6 +109,10 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
     /// Digits are valid as a name, a zone and a table's number.
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         visitor.visit_string(self.number().to_string())
+    }
+
+    fn deserialize_bytes<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bytes(&self.number().to_be_bytes())
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

@@ -10,6 +10,7 @@ use std::fmt;
 use super::Group;
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::sequence::SECOND_MAX;
+use crate::slot::Slot;
 
 /// A broken rule.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +73,8 @@ pub enum Violation {
     Table(String),
     Producers(String),
     Consumers(String),
+    /// The group has state of a slot that it neither serves nor migrates.
+    StraySlot(Slot),
     /// A shard's sealed extents are out of order, trimmed, or beyond its end.
     BrokenChain {
         shard: ShardId,
@@ -89,6 +92,7 @@ impl Group {
         self.head.check(&mut found);
         self.shards.check(self.head.last_time_ms, &mut found);
         self.check_extents(&mut found);
+        self.check_slots(&mut found);
         self.gone.check(&self.shards, &mut found);
         self.settings.check(&self.gone, &mut found);
         self.producers.check(&self.shards, &mut found);
@@ -140,6 +144,7 @@ impl fmt::Display for Violation {
             }
             Violation::BrokenChain { shard } => write!(f, "the sealed extents of shard {shard} don't fit it"),
             Violation::LeftAndStayed { shard } => write!(f, "shard {shard} has left, and is still here"),
+            Violation::StraySlot(slot) => write!(f, "slot {slot} has state here, and another home"),
             Violation::Table(why) | Violation::Producers(why) | Violation::Consumers(why) => f.write_str(why),
         }
     }

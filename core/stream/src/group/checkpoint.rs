@@ -13,7 +13,6 @@ use braid_probe::{Bug, planted};
 use bytes::Bytes;
 
 use super::Group;
-use super::extents::Extents;
 use super::gone::Gone;
 use super::head::Head;
 use super::producers::Producers;
@@ -23,7 +22,6 @@ use super::shards::Shards;
 use crate::consumer_group::ConsumerGroups;
 use crate::ids::{GroupId, ShardId, StreamId};
 use crate::level::Level;
-use crate::producer::OnlyProducers;
 use crate::sections::{self, Sections};
 use crate::tables::Tables;
 use crate::versioned::{self, DecodeError};
@@ -50,7 +48,9 @@ const INCARNATIONS: u8 = 12;
 const COMMITS: u8 = 13;
 const DEVICE_TOKENS: u8 = 14;
 const EXTENTS: u8 = 15;
-const TAGS: RangeInclusive<u8> = HEAD..=EXTENTS;
+const SLOTS: u8 = 16;
+const DEVICE_STORE: u8 = 17;
+const TAGS: RangeInclusive<u8> = HEAD..=DEVICE_STORE;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -68,7 +68,19 @@ type Flat = (
 impl Group {
     /// Encodes the checkpoint.
     pub fn encode(&self) -> Bytes {
-        let Group { head, shards, gone, settings, tables, producers, consumers, only_producers, extents } = self;
+        let Group {
+            head,
+            shards,
+            gone,
+            settings,
+            tables,
+            producers,
+            consumers,
+            only_producers,
+            extents,
+            slots,
+            device_store,
+        } = self;
         if head.level < Level::SECTIONS {
             let flat = (
                 head.id,
@@ -98,6 +110,8 @@ impl Group {
         sections::write(&mut out, COMMITS, &consumers.commits);
         sections::write(&mut out, DEVICE_TOKENS, &tables.device_tokens);
         sections::write(&mut out, EXTENTS, extents);
+        sections::write(&mut out, SLOTS, slots);
+        sections::write(&mut out, DEVICE_STORE, device_store);
         Bytes::from(out)
     }
 
@@ -146,6 +160,8 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         consumers,
         only_producers,
         extents: found.read(EXTENTS)?,
+        slots: found.read(SLOTS)?,
+        device_store: found.read(DEVICE_STORE)?,
     })
 }
 
@@ -157,10 +173,6 @@ fn from_flat(body: &[u8]) -> Result<Group, DecodeError> {
         shards: Shards { by_id },
         gone: Gone { streams: dropped, shards: forgotten },
         settings: Settings { revisions },
-        tables: Tables::default(),
-        producers: Producers::default(),
-        consumers: ConsumerGroups::default(),
-        only_producers: OnlyProducers::default(),
-        extents: Extents::default(),
+        ..Group::new(id)
     })
 }

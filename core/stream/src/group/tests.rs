@@ -13,11 +13,13 @@ use crate::command::{OpenProducer, OpenShards, SealShard, SetLevel};
 use crate::consumer_group::{Change, ConsumerGroupCommand, Given, Place, Progress, Start};
 use crate::hash::{HashKey, HashRange};
 use crate::limits::{DROPPED_MS, Limits, TIME_MS_MAX};
+use crate::migration::{MigrationCommand, MigrationStep};
 use crate::name::{ConsumerName, MemberName, PartitionKey, ProducerName};
 use crate::producer::{Area, Bookmark, Epoch, Inherited, Numbered, ProducerRefused, Receipt};
 use crate::record::Record;
 use crate::sequence::{SECOND_MAX, SequenceNumber};
 use crate::shard::{ShardSpec, ShardState, WrongSequenceWhy};
+use crate::slot::SlotSet;
 use crate::versioned::DecodeError;
 
 fn shard_id(stream: u32, index: u32) -> ShardId {
@@ -611,6 +613,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::Consumers(_) => 14,
         Violation::BrokenChain { .. } => 15,
         Violation::LeftAndStayed { .. } => 16,
+        Violation::StraySlot(_) => 17,
     }
 }
 
@@ -619,7 +622,17 @@ fn every_rule_can_be_seen_broken() {
     fn shard(group: &mut Group, stream: u32, index: u32) -> &mut Shard {
         group.shards.by_id.get_mut(&shard_id(stream, index)).unwrap()
     }
-    let corruptions: [fn(&mut Group); 18] = [
+    let corruptions: [fn(&mut Group); 19] = [
+        |g| {
+            let (name, change) =
+                (ConsumerName::parse("c").unwrap(), Change::Create { at_ms: 0, start: Start::Horizon });
+            g.apply_next(&GroupCommand::Migration(MigrationCommand {
+                id: 1,
+                slots: SlotSet::default(),
+                step: MigrationStep::Reset,
+            }));
+            g.consumers.apply(&ConsumerGroupCommand { stream: StreamId(1), name, change }).unwrap();
+        },
         |g| drop(g.extents.chains.insert(shard_id(1, 0), Vec::new())),
         |g| g.extents.tombstones.extend([(shard_id(1, 0), 0)]),
         |g| shard(g, 1, 0).id = shard_id(1, 4),
@@ -667,7 +680,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=16).collect());
+    assert_eq!(seen, (0..=17).collect());
 }
 
 /// A slice whose producer numbers its only record, and one without terms.

@@ -1,4 +1,4 @@
-//! How many tables and bytes there may be. Each budget has the same limits, for the cluster and for each account.
+//! How many tables and bytes there may be. Each budget has the same limits, for a data group and for each account in it.
 //!
 //! Invariant: from level 8 on, no write to one budget's tables is refused because of another's. At every level, a write that
 //! grows no item succeeds, so a lease can be renewed and a thing revoked.
@@ -21,11 +21,11 @@ pub enum Budget {
     Devices,
 }
 
-/// What an account, or the whole cluster, uses of a budget.
+/// What an account, or all of them, use of a data group's budget.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BudgetUsage {
     pub budget: Budget,
-    /// `None`: the cluster.
+    /// `None`: all accounts.
     pub account: Option<String>,
     pub tables: usize,
     pub bytes: usize,
@@ -58,6 +58,19 @@ impl BudgetUsage {
         BudgetUsage { budget, account: account.map(Into::into), tables: 0, bytes: 0 }
     }
 
+    /// Of several groups' figures, the highest for each budget and account.
+    pub fn fullest(mut all: Vec<BudgetUsage>) -> Vec<BudgetUsage> {
+        all.sort_by_key(|usage| (usage.budget, usage.account.clone()));
+        all.dedup_by(|other, kept| {
+            let is_same = (other.budget, &other.account) == (kept.budget, &kept.account);
+            if is_same {
+                (kept.tables, kept.bytes) = (kept.tables.max(other.tables), kept.bytes.max(other.bytes));
+            }
+            is_same
+        });
+        all
+    }
+
     pub fn tables_max(&self) -> usize {
         self.limit(TABLES_MAX)
     }
@@ -82,13 +95,13 @@ impl fmt::Display for BudgetUsage {
         write!(f, "the table budget {:?} of ", self.budget.name())?;
         match &self.account {
             Some(account) => write!(f, "account {account}"),
-            None => f.write_str("the cluster"),
+            None => f.write_str("all accounts"),
         }
     }
 }
 
 impl Tables {
-    /// What the cluster and each account use of each budget that has a table.
+    /// What each account, and all together, use of each budget that has a table.
     pub fn usage(&self, level: Level) -> Vec<BudgetUsage> {
         let mut all = BTreeMap::new();
         for (name, table) in &self.by_name {
@@ -106,7 +119,10 @@ impl Tables {
         for (budget, account) in scopes(table, level) {
             let usage = self.usage_of(budget, account, level);
             if usage.tables >= usage.tables_max() {
-                return Err(TableError::Full(format!("{usage} is full: it allows {} tables", usage.tables_max())));
+                return Err(TableError::Full(format!(
+                    "{usage} is full: it allows {} tables in a Raft group",
+                    usage.tables_max()
+                )));
             }
         }
         Ok(())
@@ -128,7 +144,7 @@ impl Tables {
             let is_registry = budget == Budget::Devices && charged().all(|(_, item, _)| devices::is_registry(item));
             let most = usage.bytes_max() + if is_registry { usage.limit(REGISTRY_RESERVE_BYTES) } else { 0 };
             if usage.bytes + charged().map(|(.., growth)| growth).sum::<usize>() > most {
-                return Err(TableError::Full(format!("{usage} is full: it allows {most} bytes")));
+                return Err(TableError::Full(format!("{usage} is full: it allows {most} bytes in a Raft group")));
             }
         }
         Ok(())
@@ -146,7 +162,7 @@ impl Tables {
     }
 }
 
-/// The limits that a table counts against: the cluster's and its account's.
+/// The limits that a table counts against: that of all accounts, and its own account's.
 fn scopes(table: &str, level: Level) -> [(Budget, Option<&str>); 2] {
     [None, Some(account(table))].map(|account| (Budget::of_table(table, level), account))
 }

@@ -80,6 +80,14 @@ pub enum What {
     Check(Item),
 }
 
+impl What {
+    /// The new item, or the key.
+    pub fn item(&self) -> &Item {
+        let (What::Put(item) | What::Update(item, _) | What::Delete(item) | What::Check(item)) = self;
+        item
+    }
+}
+
 /// An item before and after a write.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Written {
@@ -218,6 +226,13 @@ impl TableCommand {
             WriteOnce { writes, .. } => Some(Write(writes)),
             Expire { .. } => None,
         }
+    }
+}
+
+impl TableError {
+    /// As DynamoDB refuses it: libraries repeat what meets another limit.
+    pub(crate) fn item_too_large(most: usize) -> TableError {
+        TableError::Invalid(format!("Item size has exceeded the maximum allowed size: {most} bytes in these tables"))
     }
 }
 

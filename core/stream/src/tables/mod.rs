@@ -1,7 +1,7 @@
 //! Tables of items with conditional writes: what consumer libraries such as KCL keep their leases in.
 //!
-//! Named and specified as in DynamoDB, of which this is the part that such libraries use. It is not a database: all tables are
-//! in the memory of one group, and limits keep them small.
+//! Named and specified as in DynamoDB, of which this is the part that such libraries use. It is not a database: a table is
+//! in the memory of one group, and limits keep it small.
 //!
 //! Invariant: an item is filed under its own key, and a write that is refused changes nothing. Writes in one command are
 //! made together or not at all.
@@ -15,6 +15,7 @@
 //! | `devices` | the table of devices |
 //! | `scan` | scans and queries |
 //! | `settings` | tags, capacity and time to live |
+//! | `slots` | what migrates together |
 //! | `tokens` | idempotency tokens of transactions |
 //!
 //! Not here: the API's texts (the node's `aws/dynamodb/`).
@@ -25,6 +26,7 @@ pub mod devices;
 mod expression;
 mod scan;
 mod settings;
+mod slots;
 mod tokens;
 mod value;
 
@@ -37,8 +39,11 @@ use serde::{Deserialize, Serialize};
 pub use budget::{Budget, BudgetUsage};
 pub use command::{Described, Scan, TableAnswer, TableCommand, TableError, TableRead, What, Write, Written};
 pub use expression::{Action, Comparison, Condition, Operand, Path, Step, Term, Unfit, update as update_item};
+pub(crate) use scan::KeyRange;
+pub(crate) use settings::EXPIRY_AGE_S_MAX;
 pub use settings::{Capacity, SettingChange, TableSettings};
-use tokens::{Receipt, Tokens};
+pub(crate) use tokens::Receipt;
+use tokens::Tokens;
 pub use value::{Item, NotANumber, Number, Value, item_bytes};
 
 use crate::level::Level;
@@ -122,7 +127,7 @@ impl KeySchema {
     }
 
     /// The key that `item` is, or has.
-    fn checked(&self, item: &Item, alone: bool) -> Result<Key, TableError> {
+    pub(crate) fn checked(&self, item: &Item, alone: bool) -> Result<Key, TableError> {
         let key =
             self.key(item).filter(|(hash, range)| hash.bytes() > 0 && range.as_ref().is_none_or(|it| it.bytes() > 0));
         match key {
@@ -131,7 +136,7 @@ impl KeySchema {
         }
     }
 
-    fn only(&self, item: &Item) -> Item {
+    pub(crate) fn only(&self, item: &Item) -> Item {
         self.parts().filter_map(|(name, _)| item.get_key_value(name)).map(|(a, b)| (a.clone(), b.clone())).collect()
     }
 }
@@ -268,37 +273,9 @@ impl Tables {
     }
 
     fn write(&mut self, writes: &[Write], level: Level) -> Result<Vec<Written>, TableError> {
-        let mut planned = Vec::new();
-        let mut conditions = Vec::new();
-        for it in writes {
-            let schema = &self.table(&it.table)?.spec.schema;
-            let (What::Put(item) | What::Update(item, _) | What::Delete(item) | What::Check(item)) = &it.what;
-            let key = schema.checked(item, !matches!(it.what, What::Put(_)))?;
-            if planned.iter().any(|(table, planned, _)| (*table, planned) == (&it.table, &key)) {
-                let why = "Transaction request cannot include multiple operations on one item";
-                return Err(TableError::Invalid(why.into()));
-            }
-            let old = self.by_name[&it.table].items.get(&key);
-            let holds = it.condition.holds(old.unwrap_or(&Item::new())) || planted(Bug::ConditionIgnored);
-            conditions.push(if holds { Ok(()) } else { Err(old.cloned()) });
-            let after = match &it.what {
-                _ if !holds => None,
-                What::Put(new) => Some(new.clone()),
-                What::Update(key, actions) => Some(updated(schema, old.unwrap_or(key), actions)?),
-                What::Delete(_) => None,
-                What::Check(_) => old.cloned(),
-            };
-            if after.as_ref().is_some_and(|it| item_bytes(it) > ITEM_BYTES_MAX) {
-                // As DynamoDB refuses it: libraries repeat what meets another limit.
-                return Err(TableError::Invalid(format!(
-                    "Item size has exceeded the maximum allowed size: {ITEM_BYTES_MAX} bytes in these tables"
-                )));
-            }
-            planned.push((&it.table, key, Written { before: old.cloned(), after }));
-        }
-        if conditions.iter().any(Result::is_err) {
-            return Err(TableError::Conditions(conditions));
-        }
+        let planned = plan_writes(writes, ITEM_BYTES_MAX, |name| {
+            self.table(name).map(|table| (&table.spec.schema, &table.items))
+        })?;
         self.check_bytes(&Vec::from_iter(planned.iter().map(|(table, _, written)| (table.as_str(), written))), level)?;
         Ok(planned
             .into_iter()
@@ -364,6 +341,38 @@ impl Tables {
         }
         found
     }
+}
+
+/// Checks a transaction, and returns what each write changes. `find` returns a table's schema, and at least its items with these keys.
+pub(crate) fn plan_writes<'a, 'b>(
+    writes: &'a [Write],
+    item_bytes_max: usize,
+    find: impl Fn(&str) -> Result<(&'b KeySchema, &'b BTreeMap<Key, Item>), TableError>,
+) -> Result<Vec<(&'a TableName, Key, Written)>, TableError> {
+    let (mut planned, mut conditions) = (Vec::new(), Vec::new());
+    for Write { table, what, condition } in writes {
+        let (schema, items) = find(table)?;
+        let key = schema.checked(what.item(), !matches!(what, What::Put(_)))?;
+        if planned.iter().any(|(other, planned, _)| (*other, planned) == (table, &key)) {
+            let why = "Transaction request cannot include multiple operations on one item";
+            return Err(TableError::Invalid(why.into()));
+        }
+        let old = items.get(&key);
+        let holds = condition.holds(old.unwrap_or(&Item::new())) || planted(Bug::ConditionIgnored);
+        conditions.push(if holds { Ok(()) } else { Err(old.cloned()) });
+        let after = match what {
+            _ if !holds => None,
+            What::Put(new) => Some(new.clone()),
+            What::Update(key, actions) => Some(updated(schema, old.unwrap_or(key), actions)?),
+            What::Delete(_) => None,
+            What::Check(_) => old.cloned(),
+        };
+        if after.as_ref().is_some_and(|item| item_bytes(item) > item_bytes_max) {
+            return Err(TableError::item_too_large(item_bytes_max));
+        }
+        planned.push((table, key, Written { before: old.cloned(), after }));
+    }
+    if conditions.iter().any(Result::is_err) { Err(TableError::Conditions(conditions)) } else { Ok(planned) }
 }
 
 /// The item after an update, which must not change its key.

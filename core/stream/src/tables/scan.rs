@@ -66,13 +66,14 @@ impl Table {
 
 /// Both ends are included. It may hold keys that a query does not want, but lacks none.
 #[derive(Default)]
-struct KeyRange {
-    first: Option<Key>,
-    last: Option<Key>,
+pub(crate) struct KeyRange {
+    pub first: Option<Key>,
+    pub last: Option<Key>,
 }
 
 impl KeyRange {
-    fn new(schema: &KeySchema, scan: &Scan) -> KeyRange {
+    /// For all pages.
+    pub(crate) fn of_query(schema: &KeySchema, scan: &Scan) -> KeyRange {
         let mut range = KeyRange::default();
         let limits = |(name, _): &(String, String)| scan.keys.iter().flat_map(|keys| limits(keys, name)).collect();
         let hashes: Vec<Limits> = limits(&schema.hash);
@@ -84,6 +85,11 @@ impl KeyRange {
                 range.narrow(key(least), key(most));
             }
         }
+        range
+    }
+
+    fn new(schema: &KeySchema, scan: &Scan) -> KeyRange {
+        let mut range = KeyRange::of_query(schema, scan);
         let after = scan.after.as_ref().and_then(|after| schema.key(after));
         if scan.backwards {
             range.narrow(None, after);

@@ -12,7 +12,7 @@ use super::{Item, Number, TableError, TableSpec, Value};
 use crate::limits::TAGS_MAX;
 
 /// As in DynamoDB, an expiry time over five years ago is taken for a mistake (such as 0 for "never") and deletes nothing.
-const EXPIRY_AGE_S_MAX: usize = 5 * 365 * 86_400;
+pub(crate) const EXPIRY_AGE_S_MAX: usize = 5 * 365 * 86_400;
 
 /// A table's settings. By default it has none, and is billed per request.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

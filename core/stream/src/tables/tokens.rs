@@ -25,13 +25,13 @@ pub(crate) struct Tokens {
 }
 
 /// Identifies a transaction.
-pub(super) struct Receipt {
-    token: Digest,
-    writes: Digest,
+pub(crate) struct Receipt {
+    pub token: Digest,
+    pub writes: Digest,
 }
 
 impl Receipt {
-    pub(super) fn new(token: &str, writes: &[Write]) -> Receipt {
+    pub(crate) fn new(token: &str, writes: &[Write]) -> Receipt {
         let digest = |bytes: &[u8]| Digest::try_from(&Sha256::digest(bytes)[..16]).expect("16 bytes");
         Receipt { token: digest(token.as_bytes()), writes: digest(&versioned::encode(&[], &writes)) }
     }
@@ -60,6 +60,22 @@ impl Tokens {
         }
         self.by_age.insert((now_ms, receipt.token));
         self.writes.insert(receipt.token, receipt.writes);
+    }
+
+    /// Adds another group's tokens. Of two transactions with one token, the later one stays.
+    pub(super) fn absorb(&mut self, other: Tokens) {
+        if other.by_age.is_empty() {
+            return;
+        }
+        let both = [std::mem::take(self), other];
+        let all = both
+            .iter()
+            .flat_map(|part| part.by_age.iter().filter_map(|entry| Some((*entry, *part.writes.get(&entry.1)?))));
+        for ((at_ms, token), writes) in BTreeSet::from_iter(all).into_iter().rev() {
+            if self.by_age.len() < TABLE_TOKENS_MAX && !self.writes.contains_key(&token) {
+                self.insert(Receipt { token, writes }, at_ms);
+            }
+        }
     }
 
     pub(super) fn expire(&mut self, now_ms: u64) {

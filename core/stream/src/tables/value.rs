@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
-use bigdecimal::BigDecimal;
+use bigdecimal::{BigDecimal, ToPrimitive};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -109,6 +109,11 @@ impl Number {
     /// The difference, if it has few enough digits.
     pub fn minus(&self, other: &Number) -> Result<Number, NotANumber> {
         Number::checked(&self.0 - &other.0)
+    }
+
+    /// Rounded down; `None` if it is negative or too large.
+    pub(crate) fn whole(&self) -> Option<u64> {
+        self.0.to_u64()
     }
 
     /// About half a byte for each digit.

@@ -21,7 +21,7 @@ impl Cluster {
         let init =
             Init { at_ms: 0, cluster: ClusterId([1; 16]), token_key: TokenKey([2; 32]), settings: Settings::default() };
         cluster.decide(CatalogCommand::Init(init)).unwrap();
-        cluster.decide(CatalogCommand::SetLevel(SetLevel { level: Level::EXTENTS })).unwrap();
+        cluster.decide(CatalogCommand::SetLevel(SetLevel { level: Level::NEWEST })).unwrap();
         cluster.decide(CatalogCommand::SetPacking(SetPacking { shards_per_group: 128 })).unwrap();
         cluster.grow_to(3);
         for group in (1..=6).map(GroupId) {
@@ -29,7 +29,7 @@ impl Cluster {
                 .decide(CatalogCommand::CreateGroup(CreateGroup { group, replicas: (1..=3).map(NodeId).collect() }))
                 .unwrap();
             cluster.groups.insert(group, Group::new(group));
-            cluster.apply(group, GroupCommand::SetLevel(command::SetLevel { level: Level::EXTENTS }));
+            cluster.apply(group, GroupCommand::SetLevel(command::SetLevel { level: Level::NEWEST }));
         }
         cluster
     }

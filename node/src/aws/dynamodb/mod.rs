@@ -3,11 +3,12 @@
 //! ```text
 //!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Service::tables ─▶ JSON
 //! ```
-//! Invariant: an operation only translates, except in `devices.rs`. If a change may have been made, the answer never says that it was refused: it is
+//! Invariant: an operation only translates, except in `devices.rs` and `batch.rs`. If a change may have been made, the answer never says that it was refused: it is
 //! an internal error, after which AWS's SDKs try again.
 //!
 //! Not here: what tables do (`braid_stream::tables`), and everything else that DynamoDB can. It is refused by name.
 
+mod batch;
 mod definition;
 mod devices;
 pub(super) mod endpoint;
@@ -19,6 +20,7 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_env::time::Instant;
+use braid_stream::device_store;
 use braid_stream::tables::{
     Action, Condition, Described, Item, Scan, SettingChange, TableAnswer, TableCommand, TableError, TableRead,
     TableSettings, TableSpec, What, Write, Written,
@@ -268,6 +270,17 @@ impl TableRequest<'_> {
                 _ => return Err(TableFault::invalid(format!("Invalid table ARN: {name}"))),
             },
         };
+        if name == device_store::TABLE {
+            if !operation.ends_with("Item") && !["Query", "Scan"].contains(&operation) {
+                return Err(TableFault::invalid(format!(
+                    "{name} is built in, and takes only calls for items: not {operation}"
+                )));
+            }
+            // Policies see it as a part of the devices' table.
+            self.allows(operation, TableTarget::new(account, region, braid_stream::tables::devices::TABLE, None))
+                .await?;
+            return Ok(TableTarget::new(account, region, name, index));
+        }
         let is_sound = (3..=255).contains(&name.len())
             && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_.-".contains(&it));
         if !is_sound {
@@ -547,12 +560,11 @@ impl TableRequest<'_> {
                     (None, Some(it)) => What::Delete(Input::required("Key", it.item("Key")?)?),
                     _ => return Err(TableFault::invalid("a request is either a PutRequest or a DeleteRequest")),
                 };
-                writes.push(Write { table: table.clone(), what, condition: Condition::All(Vec::new()) });
+                writes.push((&name[..], Write { table: table.clone(), what, condition: Condition::All(Vec::new()) }));
             }
         }
         at_most(writes.len())?;
-        self.change(TableCommand::Write(writes)).await??;
-        Ok(json!({ "UnprocessedItems": {} }))
+        self.write_batch(writes).await
     }
 
     async fn transact(&self, input: Input<'_>) -> Answer {

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use braid_stream::Level;
 use braid_stream::consumer_group::{Change, Commit};
 
-use super::GROUP;
 use crate::call::{Described, Error, GroupCall, GroupName, GroupReply, Leases, Metadata};
 use crate::replication::GroupHandle;
 use crate::service::Service;
@@ -35,7 +34,7 @@ impl Service {
         group: &GroupHandle,
         name: &GroupName,
     ) -> Result<GroupReply, Error> {
-        group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+        self.confirm_leader(group).await?;
         let found = group.state(|state| {
             let found = state.consumers().get(name.stream, &name.name)?;
             let metadata =
@@ -43,7 +42,7 @@ impl Service {
             Some((found.clone(), found.leases.keys().map(metadata).collect()))
         });
         let Some((found, metadata)) = found else { return Ok(GroupReply::Described(Vec::new())) };
-        let members = self.members.alive(group.term(), name, &found).into_iter().collect();
+        let members = self.members(group).alive(group.term(), name, &found).into_iter().collect();
         Ok(GroupReply::DescribedWithMetadata(Described { name: name.name.clone(), group: found, members }, metadata))
     }
 }

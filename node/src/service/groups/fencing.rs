@@ -8,7 +8,6 @@ use braid_stream::consumer_group::{Change, ConsumerGroup, ConsumerGroupCommand, 
 use braid_stream::group::Applied;
 use braid_stream::name::MemberName;
 
-use super::GROUP;
 use crate::call::{Error, GroupCall, GroupName, Heartbeat};
 use crate::replication::GroupHandle;
 use crate::service::Service;
@@ -61,8 +60,7 @@ impl Service {
         self.needs_level(group, Level::FENCING).await?;
         let command =
             ConsumerGroupCommand { stream: name.stream, name: name.name, change: Change::IssueIncarnation { member } };
-        let applied = group.propose(GroupCommand::ConsumerGroup(command)).await;
-        match applied.map_err(|error| self.not_proposed(GROUP, error))? {
+        match self.propose_keyed(group, GroupCommand::ConsumerGroup(command)).await? {
             Applied::Incarnation(incarnation) => Ok(incarnation),
             other => panic!("a request for an incarnation was answered with {other:?}"),
         }
@@ -79,9 +77,9 @@ impl Service {
         }
         self.needs_level(group, Level::FENCING).await?;
         // A new leader must know all holders of shards before it decides who is alive.
-        group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+        self.confirm_leader(group).await?;
         let term = group.term();
-        let alive = sender.read(group, |found| self.members.alive(term, sender.name, found))?;
+        let alive = sender.read(group, |found| self.members(group).alive(term, sender.name, found))?;
         let expired = group.state(|state| state.consumers().incarnations().expired(*stream, name, &alive));
         self.change(group, sender.name, Change::Join(Join { member: sender.member.clone(), incarnation, expired }))
             .await

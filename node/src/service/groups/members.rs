@@ -1,9 +1,9 @@
-//! What the leader of the consumer groups keeps in memory: members' sessions, recalled shards, and the positions it has published.
+//! What the leader of one Raft group keeps in memory about its consumer groups: members' sessions, recalled shards, and the positions it has published.
 //!
 //! Invariant: all of it belongs to one term.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use braid_env::time::Instant;
@@ -11,13 +11,20 @@ use braid_log::Term;
 use braid_probe::{Bug, planted};
 use braid_stream::consumer_group::ConsumerGroup;
 use braid_stream::name::MemberName;
+use braid_stream::slot::SlotSet;
 
 use super::TELL_ALL;
 use crate::call::{GroupName, Heartbeat, ReaderAt};
 
 /// The members that this node has heard as the leader.
 #[derive(Default)]
-pub struct Members(Mutex<Heard>);
+pub struct Members {
+    heard: Mutex<Heard>,
+    /// Held while the shards of a consumer group are spread over its members.
+    pub(super) balancing: Arc<tokio::sync::Mutex<()>>,
+    /// Keeps a round with an older catalog from undoing or repeating the work of a newer one on resources' consumer groups.
+    pub reconciling: tokio::sync::Mutex<()>,
+}
 
 #[derive(Default)]
 struct Heard {
@@ -62,7 +69,7 @@ const UNHEARD: Duration = Duration::from_secs(15);
 
 impl Members {
     fn of(&self, term: Term) -> MutexGuard<'_, Heard> {
-        let mut heard = self.0.lock().expect("no panic while locked");
+        let mut heard = self.heard.lock().expect("no panic while locked");
         if heard.term != Some(term) {
             *heard = Heard { term: Some(term), groups: BTreeMap::new() };
         }
@@ -165,9 +172,14 @@ impl Members {
         asked.filter(|(_, since)| since.elapsed() >= longer_than).map(|(shard, _)| *shard).collect()
     }
 
+    /// Forgets the consumer groups of slots that another Raft group serves.
+    pub fn forget(&self, slots: &SlotSet) {
+        self.heard.lock().expect("no panic while locked").groups.retain(|name, _| !slots.contains(name.slot()));
+    }
+
     /// Forgets the members of groups that were deleted.
     pub(super) fn retain(&self, known: impl Fn(&GroupName) -> bool) {
-        for (name, it) in &mut self.0.lock().expect("no panic while locked").groups {
+        for (name, it) in &mut self.heard.lock().expect("no panic while locked").groups {
             if !known(name) {
                 *it = OfGroup { told: std::mem::take(&mut it.told), ..OfGroup::default() };
             }

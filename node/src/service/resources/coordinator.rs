@@ -1,8 +1,9 @@
-//! The resources' coordinator: the node that leads the consumer groups. It keeps workers' reports, and does what one catalog
-//! command can't: it creates and deletes resources' consumer groups, and encrypts their error streams.
+//! Does for resources what one catalog command can't. The leader of group 1, their *coordinator*, keeps workers' reports. The leader of
+//! each home group creates and deletes the resources' consumer groups there, and encrypts their error streams.
 //!
-//! Invariant: it compares with the catalog every second, so a call that ends half-way leaves nothing undone.
+//! Invariant: they compare with the catalog every second, so a call that ends half-way leaves nothing undone.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -10,13 +11,15 @@ use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_pipeline::Kind;
 use braid_probe::{Bug, planted};
-use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Resource, ResourceKey, ResourceUid};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::consumer_group::{Change, Start};
 use braid_stream::ids::GroupId;
 use braid_stream::name::ConsumerName;
+use braid_stream::slot::{Slot, SlotSet};
+use braid_stream::{Group, Level};
 use bytes::Bytes;
+use futures_util::FutureExt;
 
 use super::reports::Reports;
 use crate::call::{Call, CoordinatorCall, CoordinatorReply, Error, GroupName, Reason};
@@ -24,7 +27,8 @@ use crate::metrics::resources::ResourceSeries;
 use crate::remote::ask_coordinator;
 use crate::replication::GroupHandle;
 use crate::service::Service;
-use crate::service::leader::{Effect, Leader};
+use crate::service::homes::{elsewhere, exceeds_limit};
+use crate::service::leader::{Effect, Leader, serve_encoded};
 
 const GROUP: GroupId = GroupId::PLACES;
 
@@ -35,8 +39,6 @@ const WARM_UP: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Coordinator {
     tenure: Mutex<Option<Tenure>>,
-    /// Keeps a round with an older catalog from undoing or repeating the work of a newer one.
-    reconciling: tokio::sync::Mutex<()>,
 }
 
 struct Tenure {
@@ -59,22 +61,46 @@ impl Service {
         call: &Call,
         request: &CoordinatorCall,
     ) -> Result<CoordinatorReply, Error> {
+        self.coordinate_at(call, GROUP, request).await
+    }
+
+    /// Has the homes of a resource's consumer groups create or delete them.
+    pub(super) async fn reconcile_now(&self, call: &Call, key: &ResourceKey, resource: &Resource) -> Result<(), Error> {
+        let (name, request) = (source_group(key, resource), &CoordinatorCall::Reconcile(key.clone()));
+        let slots = &SlotSet::from_iter([name.slot(), Slot::of_consumer_group(resource.errors.id, &name.name)]);
+        let attempt = || async move {
+            let homes = self.homes(slots)?;
+            for &home in homes.keys() {
+                self.coordinate_at(call, home, request).await?;
+            }
+            // A group skips the slots that have left it.
+            let is_settled =
+                |catalog: &Catalog| catalog.homes(slots) == homes && slots.is_disjoint(&catalog.migrating_slots());
+            if self.current_catalog(call).await?.state(is_settled) { Ok(()) } else { Err(elsewhere()) }
+        };
+        self.with_room(call, name.slot(), exceeds_limit, || attempt().boxed()).await
+    }
+
+    async fn coordinate_at(
+        &self,
+        call: &Call,
+        group: GroupId,
+        request: &CoordinatorCall,
+    ) -> Result<CoordinatorReply, Error> {
         let catalog = &self.router.catalog()?;
-        let there = |leader: Leader| ask_coordinator(catalog, leader.node, request, call.deadline);
+        let there = |leader: Leader| ask_coordinator(catalog, (leader.node, group), request, call.deadline);
         // Each of these calls may be repeated.
-        self.at_leader(GROUP, Effect::Reads, call, || Box::pin(self.coordinate(request)), there).await
+        self.at_leader(group, Effect::Reads, call, || Box::pin(self.coordinate(group, request)), there).await
     }
 
-    /// Runs on the coordinator, for a call that came to another node.
-    pub async fn on_resources(&self, request: &[u8]) -> Result<Bytes, Error> {
-        let request = postcard::from_bytes(request)
-            .map_err(|error| Error::new(Reason::Unsupported, format!("this version can't read the call: {error}")))?;
-        Ok(postcard::to_stdvec(&Box::pin(self.coordinate(&request)).await?).expect("a reply can be encoded").into())
+    /// Runs on the group's leader, for a call that came to another node.
+    pub async fn on_resources(&self, group: GroupId, request: &[u8]) -> Result<Bytes, Error> {
+        serve_encoded(request, |request| async move { self.coordinate(group, &request).await }).await
     }
 
-    async fn coordinate(&self, request: &CoordinatorCall) -> Result<CoordinatorReply, Error> {
-        let group = self.router.group(GROUP)?;
-        group.ensure_linearizable().await.map_err(|error| self.not_proposed(GROUP, error))?;
+    async fn coordinate(&self, group: GroupId, request: &CoordinatorCall) -> Result<CoordinatorReply, Error> {
+        let group = &self.router.group(group)?;
+        self.confirm_leader(group).await?;
         match request {
             CoordinatorCall::Report { worker, reports } => {
                 self.coordinator.during(group.term(), |tenure| tenure.reports.replace(worker, reports.clone()))?;
@@ -85,20 +111,22 @@ impl Service {
                 let about = |tenure: &mut Tenure| uids.iter().map(|uid| (*uid, tenure.reports.about(*uid))).collect();
                 return Ok(self.coordinator.during(group.term(), about));
             }
-            CoordinatorCall::Reconcile(key) => self.reconcile(&group, Some(key)).await?,
+            CoordinatorCall::Reconcile(key) => self.reconcile(group, Some(key)).await?,
         }
         Ok(CoordinatorReply::new())
     }
 
-    /// The coordinator's periodic round. Runs on the leader of each Raft group.
+    /// The periodic round. Runs on the leader of each Raft group.
     pub async fn tend_resources(&self, led: GroupId) {
-        let Some(group) = self.router.group(GROUP).ok().filter(|group| led == GROUP && group.has_caught_up()) else {
+        let Some(group) = self.router.group(led).ok().filter(GroupHandle::has_caught_up) else {
             return;
         };
-        if self.coordinator.during(group.term(), |tenure| tenure.since.elapsed() >= WARM_UP) {
+        if led == GROUP && self.coordinator.during(group.term(), |tenure| tenure.since.elapsed() >= WARM_UP) {
             self.measure_resources(group.term());
         }
-        let is_idle = self.in_catalog(|catalog| catalog.resources().is_empty()) && managed_groups(&group).is_empty();
+        let slots = group.state(Group::slots);
+        let is_idle = self.in_catalog(|catalog| resources_in(catalog, &slots).next().is_none())
+            && managed_groups(&group).is_empty();
         if !is_idle && let Err(error) = Box::pin(self.reconcile(&group, None)).await {
             tracing::debug!("resources are not reconciled yet: {}", error.message);
         }
@@ -106,14 +134,19 @@ impl Service {
 
     /// Deletes the consumer groups of deleted resources. Then provisions one resource, or all.
     async fn reconcile(&self, group: &GroupHandle, only: Option<&ResourceKey>) -> Result<(), Error> {
-        let _one = self.coordinator.reconciling.lock().await;
+        let members = self.members(group);
+        let _one = members.reconciling.lock().await;
         let call = Call::of_node(Instant::now() + self.deadline);
         // In this order: a catalog that is older than the list could lack the resource of a new consumer group.
-        let groups = managed_groups(group);
-        let resources = self.current_catalog(&call).await?.state(|c| c.resources().clone());
+        let (groups, slots) = (managed_groups(group), group.state(Group::slots));
+        let (uids, resources) = self.current_catalog(&call).await?.state(|catalog| {
+            let wanted = resources_in(catalog, &slots).filter(|(key, _)| only.is_none_or(|only| only == *key));
+            let uids = BTreeSet::from_iter(catalog.resources().values().map(|resource| resource.uid));
+            (uids, Vec::from_iter(wanted.map(|(key, resource)| (key.clone(), resource.clone()))))
+        });
         self.needs_level(group, Level::RESOURCES).await?;
         for (name, uid) in groups {
-            if resources.values().all(|resource| resource.uid != uid) && !planted(Bug::ResourceGroupKept) {
+            if !uids.contains(&uid) && !planted(Bug::ResourceGroupKept) {
                 match self.change(group, &name, Change::Delete).await {
                     Err(error) if error.reason == Reason::ConsumerNotFound => {}
                     deleted => deleted?,
@@ -121,7 +154,7 @@ impl Service {
             }
         }
         let mut outcome = Ok(());
-        for (key, resource) in resources.iter().filter(|(key, _)| only.is_none_or(|only| only == *key)) {
+        for (key, resource) in &resources {
             outcome = outcome.and(self.provision(&call, group, key, resource).await);
         }
         outcome
@@ -134,7 +167,7 @@ impl Service {
         key: &ResourceKey,
         resource: &Resource,
     ) -> Result<(), Error> {
-        let name = GroupName { stream: resource.source.id, name: key.consumer_group(resource.uid) };
+        let name = source_group(key, resource);
         if group.state(|state| state.consumers().get(name.stream, &name.name).is_none()) {
             let start = if resource.start_ms == 0 { Start::Horizon } else { Start::At(resource.start_ms) };
             self.change(group, &name, Change::Create { at_ms: self.clock.now_ms(), start }).await?;
@@ -169,6 +202,17 @@ impl Service {
 /// The kind and uid of the resource that a consumer group belongs to, by its name. The resource may be deleted by now.
 pub fn managing_resource(group: &ConsumerName) -> Option<(&str, ResourceUid)> {
     ResourceKey::parse_consumer_group(group).filter(|(kind, _)| Kind::named(kind).is_some())
+}
+
+fn source_group(key: &ResourceKey, resource: &Resource) -> GroupName {
+    GroupName { stream: resource.source.id, name: key.consumer_group(resource.uid) }
+}
+
+fn resources_in<'a>(catalog: &'a Catalog, slots: &SlotSet) -> impl Iterator<Item = (&'a ResourceKey, &'a Resource)> {
+    catalog
+        .resources()
+        .iter()
+        .filter(|(key, resource)| !slots.is_empty() && slots.contains(source_group(key, resource).slot()))
 }
 
 fn managed_groups(group: &GroupHandle) -> Vec<(GroupName, ResourceUid)> {

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_stream::catalog::{ResourceError, ResourceUid};
-use braid_stream::limits::{RESOURCES_MAX, WAITING_BYTES_MAX, WORKER_NAME_BYTES_MAX, WORKER_REPORT_MS, WORKERS_MAX};
+use braid_stream::limits::{
+    RESOURCES_CEILING, WAITING_BYTES_MAX, WORKER_NAME_BYTES_MAX, WORKER_REPORT_MS, WORKERS_MAX,
+};
 
 use crate::call::{Error, Reason, WorkerReport};
 
@@ -42,7 +44,7 @@ fn is_recent(heard: Instant) -> bool {
 /// Checks the limits of one heartbeat.
 pub(super) fn check(worker: &str, reports: &OfWorker) -> Result<(), Error> {
     // A worker may still be stopping resources that others have replaced.
-    ResourceError::check_size("reports", reports.len(), 2 * RESOURCES_MAX)?;
+    ResourceError::check_size("reports", reports.len(), 2 * RESOURCES_CEILING)?;
     for why in reports.values().filter_map(|report| report.waiting.as_ref()) {
         ResourceError::check_size("bytes in `waiting`", why.len(), WAITING_BYTES_MAX)?;
     }

@@ -1,7 +1,7 @@
 //! Why the catalog refuses a change of a resource.
 
 use super::ResourceKey;
-use crate::limits::RESOURCES_MAX;
+use crate::limits::{RESOURCES_CEILING, RESOURCES_MAX};
 use crate::name::StreamName;
 
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -14,7 +14,10 @@ pub enum ResourceError {
     VersionConflict { key: ResourceKey, current: u64, expected: u64 },
     #[error("{0} is not allowed: its namespace is the cluster's own, or its kind is malformed")]
     Name(ResourceKey),
-    #[error("the cluster already has {RESOURCES_MAX} deliveries, triggers, queries and channels: delete some")]
+    #[error(
+        "the cluster has as many deliveries, triggers, queries and channels as it may: {RESOURCES_MAX} for every three nodes, \
+         and at most {RESOURCES_CEILING}; delete some"
+    )]
     TooMany,
     #[error("{size} {what} are too many: the limit is {most}")]
     TooLarge { what: &'static str, size: usize, most: usize },

@@ -44,7 +44,9 @@ fn fill(tables: &mut Tables, table: &str, kind: &str, level: Level) -> String {
 fn devices_and_leases_take_each_others_bytes_only_below_level_8() {
     for (full, other, name) in [(DEVICES, LEASES, "devices"), (LEASES, DEVICES, "leases")] {
         let mut tables = with_tables(&[DEVICES, LEASES]);
-        let refusal = |name| format!("the table budget \"{name}\" of account 1 is full: it allows 33554432 bytes");
+        let refusal = |name| {
+            format!("the table budget \"{name}\" of account 1 is full: it allows 33554432 bytes in a Raft group")
+        };
         assert_eq!(fill(&mut tables, full, "retained", SHARED), refusal("shared"));
         let small = |table| [put(table, "retained", 0, 100)];
         assert_eq!(write(&mut tables, &small(other), SHARED), Err(refusal("shared")));
@@ -59,7 +61,10 @@ fn the_clusters_bytes_are_separate_too() {
     let devices = [DEVICES, "2.eu/braid-devices", "3.eu/braid-devices"];
     let mut tables = with_tables(&[devices[0], devices[1], devices[2], "3.eu/app"]);
     let refusals = devices.map(|table| fill(&mut tables, table, "shadow", SEPARATE));
-    assert_eq!(refusals[2], "the table budget \"devices\" of the cluster is full: it allows 67108864 bytes");
+    assert_eq!(
+        refusals[2],
+        "the table budget \"devices\" of all accounts is full: it allows 67108864 bytes in a Raft group"
+    );
     assert_eq!(write(&mut tables, &[put("3.eu/app", "lease", 0, 60_000)], SEPARATE), Ok(()));
     assert_eq!(write(&mut tables, &[put(devices[2], "rule", 0, 60_000)], SEPARATE), Ok(()));
     let usage = tables.usage(SEPARATE);
@@ -78,7 +83,7 @@ fn what_devices_store_leaves_room_for_the_registry() {
     }
     let smuggled = [put(DEVICES, "thing", 1, 1), put(DEVICES, "session", 1, 1)];
     assert!(write(&mut tables, &smuggled, SEPARATE).is_err());
-    assert!(fill(&mut tables, DEVICES, "thing", SEPARATE).ends_with("it allows 37748736 bytes"));
+    assert!(fill(&mut tables, DEVICES, "thing", SEPARATE).ends_with("it allows 37748736 bytes in a Raft group"));
 }
 
 #[test]
