@@ -12,7 +12,7 @@ use crate::units::time::{duration_text, parse_duration};
 
 /// Show what the balancer plans and why, or turn it on or off
 ///
-/// It moves shards off busy nodes and nearly full disks, and packs those of idle Raft groups.
+/// It moves shards off busy nodes and nearly full disks, packs those of idle Raft groups, and spreads keyed state.
 ///
 /// Examples:
 ///   braid cluster balancer

@@ -10,12 +10,12 @@ use braid_client::{
 };
 use serde_json::{Value, json};
 
-use super::balancer;
 use super::certify;
 use super::health;
 use super::join;
 use super::members;
 use super::replace;
+use super::{balancer, keyed};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::watch::Watch;
@@ -104,6 +104,13 @@ pub enum Command {
     Rebalance(members::Rebalance),
     Balancer(balancer::Balancer),
     Maintenance(balancer::Maintenance),
+    /// Show which Raft groups hold the consumer groups, the tables and the device store
+    ///
+    /// Examples:
+    ///   braid cluster state
+    #[command(verbatim_doc_comment)]
+    State,
+    MoveState(keyed::MoveState),
     /// Show which feature level is in force, or raise it after all nodes were upgraded
     ///
     /// Nodes of two versions work together, and each can go back to the older one until you
@@ -165,6 +172,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             watch.run(format, show).await
         }
         Command::Balancer(args) => balancer::balancer(&client, args, format).await,
+        Command::State => keyed::state(&client, format).await,
+        Command::MoveState(args) => keyed::move_state(&client, args, format).await,
         Command::Maintenance(args) => balancer::maintenance(&client, args, format).await,
         Command::AcceptTime { force } => accept_time(&client, force, format).await,
         Command::Upgrade { finalize: false } => print_levels(&client.feature_levels().await?, format),

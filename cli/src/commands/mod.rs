@@ -23,6 +23,7 @@ pub mod group;
 pub mod health;
 pub mod join;
 pub mod kcl;
+pub mod keyed;
 pub mod load;
 pub mod man;
 pub mod members;

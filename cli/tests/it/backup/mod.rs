@@ -2,6 +2,7 @@
 //! backup began is in each of them, at the same place.
 
 mod continuing;
+mod keyed;
 mod moved;
 mod resources;
 mod s3;
