@@ -77,6 +77,7 @@ def move_shards_under_old_readers(cluster, load):
         for shards, group in [("0 1 2 3 4 5", 1), ("0 1 2", 2), ("0 3 4", 3), ("0 1", 1)]:
             load.wait_for_puts(40)
             cluster.braid(NEW, f"shard move {STREAM} {shards} --to-group {group}")
+            cluster.braid(NEW, f"cluster move-state --from-group {group} --to-group {group % 3 + 1}")
         return [[record["data"] for record in reader.result()] for reader in readers]
 
 

@@ -76,8 +76,8 @@ impl Preset {
             // Without the probe, every client waits for its last call. So a slow machine slows the run, but can't
             // overload it.
             Preset::Ci => Defaults {
-                workloads: &[Append, Bulk, Idempotent, Conditional, Groups, Timestamps, Leases, Delivery],
-                faults: "halves,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,shard-moves+kill,disk-full+delay".into(),
+                workloads: &[Append, Bulk, Idempotent, Conditional, Groups, Timestamps, Leases, Store, Delivery],
+                faults: "halves,migrations+kill,power-loss:all,bit-flip,stale-majority,kill+loss+clock-step,shard-moves+kill,disk-full+delay".into(),
                 fault_seconds: 6,
                 calm_seconds: 2,
                 pace_ms: 800,
@@ -213,7 +213,11 @@ impl Options {
     fn plan(&self, braid: &Path, nodes: usize, seed: u64, random_for: Option<Duration>) -> Result<Plan> {
         let defaults = self.preset.defaults();
         let workloads = if self.workloads.is_empty() { defaults.workloads } else { &self.workloads };
-        let workloads: Vec<Workload> = BTreeSet::from_iter(workloads.iter().copied()).into_iter().collect();
+        let mut workloads: Vec<Workload> = BTreeSet::from_iter(workloads.iter().copied()).into_iter().collect();
+        if self.released.is_some() {
+            ensure!(!self.workloads.contains(&Workload::Store), "the workload store needs a run without --released");
+            workloads.retain(|workload| *workload != Workload::Store);
+        }
         let mut plan = Plan {
             preset: self.preset,
             braid: program(braid, "--braid")?,
@@ -304,8 +308,13 @@ impl Plan {
         match fault {
             Fault::Ring if self.nodes < 5 => Some("--nodes 5"),
             Fault::Rollback if self.released.is_none() => Some("--released"),
-            Fault::ShardMoves | Fault::Resize | Fault::LostNode | Fault::LostLog if self.released.is_some() => {
-                Some("a run without --released, for feature level 10")
+            Fault::ShardMoves | Fault::Migrations | Fault::Resize | Fault::LostNode | Fault::LostLog
+                if self.released.is_some() =>
+            {
+                Some("a run without --released, for the newest feature level")
+            }
+            Fault::Migrations if !self.workloads.iter().any(|workload| workload.has_keyed_state()) => {
+                Some("the workload groups, leases, store or delivery")
             }
             Fault::Mtu | Fault::Loss if self.rootless => Some("root without --rootless, for nftables"),
             Fault::NoMemory if self.rootless => Some("root without --rootless, for control groups"),

@@ -1,10 +1,12 @@
-//! Makes shards move, groups come and go, and the cluster heal.
+//! Makes shards and keyed state move, groups come and go, and the cluster heal.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use braid_client::Shard;
+use braid_client::{HomeUsage, Shard};
 use braid_stream::GroupId;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use rand::seq::IndexedRandom;
 
 use super::Turn;
@@ -17,18 +19,31 @@ use crate::harness::testbed::retry;
 const MOVE_WAIT: Duration = Duration::from_secs(3);
 
 pub(super) async fn move_shards(turn: &mut Turn<'_>) -> Result<Effect> {
-    let (plan, began, mut count) = (&turn.testbed.plan, Instant::now(), 0);
     turn.target = "all streams".into();
+    Ok(Effect { count: repeat(turn, |turn| move_one(turn).boxed()).await?, unit: "shards moved".into() })
+}
+
+pub(super) async fn migrate(turn: &mut Turn<'_>) -> Result<Effect> {
+    turn.target = "all keyed state".into();
+    Ok(Effect { count: repeat(turn, |turn| migrate_some(turn).boxed()).await?, unit: "migrations".into() })
+}
+
+/// Makes moves for as long as the fault lasts, and at least one. Returns their number.
+async fn repeat<'a>(
+    turn: &mut Turn<'a>,
+    one: for<'b> fn(&'b mut Turn<'a>) -> BoxFuture<'b, Result<()>>,
+) -> Result<u64> {
+    let (plan, began, mut count) = (&turn.testbed.plan, Instant::now(), 0);
     turn.promise(2, None, false);
     while began.elapsed() < plan.fault_time || count == 0 {
-        match tokio::time::timeout(MOVE_WAIT, move_one(turn)).await.context("a move takes long").flatten() {
+        match tokio::time::timeout(MOVE_WAIT, one(turn)).await.context("a move takes long").flatten() {
             Ok(()) => count += 1,
             Err(error) if count == 0 && began.elapsed() > BOUND => return Err(error),
             Err(_) => {}
         }
         tokio::time::sleep(plan.pace / 2).await;
     }
-    Ok(Effect { count, unit: "shards moved".into() })
+    Ok(count)
 }
 
 async fn move_one(turn: &mut Turn<'_>) -> Result<()> {
@@ -37,12 +52,21 @@ async fn move_one(turn: &mut Turn<'_>) -> Result<()> {
     let stream = streams.choose(&mut turn.rng).context("no workload has a stream")?.to_string();
     let shards = Vec::from_iter(client.list_shards(&stream).await?.into_iter().filter(Shard::is_open));
     let shard = shards.choose(&mut turn.rng).context("no shard is open")?;
-    let others = Vec::from_iter(
-        turn.testbed.leaders().into_keys().filter(|group| ![GroupId::CATALOG, shard.group].contains(group)),
-    );
-    Ok(client
-        .move_shards(&stream, &[shard.id], *others.choose(&mut turn.rng).context("no other group is known")?)
-        .await?)
+    Ok(client.move_shards(&stream, &[shard.id], other_group(turn, shard.group)?).await?)
+}
+
+async fn migrate_some(turn: &mut Turn<'_>) -> Result<()> {
+    let client = &turn.testbed.client;
+    let mut homes = client.keyed_state().await?;
+    homes.retain(|home| home.usage.is_some_and(|usage| usage != HomeUsage::default()));
+    let from = homes.choose(&mut turn.rng).context("no workload has keyed state")?.group;
+    Ok(client.move_keyed_state(from, other_group(turn, from)?, 50).await.map(drop)?)
+}
+
+fn other_group(turn: &mut Turn<'_>, own: GroupId) -> Result<GroupId> {
+    let others =
+        Vec::from_iter(turn.testbed.leaders().into_keys().filter(|group| ![GroupId::CATALOG, own].contains(group)));
+    others.choose(&mut turn.rng).copied().context("no other group is known")
 }
 
 pub(super) async fn grow_and_shrink(turn: &mut Turn<'_>) -> Result<Effect> {

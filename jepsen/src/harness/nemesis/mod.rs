@@ -85,6 +85,8 @@ pub enum Fault {
     Rollback,
     /// The shards of all workloads move between Raft groups, again and again
     ShardMoves,
+    /// Consumer groups, tables and the device store migrate between Raft groups, again and again
+    Migrations,
     /// A new node gets new Raft groups and shards, is killed meanwhile, and is drained again
     Resize,
     /// A new node takes over a node's replicas, and dies for good: the cluster must rebuild them by itself
@@ -121,7 +123,7 @@ impl Fault {
         match self {
             Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
             ClockStep | ClockStrobe => Layer::Clock,
-            Membership | ShardMoves | Resize | LostNode => Layer::Membership,
+            Membership | ShardMoves | Migrations | Resize | LostNode => Layer::Membership,
             Kill | Pause | PowerLoss | StaleMajority | BitFlip | MisdirectedWrite | LostIndex | DiskFull | DiskHang
             | DiskFailure | FsyncError | NoDescriptors | NoMemory | Rollback | LostLog => Layer::Machine,
         }
@@ -164,6 +166,7 @@ impl Fault {
             LostIndex => corruption::delete_index(turn).await,
             Membership => membership::replace_and_restore(turn).await,
             ShardMoves => elasticity::move_shards(turn).await,
+            Migrations => elasticity::migrate(turn).await,
             Resize => elasticity::grow_and_shrink(turn).await,
             LostNode => elasticity::lose_node(turn).await,
             LostLog => elasticity::lose_log(turn).await,

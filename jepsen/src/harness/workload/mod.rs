@@ -44,6 +44,8 @@ pub enum Workload {
     Leases,
     /// Deliver a stream to files, with a worker that is killed
     Delivery,
+    /// Clients that race to update items of the device store; not with --released
+    Store,
 }
 
 impl fmt::Display for Workload {
@@ -60,13 +62,17 @@ impl Workload {
             Workload::Bulk => Some(6),
             Workload::Append | Workload::Idempotent | Workload::Groups | Workload::Delivery => Some(3),
             Workload::Conditional | Workload::Timestamps => Some(1),
-            Workload::Leases => None,
+            Workload::Leases | Workload::Store => None,
         }
+    }
+
+    pub fn has_keyed_state(self) -> bool {
+        matches!(self, Workload::Groups | Workload::Leases | Workload::Store | Workload::Delivery)
     }
 
     /// Creates what the workload needs, before the first fault.
     pub async fn prepare(self, testbed: &Testbed) -> Result<()> {
-        let Some(shards) = self.shards() else { return registers::create_table(testbed).await };
+        let Some(shards) = self.shards() else { return registers::create_items(testbed, self).await };
         let stream = testbed.client.stream(&self.to_string());
         retry("a new stream", || async {
             match stream.create(shards, StreamSettings::default()).await {
@@ -89,7 +95,7 @@ impl Workload {
             Workload::Conditional => registers::conditional_appends(clients).await,
             Workload::Groups => groups::run(clients).await,
             Workload::Timestamps => append::timestamps(clients).await,
-            Workload::Leases => registers::leases(clients).await,
+            Workload::Leases | Workload::Store => registers::leases(clients).await,
             Workload::Delivery => delivery::run(clients).await,
         }
         .with_context(|| format!("workload {self}"))

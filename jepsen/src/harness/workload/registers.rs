@@ -1,4 +1,4 @@
-//! Two compare-and-set registers, for the linearizability checker: a shard's last record, and a lease in a table.
+//! Compare-and-set registers, for the linearizability checker: a shard's last record, and a lease in a table or in the device store.
 //!
 //! Each client reads, then tries to swap the value that it read for a unique one. It ends with a successful read, so
 //! the history shows whether a swap of unknown outcome took effect.
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use braid_client::SequenceNumber;
+use braid_stream::device_store;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -87,7 +88,7 @@ fn swap<T>(from: u64, to: RecordId, result: &Result<T, Failure>, conflict: &str)
     }
 }
 
-pub(super) async fn create_table(testbed: &Testbed) -> Result<()> {
+pub(super) async fn create_items(testbed: &Testbed, workload: Workload) -> Result<()> {
     let call = async |operation: &str, request: Value| {
         retry(operation, || async {
             match testbed.sessions[0].aws.call::<Value>(&DYNAMODB, operation, request.clone()).await {
@@ -103,10 +104,13 @@ pub(super) async fn create_table(testbed: &Testbed) -> Result<()> {
         "AttributeDefinitions": [{"AttributeName": "leaseKey", "AttributeType": "S"}],
         "BillingMode": "PAY_PER_REQUEST",
     });
-    call("CreateTable", table).await?;
+    if workload == Workload::Leases {
+        call("CreateTable", table).await?;
+    }
     for key in 0..LEASES {
-        let item = json!({"leaseKey": {"S": key.to_string()}, "leaseCounter": {"N": "0"}});
-        call("PutItem", json!({"TableName": Workload::Leases.to_string(), "Item": item})).await?;
+        let mut lease = lease(workload, key);
+        lease["Key"]["leaseCounter"] = json!({"N": "0"});
+        call("PutItem", json!({"TableName": lease["TableName"], "Item": lease["Key"]})).await?;
     }
     Ok(())
 }
@@ -122,7 +126,7 @@ async fn race_for_leases(clients: Clients<'_>) -> Result<()> {
         let key = below(LEASES as usize) as u32;
         let Ok(from) = read_lease(clients, key).await else { continue };
         tokio::time::sleep(up_to(THINK)).await;
-        let mut request = lease(key);
+        let mut request = lease(clients.stream, key);
         request["UpdateExpression"] = "SET leaseCounter = :to".into();
         request["ConditionExpression"] = "leaseCounter = :from".into();
         request["ExpressionAttributeValues"] =
@@ -144,7 +148,7 @@ async fn race_for_leases(clients: Clients<'_>) -> Result<()> {
 
 async fn read_lease(clients: Clients<'_>, key: u32) -> Result<u64, Failure> {
     let session = clients.any_session();
-    let mut request = lease(key);
+    let mut request = lease(clients.stream, key);
     request["ConsistentRead"] = true.into();
     let get = async {
         let response: Value = session.aws.call(&DYNAMODB, "GetItem", request).await?;
@@ -160,6 +164,9 @@ async fn read_lease(clients: Clients<'_>, key: u32) -> Result<u64, Failure> {
     session.record(Api::DynamoDb, get, describe).await
 }
 
-fn lease(key: u32) -> Value {
+fn lease(workload: Workload, key: u32) -> Value {
+    if workload == Workload::Store {
+        return json!({"TableName": device_store::TABLE, "Key": {"p": {"S": key.to_string()}, "n": {"S": "lease"}}});
+    }
     json!({"TableName": Workload::Leases.to_string(), "Key": {"leaseKey": {"S": key.to_string()}}})
 }
