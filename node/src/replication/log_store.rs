@@ -10,6 +10,7 @@
 //! Reads are limited by bytes: one AppendEntries carries at most [`RPC_BYTES_MAX`], and apply reads its entries in
 //! pieces of [`APPLY_BYTES_MAX`]. So a replica that is a gigabyte behind never needs a gigabyte of memory.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
@@ -49,10 +50,13 @@ impl LogStore {
 
     async fn read(&self, range: Range<LogIndex>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut read = self.log.read(range.clone(), bytes_max).await;
-        if let Some(segment) = read.as_ref().err().and_then(ReadError::segment)
+        // A range may span several corrupt segments. Each gets one attempt.
+        let mut tried = BTreeSet::new();
+        while let Some(segment) = read.as_ref().err().and_then(ReadError::segment)
+            && tried.insert(segment)
             && self.repairs.mend(segment).await
         {
-            read = self.log.read(range, bytes_max).await;
+            read = self.log.read(range.clone(), bytes_max).await;
         }
         let entries = read.map_err(|e| io::Error::other(e.to_string()))?;
         Ok(entries.into_iter().map(Entry::from_log).collect())
