@@ -106,12 +106,15 @@ impl Controller {
                 Err(e) if e.remedy() == Remedy::Reopen => {
                     self.note_failure(GroupId::CATALOG, e.to_string(), Remedy::Reopen).await;
                 }
+                Err(e) if e.remedy() == Remedy::Rebuild && self.rebuilds_catalog() => self.rebuild_catalog(&e).await,
                 Err(e) => return Err(e),
             }
         };
         self.groups.insert(replica.clone());
         let voters = self.membership.catalog_voters();
-        if voters.iter().any(|(node, _)| *node == self.directory.me().node) {
+        if replica.was_here() {
+            rebuild::refilled(&replica).await;
+        } else if voters.iter().any(|(node, _)| *node == self.directory.me().node) {
             if replica.log().last_id().is_none() {
                 // The first election follows at once, and a leader needs a settled clock.
                 self.options.clock.settled().await;

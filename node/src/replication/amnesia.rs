@@ -28,12 +28,11 @@ struct Testimony {
     last: Option<(u64, u64)>,
 }
 
-/// Promises that cover all that this node's lost replica of the group may have made. `voters` include this node.
+/// Promises that cover all that this node's lost replica of the group may have made.
 pub async fn recover_promise(links: &Links, group: GroupId, voters: &BTreeSet<NodeId>) -> Result<Promise, Refusal> {
     let mut heard = Vec::new();
     for &node in voters.iter().filter(|node| **node != links.directory().me().node) {
-        let reply = links.call(node, Lane::Control, group.0, Kind::Amnesia, Bytes::new(), RESPONSE).await?;
-        let testimony: Testimony = postcard::from_bytes(&reply)?;
+        let testimony = ask(links, group, node).await?;
         if testimony.voters != *voters {
             return Err(format!("node {node} knows other voters").into());
         }
@@ -46,7 +45,24 @@ pub async fn recover_promise(links: &Links, group: GroupId, voters: &BTreeSet<No
     Ok(Promise::default().and(Some(vote), Some(LogId { term: Term(last.0), index: LogIndex(last.1) })))
 }
 
-/// Answers a voter that is about to start again empty.
+/// The catalog's voters, as the first peer that responds knows them. [`recover_promise`] checks that they agree.
+pub async fn discover_voters(links: &Links) -> Result<BTreeSet<NodeId>, Refusal> {
+    let mut failure = Refusal::from("it knows no other node");
+    for (node, _) in links.directory().all().into_iter().filter(|(node, _)| *node != links.directory().me().node) {
+        match ask(links, GroupId::CATALOG, node).await {
+            Ok(testimony) => return Ok(testimony.voters),
+            Err(why) => failure = why,
+        }
+    }
+    Err(failure)
+}
+
+async fn ask(links: &Links, group: GroupId, node: NodeId) -> Result<Testimony, Refusal> {
+    let reply = links.call(node, Lane::Control, group.0, Kind::Amnesia, Bytes::new(), RESPONSE).await?;
+    Ok(postcard::from_bytes(&reply)?)
+}
+
+/// Answers a replica that is about to start again empty.
 pub(super) async fn testify(replica: &GroupReplica, amnesiac: NodeId) -> Result<Bytes, Refusal> {
     replica.is_caught_up()?;
     let (status, voters) = (replica.status().replica, replica.settled_voters().ok_or("the voters are changing")?);

@@ -191,6 +191,12 @@ impl GroupReplica {
         self.floor.filter(|floor| self.log().last_id() < Some(*floor))
     }
 
+    /// Whether it has applied all that this node's earlier replica can have applied.
+    pub fn is_refilled(&self) -> bool {
+        let applied = self.raft().metrics().borrow_watched().last_applied;
+        applied.map(to_log_id) >= self.floor
+    }
+
     /// Whether this node had a replica of the group before that was moved away.
     pub fn was_here(&self) -> bool {
         self.floor.is_some()

@@ -44,7 +44,7 @@ mod wire;
 
 use bytes::Bytes;
 
-pub use amnesia::recover_promise;
+pub use amnesia::{discover_voters, recover_promise};
 pub use catalog::CatalogHandle;
 pub use copy_limit::CopyLimit;
 pub use failover::suspect_leader;

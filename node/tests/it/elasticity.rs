@@ -168,3 +168,22 @@ async fn a_replica_that_cannot_be_repaired_is_rebuilt_in_place() {
     assert_eq!(count_records(&cluster).await, 251);
     cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_catalog_is_rebuilt_once_both_peers_respond_and_then_votes() {
+    let mut cluster = TestCluster::start_with(healing).await;
+    let (admin, _) = create(&cluster, 1).await;
+    cluster.stop(1).await;
+    cluster.stop(2).await;
+    let segment = cluster.data_dir(2).join("groups/0/segment-000000000001");
+    std::fs::copy(cluster.data_dir(2).join("groups/1/segment-000000000001"), &segment).unwrap();
+    cluster.restart(2).await;
+    eventually("the failure", || cluster.node(2).groups().failures().remove(&GroupId::CATALOG)).await;
+    assert!(segment.exists());
+    cluster.restart(1).await;
+    cluster.ready().await;
+    assert_eq!(cluster.node(2).groups().catalog().unwrap().state(|catalog| catalog.streams().count()), 1);
+    cluster.stop(0).await;
+    admin.set_balancer(false).await.unwrap();
+    cluster.stop_all().await;
+}

@@ -108,9 +108,8 @@ pub(super) async fn lose_log(turn: &mut Turn<'_>) -> Result<Effect> {
     let rebuilds = || anyhow::Ok(node.logged("is being rebuilt from its peers")?.len() as u64);
     let before = rebuilds()?;
     node.kill().await;
-    let data_groups = groups.iter().filter(|group| **group != GroupId::CATALOG);
     let logs = Vec::from_iter(
-        data_groups.map(|group| node.data_dir.join(format!("groups/{group}"))).filter(|log| log.exists()),
+        groups.iter().map(|group| node.data_dir.join(format!("groups/{group}"))).filter(|log| log.exists()),
     );
     logs.choose(&mut turn.rng).map(std::fs::remove_dir_all).transpose()?;
     node.start(&testbed.plan.braid).await;

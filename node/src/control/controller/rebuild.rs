@@ -1,4 +1,4 @@
-//! Deletes a data group's replica that is corrupt beyond repair. It is then opened empty, and its leader fills it.
+//! Deletes a replica that is corrupt beyond repair. It is then opened empty, and its leader fills it.
 //!
 //! Invariant: its files go only after it has been closed for a lease, and after its promises are stored (`replication/amnesia.rs`).
 
@@ -9,10 +9,10 @@ use braid_env::time;
 use braid_probe::{Mark, reachable};
 use braid_stream::ids::GroupId;
 
-use super::Controller;
+use super::{Controller, LOOK_AGAIN};
 use crate::control::moved_away;
 use crate::peer::Refusal;
-use crate::replication::{CatalogHandle, Promise, Remedy, recover_promise};
+use crate::replication::{CatalogHandle, GroupReplica, OpenError, Promise, Remedy, discover_voters, recover_promise};
 
 /// Pause after the other replicas were not ready for a rebuild.
 const AGAIN: Duration = Duration::from_secs(3);
@@ -32,15 +32,26 @@ impl Controller {
 
     pub(super) async fn rebuild(&self, catalog: &CatalogHandle, group: GroupId) {
         let is_open = self.groups.replica(group).is_some();
-        match if is_open { self.close_and_discard(catalog, group).await } else { self.discard(catalog, group).await } {
-            Ok(()) => tracing::warn!(
-                group = group.0,
-                "this replica was corrupt, and is being rebuilt from its peers; check this node's disk"
-            ),
-            Err(why) => {
-                tracing::warn!(group = group.0, "this replica can't be rebuilt yet: {why}");
-                time::sleep(AGAIN).await;
-            }
+        let outcome =
+            if is_open { self.close_and_discard(catalog, group).await } else { self.discard(catalog, group).await };
+        report(group, outcome).await;
+    }
+
+    pub(super) fn rebuilds_catalog(&self) -> bool {
+        self.options.rebuilds && self.new_cluster.settings.replicas > 1
+    }
+
+    /// Deletes the catalog's replica, which did not open. Waits for as long as its peers are not ready for that.
+    pub(super) async fn rebuild_catalog(&self, cause: &OpenError) {
+        let group = GroupId::CATALOG;
+        tracing::error!(group = group.0, "this replica does not start: {cause}");
+        self.note_failure(group, cause.to_string(), Remedy::Rebuild).await;
+        let attempt = || async {
+            let voters = discover_voters(&self.links).await?;
+            self.replace_by(group, recover_promise(&self.links, group, &voters).await?).await
+        };
+        while !self.groups.may_open(group) {
+            report(group, attempt().await).await;
         }
     }
 
@@ -61,7 +72,11 @@ impl Controller {
     }
 
     async fn discard(&self, catalog: &CatalogHandle, group: GroupId) -> Result<(), Refusal> {
-        self.ask_peers(catalog, group).await?.store(&self.options.groups_dir(), group).await?;
+        self.replace_by(group, self.ask_peers(catalog, group).await?).await
+    }
+
+    async fn replace_by(&self, group: GroupId, promise: Promise) -> Result<(), Refusal> {
+        promise.store(&self.options.groups_dir(), group).await?;
         reachable!(Mark::ReplicaDiscarded);
         moved_away::discard(group, &self.options).await?;
         self.groups.clear_failure(group);
@@ -74,5 +89,24 @@ impl Controller {
             return Err("it is moving to another node".into());
         }
         recover_promise(&self.links, group, &voters.into_iter().collect()).await
+    }
+}
+
+/// Waits until a rebuilt catalog has applied what the lost one had, or has ended. Jobs must not act on its history.
+pub(super) async fn refilled(catalog: &GroupReplica) {
+    while catalog.running().is_ok() && !catalog.is_refilled() {
+        time::sleep(LOOK_AGAIN).await;
+    }
+}
+
+async fn report(group: GroupId, outcome: Result<(), Refusal>) {
+    if let Err(why) = outcome {
+        tracing::warn!(group = group.0, "this replica can't be rebuilt yet: {why}");
+        time::sleep(AGAIN).await;
+    } else {
+        tracing::warn!(
+            group = group.0,
+            "this replica was corrupt, and is being rebuilt from its peers; check this node's disk"
+        );
     }
 }
