@@ -7,6 +7,7 @@ mod agent;
 mod apis;
 mod comparison;
 mod consumer_groups;
+mod device_store;
 mod kinesis;
 mod shards;
 
@@ -60,6 +61,12 @@ enum Command {
         #[arg(long, default_value_t = 100)]
         members: usize,
     },
+    /// Measure the device store: memory and checkpoints as it grows, and waits while it migrates
+    DeviceStore {
+        /// Number of items
+        #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..=20_000_000))]
+        items: u32,
+    },
     /// Compare a stream of very many shards with a stream of ten
     #[command(alias = "many")]
     Shards {
@@ -107,6 +114,7 @@ async fn main() -> ExitCode {
             let plan = consumer_groups::Plan { shards, groups, members };
             consumer_groups::print(&consumer_groups::run(&binary, plan).await);
         }
+        Command::DeviceStore { items } => device_store::run(&binary, items as usize).await,
         Command::Shards { shards, rounds, seconds } => {
             let report = shards::run(&binary, shards, rounds, Duration::from_secs(seconds)).await;
             if !shards::print(shards, &report) {

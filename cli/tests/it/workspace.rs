@@ -140,6 +140,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-jepsen",
             "braid-log",
             "braid-stream",
+            "braid-tables",
             "braid-env",
             "braid-proto",
         ],
