@@ -33,6 +33,8 @@ pub struct Salvaged {
     pub shards: Vec<SalvagedShard>,
     /// The streams that could not be salvaged. A note says why.
     pub left_out: Vec<StreamName>,
+    /// Whether consumer groups, tables or device state are known to be lost. A note says which.
+    pub lacks_keyed_state: bool,
     /// Corrupt files, torn tails, and streams that differ from the old cluster's.
     pub notes: Vec<String>,
 }
@@ -130,7 +132,15 @@ pub async fn salvage(
     // These logs differ from the old cluster's. If that one comes back, its backups must not continue them.
     let backup = Backup::new(new_cluster_id().to_string(), taken_ms, catalog, copies);
     verify(writer.store(), &backup).await?;
-    Ok(Salvaged { backup: writer.complete(backup).await?, groups, shards, left_out: reconciled.left_out, notes })
+    let lacks_keyed_state = reconciled.lacks_slots || inventory.lost_rows > 0;
+    Ok(Salvaged {
+        backup: writer.complete(backup).await?,
+        groups,
+        shards,
+        left_out: reconciled.left_out,
+        lacks_keyed_state,
+        notes,
+    })
 }
 
 fn report_shards(

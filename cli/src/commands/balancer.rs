@@ -73,7 +73,9 @@ fn print(status: &BalancerStatus, format: Format) -> Result<(), Failure> {
             "steps": status.steps.iter().map(step).collect::<Vec<_>>(),
             "waiting_for": status.waiting_for,
             "moving_shards": status.moving_shards,
+            "migrating_slots": status.migrating_slots,
             "retired_groups": status.retired_groups,
+            "stranded": status.stranded,
             "evacuated_nodes": status.evacuated_nodes,
             "healing_restraint": status.healing_restraint,
             "maintenance_until_ms": until_ms,
@@ -85,6 +87,7 @@ fn print(status: &BalancerStatus, format: Format) -> Result<(), Failure> {
         ("balancer", Some(if status.automatic { "on" } else { "off" }.to_owned())),
         ("rebalance", status.rebalancing.then(|| "in progress".into())),
         ("moving shards", (status.moving_shards > 0).then(|| status.moving_shards.to_string())),
+        ("migrating slots", (status.migrating_slots > 0).then(|| status.migrating_slots.to_string())),
         ("retired Raft groups", list(&status.retired_groups)),
         ("evacuated nodes", list(&status.evacuated_nodes)),
         ("healing waits", status.healing_restraint.clone()),
@@ -102,6 +105,7 @@ pub fn print_steps(status: &BalancerStatus) -> Result<(), Failure> {
     for step in &status.steps {
         print_line(&format!("{}: {}", step.action, step.reason))?;
     }
+    status.stranded.iter().try_for_each(|why| print_line(why))?;
     if let Some(why) = &status.waiting_for {
         print_line(&format!("shards can't be spread yet: {why}"))?;
     }

@@ -207,6 +207,12 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
     let moves = if dry_run { client.plan_rebalance().await? } else { client.rebalance().await? };
     if format == Format::Table {
         print_steps(&spread)?;
+        if !moves.is_empty() {
+            crate::output::note(
+                format,
+                "These replicas are copied, to even out their zone or to empty a drained node:",
+            );
+        }
     } else if !spread.steps.is_empty() {
         let others = "`braid cluster balancer --if-rebalanced -o json` has the other steps";
         crate::output::print_warning(&format!("only moves of replicas are listed: {others}"), format);

@@ -133,6 +133,7 @@ fn missing(shard: &SalvagedShard) -> Option<String> {
 
 fn is_complete(salvaged: &Salvaged) -> bool {
     salvaged.left_out.is_empty()
+        && !salvaged.lacks_keyed_state
         && salvaged.groups.values().all(|group| group.reach == Reach::Complete)
         && salvaged.shards.iter().all(|shard| missing(shard).is_none())
 }

@@ -30,8 +30,12 @@ pub struct BalancerStatus {
     pub waiting_for: Option<String>,
     /// The number of shards that are moving now.
     pub moving_shards: u64,
+    /// The number of slots of keyed state that are migrating, or wait for their turn.
+    pub migrating_slots: u64,
     /// Raft groups that take no more shards. Each is removed with its last record.
     pub retired_groups: Vec<GroupId>,
+    /// Why some of them keep open shards or keyed state.
+    pub stranded: Vec<String>,
     /// Nodes that are drained because they have been silent for `replace_after`.
     pub evacuated_nodes: Vec<NodeId>,
     /// Why silent nodes are not evacuated.
@@ -88,6 +92,8 @@ impl Client {
                 .collect(),
             waiting_for: present(found.waiting_for),
             moving_shards: found.moving_shards,
+            migrating_slots: found.migrating_slots,
+            stranded: found.stranded,
             retired_groups: found.retired_groups.into_iter().map(GroupId).collect(),
             evacuated_nodes: found.evacuated_nodes.into_iter().map(NodeId).collect(),
             healing_restraint: present(found.healing_restraint),

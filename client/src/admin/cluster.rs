@@ -263,11 +263,11 @@ pub struct NodeDetails {
     pub data_dir_bytes: Option<u64>,
     /// Its links that have a fault now, by peer. The link to a node that does not run is down.
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
-    /// The budgets of lease tables that are at least half used. Empty on a node without a replica of Raft group 1.
+    /// The budgets of lease tables that are at least half used, each in the fullest of this node's Raft groups.
     pub table_budgets: Vec<TableBudget>,
 }
 
-/// What an account, or the whole cluster, uses of one budget of lease tables.
+/// What one account, or all, use of a budget of lease tables in a Raft group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TableBudget {

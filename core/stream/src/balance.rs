@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{HomeChange, Hop, Hops, TopologyChange};
 use crate::catalog_command::CreateGroup;
+use crate::extent::SEALED_EXTENTS_MAX;
 use crate::ids::{GroupId, NodeId, ShardId, StreamId};
 use crate::limits::{GROUPS_MAX, Limits};
 use crate::load::Rates;
@@ -222,6 +223,26 @@ pub fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
     }
     let busy = catalog.streams().find(|stream| !board::can_move(catalog, stream))?;
     Some(format!("stream {} is being changed, or its shards are moving", busy.name))
+}
+
+/// Why retired groups keep what should leave them. `catalog`: as a [`preview`] has left it.
+pub fn stranded(catalog: &Catalog, survey: &Survey) -> Vec<String> {
+    let (mut reasons, is_settled) =
+        (Vec::new(), catalog.migrations().is_empty() && obstacle(catalog, survey).is_none());
+    for (&group, load) in survey.groups.iter().filter(|(group, _)| catalog.is_retired(**group)) {
+        let mut named =
+            load.pinned.iter().filter_map(|shard| Some((shard.name(), &catalog.stream_by_id(shard.stream)?.name)));
+        if let Some((shard, stream)) = named.next() {
+            reasons.push(format!(
+                "Raft group {group} keeps shards with {SEALED_EXTENTS_MAX} sealed extents until retention removes one, \
+                 such as {shard} of stream {stream}"
+            ));
+        }
+        if is_settled && !catalog.slots_in(group).is_empty() {
+            reasons.push(format!("Raft group {group} keeps keyed state for which no other group has room"));
+        }
+    }
+    reasons
 }
 
 /// The catalog's commands for the steps of one plan.

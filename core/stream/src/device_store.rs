@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use index::{IndexUpdate, OrderedBytes, Rows, RowsError, Visit};
 pub use items::{ItemsError, PARTITION_KEY, Page, TABLE, is_table, key_of, slot_of, slot_of_query, slot_of_write};
 
+use crate::maps::extract;
 use crate::slot::{Slot, SlotSet, StateUsage};
 use crate::versioned::as_bytes;
 
@@ -175,7 +176,7 @@ impl DeviceStore {
 
     /// Removes the partitions of all other slots, and returns those slots.
     pub(crate) fn retain(&mut self, slots: &SlotSet) -> Vec<Slot> {
-        self.partitions.extract_if(.., |slot, _| !slots.contains(*slot)).map(|(slot, _)| slot).collect()
+        extract(&mut self.partitions, |slot| !slots.contains(*slot)).into_keys().collect()
     }
 
     /// For a salvaged log that begins at `first_index`: counts only the rows that are written from there on.

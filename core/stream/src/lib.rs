@@ -28,6 +28,7 @@ pub mod level;
 pub mod limits;
 pub mod listing;
 pub mod load;
+mod maps;
 mod md5_lanes;
 pub mod migration;
 pub mod moves;

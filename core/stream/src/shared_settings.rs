@@ -30,10 +30,7 @@ pub const fn find(name: &str) -> Option<&'static SharedSetting> {
 
 const SETTINGS: &[SharedSetting] = &[
     advised("tls_certificate", "Clients need to know which nodes speak TLS"),
-    advised(
-        "data_groups",
-        "A node with more adds Raft groups when it leads the catalog, and Raft groups can't be removed",
-    ),
+    advised("data_groups", "A node with more adds Raft groups when it leads the catalog, and those are never removed"),
     advised("shards_per_group", "How many Raft groups a stream gets depends on the node that leads the catalog"),
     advised("replace_after", "Whether a dead node is evacuated depends on the node that leads the catalog"),
     advised("heartbeat_ms", ELECTIONS),
@@ -48,10 +45,7 @@ const SETTINGS: &[SharedSetting] = &[
         "retention_ceiling_hours",
         "A new cluster takes the value of the node that leads the catalog first, and keeps it",
     ),
-    advised(
-        "group_expiry_hours",
-        "When a consumer group is deleted depends on the node that leads the consumer groups",
-    ),
+    advised("group_expiry_hours", "When a consumer group is deleted depends on the node that leads its home group"),
     advised("throttle", "Whether a shard has limits depends on the node that leads it"),
     advised("shard_count_limit", ASKED),
     required("kinesis_account", PLAIN_NAMES),

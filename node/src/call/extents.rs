@@ -53,7 +53,10 @@ pub struct BalancerView {
     /// What a rebalance waits for.
     pub obstacle: Option<String>,
     pub moving_shards: usize,
+    pub migrating_slots: usize,
     pub retired: Vec<GroupId>,
+    /// Why retired groups keep open shards or keyed state.
+    pub stranded: Vec<String>,
     pub evacuated: BTreeSet<NodeId>,
     /// Why silent nodes are not evacuated.
     pub restraint: Option<String>,

@@ -13,6 +13,8 @@ use super::{Described, TableReply};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SlotCall {
     Usage,
+    /// Fails if the leader has no disk space for rows.
+    CheckSpace,
     /// How far the group, as its target, has got with a migration.
     Progress(MigrationId),
     /// Proposes the command, and then responds as to `Progress`.
@@ -40,6 +42,7 @@ pub enum SlotCall {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum SlotReply {
     Usage(SlotUsage),
+    HasSpace,
     /// `None`: it needs no more pieces.
     Progress(Option<Cursor>),
     Piece(Piece),

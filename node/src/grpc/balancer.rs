@@ -53,6 +53,8 @@ pub async fn describe(
         steps: view.steps.iter().take(STEPS_MAX).map(step).collect(),
         waiting_for: view.obstacle.unwrap_or_default(),
         moving_shards: view.moving_shards as u64,
+        migrating_slots: view.migrating_slots as u64,
+        stranded: view.stranded,
         retired_groups: view.retired.iter().map(|group| group.0).collect(),
         evacuated_nodes: view.evacuated.iter().map(|node| node.0).collect(),
         healing_restraint: view.restraint.unwrap_or_default(),

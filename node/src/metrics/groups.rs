@@ -28,6 +28,10 @@ pub struct GroupSeries {
     pub purged_index: Gauge,
     /// Shards in the group.
     pub shards: Gauge,
+    /// Consumer groups whose home it is.
+    pub consumer_groups: Gauge,
+    /// Size of the device store's rows.
+    pub store_bytes: Gauge,
     /// Fsyncs, set with `absolute` from the log's own counter.
     pub log_fsyncs: Counter,
     /// Bytes written, set with `absolute` from the log's own counter.
@@ -57,6 +61,8 @@ impl GroupSeries {
             &self.last_log_index,
             &self.purged_index,
             &self.shards,
+            &self.consumer_groups,
+            &self.store_bytes,
             &self.log_kept_bytes,
             &self.log_queued_bytes,
             &self.lag,
@@ -94,6 +100,8 @@ fn register(metrics: &NodeMetrics, group: GroupId) -> GroupSeries {
         last_log_index: registry.gauge(names::GROUP_LAST, &labels),
         purged_index: registry.gauge(names::GROUP_PURGED, &labels),
         shards: registry.gauge(names::GROUP_SHARDS, &labels),
+        consumer_groups: registry.gauge(names::GROUP_CONSUMER_GROUPS, &labels),
+        store_bytes: registry.gauge(names::GROUP_STORE_BYTES, &labels),
         log_fsyncs: registry.counter(names::LOG_FSYNCS, &labels),
         log_bytes: registry.counter(names::LOG_BYTES, &labels),
         log_entries: registry.counter(names::LOG_ENTRIES, &labels),
@@ -150,10 +158,13 @@ fn read(series: &GroupSeries, replica: &GroupReplica) {
     series.repaired.absolute(status.repaired);
     let last = status.last_log.unwrap_or_default();
     series.lag.set(if replica.is_leader() { lag(last, &status.voters, &status.matched) as f64 } else { 0.0 });
-    series.shards.set(replica.with_state(|state| match state {
-        State::Data(group) => group.shards().len() as f64,
-        State::Catalog(_) => 0.0,
-    }));
+    replica.with_state(|state| {
+        if let State::Data(group) = state {
+            series.shards.set(group.shards().len() as f64);
+            series.consumer_groups.set(group.consumers().all().count() as f64);
+            series.store_bytes.set(group.device_store().usage().bytes as f64);
+        }
+    });
 }
 
 #[cfg(test)]

@@ -25,6 +25,8 @@ pub const GROUP_APPLIED: &str = "braid_group_applied_index";
 pub const GROUP_LAST: &str = "braid_group_last_log_index";
 pub const GROUP_PURGED: &str = "braid_group_purged_index";
 pub const GROUP_SHARDS: &str = "braid_group_shards";
+pub const GROUP_CONSUMER_GROUPS: &str = "braid_group_consumer_groups";
+pub const GROUP_STORE_BYTES: &str = "braid_group_store_bytes";
 pub const LOG_FSYNCS: &str = "braid_log_fsyncs_total";
 pub const LOG_BYTES: &str = "braid_log_written_bytes_total";
 pub const LOG_ENTRIES: &str = "braid_log_entries_total";
@@ -71,6 +73,8 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (GROUP_LAST, Kind::Gauge, NO_UNIT, "Last log index this replica has."),
     (GROUP_PURGED, Kind::Gauge, NO_UNIT, "Log indexes up to this one are no longer kept."),
     (GROUP_SHARDS, Kind::Gauge, NO_UNIT, "Shards that live in the Raft group, closed ones included."),
+    (GROUP_CONSUMER_GROUPS, Kind::Gauge, NO_UNIT, "Consumer groups whose home is the Raft group."),
+    (GROUP_STORE_BYTES, Kind::Gauge, Unit::Bytes, "Size of the device store's rows in the Raft group."),
     (LOG_FSYNCS, Kind::Counter, NO_UNIT, "Times the Raft group's log was fsynced."),
     (LOG_BYTES, Kind::Counter, Unit::Bytes, "Bytes written to the Raft group's log, framing included."),
     (LOG_ENTRIES, Kind::Counter, NO_UNIT, "Entries appended to the Raft group's log."),

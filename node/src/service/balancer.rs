@@ -157,13 +157,16 @@ impl Service {
             obstacle: balance::obstacle(&catalog, &survey).filter(|_| rebalance || catalog.is_spreading()),
             moving_shards: hops.map(BTreeSet::len).sum(),
             retired: catalog.groups().keys().copied().filter(|group| catalog.is_retired(*group)).collect(),
+            migrating_slots: catalog.migrations().values().map(|migration| migration.slots.len()).sum(),
+            stranded: Vec::new(),
             evacuated: catalog.evacuated().clone(),
             restraint: self.healer.restraint(),
             maintenance_until_ms: Some(catalog.maintenance_until_ms())
                 .filter(|until_ms| *until_ms > self.clock.now_ms()),
         };
         let history = self.balancer.with_history(&handle, |history| history.clone());
-        view.steps = balance::preview(&mut catalog, survey, history, rebalance);
+        view.steps = balance::preview(&mut catalog, survey.clone(), history, rebalance);
+        view.stranded = balance::stranded(&catalog, &survey);
         Ok(view)
     }
 

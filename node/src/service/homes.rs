@@ -166,6 +166,7 @@ impl Service {
         let progress = |id: MigrationId| SlotReply::Progress(group.state(|state| state.import_cursor(id)));
         match request {
             SlotCall::Usage => Ok(SlotReply::Usage(group.state(Group::slot_usage))),
+            SlotCall::CheckSpace => self.space.full().map_or(Ok(SlotReply::HasSpace), |why| Err(Error::disk_full(why))),
             SlotCall::Progress(id) => Ok(progress(*id)),
             SlotCall::Migrate(command) => self.take_step(group, command).await.map(|()| progress(command.id)),
             SlotCall::Export { id, from } => self.export(group, *id, from).await.map(SlotReply::Piece),

@@ -1,5 +1,7 @@
 //! Consumer groups, tables and the device store outgrow one Raft group, and their clients don't notice.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use braid_client::{Client, GroupId, HomeUsage, Position, Reason};
 use braid_proto::v1;
 use braid_stream::Level;
@@ -135,5 +137,23 @@ async fn the_store_begins_with_level_11_and_outlives_its_first_segments_and_the_
     assert!(
         succeed(&cluster, "Scan", &json!({ "TableName": STORE })).await["Items"] == json!([busy["Item"], old["Item"]])
     );
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_full_disk_takes_no_rows_by_put_or_migration_but_lets_them_be_deleted() {
+    let mut cluster = TestCluster::start_nodes(1, |_| ()).await;
+    let (admin, _) = create(&cluster, 1).await;
+    let key = json!({ "p": { "S": "hub" }, "n": { "S": "a" } });
+    let put = json!({ "TableName": STORE, "Item": key });
+    succeed(&cluster, "PutItem", &put).await;
+    cluster.configs[0].disk_reserve_bytes = 1 << 60;
+    restart(&mut cluster).await;
+    eventually("a full disk", || cluster.node(0).groups().disk_full().load(Relaxed).then_some(())).await;
+    assert!(call(&cluster, "PutItem", &put).await.1.contains("disk"));
+    let refused = admin.move_keyed_state(GroupId(1), GroupId(2), 100).await.unwrap_err();
+    assert_eq!(refused.reason(), Some(Reason::DiskFull));
+    succeed(&cluster, "DeleteItem", &json!({ "TableName": STORE, "Key": key })).await;
+    admin.move_keyed_state(GroupId(1), GroupId(2), 100).await.unwrap();
     cluster.stop_all().await;
 }

@@ -4,10 +4,9 @@ import itertools
 
 import boto3
 from botocore.exceptions import ClientError
-from moto.server import ThreadedMotoServer
-
 from cluster import REGION, equal, refused
 from lease_tables import clients
+from moto.server import ThreadedMotoServer
 
 STORE = "braid-devices/store"
 

@@ -164,9 +164,8 @@ pub async fn run(
     for contender in &spec.contenders {
         tasks.push(task::spawn(contender::work(Actor::new(&scene, &contender.client, 0), contender.clone())));
     }
-    for editor in &spec.editors {
-        tasks.push(task::spawn(editor::work(Actor::new(&scene, &editor.client, 0), editor.clone())));
-    }
+    let editors = spec.editors.iter().map(|editor| editor::work(Actor::new(&scene, &editor.client, 0), editor.clone()));
+    tasks.extend(editors.map(task::spawn));
     tasks.extend(spawn_keyed(&scene, spec));
     for task in tasks {
         if let Err(died) = task.await {

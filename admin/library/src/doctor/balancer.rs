@@ -58,6 +58,12 @@ fn notes(status: &BalancerStatus) -> Vec<Finding> {
             .iter()
             .map(|why| note(format!("The rebalance waits: {why}."), "New nodes may take no writes yet.", details())),
     );
+    notes.extend(
+        status
+            .stranded
+            .iter()
+            .map(|why| note(format!("{why}."), "It is retired, but can't be removed yet.", details())),
+    );
     notes.extend(status.healing_restraint.iter().map(|why| {
         note(format!("Healing waits: {why}."), "The replicas of silent nodes are not rebuilt yet.", details())
     }));
@@ -87,5 +93,7 @@ mod tests {
         let found = notes(&status);
         assert_eq!(found[0].summary, "Healing waits: maintenance is announced.");
         assert_eq!(found[1].steps[0].command.as_deref(), Some("braid node remove 4"));
+        status.stranded = vec!["Raft group 7 keeps keyed state".into()];
+        assert_eq!(notes(&status)[0].summary, "Raft group 7 keeps keyed state.");
     }
 }

@@ -383,7 +383,12 @@ impl Braid for Node {
             starting_position: Some(start),
             ..Default::default()
         };
-        Ok(Response::new(v1::ConsumerGroupHeartbeatResponse { leases: vec![lease], next_ms: 10, incarnation: None }))
+        Ok(Response::new(v1::ConsumerGroupHeartbeatResponse {
+            home_group: Default::default(),
+            leases: vec![lease],
+            next_ms: 10,
+            incarnation: None,
+        }))
     }
 
     async fn node_status(&self, _: Request<v1::NodeStatusRequest>) -> Result<Response<v1::NodeStatusResponse>, Status> {

@@ -37,6 +37,8 @@ pub struct Reconciled {
     pub originals: BTreeMap<ShardId, OriginalShard>,
     /// The streams that were deleted because their shards don't fit together.
     pub left_out: Vec<StreamName>,
+    /// Whether some keyed state is lost, or older than the catalog.
+    pub lacks_slots: bool,
     /// The changes that an operator must know of.
     pub notes: Vec<String>,
 }
@@ -121,6 +123,7 @@ impl Reconciler<'_> {
         for home in self.catalog.keyed_groups() {
             let lacking = self.catalog.lost_slots(home, self.groups);
             if !lacking.is_empty() {
+                self.result.lacks_slots = true;
                 self.result.notes.push(format!(
                     "Raft group {home} lacks {} of its slots: their consumer groups, tables and device state are lost, or older",
                     lacking.len()

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{ConsumerGroup, ConsumerGroupRefused, Place, Progress};
 use crate::ids::StreamId;
 use crate::limits::{CLUSTER_METADATA_BYTES_MAX, GROUP_METADATA_BYTES_MAX};
+use crate::maps::extract;
 use crate::name::{ConsumerName, MemberName};
 
 /// A holder's new position and metadata.
@@ -107,7 +108,7 @@ impl Commits {
     }
 
     pub(super) fn split_off(&mut self, leaves: impl Fn(StreamId, &ConsumerName) -> bool) -> Commits {
-        let groups = BTreeMap::from_iter(self.groups.extract_if(.., |(stream, name), _| leaves(*stream, name)));
+        let groups = extract(&mut self.groups, |(stream, name)| leaves(*stream, name));
         let metadata_bytes = groups.values().map(|group| group.metadata_bytes).sum();
         self.metadata_bytes -= metadata_bytes;
         Commits { groups, metadata_bytes }

@@ -8,6 +8,7 @@ use braid_probe::{Bug, planted};
 
 use super::{ConsumerGroups, Idle, Incarnations};
 use crate::ids::StreamId;
+use crate::maps::extract;
 use crate::name::ConsumerName;
 use crate::slot::{Slot, SlotSet, StateUsage};
 
@@ -26,9 +27,7 @@ impl ConsumerGroups {
         ConsumerGroups {
             by_stream: split_off(&mut self.by_stream, leaves),
             idle: Idle(split_off(&mut self.idle.0, leaves)),
-            incarnations: Incarnations(
-                self.incarnations.0.extract_if(.., |(stream, name), _| leaves(*stream, name)).collect(),
-            ),
+            incarnations: Incarnations(extract(&mut self.incarnations.0, |(stream, name)| leaves(*stream, name))),
             commits: self.commits.split_off(leaves),
         }
     }
@@ -47,7 +46,7 @@ impl ConsumerGroups {
 fn split_off<T>(all: &mut ByStream<T>, leaves: impl Fn(StreamId, &ConsumerName) -> bool) -> ByStream<T> {
     let mut part = ByStream::new();
     all.retain(|&stream, groups| {
-        for (name, group) in groups.extract_if(.., |name, _| leaves(stream, name)) {
+        for (name, group) in extract(groups, |name| leaves(stream, name)) {
             part.entry(stream).or_default().insert(name, group);
         }
         !groups.is_empty()

@@ -6,6 +6,7 @@
 use braid_probe::{Bug, planted};
 
 use super::{TableCommand, TableRead, Tables, Tokens};
+use crate::maps::extract;
 use crate::slot::{Slot, SlotSet, StateKind, StateUsage};
 
 impl Tables {
@@ -24,8 +25,8 @@ impl Tables {
             if is_needed { tokens.clone() } else { Tokens::default() }
         };
         Tables {
-            by_name: self.by_name.extract_if(.., |name, _| slots.contains(Slot::of_table(name))).collect(),
-            settings: self.settings.extract_if(.., |name, _| slots.contains(Slot::of_table(name))).collect(),
+            by_name: extract(&mut self.by_name, |name| slots.contains(Slot::of_table(name))),
+            settings: extract(&mut self.settings, |name| slots.contains(Slot::of_table(name))),
             // Until level 8, which may have ended a moment ago, these are the devices' too.
             tokens: copy(&self.tokens, &[StateKind::LeaseTables, StateKind::DeviceTables]),
             device_tokens: copy(&self.device_tokens, &[StateKind::DeviceTables]),

@@ -139,6 +139,14 @@ fn groups_that_fewer_nodes_do_not_need_are_retired_and_removed_once_empty() {
     (4..=12).for_each(|node| balanced.cluster.drain(node));
     balanced.run(3, each(0));
     assert_eq!((balanced.led(), balanced.cluster.catalog.unused_groups().len()), (vec![8; 3], 18));
+    let mut pinned = each(0)(&balanced);
+    pinned
+        .groups
+        .values_mut()
+        .take(7)
+        .for_each(|report| report.pinned.extend(balanced.shards().map(|(shard, _)| shard)));
+    let reasons = balance::stranded(&balanced.cluster.catalog, &pinned);
+    assert!(matches!(&reasons[..], [only] if only.starts_with("Raft group 7 keeps shards with 16")), "{reasons:?}");
     balanced.cluster.create_stream(1_000);
     assert!(balanced.shards().all(|(_, group)| group <= GroupId(6)));
     let emptied = |balanced: &Balanced| {

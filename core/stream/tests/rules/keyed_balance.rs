@@ -80,6 +80,13 @@ fn state_follows_the_nodes_and_a_retired_group_stays_while_others_lack_room() {
     (4..=6).for_each(|node| cluster.drain(node));
     let counts = rebalance(&mut cluster, &groups(200));
     assert_eq!((&counts[..6], counts[6..].iter().sum()), (&[5; 6][..], 18));
+    let stranded = |count| {
+        let (mut catalog, survey) = (cluster.catalog.clone(), survey(&cluster, &groups(count)));
+        balance::preview(&mut catalog, survey.clone(), History::default(), false);
+        balance::stranded(&catalog, &survey)
+    };
+    assert!(stranded(200)[0].ends_with("keeps keyed state for which no other group has room"));
+    assert!(stranded(1).is_empty());
     assert_eq!(settle(&mut cluster, &groups(1)), [8; 6]);
 }
 

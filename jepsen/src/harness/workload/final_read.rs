@@ -20,7 +20,10 @@ pub async fn read_every_replica(testbed: &Testbed) -> Result<()> {
         retry("the shards to stay in their groups", || async {
             testbed.client.set_balancer(false).await?;
             let balancer = testbed.client.balancer().await?;
-            ensure!(balancer.moving_shards == 0 && balancer.steps.is_empty(), "{balancer:?}");
+            ensure!(
+                balancer.moving_shards + balancer.migrating_slots == 0 && balancer.steps.is_empty(),
+                "{balancer:?}"
+            );
             Ok(())
         })
         .await?;

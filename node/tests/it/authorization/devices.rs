@@ -154,3 +154,27 @@ async fn only_a_writer_of_the_table_gets_the_cas_key() {
     assert!(node.put_ca(&elsewhere, "braid-encrypted:1:00000000:").await.unwrap_err().contains("this node lacks"));
     node.cluster.stop_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_store_takes_the_rights_of_the_devices_table_and_keeps_accounts_apart() {
+    let mut node = Secured::start().await;
+    let (store, key) = (braid_stream::device_store::TABLE, json!({ "p": { "S": "hub" }, "n": { "S": "a" } }));
+    let (all, devices) = (statement("Allow", "dynamodb:*", "*"), "*:table/braid-devices");
+    let gateway = node.user(HOME, "gateway", &[statement("Allow", "dynamodb:*", devices)]).await;
+    let kcl = node.user(HOME, "kcl", &[all.clone(), statement("Deny", "dynamodb:*", devices)]).await;
+    let stranger = node.user("111122223333", "stranger", &[all]).await;
+    let (put, scan) = (json!({ "TableName": store, "Item": key }), json!({ "TableName": store }));
+    for (operation, input) in [
+        ("dynamodb:TransactWriteItems", json!({ "TransactItems": [{ "Put": put }] })),
+        ("dynamodb:BatchGetItem", json!({ "RequestItems": { store: { "Keys": [key] } } })),
+        ("dynamodb:PutItem", put),
+        ("dynamodb:Scan", scan.clone()),
+    ] {
+        node.aws(&gateway, operation, input.clone()).await.unwrap();
+        node.refuses(&kcl, operation, input, "AccessDenied").await;
+    }
+    assert_eq!(node.item(&gateway, store, &key).await, key);
+    assert_eq!(node.item(&stranger, store, &key).await, Value::Null);
+    assert_eq!(node.aws(&stranger, "dynamodb:Scan", scan).await.unwrap()["Count"], 0);
+    node.cluster.stop_all().await;
+}

@@ -101,8 +101,8 @@ fn each_budget_has_its_own_number_of_tables() {
     for account in [1, 2] {
         let refusal = (0..).find_map(|n| create(&mut tables, &format!("{account}.eu/app{n}"), SEPARATE).err());
         let whose =
-            if account == 1 { "account 1 is full: it allows 500" } else { "the cluster is full: it allows 1000" };
-        assert_eq!(refusal, Some(format!("the table budget \"leases\" of {whose} tables")));
+            if account == 1 { "account 1 is full: it allows 500" } else { "all accounts is full: it allows 1000" };
+        assert_eq!(refusal, Some(format!("the table budget \"leases\" of {whose} tables in a Raft group")));
     }
     assert!(create(&mut tables, DEVICES, SHARED).unwrap_err().contains("\"shared\""));
     assert_eq!(create(&mut tables, DEVICES, SEPARATE), Ok(()));
