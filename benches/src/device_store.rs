@@ -23,7 +23,7 @@ const PACE: Duration = Duration::from_millis(20);
 
 /// Stores `items` in one Raft group, then moves them all to another.
 pub async fn run(binary: &Path, items: usize) {
-    let cluster = Cluster::start(binary, "memory_bytes = \"1GiB\"").await;
+    let cluster = Cluster::start(binary, "").await;
     let client = cluster.client().await;
     client.set_balancer(false).await.expect("the balancer is off");
     let (tables, hubs, mut stored) = (&Tables::new(&client).expect("valid addresses"), items / BATCH_MAX, 0);

@@ -130,7 +130,8 @@ async fn the_store_begins_with_level_11_and_outlives_its_first_segments_and_the_
         .await;
     drop(group);
     cluster.stop(0).await;
-    std::fs::remove_dir_all(cluster.data_dir(0).join("index")).unwrap();
+    // RocksDB may still write a file while it closes.
+    eventually("the index is deleted", || std::fs::remove_dir_all(cluster.data_dir(0).join("index")).ok()).await;
     cluster.restart(0).await;
     cluster.ready().await;
     let busy = put("busy", "d", json!({ "S": "39".repeat(50_000) }));
