@@ -18,10 +18,10 @@ use crate::units::size::bytes_text;
 #[command(verbatim_doc_comment)]
 pub struct MoveState {
     /// The source, as `braid cluster state` lists it
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, value_name = "ID")]
     from_group: u32,
     /// The target
-    #[arg(long, value_name = "GROUP")]
+    #[arg(long, value_name = "ID")]
     to_group: u32,
     /// How much of the source's slots, rounded up for each kind of state
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
