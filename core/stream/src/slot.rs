@@ -15,9 +15,7 @@ use std::ops::{Add, AddAssign, BitAnd, BitOr, Sub};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::StreamId;
-use crate::limits::{
-    CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, REGISTRY_RESERVE_BYTES, TABLES_BYTES_MAX, TABLES_MAX,
-};
+use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
 use crate::name::ConsumerName;
 use crate::tables::devices;
 
@@ -48,13 +46,13 @@ impl StateKind {
         (0..SLOTS_PER_KIND).map(move |hash| Slot::new(self, hash))
     }
 
-    /// Whether one group's budget has room for so much. Only the disk limits the device store.
+    /// Whether one account may have so much in one group. Only the disk limits the device store.
     pub fn has_room_for(self, usage: StateUsage) -> bool {
         let (count, bytes) = match self {
             StateKind::ConsumerGroups => (CONSUMER_GROUPS_MAX, CLUSTER_METADATA_BYTES_MAX),
-            // One write may exceed a budget by its items' overhead.
-            StateKind::LeaseTables => (TABLES_MAX, TABLES_BYTES_MAX + (64 << 10)),
-            StateKind::DeviceTables => (TABLES_MAX, TABLES_BYTES_MAX + REGISTRY_RESERVE_BYTES + (64 << 10)),
+            StateKind::LeaseTables | StateKind::DeviceTables => {
+                (TABLES_MAX / TABLES_SHARE, TABLES_BYTES_MAX / TABLES_SHARE)
+            }
             StateKind::DeviceStore => return true,
         };
         usage.count <= count as u64 && usage.bytes <= bytes as u64

@@ -80,12 +80,15 @@ pub fn batches(slots: &SlotSet, usage: &SlotUsage) -> Vec<SlotSet> {
     batches.into_iter().map(|(batch, _)| batch).collect()
 }
 
-/// The kind whose budget would overflow if a group that holds `own` got `arriving`.
+/// The kind whose budget would overflow if a group that holds `own` got `arriving` from one other.
 pub fn overflow(own: &SlotUsage, arriving: &SlotUsage) -> Option<StateKind> {
     let kinds = BTreeSet::from_iter(arriving.keys().map(|slot| slot.kind()));
-    kinds
-        .into_iter()
-        .find(|&kind| !kind.has_room_for(StateUsage::of_kind(own, kind) + StateUsage::of_kind(arriving, kind)))
+    kinds.into_iter().find(|&kind| !fits(kind, StateUsage::of_kind(own, kind), StateUsage::of_kind(arriving, kind)))
+}
+
+/// Usage is not reported by account, so all counts as one's. What one group has held fits into an empty one.
+fn fits(kind: StateKind, own: StateUsage, arriving: StateUsage) -> bool {
+    [own, arriving].contains(&StateUsage::default()) || kind.has_room_for(own + arriving)
 }
 
 /// The migrations that give a transaction's slots one home. `usage`: that of their homes and of group 1. `None`: no group has room.
@@ -94,9 +97,12 @@ pub fn overflow(own: &SlotUsage, arriving: &SlotUsage) -> Option<StateKind> {
 pub fn colocate(catalog: &Catalog, slots: &SlotSet, usage: &BTreeMap<GroupId, SlotUsage>) -> Option<Vec<HomeChange>> {
     let mut homes = catalog.homes(slots);
     let has_room = |to: &GroupId| {
-        let others = usage.iter().filter(|(group, _)| *group != to).flat_map(|(_, slots)| slots);
-        let arriving = others.filter(|(slot, _)| slots.contains(**slot)).map(|(slot, usage)| (*slot, *usage));
-        !catalog.is_retired(*to) && usage.get(to).is_some_and(|own| overflow(own, &arriving.collect()).is_none())
+        let stays_or_arrives = |(group, slot): (&GroupId, &Slot)| group == to || slots.contains(*slot);
+        let all =
+            usage.iter().flat_map(|(group, held)| held.iter().filter(move |(slot, _)| stays_or_arrives((group, slot))));
+        let together: SlotUsage = all.map(|(slot, usage)| (*slot, *usage)).collect();
+        let is_within_budget = |slot: Slot| slot.kind().has_room_for(StateUsage::of_kind(&together, slot.kind()));
+        !catalog.is_retired(*to) && usage.contains_key(to) && slots.iter().all(is_within_budget)
     };
     let to = homes.keys().copied().chain([GroupId::PLACES]).find(has_room)?;
     homes.remove(&to);
@@ -170,7 +176,7 @@ impl Board<'_> {
     fn target(&self, kind: StateKind, usage: StateUsage) -> Option<GroupId> {
         let mut nodes = BTreeMap::<NodeId, u64>::new();
         self.bins.values().for_each(|bin| *nodes.entry(bin.leader).or_default() += bin.weight);
-        let takers = self.bins.iter().filter(|(_, bin)| bin.takes_slots && kind.has_room_for(bin.usage + usage));
+        let takers = self.bins.iter().filter(|(_, bin)| bin.takes_slots && fits(kind, bin.usage, usage));
         takers.min_by_key(|(_, bin)| (bin.weight, nodes[&bin.leader])).map(|(group, _)| *group)
     }
 
@@ -181,5 +187,24 @@ impl Board<'_> {
             .entry(hop.to)
             .and_modify(|target| (target.weight, target.usage) = (target.weight + weight, target.usage + usage));
         self.moves.entry((hop, why)).or_default().insert(slot);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_migration_does_not_take_an_account_beyond_its_share() {
+        let kind = StateKind::LeaseTables;
+        let table = |hash, mebibytes: u64| {
+            SlotUsage::from([(
+                kind.slots().nth(hash).unwrap(),
+                StateUsage { count: 1, entries: 1, bytes: mebibytes << 20 },
+            )])
+        };
+        assert_eq!(overflow(&table(1, 18), &table(2, 18)), Some(kind));
+        assert_eq!(overflow(&table(1, 18), &table(2, 14)), None);
+        assert_eq!(overflow(&SlotUsage::new(), &table(2, 60)), None);
     }
 }
