@@ -42,6 +42,10 @@ async fn a_backup_has_spread_state_and_a_salvage_names_a_lost_home() {
     for partition in ["a", "b"] {
         store(&tables, partition, 2).await;
     }
+    for (segment, total, items) in [(0, 2, Some(2)), (1, 2, Some(0)), (2, 2, None), (0, 1_000_001, None)] {
+        let scan = json!({ "TableName": STORE, "Segment": segment, "TotalSegments": total });
+        assert_eq!(tables.items("Scan", scan).await.ok().map(|items| items.len()), items);
+    }
     assert_eq!(migrate(&old, "1", "2", "100"), "slots moved from Raft group 1 to 2: 4096\n");
     migrate(&old, "2", "3", "50");
     let homes: Value = serde_json::from_str(&run(&old, &["cluster", "state", "-o", "json"], 0)).unwrap();

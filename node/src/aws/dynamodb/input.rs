@@ -57,6 +57,18 @@ impl<'a> Input<'a> {
         }
     }
 
+    /// The segment of a parallel scan, or 0. Only the first one has items.
+    pub fn segment(self) -> Result<usize, String> {
+        match (self.count("Segment")?, self.count("TotalSegments")?) {
+            (None, None) => Ok(0),
+            (Some(1..), _) if self.get("ExclusiveStartKey").is_some() => {
+                Err("ExclusiveStartKey is not in this Segment".into())
+            }
+            (Some(segment), Some(total @ ..=1_000_000)) if segment < total => Ok(segment),
+            _ => Err("a parallel scan needs TotalSegments from 1 to 1000000, and a Segment below that".into()),
+        }
+    }
+
     pub fn list(self, name: &str) -> Result<&'a [Raw], String> {
         match self.get(name) {
             None => Ok(&[]),

@@ -621,7 +621,7 @@ impl TableRequest<'_> {
     async fn scan(&self, operation: &str, input: Input<'_>) -> Answer {
         let table = self.indexed_table(operation, input.text("TableName")?, input.text("IndexName")?).await?;
         // All items are in the first segment of a parallel scan: the others are empty.
-        if input.count("Segment")?.unwrap_or(0) > 0 {
+        if operation == "Scan" && input.segment()? > 0 {
             return Ok(json!({ "Items": [], "Count": 0, "ScannedCount": 0 }));
         }
         let is_query = operation == "Query";
