@@ -69,7 +69,9 @@ fn checkpoint_bytes(cluster: &Cluster) -> u64 {
 async fn migrate(client: &Client) {
     let moved = client.move_keyed_state(GroupId(1), GroupId(2), 100).await;
     assert!(moved.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::TimedOut), "{moved:?}");
+    let began = Instant::now();
     while client.keyed_state().await.expect("the homes")[0].migrations > 0 {
+        assert!(began.elapsed() < Duration::from_secs(3_600), "the migration does not end");
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
 }

@@ -150,7 +150,7 @@ impl Client {
             let pause = MOVE_POLL.delay(looks);
             if Instant::now() + pause >= client.caller.deadline() {
                 let message = format!("shards of stream {stream:?} are still on their way to Raft group {to}");
-                return Err(Error::new(ErrorKind::TimedOut, message));
+                return Err(Error::new(ErrorKind::TimedOut, message).not_done(false));
             }
             time::sleep(pause).await;
         }

@@ -89,7 +89,7 @@ impl Client {
             if Instant::now() + MIGRATION_POLL >= client.caller.deadline() {
                 let message =
                     format!("keyed state is still on its way to Raft group {to}: the cluster will complete the move");
-                return Err(Error::new(ErrorKind::TimedOut, message));
+                return Err(Error::new(ErrorKind::TimedOut, message).not_done(false));
             }
             time::sleep(MIGRATION_POLL).await;
         }
