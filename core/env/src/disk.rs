@@ -22,7 +22,7 @@ mod direct;
 mod huge_page;
 mod real;
 pub mod sim;
-mod threads;
+pub(crate) mod threads;
 
 use std::fmt;
 use std::fs;

@@ -1,4 +1,4 @@
-//! The four seams between Braid and the outside world: tasks and time, randomness, network, disk.
+//! The five seams between Braid and the outside world: tasks and time, randomness, network, disk, object store.
 //!
 //! Everything that can make a run unrepeatable enters the program here and nowhere else: no other crate uses a clock, a
 //! socket, a file, a thread or a random number generator directly. This one rule lets the simulator replay a failure
@@ -29,7 +29,7 @@
 //! # What is deliberately absent
 //!
 //! * No trait per seam: disk and network have two implementations each, and an enum selects one.
-//! * No `spawn_blocking` and no thread API: blocking work exists only in `disk`, on its own few threads.
+//! * No `spawn_blocking` and no thread API: disks, directories as buckets and [`task::compute`] have a few threads each.
 //! * No memory mapping: its I/O errors arrive as signals.
 //! * No retry of a failed write or fsync. After a failed fsync, nobody knows what is on the disk; the caller has to
 //!   stop.
@@ -39,6 +39,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod backoff;
+pub mod bucket;
 pub mod disk;
 pub mod host;
 pub mod net;

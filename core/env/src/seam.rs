@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use crate::bucket::sim::SimBucket;
 use crate::disk::sim::SimDisk;
 use crate::host::Host;
 use crate::random::Seeded;
@@ -28,6 +29,7 @@ pub struct Seams(Option<Arc<Replaced>>);
 #[derive(Clone, Default)]
 struct Replaced {
     disk: Option<SimDisk>,
+    bucket: Option<SimBucket>,
     random: Option<Seeded>,
     wall: Option<WallClock>,
     host: Option<Arc<dyn Host>>,
@@ -47,6 +49,11 @@ impl Seams {
     /// Sends disk calls to `disk`.
     pub fn with_disk(self, disk: &SimDisk) -> Seams {
         self.with(|replaced| replaced.disk = Some(disk.clone()))
+    }
+
+    /// Makes `bucket` the object store.
+    pub fn with_bucket(self, bucket: &SimBucket) -> Seams {
+        self.with(|replaced| replaced.bucket = Some(bucket.clone()))
     }
 
     /// Takes random numbers from a generator seeded with `seed`; clones of these seams share it.
@@ -97,6 +104,10 @@ fn replaced<T: Clone>(which: impl FnOnce(&Replaced) -> Option<&T>) -> Option<T> 
 
 pub(crate) fn disk() -> Option<SimDisk> {
     replaced(|r| r.disk.as_ref())
+}
+
+pub(crate) fn bucket() -> Option<SimBucket> {
+    replaced(|r| r.bucket.as_ref())
 }
 
 pub(crate) fn random() -> Option<Seeded> {

@@ -1,9 +1,6 @@
 //! Tasks: the only place that spawns them.
 //!
 //! Invariant: a task runs in the seams of the task that spawned it.
-//!
-//! There are no blocking tasks and no threads here: the only blocking work is disk work, and `disk` has its own
-//! threads.
 
 use std::any::Any;
 use std::fmt;
@@ -13,6 +10,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use crate::disk::threads::Pool;
 use crate::host::Host;
 use crate::seam::Seams;
 
@@ -57,6 +55,16 @@ where
         // The panic's message is on stderr already.
         catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))).unwrap_or_else(|_| std::process::abort())
     }))
+}
+
+/// Runs pure work of a millisecond or more on a thread with a low priority. With simulated seams, it runs at once.
+///
+/// # Panics
+///
+/// If `work` does, or no thread can be started.
+pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    static POOL: Pool = Pool::new("braid-compute", 4).with_niceness(10);
+    if Seams::current().is_real() { POOL.submit(|| Ok(work())).await.expect("pure work ends") } else { work() }
 }
 
 /// Lets other tasks run that are ready.

@@ -39,25 +39,19 @@ const JOBS_PER_TURN: usize = 16;
 
 /// Runs `job` on a read thread.
 pub(super) async fn read<T: Send + 'static>(job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let (job, done) = answered(job);
-    READERS.push(job)?;
-    answer(done).await
+    READERS.submit(job).await
 }
 
 /// Runs `job` on a read thread with a low priority.
 pub(super) async fn read_in_background<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    let (job, done) = answered(job);
-    BACKGROUND_READERS.push(job)?;
-    answer(done).await
+    BACKGROUND_READERS.submit(job).await
 }
 
 /// Runs `job` on a write thread, in no particular order.
 pub(super) async fn write<T: Send + 'static>(job: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let (job, done) = answered(job);
-    WRITERS.push(job)?;
-    answer(done).await
+    WRITERS.submit(job).await
 }
 
 /// A queue of jobs that run in order on the write threads.
@@ -134,7 +128,7 @@ async fn answer<T>(done: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
     }
 }
 
-struct Pool {
+pub(crate) struct Pool {
     name: &'static str,
     threads_max: usize,
     niceness: i32,
@@ -150,7 +144,16 @@ struct PoolState {
 }
 
 impl Pool {
-    const fn new(name: &'static str, threads_max: usize) -> Pool {
+    pub(crate) async fn submit<T: Send + 'static>(
+        &'static self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let (job, done) = answered(job);
+        self.push(job)?;
+        answer(done).await
+    }
+
+    pub(crate) const fn new(name: &'static str, threads_max: usize) -> Pool {
         Pool {
             name,
             threads_max,
@@ -160,7 +163,7 @@ impl Pool {
         }
     }
 
-    const fn with_niceness(mut self, niceness: i32) -> Pool {
+    pub(crate) const fn with_niceness(mut self, niceness: i32) -> Pool {
         self.niceness = niceness;
         self
     }

@@ -1,0 +1,138 @@
+//! A simulated object store. It is slow, fails, lies about uploads, and completes requests after their callers have given up.
+//!
+//! Invariant: an object that was read back whole stays so until a request changes it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::Bucket;
+use crate::{random, time};
+
+/// Small, so that listings have several pages.
+const PAGE_NAMES: usize = 16;
+
+/// How the store misbehaves. Rates are per thousand requests.
+#[derive(Copy, Clone, Debug, Default)]
+pub struct Faults {
+    pub latency_ms_max: u64,
+    /// The request has no effect.
+    pub refused: u64,
+    /// A change fails, but takes effect at the next [`SimBucket::complete_delayed`].
+    pub delayed: u64,
+    /// The request takes effect, and never returns.
+    pub hanging: u64,
+    /// An upload succeeds, but is lost or truncated, or has a wrong bit.
+    pub corrupted: u64,
+    pub is_full: bool,
+}
+
+/// Clones share it. Delays and random choices come from the caller's seams.
+#[derive(Clone, Default)]
+pub struct SimBucket(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    objects: BTreeMap<String, Bytes>,
+    faults: Faults,
+    /// Uploads and deletions.
+    delayed: Vec<(String, Option<Bytes>)>,
+}
+
+impl SimBucket {
+    pub fn set_faults(&self, faults: Faults) {
+        self.state().faults = faults;
+    }
+
+    pub fn complete_delayed(&self) {
+        let delayed = std::mem::take(&mut self.state().delayed);
+        delayed.into_iter().for_each(|(key, content)| self.set(&key, content));
+    }
+
+    pub fn objects(&self) -> BTreeMap<String, Bytes> {
+        self.state().objects.clone()
+    }
+
+    /// Replaces or deletes an object at once.
+    pub fn set(&self, key: &str, content: Option<Bytes>) {
+        match content {
+            Some(content) => self.state().objects.insert(key.into(), content),
+            None => self.state().objects.remove(key),
+        };
+    }
+
+    async fn request<T>(&self, serve: impl FnOnce(Faults) -> io::Result<T>) -> io::Result<T> {
+        let faults = self.state().faults;
+        let travel = || time::sleep(Duration::from_micros(random::below(faults.latency_ms_max * 500 + 100)));
+        travel().await;
+        let response = if strikes(faults.refused) { Err(io::Error::other("503 Slow Down")) } else { serve(faults) };
+        if strikes(faults.hanging) {
+            std::future::pending::<()>().await;
+        }
+        travel().await;
+        response
+    }
+
+    fn change(&self, faults: Faults, key: &str, content: Option<Bytes>) -> io::Result<()> {
+        if strikes(faults.delayed) {
+            self.state().delayed.push((key.into(), content));
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
+        self.set(key, content);
+        Ok(())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[async_trait]
+impl Bucket for SimBucket {
+    async fn put(&self, key: &str, content: Vec<Bytes>) -> io::Result<()> {
+        let mut content = content.concat();
+        let put = |faults: Faults| {
+            if faults.is_full {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            if strikes(faults.corrupted) && !content.is_empty() {
+                let byte = random::below(content.len() as u64) as usize;
+                match random::below(3) {
+                    0 => return Ok(()),
+                    1 => content.truncate(byte),
+                    _ => content[byte] ^= 1,
+                }
+            }
+            self.change(faults, key, Some(content.into()))
+        };
+        self.request(put).await
+    }
+
+    async fn get(&self, key: &str, range: Range<u64>) -> io::Result<Bytes> {
+        let object =
+            self.request(|_| self.state().objects.get(key).cloned().ok_or(io::ErrorKind::NotFound.into())).await?;
+        Ok(object.slice(object.len().min(range.start as usize)..object.len().min(range.end as usize)))
+    }
+
+    async fn delete(&self, key: &str) -> io::Result<()> {
+        self.request(|faults| self.change(faults, key, None)).await
+    }
+
+    async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<String>> {
+        let list = |_| {
+            let state = self.state();
+            let names = state.objects.keys().filter_map(|key| key.strip_prefix(folder)?.strip_prefix('/'));
+            Ok(names.filter(|name| *name > after).take(PAGE_NAMES).map(String::from).collect())
+        };
+        self.request(list).await
+    }
+}
+
+fn strikes(per_mille: u64) -> bool {
+    random::below(1_000) < per_mille
+}
