@@ -60,6 +60,7 @@ pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
 pub use admin::keyed::{HomeGroup, HomeUsage};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};
 pub use admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
+pub use admin::storage::{StorageStatus, StreamStorage};
 pub use admin::streams::{
     AutoscaleBounds, LimitSettings, RegisteredConsumer, Scaling, ShardLimits, StreamDescription, StreamMode,
     StreamSettings, StreamStatus,

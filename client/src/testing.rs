@@ -489,6 +489,10 @@ impl Braid for Node {
         transfer_leader TransferLeaderRequest TransferLeaderResponse;
         read_catalog ReadCatalogRequest ReadCatalogResponse;
         read_log ReadLogRequest ReadLogResponse;
+        read_object ReadObjectRequest ReadObjectResponse;
+        list_objects ListObjectsRequest ListObjectsResponse;
+        describe_storage DescribeStorageRequest DescribeStorageResponse;
+        describe_stream_storage DescribeStreamStorageRequest DescribeStreamStorageResponse;
         create_resource CreateResourceRequest CreateResourceResponse;
         update_resource UpdateResourceRequest UpdateResourceResponse;
         describe_resource DescribeResourceRequest DescribeResourceResponse;

@@ -126,6 +126,7 @@ pub(crate) fn stream(wire: v1::StreamDescription) -> StreamDescription {
         tags: wire.tags.into_iter().map(|tag| (tag.key, tag.value)).collect(),
         encrypted: wire.encrypted,
         only_producer: present(wire.only_producer),
+        local_retention: wire.local_retention_ms.map(Duration::from_millis),
     }
 }
 
@@ -598,6 +599,7 @@ pub(crate) fn log_copy(wire: v1::ReadLogResponse) -> Result<LogCopy, Unreadable>
         state: wire.state,
         entries: wire.entries,
         store_floor: wire.store_floor,
+        objects: wire.objects,
     })
 }
 

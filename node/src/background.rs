@@ -27,6 +27,7 @@ use crate::maintenance::trim;
 use crate::peer::{Links, probe_peers};
 use crate::replication::{CatalogHandle, CopyLimit, GroupOptions, Groups};
 use crate::service::Service;
+use crate::tier::leader::{ROUND, TierLeader};
 
 /// How long a node that hears from no other zone tries to agree on the time before it opens its replicas.
 const ALONE: Duration = Duration::from_secs(2);
@@ -187,7 +188,6 @@ impl Background {
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
             Job::new("trim old records", GroupLeader, trims, |group| service.trim(GroupId(group))),
             Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),
-            Job::new("purge the log", EveryReplica, trims, |group| trim::purge(groups, GroupId(group))),
             Job::new("free unreadable records", EveryReplica, trims, |group| trim::reclaim(groups, GroupId(group))),
             Job::new("read stored records", EveryReplica, Every(scrub.pause()), |group| scrub.run(groups, GroupId(group))),
             Job::new("repair damaged segments", EveryReplica, seconds(1), |group| scrub::repair(groups, GroupId(group))),
@@ -216,7 +216,29 @@ impl Background {
         if service.asks_for_keys() {
             jobs.push(Job::new("learn access keys", EveryNode, CHANGED, move |_| service.learn_keys(catalog)));
         }
-        jobs
+        jobs.into_iter().chain(self.storage_jobs(catalog, groups)).collect()
+    }
+
+    #[rustfmt::skip] // one line per job
+    fn storage_jobs<'a>(&'a self, catalog: &'a CatalogHandle, groups: &'a Groups) -> Vec<Job<'a>> {
+        use Scope::{EveryNode, EveryReplica, GroupLeader};
+        use When::Every;
+        let (service, trims) = (&self.service, Duration::from_millis(self.config.trim_every_ms));
+        let (is_tiered, ceiling_ms) = (self.config.object_store.is_some(), self.new_cluster().settings.retention_ms_max);
+        let always = [
+            Job::new("purge the log", EveryReplica, Every(if is_tiered { ROUND } else { trims }), |group| trim::purge(groups, GroupId(group))),
+            Job::new("raise the retention ceiling", EveryNode, When::Changed(trims / 12), move |_| service.raise_retention_ceiling(catalog, ceiling_ms)),
+        ];
+        let tiered = [
+            Job::new("turn tiering on", Scope::CatalogLeader, Every(ROUND), |_| service.enable_tiering(catalog)),
+            Job::new("upload records", GroupLeader, Every(ROUND), |group| service.upload_objects(GroupId(group))),
+            Job::new("evict uploaded records", GroupLeader, Every(ROUND), |group| service.evict_objects(GroupId(group))),
+            Job::new("ask leaders for disk space", EveryReplica, Every(ROUND), |group| service.ask_for_space(GroupId(group))),
+            Job::new("delete objects", GroupLeader, Every(trims / 4), |group| service.collect_objects(GroupId(group))),
+            Job::new("delete removed groups' objects", Scope::CatalogLeader, Every(trims * TierLeader::SWEEP_INTERVALS), |_| service.sweep_removed_groups(catalog)),
+            Job::new("measure tiered storage", EveryNode, Every(trims / 4), |_| service.measure_tier(catalog, groups)),
+        ];
+        always.into_iter().chain(tiered.into_iter().filter(|_| is_tiered)).collect()
     }
 
     fn group_options(&self, links: &Arc<Links>) -> GroupOptions {

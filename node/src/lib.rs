@@ -7,7 +7,7 @@
 //! Beside that path: `intake` (requests before it is known who sends them), `access` (who may do what), `remote` and
 //! `wire` (calls to other nodes), `sealing` (encrypted streams), `audit` (who did what), [`config`], [`control`] (carries out what the catalog says),
 //! `maintenance`, `memory` (what is held for others), [`peer`] (node to node), [`index`] (where records lie in the log), [`metrics`], `tls`,
-//! [`authority`] (makes certificates).
+//! [`authority`] (makes certificates), [`tier`] (the object store).
 
 // Nested futures exceed the default in optimized builds first, which the tests would not show.
 #![recursion_limit = "256"]
@@ -39,6 +39,7 @@ mod routing;
 mod sealing;
 mod service;
 mod throttle;
+pub mod tier;
 mod tls;
 mod wire;
 

@@ -33,6 +33,8 @@ use crate::metrics::NodeMetrics;
 use crate::peer::{Dialer, Health};
 use crate::replication::Groups;
 use crate::service::Service;
+use crate::tier::ObjectStore;
+use crate::tier::leader::Tiering;
 use crate::tls::{TlsFileError, open_client_ca, open_clients, open_peers};
 
 /// How long requests in progress may take to finish when the node stops.
@@ -75,6 +77,9 @@ pub enum StartError {
     /// A certificate can't be used.
     #[error("{0}")]
     Tls(TlsFileError),
+    /// The settings of the object store can't be used.
+    #[error("object_store: {0}")]
+    ObjectStore(String),
 }
 
 /// The sockets of a node.
@@ -178,7 +183,8 @@ impl Node {
         let metrics = open_metrics(&config, &membership, &dialer, &clock);
         let secrets = tasks.open_secrets(&config, simulated_keys, &clock).await?;
         let (members, known) = (membership.clone(), secrets.clone());
-        let service = Service::new(&config, members, index.clone(), clock.clone(), metrics.clone(), dialer, known);
+        let storage = (index.clone(), open_tiering(&config, &metrics).await?);
+        let service = Service::new(&config, members, storage, clock.clone(), metrics.clone(), dialer, known);
         crate::metrics::memory::follow(&metrics, &config, service.memory().clone(), groups.clone());
         let stopping = tasks.stopping.clone();
         let peers = PeerService::new(membership.clone(), past.clone(), clock.clone(), service.clone(), stopping);
@@ -230,6 +236,7 @@ impl Node {
             tasks.open_secrets(config, None, &NodeClock::start()).await.err(),
             tasks.open_client_tls(config).await.err(),
             open_client_ca(config).await.err().map(StartError::Tls),
+            open_tiering(config, &NodeMetrics::disabled(config.node_id)).await.err(),
         ];
         errors.into_iter().flatten().collect()
     }
@@ -405,6 +412,13 @@ async fn open_index(config: &NodeConfig) -> Result<Arc<dyn RecordIndex>, StartEr
         IndexKind::RocksDb => Err(in_dir(&config.data_dir, "this build has no RocksDB; set index = \"memory\"".into())),
         IndexKind::Memory => Ok(Arc::new(OrderedIndex::default())),
     }
+}
+
+async fn open_tiering(config: &NodeConfig, metrics: &NodeMetrics) -> Result<Option<Arc<Tiering>>, StartError> {
+    let Some(settings) = config.object_store_config() else { return Ok(None) };
+    let mut store = ObjectStore::open(&settings).await.map_err(StartError::ObjectStore)?;
+    store.metrics = metrics.register_tier();
+    Ok(Some(Tiering::new(store, config)))
 }
 
 /// Reads what the data directory and the configuration say about this node and its cluster.

@@ -23,6 +23,7 @@ use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
 use braid_stream::ids::{ClusterId, GroupId, Incarnation, NodeId, Zone};
 use braid_stream::limits::HOUR_MS;
+use braid_stream::tier::TierCommand;
 
 use crate::config::NodeConfig;
 use crate::control::{IDENTITY_FILE, Identity, Member, catalog_voters};
@@ -140,6 +141,11 @@ impl Restore {
             .catalog
             .roll_over(&mut groups, self.taken_ms, drawn_ms(self.cluster))
             .map_err(RestoreError::Rollover)?;
+        // A backup has only the evicted objects.
+        for (id, group) in groups {
+            let reverts = group.tier().streams.keys().map(|stream| GroupCommand::Tier(TierCommand::Revert(*stream)));
+            self.rollover.entry(id).or_default().extend(reverts);
+        }
         Ok(())
     }
 

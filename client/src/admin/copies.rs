@@ -48,6 +48,8 @@ pub struct LogCopy {
     pub entries: Bytes,
     /// At `committed`, the device store needs the entries from this index on.
     pub store_floor: Option<u64>,
+    /// The group's objects at `committed`, encoded. Only [`Client::read_log_end`] returns them.
+    pub objects: Bytes,
 }
 
 impl Client {
@@ -73,7 +75,28 @@ impl Client {
     /// # Errors
     /// Refused: no such group.
     pub async fn read_log(&self, group: GroupId, range: Range<u64>, with_state: bool) -> Result<LogCopy, Error> {
-        let request = v1::ReadLogRequest { group: group.0, from_index: range.start, to_index: range.end, with_state };
+        let (from_index, to_index) = (range.start, range.end);
+        self.copy_log(v1::ReadLogRequest {
+            group: group.0,
+            from_index,
+            to_index,
+            with_state,
+            with_objects: Some(false),
+        })
+        .await
+    }
+
+    /// Returns where a group's log ends, and the objects of tiered storage that the group has there.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Refused: no such group.
+    pub async fn read_log_end(&self, group: GroupId) -> Result<LogCopy, Error> {
+        self.copy_log(v1::ReadLogRequest { group: group.0, with_objects: Some(true), ..Default::default() }).await
+    }
+
+    async fn copy_log(&self, request: v1::ReadLogRequest) -> Result<LogCopy, Error> {
         let call =
             self.caller.call(Repeat::Read, request, |mut node, request| async move { node.read_log(request).await });
         wire::log_copy(call.await?).map_err(|e| e.in_answer_to("ReadLog"))

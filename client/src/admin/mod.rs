@@ -12,6 +12,7 @@ pub(crate) mod groups;
 pub(crate) mod keyed;
 pub(crate) mod resources;
 pub(crate) mod shards;
+pub(crate) mod storage;
 pub(crate) mod streams;
 pub(crate) mod workers;
 

@@ -51,6 +51,8 @@ pub struct StreamDescription {
     pub encrypted: bool,
     /// The only producer whose records it takes; `None`: it takes everybody's.
     pub only_producer: Option<String>,
+    /// How long records stay on the nodes' disks; `None` without an object store.
+    pub local_retention: Option<Duration>,
 }
 
 /// Who sets the number of a stream's shards.
@@ -205,12 +207,20 @@ pub struct StreamSettings {
     pub mode: Option<StreamMode>,
     /// For a new stream: its tags, up to 50.
     pub tags: BTreeMap<String, String>,
+    /// How long records stay on the nodes' disks: at most the retention. It needs an object store.
+    pub local_retention: Option<Duration>,
 }
 
 impl StreamSettings {
     /// Sets `retention`.
     pub fn retention(mut self, retention: Duration) -> StreamSettings {
         self.retention = Some(retention);
+        self
+    }
+
+    /// Sets `local_retention`.
+    pub fn local_retention(mut self, local_retention: Duration) -> StreamSettings {
+        self.local_retention = Some(local_retention);
         self
     }
 
@@ -244,6 +254,7 @@ impl Client {
             stream_name: stream.to_owned(),
             shard_count,
             retention_ms: settings.retention.map_or(0, wire::ms),
+            local_retention_ms: settings.local_retention.map(wire::ms),
             limits: settings.limits.map(wire::limit_settings),
             mode: settings.mode.map_or(0, wire::stream_mode),
             tags: wire::tags(settings.tags),
@@ -251,7 +262,8 @@ impl Client {
         let call = self
             .caller
             .call(Repeat::Harmful, request, |mut node, request| async move { node.create_stream(request).await });
-        call.await.map(drop)
+        call.await?;
+        self.check_local_retention(stream, settings.local_retention.map(wire::ms)).await
     }
 
     /// Creates a stream and waits until it is ACTIVE, for at most `call_timeout` altogether. If the outcome of the
@@ -342,6 +354,7 @@ impl Client {
         self.update(v1::UpdateStreamRequest {
             stream_name: stream.to_owned(),
             retention_ms: settings.retention.map_or(0, wire::ms),
+            local_retention_ms: settings.local_retention.map(wire::ms),
             limits: settings.limits.map(wire::limit_settings),
             ..v1::UpdateStreamRequest::default()
         })
@@ -369,6 +382,7 @@ impl Client {
         self.update(v1::UpdateStreamRequest {
             stream_name: stream.to_owned(),
             retention_ms: settings.retention.map_or(0, wire::ms),
+            local_retention_ms: settings.local_retention.map(wire::ms),
             limits: Some(all),
             changed_limits: Some(wire::limit_settings(changed)),
             autoscale: None,
@@ -390,10 +404,11 @@ impl Client {
     }
 
     async fn update(&self, request: v1::UpdateStreamRequest) -> Result<(), Error> {
-        let call = self
-            .caller
-            .call(Repeat::Idempotent, request, |mut node, request| async move { node.update_stream(request).await });
-        call.await.map(drop)
+        let call = self.caller.call(Repeat::Idempotent, request.clone(), |mut node, request| async move {
+            node.update_stream(request).await
+        });
+        call.await?;
+        self.check_local_retention(&request.stream_name, request.local_retention_ms).await
     }
 
     /// Changes a stream's number of open shards, with hash ranges of equal size and without Kinesis' limits on such

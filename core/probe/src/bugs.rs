@@ -185,6 +185,16 @@ bugs! {
         "two items in one partition";
     SlotOnBelief "slot-on-belief" Apply "a group answers a read for a slot that has left",
         "a read during a migration";
+    EvictedUnverified "evicted-unverified" Apply "records leave the log although the blocks of their object were not checked",
+        "an upload with a wrong bit";
+    TrimIgnoresObjects "trim-ignores-objects" Apply "retention takes evicted records for expired, because the index lacks them",
+        "a trim after an eviction";
+    ObjectDeletedEarly "object-deleted-early" Apply "an object is deleted when its first record expires, and not its last",
+        "a short retention";
+    ObjectNameReused "object-name-reused" Apply "an upload takes the name of a failed one",
+        "a failed upload";
+    OrphansKept "orphans-kept" Apply "nobody lists the bucket",
+        "an upload that completes after its deletion";
     ProducerForgottenEarly "producer-forgotten-early" Apply "a producer is forgotten after a second without records",
         "a trim between a producer's call and its repetition";
     OneParentsNumbers "one-parents-numbers" Lineage "a merged shard takes over its producers' numbers from one parent only",

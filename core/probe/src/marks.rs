@@ -227,6 +227,15 @@ marks! {
     TablesColocated "slots.colocated" Reachable "a transaction makes its tables migrate to one group";
     StoreConflict "store.conflict" Reachable "a write to the device store is based on an outdated read";
     StoreCompacted "store.compacted" Reachable "a partition of the device store has written all its rows again";
+    ObjectPrepared "tier.prepared" Reachable "an upload has its id";
+    ObjectUploaded "tier.uploaded" Reachable "an object was read back, and is not committed yet";
+    ObjectCommitted "tier.committed" Reachable "an object is committed";
+    ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
+    ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";
+    ObjectRead "tier.read" Reachable "a reader gets records from an object";
+    ObjectExpired "tier.expired" Reachable "an object's records are all trimmed";
+    ObjectDeleted "tier.deleted" Reachable "garbage was deleted, and is not forgotten yet";
+    OrphanDeleted "tier.orphan_deleted" Reachable "an upload has completed after its deletion";
     GroupRetired "catalog.group_retired" Reachable "a group takes no more shards";
     GroupRemoved "catalog.group_removed" Reachable "an empty group is removed";
     NodeEvacuated "catalog.node_evacuated" Reachable "the cluster drains a dead node by itself";

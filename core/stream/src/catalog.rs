@@ -32,6 +32,7 @@ mod restoring;
 mod rollover;
 mod scaling;
 mod shard_moves;
+mod storage;
 mod stream;
 mod stream_keys;
 mod streams;
@@ -73,6 +74,8 @@ pub use restoring::{NewCluster, longer_ms};
 pub use rollover::RolloverError;
 pub use scaling::{Progress, Scaling};
 pub use shard_moves::{Hop, HopOrders, Hops, ShardMoves};
+use storage::Storage;
+pub use storage::StorageChange;
 pub use stream::{Stream, StreamMode, StreamShard, StreamStatus};
 pub use stream_keys::StreamKey;
 use stream_keys::StreamKeys;
@@ -103,6 +106,7 @@ pub struct Catalog {
     shard_moves: BTreeMap<StreamId, ShardMoves>,
     topology: Topology,
     homes: Homes,
+    storage: Storage,
 }
 
 /// The state that all commands use.
@@ -177,6 +181,7 @@ pub enum CatalogReply {
     ResourceChanged,
     PackingSet,
     TopologyChanged,
+    StorageChanged,
 }
 
 impl Catalog {
@@ -251,6 +256,7 @@ impl Catalog {
             CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
             CatalogCommand::SetPacking(packing) => self.set_packing(packing),
             CatalogCommand::ChangeTopology(change) => self.change_topology(change)?,
+            CatalogCommand::ChangeStorage(change) => self.change_storage(change)?,
         };
         self.head.revision += 1;
         note(&reply);
@@ -290,6 +296,9 @@ fn note(reply: &CatalogReply) {
         CatalogReply::AttributesChanged { .. } | CatalogReply::ConsumersSettled { .. } | CatalogReply::AccountSet => {}
         CatalogReply::LevelSet => reachable!(Mark::LevelSet),
         CatalogReply::AccessChanged => reachable!(Mark::AccessChanged),
-        CatalogReply::ResourceChanged | CatalogReply::PackingSet | CatalogReply::TopologyChanged => {}
+        CatalogReply::ResourceChanged
+        | CatalogReply::PackingSet
+        | CatalogReply::TopologyChanged
+        | CatalogReply::StorageChanged => {}
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::autoscale::Bounds;
 use crate::catalog::{
     Addresses, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, Settings, ShardMetric, Standing,
-    StreamMode, TokenKey, TopologyChange, UserId,
+    StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -61,6 +61,7 @@ const TAG_PATCH_STREAM: u8 = 45;
 const TAG_CHANGE_RESOURCE: u8 = 50;
 const TAG_SET_PACKING: u8 = 51;
 const TAG_CHANGE_TOPOLOGY: u8 = 52;
+const TAG_CHANGE_STORAGE: u8 = 53;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -100,6 +101,7 @@ pub enum CatalogCommand {
     ChangeResource(ChangeResource),
     SetPacking(SetPacking),
     ChangeTopology(TopologyChange),
+    ChangeStorage(StorageChange),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -480,6 +482,7 @@ impl CatalogCommand {
             CatalogCommand::SetPacking(_) => Level::PACKING,
             CatalogCommand::ChangeTopology(TopologyChange::Homes(_)) => Level::SLOTS,
             CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
+            CatalogCommand::ChangeStorage(_) => Level::TIERS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
                 | ResourceChange::Update(_)
@@ -503,7 +506,11 @@ impl CatalogCommand {
             CatalogCommand::ChangeAccess(it) => it.at_ms = at_ms,
             CatalogCommand::SealStream(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeResource(it) => it.at_ms = at_ms,
-            CatalogCommand::DeleteStream(_)
+            CatalogCommand::ChangeStorage(StorageChange::CreateStream { create, .. }) => create.create.at_ms = at_ms,
+            CatalogCommand::ChangeStorage(
+                StorageChange::UpdateStream { .. } | StorageChange::RaiseRetentionCeiling { .. },
+            )
+            | CatalogCommand::DeleteStream(_)
             | CatalogCommand::SetSettings(_)
             | CatalogCommand::SetAutoscale(_)
             | CatalogCommand::UpdateStream(_)
@@ -522,6 +529,7 @@ impl CatalogCommand {
             | CatalogCommand::SetQuota(_) => {}
             CatalogCommand::Init(_)
             | CatalogCommand::SetPacking(_)
+            | CatalogCommand::ChangeStorage(StorageChange::EnableTiering)
             | CatalogCommand::ChangeTopology(_)
             | CatalogCommand::PutNode(_)
             | CatalogCommand::CreateGroup(_)
@@ -576,6 +584,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
             CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
             CatalogCommand::ChangeTopology(change) => versioned::encode(&[VERSION, TAG_CHANGE_TOPOLOGY], change),
+            CatalogCommand::ChangeStorage(change) => versioned::encode(&[VERSION, TAG_CHANGE_STORAGE], change),
         })
     }
 
@@ -621,6 +630,7 @@ impl CatalogCommand {
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),
             TAG_CHANGE_TOPOLOGY => CatalogCommand::ChangeTopology(versioned::decode_body(body)?),
+            TAG_CHANGE_STORAGE => CatalogCommand::ChangeStorage(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

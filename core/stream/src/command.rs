@@ -21,6 +21,7 @@ use crate::name::ProducerName;
 use crate::producer::{Epoch, Inherited};
 use crate::shard::ShardSpec;
 use crate::tables::TableCommand;
+use crate::tier::TierCommand;
 use crate::versioned::{self, DecodeError};
 
 const VERSION: u8 = batch::VERSION;
@@ -46,6 +47,7 @@ const TAG_SET_RESERVED: u8 = 16;
 const TAG_EXTENTS: u8 = 17;
 const TAG_MIGRATION: u8 = 18;
 const TAG_DEVICE_STORE: u8 = 19;
+const TAG_TIER: u8 = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
@@ -63,6 +65,7 @@ pub enum GroupCommand {
     Extents(ExtentCommand),
     Migration(MigrationCommand),
     DeviceStore(StoreWrite),
+    Tier(TierCommand),
 }
 
 /// Opens shards in this group: all of them or none. Idempotent.
@@ -158,6 +161,7 @@ impl GroupCommand {
             GroupCommand::Tables(command) => command.level(),
             GroupCommand::Extents(_) => Level::EXTENTS,
             GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
+            GroupCommand::Tier(_) => Level::TIERS,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,
@@ -211,6 +215,7 @@ impl GroupCommand {
             GroupCommand::Extents(command) => versioned::encode(&[VERSION, TAG_EXTENTS], command),
             GroupCommand::Migration(command) => versioned::encode(&[VERSION, TAG_MIGRATION], command),
             GroupCommand::DeviceStore(write) => versioned::encode(&[VERSION, TAG_DEVICE_STORE], write),
+            GroupCommand::Tier(command) => versioned::encode(&[VERSION, TAG_TIER], command),
         };
         Bytes::from(encoded)
     }
@@ -253,6 +258,7 @@ impl GroupCommand {
             TAG_EXTENTS => GroupCommand::Extents(versioned::decode_body(body)?),
             TAG_MIGRATION => GroupCommand::Migration(versioned::decode_body(body)?),
             TAG_DEVICE_STORE => GroupCommand::DeviceStore(versioned::decode_body(body)?),
+            TAG_TIER => GroupCommand::Tier(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })
     }

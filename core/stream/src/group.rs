@@ -26,6 +26,7 @@ mod shards;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod tiering;
 
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 
@@ -52,6 +53,7 @@ use crate::name::ProducerName;
 use crate::producer::{Area, Epoch, Inherited, OnlyProducers, ProducerRefused, Progress};
 use crate::shard::Shard;
 use crate::tables::{TableError, Tables, Written};
+use crate::tier::{Tier, TierChanged, TierRefused};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
@@ -66,6 +68,7 @@ pub struct Group {
     extents: Extents,
     slots: Slots,
     device_store: DeviceStore,
+    tier: Tier,
 }
 
 /// What a command did.
@@ -95,6 +98,7 @@ pub enum Applied {
     DeviceStore(Result<(), Conflict>),
     /// The command's slot has migrated. Nothing has changed.
     SlotElsewhere,
+    Tier(Result<TierChanged, TierRefused>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -152,6 +156,7 @@ impl Group {
             extents: Extents::default(),
             slots: Slots::default(),
             device_store: DeviceStore::default(),
+            tier: Tier::default(),
         }
     }
 
@@ -289,6 +294,7 @@ impl Group {
             GroupCommand::Extents(command) => Applied::Extents(self.change_extents(command)),
             GroupCommand::Migration(command) => Applied::Migration(self.migrate(log_index, command)),
             GroupCommand::DeviceStore(write) => Applied::DeviceStore(self.device_store.apply(log_index, write)),
+            GroupCommand::Tier(command) => Applied::Tier(self.change_tier(log_index, command)),
             GroupCommand::SetLevel(it) => {
                 self.head.raise_level(it.level);
                 Applied::LevelSet
@@ -370,6 +376,7 @@ impl Group {
         self.settings.revisions.remove(&command.stream);
         self.producers.remove_stream(command.stream);
         self.only_producers.set(command.stream, None);
+        self.release_objects(command.stream, |_| true);
         [self.shards.remove_stream(command.stream), self.extents.remove_stream(command.stream)].concat()
     }
 

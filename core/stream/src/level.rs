@@ -33,6 +33,7 @@
 //! | 9 | `SetPacking`: a stream's new shards go to as few groups as its limits need |
 //! | 10 | shards move between groups; groups are added and removed; several replicas move at once; dead nodes are evacuated |
 //! | 11 | consumer groups and tables migrate between groups; the device store; the limit of resources grows with the nodes |
+//! | 12 | tiered storage; the retention ceiling can be raised |
 
 use std::fmt;
 
@@ -67,8 +68,10 @@ impl Level {
     pub const EXTENTS: Level = Level(10);
     /// See the table above.
     pub const SLOTS: Level = Level(11);
+    /// See the table above.
+    pub const TIERS: Level = Level(12);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::SLOTS;
+    pub const NEWEST: Level = Level::TIERS;
 }
 
 impl Default for Level {

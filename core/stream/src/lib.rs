@@ -47,6 +47,7 @@ pub mod slice;
 pub mod slot;
 pub mod tables;
 pub mod throttle;
+pub mod tier;
 pub mod versioned;
 
 pub use batch::{BatchBuilder, BatchView, Terms};

@@ -127,6 +127,12 @@ impl Shard {
         self.next.previous()
     }
 
+    /// About how many bytes `records` of the shard have, by the average of all that it ever had.
+    pub fn estimate_bytes(&self, records: u64) -> u64 {
+        let bytes = u128::from(self.bytes) * u128::from(records) / u128::from(self.next.0.max(1));
+        u64::try_from(bytes).unwrap_or(u64::MAX)
+    }
+
     /// The last record's sequence number; if the shard never had one, its [beginning](SequenceNumber::beginning).
     pub fn last_number(&self) -> SequenceNumber {
         let last = self.last().map(|last| self.sequence_number(last, self.last_time_ms));

@@ -1,6 +1,8 @@
 //! Copies of a cluster's state and logs, for backups.
 
-use braid_log::LogId;
+use std::ops::Range;
+
+use braid_log::{LogId, LogIndex};
 use braid_stream::ids::GroupId;
 use bytes::Bytes;
 
@@ -16,6 +18,15 @@ pub struct CatalogCopy {
     pub groups: Vec<GroupId>,
 }
 
+/// What to copy of a group's log.
+#[derive(Clone, Debug)]
+pub struct LogRequest {
+    pub range: Range<LogIndex>,
+    pub with_state: bool,
+    /// `None`: the caller does not know tiered storage.
+    pub with_objects: Option<bool>,
+}
+
 /// A part of a group's log.
 #[derive(Clone, Debug)]
 pub struct LogCopy {
@@ -29,11 +40,13 @@ pub struct LogCopy {
     pub entries: Bytes,
     /// At `committed`, the device store needs the entries from this index on.
     pub store_floor: Option<u64>,
+    /// The group's objects at `committed`, as `Tier::encode` returns them. Empty if they were not asked for.
+    pub objects: Bytes,
 }
 
 impl LogCopy {
     /// Its bytes in memory.
     pub fn size(&self) -> u64 {
-        (self.state.len() + self.entries.len()) as u64
+        (self.state.len() + self.entries.len() + self.objects.len()) as u64
     }
 }

@@ -26,6 +26,7 @@ use crate::read::ReadError;
 use crate::replication::ProposeError;
 use crate::routing::RouteError;
 use crate::sealing::SealError;
+use crate::tier::ObjectError;
 
 /// When to try again during an election or a hand-over. These take about a second.
 const ELECTION_RETRY: Duration = Duration::from_millis(100);
@@ -230,6 +231,7 @@ impl Error {
             ReadError::Former { group, is_corrupt: true, .. } => Error::new(Reason::Damaged, text).of_group(*group),
             // Not `NoLeader`: this group has one, and callers would look for another.
             ReadError::Former { .. } => Error::new(Reason::Overloaded, text).retry(ELECTION_RETRY),
+            ReadError::Object(error) => error.clone().into(),
             ReadError::Sealed { .. } => Error::new(Reason::NoStreamKey, text),
             ReadError::Stopped { .. } => Error::new(Reason::Stopping, text).retry(ELECTION_RETRY),
         }
@@ -348,6 +350,15 @@ impl From<RouteError> for Error {
                 Error::new(Reason::NoLeader, text).retry(ELECTION_RETRY).of_group(group)
             }
             RouteError::NotHere { group, leader } => Error::not_leader(group, leader),
+        }
+    }
+}
+
+impl From<ObjectError> for Error {
+    fn from(error: ObjectError) -> Error {
+        match error {
+            ObjectError::Unavailable(_) => Error::new(Reason::Overloaded, error.to_string()).retry(UNREAD_RETRY),
+            ObjectError::Lost { .. } => Error::new(Reason::Damaged, error.to_string()),
         }
     }
 }
@@ -486,6 +497,7 @@ fn of_stream(error: StreamError, text: String) -> Error {
         StreamError::NoSuchName { .. } | StreamError::NoSuchStream { .. } => refused(Reason::StreamNotFound),
         StreamError::Status { status, .. } => refused(Reason::StreamNotActive(status)).retry(ELECTION_RETRY),
         StreamError::Shards { .. } => invalid("shard_count"),
+        StreamError::LocalRetention { .. } => invalid("local_retention_ms"),
         StreamError::Retention { .. } => invalid("retention_ms"),
         StreamError::Limit(error) => invalid(match error.limit {
             "record_bytes_max" => "max_record_bytes",

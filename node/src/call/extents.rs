@@ -1,15 +1,15 @@
-//! What nodes ask a group's leader about shards that move, and what the balancer shows. All of it travels as postcard.
+//! What nodes ask a group's leader about its extents, and what the balancer shows. All of it travels as postcard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_stream::balance::{GroupLoad, Step};
 use braid_stream::command::{SetSettings, ShardTrim};
 use braid_stream::extent::{HandOver, SealExtents};
-use braid_stream::ids::{GroupId, NodeId, ShardId};
+use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::throttle::Tokens;
 use serde::{Deserialize, Serialize};
 
-use super::ReaderPlace;
+use super::{GroupStorage, ReaderPlace};
 use crate::read::former::{FormerReply, FormerRequest};
 
 /// Each may be repeated. The order of the variants is the format.
@@ -23,6 +23,10 @@ pub enum ExtentCall {
     /// The trim horizons of these shards, as far as the group is their home.
     Horizons(Vec<ShardId>),
     Load,
+    /// Where the records of one stream are, or of all. From feature level 12 on, like the next one.
+    Storage(Option<StreamId>),
+    /// The caller's disk runs short.
+    ShortOfSpace,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,6 +36,7 @@ pub enum ExtentReply {
     Former(FormerReply),
     Horizons(Vec<ShardTrim>),
     Load(GroupLoad),
+    Storage(GroupStorage),
 }
 
 /// Shards on their way: their replicated state, and what only their leader knew.

@@ -13,12 +13,13 @@ mod records;
 mod report;
 mod resources;
 mod slices;
+mod storage;
 mod tables;
 
 use braid_env::time::Instant;
 
 pub use contents::{Reader, ReaderAt, ReaderLag, ReaderPlace, ShardContents, StreamContents};
-pub use copies::{CatalogCopy, LogCopy};
+pub use copies::{CatalogCopy, LogCopy, LogRequest};
 pub use error::{Certainty, Error, Reason, status_name};
 pub use extents::{BalancerView, ExtentCall, ExtentReply, Transit};
 pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};
@@ -31,6 +32,7 @@ pub use report::{
 
 pub use resources::{CoordinatorCall, CoordinatorReply, WorkerReport};
 pub use slices::{Run, Slice, SlicesAppended};
+pub use storage::{GroupStorage, StorageView};
 pub use tables::{TableCall, TableReply, TableResult};
 
 use crate::access::Principal;

@@ -38,13 +38,14 @@ impl NodeConfig {
     }
 
     /// Names and values of the settings that a new node of the same cluster needs, because they are not the defaults.
-    /// Without those that name files, which only this machine has, and without `oidc_issuer`, which is invalid without
-    /// its file.
+    /// Without those that name files, which only this machine has, and without `oidc_issuer` and a bucket, which are
+    /// invalid without their files.
     pub fn to_share(&self) -> Vec<(&'static str, String)> {
         let share = |(setting, alike): (&'static Setting, &Alike)| {
             let DefaultValue::Text(default) = setting.default else { return None };
             let value = (alike.value)(self);
-            (value != default && value != A_FILE && setting.name != "oidc_issuer").then_some((setting.name, value))
+            let needs_file = setting.name == "oidc_issuer" || value.starts_with("s3://");
+            (value != default && value != A_FILE && !needs_file).then_some((setting.name, value))
         };
         alike_settings().filter_map(share).collect()
     }
@@ -110,6 +111,8 @@ mod tests {
         ("election_timeout_max_ms", "1300", false),
         ("default_retention_hours", "48", false),
         ("retention_ceiling_hours", "8760", false),
+        ("object_store", "file:///bucket", false),
+        ("default_local_retention_hours", "1", false),
         ("group_expiry_hours", "720", false),
         ("throttle", "off", false),
         ("shard_count_limit", "off", false),

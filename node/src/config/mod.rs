@@ -11,6 +11,7 @@ mod error;
 mod load_balancers;
 mod machine;
 mod memory;
+mod object_store;
 mod parse;
 mod settings;
 mod sources;
@@ -32,6 +33,7 @@ pub use error::{ConfigError, ConfigErrors, Mistake, Source};
 pub use load_balancers::check_load_balancer_names;
 use machine::Machine;
 pub use memory::{SHARES, Share, summary as memory_summary};
+pub use object_store::ObjectStoreConfig;
 pub(crate) use parse::{is_account, is_region};
 pub use settings::{A_FILE, Alike, DefaultValue, Kind, SETTINGS, Setting, find};
 use sources::Texts;
@@ -195,6 +197,17 @@ pub struct NodeConfig {
     pub level: Level,
     /// The longest retention that a stream may have.
     pub retention_ceiling_hours: u64,
+    /// Where old records go. [`NodeConfig::object_store_config`] joins it with the next three.
+    pub object_store: Option<String>,
+    pub object_store_endpoint: Option<String>,
+    pub object_store_region: Option<String>,
+    pub object_store_key_file: Option<PathBuf>,
+    /// Local retention of streams that have none of their own.
+    pub default_local_retention_hours: u64,
+    /// Memory for downloaded blocks and indexes.
+    pub object_cache_bytes: u64,
+    /// Objects that are uploaded or verified at once.
+    pub max_object_uploads: usize,
     /// Where the record index is stored.
     pub index: IndexKind,
     /// Whether the shards' rate limits are enforced.

@@ -108,7 +108,7 @@ pub const SETTINGS: &[Setting] = &[
         .note("See [clocks](../operate/operations.md#start).")
         .alike(|c| on_or_off(c.read_lease)),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
-        "Size of a log segment"),
+        "Size of a log segment, and of the records in an object"),
     setting("direct_io", DIRECT_IO, Text("auto"),
         "Whether log writes bypass the page cache; off takes more CPU time, but consumers that lag read from memory")
         .note("On a file system without direct I/O, `auto` logs that it is off, and with `on` the node does not start."),
@@ -139,6 +139,23 @@ pub const SETTINGS: &[Setting] = &[
     setting("retention_ceiling_hours", hours(24, 8_760), Text("168"),
         "The longest retention a stream may have")
         .alike(|c| c.retention_ceiling_hours.to_string()),
+    setting("object_store", OBJECT_STORE, Text("none"),
+        "The bucket, or the directory that all nodes share, to which old records move")
+        .note("See [tiered storage](../operate/tiered-storage.md).")
+        .alike(|c| c.object_store.clone().unwrap_or_else(|| "none".into())),
+    setting("object_store_endpoint", ENDPOINT, Otherwise("none"),
+        "The bucket's server"),
+    setting("object_store_region", REGION, Otherwise("us-east-1"),
+        "The bucket's region"),
+    setting("object_store_key_file", SECRET_FILE, Text("none"),
+        "The file with the bucket's access key, ID:SECRET; the node reads it before each request"),
+    setting("default_local_retention_hours", hours(0, 8_760), Text("4"),
+        "With an object store: how long records stay on the disks, unless their stream says otherwise")
+        .alike(|c| c.default_local_retention_hours.to_string()),
+    setting("object_cache_bytes", Kind::Size { min: 16 * MIB, max: 1024 * GIB }, Text("128MiB"),
+        "Memory for records from the object store, besides memory_bytes"),
+    setting("max_object_uploads", whole(1, 64), Text("2"),
+        "Objects that the node uploads or verifies at once; each takes up to twice segment_bytes, besides memory_bytes"),
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")
         .alike(|c| c.group_expiry_hours.to_string()),
@@ -265,6 +282,13 @@ const ISSUER: Kind = Kind::Text {
     allowed: "a URL such as https://id.example.com; or none",
     parse: |text| parse::unless("none", text, parse::word),
 };
+const OBJECT_STORE: Kind = Kind::Text {
+    placeholder: "URL",
+    allowed: "s3://BUCKET/PATH, file:///DIR or none",
+    parse: |text| parse::unless("none", text, parse::path),
+};
+const ENDPOINT: Kind =
+    Kind::Text { placeholder: "URL", allowed: "a URL such as https://s3.eu-west-1.amazonaws.com", parse: parse::word };
 const DELAY: Kind = Kind::Text {
     placeholder: "TIME",
     allowed: "off, or a time from 10s to 7d, such as 30m",

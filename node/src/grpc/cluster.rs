@@ -5,7 +5,7 @@ use braid_proto::v1;
 use braid_stream::ids::{GroupId, NodeId, Zone};
 use braid_stream::moves::Move;
 
-use crate::call::{Call, Error};
+use crate::call::{Call, Error, LogRequest};
 use crate::service::{Moving, NodeStanding, NodeSummary, Service};
 use crate::wire::copies::{to_catalog, to_log};
 use crate::wire::report::{to_group, to_node};
@@ -188,8 +188,9 @@ pub async fn read_log(
     call: &Call,
     message: v1::ReadLogRequest,
 ) -> Result<v1::ReadLogResponse, Error> {
-    let range = LogIndex(message.from_index)..LogIndex(message.to_index);
-    service.read_log(call, GroupId(message.group), range, message.with_state).await.map(to_log)
+    let v1::ReadLogRequest { group, from_index, to_index, with_state, with_objects } = message;
+    let request = LogRequest { range: LogIndex(from_index)..LogIndex(to_index), with_state, with_objects };
+    service.read_log(call, GroupId(group), &request).await.map(to_log)
 }
 
 fn moving(dry_run: bool, cancel: bool) -> Moving {

@@ -19,6 +19,7 @@ mod keyed;
 mod records;
 mod requests;
 mod resources;
+mod storage;
 mod streams;
 
 use braid_env::time::Instant;
@@ -178,6 +179,10 @@ calls! {
     transfer_leader(TransferLeaderRequest) -> v1::TransferLeaderResponse = cluster::transfer_leader;
     read_catalog(ReadCatalogRequest) -> v1::ReadCatalogResponse = cluster::read_catalog;
     read_log(ReadLogRequest) -> v1::ReadLogResponse = cluster::read_log;
+    read_object(ReadObjectRequest) -> v1::ReadObjectResponse = storage::read_object;
+    list_objects(ListObjectsRequest) -> v1::ListObjectsResponse = storage::list_objects;
+    describe_storage(DescribeStorageRequest) -> v1::DescribeStorageResponse = storage::describe;
+    describe_stream_storage(DescribeStreamStorageRequest) -> v1::DescribeStreamStorageResponse = storage::describe_stream;
     create_resource(CreateResourceRequest) -> v1::CreateResourceResponse = resources::create, resources::created;
     update_resource(UpdateResourceRequest) -> v1::UpdateResourceResponse = resources::update, resources::updated;
     describe_resource(DescribeResourceRequest) -> v1::DescribeResourceResponse = resources::describe;

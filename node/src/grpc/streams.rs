@@ -206,6 +206,7 @@ pub fn new_stream(message: v1::CreateStreamRequest) -> Result<NewStream, Error> 
         name: stream_name(&message.stream_name)?,
         shards: message.shard_count,
         retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
+        local_retention_ms: message.local_retention_ms,
         mode: from_mode(message.mode()).unwrap_or(StreamMode::Provisioned),
         limits: message.limits.as_ref().map(limit_overrides).unwrap_or_default(),
         tags: from_tags(message.tags),
@@ -216,11 +217,15 @@ pub fn new_stream(message: v1::CreateStreamRequest) -> Result<NewStream, Error> 
 pub fn stream_change(message: &v1::UpdateStreamRequest) -> Result<StreamChange, Error> {
     let change = StreamChange {
         retention_ms: Some(message.retention_ms).filter(|ms| *ms > 0),
+        local_retention_ms: message.local_retention_ms,
         limits: message.changed_limits.or(message.limits).as_ref().map(limit_overrides),
         keeps_other_limits: message.changed_limits.is_some(),
         autoscale: message.autoscale.as_ref().map(bounds),
     };
-    if change.retention_ms.is_none() && change.limits.is_none() && change.autoscale.is_none() {
+    if change.retention_ms.or(change.local_retention_ms).is_none()
+        && change.limits.is_none()
+        && change.autoscale.is_none()
+    {
         let why = "is 0, and limits and autoscale are absent: nothing to change";
         return Err(Error::invalid("retention_ms", why));
     }
@@ -318,6 +323,7 @@ fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::Strea
         status: stream_status(it.status) as i32,
         created_ms: it.created_ms,
         retention_ms: it.retention_ms,
+        local_retention_ms: service.local_retention_ms(it.id),
         open_shard_count: count(it.shards.values().filter(|shard| shard.is_open()).count()),
         shard_count: count(it.listed(ShardFilter::All, now_ms).count()),
         max_record_bytes: u32::try_from(routes.limits.record_bytes_max).unwrap_or(u32::MAX),

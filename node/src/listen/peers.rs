@@ -311,6 +311,7 @@ async fn answer(
         Kind::Resources => for_member(service, frame, service.on_resources(home, &frame.body)).await,
         Kind::Slots => for_member(service, frame, service.on_slots(home, &frame.body)).await,
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
+        Kind::Marker => for_member(service, frame, service.on_marker(&frame.body)).await,
         Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,
     }

@@ -26,6 +26,9 @@ const FORECAST_MIN: Duration = Duration::from_secs(300);
 /// Forecasts that are further away are not worth a warning.
 const FORECAST_MAX: Duration = Duration::from_secs(3 * 24 * 3_600);
 
+/// With less than this above the reserve, or a quarter of a small disk, records move to the object store early.
+const HEADROOM_BYTES: u64 = 8 << 30;
+
 /// A file that only takes space, until the disk is full.
 pub struct Ballast(PathBuf);
 
@@ -148,6 +151,11 @@ impl DiskSpace {
     /// With less free space than this, in bytes, the node accepts no records.
     pub fn reserve(&self) -> u64 {
         self.reserve
+    }
+
+    /// Whether the disk is close to its reserve.
+    pub fn runs_short(&self) -> bool {
+        self.now().is_some_and(|space| space.free < self.reserve + HEADROOM_BYTES.min(space.total / 4))
     }
 
     /// Why the node accepts no records; `None` if it does.

@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use braid_log::{LogIndex, SegmentInfo};
-use braid_probe::{Mark, reachable};
+use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::command::{GroupCommand, ShardTrim, Trim};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::{Position, Shard};
@@ -27,7 +27,7 @@ const CATALOG_SEGMENTS: usize = 2;
 /// As a group's leader: proposes to trim the records that are past retention.
 pub async fn trim(reader: &GroupReader, clock: &NodeClock) {
     let (handle, group, now_ms) = (&reader.group, reader.group.id(), clock.deletion_ms());
-    let first_kept = locate_in_sealed(reader, now_ms).await;
+    let first_kept = locate_distant(reader, now_ms).await;
     // A new leader may not know yet that a retention has become longer.
     if !handle.has_caught_up() {
         return;
@@ -76,16 +76,16 @@ fn applied_long_ago(segments: &[SegmentInfo]) -> Option<LogIndex> {
 /// A shard's first record to keep, by the shard and the retention for which it was looked up.
 type FirstKept = BTreeMap<(ShardId, u64), Offset>;
 
-/// Asks former homes for the first records to keep that are in their sealed extents.
-async fn locate_in_sealed(reader: &GroupReader, now_ms: u64) -> FirstKept {
+/// Looks up the first records to keep that are in sealed extents or in objects.
+async fn locate_distant(reader: &GroupReader, now_ms: u64) -> FirstKept {
     let (mut wanted, mut retentions) = (Vec::new(), BTreeMap::new());
-    for extent in reader.moved_in() {
+    for extent in reader.with_distant_records() {
         let oldest_kept = Position::Time(now_ms.saturating_sub(extent.shard.retention_ms));
-        wanted.extend(extent.sealed_at(oldest_kept).map(|sealed| (sealed.group, extent.shard.id, oldest_kept)));
+        wanted.extend(reader.distant_holder(&extent, oldest_kept));
         retentions.insert(extent.shard.id, extent.shard.retention_ms);
     }
     reader
-        .locate_all(wanted)
+        .estimate_all(wanted)
         .await
         .into_iter()
         .map(|(shard, found)| ((shard, retentions[&shard]), found.first))
@@ -95,12 +95,14 @@ async fn locate_in_sealed(reader: &GroupReader, now_ms: u64) -> FirstKept {
 /// What retention allows now.
 fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &FirstKept) -> Result<Trim, IndexError> {
     let group: GroupId = handle.id();
-    let (shards, applied) = handle.state(|g| {
+    let (shards, applied, last_eviction) = handle.state(|g| {
         let row = |shard: &Shard| {
             let oldest_kept_ms = now_ms.saturating_sub(shard.retention_ms);
-            // For a departed shard, its home decides. Within a sealed extent, only that extent's group knows the times.
+            // For a departed shard, its home decides. The index lacks the times in sealed extents and in objects.
             let is_kept_elsewhere =
-                g.sealed_extents(shard.id).last().is_some_and(|last| last.last_time_ms >= oldest_kept_ms);
+                g.sealed_extents(shard.id).last().is_some_and(|last| last.last_time_ms >= oldest_kept_ms)
+                    || g.may_have_evicted(shard.id, Position::Time(oldest_kept_ms))
+                        && !planted(Bug::TrimIgnoresObjects);
             let first_kept = if g.has_left(shard.id) {
                 Position::Offset(shard.trimmed)
             } else if is_kept_elsewhere {
@@ -115,7 +117,7 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
             (shard.id, shard.trimmed, shard.next, first_kept)
         };
         let shards: Vec<_> = g.stored_shards().map(row).collect();
-        (shards, g.applied().map(LogIndex))
+        (shards, g.applied().map(LogIndex), g.tier().last_eviction)
     });
     let mut trims = Vec::new();
     // The log may be removed up to the entry before the first one that still holds a readable record.
@@ -137,6 +139,10 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
         if let Some(entry) = first_kept {
             through = through.map(|t| t.min(entry.log_index.previous().unwrap_or_default()));
         }
+    }
+    // Records that were evicted meanwhile are missing from the index, and looked expired.
+    if handle.state(|g| g.tier().last_eviction) != last_eviction {
+        (through, trims) = (None, Vec::new());
     }
     Ok(Trim { at_ms: now_ms, through: through.map(|it| it.0), shards: trims })
 }

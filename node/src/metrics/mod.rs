@@ -20,6 +20,7 @@ pub mod requests;
 pub mod resources;
 pub mod shards;
 mod tables;
+pub mod tier;
 
 use std::fmt::Write;
 use std::sync::{Arc, Mutex};

@@ -48,6 +48,14 @@ pub const DISK_SIZE: &str = "braid_disk_size_bytes";
 pub const REPLICAS_DOWN: &str = "braid_replicas_down";
 pub const MEMORY_HELD: &str = "braid_memory_held_bytes";
 pub const MEMORY_LIMIT: &str = "braid_memory_limit_bytes";
+pub const OBJECT_REQUESTS: &str = "braid_object_store_requests_total";
+pub const OBJECT_ERRORS: &str = "braid_object_store_errors_total";
+pub const OBJECT_TRANSFERRED: &str = "braid_object_store_transferred_bytes_total";
+pub const OBJECT_LOST: &str = "braid_object_store_lost_total";
+pub const OBJECT_STORE_UP: &str = "braid_object_store_up";
+pub const OBJECT_UPLOAD_LAG: &str = "braid_object_store_upload_lag_seconds";
+pub const OBJECT_STORED: &str = "braid_object_store_stored_bytes";
+pub const OBJECT_CACHED: &str = "braid_object_store_cached_bytes";
 
 pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (BUILD_INFO, Kind::Gauge, NO_UNIT, "Always 1; the label says which version runs."),
@@ -121,4 +129,17 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (REPLICAS_DOWN, Kind::Gauge, NO_UNIT, "Replicas that should run on this node and do not."),
     (MEMORY_HELD, Kind::Gauge, Unit::Bytes, "Bytes held in memory, by part of memory_bytes."),
     (MEMORY_LIMIT, Kind::Gauge, Unit::Bytes, "The most that this part may hold."),
+    (
+        OBJECT_REQUESTS,
+        Kind::Counter,
+        NO_UNIT,
+        "Requests to the object store, by method, without the S3 client's retries.",
+    ),
+    (OBJECT_ERRORS, Kind::Counter, NO_UNIT, "Those that failed."),
+    (OBJECT_TRANSFERRED, Kind::Counter, Unit::Bytes, "Bytes of the others."),
+    (OBJECT_LOST, Kind::Counter, NO_UNIT, "Downloads that found an object missing or corrupt."),
+    (OBJECT_STORE_UP, Kind::Gauge, NO_UNIT, "1 if tiering is on and this node reaches the cluster's bucket, else 0."),
+    (OBJECT_UPLOAD_LAG, Kind::Gauge, Unit::Seconds, "For how long this node's uploads have been behind."),
+    (OBJECT_STORED, Kind::Gauge, Unit::Bytes, "Size of the objects of the Raft groups that this node leads."),
+    (OBJECT_CACHED, Kind::Gauge, Unit::Bytes, "Memory of downloaded blocks and indexes."),
 ];

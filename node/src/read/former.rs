@@ -9,15 +9,17 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
+use braid_stream::Level;
 use braid_stream::extent::SealedExtent;
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::Position;
 use braid_stream::slice::EncodedRecords;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
 use super::{Budget, Extent, Gathered, GroupReader, ReadError, cost};
 use crate::memory::Part;
+use crate::tier::lookup::Precision;
 
 /// The most that one request returns, but for a larger record. All such requests between two nodes share a connection.
 const PAGE_BYTES: u64 = 2 << 20;
@@ -39,6 +41,8 @@ pub enum FormerRequest {
         bytes: u64,
         time: Duration,
     },
+    /// Like `Locate`, but for evicted records perhaps some seconds too early, or not at all. From feature level 12 on.
+    Estimate(Vec<(ShardId, Position)>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -63,21 +67,33 @@ impl Extent {
 }
 
 impl GroupReader {
-    /// This group's shards that have sealed extents.
-    pub fn moved_in(&self) -> Vec<Extent> {
+    /// This group's shards whose oldest records are not in its log.
+    pub fn with_distant_records(&self) -> Vec<Extent> {
         self.group.state(|group| {
-            group.moved_in().map(|(shard, sealed)| Extent { shard: shard.clone(), sealed: sealed.to_vec() }).collect()
+            let evicted = group.tier().streams.keys().flat_map(|stream| group.shards_of(*stream));
+            let evicted = evicted
+                .filter(|shard| group.first_local(shard) > shard.trimmed && group.sealed_extents(shard.id).is_empty());
+            group.moved_in().map(|(shard, _)| shard).chain(evicted).map(|shard| Extent::new(group, shard)).collect()
         })
     }
 
-    /// Looks positions up with one request for each former home. Leaves out those whose group does not respond.
-    pub async fn locate_all(&self, wanted: Vec<(GroupId, ShardId, Position)>) -> Vec<(ShardId, Located)> {
+    /// The group to ask for a position that the record index can't find: a former home, or this one for its objects.
+    pub fn distant_holder(&self, extent: &Extent, position: Position) -> Option<(GroupId, ShardId, Position)> {
+        let own = || self.group.state(|group| group.may_have_evicted(extent.shard.id, position).then_some(group.id()));
+        Some((extent.sealed_at(position).map(|sealed| sealed.group).or_else(own)?, extent.shard.id, position))
+    }
+
+    /// Looks positions up with one request for each group, perhaps some seconds too early. Leaves out those that fail.
+    pub async fn estimate_all(&self, wanted: Vec<(GroupId, ShardId, Position)>) -> Vec<(ShardId, Located)> {
+        let is_known = self.group.state(|group| group.level() >= Level::TIERS);
+        let request = if is_known { FormerRequest::Estimate } else { FormerRequest::Locate };
         let mut by_group = BTreeMap::<GroupId, Vec<_>>::new();
         for (group, shard, position) in wanted {
             by_group.entry(group).or_default().push((shard, position));
         }
         let asked = by_group.into_iter().map(|(group, positions)| async move {
-            let found = self.locate(group, positions.clone()).await.unwrap_or_default();
+            let found =
+                self.ask_positions(group, positions.len(), request(positions.clone())).await.unwrap_or_default();
             positions.into_iter().zip(found).filter_map(|((shard, _), found)| Some((shard, found?)))
         });
         join_all(asked).await.into_iter().flatten().collect()
@@ -86,10 +102,19 @@ impl GroupReader {
     pub(super) async fn locate(
         &self,
         group: GroupId,
-        positions: Vec<(ShardId, Position)>,
+        shard: ShardId,
+        position: Position,
+    ) -> Result<Option<Located>, ReadError> {
+        Ok(self.ask_positions(group, 1, FormerRequest::Locate(vec![(shard, position)])).await?[0])
+    }
+
+    async fn ask_positions(
+        &self,
+        group: GroupId,
+        count: usize,
+        request: FormerRequest,
     ) -> Result<Vec<Option<Located>>, ReadError> {
-        let count = positions.len();
-        match (self.ask_former)(group, FormerRequest::Locate(positions)).await? {
+        match (self.ask_former)(group, request).await? {
             FormerReply::Located(found) if found.len() == count => Ok(found),
             _ => Err(unreadable(group)),
         }
@@ -147,9 +172,11 @@ impl GroupReader {
     pub async fn serve_home(&self, request: &FormerRequest, memory: &Part) -> Result<FormerReply, ReadError> {
         match *request {
             FormerRequest::Locate(ref positions) => {
-                let found = positions.iter().map(|&(shard, position)| self.locate_here(shard, position));
-                found.collect::<Result<_, _>>().map(FormerReply::Located)
+                let found =
+                    positions.iter().map(|&(shard, position)| self.locate_here(shard, position, Precision::Slice));
+                try_join_all(found).await.map(FormerReply::Located)
             }
+            FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),
             FormerRequest::Read { shard, from, end, records, bytes, time } => {
                 let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
                 let chunk = self.read_with(|| self.stored_extent(shard, from, end), from, budget).await?;
@@ -158,22 +185,14 @@ impl GroupReader {
         }
     }
 
-    fn locate_here(&self, shard: ShardId, position: Position) -> Result<Option<Located>, ReadError> {
-        let found = match position {
-            Position::Offset(offset) => self.index.scan(self.group.id(), shard, offset, 1)?.pop(),
-            Position::Time(ms) => self.index.seek_time(self.group.id(), shard, ms)?,
-        };
-        Ok(found.map(|entry| Located { first: entry.first, time_ms: entry.time_ms }))
-    }
-
     /// The shard as if it ended at `end`. Fails if retention has passed `from`: the home then knows where to continue.
     fn stored_extent(&self, id: ShardId, from: Offset, end: Offset) -> Result<Extent, ReadError> {
-        let stored = self.group.state(|group| group.stored_shard(id).cloned());
+        let (stored, evicted) = self.group.state(|group| (group.stored_shard(id).cloned(), group.tier().evicted(id)));
         let mut shard = stored
             .filter(|shard| shard.trimmed <= from && end <= shard.next)
             .ok_or_else(|| trimmed(self.group.id()))?;
         shard.next = end;
-        Ok(Extent { shard, sealed: Vec::new() })
+        Ok(Extent { shard, sealed: Vec::new(), evicted })
     }
 }
 

@@ -6,6 +6,7 @@
 //! Deliberately absent: read limits (`throttle`), finding the leader (`routing`), and copies: a record's bytes are
 //! slices of the log entry that contains it.
 
+mod cold;
 pub mod former;
 pub mod position;
 mod records;
@@ -20,6 +21,7 @@ use braid_log::{Entry, ReadError as LogError, SegmentSeq};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::batch::{BatchError, BatchView, Records, Slice};
 use braid_stream::extent::SealedExtent;
+use braid_stream::group::Group;
 use braid_stream::ids::{GroupId, NodeId, Offset, ShardId};
 use braid_stream::iterator::Position;
 use braid_stream::limits::{GET_BYTES_MAX, GET_RECORDS_MAX, Limits};
@@ -31,6 +33,8 @@ use crate::index::{IndexEntry, IndexError, RecordIndex};
 use crate::memory::{Held, Part};
 use crate::replication::{CatalogHandle, GroupHandle};
 use crate::sealing::{SealError, Sealing};
+use crate::tier::ObjectError;
+use crate::tier::leader::Tiering;
 use records::cost;
 pub use records::{Run, StoredRecord, StoredRecords};
 
@@ -85,6 +89,8 @@ pub enum ReadError {
         /// Whether they are corrupt there. Otherwise a later read may succeed.
         is_corrupt: bool,
     },
+    /// The object store did not return the records.
+    Object(ObjectError),
     /// The replica can't read now.
     Stopped {
         /// Why.
@@ -107,6 +113,7 @@ impl fmt::Display for ReadError {
             ReadError::Former { group, why, .. } => {
                 write!(f, "the shard's older records in Raft group {group} cannot be read: {why}")
             }
+            ReadError::Object(error) => error.fmt(f),
             ReadError::Stopped { why } => write!(f, "replica stopped: {why}"),
         }
     }
@@ -117,6 +124,12 @@ impl std::error::Error for ReadError {}
 impl From<WrongSequence> for ReadError {
     fn from(error: WrongSequence) -> ReadError {
         ReadError::WrongSequence(error)
+    }
+}
+
+impl From<ObjectError> for ReadError {
+    fn from(error: ObjectError) -> ReadError {
+        ReadError::Object(error)
     }
 }
 
@@ -201,9 +214,19 @@ pub struct Extent {
     pub shard: Shard,
     /// Where its records are that came before those in this group.
     pub sealed: Vec<SealedExtent>,
+    /// This group's records below this offset are only in the object store.
+    pub evicted: Offset,
 }
 
 impl Extent {
+    fn new(group: &Group, shard: &Shard) -> Extent {
+        Extent {
+            shard: shard.clone(),
+            sealed: group.sealed_extents(shard.id).to_vec(),
+            evicted: group.tier().evicted(shard.id),
+        }
+    }
+
     /// The first offset at or after `from` that is still readable.
     pub fn readable(&self, from: Offset) -> Offset {
         sometimes!(from < self.shard.trimmed, Mark::ReadFromTrimmed);
@@ -250,14 +273,14 @@ pub struct GroupReader {
     pub catalog: CatalogHandle,
     /// Reaches the groups that have sealed extents of this one's shards.
     pub ask_former: former::AskFormer,
+    /// `None`: the node has no object store.
+    pub tiering: Option<Arc<Tiering>>,
 }
 
 impl GroupReader {
     /// The applied state of `shard`.
     pub fn extent(&self, shard: ShardId) -> Result<Extent, ReadError> {
-        let found = self
-            .group
-            .state(|g| Some(Extent { shard: g.shard(shard)?.clone(), sealed: g.sealed_extents(shard).to_vec() }));
+        let found = self.group.state(|g| Some(Extent::new(g, g.shard(shard)?)));
         found.ok_or(ReadError::NoSuchShard(shard))
     }
 
@@ -281,11 +304,12 @@ impl GroupReader {
                 Ok(chunk) => return Ok(chunk),
                 Err(error) => error,
             };
-            // A trim may remove index entries and log while a read is in progress; that is not damage. Each round
-            // begins at a later offset than the last, so the loop ends.
-            extent = current()?;
+            // A trim or an eviction may remove index entries and log while a read is in progress; that is not damage.
+            // Each round enters the log at a later offset than the last, so the loop ends.
+            let evicted = std::mem::replace(&mut extent, current()?).evicted;
             sometimes!(extent.shard.trimmed > from, Mark::ReadOvertakenByTrim);
-            if extent.shard.trimmed > from {
+            let was_evicted = extent.evicted > evicted.max(from) && matches!(failed, ReadError::Damaged { .. });
+            if extent.shard.trimmed > from || was_evicted {
                 continue;
             }
             // Try once more: an error on the cable or in memory disappears, an error on the disk stays.
@@ -311,6 +335,9 @@ impl GroupReader {
         let mut gathered = Gathered::new(from, budget);
         if extent.sealed_at(Position::Offset(from)).is_some() {
             Box::pin(self.take_sealed(extent, &mut gathered)).await?;
+        }
+        if gathered.next < extent.evicted && !gathered.full() {
+            Box::pin(self.take_evicted(extent, &mut gathered)).await?;
         }
         while gathered.next < extent.shard.next && !gathered.full() {
             let entries = self.index.scan(self.group.id(), shard, gathered.next, gathered.missing().min(SCAN))?;

@@ -8,8 +8,10 @@ use braid_stream::ids::{Offset, ShardId};
 use braid_stream::iterator::{IteratorKind, Position};
 use braid_stream::sequence::SequenceNumber;
 
-use super::former::trimmed;
+use super::former::{Located, trimmed};
 use super::{GroupReader, ReadError};
+use crate::tier::ObjectError;
+use crate::tier::lookup::Precision;
 
 impl GroupReader {
     /// The offset at which an iterator of this `kind` begins now.
@@ -33,10 +35,10 @@ impl GroupReader {
             IteratorKind::AtTimestamp(ms) => {
                 let ms = if planted(Bug::TimestampSkipsEqual) { ms.saturating_add(1) } else { ms };
                 if let Some(sealed) = extent.sealed_at(Position::Time(ms)) {
-                    let found = self.locate(sealed.group, vec![(shard, Position::Time(ms))]).await?[0];
+                    let found = self.locate(sealed.group, shard, Position::Time(ms)).await?;
                     found.ok_or_else(|| trimmed(sealed.group))?.first.min(sealed.end)
                 } else {
-                    let found = self.index.seek_time(self.group.id(), shard, ms)?;
+                    let found = self.locate_here(shard, Position::Time(ms), Precision::Slice).await?;
                     found.map_or(it.next, |entry| entry.first.min(it.next))
                 }
             }
@@ -49,17 +51,23 @@ impl GroupReader {
     pub async fn number_before(&self, shard: ShardId, next: Offset) -> Result<Option<SequenceNumber>, ReadError> {
         let Some(last) = next.previous() else { return Ok(None) };
         let extent = self.extent(shard)?;
-        let time_ms = match extent.sealed_at(Position::Offset(last)).filter(|_| last >= extent.shard.trimmed) {
+        let position = Position::Offset(last);
+        let time_of = |found: Option<Located>| found.filter(|slice| slice.first <= last).map(|slice| slice.time_ms);
+        let time_ms = match extent.sealed_at(position) {
+            _ if last < extent.shard.trimmed => None,
             Some(sealed) if sealed.end == next => Some(sealed.last_time_ms),
-            Some(sealed) => {
-                let found = self.locate(sealed.group, vec![(shard, Position::Offset(last))]).await?[0];
-                found.filter(|slice| slice.first <= last).map(|slice| slice.time_ms)
-            }
-            None => self
-                .index
-                .seek(self.group.id(), shard, last)?
-                .filter(|entry| entry.holds(last))
-                .map(|entry| entry.time_ms),
+            Some(sealed) => time_of(self.locate(sealed.group, shard, position).await?),
+            // A reader at the tip does not depend on the object store.
+            None if next == extent.shard.next => Some(extent.shard.last_time_ms),
+            None => match self.locate_here(shard, position, Precision::Slice).await {
+                // Nor does one that begins in the log, or right after a lost object.
+                Err(ReadError::Object(error))
+                    if next >= extent.evicted || matches!(error, ObjectError::Lost { .. }) =>
+                {
+                    None
+                }
+                found => time_of(found?),
+            },
         };
         // A trimmed record's time is lost. The offset inside its sequence number is not, and only that matters here.
         Ok(Some(extent.shard.sequence_number(last, time_ms.unwrap_or(0))))

@@ -27,6 +27,7 @@ fn budget(records: usize, bytes: u64) -> Budget<'static> {
 fn extent(next: u64) -> Extent {
     Extent {
         sealed: Vec::new(),
+        evicted: Offset::ZERO,
         shard: Shard {
             id: shard(0),
             range: HashRange::FULL,

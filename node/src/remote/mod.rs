@@ -9,7 +9,6 @@ mod coalesce;
 mod legacy;
 mod legacy_catalog;
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,8 +33,8 @@ use tonic::{Request, Response, Status};
 
 use crate::call::{
     BalancerView, Begun, CoordinatorCall, CoordinatorReply, Error, Events, ExtentCall, ExtentReply, Fetch, Fetched,
-    GroupCall, GroupReply, LogCopy, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads, SlotCall, SlotReply,
-    StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
+    GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
+    SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
 use crate::peer::{Dialer, Lane, LinkError, Links};
 use crate::replication::CatalogHandle;
@@ -290,12 +289,12 @@ impl Remote {
     pub async fn read_log(
         &self,
         group: GroupId,
-        range: Range<LogIndex>,
-        with_state: bool,
+        request: &LogRequest,
         deadline: Instant,
     ) -> Result<LogCopy, CallError> {
+        let &LogRequest { ref range, with_state, with_objects } = request;
         let (from_index, to_index) = (range.start.0, range.end.0);
-        let message = v1::ReadLogRequest { group: group.0, from_index, to_index, with_state };
+        let message = v1::ReadLogRequest { group: group.0, from_index, to_index, with_state, with_objects };
         Ok(copies::from_log(self.call(message, Some(deadline), rpc!(read_log)).await?)?)
     }
 
@@ -397,6 +396,15 @@ pub async fn ask_extents(
     let lane =
         if matches!(request, ExtentCall::Former(_) | ExtentCall::Horizons(_)) { Lane::Reads } else { Lane::Control };
     ask_repeatable(catalog, (leader, group), (lane, Kind::Extents), request, deadline).await
+}
+
+/// Asks a node for the object store's marker, or why it can't read it.
+pub async fn ask_marker(
+    catalog: &CatalogHandle,
+    node: NodeId,
+    deadline: Instant,
+) -> Result<Result<Vec<u8>, String>, CallError> {
+    ask_repeatable(catalog, (node, GroupId::CATALOG), (Lane::Reads, Kind::Marker), &(), deadline).await
 }
 
 /// Asks a group's leader about its slots.

@@ -23,6 +23,7 @@ use braid_stream::device_store::IndexUpdate;
 use braid_stream::extent::ExtentsChanged;
 use braid_stream::group::{Applied, Trimmed};
 use braid_stream::ids::{GroupId, NodeId, Offset};
+use braid_stream::tier::TierChanged;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
@@ -204,7 +205,7 @@ impl Machine {
                 _,
                 Applied::Tables(_) | Applied::ProducerOpened(_) | Applied::ConsumerGroup(_) | Applied::Incarnation(_),
             ) => {}
-            (_, Applied::Migration(_) | Applied::DeviceStore(_) | Applied::SlotElsewhere) => {}
+            (_, Applied::Migration(_) | Applied::DeviceStore(_) | Applied::SlotElsewhere | Applied::Tier(_)) => {}
             // Refused: nothing has changed.
             (_, Applied::Sealed(_) | Applied::Trimmed(_)) => {}
         }
@@ -216,7 +217,7 @@ impl Machine {
         self.replica.index.put(self.replica.group, &IndexEntry::of_append(entry, appended).collect::<Vec<_>>())
     }
 
-    /// Removes the records that the command dropped from the index. A shard is cleared when it is opened: if this
+    /// Removes the records that the command dropped or evicted from the index. A shard is cleared when it is opened: if this
     /// replica lost the end of its log, the index may hold entries of another history.
     fn update_index(&self, applied: &Applied) -> Result<(), IndexError> {
         let group = self.replica.group;
@@ -228,7 +229,9 @@ impl Machine {
             Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => {
                 arrived.iter().try_for_each(|(shard, end)| records.truncate_from(group, *shard, *end))
             }
-            Applied::Trimmed(Ok(Trimmed { shards, .. })) | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards))) => {
+            Applied::Trimmed(Ok(Trimmed { shards, .. }))
+            | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
+            | Applied::Tier(Ok(TierChanged::Evicted(shards))) => {
                 shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below))
             }
             _ => Ok(()),

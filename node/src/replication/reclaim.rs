@@ -1,7 +1,7 @@
 //! Gives the disk space of unreadable records back before their whole segment can go.
 //!
 //! ```text
-//!  the log   │ ██░░██ │ ░░█░░░ │ ██████ │ …        █ still readable   ░ deleted, or past its retention
+//!  the log   │ ██░░██ │ ░░█░░░ │ ██████ │ …        █ still readable   ░ deleted, evicted, or past its retention
 //!                          └▶ mostly useless: written anew, with a hole for each ░
 //! ```
 //!
@@ -138,6 +138,7 @@ impl Reclaim {
             let first = retentions.next();
             let is_mixed = retentions.any(|it| Some(it) != first)
                 || group.has_lost_shards()
+                || group.tier().last_eviction.is_some()
                 || group.device_store().floor().is_some();
             if !is_mixed && seen.ended.is_some() {
                 return None;
@@ -145,7 +146,7 @@ impl Reclaim {
             if seen.last.is_none() {
                 seen.began = group.applied();
             }
-            Some(group.stored_shards().map(|shard| (shard.id, shard.trimmed)).collect())
+            Some(group.stored_shards().map(|shard| (shard.id, group.first_local(shard))).collect())
         })
     }
 
@@ -175,6 +176,9 @@ impl Reclaim {
         readable: &Readable,
     ) -> Result<u64, Failure> {
         let log = &self.replica.log;
+        if self.is_trimmed(segment) {
+            return Ok(0);
+        }
         let before = match known.take().filter(|it| it.0 == segment.seq) {
             Some((_, state)) => Some(state),
             None => self.state_before(segment).await?,
@@ -192,6 +196,13 @@ impl Reclaim {
         let freed = log.hollow(segment.seq, &unread).await?;
         self.seen.lock().expect("no panic while locked").tried.insert(segment.seq, useless);
         Ok(freed)
+    }
+
+    /// Whether the next purge frees all of the segment.
+    fn is_trimmed(&self, segment: &SegmentInfo) -> bool {
+        self.replica.with_state(
+            |state| matches!(state, State::Data(group) if group.trimmed_through().map(LogIndex) >= segment.last_index),
+        )
     }
 
     /// The group's state just before the segment's first entry, if there is a checkpoint of it.

@@ -98,6 +98,7 @@ impl Service {
             return;
         }
         let new = NewStream {
+            local_retention_ms: None,
             name,
             shards: 1,
             retention_ms,

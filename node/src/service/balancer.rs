@@ -118,7 +118,8 @@ impl Service {
         let (pinned, is_empty) = group.state(|state| {
             loads.retain(|(shard, load)| *load > 0 && state.shard(*shard).is_some());
             let pinned = state.moved_in().filter(|(_, sealed)| sealed.len() >= SEALED_EXTENTS_MAX);
-            (pinned.map(|(shard, _)| shard.id).collect(), state.stored_shards().next().is_none())
+            let is_empty = state.stored_shards().next().is_none() && state.tier().ids().next().is_none();
+            (pinned.map(|(shard, _)| shard.id).collect(), is_empty)
         });
         loads.sort_unstable_by_key(|&(shard, load)| (Reverse(load), shard));
         let total = loads.iter().map(|(_, load)| load).sum();

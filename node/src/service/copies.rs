@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Service;
 use super::leader::{Effect, Leader};
-use crate::call::{Call, CatalogCopy, Error, LogCopy, Reason};
+use crate::call::{Call, CatalogCopy, Error, LogCopy, LogRequest, Reason};
 use crate::remote::CallError;
 use crate::replication::GroupHandle;
 use crate::routing::RouteError;
@@ -36,45 +36,32 @@ impl Service {
         Ok(copy)
     }
 
-    /// The entries of `range` in a data group's log, or as many of them as fit into an answer.
-    pub async fn read_log(
-        &self,
-        call: &Call,
-        group: GroupId,
-        range: Range<LogIndex>,
-        with_state: bool,
-    ) -> Result<LogCopy, Error> {
+    /// The requested entries of a data group's log, or as many of them as fit into an answer.
+    pub async fn read_log(&self, call: &Call, group: GroupId, request: &LogRequest) -> Result<LogCopy, Error> {
         if !self.router.catalog()?.state(|c| c.groups().contains_key(&group)) {
             return Err(Error::new(Reason::GroupNotFound, format!("there is no data group {group}")));
         }
-        let there = |leader: Leader| {
-            let range = range.clone();
-            async move {
-                let copy = leader.remote.read_log(group, range, with_state, call.deadline).await?;
-                self.hold(&call.unread, copy.size()).map_err(CallError::Refused)?;
-                Ok(copy)
-            }
+        let there = |leader: Leader| async move {
+            let copy = leader.remote.read_log(group, request, call.deadline).await?;
+            self.hold(&call.unread, copy.size()).map_err(CallError::Refused)?;
+            Ok(copy)
         };
-        self.at_leader(group, Effect::Reads, call, || self.copy_log(call, group, range.clone(), with_state), there)
-            .await
+        self.at_leader(group, Effect::Reads, call, || self.copy_log(call, group, request), there).await
     }
 
     /// Runs on the group's leader.
-    async fn copy_log(
-        &self,
-        call: &Call,
-        group: GroupId,
-        range: Range<LogIndex>,
-        with_state: bool,
-    ) -> Result<LogCopy, Error> {
+    async fn copy_log(&self, call: &Call, group: GroupId, request: &LogRequest) -> Result<LogCopy, Error> {
+        let &LogRequest { ref range, with_state, with_objects } = request;
         let here = self.router.group(group)?;
         let failed = |error| Error::of_proposal(group, error, self.router.leader_address(group));
         let confirmed = match planted(Bug::CutOnBelief) {
             true => *here.replica().applied().borrow(),
             false => here.ensure_linearizable().await.map_err(failed)?,
         };
-        let (applied, store_floor) =
-            here.state(|state| (state.applied().map_or(confirmed, LogIndex), state.device_store().floor()));
+        let (applied, store_floor, objects) = here.state(|state| {
+            let objects = if with_objects == Some(true) { state.tier().encode().into() } else { Bytes::new() };
+            (state.applied().map_or(confirmed, LogIndex), state.device_store().floor(), objects)
+        });
         let start = if with_state { here.start().await.map_err(|e| damaged(group, &e))? } else { None };
         let log = here.replica().log();
         let committed = log.id_at(applied).ok_or(RouteError::NoLeader(group))?;
@@ -82,8 +69,20 @@ impl Service {
         let range = range.start..range.end.min(applied.next());
         let is_there = range.start < range.end && trimmed.is_none_or(|it| it.index < range.start);
         let entries = if is_there { read(&here, range).await.map_err(|e| damaged(group, &e))? } else { Bytes::new() };
-        let copy =
-            LogCopy { committed, trimmed, state: start.map(|it| it.1).unwrap_or_default(), entries, store_floor };
+        if with_objects.is_none() && here.state(|state| state.tier().last_eviction.is_some()) {
+            let why = format!(
+                "Raft group {group} has records in the object store, which this client would leave out: upgrade it"
+            );
+            return Err(Error::new(Reason::NotPossible, why));
+        }
+        let copy = LogCopy {
+            committed,
+            trimmed,
+            state: start.map(|it| it.1).unwrap_or_default(),
+            entries,
+            store_floor,
+            objects,
+        };
         self.hold(&call.unread, copy.size())?;
         Ok(copy)
     }

@@ -297,6 +297,7 @@ impl Service {
             sealing: self.sealing.clone(),
             catalog: self.router.catalog()?,
             ask_former: self.ask_former(),
+            tiering: self.tiering.clone(),
         })
     }
 

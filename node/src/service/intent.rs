@@ -261,7 +261,7 @@ fn to_update(name: &StreamName, current: Option<&Stream>, change: &StreamChange)
         actions.extend(changes_rates.then_some(UPDATE));
         actions.extend((before.record_bytes_max != after.record_bytes_max || !changes_rates).then_some(RECORD_SIZE));
     }
-    if change.autoscale.is_some() || actions.is_empty() {
+    if change.autoscale.is_some() || change.local_retention_ms.is_some() || actions.is_empty() {
         actions.push(UPDATE);
     }
     let stream = || Target::Stream(name.clone());

@@ -8,6 +8,7 @@
 //!                       ├─ on_terms, producers: records that their producer numbers
 //!                       ├─ shard_moves, sealed_extents, following: shards that change their group
 //!                       ├─ balancer, healing: what the catalog's leader decides by itself
+//!                       ├─ storage, tiering: records in the object store
 //!                       ├─ groups: who reads which shard, for consumer groups
 //!                       ├─ resources: deliveries and triggers, and what workers are to run
 //!                       ├─ intent, authorization, revocation: whether the caller may
@@ -60,8 +61,10 @@ mod seats;
 mod shard_moves;
 mod shedding;
 mod slices;
+mod storage;
 mod streams;
 mod tables;
+mod tiering;
 mod upgrade;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +96,8 @@ use crate::replication::{CatalogHandle, Groups};
 use crate::routing::Router;
 use crate::sealing::Sealing;
 use crate::throttle::ThrottleTable;
+use crate::tier::ObjectError;
+use crate::tier::leader::Tiering;
 
 use admission::Gifts;
 pub use attributes::{AccountUse, Carried, Changed};
@@ -131,6 +136,10 @@ pub struct Shared {
     throttle: ThrottleTable,
     shedder: Shedder,
     index: Arc<dyn RecordIndex>,
+    /// `None`: it has no object store.
+    tiering: Option<Arc<Tiering>>,
+    /// Why it could not write the object store's marker.
+    marker_error: Mutex<Option<ObjectError>>,
     clock: NodeClock,
     space: DiskSpace,
     memory: Memory,
@@ -189,7 +198,7 @@ impl Service {
     pub fn new(
         config: &NodeConfig,
         membership: Arc<Membership>,
-        index: Arc<dyn RecordIndex>,
+        (index, tiering): (Arc<dyn RecordIndex>, Option<Arc<Tiering>>),
         clock: NodeClock,
         metrics: Arc<NodeMetrics>,
         dialer: Dialer,
@@ -205,6 +214,8 @@ impl Service {
             throttle: ThrottleTable::new(config.throttle, metrics.clone()),
             shedder: Shedder::default(),
             index,
+            tiering,
+            marker_error: Mutex::default(),
             clock,
             space: {
                 let ballast = (config.index == IndexKind::RocksDb).then(|| Ballast::of(&config.data_dir));

@@ -17,6 +17,7 @@ use std::time::Duration;
 use braid_env::task;
 use braid_env::time::{self, Instant};
 use braid_stream::ids::{GroupId, Offset, ShardId};
+use braid_stream::iterator::Position;
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
 use futures_util::future::join_all;
@@ -229,7 +230,7 @@ impl Service {
         Some(ShardContents {
             shard: index,
             records,
-            bytes: bytes_of(&shard, records),
+            bytes: shard.estimate_bytes(records),
             oldest_ms: self.arrival(&group, &shard, shard.trimmed),
             readers: self.lags(&group, &shard),
         })
@@ -260,7 +261,7 @@ impl Service {
                 reader,
                 silent: place.silence(),
                 unread_records,
-                unread_bytes: bytes_of(shard, unread_records),
+                unread_bytes: shard.estimate_bytes(unread_records),
                 behind: Duration::from_millis(oldest_ms.map_or(0, |ms| now_ms.saturating_sub(ms))),
                 lost_in: lost_in.map(Duration::from_millis),
                 // Who has read nothing yet may have come after what was trimmed.
@@ -279,6 +280,11 @@ impl Service {
             group.state(|state| state.sealed_extents(shard.id).iter().copied().find(|sealed| sealed.end > offset))
         {
             return Some(self.arrivals.near(group.id(), shard.id, offset).unwrap_or(sealed.last_time_ms));
+        }
+        let evicted_ms =
+            group.state(|state| state.tier().evicted_ms(shard.id.stream).filter(|_| offset < state.first_local(shard)));
+        if evicted_ms.is_some() {
+            return self.arrivals.near(group.id(), shard.id, offset).or(evicted_ms);
         }
         let found = self.index.scan(group.id(), shard.id, offset, 1).ok()?;
         found.first().map(|entry| entry.time_ms)
@@ -343,11 +349,15 @@ impl Service {
     }
 
     /// The offset of the first record that arrived at this time or later, or will. `None` if the shard is not here.
-    /// Within a sealed extent, it is that extent's beginning: the lag shown is then too high, until the first commit.
+    /// Within a sealed extent or the objects, it is their beginning: the lag shown is then too high, until the first commit.
     fn first_since(&self, group: GroupId, shard: ShardId, ms: u64) -> Option<Offset> {
-        let extent = self.reader(group).ok()?.extent(shard).ok()?;
+        let reader = self.reader(group).ok()?;
+        let extent = reader.extent(shard).ok()?;
         if let Some(nth) = extent.sealed.iter().position(|sealed| sealed.last_time_ms >= ms) {
             return Some(extent.sealed[..nth].last().map_or(extent.shard.trimmed, |before| before.end));
+        }
+        if reader.distant_holder(&extent, Position::Time(ms)).is_some() {
+            return Some(extent.sealed.last().map_or(extent.shard.trimmed, |sealed| sealed.end));
         }
         let found = self.index.seek_time(group, shard, ms).ok()?;
         Some(found.map_or(extent.shard.next, |it| it.first))
@@ -361,12 +371,6 @@ fn unread(lag: ReaderLag) -> Unread {
     };
     let age_ms = u64::try_from(lag.behind.as_millis()).unwrap_or(u64::MAX);
     Unread { registered, name, records: lag.unread_records, age_ms }
-}
-
-/// About how many bytes `records` of a shard have, by the average of all that it ever had.
-fn bytes_of(shard: &Shard, records: u64) -> u64 {
-    let bytes = u128::from(shard.bytes) * u128::from(records) / u128::from(shard.next.0.max(1));
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use crate::replication::{CatalogHandle, GroupHandle};
 /// How long another group may take to respond: an election, and a read.
 const RESPONSE: Duration = Duration::from_secs(4);
 
-/// When the records in sealed extents arrived at which readers are, or with which their shards begin; by home. Only for showing lags.
+/// When the records in sealed extents or objects arrived at which readers are, or with which their shards begin; by home. Only for showing lags.
 #[derive(Default)]
 pub struct Arrivals(Mutex<BTreeMap<GroupId, ArrivalTimes>>);
 
@@ -135,19 +135,18 @@ impl Service {
         self.change_extents(group, ExtentCommand::Trim { revision, horizons }).await.map(drop)
     }
 
-    /// As a group's leader: asks former homes for the arrival times that show how far readers are behind.
+    /// As a group's leader: looks up the arrival times that show how far readers are behind.
     pub async fn learn_arrivals(&self, group: GroupId) {
         let Ok(reader) = self.reader(group) else { return };
         let mut wanted = Vec::new();
-        for extent in reader.moved_in() {
+        for extent in reader.with_distant_records() {
             let (shard, trimmed) = (extent.shard.id, extent.shard.trimmed);
             for offset in self.readers.offsets(shard).into_iter().filter(|offset| *offset > trimmed).chain([trimmed]) {
-                let position = Position::Offset(offset);
-                wanted.extend(extent.sealed_at(position).map(|sealed| (sealed.group, shard, position)));
+                wanted.extend(reader.distant_holder(&extent, Position::Offset(offset)));
             }
         }
         let times =
-            reader.locate_all(wanted).await.into_iter().map(|(shard, found)| ((shard, found.first), found.time_ms));
+            reader.estimate_all(wanted).await.into_iter().map(|(shard, found)| ((shard, found.first), found.time_ms));
         self.arrivals.0.lock().expect("no panic while locked").insert(group, times.collect());
     }
 }

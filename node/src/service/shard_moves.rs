@@ -139,6 +139,15 @@ impl Service {
                     .collect()
             }))),
             ExtentCall::Load => Ok(ExtentReply::Load(self.measure_group(group))),
+            ExtentCall::Storage(only) => self
+                .measure_storage(group, *only)
+                .await
+                .map(ExtentReply::Storage)
+                .map_err(|error| self.read_failed(id, &error)),
+            ExtentCall::ShortOfSpace => {
+                self.tier_leader(id).inspect(|leader| leader.note_short_of_space());
+                Ok(ExtentReply::Done)
+            }
         }
     }
 

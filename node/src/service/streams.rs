@@ -11,7 +11,7 @@ use braid_env::time::Instant;
 use braid_probe::{Bug, planted};
 use braid_stream::Level;
 use braid_stream::autoscale::Bounds;
-use braid_stream::catalog::{CatalogError, Quota, StreamError, StreamMode};
+use braid_stream::catalog::{CatalogError, Quota, StorageChange, StreamError, StreamMode};
 use braid_stream::catalog_command::{
     AttributeChange, CatalogCommand, ChangeAttributes, CreateStream, CreateTaggedStream, DeleteStream, PatchStream,
     SetAutoscale, SetSettings, UpdateStream,
@@ -36,6 +36,8 @@ pub struct NewStream {
     pub shards: u32,
     /// `None`: the cluster's default.
     pub retention_ms: Option<u64>,
+    /// `None`: the nodes' default.
+    pub local_retention_ms: Option<u64>,
     /// Who changes the number of shards: the client or the cluster.
     pub mode: StreamMode,
     /// The limits that differ from the defaults.
@@ -49,6 +51,7 @@ pub struct NewStream {
 pub struct StreamChange {
     /// How long records are kept.
     pub retention_ms: Option<u64>,
+    pub local_retention_ms: Option<u64>,
     pub limits: Option<LimitOverrides>,
     /// Whether a limit that `limits` lacks stays as it is. If not, it returns to its default.
     pub keeps_other_limits: bool,
@@ -106,11 +109,18 @@ impl Service {
     /// Creates a stream. Its groups open its shards afterwards.
     pub async fn create_stream(&self, call: &Call, it: NewStream) -> Result<(), Error> {
         let at_ms = self.clock.now_ms();
-        let NewStream { name, shards, retention_ms, mode, limits, tags } = it;
+        let NewStream { name, shards, retention_ms, local_retention_ms, mode, limits, tags } = it;
         check_limits(&limits)?;
         self.check_region(call, &name).boxed().await?;
         let retention_ms = retention_ms.unwrap_or(self.default_retention_ms);
         let create = CreateStream { at_ms, name: name.clone(), shards, retention_ms, mode, limits };
+        if let Some(local_retention_ms) = local_retention_ms {
+            let create = CreateTaggedStream { create, tags };
+            return self
+                .set_local_retention(call, StorageChange::CreateStream { create, local_retention_ms })
+                .boxed()
+                .await;
+        }
         if tags.is_empty() {
             return self.at_catalog(call, CatalogCommand::CreateStream(create)).await;
         }
@@ -147,7 +157,7 @@ impl Service {
 
     /// Changes a stream's settings.
     pub async fn update_stream(&self, call: &Call, name: &StreamName, change: StreamChange) -> Result<(), Error> {
-        let StreamChange { retention_ms, mut limits, keeps_other_limits, autoscale } = change;
+        let StreamChange { retention_ms, local_retention_ms, mut limits, keeps_other_limits, autoscale } = change;
         limits.iter().try_for_each(check_limits)?;
         let found = self.stream(call, name, Freshness::Fresh).await?;
         let is_shorter = retention_ms.is_some_and(|ms| ms < found.stream.retention_ms);
@@ -158,6 +168,11 @@ impl Service {
         }
         let stream = found.stream.id;
         let autoscale = autoscale.map(|bounds| SetAutoscale { stream, bounds });
+        if let Some(local_retention_ms) = local_retention_ms {
+            let patch = PatchStream { settings: SetSettings { stream, retention_ms, limits }, autoscale };
+            let update = StorageChange::UpdateStream { patch, resets_limits: !keeps_other_limits, local_retention_ms };
+            return self.set_local_retention(call, update).boxed().await;
+        }
         if keeps_other_limits {
             if self.level()? >= Level::FENCING {
                 let settings = SetSettings { stream, retention_ms, limits };

@@ -21,6 +21,7 @@ pub fn to_log(it: LogCopy) -> v1::ReadLogResponse {
         state: it.state,
         entries: it.entries,
         store_floor: it.store_floor,
+        objects: it.objects,
     }
 }
 
@@ -33,6 +34,7 @@ pub fn from_log(it: v1::ReadLogResponse) -> Result<LogCopy, Error> {
         state: it.state,
         entries: it.entries,
         store_floor: it.store_floor,
+        objects: it.objects,
     })
 }
 

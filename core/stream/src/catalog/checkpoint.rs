@@ -22,6 +22,7 @@ use super::quotas::Quotas;
 use super::replicas::Replicas;
 use super::resources::Resources;
 use super::scaling::Scaling;
+use super::storage::Storage;
 use super::stream::Stream;
 use super::stream_keys::StreamKeys;
 use super::streams::{Former, Streams};
@@ -60,7 +61,8 @@ const PACKING: u8 = 13;
 const SHARD_MOVES: u8 = 14;
 const TOPOLOGY: u8 = 15;
 const HOMES: u8 = 16;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=HOMES;
+const STORAGE: u8 = 17;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=STORAGE;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -85,6 +87,7 @@ impl Catalog {
         sections::write(&mut out, SHARD_MOVES, &self.shard_moves);
         sections::write(&mut out, TOPOLOGY, &self.topology);
         sections::write(&mut out, HOMES, &self.homes);
+        sections::write(&mut out, STORAGE, &self.storage);
         Bytes::from(out)
     }
 
@@ -121,6 +124,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         shard_moves: found.read(SHARD_MOVES)?,
         topology: found.read(TOPOLOGY)?,
         homes: found.read(HOMES)?,
+        storage: found.read(STORAGE)?,
     })
 }
 
@@ -163,6 +167,7 @@ impl Flat {
         assert!(packing == Packing::default(), "streams are spread before level 9");
         assert!(shard_moves.is_empty() && topology == Topology::default(), "shards and groups stay before level 10");
         assert!(homes == Homes::default(), "slots stay before level 11");
+        assert!(it.storage == Storage::default(), "records stay local before level 12");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -229,6 +234,7 @@ impl Flat {
             shard_moves: BTreeMap::new(),
             topology: Topology::default(),
             homes: Homes::default(),
+            storage: Storage::default(),
         }
     }
 }

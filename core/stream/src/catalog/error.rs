@@ -222,6 +222,10 @@ pub enum GroupError {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StreamError {
+    LocalRetention {
+        local_ms: u64,
+        retention_ms: u64,
+    },
     Exists {
         name: StreamName,
         stream: StreamId,
@@ -296,10 +300,16 @@ impl fmt::Display for StreamError {
             StreamError::Shards { shards } => {
                 write!(f, "stream of {shards} shards: 1 to {SHARDS_PER_STREAM_MAX} are allowed")
             }
+            StreamError::LocalRetention { local_ms, retention_ms } => write!(
+                f,
+                "a local retention of {} is longer than the retention, {}",
+                Span(*local_ms),
+                Span(*retention_ms)
+            ),
             StreamError::Retention { retention_ms, min, max } => {
                 write!(
                     f,
-                    "retention of {} is not allowed: {} to {}, the retention_ceiling_hours with which the cluster began",
+                    "retention of {} is not allowed: {} to {}, the cluster's retention_ceiling_hours",
                     Span(*retention_ms),
                     Span(*min),
                     Span(*max)

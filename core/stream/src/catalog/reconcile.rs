@@ -285,10 +285,7 @@ impl Reconciler<'_> {
     }
 
     fn held(&self, stream: StreamId) -> impl Iterator<Item = (GroupId, &Shard)> {
-        self.groups.values().flat_map(move |group| {
-            let departed = group.departed().map(|moved| &moved.shard).filter(move |shard| shard.id.stream == stream);
-            group.shards_of(stream).chain(departed).map(|shard| (group.id(), shard))
-        })
+        self.groups.values().flat_map(move |group| group.stored_shards_of(stream).map(|shard| (group.id(), shard)))
     }
 
     fn seal(&mut self, group: GroupId, shard: ShardId, children: Vec<u32>) -> Result<Sealed, ReconcileError> {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{Cluster, Members, Node, Settings};
 use super::replicas::Replicas;
+use super::storage::Storage;
 use super::{Catalog, CatalogError, GroupError, Stream};
 use crate::command::SetSettings;
 use crate::ids::{ClusterId, GroupId, NodeId, Zone};
@@ -78,6 +79,8 @@ impl Catalog {
             shard_moves: self.shard_moves,
             topology: self.topology.restored(),
             homes: self.homes,
+            // The new nodes have yet to show that they share an object store.
+            storage: Storage { is_tiered: false, ..self.storage },
         })
     }
 

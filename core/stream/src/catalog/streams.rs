@@ -189,6 +189,7 @@ impl Catalog {
         self.shard_moves.remove(&id);
         self.changes.autoscale.remove(&id);
         self.attributes.streams.remove(&id);
+        self.storage.local_retention_ms.remove(&id);
         self.stream_keys.0.remove(&id);
         self.only_producers.set(id, None);
         if planted(Bug::StreamIdReused) && id.0 + 1 == self.streams.next {

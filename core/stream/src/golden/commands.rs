@@ -28,7 +28,7 @@ fn catalog_commands() {
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
-        ChangeTopology
+        ChangeTopology ChangeStorage
     };
     let mut encodings = Encodings::new();
     for (name, command) in commands {
@@ -43,7 +43,7 @@ fn catalog_commands() {
 fn data_group_commands() {
     let mut commands = command_samples! { GroupCommand:
         OpenShards DropStream SealShard Trim SetSettings ForgetShards SetLevel Tables OpenProducer ConsumerGroup Extents
-        Migration DeviceStore
+        Migration DeviceStore Tier
     };
     commands.extend(short_forms().into_iter().chain(appends()).map(|(name, command)| (name.to_owned(), command)));
     let mut encodings = Encodings::new();

@@ -79,6 +79,10 @@ pub enum Violation {
     BrokenChain {
         shard: ShardId,
     },
+    /// A stream's objects or watermarks are out of order, or an object is also garbage.
+    BrokenTier {
+        stream: StreamId,
+    },
     /// A shard has moved to another group, and is still this one's.
     LeftAndStayed {
         shard: ShardId,
@@ -93,6 +97,7 @@ impl Group {
         self.shards.check(self.head.last_time_ms, &mut found);
         self.check_extents(&mut found);
         self.check_slots(&mut found);
+        self.check_tier(&mut found);
         self.gone.check(&self.shards, &mut found);
         self.settings.check(&self.gone, &mut found);
         self.producers.check(&self.shards, &mut found);
@@ -144,6 +149,7 @@ impl fmt::Display for Violation {
             }
             Violation::BrokenChain { shard } => write!(f, "the sealed extents of shard {shard} don't fit it"),
             Violation::LeftAndStayed { shard } => write!(f, "shard {shard} has left, and is still here"),
+            Violation::BrokenTier { stream } => write!(f, "the objects of stream {stream} don't fit together"),
             Violation::StraySlot(slot) => write!(f, "slot {slot} has state here, and another home"),
             Violation::Table(why) | Violation::Producers(why) | Violation::Consumers(why) => f.write_str(why),
         }

@@ -50,7 +50,8 @@ const DEVICE_TOKENS: u8 = 14;
 const EXTENTS: u8 = 15;
 const SLOTS: u8 = 16;
 const DEVICE_STORE: u8 = 17;
-const TAGS: RangeInclusive<u8> = HEAD..=DEVICE_STORE;
+const TIER: u8 = 18;
+const TAGS: RangeInclusive<u8> = HEAD..=TIER;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -80,6 +81,7 @@ impl Group {
             extents,
             slots,
             device_store,
+            tier,
         } = self;
         if head.level < Level::SECTIONS {
             let flat = (
@@ -112,6 +114,7 @@ impl Group {
         sections::write(&mut out, EXTENTS, extents);
         sections::write(&mut out, SLOTS, slots);
         sections::write(&mut out, DEVICE_STORE, device_store);
+        sections::write(&mut out, TIER, tier);
         Bytes::from(out)
     }
 
@@ -162,6 +165,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         extents: found.read(EXTENTS)?,
         slots: found.read(SLOTS)?,
         device_store: found.read(DEVICE_STORE)?,
+        tier: found.read(TIER)?,
     })
 }
 

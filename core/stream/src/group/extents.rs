@@ -84,6 +84,12 @@ impl Group {
         self.shards().chain(self.departed().map(|moved| &moved.shard))
     }
 
+    /// The [stored shards](Group::stored_shards) of one stream.
+    pub fn stored_shards_of(&self, stream: StreamId) -> impl Iterator<Item = &Shard> {
+        let departed = self.extents.departed.range(ShardId { stream, index: 0 }..=ShardId { stream, index: u32::MAX });
+        self.shards_of(stream).chain(departed.map(|(_, moved)| &moved.shard))
+    }
+
     /// One of the [stored shards](Group::stored_shards).
     pub fn stored_shard(&self, id: ShardId) -> Option<&Shard> {
         self.shard(id).or_else(|| self.extents.departed.get(&id).map(|moved| &moved.shard))

@@ -614,6 +614,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::BrokenChain { .. } => 15,
         Violation::LeftAndStayed { .. } => 16,
         Violation::StraySlot(_) => 17,
+        Violation::BrokenTier { .. } => 18,
     }
 }
 
@@ -622,7 +623,8 @@ fn every_rule_can_be_seen_broken() {
     fn shard(group: &mut Group, stream: u32, index: u32) -> &mut Shard {
         group.shards.by_id.get_mut(&shard_id(stream, index)).unwrap()
     }
-    let corruptions: [fn(&mut Group); 19] = [
+    let corruptions: [fn(&mut Group); 20] = [
+        |g| g.tier.streams.entry(StreamId(1)).or_default().objects = vec![Default::default(); 2],
         |g| {
             let (name, change) =
                 (ConsumerName::parse("c").unwrap(), Change::Create { at_ms: 0, start: Start::Horizon });
@@ -680,7 +682,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=17).collect());
+    assert_eq!(seen, (0..=18).collect());
 }
 
 /// A slice whose producer numbers its only record, and one without terms.

@@ -46,6 +46,7 @@ impl KinesisCall<'_> {
         };
         let record_bytes_max = input.integer("MaxRecordSizeInKiB").map(|kib| kib as u64 * KIB);
         Ok(NewStream {
+            local_retention_ms: None,
             name: stream.name,
             shards: u32::try_from(shards).unwrap_or(u32::MAX),
             retention_ms: None,

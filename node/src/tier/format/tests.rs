@@ -1,0 +1,96 @@
+use braid_log::LogIndex;
+use braid_stream::batch::BatchBuilder;
+use braid_stream::{PartitionKey, Record, ShardId, StreamId};
+
+use super::*;
+
+/// The first version's [`sample`]. Never edit it.
+const GOLDEN: &str = "@GOLDEN@";
+
+/// Shard, offset and arrival time. Shard 7 has a gap, and offsets beyond 32 bits.
+const SLICES: [(u32, u64, u64); 5] =
+    [(7, 1 << 40, 1_000), (0, 0, 1_000), (0, 1, 1_500), (7, 1 << 41, 2_000), (0, 2, 2_000)];
+
+fn slice(shard: ShardId, offset: u64) -> Bytes {
+    let mut batch = BatchBuilder::new(0);
+    batch.push(
+        shard,
+        Record {
+            partition_key: PartitionKey::parse("k").unwrap(),
+            explicit_hash: None,
+            data: offset.to_string().into(),
+        },
+    );
+    let batch = BatchView::decode(batch.finish().payload).unwrap();
+    let slice = batch.slices().next().unwrap();
+    batch.payload().slice(slice.pos as usize..slice.records().end)
+}
+
+fn shard(index: u32) -> ShardId {
+    ShardId { stream: StreamId(3), index }
+}
+
+fn sample() -> (Object, Vec<u8>) {
+    let mut builder = ObjectBuilder::new(Watermarks([(2, Offset(9))].into()), 1_000, 100);
+    for (index, first, time_ms) in SLICES {
+        let entry = IndexEntry {
+            shard: shard(index),
+            first: Offset(first),
+            count: 1,
+            log_index: LogIndex(1),
+            pos: 0,
+            time_ms,
+            content: None,
+        };
+        builder.push(&entry, &slice(entry.shard, first));
+    }
+    let built = builder.finish().unwrap();
+    (built.object, built.content.concat())
+}
+
+fn assert_is_sample(object: &Object, bytes: &[u8]) {
+    let index = ObjectIndex::verify(object, bytes).unwrap();
+    let frame = |nth: usize| {
+        index
+            .decode_frame(nth, &bytes[index.frames[nth].range.start as usize..index.frames[nth].range.end as usize])
+            .unwrap()
+    };
+    assert_eq!(index.ends.0, [(0, Offset(3)), (2, Offset(9)), (7, Offset((1 << 41) + 1))].into());
+    for (number, first, time_ms) in SLICES {
+        for position in [Position::Offset(Offset(first)), Position::Time(time_ms), Position::Time(time_ms - 1)] {
+            let block = frame(Span::find(&index.blocks, number, position).unwrap());
+            let nth = Span::find(&block.spans, number, position).unwrap();
+            assert_eq!((block.spans[nth].first.0, block.spans[nth].first_ms), (first, time_ms));
+            assert_eq!(block.slices[nth], slice(shard(number), first));
+        }
+    }
+    assert_eq!(Span::find(&index.blocks, 0, Position::Time(2_001)), None);
+    assert_eq!(Vec::from_iter(frame(index.blocks.len()).spans.iter().map(|step| step.first_ms)), [1_000, 1_500, 2_000]);
+}
+
+#[test]
+fn slices_are_found_by_offset_and_by_time() {
+    let (object, bytes) = sample();
+    assert_is_sample(&object, &bytes);
+    assert_eq!((object.first_ms, object.last_ms), (1_000, 2_000));
+    println!("GOLD {}", bytes.iter().map(|b| format!("{b:02x}")).collect::<String>());
+}
+
+#[test]
+fn the_first_version_is_readable() {
+    let bytes = data_encoding::HEXLOWER.decode(GOLDEN.as_bytes()).unwrap();
+    let index_bytes = (&bytes[bytes.len() - FOOTER_BYTES..]).get_u32_le() + FOOTER_BYTES as u32;
+    let index_crc = crc32fast::hash(&bytes[bytes.len() - index_bytes as usize..]);
+    assert_is_sample(&Object { bytes: bytes.len() as u64, index_bytes, index_crc, ..Object::default() }, &bytes);
+}
+
+#[test]
+fn every_wrong_bit_and_every_truncation_is_found() {
+    let (object, bytes) = sample();
+    for bit in 0..bytes.len() * 8 {
+        let mut flipped = bytes.clone();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        assert_eq!(ObjectIndex::verify(&object, &flipped).unwrap_err(), "a checksum does not match");
+        assert_eq!(ObjectIndex::verify(&object, &bytes[..bit / 8]).unwrap_err(), "it is truncated");
+    }
+}

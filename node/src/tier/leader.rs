@@ -1,0 +1,169 @@
+//! What a node's tiering jobs share, and what a group's leader remembers within its term.
+//!
+//! Invariant: none of it is needed for safety. The next leader continues from the group's state alone.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_log::Term;
+use braid_stream::tier::{ObjectId, TierChanged, TierCommand};
+use braid_stream::{Applied, ClusterId, GroupCommand, GroupId, StreamId};
+use tokio::sync::Semaphore;
+
+use super::backlog::Backlog;
+use super::lookup::Hints;
+use super::{Cache, Folder, ObjectStore};
+use crate::config::NodeConfig;
+use crate::replication::{CatalogHandle, GroupHandle};
+
+/// The pause between two rounds of each job.
+pub const ROUND: Duration = Duration::from_secs(1);
+
+/// Objects of one stream that a round uploads or evicts. Then the other streams get their turn.
+pub(super) const OBJECTS_PER_ROUND: u64 = 16;
+
+pub type Failure = Box<dyn Error + Send + Sync>;
+
+/// Tiered storage on one node.
+pub struct Tiering {
+    pub store: ObjectStore,
+    pub cache: Arc<Cache>,
+    pub default_local_retention_ms: u64,
+    pub(super) hints: Hints,
+    /// The size of the records in a full object.
+    pub(super) object_bytes: u64,
+    /// The pause between two trims. Other times are multiples of it, so that tests can shorten them all.
+    pub(super) interval: Duration,
+    /// One for each whole object in memory.
+    pub(super) transfers: Arc<Semaphore>,
+    progress: Mutex<BTreeMap<GroupId, (Term, Progress)>>,
+}
+
+#[derive(Default)]
+pub(super) struct Progress {
+    pub backlogs: BTreeMap<StreamId, Backlog>,
+    /// Since when a stream has had records that should be uploaded.
+    pub due_since: BTreeMap<StreamId, Instant>,
+    /// When these objects were read back.
+    pub verified: BTreeMap<ObjectId, Instant>,
+    /// When this leader first saw them as garbage.
+    pub garbage_since: BTreeMap<ObjectId, Instant>,
+    pub next_sweep: Option<Instant>,
+    /// When a replica last said that its disk runs short.
+    short_of_space: Option<Instant>,
+    /// By job: why its last round failed.
+    errors: BTreeMap<&'static str, String>,
+}
+
+impl Tiering {
+    pub fn new(store: ObjectStore, config: &NodeConfig) -> Arc<Tiering> {
+        Arc::new(Tiering {
+            store,
+            cache: Cache::new(config.object_cache_bytes),
+            default_local_retention_ms: config.default_local_retention_hours * 3_600_000,
+            hints: Hints::default(),
+            object_bytes: config.segment_bytes,
+            interval: Duration::from_millis(config.trim_every_ms),
+            transfers: Arc::new(Semaphore::new(config.max_object_uploads)),
+            progress: Mutex::default(),
+        })
+    }
+
+    pub fn folder(&self, catalog: &CatalogHandle, group: GroupId) -> Folder {
+        self.store.folder(ClusterId(catalog.links().directory().me().cluster), group)
+    }
+
+    /// The timeline's precision. An evicted record outlives a local one by at most this.
+    pub(super) fn step_ms(&self) -> u64 {
+        self.interval.as_millis() as u64 / 4
+    }
+}
+
+/// A data group's leader during one round of a job.
+pub struct TierLeader {
+    pub tiering: Arc<Tiering>,
+    pub folder: Folder,
+    pub group: GroupHandle,
+    pub catalog: CatalogHandle,
+    pub term: Term,
+    /// The time by which records are deleted.
+    pub now_ms: u64,
+}
+
+/// How long a stream keeps its records.
+#[derive(Copy, Clone)]
+pub(super) struct Retention {
+    pub local_ms: u64,
+    pub total_ms: u64,
+}
+
+impl TierLeader {
+    /// Runs a job's round. After a failure, it keeps the cause for operators, and pauses.
+    pub async fn run(&self, job: &'static str, round: impl Future<Output = Result<(), Failure>>) {
+        let Some(error) = round.await.err().filter(|_| self.is_leading()) else {
+            self.progress(|progress| progress.errors.remove(job));
+            return;
+        };
+        tracing::warn!(group = self.group.id().0, "{job} failed: {error}");
+        self.progress(|progress| progress.errors.insert(job, error.to_string()));
+        time::sleep(self.tiering.interval / 12).await;
+    }
+
+    pub fn errors(&self) -> Vec<String> {
+        self.progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect())
+    }
+
+    /// For how long each stream's uploads have been behind.
+    pub fn lags(&self) -> BTreeMap<StreamId, Duration> {
+        self.progress(|progress| progress.due_since.iter().map(|(stream, since)| (*stream, since.elapsed())).collect())
+    }
+
+    /// Ignores local retentions for the next rounds.
+    pub fn note_short_of_space(&self) {
+        self.progress(|progress| progress.short_of_space = Some(Instant::now()));
+    }
+
+    pub fn is_short_of_space(&self) -> bool {
+        self.progress(|progress| progress.short_of_space.is_some_and(|at| at.elapsed() < 3 * ROUND))
+    }
+
+    /// `None` if the stream is deleted, or newer than this node's catalog.
+    pub(super) fn retention(&self, stream: StreamId) -> Option<Retention> {
+        self.catalog.state(|catalog| {
+            let local_ms = catalog.local_retention_ms(stream).unwrap_or(self.tiering.default_local_retention_ms);
+            Some(Retention { local_ms, total_ms: catalog.stream_by_id(stream)?.retention_ms })
+        })
+    }
+
+    /// The streams with objects.
+    pub(super) fn tiered_streams(&self) -> Vec<StreamId> {
+        self.group.state(|state| state.tier().streams.keys().copied().collect())
+    }
+
+    /// Only within the round's term. As a follower in between, this replica may have installed a snapshot and cleared its index.
+    pub(super) async fn propose(&self, command: TierCommand) -> Result<TierChanged, Failure> {
+        if !self.is_leading() {
+            return Err("the term is over".into());
+        }
+        match self.group.propose(GroupCommand::Tier(command)).await? {
+            Applied::Tier(changed) => Ok(changed?),
+            other => panic!("a command for objects was answered with {other:?}"),
+        }
+    }
+
+    pub(super) fn progress<T>(&self, change: impl FnOnce(&mut Progress) -> T) -> T {
+        let mut all = self.tiering.progress.lock().expect("no panic while locked");
+        let (term, progress) = all.entry(self.group.id()).or_insert_with(|| (self.term, Progress::default()));
+        if *term < self.term {
+            (*term, *progress) = (self.term, Progress::default());
+        }
+        change(progress)
+    }
+
+    fn is_leading(&self) -> bool {
+        self.group.is_leader() && self.group.term() == self.term
+    }
+}

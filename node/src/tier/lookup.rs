@@ -1,0 +1,196 @@
+//! Finds a shard's evicted records. The group's state has the objects' times. For an offset, this bisects their indexes.
+//!
+//! Invariant: a lost object fails only the lookups whose record it may have, and none of those skips it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
+
+use braid_env::task;
+use braid_stream::tier::{Object, ObjectId};
+use braid_stream::{GroupId, Offset, Position, ShardId};
+
+use super::format::{ObjectIndex, Span, Spans};
+use super::leader::Tiering;
+use super::{Folder, ObjectError};
+use crate::replication::GroupHandle;
+
+const READ_AHEAD_BLOCKS: usize = 4;
+
+/// Lost objects that one lookup steps around.
+const LOST_MAX: usize = 32;
+
+/// About 4 MB.
+const HINTS_MAX: usize = 65_536;
+
+/// Says that a shard's records from an offset on are in no earlier object. So a reader that continues needs no search.
+#[derive(Default)]
+pub(super) struct Hints(Mutex<Generations>);
+
+/// The current hints, and those that are dropped next.
+type Generations = [BTreeMap<(GroupId, ShardId, Offset), ObjectId>; 2];
+
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub enum Precision {
+    Slice,
+    /// Up to a step of the timeline too early. It downloads no block.
+    Step,
+}
+
+/// A block in its object.
+#[derive(Clone)]
+pub struct BlockRef {
+    pub object: Object,
+    index: Arc<ObjectIndex>,
+    nth: usize,
+}
+
+impl BlockRef {
+    pub fn span(&self) -> Span {
+        self.index.blocks[self.nth]
+    }
+}
+
+/// One shard's evicted records in one group.
+#[derive(Clone)]
+pub struct ColdShard {
+    pub tiering: Arc<Tiering>,
+    pub folder: Folder,
+    pub group: GroupHandle,
+    pub shard: ShardId,
+}
+
+impl ColdShard {
+    /// The first slice or step with a record at or after `position`.
+    pub async fn locate(&self, position: Position, precision: Precision) -> Result<Option<Span>, ObjectError> {
+        let block = match position {
+            Position::Offset(offset) => self.find_offset(offset).await?,
+            Position::Time(ms) => self.find_time(ms).await?,
+        };
+        let Some(block) = block else { return Ok(None) };
+        let span = block.span();
+        let is_first = match position {
+            Position::Offset(offset) => offset <= span.first,
+            Position::Time(ms) => ms <= span.first_ms,
+        };
+        let nth = match precision {
+            _ if is_first => return Ok(Some(span)),
+            Precision::Step if span.last_ms < span.first_ms + self.tiering.step_ms() => return Ok(Some(span)),
+            Precision::Step => block.index.blocks.len(),
+            Precision::Slice => block.nth,
+        };
+        let frame = self.load(BlockRef { nth, ..block }).await?;
+        let finer = Span::find(&frame.spans, span.shard, position).map(|nth| frame.spans[nth]);
+        Ok(finer.filter(|finer| finer.end <= span.end).or(Some(span)))
+    }
+
+    pub async fn load(&self, BlockRef { object, index, nth }: BlockRef) -> Result<Arc<Spans>, ObjectError> {
+        self.tiering.cache.frame(&self.folder, (object, index, nth), false).await
+    }
+
+    /// Starts to download the first blocks of these records.
+    pub fn read_ahead(&self, mut offsets: Range<Offset>) {
+        let cold = self.clone();
+        task::spawn(async move {
+            for _ in 0..READ_AHEAD_BLOCKS {
+                if offsets.is_empty() {
+                    return;
+                }
+                let Ok(Some(block)) = cold.find_offset(offsets.start).await else { return };
+                offsets.start = block.span().end;
+                drop(cold.tiering.cache.frame(&cold.folder, (block.object, block.index, block.nth), true));
+            }
+        });
+    }
+
+    /// The first block with a record at or after `offset`.
+    pub async fn find_offset(&self, offset: Offset) -> Result<Option<BlockRef>, ObjectError> {
+        if offset >= self.group.state(|state| state.tier().evicted(self.shard)) {
+            return Ok(None);
+        }
+        let mut candidates = self.hint(offset)..ObjectId(u64::MAX);
+        let (mut found, mut lost, mut is_first) = (None, BTreeMap::new(), true);
+        while let Some(object) = self.pick(&candidates, std::mem::take(&mut is_first), &lost) {
+            let index = match self.index(object).await {
+                Err(error @ ObjectError::Lost { .. }) if lost.len() < LOST_MAX => {
+                    lost.insert(object.id, error);
+                    continue;
+                }
+                index => index?,
+            };
+            if index.ends.of(self.shard.index) <= offset {
+                candidates.start = ObjectId(object.id.0 + 1);
+                continue;
+            }
+            candidates.end = object.id;
+            found = self.block_in(object, &index, Position::Offset(offset)).or(found);
+            if found.as_ref().is_some_and(|block| block.span().first <= offset) {
+                return Ok(found);
+            }
+        }
+        lost.range(candidates).next().map_or(Ok(found), |(_, error)| Err(error.clone()))
+    }
+
+    async fn find_time(&self, ms: u64) -> Result<Option<BlockRef>, ObjectError> {
+        let object =
+            self.with_objects(|objects| objects.get(objects.partition_point(|object| object.last_ms < ms)).copied());
+        let Some(object) = object else { return Ok(None) };
+        let index = self.index(object).await?;
+        match self.block_in(object, &index, Position::Time(ms)) {
+            Some(block) => Ok(Some(block)),
+            None => self.find_offset(index.ends.of(self.shard.index)).await,
+        }
+    }
+
+    /// The candidate to look at next: the oldest at first, then the one in the middle. Lost objects come in runs, so after one it
+    /// takes the middle of the longest run that is left.
+    fn pick(
+        &self,
+        candidates: &Range<ObjectId>,
+        is_first: bool,
+        lost: &BTreeMap<ObjectId, ObjectError>,
+    ) -> Option<Object> {
+        self.with_objects(|objects| {
+            let position = |id: u64| objects.partition_point(|object| object.id.0 < id);
+            let borders = || lost.range(candidates.clone()).map(|(id, _)| id.0);
+            let starts = [candidates.start.0].into_iter().chain(borders().map(|id| id + 1));
+            let runs = starts
+                .zip(borders().chain([candidates.end.0]))
+                .map(|(start, end)| &objects[position(start)..position(end)]);
+            let run = runs.max_by_key(|run| run.len())?;
+            run.get(if is_first { 0 } else { run.len() / 2 }).copied()
+        })
+    }
+
+    fn with_objects<T>(&self, look: impl FnOnce(&[Object]) -> T) -> T {
+        self.group.state(|state| look(state.tier().stream(self.shard.stream).evicted_objects()))
+    }
+
+    fn block_in(&self, object: Object, index: &Arc<ObjectIndex>, position: Position) -> Option<BlockRef> {
+        Span::find(&index.blocks, self.shard.index, position).map(|nth| BlockRef { object, index: index.clone(), nth })
+    }
+
+    async fn index(&self, object: Object) -> Result<Arc<ObjectIndex>, ObjectError> {
+        let index = self.tiering.cache.index(&self.folder, object).await?;
+        let first =
+            self.block_in(object, &index, Position::Offset(Offset::ZERO)).map(|block| (block.span().first, object.id));
+        let [current, older] = &mut *self.tiering.hints.0.lock().expect("no panic while locked");
+        if current.len() >= HINTS_MAX / 2 {
+            *older = std::mem::take(current);
+        }
+        for (offset, id) in first.into_iter().chain([(index.ends.of(self.shard.index), ObjectId(object.id.0 + 1))]) {
+            current
+                .entry((self.group.id(), self.shard, offset))
+                .and_modify(|known| *known = id.max(*known))
+                .or_insert(id);
+        }
+        Ok(index)
+    }
+
+    fn hint(&self, offset: Offset) -> ObjectId {
+        let key = |offset| (self.group.id(), self.shard, offset);
+        let hints = self.tiering.hints.0.lock().expect("no panic while locked");
+        let nearest = hints.iter().filter_map(|hints| hints.range(key(Offset::ZERO)..=key(offset)).next_back());
+        nearest.map(|(_, id)| *id).max().unwrap_or_default()
+    }
+}

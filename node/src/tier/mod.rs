@@ -1,0 +1,20 @@
+//! [Tiered storage](braid_stream::tier): moves records to the object store, finds them there, and deletes them.
+//!
+//! ```text
+//!  log ─▶ upload ─▶ store ─▶ cache ─▶ lookup ─▶ readers          evict: frees the log      collect: frees the bucket
+//! ```
+//! Invariant: no append waits for the object store, and no byte from it is used before its checksum is verified.
+
+mod backlog;
+mod cache;
+mod collect;
+mod evict;
+pub mod format;
+pub(crate) mod leader;
+pub(crate) mod lookup;
+mod store;
+mod upload;
+
+pub(crate) use backlog::{StreamUsage, usage};
+pub(crate) use cache::Cache;
+pub use store::{Folder, ObjectError, ObjectStore, object_key};

@@ -1,0 +1,245 @@
+//! The configured bucket, with keys, timeouts and metrics.
+//!
+//! ```text
+//!  CLUSTER/marker             random digits. All nodes have read the same ones before the first upload
+//!  CLUSTER/GROUP/000000004711
+//! ```
+//! Invariant: an object counts as missing only if the marker is there. An unmounted directory or a wrong prefix is an outage.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_env::bucket::{self, Bucket, Directory};
+use braid_env::{random, task, time};
+use braid_probe::{Bug, planted};
+use braid_stream::tier::{Object, ObjectId};
+use braid_stream::{ClusterId, GroupId};
+use bytes::Bytes;
+use chrono::{DateTime, SecondsFormat};
+
+use super::format::{Corruption, ObjectIndex};
+use crate::config::ObjectStoreConfig;
+use crate::metrics::tier::{Method, TierMetrics};
+
+/// A request may take this long, plus the time for its bytes.
+const TIMEOUT: Duration = Duration::from_secs(20);
+const BYTES_PER_S_MIN: u64 = 256 << 10;
+
+const MARKER_BYTES: u64 = 16;
+
+/// Why an object can't be used.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ObjectError {
+    /// A later request may succeed.
+    #[error("the object store is unavailable: {0}")]
+    Unavailable(String),
+    #[error("object {key} (records from {} to {}) is {cause}", utc(object.first_ms), utc(object.last_ms))]
+    Lost {
+        key: String,
+        object: Object,
+        /// "missing", or "corrupt" and how.
+        cause: String,
+    },
+}
+
+impl ObjectError {
+    pub fn missing(key: String, object: &Object) -> ObjectError {
+        ObjectError::Lost { key, object: *object, cause: "missing".into() }
+    }
+
+    pub fn corrupt(key: String, object: &Object, corruption: Corruption) -> ObjectError {
+        ObjectError::Lost { key, object: *object, cause: format!("corrupt: {corruption}") }
+    }
+
+    pub(crate) fn not_configured() -> ObjectError {
+        ObjectError::Unavailable("this node has no object_store setting".into())
+    }
+}
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct ObjectStore {
+    bucket: Arc<dyn Bucket>,
+    pub(crate) metrics: Arc<TierMetrics>,
+}
+
+impl ObjectStore {
+    /// Sends no request. The error says which setting is invalid.
+    pub async fn open(config: &ObjectStoreConfig) -> Result<ObjectStore, String> {
+        config.check()?;
+        let bucket: Arc<dyn Bucket> = match (bucket::simulated(), config.directory()) {
+            (Some(simulated), _) => Arc::new(simulated),
+            (None, Some(directory)) => Arc::new(Directory::new(directory)),
+            (None, None) => open_s3(config).await?,
+        };
+        Ok(ObjectStore { bucket, metrics: Arc::default() })
+    }
+
+    pub fn folder(&self, cluster: ClusterId, group: GroupId) -> Folder {
+        Folder { store: self.clone(), cluster, group }
+    }
+
+    /// `None` if it is missing.
+    pub(crate) async fn read_marker(&self, cluster: ClusterId) -> Result<Option<Bytes>, ObjectError> {
+        self.get(&marker_key(cluster), 0..MARKER_BYTES).await
+    }
+
+    pub(crate) async fn write_marker(&self, cluster: ClusterId) -> Result<(), ObjectError> {
+        self.put(&marker_key(cluster), vec![format!("{:016x}", random::u64()).into()]).await
+    }
+
+    /// Returns the marker. Fails unless this is the cluster's bucket.
+    pub async fn check_marker(&self, cluster: ClusterId) -> Result<Bytes, ObjectError> {
+        let key = marker_key(cluster);
+        let why =
+            format!("it lacks {key}, so it is not mounted, was emptied, or is not the one that the other nodes use");
+        self.read_marker(cluster).await?.ok_or(ObjectError::Unavailable(why))
+    }
+
+    async fn put(&self, key: &str, content: Vec<Bytes>) -> Result<(), ObjectError> {
+        let bytes = content.iter().map(|piece| piece.len() as u64).sum();
+        self.request(Method::Put, key, bytes, self.bucket.put(key, content)).await
+    }
+
+    async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, ObjectError> {
+        let bytes = range.end - range.start;
+        let get = async {
+            match self.bucket.get(key, range).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+                found => found.map(Some),
+            }
+        };
+        self.request(Method::Get, key, bytes, get).await
+    }
+
+    async fn request<T>(
+        &self,
+        method: Method,
+        key: &str,
+        bytes: u64,
+        request: impl Future<Output = io::Result<T>>,
+    ) -> Result<T, ObjectError> {
+        let timeout = TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
+        let result = time::timeout(timeout, request).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
+        self.metrics.count_request(method, result.is_ok().then_some(bytes));
+        result.map_err(|error| ObjectError::Unavailable(format!("{} {key}: {error}", method.name())))
+    }
+}
+
+/// The objects of one Raft group.
+#[derive(Clone)]
+pub struct Folder {
+    pub(super) store: ObjectStore,
+    cluster: ClusterId,
+    pub(super) group: GroupId,
+}
+
+impl Folder {
+    pub fn key(&self, id: ObjectId) -> String {
+        object_key(self.cluster, self.group, id)
+    }
+
+    pub(super) async fn check_marker(&self) -> Result<(), ObjectError> {
+        self.store.check_marker(self.cluster).await.map(drop)
+    }
+
+    /// Uploads the object, and reads all of it back.
+    pub async fn upload(&self, object: &Object, content: Vec<Bytes>) -> Result<(), ObjectError> {
+        self.store.put(&self.key(object.id), content).await?;
+        self.download(object).await.map(drop)
+    }
+
+    /// Downloads and verifies all of the object.
+    pub async fn download(&self, object: &Object) -> Result<(ObjectIndex, Bytes), ObjectError> {
+        if planted(Bug::EvictedUnverified) {
+            return Ok((self.index(object).await?, Bytes::new()));
+        }
+        let row = *object;
+        self.read(object, 0..object.bytes, move |bytes| Ok((ObjectIndex::verify(&row, &bytes)?, bytes))).await
+    }
+
+    pub async fn index(&self, object: &Object) -> Result<ObjectIndex, ObjectError> {
+        let row = *object;
+        self.read(object, ObjectIndex::range(object), move |bytes| ObjectIndex::decode(&row, &bytes)).await
+    }
+
+    pub(super) async fn read<T: Send + 'static>(
+        &self,
+        object: &Object,
+        range: Range<u64>,
+        decode: impl FnOnce(Bytes) -> Result<T, Corruption> + Send + 'static,
+    ) -> Result<T, ObjectError> {
+        let key = self.key(object.id);
+        let decoded = match self.get(object.id, range).await? {
+            Some(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
+            None => Err(ObjectError::missing(key, object)),
+        };
+        decoded.inspect_err(|_| self.store.metrics.lost_objects.increment(1))
+    }
+
+    /// Unchecked bytes. `None` if the object is missing.
+    pub(crate) async fn get(&self, id: ObjectId, range: Range<u64>) -> Result<Option<Bytes>, ObjectError> {
+        let key = self.key(id);
+        if let Some(bytes) = self.store.get(&key, range.clone()).await? {
+            return Ok(Some(bytes));
+        }
+        self.check_marker().await?;
+        // Again: the directory may have been mounted between the two requests.
+        self.store.get(&key, range).await
+    }
+
+    pub(super) async fn delete(&self, id: ObjectId) -> Result<(), ObjectError> {
+        let key = self.key(id);
+        self.store.request(Method::Delete, &key, 0, self.store.bucket.delete(&key)).await
+    }
+
+    /// The next objects after `after`, in order; none at the end. Skips names that Braid does not make.
+    pub(crate) async fn list(&self, after: ObjectId) -> Result<Vec<ObjectId>, ObjectError> {
+        let (folder, mut after) = (format!("{}/{}", self.cluster, self.group), name(after));
+        loop {
+            let mut names =
+                self.store.request(Method::List, &folder, 0, self.store.bucket.list(&folder, &after)).await?;
+            let parse = |text: &String| text.parse().ok().map(ObjectId).filter(|id| name(*id) == *text);
+            let ids = Vec::from_iter(names.iter().filter_map(parse));
+            match names.pop() {
+                Some(last) if ids.is_empty() => after = last,
+                _ => return Ok(ids),
+            }
+        }
+    }
+}
+
+/// An object's path below the `object_store` setting.
+pub fn object_key(cluster: ClusterId, group: GroupId, id: ObjectId) -> String {
+    format!("{cluster}/{group}/{}", name(id))
+}
+
+fn name(id: ObjectId) -> String {
+    format!("{:012}", id.0)
+}
+
+fn marker_key(cluster: ClusterId) -> String {
+    format!("{cluster}/marker")
+}
+
+fn utc(ms: u64) -> String {
+    DateTime::from_timestamp_millis(ms as i64).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+#[cfg(feature = "s3")]
+async fn open_s3(config: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
+    let address = braid_s3::Address {
+        bucket_and_path: config.url.strip_prefix("s3://").unwrap_or_default(),
+        endpoint: config.endpoint.as_deref().unwrap_or_default(),
+        region: config.region.as_deref().unwrap_or("us-east-1"),
+        setting_prefix: "object_store_",
+    };
+    Ok(Arc::new(braid_s3::S3::with_key_file(&address, config.key_file.clone().unwrap_or_default()).await?))
+}
+
+#[cfg(not(feature = "s3"))]
+async fn open_s3(_: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
+    Err("this build has no S3 client".into())
+}
