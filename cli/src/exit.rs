@@ -140,7 +140,7 @@ fn hint_for(reason: Reason) -> Option<&'static str> {
         Reason::VersionConflict => Some("Somebody changed it at the same time. Repeat the command."),
         Reason::UserNotFound => Some("`braid access user list` shows the users and their keys."),
         Reason::Damaged => Some(
-            "The node repairs this from another replica: try again. See docs/operate/operations.md, \"Corrupt data\".",
+            "A node repairs its log from another replica, but not an object. See docs/operate/operations.md, \"Corrupt data\".",
         ),
         _ => None,
     }

@@ -59,6 +59,24 @@ groups:
         expr: braid_disk_free_bytes < 2 * 1024 ^ 3
         annotations:
           summary: "The disk of node {{ $labels.node }} is almost full: it will refuse records"
+      - alert: BraidObjectStoreDown
+        expr: braid_object_store_up == 0
+        for: 5m
+        annotations:
+          summary: "Node {{ $labels.node }} can't use the object store"
+      - alert: BraidObjectStoreErrors
+        expr: rate(braid_object_store_errors_total[10m]) > 0.5 * rate(braid_object_store_requests_total[10m])
+        for: 10m
+        annotations:
+          summary: "The object store fails most {{ $labels.method }} requests of node {{ $labels.node }}"
+      - alert: BraidUploadsBehind
+        expr: braid_object_store_upload_lag_seconds > 600
+        annotations:
+          summary: "The uploads of node {{ $labels.node }} have been behind for ten minutes: the disks are filling"
+      - alert: BraidObjectLost
+        expr: increase(braid_object_store_lost_total[1h]) > 0
+        annotations:
+          summary: "Node {{ $labels.node }} has found a missing or corrupt object"
       - alert: BraidRequestsShed
         expr: rate(braid_requests_shed_total[5m]) > 0
         for: 5m

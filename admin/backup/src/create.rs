@@ -7,8 +7,11 @@
 //!
 //! Consumers' positions must not be ahead of the records, or of the results that they wrote. So the groups with keyed state are cut
 //! first. If there are several, they are cut again for their records, and a restore ignores keyed commands between their two cuts.
+//!
+//! Records that are evicted after the cut may leave the log before it is copied, and the cut lacks their objects. So if a tiered
+//! log's copy lacks any records, another round continues it up to a later cut.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_client::{CatalogCopy, Client, GroupId, LogPosition};
@@ -16,11 +19,14 @@ use braid_env::time::{self, Instant};
 use braid_log::Entry;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Catalog;
+use braid_stream::tier::Tier;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use crate::BackupError;
+use crate::objects::{GroupObjects, tier_of};
 use crate::store::{Backup, GroupCopy, LogPart, Place, Start, Store, Writer, name_of};
+use crate::verify::has_compacted_records;
 
 /// A log is copied to files of about this size, in bytes, each collected in memory. Retention frees whole files.
 pub(crate) const FILE_BYTES: u64 = 64 << 20;
@@ -29,6 +35,8 @@ pub(crate) const FILE_BYTES: u64 = 64 << 20;
 const CUT_WITHIN: Duration = Duration::from_secs(60);
 
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
+
+const ROUNDS_MAX: usize = 10;
 
 /// A backup that was made.
 pub struct Created {
@@ -51,7 +59,7 @@ pub async fn create(
     // A clock that was set back must not hide the last backup.
     let taken_ms = last.as_ref().map_or(0, |last| last.taken_ms + 1).max(time::wall_ms());
     let name = name_of(taken_ms);
-    let cut = Cut::take(client).await?;
+    let mut cut = Cut::take(client).await?;
     if let Some(last) = last.as_ref().filter(|it| it.cluster != cut.catalog.cluster_id) {
         return Err(BackupError::Refused(format!(
             "{} has backups of cluster {}, and this is cluster {}: use another directory",
@@ -60,22 +68,31 @@ pub async fn create(
             cut.catalog.cluster_id
         )));
     }
-    let mut copied_bytes = 0;
-    let mut groups = Vec::new();
-    for (nth, (group, end)) in cut.ends.iter().enumerate() {
-        progress(nth + 1, cut.ends.len(), copied_bytes);
-        let before = last.as_ref().and_then(|it| it.groups.iter().find(|it| it.group == group.0)).cloned();
-        let mut copy = Copy { client, writer: &writer, backup: &name, group: *group, end: *end, copied_bytes: 0 };
-        groups.push(copy.run(before).await?);
-        copied_bytes += copy.copied_bytes;
+    let mut copies = BTreeMap::from_iter(last.into_iter().flat_map(|last| last.groups).map(|copy| (copy.group, copy)));
+    for round in 1.. {
+        let mut overtaken = None;
+        for (nth, (&group, end)) in cut.ends.iter().enumerate() {
+            progress(nth + 1, cut.ends.len(), writer.written_bytes());
+            let objects = GroupObjects::new(client, &cut.catalog.cluster_id, group)?;
+            let copy = Copy { client, writer: &writer, backup: &name, group, end, objects, is_first_round: round == 1 };
+            if !copy.run(copies.entry(group.0).or_insert_with(|| GroupCopy::new(group.0))).await? {
+                overtaken = Some(group);
+            }
+        }
+        let Some(group) = overtaken else { break };
+        if round == ROUNDS_MAX {
+            let why = format!("Raft group {group} deleted old log entries before they were copied: try again");
+            return Err(BackupError::Refused(why));
+        }
+        cut = Cut::take(client).await?;
     }
-    copied_bytes += cut.catalog.state.len() as u64;
+    let groups = cut.ends.keys().filter_map(|group| copies.remove(&group.0)).collect();
     let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;
     let backup = writer.complete(Backup::new(cut.catalog.cluster_id, taken_ms, catalog, groups)).await?;
     if let Some(keep) = keep {
         writer.keep(&backup, keep).await?;
     }
-    Ok(Created { backup, copied_bytes })
+    Ok(Created { backup, copied_bytes: writer.written_bytes() })
 }
 
 /// A moment of the whole cluster.
@@ -85,13 +102,13 @@ struct Cut {
     ends: BTreeMap<GroupId, End>,
 }
 
-#[derive(Copy, Clone)]
 struct End {
     index: u64,
     /// Where its keyed state ends.
     keyed_index: u64,
     /// The device store needed the log from here on at that point.
     store_floor: Option<u64>,
+    tier: Tier,
 }
 
 impl Cut {
@@ -107,9 +124,12 @@ impl Cut {
 
 async fn find_ends(client: &Client, catalog: CatalogCopy) -> Result<BTreeMap<GroupId, End>, BackupError> {
     let end = |group: GroupId| async move {
-        let log = client.read_log(group, 0..0, false).await?;
+        let log = client.read_log_end(group).await?;
         let index = log.committed.index;
-        Ok::<_, BackupError>((group, End { index, keyed_index: index, store_floor: log.store_floor }))
+        Ok::<_, BackupError>((
+            group,
+            End { index, keyed_index: index, store_floor: log.store_floor, tier: tier_of(&log)? },
+        ))
     };
     // In a newer version's catalog, any group may have keyed state.
     let keyed = Catalog::decode(&catalog.state).map(|decoded| decoded.keyed_groups());
@@ -118,7 +138,8 @@ async fn find_ends(client: &Client, catalog: CatalogCopy) -> Result<BTreeMap<Gro
     second.retain(|group| first != [*group]);
     let mut ends = BTreeMap::from_iter(try_join_all(first.into_iter().map(end)).await?);
     for (group, end) in try_join_all(second.into_iter().map(end)).await? {
-        ends.entry(group).or_insert(end).index = end.index;
+        let &End { keyed_index, store_floor, .. } = ends.get(&group).unwrap_or(&end);
+        ends.insert(group, End { keyed_index, store_floor, ..end });
     }
     Ok(ends)
 }
@@ -156,70 +177,66 @@ struct Copy<'a> {
     /// The new backup's name.
     backup: &'a str,
     group: GroupId,
-    end: End,
-    copied_bytes: u64,
+    end: &'a End,
+    objects: GroupObjects<'a>,
+    is_first_round: bool,
 }
 
 impl Copy<'_> {
-    /// Continues the copy of the last backup, if there is one and the cluster still has what follows it.
-    async fn run(&mut self, before: Option<GroupCopy>) -> Result<GroupCopy, BackupError> {
-        let from = before.as_ref().and_then(GroupCopy::last).map_or(0, |last| last.index + 1);
-        let trimmed = self.client.read_log(self.group, 0..0, false).await?.trimmed.map(place);
-        let mut copy = match before {
-            Some(before) if trimmed.is_none_or(|it| it.index < from) => before,
-            _ => GroupCopy::new(self.group.0),
-        };
+    /// Continues an earlier copy, if the cluster still has what follows it. Returns `false` if it needs a later cut.
+    async fn run(&self, copy: &mut GroupCopy) -> Result<bool, BackupError> {
+        let lacks_records = self.log(copy).await?;
+        let evicted = BTreeSet::from_iter(self.end.tier.evicted_objects().map(|object| object.id.0));
+        copy.objects.retain(|id, _| evicted.contains(id));
+        copy.keyed_end = Some(self.end.keyed_index).filter(|index| *index < self.end.index);
+        Ok(self.objects.copy(&self.end.tier, self.writer, self.backup, &mut copy.objects).await?
+            && copy.last().is_some_and(|last| last.index >= self.end.index)
+            && !(lacks_records && self.objects.tier().await?.last_eviction.is_some()))
+    }
+
+    /// Returns whether it has skipped records that the cluster's log no longer has.
+    async fn log(&self, copy: &mut GroupCopy) -> Result<bool, BackupError> {
+        let trimmed = self.client.read_log(self.group, 0..0, false).await?.trimmed.map(|last| last.index);
+        let has_gap = trimmed > copy.last().map(|last| last.index);
         // Begin where the cluster's log begins now, if that saves a file.
-        let begins_later = match copy.logs.first() {
-            Some(log) => trimmed.is_some_and(|it| it.index >= log.last.index),
-            None => trimmed != copy.start.as_ref().map(|start| start.last),
-        };
-        if begins_later {
-            let start = self.start().await?;
+        let saves_file = self.is_first_round && copy.logs.first().is_some_and(|log| trimmed >= Some(log.last.index));
+        let start = if has_gap || saves_file { self.start().await? } else { None };
+        let begins_later = start.is_some();
+        if let Some(start) = start {
             copy.logs.retain(|log| log.last.index > start.last.index);
             copy.start = Some(start);
         }
-        self.entries(&mut copy).await?;
-        Ok(GroupCopy { keyed_end: Some(self.end.keyed_index).filter(|index| *index < self.end.index), ..copy })
+        Ok(self.entries(copy).await? || begins_later)
     }
 
-    /// The state where the cluster's log begins now.
-    async fn start(&mut self) -> Result<Start, BackupError> {
+    /// The state where the cluster's log begins now. `None` if that is too late for the cut.
+    async fn start(&self) -> Result<Option<Start>, BackupError> {
         let read = self.client.read_log(self.group, 0..0, true).await?;
-        let End { keyed_index, store_floor, .. } = self.end;
+        let &End { keyed_index, store_floor, .. } = self.end;
         let is_early =
             |last: &LogPosition| last.index <= keyed_index && store_floor.is_none_or(|floor| last.index < floor);
-        let Some(last) = read.trimmed.filter(is_early) else { return Err(self.too_slow()) };
-        self.copied_bytes += read.state.len() as u64;
+        let Some(last) = read.trimmed.filter(is_early) else { return Ok(None) };
         let name = format!("{}-group-{}-{:012}.state", self.backup, self.group, last.index);
-        Ok(Start { last: place(last), state: self.writer.whole(name, vec![read.state]).await? })
+        Ok(Some(Start { last: place(last), state: self.writer.whole(name, vec![read.state]).await? }))
     }
 
-    /// Copies what follows the copy's end.
-    async fn entries(&mut self, copy: &mut GroupCopy) -> Result<(), BackupError> {
-        let mut next = copy.last().map_or(0, |last| last.index + 1);
-        while next <= self.end.index {
+    /// Copies what follows the copy's end, as far as the cluster has it. Returns whether some records were compacted.
+    async fn entries(&self, copy: &mut GroupCopy) -> Result<bool, BackupError> {
+        let (mut next, mut is_compacted) = (copy.last().map_or(0, |last| last.index + 1), false);
+        loop {
             let name = format!("{}-group-{}-{next:012}.log", self.backup, self.group);
-            let (mut content, mut last, full_at) = (Vec::new(), None, self.copied_bytes + FILE_BYTES);
-            while next <= self.end.index && self.copied_bytes < full_at {
+            let (mut content, mut last, mut bytes) = (Vec::new(), None, 0);
+            while next <= self.end.index && bytes < FILE_BYTES {
                 let entries = self.client.read_log(self.group, next..self.end.index + 1, false).await?.entries;
-                let end = checked(entries.clone(), next).map_err(BackupError::Refused)?;
-                let Some(end) = end else { return Err(self.too_slow()) };
-                self.copied_bytes += entries.len() as u64;
+                let Some(end) = checked(entries.clone(), next).map_err(BackupError::Refused)? else { break };
+                is_compacted = is_compacted || has_compacted_records(entries.clone());
+                bytes += entries.len() as u64;
                 content.push(entries);
                 (next, last) = (end.index + 1, Some(end));
             }
-            let last = last.expect("at least one answer");
+            let Some(last) = last else { return Ok(is_compacted) };
             copy.logs.push(LogPart { last, entries: self.writer.whole(name, content).await? });
         }
-        Ok(())
-    }
-
-    fn too_slow(&self) -> BackupError {
-        BackupError::Refused(format!(
-            "Raft group {} deleted old log entries before they were copied: try again",
-            self.group
-        ))
     }
 }
 

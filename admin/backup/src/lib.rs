@@ -4,7 +4,8 @@
 //!  cluster ─▶ create ─▶ store: directory or bucket ──▶ verify
 //!                                                  └─▶ restore ─▶ data directories of new nodes
 //! ```
-//! A backup has the catalog's state and each group's log up to one point. Invariant: no stream or shard changed between
+//! A backup has the catalog's state, each group's log up to one point, and the objects of the records that have
+//! left those logs. Invariant: no stream or shard changed between
 //! the moment of the catalog and that of the logs, so together they are a cluster that could have existed. Everything
 //! that was acknowledged before the backup began is in it.
 //!
@@ -14,6 +15,7 @@
 //! `braid_node::restore`.
 
 mod create;
+mod objects;
 mod restore;
 mod salvage;
 mod storage;
@@ -26,6 +28,7 @@ use std::path::PathBuf;
 use braid_node::restore::RestoreError;
 
 pub use create::{Created, create};
+pub use objects::{BucketCheck, LostObject, check_bucket};
 pub use restore::{Restored, restore};
 pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
 pub use storage::Storage;

@@ -2,6 +2,7 @@
 
 use braid_node::config::NodeConfig;
 use braid_node::restore::{Restore, RestoreError, new_cluster_id};
+use braid_node::tier::ObjectStore;
 use braid_stream::ids::{ClusterId, GroupId};
 
 use crate::BackupError;
@@ -31,11 +32,30 @@ pub async fn restore(
 ) -> Result<Restored, BackupError> {
     let cluster = cluster.unwrap_or_else(new_cluster_id);
     let catalog = store.catalog(backup).await?;
+    let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty());
+    let bucket = match config.object_store_config() {
+        Some(bucket) => Some(ObjectStore::open(&bucket).await.map_err(BackupError::Refused)?),
+        None if has_objects => {
+            return Err(BackupError::Refused(
+                "the backup has tiered records: set object_store for the new nodes".into(),
+            ));
+        }
+        None => None,
+    };
     let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
     // All groups, not only this node's: the catalog records where each shard ends.
-    restore.roll_over(replay_all(store, backup).await?)?;
+    let states = replay_all(store, backup).await?;
+    restore.roll_over(states.clone())?;
     let groups = restore.groups();
     for copy in backup.groups.iter().filter(|copy| groups.contains(&GroupId(copy.group))) {
+        if let Some(folder) = bucket.as_ref().map(|bucket| bucket.folder(cluster, GroupId(copy.group))) {
+            for object in Vec::from_iter(states[&GroupId(copy.group)].tier().evicted_objects()) {
+                // Another replica's restore may have uploaded it.
+                if folder.download(object).await.is_err() {
+                    folder.upload(object, vec![store.object(copy, object).await?]).await?;
+                }
+            }
+        }
         let start = store.start(copy).await?;
         let mut group = restore.group(GroupId(copy.group), start).await.map_err(RestoreError::Io)?;
         for log in &copy.logs {

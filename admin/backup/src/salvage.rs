@@ -17,6 +17,7 @@ use std::path::PathBuf;
 use braid_env::time;
 pub use braid_log::Prefer;
 use braid_node::restore::new_cluster_id;
+use braid_node::tier::ObjectStore;
 use braid_stream::catalog::{OriginalShard, Reconciled};
 use braid_stream::{Catalog, Group, GroupId, NodeId, Shard, StreamName};
 
@@ -73,13 +74,15 @@ pub struct SalvagedShard {
     pub may_lack_later: bool,
 }
 
-/// Writes a backup of what `data_dirs` contain to `store`, which must have none. `progress` is told of each data group that
+/// Writes a backup of what `data_dirs` and their `bucket` contain to `store`, which must have none.
+/// `progress` is told of each data group that
 /// is read: its number in the order, and how many there are.
 ///
 /// # Errors
 /// Also if a node runs on a directory, if they belong to different clusters, or if none has the catalog.
 pub async fn salvage(
     data_dirs: &[PathBuf],
+    bucket: Option<ObjectStore>,
     store: Store,
     prefer: Prefer,
     mut progress: impl FnMut(usize, usize),
@@ -108,7 +111,13 @@ pub async fn salvage(
         progress(nth + 1, ids.len());
         let mut source = Source::open(&directories, id, prefer, &mut notes).await?;
         let mut copier = Copier::new(&writer, &prefix, id);
-        states.insert(id, copier.copy(&mut source, &catalog, &mut inventory).await?);
+        let mut state = copier.copy(&mut source, &catalog, &mut inventory).await?;
+        if let Some((bucket, cluster)) = bucket.as_ref().zip(directories.cluster()) {
+            copier.copy_objects(&bucket.folder(cluster, id), &mut state, &mut inventory, &mut notes).await?;
+        } else if state.tier().objects().next().is_some() {
+            return Err(BackupError::Refused(format!("Raft group {id} has tiered records: add --object-store")));
+        }
+        states.insert(id, state);
         groups.insert(id, source.summary());
         copiers.push((id, copier));
     }

@@ -7,6 +7,7 @@
 //!    …-catalog                       the catalog's state
 //!    …-group-3-000000004096.state    a group's state where its copied log begins
 //!    …-group-3-000000004097.log      entries from this index on, each with its header and checksum
+//!    …-group-3-000000001234.object   an object of tiered storage, as the cluster stores it
 //! ```
 //! BACKUP is the backup's name, such as `2026-12-19T004512.345Z`. Later backups use the files of earlier ones: what was
 //! copied once is never copied again. Invariant: a backup's list is written after all its files are durable, a file
@@ -15,13 +16,16 @@
 //! A bucket has no lock, so concurrency control is optimistic: a writer fails if another list has appeared since it
 //! began, because the other writer may be deleting files that it needs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
 use braid_env::disk::DirLock;
 use braid_log::{Entry, EntryKind, LogId, LogIndex, Term};
+use braid_node::tier::format::ObjectIndex;
 use braid_stream::group::Group;
+use braid_stream::tier::Object;
 use braid_stream::{Catalog, GroupCommand};
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime};
@@ -35,6 +39,8 @@ use crate::storage::{Directory, Storage};
 const FORMAT: u32 = 1;
 /// The same with [`GroupCopy::keyed_end`].
 const FORMAT_KEYED_END: u32 = 2;
+/// And with [`GroupCopy::objects`].
+const FORMAT_OBJECTS: u32 = 3;
 pub const FILES: &str = "files";
 const LIST: &str = ".json";
 const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
@@ -64,6 +70,9 @@ pub struct GroupCopy {
     /// Commands for keyed state after this index don't belong to the backup. A later one may need them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyed_end: Option<u64>,
+    /// The evicted objects, by id.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub objects: BTreeMap<u64, Part>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -103,7 +112,7 @@ pub struct Part {
 
 impl Backup {
     pub fn new(cluster: String, taken_ms: u64, catalog: Part, groups: Vec<GroupCopy>) -> Backup {
-        let format = if groups.iter().any(|group| group.keyed_end.is_some()) { FORMAT_KEYED_END } else { FORMAT };
+        let format = groups.iter().map(GroupCopy::format).max().unwrap_or(FORMAT);
         Backup { format, cluster, taken_ms, catalog, groups }
     }
 
@@ -120,7 +129,7 @@ impl Backup {
     fn parts(&self) -> impl Iterator<Item = &Part> {
         let groups = self.groups.iter().flat_map(|group| {
             let start = group.start.iter().map(|start| &start.state);
-            start.chain(group.logs.iter().map(|log| &log.entries))
+            start.chain(group.logs.iter().map(|log| &log.entries)).chain(group.objects.values())
         });
         [&self.catalog].into_iter().chain(groups)
     }
@@ -129,7 +138,16 @@ impl Backup {
 impl GroupCopy {
     /// Nothing is copied yet.
     pub(crate) fn new(group: u32) -> GroupCopy {
-        GroupCopy { group, start: None, logs: Vec::new(), keyed_end: None }
+        GroupCopy { group, start: None, logs: Vec::new(), keyed_end: None, objects: BTreeMap::new() }
+    }
+
+    /// The oldest one that can list it.
+    fn format(&self) -> u32 {
+        match self.keyed_end {
+            _ if !self.objects.is_empty() => FORMAT_OBJECTS,
+            Some(_) => FORMAT_KEYED_END,
+            None => FORMAT,
+        }
     }
 
     /// The last entry that was copied.
@@ -155,6 +173,7 @@ pub struct Writer {
     store: Store,
     /// The names of the backups that existed at the start, oldest first.
     earlier: Vec<String>,
+    written_bytes: AtomicU64,
     _lock: Option<DirLock>,
 }
 
@@ -204,10 +223,10 @@ impl Store {
         let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
         let damaged = |why: String| BackupError::Damaged { path: path.clone(), why };
         let sealed: Sealed = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
-        if !(FORMAT..=FORMAT_KEYED_END).contains(&sealed.backup.format) {
+        if !(FORMAT..=FORMAT_OBJECTS).contains(&sealed.backup.format) {
             let format = sealed.backup.format;
             let why = format!(
-                "{}: format {format}; this version of Braid reads formats {FORMAT} to {FORMAT_KEYED_END}",
+                "{}: format {format}; this version of Braid reads formats {FORMAT} to {FORMAT_OBJECTS}",
                 path.display()
             );
             return Err(BackupError::Refused(why));
@@ -262,6 +281,16 @@ impl Store {
         Ok(entries)
     }
 
+    /// Reads and checks an evicted object.
+    pub(crate) async fn object(&self, group: &GroupCopy, object: &Object) -> Result<Bytes, BackupError> {
+        let lacking =
+            || BackupError::Refused(format!("Raft group {}: the backup lacks object {}", group.group, object.id.0));
+        let part = group.objects.get(&object.id.0).ok_or_else(lacking)?;
+        let bytes = self.read(part).await?;
+        ObjectIndex::verify(object, &bytes).map_err(|why| self.malformed(part, &why))?;
+        Ok(bytes)
+    }
+
     fn malformed(&self, part: &Part, why: &dyn fmt::Display) -> BackupError {
         BackupError::Damaged { path: self.root().join(FILES).join(&part.name), why: why.to_string() }
     }
@@ -269,13 +298,17 @@ impl Store {
     /// Prepares the store for one new backup.
     pub async fn write(self) -> Result<Writer, BackupError> {
         let lock = self.storage.lock().await?;
-        Ok(Writer { earlier: self.names().await?, store: self, _lock: lock })
+        Ok(Writer { earlier: self.names().await?, store: self, written_bytes: AtomicU64::new(0), _lock: lock })
     }
 }
 
 impl Writer {
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
     }
 
     /// The backup that the new one continues.
@@ -290,6 +323,7 @@ impl Writer {
         let sha256 = HEXLOWER.encode(&content.iter().fold(Sha256::new(), Sha256::chain_update).finalize());
         let file = format!("{FILES}/{name}");
         self.store.storage.create(&file, content).await.map_err(self.failed(&file))?;
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(Part { name, bytes, sha256 })
     }
 

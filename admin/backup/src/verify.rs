@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use braid_log::{Entry, EntryKind};
 use braid_node::restore::RestoreError;
+use braid_stream::batch::Slice;
 use braid_stream::catalog::StreamStatus;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
@@ -11,7 +12,8 @@ use braid_stream::ids::GroupId;
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
 use braid_stream::tables::Tables;
-use braid_stream::{Catalog, Stream};
+use braid_stream::{Applied, BatchView, Catalog, Offset, ShardId, Stream};
+use bytes::Bytes;
 
 use crate::BackupError;
 use crate::store::{Backup, GroupCopy, Store};
@@ -48,6 +50,11 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
     let mut catalog = store.catalog(backup).await?;
     let mut groups = replay_all(store, backup).await?;
     check(backup, &catalog, &groups)?;
+    for copy in &backup.groups {
+        for object in Vec::from_iter(groups[&GroupId(copy.group)].tier().evicted_objects()) {
+            store.object(copy, object).await?;
+        }
+    }
     let departed = groups.values().flat_map(Group::departed).map(|moved| &moved.shard);
     let states = BTreeMap::from_iter(
         departed.chain(groups.values().flat_map(Group::shards)).map(|shard| (shard.id, shard.state.clone())),
@@ -107,13 +114,16 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
     let start = store.start(copy).await?;
     let mut next = start.as_ref().map_or(0, |(last, _)| last.index.0 + 1);
     let mut group = start.map_or_else(|| Group::new(GroupId(copy.group)), |(_, state)| state);
+    // By shard: the end of the records that the copied log lacks.
+    let mut absent = BTreeMap::from_iter(group.shards().map(|shard| (shard.id, shard.next)));
     for log in &copy.logs {
         for entry in store.entries(copy, log).await? {
             let index = entry.id().index.0;
             if index != next {
                 return Err(broken(format!("entry {index} follows instead of {next}")));
             }
-            apply(&mut group, &entry).map_err(|why| broken(format!("entry {index} can't be applied: {why}")))?;
+            apply(&mut group, &entry, &mut absent)
+                .map_err(|why| broken(format!("entry {index} can't be applied: {why}")))?;
             next += 1;
         }
     }
@@ -122,18 +132,43 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
             "items of the device store were compacted while they were copied: make a new backup".into(),
         ));
     }
+    let lacks_records = |shard: &&Shard| {
+        let arrived = group.sealed_extents(shard.id).last().map(|sealed| sealed.end);
+        absent.get(&shard.id).copied() > arrived.max(Some(group.first_local(shard)))
+    };
+    if let Some(shard) = group.tier().last_eviction.and_then(|_| group.shards().find(lacks_records)) {
+        return Err(broken(format!("records of shard {} are neither in the log nor in an object", shard.id)));
+    }
     Ok(group)
 }
 
-fn apply(group: &mut Group, entry: &Entry) -> Result<(), String> {
+fn apply(group: &mut Group, entry: &Entry, absent: &mut BTreeMap<ShardId, Offset>) -> Result<(), String> {
     let index = entry.id().index.0;
     if entry.kind() != EntryKind::Normal {
         group.pass(index);
         return Ok(());
     }
     let command = GroupCommand::decode(entry.payload().clone()).map_err(|e| e.to_string())?;
-    group.apply(index, &command);
+    if let (Applied::Appended(appended), GroupCommand::Append(batch)) = (group.apply(index, &command), &command) {
+        for (slice, result) in batch.slices().zip(appended.slices).filter(|(slice, _)| is_compacted(batch, slice)) {
+            absent.extend(result.outcome.map(|placed| (slice.shard, placed.first.advance(placed.count.into()))));
+        }
+    }
     Ok(())
+}
+
+/// Whether a node has freed the space of the slice's records.
+pub(crate) fn is_compacted(batch: &BatchView, slice: &Slice) -> bool {
+    batch.payload()[slice.records()].iter().all(|byte| *byte == 0)
+}
+
+/// The same for any slice of these encoded entries.
+pub(crate) fn has_compacted_records(mut entries: Bytes) -> bool {
+    let entries = std::iter::from_fn(|| Entry::decode_wire(&mut entries).ok());
+    let mut batches = entries
+        .filter(|entry| entry.kind() == EntryKind::Normal)
+        .flat_map(|entry| BatchView::decode(entry.payload().clone()));
+    batches.any(|batch| batch.slices().any(|slice| is_compacted(&batch, &slice)))
 }
 
 /// A shard that takes writes according to the catalog, and is not open in its group.

@@ -15,7 +15,7 @@ use super::health;
 use super::join;
 use super::members;
 use super::replace;
-use super::{balancer, keyed};
+use super::{balancer, keyed, storage};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::watch::Watch;
@@ -111,6 +111,23 @@ pub enum Command {
     #[command(verbatim_doc_comment)]
     State,
     MoveState(keyed::MoveState),
+    /// Show each stream's bytes on the disks and in the object store
+    ///
+    /// Examples:
+    ///   braid cluster storage
+    #[command(verbatim_doc_comment)]
+    Storage,
+    /// Check that the object store has all objects, and no others
+    ///
+    /// Examples:
+    ///   braid cluster check-bucket
+    ///   braid cluster check-bucket --deep
+    #[command(verbatim_doc_comment)]
+    CheckBucket {
+        /// Download and verify all bytes, not only each object's index
+        #[arg(long)]
+        deep: bool,
+    },
     /// Show which feature level is in force, or raise it after all nodes were upgraded
     ///
     /// Nodes of two versions work together, and each can go back to the older one until you
@@ -172,6 +189,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             watch.run(format, show).await
         }
         Command::Balancer(args) => balancer::balancer(&client, args, format).await,
+        Command::Storage => storage::status(&client, format).await,
+        Command::CheckBucket { deep } => storage::check_bucket(&client, deep, format).await,
         Command::State => keyed::state(&client, format).await,
         Command::MoveState(args) => keyed::move_state(&client, args, format).await,
         Command::Maintenance(args) => balancer::maintenance(&client, args, format).await,

@@ -7,6 +7,7 @@ use braid_admin::json::Consumer;
 use braid_admin::text::counted;
 use braid_client::{
     Client, Reason, RegisteredConsumer, ShardLoad, StreamContents, StreamDescription, StreamMode, StreamStatus,
+    StreamStorage,
 };
 use braid_env::time::unix_ms;
 use serde_json::{Value, json};
@@ -26,6 +27,8 @@ pub struct Details {
     contents: Option<StreamContents>,
     /// The shard that is nearest to its write limits.
     hottest: Option<ShardLoad>,
+    /// `None` without an object store, or if the nodes don't say.
+    storage: Option<StreamStorage>,
 }
 
 impl Details {
@@ -42,7 +45,8 @@ impl Details {
             let loads = client.shard_loads(name, None, 1).await.ok();
             hottest = loads.and_then(|it| it.shards.into_iter().next()).filter(|it| it.write_percent > 0.0);
         }
-        Ok(Details { stream, consumers, contents, hottest })
+        let storage = if stream.local_retention.is_some() { client.stream_storage(name).await.ok() } else { None };
+        Ok(Details { stream, consumers, contents, hottest, storage })
     }
 
     /// Says what would be lost with the stream.
@@ -85,6 +89,7 @@ impl Details {
         value["oldest_record_ms"] = json!(self.contents.as_ref().and_then(oldest).map(unix_ms));
         value["hottest_shard"] = json!(self.hottest.as_ref().map(|it| it.shard.to_string()));
         value["hottest_shard_write_percent"] = json!(self.hottest.as_ref().map(|it| it.write_percent));
+        value["storage"] = json!(self.storage.as_ref().map(braid_admin::json::StreamStorage::from));
         value["consumers"] =
             json!(self.consumers.as_ref().map(|_| Vec::from_iter(self.lags().iter().map(Consumer::from))));
         value
@@ -123,6 +128,8 @@ impl Details {
                 rows.push(("", format!("without {missing} shards whose leader did not answer")));
             }
         }
+        rows.extend(self.stream.local_retention.map(|time| ("local retention", duration_text(time))));
+        rows.extend(self.storage.as_ref().map(|storage| ("storage", storage_text(storage))));
         if let Some(hottest) = &self.hottest {
             let text = format!("{}, at {:.0}% of its write limits", hottest.shard, hottest.write_percent);
             rows.push(("hottest shard", text));
@@ -161,6 +168,14 @@ fn held_text(contents: &StreamContents) -> String {
             )
         }
     }
+}
+
+fn storage_text(storage: &StreamStorage) -> String {
+    let [local, tiered, stored] = [storage.local_bytes, storage.tiered_bytes, storage.stored_bytes].map(bytes_text);
+    format!(
+        "{}{local} local, {tiered} tiered ({stored} compressed)",
+        if storage.is_complete { "" } else { "at least " }
+    )
 }
 
 fn oldest(contents: &StreamContents) -> Option<SystemTime> {
@@ -202,6 +217,7 @@ fn to_json(stream: &StreamDescription) -> Value {
         "tags": stream.tags,
         "created_ms": unix_ms(stream.created),
         "retention_ms": stream.retention.as_millis() as u64,
+        "local_retention_ms": stream.local_retention.map(|time| time.as_millis() as u64),
         "open_shards": stream.open_shards,
         "shards": stream.shards,
         "max_record_bytes": limits.record_bytes_max,

@@ -40,6 +40,7 @@ pub mod scale;
 pub mod shard;
 pub mod sql;
 pub mod stop;
+mod storage;
 pub mod stream;
 pub mod tail;
 pub mod thing;

@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 
 use braid_backup::{Prefer, Reach, Salvaged, SalvagedShard, salvage};
+use braid_node::tier::ObjectStore;
 use braid_stream::{GroupId, Shard, StreamName};
 use serde_json::{Value, json};
 
 use super::backup::Location;
+use super::storage::ObjectStoreArgs;
 use crate::exit::Failure;
 use crate::output::{Format, print_json, print_line, print_table, steps, table};
 use crate::units::size::bytes_text;
@@ -26,6 +28,8 @@ pub struct Salvage {
     /// Send no checksum with each file, for an S3 server that refuses it; Object Lock needs one
     #[arg(long)]
     s3_no_checksums: bool,
+    #[command(flatten)]
+    object_store: ObjectStoreArgs,
 }
 
 pub async fn run(args: Salvage, format: Format) -> Result<(), Failure> {
@@ -34,8 +38,12 @@ pub async fn run(args: Salvage, format: Format) -> Result<(), Failure> {
         return Err(Failure::usage(format!("--to is inside the data directory {}", dir.display())));
     }
     let prefer = if args.before_gaps { Prefer::Oldest } else { Prefer::Newest };
+    let bucket = match args.object_store.config()? {
+        Some(config) => Some(ObjectStore::open(&config).await.map_err(Failure::usage)?),
+        None => None,
+    };
     let bar = steps(0);
-    let salvaged = salvage(&args.data_dir, store, prefer, |nth, all| {
+    let salvaged = salvage(&args.data_dir, bucket, store, prefer, |nth, all| {
         bar.set_length(all as u64);
         bar.set_position(nth as u64 - 1);
     });

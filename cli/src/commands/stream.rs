@@ -124,6 +124,9 @@ pub struct CreateArgs {
     /// How long records are kept, such as 24h or 7d [default: the cluster's, 24h]
     #[arg(long, value_parser = parse_duration)]
     retention: Option<Duration>,
+    /// With an object store: how long records also stay on the nodes' disks [default: the cluster's, 4h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    local_retention: Option<Duration>,
     /// A tag; repeat it for several
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
@@ -145,6 +148,9 @@ pub struct UpdateArgs {
     /// How long records are kept, such as 24h or 7d
     #[arg(long, value_parser = parse_duration)]
     retention: Option<Duration>,
+    /// With an object store: how long records also stay on the nodes' disks
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    local_retention: Option<Duration>,
     #[command(flatten)]
     limits: LimitArgs,
     /// Scale by load within these numbers of shards, such as 2..16; off: never
@@ -282,6 +288,7 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
     let shards = args.shards.unwrap_or(if args.on_demand { SHARDS_ON_DEMAND } else { 1 });
     let mut settings = StreamSettings::of_limits(args.limits.over(LimitSettings::default()));
     settings.retention = args.retention;
+    settings.local_retention = args.local_retention;
     settings.mode = args.on_demand.then_some(StreamMode::OnDemand);
     settings.tags = args.tags.into_iter().collect();
     let exists = args.if_missing && exists_with(client, name, shards).await?;
@@ -304,15 +311,29 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
 const SHARDS_ON_DEMAND: u32 = braid_stream::limits::SHARDS_ON_DEMAND;
 
 async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(), Failure> {
-    let UpdateArgs { name, retention, limits, autoscale, encrypt, only_producer, any_producer, no_wait } = args;
+    let UpdateArgs {
+        name,
+        retention,
+        local_retention,
+        limits,
+        autoscale,
+        encrypt,
+        only_producer,
+        any_producer,
+        no_wait,
+    } = args;
     let now = client.describe_stream(&name).await?;
     let mut settings = StreamSettings::default();
     let changes_limits = limits.default_limits || limits.named.over(now.limits.into()) != now.limits.into();
     settings.limits = changes_limits.then(|| limits.named.over(LimitSettings::default()));
     settings.retention = retention.filter(|retention| !retention.is_zero());
+    settings.local_retention = local_retention;
     if limits.default_limits {
         client.update_stream(&name, settings).await?;
-    } else if changes_limits || settings.retention.is_some_and(|retention| retention != now.retention) {
+    } else if changes_limits
+        || local_retention.is_some()
+        || settings.retention.is_some_and(|retention| retention != now.retention)
+    {
         client.patch_stream(&name, settings).await?;
     } else if autoscale.is_none() && encrypt.is_none() && only_producer.is_none() && !any_producer {
         note(format, &format!("Nothing to change: stream {name} has these settings."));

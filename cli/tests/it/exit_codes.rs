@@ -64,6 +64,8 @@ const ASKING: &[&[&str]] = &[
     &["cluster", "rebalance"],
     &["cluster", "balancer"],
     &["cluster", "state"],
+    &["cluster", "storage"],
+    &["cluster", "check-bucket"],
     &["cluster", "accept-time"],
     &["cluster", "upgrade"],
     &["access", "quota", "000000000000"],

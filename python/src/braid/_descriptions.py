@@ -33,10 +33,12 @@ class StreamDescription:
     tags: dict[str, str]
     encrypted: bool
     arn: str
+    local_retention: timedelta | None = None
 
     @classmethod
     def from_message(cls, stream: v1.StreamDescription) -> StreamDescription:
         status = stream.status if stream.status in v1.StreamStatus.values() else v1.STREAM_STATUS_UNSPECIFIED
+        is_tiered = stream.HasField("local_retention_ms")
         return cls(
             name=stream.stream_name,
             status=v1.StreamStatus.Name(status).removeprefix("STREAM_STATUS_"),
@@ -47,6 +49,7 @@ class StreamDescription:
             tags={tag.key: tag.value for tag in stream.tags},
             encrypted=stream.encrypted,
             arn=stream.arn,
+            local_retention=timedelta(milliseconds=stream.local_retention_ms) if is_tiered else None,
         )
 
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Union
 from google.protobuf.message import Message
 
 from braid._descriptions import GroupDescription, Limits, Shard, StreamDescription
-from braid._errors import AlreadyExistsError, NotFoundError, OutcomeUnknownError, UnavailableError
+from braid._errors import AlreadyExistsError, BraidError, NotFoundError, OutcomeUnknownError, UnavailableError
 from braid._group import AsyncGroupConsumer
 from braid._handle import opens
 from braid._import import Import, ImportSummary
@@ -194,6 +194,7 @@ class AsyncStream:
         shards: int = 1,
         *,
         retention: timedelta | None = None,
+        local_retention: timedelta | None = None,
         limits: Limits | None = None,
         tags: Mapping[str, str] | None = None,
         exist_ok: bool = False,
@@ -204,6 +205,7 @@ class AsyncStream:
             stream_name=self.name,
             shard_count=shards,
             retention_ms=_retention_ms(retention),
+            local_retention_ms=_local_retention_ms(local_retention),
             limits=None if limits is None else _limits(limits),
             tags=_tags(tags or {}),
         )
@@ -212,6 +214,8 @@ class AsyncStream:
         except AlreadyExistsError:
             if not exist_ok:
                 raise
+        else:
+            await self._check_local_retention(local_retention)
         await self._wait_for("ACTIVE")
 
     async def delete(self, *, missing_ok: bool = False) -> None:
@@ -229,15 +233,32 @@ class AsyncStream:
         """Returns the stream's status and settings."""
         return StreamDescription.from_message(await self._describe())
 
-    async def update(self, *, retention: timedelta | None = None, limits: Limits | None = None) -> None:
-        """Changes the given settings."""
-        request = v1.UpdateStreamRequest(stream_name=self.name, retention_ms=_retention_ms(retention))
+    async def update(
+        self,
+        *,
+        retention: timedelta | None = None,
+        local_retention: timedelta | None = None,
+        limits: Limits | None = None,
+    ) -> None:
+        """Changes the given settings. `local_retention` needs an object store."""
+        request = v1.UpdateStreamRequest(
+            stream_name=self.name,
+            retention_ms=_retention_ms(retention),
+            local_retention_ms=_local_retention_ms(local_retention),
+        )
         if limits is not None:
             request.changed_limits.CopyFrom(_limits(limits))
             # An older node reads only this field, which has all limits.
             request.limits.CopyFrom((await self._describe()).limits)
             request.limits.MergeFrom(request.changed_limits)
         await self._change(request, v1.UpdateStreamResponse)
+        await self._check_local_retention(local_retention)
+
+    async def _check_local_retention(self, asked: timedelta | None) -> None:
+        # An older node ignores the field.
+        if asked is not None and (await self.describe()).local_retention is None:
+            message = f"stream {self.name} has the other settings, but no local retention: upgrade the cluster"
+            raise BraidError(message)
 
     async def tag(self, tags: Mapping[str, str] | None = None, *, remove: Iterable[str] = ()) -> None:
         """Sets `tags`, and removes the tags with the keys in `remove`."""
@@ -326,6 +347,12 @@ def _check_checkpoint(checkpoint: Mapping[str, str]) -> None:
     entries = (f"{shard_id!r} {position!r}" for shard_id, position in checkpoint.items())
     if not checkpoint or not all(re.fullmatch(r"'shardId-\d{12}' '\d{56}'", entry, re.ASCII) for entry in entries):
         raise ValueError("start is no checkpoint: it must map shard ids to sequence numbers")
+
+
+def _local_retention_ms(retention: timedelta | None) -> int | None:
+    if retention is None:
+        return None
+    return 0 if retention == timedelta() else _retention_ms(retention)
 
 
 def _retention_ms(retention: timedelta | None) -> int:

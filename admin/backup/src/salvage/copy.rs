@@ -6,10 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use braid_log::{Entry, EntryKind, LogId};
 use braid_node::replication::State;
+use braid_node::tier::{Folder, ObjectError};
 use braid_stream::batch::Slice;
 use braid_stream::catalog::SalvagedExtent;
 use braid_stream::group::Appended;
 use braid_stream::record::Stored;
+use braid_stream::tier::TierCommand;
 use braid_stream::{Applied, BatchView, Catalog, Group, GroupCommand, GroupId, ShardId};
 use bytes::{Bytes, BytesMut};
 
@@ -17,6 +19,7 @@ use super::source::Source;
 use crate::BackupError;
 use crate::create::FILE_BYTES;
 use crate::store::{GroupCopy, LogPart, Place, Start, Writer};
+use crate::verify::is_compacted;
 
 /// The records of all copied logs.
 #[derive(Default)]
@@ -93,6 +96,52 @@ impl<'a> Copier<'a> {
         Ok(*group)
     }
 
+    /// Copies the intact objects and evicts their records, which the log may lack although it ends before their eviction.
+    pub async fn copy_objects(
+        &mut self,
+        folder: &Folder,
+        group: &mut Group,
+        inventory: &mut Inventory,
+        notes: &mut Vec<String>,
+    ) -> Result<(), BackupError> {
+        let (mut blocks, mut lost) = (Inventory::default(), BTreeSet::new());
+        for (stream, tier) in group.tier().streams.clone() {
+            for object in tier.objects {
+                let is_local = object.id > tier.last_evicted;
+                let (index, bytes) = match folder.download(&object).await {
+                    Err(ObjectError::Lost { .. }) if is_local => break,
+                    Err(error @ ObjectError::Lost { .. }) => {
+                        notes.push(error.to_string());
+                        lost.insert(object.id);
+                        continue;
+                    }
+                    downloaded => downloaded?,
+                };
+                let name = format!("{}-{:012}.object", self.prefix, object.id.0);
+                self.copy.objects.insert(object.id.0, self.writer.whole(name, vec![bytes]).await?);
+                for block in index.blocks {
+                    let extent = SalvagedExtent {
+                        group: group.id(),
+                        offsets: block.first..block.end,
+                        last_time_ms: block.last_ms,
+                    };
+                    blocks.add_extent(ShardId { stream, index: block.shard }, extent);
+                }
+                if is_local {
+                    self.apply(group, TierCommand::Evict { stream, object: object.id, ends: index.ends }).await?;
+                }
+            }
+        }
+        inventory.replace_evicted(group, blocks);
+        if lost.is_empty() { Ok(()) } else { self.apply(group, TierCommand::Discard(lost)).await }
+    }
+
+    async fn apply(&mut self, group: &mut Group, command: TierCommand) -> Result<(), BackupError> {
+        let (last, command) = (self.last.expect("entries made the objects"), GroupCommand::Tier(command));
+        group.apply(last.index + 1, &command);
+        self.push(&Entry::new(Place { index: last.index + 1, ..last }.id(), EntryKind::Normal, command.encode())).await
+    }
+
     /// Ends the log with these commands.
     pub async fn finish(mut self, commands: Vec<GroupCommand>) -> Result<GroupCopy, BackupError> {
         if self.last.is_none() {
@@ -131,17 +180,36 @@ impl Inventory {
     fn add(&mut self, group: GroupId, batch: &BatchView, appended: Appended, is_committed: bool) {
         for (slice, result) in batch.slices().zip(appended.slices) {
             // The trim or the deletion that allowed a compaction may be lost.
-            let is_compacted = batch.payload()[slice.records()].iter().all(|byte| *byte == 0);
-            let Some(placed) = result.outcome.ok().filter(|_| !is_compacted) else { continue };
-            let extents = self.extents.entry(slice.shard).or_default();
-            let continued = extents.pop_if(|last| last.group == group && last.offsets.end == placed.first);
-            let offsets =
-                continued.map_or(placed.first, |last| last.offsets.start)..placed.first.advance(placed.count.into());
-            extents.push(SalvagedExtent { group, offsets, last_time_ms: placed.time_ms });
+            let Some(placed) = result.outcome.ok().filter(|_| !is_compacted(batch, &slice)) else { continue };
+            let offsets = placed.first..placed.first.advance(placed.count.into());
+            self.add_extent(slice.shard, SalvagedExtent { group, offsets, last_time_ms: placed.time_ms });
             if !is_committed {
                 *self.unconfirmed.entry(slice.shard).or_default() += u64::from(placed.count);
             }
         }
+    }
+
+    fn add_extent(&mut self, shard: ShardId, mut extent: SalvagedExtent) {
+        let extents = self.extents.entry(shard).or_default();
+        if let Some(last) =
+            extents.pop_if(|last| last.group == extent.group && last.offsets.end == extent.offsets.start)
+        {
+            extent.offsets.start = last.offsets.start;
+        }
+        extents.push(extent);
+    }
+
+    /// Replaces the evicted part of the group's log with the blocks of its intact objects.
+    fn replace_evicted(&mut self, group: &Group, mut blocks: Inventory) {
+        for (&shard, extents) in &mut self.extents {
+            for mut extent in extents.extract_if(.., |extent| extent.group == group.id()) {
+                extent.offsets.start = extent.offsets.start.max(group.tier().evicted(shard));
+                if !extent.offsets.is_empty() {
+                    blocks.add_extent(shard, extent);
+                }
+            }
+        }
+        blocks.extents.into_iter().for_each(|(shard, extents)| self.extents.entry(shard).or_default().extend(extents));
     }
 
     /// No reader could get past a record whose key the catalog lacks. So this voids its slice, and the later ones of the `blocked`

@@ -42,6 +42,10 @@ impl Directories {
         Ok(Directories(directories))
     }
 
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.0.first().map(|directory| directory.cluster)
+    }
+
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.0.iter().flat_map(|directory| directory.groups.iter().copied())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use braid_admin::json::Partial;
+use braid_admin::json::{Partial, StreamStorage};
 use braid_client::{StreamDescription, StreamMode, StreamSettings};
 use braid_env::time::unix_ms;
 use futures_util::{StreamExt, stream};
@@ -72,6 +72,8 @@ pub struct Stream {
     write_records_per_s: u64,
     autoscale: Option<[u32; 2]>,
     scaling: Option<Scaling>,
+    local_retention_ms: Option<u128>,
+    storage: Option<StreamStorage>,
 }
 
 #[derive(Serialize, TS)]
@@ -140,6 +142,7 @@ pub async fn list(User(client): User) -> Reply<Vec<Summary>> {
 
 pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>) -> Reply<Stream> {
     let found = client.describe_stream(&stream).await?;
+    let storage = if found.local_retention.is_some() { client.stream_storage(&stream).await.ok() } else { None };
     let scaling = found.scaling.as_ref();
     Ok(Json(Stream {
         arn: found.arn.clone(),
@@ -150,6 +153,8 @@ pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>)
         write_records_per_s: found.limits.write_records_per_s,
         autoscale: found.autoscale.map(|bounds| [bounds.min, bounds.max]),
         scaling: scaling.map(|plan| Scaling { target: plan.target, steps: plan.steps, steps_left: plan.steps_left }),
+        local_retention_ms: found.local_retention.map(|time| time.as_millis()),
+        storage: storage.as_ref().map(StreamStorage::from),
         summary: found.into(),
     }))
 }

@@ -12,6 +12,7 @@ mod links;
 mod replicas;
 mod resources;
 mod rules;
+mod storage;
 mod words;
 
 use braid_client::{Client, GroupId};
@@ -53,10 +54,14 @@ pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
     if facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
         return Diagnosis::new(&facts, Vec::new());
     }
-    let (resources, devices, balancer) =
-        tokio::join!(resources::examine(client), devices::examine(client), balancer::examine(client, &facts));
+    let (resources, devices, balancer, storage) = tokio::join!(
+        resources::examine(client),
+        devices::examine(client),
+        balancer::examine(client, &facts),
+        storage::examine(client, &facts)
+    );
     let (budgets, access) = (budgets::diagnose(&facts), access::examine(client, &facts).await);
-    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer].concat())
+    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, storage].concat())
 }
 
 impl Diagnosis {

@@ -5,12 +5,14 @@
 mod cluster;
 mod partial;
 mod readers;
+mod storage;
 
 use std::time::Duration;
 
 pub use cluster::{Cluster, ClusterNode, Link, NodeReport, RaftGroup, Replica};
 pub use partial::Partial;
 pub use readers::{Consumer, Lag, Pipeline, Progress, QueryResults, Worker};
+pub use storage::StreamStorage;
 
 fn ms(duration: Duration) -> u64 {
     duration.as_millis() as u64

@@ -11,6 +11,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use braid_node::ClusterKeys;
+use braid_node::config::ObjectStoreConfig;
+use braid_node::tier::ObjectStore;
 
 use crate::exit::{Exit, Failure};
 
@@ -31,6 +33,8 @@ pub struct Layout {
     port: u16,
     throttle: String,
     log_level: String,
+    /// Lines of settings.
+    object_store: String,
 }
 
 impl Layout {
@@ -38,7 +42,33 @@ impl Layout {
         let failed = |e: std::io::Error| Failure::failed(format!("can't use {}: {e}", dir.display()));
         fs::create_dir_all(dir).map_err(failed)?;
         let dir = fs::canonicalize(dir).map_err(failed)?;
-        Ok(Layout { dir, port, throttle: throttle.into(), log_level: log_level.into() })
+        Ok(Layout { dir, port, throttle: throttle.into(), log_level: log_level.into(), object_store: String::new() })
+    }
+
+    /// Without one, the nodes keep that of their last start: it may have the only copy of records.
+    pub async fn set_object_store(&mut self, config: Option<ObjectStoreConfig>) -> Result<(), Failure> {
+        let Some(config) = config else {
+            let before = braid_env::text::read_blocking(self.config(1)).unwrap_or_default();
+            self.object_store = before.split_inclusive('\n').filter(|line| line.starts_with("object_store")).collect();
+            return Ok(());
+        };
+        ObjectStore::open(&config).await.map_err(Failure::usage)?;
+        if let Some(dir) = config.directory() {
+            fs::create_dir_all(&dir)
+                .map_err(|error| Failure::failed(format!("can't use {}: {error}", dir.display())))?;
+        }
+        let key_file = config.key_file.map(|file| file.display().to_string());
+        let values = [
+            ("", Some(config.url)),
+            ("_endpoint", config.endpoint),
+            ("_region", config.region),
+            ("_key_file", key_file),
+        ];
+        let line = |(suffix, value): (&str, Option<String>)| {
+            Some(format!("object_store{suffix} = {}\n", serde_json::json!(value?)))
+        };
+        self.object_store = values.into_iter().filter_map(line).collect();
+        Ok(())
     }
 
     fn address(&self, node: u64, step: u16) -> String {
@@ -173,6 +203,7 @@ impl Layout {
             self.throttle,
             self.log_level,
         );
+        text.push_str(&self.object_store);
         for seed in 1..=NODES {
             text.push_str(&format!(
                 "\n[[cluster]]\nid = {seed}\nzone = {:?}\npeer = {:?}\nclient = {:?}\n",

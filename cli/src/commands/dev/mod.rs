@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use braid_admin::cluster::ClusterView;
 use braid_client::{Client, ClientOptions, NodeId};
 
+use super::storage::ObjectStoreArgs;
 use crate::exit::{Exit, Failure};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
@@ -66,6 +67,9 @@ pub struct Args {
     log_level: String,
 
     #[command(flatten)]
+    object_store: ObjectStoreArgs,
+
+    #[command(flatten)]
     worker: WorkerArgs,
 
     #[command(flatten)]
@@ -79,8 +83,9 @@ pub struct Args {
 const READY_POLL: Duration = Duration::from_millis(100);
 
 pub async fn run(args: Args) -> Result<(), Failure> {
-    let layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
+    let mut layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
     layout.check_free()?;
+    layout.set_object_store(args.object_store.config()?).await?;
     let worker = worker::prepare(&args.worker, &layout)?;
     let has_worker = worker.is_some();
     let mut services = Vec::from_iter(worker.into_iter().chain(gateway::prepare(&args.gateway, &layout)?));

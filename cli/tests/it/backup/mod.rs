@@ -7,6 +7,7 @@ mod moved;
 mod resources;
 mod s3;
 mod salvage;
+mod tiered;
 
 use std::path::Path;
 use std::process::Command;

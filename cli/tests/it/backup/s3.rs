@@ -58,6 +58,15 @@ impl Access {
     }
 }
 
+/// The server ends when its standard input is closed.
+pub async fn start_seaweedfs() -> (Child, u16) {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/pipeline-server"));
+    let mut server = script.arg("seaweedfs").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let port = BufReader::new(server.stdout.as_mut().unwrap()).lines().next_line().await.unwrap();
+    let port = port.expect("the server starts").parse().unwrap();
+    (server, port)
+}
+
 /// Starts a backup through a relay, and returns when the relay holds its last PUT. The sender releases that.
 async fn held_backup(port: u16, create: &[&str]) -> (Child, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -115,10 +124,7 @@ fn assert_fails(result: Result<Value, (String, i32)>, code: i32, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_in_seaweedfs_are_incremental_whole_and_restorable() {
-    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/pipeline-server"));
-    let mut server = script.arg("seaweedfs").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let port = BufReader::new(server.stdout.as_mut().unwrap()).lines().next_line().await.unwrap();
-    let port = port.expect("the server starts").parse().unwrap();
+    let (_server, port) = start_seaweedfs().await;
     let mut cluster = one_node();
     cluster.start_all().await;
     let (client, s3) = (cluster.client().await, Access::new(port, "braid:secret"));

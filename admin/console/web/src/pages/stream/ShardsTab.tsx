@@ -165,6 +165,8 @@ function ShardTable({ stream, shards, load }: { stream: string; shards: Shard[];
 }
 
 function Settings({ stream }: { stream: Stream }) {
+  const { storage } = stream;
+  const size = (count: number) => (storage?.complete ? "" : "at least ") + bytes(count);
   const bounds = stream.autoscale && `, scales by load from ${stream.autoscale[0]} to ${stream.autoscale[1]} shards`;
   return (
     <Panel title="Settings">
@@ -172,6 +174,10 @@ function Settings({ stream }: { stream: Stream }) {
         rows={{
           Mode: (stream.on_demand ? "on demand" : "provisioned") + (bounds ?? ""),
           Retention: duration(stream.retention_ms),
+          "Local retention": stream.local_retention_ms !== null && duration(stream.local_retention_ms),
+          Local: storage && size(storage.local_bytes),
+          Tiered: storage && `${size(storage.tiered_bytes)} (${bytes(storage.stored_bytes)} compressed)`,
+          "Upload lag": storage && duration(storage.upload_lag_ms),
           "Write limit": `${bytes(stream.write_bytes_per_s)}/s and ${number(stream.write_records_per_s)} records/s per shard`,
           Encryption: stream.encrypted ? "on" : "off",
           Created: dateTime(stream.created_ms),

@@ -1,0 +1,130 @@
+//! The commands for tiered storage, and backups and salvages of it, in a directory and in SeaweedFS.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use braid_jepsen::cluster::{BOUND, Cluster};
+use serde_json::Value;
+
+use super::braid;
+use super::continuing::{one_node, read, run};
+use super::s3::start_seaweedfs;
+use super::salvage::{file, put, restore};
+
+const SETTINGS: &str = "disk_reserve_bytes = 0\ndata_groups = 2\nthrottle = 'off'\nsegment_bytes = '32MiB'";
+
+fn json(cluster: &Cluster, command: &str, code: i32) -> Value {
+    serde_json::from_str(&run(cluster, &Vec::from_iter(command.split(' ').chain(["-o", "json"])), code)).unwrap()
+}
+
+async fn until(what: &str, condition: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !condition() {
+        assert!(began.elapsed() < BOUND, "{what}");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+async fn start(settings: &str) -> Cluster {
+    let mut cluster = one_node(settings);
+    cluster.start_all().await;
+    assert_eq!(json(&cluster, "stream create s --retention 7d --local-retention 0s", 0)["local_retention_ms"], 0);
+    cluster
+}
+
+async fn put_and_evict(cluster: &Cluster, texts: &[&str]) {
+    put(cluster, &Vec::from_iter(texts.iter().map(|text| ("s", *text)))).await;
+    until("an eviction", || {
+        let storage = &json(cluster, "stream describe s", 0)["storage"];
+        storage["complete"] == true && storage["local_bytes"] == 0
+    })
+    .await;
+}
+
+async fn texts(cluster: &Cluster) -> Vec<String> {
+    read(&cluster.client().await, "s", None).await.unwrap().0
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_the_old_one() {
+    let ((_server, port), key) = (start_seaweedfs().await, tempfile::NamedTempFile::new().unwrap());
+    fs::write(&key, "braid:wrong").unwrap();
+    let settings = format!(
+        "{SETTINGS}\nobject_store = 's3://lake/tier é'\nobject_store_endpoint = 'http://127.0.0.1:{port}'\nobject_store_key_file = {:?}",
+        key.path()
+    );
+    let old = start(&settings).await;
+    let status = json(&old, "cluster storage", 0);
+    assert!(status["tiered"] == false && status["errors"].to_string().contains("403"), "{status}");
+    fs::write(&key, "\u{feff}braid:secret\r\n").unwrap();
+    let large = Vec::from_iter((100..140).map(|number| number.to_string().repeat(300_000)));
+    put_and_evict(&old, &Vec::from_iter(large.iter().map(String::as_str))).await;
+    let has_trimmed = |group: &Value| group["log_bytes"].as_u64().unwrap() < 36_000_000;
+    until("a trim", || json(&old, "cluster status", 0)["groups"].as_array().unwrap().iter().all(has_trimmed)).await;
+    let backup = file(&old, "backup");
+    run(&old, &["backup", "create", &backup], 0);
+    json(&old, "stream update s --local-retention 1h", 0);
+    put(&old, &[("s", "local")]).await;
+    assert!(json(&old, &format!("backup create {backup} --keep 1"), 0)["copied_bytes"].as_u64().unwrap() < 10_000);
+    braid(&["backup", "verify", &backup]).unwrap();
+
+    let without = one_node(SETTINGS);
+    assert!(
+        braid(&["restore", &backup, "--config", &file(&without, "node-1.toml")])
+            .unwrap_err()
+            .0
+            .contains("set object_store")
+    );
+    let new = restore(&backup, &settings).await;
+    for (cluster, last) in [(&new, "new"), (&old, "old")] {
+        json(cluster, "stream update s --local-retention 0s", 0);
+        put_and_evict(cluster, &[last]).await;
+        assert!(texts(cluster).await == [&large[..], &["local".into(), last.into()]].concat());
+        assert!(json(cluster, "cluster check-bucket --deep", 0)["objects"].as_u64() > Some(1));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
+    let dir = tempfile::tempdir().unwrap();
+    let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
+    fs::create_dir(&bucket).unwrap();
+    let url = format!("file://{}", bucket.display());
+    let settings = format!("{SETTINGS}\nobject_store = {url:?}");
+    let mut old = start(&settings).await;
+    put_and_evict(&old, &["first"]).await;
+    let folders =
+        [&bucket].into_iter().flat_map(fs::read_dir).flatten().flatten().flat_map(|cluster| cluster.path().read_dir());
+    let first =
+        folders.flatten().flatten().find_map(|group| group.path().read_dir().ok()?.next()).unwrap().unwrap().path();
+    put_and_evict(&old, &["second"]).await;
+    assert!(run(&old, &["stream", "update", "s", "--local-retention", "8d"], 2).contains("local retention"));
+    json(&old, "stream update s --local-retention 1h", 0);
+
+    fs::rename(&bucket, &away).unwrap();
+    put(&old, &[("s", "local")]).await;
+    assert!(run(&old, &["cluster", "check-bucket"], 1).contains("unavailable"));
+    let diagnosis = String::from_utf8(old.braid(&["doctor"]).output().unwrap().stdout).unwrap();
+    assert!(diagnosis.contains("Node 1 can't use the object store"), "{diagnosis}");
+    fs::rename(&away, &bucket).unwrap();
+
+    let mut bytes = fs::read(&first).unwrap();
+    bytes[9] ^= 1;
+    fs::write(&first, &bytes).unwrap();
+    let key = first.strip_prefix(&bucket).unwrap().to_str().unwrap();
+    assert_eq!(json(&old, "cluster check-bucket", 0)["objects"], 2);
+    assert_eq!(json(&old, "cluster check-bucket --deep", 1)["lost"][0]["key"], key);
+    assert!(run(&old, &["backup", "create", &file(&old, "backup")], 4).contains(key));
+
+    old.kill(0);
+    let salvage = ["node", "salvage", "--data-dir", &file(&old, "data"), "--to"];
+    assert!(braid(&[&salvage[..], &[&file(&old, "no")]].concat()).unwrap_err().0.contains("add --object-store"));
+    for lost in [1, 0] {
+        let to = file(&old, &format!("salvaged-{lost}"));
+        let report = braid(&[&salvage[..], &[&to, "--object-store", &url]].concat()).unwrap();
+        assert!(report["shards"][0]["lost_before"] == lost && report["complete"] == (lost == 0), "{report}");
+        assert_eq!(texts(&restore(&to, &settings).await).await, ["first", "second", "local"][lost..]);
+        bytes[9] ^= 1;
+        fs::write(&first, &bytes).unwrap();
+    }
+}
