@@ -8,6 +8,7 @@
 //!
 //! Invariant: every fault ends. Only disks of the unlucky zone lose durable data, and only wall clocks there are wrong.
 
+pub mod bucket;
 mod combined;
 mod disks;
 mod forgetful;

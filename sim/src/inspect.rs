@@ -10,14 +10,14 @@ use braid_node::Node;
 use braid_node::index::{GroupRows, RecordIndex};
 use braid_node::replication::{CatalogHandle, GroupReplica, State, checkpoint_state};
 use braid_stream::catalog::{Catalog, Stream, StreamShard};
-use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::{self, Members};
 use crate::checkers::replicas::{self, Observation};
-use crate::checkers::{counters, hand_over, kept, resources, rest, settings};
+use crate::checkers::{bucket, counters, hand_over, kept, resources, rest, settings};
 use crate::payload::Payload;
 use crate::world::World;
 
@@ -189,11 +189,7 @@ pub async fn resources(world: &World, nodes: &[u64]) -> Vec<Violation> {
     let unreconciled = || {
         let running = running(world, nodes);
         let catalog = newest_catalog(&running)?.state(Catalog::clone);
-        let at_leader = |group| {
-            let mut replicas = running.iter().filter_map(|(_, node)| node.groups().get(group));
-            Some(replicas.find(|replica| replica.is_leader())?.state(Group::clone))
-        };
-        let homes: Vec<Group> = catalog.keyed_groups().into_iter().map(at_leader).collect::<Option<_>>()?;
+        let homes = at_leaders(&running, catalog.keyed_groups())?;
         let mut wrong = resources::unreconciled(&catalog, &homes);
         let is_settled = |home: &Group| home.slots() == catalog.slots_in(home.id()) && !home.is_migrating();
         if !catalog.migrations().is_empty() || !homes.iter().all(is_settled) {
@@ -204,6 +200,31 @@ pub async fn resources(world: &World, nodes: &[u64]) -> Vec<Violation> {
         Some(wrong)
     };
     carried_out(|| unreconciled().unwrap_or_default()).await
+}
+
+/// Reports how the object store differs from the groups' state, after the time for a sweep and two more minutes.
+pub async fn bucket(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let differing = || {
+        bucket_now(world, nodes)
+            .unwrap_or_else(|| vec![Violation::new(bucket::NAME, "a group has no leader".to_owned())])
+    };
+    carried_out(differing).await;
+    carried_out(differing).await
+}
+
+fn bucket_now(world: &World, nodes: &[u64]) -> Option<Vec<Violation>> {
+    let running = running(world, nodes);
+    let catalog = newest_catalog(&running)?;
+    let groups = at_leaders(&running, catalog.state(|catalog| catalog.groups().clone()).into_keys())?;
+    Some(bucket::check(ClusterId(catalog.links().directory().me().cluster), &groups, world.bucket.objects()))
+}
+
+fn at_leaders(running: &[(u64, Arc<Node>)], groups: impl IntoIterator<Item = GroupId>) -> Option<Vec<Group>> {
+    let at_leader = |group| {
+        let mut replicas = running.iter().filter_map(|(_, node)| node.groups().get(group));
+        Some(replicas.find(|replica| replica.is_leader())?.state(Group::clone))
+    };
+    groups.into_iter().map(at_leader).collect()
 }
 
 /// Returns no violations as soon as there are none, or those that remain after two minutes.

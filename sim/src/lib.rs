@@ -16,7 +16,7 @@ pub mod plan;
 pub mod rng;
 pub mod run;
 pub mod scale;
-mod scene;
+pub mod scene;
 pub mod story;
 pub mod week;
 pub mod workload;

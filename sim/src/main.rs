@@ -135,6 +135,9 @@ enum Command {
     /// Simulate seven days of one stream whose retention changes: which records can be read, and how much the disks
     /// hold.
     Week {
+        /// Keep all but the last hour in an object store that has faults every six hours.
+        #[arg(long)]
+        tiered: bool,
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -188,7 +191,7 @@ fn run(cli: Cli) -> Result<bool, String> {
         Some(Command::Shrink { seed, subject }) => command::shrink::run(Options { seed, ..subject.options()? }),
         Some(Command::Corpus { jobs }) => command::corpus::run(jobs)?,
         Some(Command::Determinism { seeds, from }) => command::determinism::run(command::run::number(&from), seeds),
-        Some(Command::Week { seed }) => command::week::run(seed),
+        Some(Command::Week { seed, tiered }) => command::week::run(seed, tiered),
         Some(Command::Scale { nodes, shards }) => command::scale::run(&nodes, shards)?,
         Some(Command::Canary) => command::mutants::canary()?,
         Some(Command::Fingerprints { seeds, from }) => command::determinism::print(from, seeds),

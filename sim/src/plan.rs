@@ -76,8 +76,22 @@ pub enum Profile {
     Elastic,
     /// As `Swarm`, but keyed state always migrates.
     Keyed,
+    /// As `Swarm`, but records always move to an object store.
+    Tiered,
     /// As `Swarm`, but with faults of one kind only.
     Only(Kind),
+}
+
+impl Profile {
+    /// The condition of a profile that selects some of the swarm's plans.
+    fn filter(self) -> Option<fn(&Plan) -> bool> {
+        match self {
+            Profile::Elastic => Some(Plan::is_elastic),
+            Profile::Keyed => Some(Plan::migrates),
+            Profile::Tiered => Some(|plan| plan.topology.tiered && plan.duration_ms < 60_000),
+            _ => None,
+        }
+    }
 }
 
 /// As on the command line.
@@ -89,6 +103,7 @@ impl fmt::Display for Profile {
             Profile::Idle => "idle",
             Profile::Elastic => "elastic",
             Profile::Keyed => "keyed",
+            Profile::Tiered => "tiered",
             Profile::Only(kind) => kind.name(),
         })
     }
@@ -98,11 +113,13 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let known = [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic, Profile::Keyed].into_iter();
+        let known =
+            [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic, Profile::Keyed, Profile::Tiered]
+                .into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
-            format!("swarm, reference, idle, elastic, keyed, or one kind of fault:\n{}", kinds.join("\n"))
+            format!("swarm, reference, idle, elastic, keyed, tiered, or one kind of fault:\n{}", kinds.join("\n"))
         })
     }
 }
@@ -110,8 +127,7 @@ impl FromStr for Profile {
 impl Plan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
-        if let Profile::Elastic | Profile::Keyed = profile {
-            let fits = if profile == Profile::Elastic { Plan::is_elastic } else { Plan::migrates };
+        if let Some(fits) = profile.filter() {
             let mut seeds = Rng::of(seed, "elastic");
             let plan = std::iter::repeat_with(|| Plan::draw(seeds.u64(), Profile::Swarm)).find(fits);
             return Plan { seed, ..plan.expect("the seeds never end") };
@@ -123,7 +139,9 @@ impl Plan {
         topology.read_lease = profile != Profile::Swarm || !Rng::of(seed, "read lease").chance(100);
         let duration_ms = match profile {
             Profile::Swarm | Profile::Only(_) if rng.chance(30) => rng.within(120_000..=240_000),
-            Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => rng.within(8_000..=45_000),
+            Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {
+                rng.within(8_000..=45_000)
+            }
             Profile::Reference | Profile::Idle => 600_000,
         };
         let unlucky_zone = rng.below(3) as usize;
@@ -158,7 +176,9 @@ impl Plan {
             faults: Vec::new(),
             triggers: Vec::new(),
             workload: match profile {
-                Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => WorkloadSpec::draw(rng.u64()),
+                Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {
+                    WorkloadSpec::draw(rng.u64())
+                }
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),
             },
@@ -169,7 +189,27 @@ impl Plan {
         if profile == Profile::Swarm && !is_alone && rng.chance(500) {
             plan.draw_hand_overs(&mut rng);
         }
+        let mut rng = Rng::of(seed, "tiers");
+        if profile == Profile::Swarm && !is_alone && rng.chance(200) {
+            plan.draw_tiers(&mut rng);
+        }
         plan
+    }
+
+    fn draw_tiers(&mut self, rng: &mut Rng) {
+        const STEPS: [Mark; 7] = [
+            Mark::ObjectPrepared,
+            Mark::ObjectUploaded,
+            Mark::ObjectCommitted,
+            Mark::ObjectEvicted,
+            Mark::ObjectRead,
+            Mark::ObjectExpired,
+            Mark::ObjectDeleted,
+        ];
+        self.topology.tiered = true;
+        self.topology.segment_bytes = self.topology.segment_bytes.min(512 << 10);
+        self.topology.trim_every_ms = 2_000;
+        self.crash_at(&STEPS, rng);
     }
 
     fn migrates(&self) -> bool {
@@ -415,11 +455,12 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         trim_every_ms: 20_000,
         forget_grace_ms: 3_600_000,
         upgraded: false,
+        tiered: false,
     };
     match profile {
         Profile::Reference => return fixed([2, 2, 1], 16),
         Profile::Idle => return fixed([1, 1, 1], 1),
-        Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Only(_) => {}
+        Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {}
     }
     let zones = *rng.pick(&[[1, 1, 1], [1, 1, 1], [1, 1, 1], [2, 1, 1], [2, 2, 1], [2, 2, 2]]).expect("not empty");
     let heartbeat_ms = *rng.pick(&[100, 250, 250, 250]).expect("not empty");
@@ -437,6 +478,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         replace_after_ms: None,
         trim_every_ms: *rng.pick(&[5_000, 5_000, 10_000, 60_000]).expect("not empty"),
         forget_grace_ms: *rng.pick(&[0, 0, 5_000, 3_600_000]).expect("not empty"),
+        tiered: false,
         upgraded: profile == Profile::Swarm && rng.chance(120),
         shards_per_group: *rng.pick(&[0, 1, 2, 4, 128]).expect("not empty"),
     }
@@ -461,6 +503,9 @@ impl fmt::Display for Plan {
         }
         if !t.read_lease {
             writeln!(f, "settings  leaders ask a majority before each read")?;
+        }
+        if t.tiered {
+            writeln!(f, "settings  records move to an object store, which has faults of its own")?;
         }
         if t.upgraded {
             writeln!(f, "versions  nodes begin as the version before, and are upgraded")?;

@@ -25,6 +25,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use crate::checkers::availability::{self, RoundTrips};
 use crate::checkers::{self, Bounds, Violation};
 use crate::director::Director;
+use crate::director::bucket::trouble_bucket;
 use crate::executor::{Executor, Nanos, Pid, Stuck};
 use crate::fault::Kind;
 use crate::history::{Event, History, Note, Outcome, Recorder, Returned, What};
@@ -371,6 +372,9 @@ impl Run {
         if self.plan.topology.upgraded {
             self.start_upgrade(duration);
         }
+        if self.plan.topology.tiered {
+            task::spawn(trouble_bucket(self.world.bucket.clone(), self.plan.seed, duration));
+        }
         let backups = self.start_backups(duration);
         let round_trips = self.start_round_trips(duration);
         director.clone().run().await;
@@ -505,6 +509,9 @@ impl Run {
         }
         if self.plan.faults.iter().any(|it| it.fault.kind.damages()) {
             wrong.extend(inspect::repairs(world, &director.alive()).await);
+        }
+        if self.plan.topology.tiered {
+            wrong.extend(inspect::bucket(world, &director.alive()).await);
         }
         wrong.extend(inspect::rest(world, &director.alive()).await);
         self.found().extend(wrong);

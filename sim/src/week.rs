@@ -5,6 +5,8 @@
 //! Every hour, the test checks the oldest readable record, which must not be past its retention by more than a trim
 //! takes. It checks the record before that one, which must be past its retention. And it records how many bytes each
 //! disk holds.
+//!
+//! With tiered storage, it also reads all records and checks the bucket, once a day.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,6 +16,8 @@ use braid_client::{Client, ConsumerOptions, ProducerOptions, PutRecord, StreamSe
 use braid_env::disk::sim::Survive;
 use braid_env::{task, time};
 
+use crate::director::bucket::trouble_bucket;
+use crate::inspect;
 use crate::rng::Rng;
 use crate::scene::{Scene, connect};
 use crate::world::{Crash, EPOCH_MS, Topology, World};
@@ -52,6 +56,8 @@ pub struct Hour {
     pub gone_ms: Option<u64>,
     /// How many bytes each of the three nodes' disks holds.
     pub disks: Vec<u64>,
+    /// How many bytes the object store holds.
+    pub bucket: u64,
 }
 
 /// The result of a week.
@@ -64,10 +70,11 @@ pub struct Week {
 }
 
 /// Simulates the week of `seed`.
-pub fn run(seed: u64) -> Week {
-    let (scene, week) = (Scene::new(seed, Topology::production()), Arc::new(Mutex::new(Week::default())));
+pub fn run(seed: u64, tiered: bool) -> Week {
+    let (scene, week) =
+        (Scene::new(seed, Topology { tiered, ..Topology::production() }), Arc::new(Mutex::new(Week::default())));
     let (world, limit) = (scene.world.clone(), Duration::from_millis((HOURS + 2) * HOUR_MS));
-    let outcome = scene.play(limit, trouble(world.clone(), seed), live(world, week.clone()));
+    let outcome = scene.play(limit, trouble(world.clone(), seed), live(world, tiered, week.clone()));
     let mut week = std::mem::take(&mut *week.lock().unwrap_or_else(PoisonError::into_inner));
     week.wrong.extend(outcome.err());
     week
@@ -97,10 +104,11 @@ fn now_ms() -> u64 {
     time::wall_ms()
 }
 
-async fn live(world: World, week: Arc<Mutex<Week>>) {
+async fn live(world: World, tiered: bool, week: Arc<Mutex<Week>>) {
     let client = connect(&world).await;
     let kept = |hours: u64| hours * HOUR_MS;
-    let settings = StreamSettings::of_retention(Duration::from_millis(kept(RETENTIONS[0].1)));
+    let mut settings = StreamSettings::of_retention(Duration::from_millis(kept(RETENTIONS[0].1)));
+    settings.local_retention = tiered.then_some(Duration::from_millis(HOUR_MS));
     client.create_and_wait_active(STREAM, 1, settings).await.expect("a stream");
     // Each record's arrival time, by offset, from a consumer that was reading when the record came.
     let arrivals: Arc<Mutex<BTreeMap<u64, u64>>> = Arc::default();
@@ -126,6 +134,7 @@ async fn live(world: World, week: Arc<Mutex<Week>>) {
             oldest_ms: now - oldest.1,
             gone_ms: gone.map(|arrival| now - arrival),
             disks,
+            bucket: world.bucket.objects().values().map(|bytes| bytes.len() as u64).sum(),
         };
         // Records trimmed under an earlier, shorter retention stay gone. So a young record that is gone is a violation
         // only if no earlier retention was shorter.
@@ -136,6 +145,9 @@ async fn live(world: World, week: Arc<Mutex<Week>>) {
         }
         if seen.oldest_ms > kept(before.1) + LATE_MS {
             wrong.push(format!("hour {hour}: record {first} can still be read: {seen:?}"));
+        }
+        if tiered {
+            wrong.extend(exercise_tier(&world, &client, hour, seen.put).await);
         }
         {
             let mut week = week.lock().unwrap_or_else(PoisonError::into_inner);
@@ -148,6 +160,34 @@ async fn live(world: World, week: Arc<Mutex<Week>>) {
             client.wait_active(STREAM).await.expect("the stream is there");
         }
     }
+}
+
+/// Every six hours, the object store loses its newest object and then has faults. Returns the violations of a day's end.
+async fn exercise_tier(world: &World, client: &Client, hour: u64, put: u64) -> Vec<String> {
+    // Nothing is uploaded under the last retention, so the newest object is then the only copy.
+    if hour % 6 == 1 && hour < RETENTIONS[3].0 {
+        if let Some(newest) = world.bucket.objects().keys().rfind(|key| !key.ends_with("marker")) {
+            world.bucket.set(newest, None);
+        }
+        task::spawn(trouble_bucket(world.bucket.clone(), hour, Duration::from_millis(HOUR_MS * 3 / 4)));
+    }
+    if !hour.is_multiple_of(24) {
+        return Vec::new();
+    }
+    let mut wrong = Vec::from_iter(
+        inspect::bucket(world, &world.nodes()).await.iter().map(|wrong| format!("hour {hour}: {wrong}")),
+    );
+    let (mut consumer, mut next) =
+        (client.consumer(STREAM, ConsumerOptions::default()).await.expect("a consumer"), None);
+    while next < Some(put) {
+        for record in consumer.next().await.expect("an open shard does not end").expect("a readable stream").records {
+            let offset = record.sequence_number.offset.0;
+            if next.replace(offset + 1).is_some_and(|next| next != offset) || record.data[..] != [7; DATA] {
+                wrong.push(format!("hour {hour}: record {offset} is wrong, or follows a gap"));
+            }
+        }
+    }
+    wrong
 }
 
 /// Puts a record every ten seconds.

@@ -13,6 +13,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use braid_env::bucket::sim::SimBucket;
 use braid_env::disk::sim::{SimDisk, Survive};
 use braid_env::seam::Seams;
 use braid_env::time::{WallClock, from_unix_ms};
@@ -80,6 +81,9 @@ pub struct Topology {
     /// The nodes' `replace_after`, in milliseconds.
     #[serde(default)]
     pub replace_after_ms: Option<u64>,
+    /// Whether the nodes have an object store, and evict records as soon as they can.
+    #[serde(default)]
+    pub tiered: bool,
 }
 
 impl Topology {
@@ -101,6 +105,7 @@ impl Topology {
             trim_every_ms: 60_000,
             forget_grace_ms: 3_600_000,
             upgraded: false,
+            tiered: false,
         }
     }
 
@@ -136,6 +141,7 @@ pub enum Crash {
 pub struct World {
     pub executor: Executor,
     pub network: Network,
+    pub bucket: SimBucket,
     machines: Arc<Mutex<BTreeMap<u64, Machine>>>,
     seed: u64,
     topology: Arc<Topology>,
@@ -201,6 +207,7 @@ impl World {
         let world = World {
             executor,
             network,
+            bucket: SimBucket::default(),
             machines: Arc::default(),
             seed,
             topology: Arc::new(topology),
@@ -251,6 +258,9 @@ impl World {
             forget_grace_ms: t.forget_grace_ms,
             balance_every_ms: t.balance_every_ms.unwrap_or(config.balance_every_ms),
             replace_after: t.replace_after_ms.map(std::time::Duration::from_millis),
+            object_store: t.tiered.then(|| "file:///bucket".into()),
+            default_local_retention_hours: 0,
+            object_cache_bytes: t.cache_bytes,
             metrics_listen: None,
             ..config
         };
@@ -279,6 +289,11 @@ impl World {
     /// Installs the version that supports feature levels up to `level`. The node runs it from its next start on.
     pub fn install(&self, number: u64, level: Level) {
         self.machines().get_mut(&number).expect("a machine").config.level = level;
+    }
+
+    /// Changes all nodes' settings, from their next start on.
+    pub fn configure(&self, change: impl Fn(&mut NodeConfig)) {
+        self.machines().values_mut().for_each(|machine| change(&mut machine.config));
     }
 
     /// The highest feature level that the installed version supports.
@@ -365,6 +380,7 @@ impl World {
         let pid = self.executor.new_process(Duration::from_secs(rng.below(1_000_000)));
         let seams = Seams::real()
             .with_disk(&machine.disk)
+            .with_bucket(&self.bucket)
             .with_seed(rng.u64())
             .with_wall_clock(&machine.wall)
             .with_host(self.network.interface(machine.host, pid));

@@ -308,13 +308,21 @@ impl Plan {
         match fault {
             Fault::Ring if self.nodes < 5 => Some("--nodes 5"),
             Fault::Rollback if self.released.is_none() => Some("--released"),
-            Fault::ShardMoves | Fault::Migrations | Fault::Resize | Fault::LostNode | Fault::LostLog
+            Fault::ShardMoves
+            | Fault::Migrations
+            | Fault::Resize
+            | Fault::LostNode
+            | Fault::LostLog
+            | Fault::Bucket
                 if self.released.is_some() =>
             {
                 Some("a run without --released, for the newest feature level")
             }
             Fault::Migrations if !self.workloads.iter().any(|workload| workload.has_keyed_state()) => {
                 Some("the workload groups, leases, store or delivery")
+            }
+            Fault::Bucket if self.workloads.iter().all(|workload| workload.shards().is_none()) => {
+                Some("a workload with a stream")
             }
             Fault::Mtu | Fault::Loss if self.rootless => Some("root without --rootless, for nftables"),
             Fault::NoMemory if self.rootless => Some("root without --rootless, for control groups"),

@@ -67,6 +67,7 @@ pub fn check(facts: &ReplicaFacts<'_, Group>, index: Option<&dyn RecordIndex>) -
             written.iter().filter(|it| it.shard == shard.id).map(|it| (it.first, it)).collect();
         // Readers check the sealed extents, whose offsets have gaps in this group.
         let trimmed = facts.state.sealed_extents(shard.id).last().map_or(shard.trimmed, |sealed| sealed.end);
+        let trimmed = trimmed.max(facts.state.tier().evicted(shard.id));
         wrong.extend(judge.index(index, &Shard { trimmed, ..shard.clone() }, &log, &expected).err());
     }
     wrong

@@ -14,6 +14,7 @@ pub mod availability;
 mod backups;
 mod begin;
 pub mod behind;
+pub mod bucket;
 mod commits;
 pub mod counters;
 pub mod durable;
@@ -232,6 +233,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (members::NAME, members::PROMISE),
     (settings::NAME, settings::PROMISE),
     (levels::NAME, levels::PROMISE),
+    (bucket::NAME, bucket::PROMISE),
     (rest::NAME, rest::PROMISE),
     (availability::NAME, availability::PROMISE),
 ];

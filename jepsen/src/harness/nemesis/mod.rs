@@ -2,6 +2,7 @@
 //!
 //! Invariant: a fault repairs what it broke, and reports a measured effect. It leaves recovery to the nodes.
 
+mod bucket;
 mod corruption;
 mod elasticity;
 mod membership;
@@ -93,6 +94,8 @@ pub enum Fault {
     LostNode,
     /// One replica's log is deleted: its node must rebuild it
     LostLog,
+    /// The object store of tiered storage is unmounted
+    Bucket,
 }
 
 impl fmt::Display for Fault {
@@ -109,11 +112,12 @@ pub enum Layer {
     Machine,
     Clock,
     Membership,
+    Bucket,
 }
 
 impl fmt::Display for Layer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(["network", "machine", "clock", "membership"][*self as usize])
+        f.write_str(["network", "machine", "clock", "membership", "bucket"][*self as usize])
     }
 }
 
@@ -122,6 +126,7 @@ impl Fault {
         use Fault::*;
         match self {
             Isolate | Deaf | Mute | Link | Halves | Bridge | Ring | Mtu | Loss | Delay => Layer::Network,
+            Bucket => Layer::Bucket,
             ClockStep | ClockStrobe => Layer::Clock,
             Membership | ShardMoves | Migrations | Resize | LostNode => Layer::Membership,
             Kill | Pause | PowerLoss | StaleMajority | BitFlip | MisdirectedWrite | LostIndex | DiskFull | DiskHang
@@ -169,6 +174,7 @@ impl Fault {
             Migrations => elasticity::migrate(turn).await,
             Resize => elasticity::grow_and_shrink(turn).await,
             LostNode => elasticity::lose_node(turn).await,
+            Bucket => bucket::unmount(turn).await,
             LostLog => elasticity::lose_log(turn).await,
         }
     }

@@ -33,6 +33,9 @@ use crate::cluster::{BOUND, command};
 /// Where `braid cluster init` assumes that a node's files are.
 const INSTALLED_IN: &str = "/etc/braid";
 
+/// The object store's directory in [`Testbed::scratch`].
+pub const BUCKET: &str = "bucket";
+
 /// A cluster and its clients. Call [`Testbed::stop`] to release its disks and its network.
 pub struct Testbed {
     pub plan: Plan,

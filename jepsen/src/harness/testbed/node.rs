@@ -18,10 +18,10 @@ use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinHandle;
 use toml::{Table, Value};
 
-use super::INSTALLED_IN;
 use super::disk::Disk;
 use super::network::Network;
 use super::shim::{Shim, Word};
+use super::{BUCKET, INSTALLED_IN};
 use crate::cluster::signal;
 use crate::harness::history::Recorder;
 use crate::harness::nemesis::Fault;
@@ -215,6 +215,12 @@ fn adapt(mut config: Table, folder: &Path, data_dir: &Path, site: &Site<'_>) -> 
     }
     if site.plan.schedule.faults().any(|fault| fault == Fault::LostNode) {
         config.insert("replace_after".into(), "20s".into());
+    }
+    if site.plan.schedule.faults().any(|fault| fault == Fault::Bucket) {
+        let bucket = site.scratch.join(BUCKET);
+        std::fs::create_dir_all(&bucket)?;
+        config.insert("object_store".into(), format!("file://{}", bucket.display()).into());
+        config.insert("default_local_retention_hours".into(), 0.into());
     }
     config.insert("data_dir".into(), text(&data_dir.display()));
     config.insert("client_listen".into(), text(&host.client));

@@ -1,0 +1,36 @@
+//! At rest, the object store holds exactly the committed objects, each intact, and each with a readable record.
+
+use std::collections::BTreeMap;
+
+use braid_node::tier::format::ObjectIndex;
+use braid_node::tier::object_key;
+use braid_stream::{ClusterId, Group};
+use bytes::Bytes;
+
+use super::Violation;
+
+pub const NAME: &str = "bucket";
+pub const PROMISE: &str = "at rest, the object store holds exactly the committed objects";
+
+/// `groups`: the states of all data groups.
+pub fn check(cluster: ClusterId, groups: &[Group], mut bucket: BTreeMap<String, Bytes>) -> Vec<Violation> {
+    let mut wrong = Vec::new();
+    bucket.remove(&format!("{cluster}/marker"));
+    for group in groups {
+        for (&stream, tier) in &group.tier().streams {
+            for object in &tier.objects {
+                let key = object_key(cluster, group.id(), object.id);
+                match bucket.remove(&key).map(|bytes| ObjectIndex::verify(object, &bytes)) {
+                    None => wrong.push(format!("{key} is missing")),
+                    Some(Err(why)) => wrong.push(format!("{key} is corrupt: {why}")),
+                    Some(Ok(index)) if group.has_trimmed(stream, &index.ends) => {
+                        wrong.push(format!("{key} has no readable record"))
+                    }
+                    Some(Ok(_)) => {}
+                }
+            }
+        }
+    }
+    wrong.extend(bucket.keys().map(|key| format!("{key} is not a committed object")));
+    wrong.into_iter().map(|what| Violation::new(NAME, what)).collect()
+}

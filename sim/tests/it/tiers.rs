@@ -1,0 +1,275 @@
+//! Tiered storage in scripted scenes. Comments name the reports of the same faults in other systems.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use braid_client::{
+    Client, ConsumerOptions, Error, Position, ProducerOptions, PutRecord, StreamSettings, StreamStorage,
+};
+use braid_env::bucket::sim::Faults;
+use braid_env::disk::sim::Survive;
+use braid_env::time;
+use braid_node::config::NodeConfig;
+use braid_sim::inspect;
+use braid_sim::rng::Rng;
+use braid_sim::scene::{Scene, connect};
+use braid_sim::world::{Crash, Topology, World};
+
+const SECOND: Duration = Duration::from_secs(1);
+const RECORD_BYTES: u64 = 16 << 10;
+
+struct Stage {
+    world: World,
+    client: Client,
+}
+
+/// Runs the script with the stream `s`, and then checks the bucket. The scene's limit bounds all waits.
+#[allow(clippy::disallowed_methods)] // openraft's futures need a deep stack
+fn play<F: Future<Output = ()> + Send>(
+    configure: fn(&mut NodeConfig),
+    script: impl FnOnce(Stage) -> F + Send + 'static,
+) {
+    let run = move || {
+        let topology = Topology {
+            tiered: true,
+            segment_bytes: 128 << 10,
+            cache_bytes: 256 << 10,
+            trim_every_ms: 2_000,
+            retention_floor_ms: 10_000,
+            ..Topology::production()
+        };
+        let scene = Scene::new(1, topology);
+        let world = scene.world.clone();
+        world.configure(configure);
+        scene.play(1_200 * SECOND, async {}, async move {
+            let client = connect(&world).await;
+            client.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
+            script(Stage { world: world.clone(), client }).await;
+            let wrong = inspect::bucket(&world, &world.nodes()).await;
+            assert!(wrong.is_empty(), "{wrong:?}");
+        })
+    };
+    std::thread::Builder::new().stack_size(64 << 20).spawn(run).unwrap().join().unwrap().unwrap();
+}
+
+/// It does not compress, so an object has it as it is.
+fn record(number: u64) -> Vec<u8> {
+    let mut rng = Rng::of(number, "record");
+    (0..RECORD_BYTES / 8).flat_map(|_| rng.u64().to_le_bytes()).collect()
+}
+
+impl Stage {
+    async fn put(&self, numbers: Range<u64>) {
+        let producer = self.client.producer("s", ProducerOptions::default()).await.unwrap();
+        for number in numbers {
+            producer.put(PutRecord::new("k", record(number))).await.unwrap();
+            time::sleep(SECOND / 10).await;
+        }
+    }
+
+    async fn read(&self, start: Position, subscribe: bool) -> Result<Vec<Vec<u8>>, Error> {
+        let mut options = ConsumerOptions::default().until_tip(true);
+        (options.start, options.subscribe) = (start, subscribe);
+        let (mut consumer, mut records) = (self.client.consumer("s", options).await?, Vec::new());
+        while let Some(batch) = consumer.next().await {
+            records.extend(batch?.records.iter().map(|record| record.data.to_vec()));
+        }
+        Ok(records)
+    }
+
+    async fn assert_reads(&self, start: Position, numbers: Range<u64>) {
+        let expected = Vec::from_iter(numbers.map(record));
+        for subscribe in [false, true] {
+            let found = self.read(start, subscribe).await.unwrap();
+            assert!(found == expected, "{} records instead of {}", found.len(), expected.len());
+        }
+    }
+
+    async fn until(&self, condition: impl Fn(&StreamStorage) -> bool) {
+        while !self.client.stream_storage("s").await.is_ok_and(|storage| storage.is_complete && condition(&storage)) {
+            time::sleep(SECOND / 4).await;
+        }
+    }
+
+    async fn evicted(&self) {
+        self.until(|storage| storage.local_bytes == 0 && storage.objects > 0).await;
+    }
+
+    fn objects(&self) -> Vec<(String, bytes::Bytes)> {
+        self.world.bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("marker")).collect()
+    }
+
+    async fn restart(&self) {
+        self.world.nodes().into_iter().for_each(|node| self.world.crash(node, Crash::PowerLost, Survive::Nothing));
+        time::sleep(SECOND).await;
+        self.world.nodes().into_iter().for_each(|node| _ = self.world.start(node));
+        self.until(|_| true).await;
+    }
+}
+
+#[test]
+fn disks_take_ten_times_their_size() {
+    const DISK_BYTES: u64 = 4 << 20;
+    play(
+        |config| (config.default_local_retention_hours, config.disk_reserve_bytes) = (4, DISK_BYTES / 4),
+        async |stage| {
+            stage.world.machines().values().for_each(|machine| machine.disk.set_capacity(Some(DISK_BYTES)));
+            stage.put(0..10 * DISK_BYTES / RECORD_BYTES).await;
+            stage.assert_reads(Position::TrimHorizon, 0..10 * DISK_BYTES / RECORD_BYTES).await;
+        },
+    );
+}
+
+#[test]
+fn a_cluster_with_records_gets_an_object_store_and_a_higher_ceiling() {
+    play(
+        |config| config.object_store = None,
+        async |stage| {
+            stage.put(0..20).await;
+            let middle = time::from_unix_ms(time::wall_ms() - 50);
+            stage.put(20..40).await;
+            let year = || stage.client.update_stream("s", StreamSettings::of_retention(8_760 * 3_600 * SECOND));
+            year().await.unwrap_err();
+            let local = stage.client.update_stream("s", StreamSettings::default().local_retention(SECOND)).await;
+            assert!(local.unwrap_err().to_string().contains("object_store") && stage.world.bucket.objects().is_empty());
+            stage.world.configure(|config| {
+                (config.object_store, config.retention_ceiling_hours) = (Some("file:///b".into()), 8_760)
+            });
+            stage.restart().await;
+            stage.evicted().await;
+            stage.assert_reads(Position::TrimHorizon, 0..40).await;
+            stage.assert_reads(Position::AtTimestamp(middle), 20..40).await;
+            while year().await.is_err() {
+                time::sleep(SECOND).await;
+            }
+        },
+    );
+}
+
+/// KAFKA-20732, KAFKA-17062, KAFKA-15352, redpanda#10099.
+#[test]
+fn failed_uploads_and_new_leaders_expire_nothing_early() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.client.update_stream("s", StreamSettings::of_retention(60 * SECOND)).await.unwrap();
+            stage.put(0..20).await;
+            stage.evicted().await;
+            time::sleep(30 * SECOND).await;
+            stage.world.bucket.set_faults(Faults { is_full: true, ..Faults::default() });
+            stage.put(20..40).await;
+            stage.restart().await;
+            stage.assert_reads(Position::TrimHorizon, 0..40).await;
+            let old = stage.objects();
+            stage.world.bucket.set_faults(Faults::default());
+            while stage.objects().iter().any(|object| old.contains(object)) {
+                assert!(braid_backup::check_bucket(&stage.client, false).await.unwrap().lost.is_empty());
+                time::sleep(SECOND / 2).await;
+            }
+            stage.assert_reads(Position::TrimHorizon, 20..40).await;
+        },
+    );
+}
+
+/// redpanda#8959, #9597, #9600, KAFKA-16890, KAFKA-16511.
+#[test]
+fn uploads_that_outlive_their_leader_are_repeated_and_swept_on_an_idle_stream() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..1).await;
+            stage.evicted().await;
+            stage.world.bucket.set_faults(Faults { delayed: 1_000, ..Faults::default() });
+            stage.put(1..30).await;
+            stage.restart().await;
+            stage.world.bucket.set_faults(Faults::default());
+            stage.evicted().await;
+            stage.world.bucket.complete_delayed();
+            let (key, bytes) = stage.objects().remove(0);
+            stage.world.bucket.set(&format!("{}000000000001", &key[..key.len() - 12]), Some(bytes));
+            assert!(!braid_backup::check_bucket(&stage.client, true).await.unwrap().orphans.is_empty());
+            stage.assert_reads(Position::TrimHorizon, 0..30).await;
+        },
+    );
+}
+
+/// pulsar#13219, #17516.
+#[test]
+fn a_lost_object_is_uploaded_again_before_its_eviction_and_is_a_named_error_after_it() {
+    play(
+        |config| config.default_local_retention_hours = 4,
+        async |stage| {
+            stage.put(0..40).await;
+            stage.until(|storage| storage.objects >= 3).await;
+            stage.world.bucket.set(&stage.objects()[1].0, None);
+            stage.client.update_stream("s", StreamSettings::default().local_retention(Duration::ZERO)).await.unwrap();
+            stage.evicted().await;
+            let [(key, bytes), (_, other), ..] = &stage.objects()[..] else { panic!("too few objects") };
+            for (content, cause) in
+                [(None, "missing"), (Some(other.clone()), "corrupt"), (Some(bytes.slice(..9)), "truncated")]
+            {
+                stage.world.bucket.set(key, content);
+                stage.restart().await;
+                for subscribe in [false, true] {
+                    let error = stage.read(Position::TrimHorizon, subscribe).await.map(drop).unwrap_err().to_string();
+                    assert!(error.contains(key) && error.contains(cause), "{error}");
+                }
+            }
+            stage.world.bucket.set(key, Some(bytes.clone()));
+            time::sleep(5 * SECOND).await;
+            stage.assert_reads(Position::TrimHorizon, 0..40).await;
+        },
+    );
+}
+
+/// pulsar#9962, #16687, automq#1518, #3392.
+#[test]
+fn a_deleted_stream_leaves_nothing_although_some_deletions_fail() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..200).await;
+            stage.evicted().await;
+            stage.world.bucket.set_faults(Faults { refused: 400, ..Faults::default() });
+            stage.client.delete_stream("s").await.unwrap();
+            stage.client.wait_deleted("s").await.unwrap();
+            stage.client.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
+            stage.restart().await;
+            stage.until(|_| stage.objects().is_empty()).await;
+            stage.assert_reads(Position::TrimHorizon, 0..0).await;
+        },
+    );
+}
+
+/// Aiven tiered-storage#404.
+#[test]
+fn a_download_may_take_longer_than_a_read() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..10).await;
+            stage.evicted().await;
+            stage.world.bucket.set_faults(Faults { latency_ms_max: 12_000, ..Faults::default() });
+            stage.assert_reads(Position::TrimHorizon, 0..10).await;
+        },
+    );
+}
+
+#[test]
+fn an_encrypted_stream_stays_encrypted() {
+    play(
+        |_| {},
+        async |stage| {
+            stage.put(0..1).await;
+            stage.client.encrypt_stream("s", true).await.unwrap();
+            stage.client.wait_active("s").await.unwrap();
+            stage.put(1..2).await;
+            stage.evicted().await;
+            let is_in_clear = |data: Vec<u8>| {
+                stage.objects().iter().any(|(_, bytes)| bytes.windows(16).any(|part| *part == data[..16]))
+            };
+            assert_eq!([0, 1].map(record).map(is_in_clear), [true, false]);
+            stage.assert_reads(Position::TrimHorizon, 0..2).await;
+        },
+    );
+}
