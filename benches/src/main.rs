@@ -10,6 +10,7 @@ mod consumer_groups;
 mod device_store;
 mod kinesis;
 mod shards;
+mod tiered;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -67,6 +68,12 @@ enum Command {
         #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1_000..=20_000_000))]
         items: u32,
     },
+    /// Compare tiered storage with local disks; it needs ten times --megabytes of space
+    Tiered {
+        /// JSON logs in each round
+        #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
+        megabytes: u32,
+    },
     /// Compare a stream of very many shards with a stream of ten
     #[command(alias = "many")]
     Shards {
@@ -114,6 +121,7 @@ async fn main() -> ExitCode {
             let plan = consumer_groups::Plan { shards, groups, members };
             consumer_groups::print(&consumer_groups::run(&binary, plan).await);
         }
+        Command::Tiered { megabytes } => tiered::run(&binary, megabytes as usize * 1_000_000).await,
         Command::DeviceStore { items } => device_store::run(&binary, items as usize).await,
         Command::Shards { shards, rounds, seconds } => {
             let report = shards::run(&binary, shards, rounds, Duration::from_secs(seconds)).await;

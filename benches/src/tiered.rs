@@ -1,0 +1,250 @@
+//! Tiered storage in a directory, against local disks: ingest, replays, requests, sizes, and the replacement of a node.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::time::{Duration, Instant, SystemTime};
+
+use braid_client::{
+    Client, ConsumerOptions, NodeId, Position, ProducerOptions, PutRecord, StreamSettings, StreamStorage,
+};
+use braid_env::random;
+use braid_jepsen::cluster::{Cluster, NODES, reserve_address};
+use bytes::Bytes;
+use comfy_table::Table;
+
+use crate::table;
+
+const STREAM: &str = "logs";
+const SHARDS: u32 = 16;
+const MANY_SHARDS: u32 = 1_000;
+const ROUNDS: usize = 3;
+const WAIT_MAX: Duration = Duration::from_secs(300);
+
+/// Far more than a block holds, so that no repeated line helps the compression.
+const LINES: usize = 200_003;
+
+const GETS: &str = "requests_total method=\"GET\"";
+const GOT_BYTES: &str = "transferred_bytes_total method=\"GET\"";
+
+/// A cluster with one stream.
+struct Bench {
+    cluster: Cluster,
+    client: Client,
+    metrics: Vec<String>,
+}
+
+/// Each round writes `bytes` to a new cluster.
+pub async fn run(binary: &Path, bytes: usize) {
+    let lines = Vec::from_iter((0..LINES).map(log_line));
+    let mut rows = table(&["", "measured", "compared with", "ratio"]);
+    throughput(binary, &lines, bytes, &mut rows).await;
+    selective_reads(binary, &lines, bytes, &mut rows).await;
+    growth(binary, &lines, bytes / 4, &mut rows).await;
+    println!("{rows}");
+}
+
+fn compare(rows: &mut Table, name: &str, value: f64, base: f64) {
+    rows.add_row([name.into(), format!("{value:.1}"), format!("{base:.1}"), format!("{:.2}", value / base)]);
+}
+
+fn log_line(nth: usize) -> Bytes {
+    let pick = |words: &[&'static str]| words[random::below(words.len() as u64) as usize];
+    let line = serde_json::json!({
+        "time": 1_800_000_000_000 + nth as u64 * 3,
+        "level": pick(&["info", "info", "info", "warn", "debug"]),
+        "service": pick(&["checkout", "catalog", "search", "accounts"]),
+        "host": format!("web-{}", random::below(40)),
+        "message": "request completed",
+        "method": pick(&["GET", "GET", "GET", "POST", "PUT"]),
+        "path": format!("/api/v2/{}/{}", pick(&["orders", "products", "users", "carts"]), random::below(100_000)),
+        "status": pick(&["200", "200", "200", "200", "304", "404", "500"]),
+        "duration_ms": random::below(900),
+        "client_ip": format!("10.{}.{}.{}", random::below(4), random::below(256), random::below(256)),
+        "user_agent": pick(&["Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0", "okhttp/4.12.0", "curl/8.14.1"]),
+        "request_id": format!("{:016x}", random::u64()),
+    });
+    line.to_string().into()
+}
+
+async fn throughput(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) {
+    let (mut rates, megabytes) = (<[[Vec<f64>; 2]; 2]>::default(), bytes as f64 / 1e6);
+    for (round, is_tiered) in (0..ROUNDS).flat_map(|round| [(round, false), (round, true)]) {
+        let (bench, began) = (Bench::start(binary, is_tiered, SHARDS).await, Instant::now());
+        let written = bench.write(lines, bytes).await;
+        rates[0][usize::from(is_tiered)].push(megabytes / began.elapsed().as_secs_f64());
+        if is_tiered {
+            let (during, all) = (bench.storage().await, bench.evict().await);
+            if round == 0 {
+                compare(
+                    rows,
+                    "uploaded when ingest ends : all, MB",
+                    during.tiered_bytes as f64 / 1e6,
+                    all.tiered_bytes as f64 / 1e6,
+                );
+                compare(rows, "stored : written, MB", all.stored_bytes as f64 / 1e6, megabytes);
+                compare(rows, "PUTs : GB written", bench.metric("requests_total method=\"PUT\""), megabytes / 1e3);
+                compare(rows, "GETs : GB written", bench.metric(GETS), megabytes / 1e3);
+                compare(rows, "read back : written, MB", bench.metric(GOT_BYTES) / 1e6, megabytes);
+            }
+        }
+        let (gets, began) = (bench.metric(GETS), Instant::now());
+        assert_eq!(bench.read(ConsumerOptions::default(), usize::MAX).await, written);
+        rates[1][usize::from(is_tiered)].push(megabytes / began.elapsed().as_secs_f64());
+        if is_tiered && round == 0 {
+            compare(rows, "GETs : GB replayed", bench.metric(GETS) - gets, megabytes / 1e3);
+        }
+    }
+    for (name, mut rates) in ["ingest with : without uploads, MB/s", "cold : local replay, MB/s"].into_iter().zip(rates)
+    {
+        rates.iter_mut().for_each(|rounds| rounds.sort_by(f64::total_cmp));
+        eprintln!("{name}: {:.0?} : {:.0?}", rates[1], rates[0]);
+        compare(rows, name, rates[1][ROUNDS / 2], rates[0][ROUNDS / 2]);
+    }
+}
+
+async fn selective_reads(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) {
+    let mut bench = Bench::start(binary, true, MANY_SHARDS).await;
+    bench.write(lines, bytes / 2).await;
+    let middle = SystemTime::now();
+    bench.write(lines, bytes / 2).await;
+    let stored_share = bench.evict().await.stored_bytes as f64 / bytes as f64;
+    let mut options = ConsumerOptions::default();
+    options.shards = Some([bench.client.list_shards(STREAM).await.expect("the shards")[500].id].into());
+    let (before, own) = (bench.metric(GOT_BYTES), bench.read(options.clone(), usize::MAX).await as f64);
+    compare(
+        rows,
+        "one shard of 1,000: fetched : its compressed bytes, kB",
+        (bench.metric(GOT_BYTES) - before) / 1e3,
+        own * stored_share / 1e3,
+    );
+    // This empties the caches.
+    bench.cluster.restart(&Vec::from_iter(0..NODES), Duration::ZERO).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    (options.start, options.subscribe, options.max_poll_records) = (Position::AtTimestamp(middle), false, 1);
+    let before = bench.metric(GETS);
+    assert!(bench.read(options, 1).await > 0);
+    compare(rows, "GETs : first record by time", bench.metric(GETS) - before, 1.0);
+}
+
+async fn growth(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) {
+    let mut results = Vec::new();
+    for times in [10, 1] {
+        let mut bench = Bench::start(binary, true, SHARDS).await;
+        bench.write(lines, times * bytes).await;
+        bench.evict().await;
+        // Time to purge the log, and for the allocator to return the uploads' buffers.
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        let memory = (0..NODES).map(|node| bench.cluster.resident_bytes(node)).max().unwrap_or(0);
+        results.push((memory as f64 / 1e6, bench.replace_node().await.as_secs_f64()));
+    }
+    compare(rows, "a node's memory with ten times the data : once, MB", results[0].0, results[1].0);
+    compare(rows, "its replacement, s", results[0].1, results[1].1);
+}
+
+async fn until(what: &str, condition: impl AsyncFn() -> bool) {
+    let began = Instant::now();
+    while !condition().await {
+        assert!(began.elapsed() < WAIT_MAX, "waited in vain for {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+impl Bench {
+    async fn start(binary: &Path, is_tiered: bool, shards: u32) -> Bench {
+        let dir = tempfile::tempdir().expect("a directory");
+        let url = if is_tiered { format!("file://{}", dir.path().display()) } else { "none".into() };
+        let data_dirs = (1..=NODES).map(|node| dir.path().join(format!("node-{node}"))).collect();
+        let mut cluster = Cluster::configure(
+            binary,
+            &format!("throttle = 'off'\ndata_groups = 1\nobject_store = {url:?}"),
+            dir,
+            data_dirs,
+        );
+        let metrics = Vec::from_iter((0..NODES).map(|node| {
+            let (address, config) =
+                (reserve_address().expect("a port"), std::fs::read_to_string(cluster.config(node)).expect("a file"));
+            std::fs::write(cluster.config(node), format!("metrics_listen = {address:?}\n{config}")).expect("a file");
+            address
+        }));
+        cluster.start_all().await;
+        let client = cluster.client().await;
+        client.create_and_wait_active(STREAM, shards, StreamSettings::default()).await.expect("a stream");
+        until("tiering", async || client.storage().await.is_ok_and(|storage| storage.is_tiered == is_tiered)).await;
+        Bench { cluster, client, metrics }
+    }
+
+    /// Returns the exact size.
+    async fn write(&self, lines: &[Bytes], bytes: usize) -> usize {
+        let (producer, mut written) =
+            (self.client.producer(STREAM, ProducerOptions::default()).await.expect("a producer"), 0);
+        for (nth, line) in lines.iter().cycle().enumerate() {
+            if written >= bytes {
+                break;
+            }
+            let record = PutRecord::new((nth % 100_000).to_string(), line.clone());
+            drop(producer.reserve(&record).await.expect("room").put(record));
+            written += line.len();
+        }
+        let summary = producer.close().await;
+        assert_eq!((summary.refused, summary.unknown), (0, 0));
+        written
+    }
+
+    async fn read(&self, options: ConsumerOptions, bytes_max: usize) -> usize {
+        let (mut consumer, mut bytes) =
+            (self.client.consumer(STREAM, options.until_tip(true)).await.expect("a consumer"), 0);
+        while bytes < bytes_max
+            && let Some(batch) = consumer.next().await
+        {
+            bytes += batch.expect("records").records.iter().map(|record| record.data.len()).sum::<usize>();
+        }
+        bytes
+    }
+
+    async fn storage(&self) -> StreamStorage {
+        self.client.stream_storage(STREAM).await.expect("the stream")
+    }
+
+    async fn evict(&self) -> StreamStorage {
+        self.client
+            .patch_stream(STREAM, StreamSettings::default().local_retention(Duration::ZERO))
+            .await
+            .expect("a local retention");
+        until("the eviction", async || {
+            matches!(self.storage().await, StreamStorage { local_bytes: 0, is_complete: true, .. })
+        })
+        .await;
+        self.storage().await
+    }
+
+    async fn replace_node(&mut self) -> Duration {
+        self.cluster.kill(0);
+        let (new, client) = (NodeId(self.cluster.add_node() as u64 + 1), &self.client);
+        until("the new node", async || client.replace_node(NodeId(1), new, true).await.is_ok()).await;
+        let began = Instant::now();
+        let votes = |group: &braid_client::GroupStatus| {
+            group.replicas.iter().any(|replica| replica.node == new && replica.voter)
+        };
+        until("the replacement", async || {
+            client.cluster_status().await.is_ok_and(|status| status.groups.iter().all(votes))
+        })
+        .await;
+        began.elapsed()
+    }
+
+    /// The sum of the nodes' object store series that have all these words.
+    fn metric(&self, words: &str) -> f64 {
+        let mut pages = String::new();
+        for address in &self.metrics {
+            let mut node = TcpStream::connect(address).expect("a metrics port");
+            node.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")
+                .and_then(|()| node.read_to_string(&mut pages))
+                .expect("metrics");
+        }
+        let series = pages
+            .lines()
+            .filter(|line| line.starts_with("braid_object_store") && words.split(' ').all(|word| line.contains(word)));
+        series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
+    }
+}
