@@ -22,6 +22,9 @@ def test_a_stream_is_created_changed_and_deleted(client):
         stream.create()
     stream.create(7, exist_ok=True)
     stream.update(retention=timedelta(hours=3), limits=braid.Limits(write_records_per_s=5))
+    with pytest.raises(braid.BraidError, match="object_store"):
+        stream.update(local_retention=timedelta())
+    assert stream.describe().local_retention is None
     stream.tag({"c": "3"}, remove=["a"])
     stream.split(open_shards(stream)[0], at=1000)
     assert [shard.starting_hash_key for shard in stream.shards() if shard.parents] == [0, 1000]

@@ -9,7 +9,7 @@ use braid_client::{
 use braid_env::bucket::sim::Faults;
 use braid_env::disk::sim::Survive;
 use braid_env::time;
-use braid_node::config::NodeConfig;
+use braid_node::config::{IndexKind, NodeConfig};
 use braid_sim::inspect;
 use braid_sim::rng::Rng;
 use braid_sim::scene::{Scene, connect};
@@ -109,12 +109,20 @@ impl Stage {
 
 #[test]
 fn disks_take_ten_times_their_size() {
-    const DISK_BYTES: u64 = 4 << 20;
+    const DISK_BYTES: u64 = 512 << 10;
     play(
-        |config| (config.default_local_retention_hours, config.disk_reserve_bytes) = (4, DISK_BYTES / 4),
+        |config| {
+            (config.default_local_retention_hours, config.disk_reserve_bytes) = (4, DISK_BYTES / 4);
+            config.segment_bytes = 2 * RECORD_BYTES;
+            // RocksDB's ballast file alone would fill these disks.
+            config.index = IndexKind::Memory;
+        },
         async |stage| {
             stage.world.machines().values().for_each(|machine| machine.disk.set_capacity(Some(DISK_BYTES)));
-            stage.put(0..10 * DISK_BYTES / RECORD_BYTES).await;
+            for number in 0..10 * DISK_BYTES / RECORD_BYTES {
+                stage.put(number..number + 1).await;
+                time::sleep(SECOND / 2).await;
+            }
             stage.assert_reads(Position::TrimHorizon, 0..10 * DISK_BYTES / RECORD_BYTES).await;
         },
     );

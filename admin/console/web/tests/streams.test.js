@@ -1,12 +1,17 @@
 // Streams and shards: what the page shows, and that each action does what its preview and command say.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { button, confirm, fixture, shows, stat } from "./support/browser.js";
 import { Cluster, eventually } from "./support/cluster.js";
 import { keysIn } from "./support/records.js";
 
-const env = fixture(() => Cluster.dev("--no-worker"));
+const bucket = mkdtempSync(join(tmpdir(), "braid-bucket-"));
+process.once("exit", () => rmSync(bucket, { recursive: true }));
+const env = fixture(() => Cluster.dev("--no-worker", "--object-store", `file://${bucket}`));
 
 const bar = (page) => page.getByRole("toolbar", { name: "Open shards" }).getByRole("button");
 const barHas = (page, count) => eventually(`${count} shards`, async () => (await bar(page).count()) === count);
@@ -138,4 +143,15 @@ test("the keyboard reaches a shard, and the link to it can be shared", async () 
   await page.getByRole("heading", { name: "Shard 1" }).waitFor();
   await page.reload();
   await page.getByRole("heading", { name: "Shard 1" }).waitFor();
+});
+
+test("a stream shows its local and tiered bytes", async () => {
+  const { cluster, page } = env;
+  await cluster.braid("stream", "create", "archive", "--local-retention", "0s");
+  await cluster.put("archive", [["key", "x".repeat(5000)]]);
+  await page.goto("/streams");
+  await page.getByRole("link", { name: "archive" }).click();
+  const settings = page.getByRole("region", { name: "Settings" });
+  await shows(settings, /^4\.9\d*\sKiB \(\d+\sB compressed\)$/);
+  await shows(settings, /^0\sB$/);
 });

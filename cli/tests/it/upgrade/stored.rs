@@ -86,7 +86,7 @@ fn released_data_directories_are_salvaged_whole() {
         let _clock = fixture.clock().enter();
         let (data_dirs, store) = ([fixture.path("data-1")], || braid_backup::Store::at(&fixture.path("salvaged")));
         let salvaged =
-            braid_backup::salvage(&data_dirs, store(), braid_backup::Prefer::Newest, |_, _| ()).await.unwrap();
+            braid_backup::salvage(&data_dirs, None, store(), braid_backup::Prefer::Newest, |_, _| ()).await.unwrap();
         assert_eq!(salvaged.notes, [""; 0]);
         assert!(salvaged.shards.iter().all(|shard| shard.lost_before + shard.lost_after == 0 && !shard.may_lack_later));
         let (config, listeners) = fixture.configure("restored").await;

@@ -1,5 +1,7 @@
 //! Random commands keep every rule, and a corrupted state breaks each rule.
 
+mod tiering;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;

@@ -5,7 +5,13 @@ use braid_stream::{PartitionKey, Record, ShardId, StreamId};
 use super::*;
 
 /// The first version's [`sample`]. Never edit it.
-const GOLDEN: &str = "@GOLDEN@";
+const GOLDEN: &str = "\
+    28b52ffd20726d0100e0e803000300010000000a000100010000006b30dc0500030031d0073207000039497d000683eb012960f0058628b5\
+    2ffd20326d01005402e80300030000000700000001000000160001000d0000006b31303939353131363237373736020080d4058628b52ffd\
+    20326d01005402d00700030000000700000001000000160001000d0000006b32313939303233323535353532020080d4058628b52ffd201a\
+    d1000003000000030002020302000003d00fe807e80703d00fe807e80728b52ffd205081020003000e000300808080808040808080808040\
+    0306030003d00f00d00f03a01fcf0fd00f046c00002504e4017f002f04b6d3dbf6079691bdae15fdebc1bb08d4a4e0d5030300040a03060c\
+    f0ffffffff7f5900000001";
 
 /// Shard, offset and arrival time. Shard 7 has a gap, and offsets beyond 32 bits.
 const SLICES: [(u32, u64, u64); 5] =
@@ -73,7 +79,6 @@ fn slices_are_found_by_offset_and_by_time() {
     let (object, bytes) = sample();
     assert_is_sample(&object, &bytes);
     assert_eq!((object.first_ms, object.last_ms), (1_000, 2_000));
-    println!("GOLD {}", bytes.iter().map(|b| format!("{b:02x}")).collect::<String>());
 }
 
 #[test]
