@@ -17,13 +17,13 @@ use std::io;
 use braid_env::disk::{self, DirLock};
 use braid_env::{random, time};
 use braid_log::{Entry, Identity as LogIdentity, LogId, LogIndex, LogOptions, Term};
-use braid_stream::Catalog;
-use braid_stream::catalog::{Addresses, CatalogError, NewCluster, Node, RolloverError, longer_ms};
+use braid_stream::catalog::{Addresses, CatalogError, NewCluster, Node, RolloverError, StorageChange, longer_ms};
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
 use braid_stream::ids::{ClusterId, GroupId, Incarnation, NodeId, Zone};
 use braid_stream::limits::HOUR_MS;
 use braid_stream::tier::TierCommand;
+use braid_stream::{Catalog, CatalogCommand};
 
 use crate::config::NodeConfig;
 use crate::control::{IDENTITY_FILE, Identity, Member, catalog_voters};
@@ -147,6 +147,14 @@ impl Restore {
             self.rollover.entry(id).or_default().extend(reverts);
         }
         Ok(())
+    }
+
+    /// For a backup with objects. The nodes then accept only the object store that has the new cluster's marker.
+    pub fn enable_tiering(&mut self) -> Result<(), RestoreError> {
+        self.catalog
+            .apply(&CatalogCommand::ChangeStorage(StorageChange::EnableTiering))
+            .map(drop)
+            .map_err(RestoreError::Catalog)
     }
 
     /// The data groups that have a replica on this node.

@@ -30,19 +30,14 @@ pub async fn restore(
     backup: &Backup,
     cluster: Option<ClusterId>,
 ) -> Result<Restored, BackupError> {
-    let cluster = cluster.unwrap_or_else(new_cluster_id);
+    let (is_first, cluster) = (cluster.is_none(), cluster.unwrap_or_else(new_cluster_id));
     let catalog = store.catalog(backup).await?;
     let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty());
-    let bucket = match config.object_store_config() {
-        Some(bucket) => Some(ObjectStore::open(&bucket).await.map_err(BackupError::Refused)?),
-        None if has_objects => {
-            return Err(BackupError::Refused(
-                "the backup has tiered records: set object_store for the new nodes".into(),
-            ));
-        }
-        None => None,
-    };
+    let bucket = if has_objects { Some(open_bucket(&config, cluster, is_first).await?) } else { None };
     let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
+    if has_objects {
+        restore.enable_tiering()?;
+    }
     // All groups, not only this node's: the catalog records where each shard ends.
     let states = replay_all(store, backup).await?;
     restore.roll_over(states.clone())?;
@@ -66,4 +61,16 @@ pub async fn restore(
     let longer_ms = restore.longer_ms();
     restore.finish().await?;
     Ok(Restored { cluster, groups: groups.len(), longer_ms })
+}
+
+/// The first node writes the marker. The others must find it.
+async fn open_bucket(config: &NodeConfig, cluster: ClusterId, is_first: bool) -> Result<ObjectStore, BackupError> {
+    let unset = || BackupError::Refused("the backup has tiered records: set object_store for the new nodes".into());
+    let bucket =
+        ObjectStore::open(&config.object_store_config().ok_or_else(unset)?).await.map_err(BackupError::Refused)?;
+    if is_first {
+        bucket.write_marker(cluster).await?;
+    }
+    bucket.check_marker(cluster).await?;
+    Ok(bucket)
 }

@@ -117,7 +117,7 @@ pub enum Command {
     ///   braid cluster storage
     #[command(verbatim_doc_comment)]
     Storage,
-    /// Check that the object store has all objects, and no others
+    /// Check that the object store has all of the cluster's objects
     ///
     /// Examples:
     ///   braid cluster check-bucket

@@ -67,6 +67,9 @@ pub async fn machine(config: &NodeConfig) -> (Findings, Option<Identity>) {
     let mut findings = Findings::default();
     files(&mut findings);
     findings.warnings.extend(config.deprecations());
+    // Not a reason to stay down: writes don't need it.
+    let missing = config.object_store_config().and_then(|store| store.directory()).filter(|dir| !dir.is_dir());
+    findings.warnings.extend(missing.map(|dir| format!("object_store: there is no directory {}", dir.display())));
     let identity = data_dir(config, &mut findings).await;
     (findings, identity)
 }
@@ -77,6 +80,12 @@ pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<
     ports(config, &mut findings).await;
     let is_reported = |error: &StartError| matches!(error, StartError::DataDir { .. }) && !config.data_dir.is_dir();
     findings.wrong.extend(Node::check_files(config).await.iter().filter(|e| !is_reported(e)).map(ToString::to_string));
+    findings.notes.extend(
+        config
+            .object_store
+            .iter()
+            .map(|url| format!("object store: {url}; not contacted, see `braid cluster storage`")),
+    );
     let mut silent = false;
     if online {
         silent = !cluster(config, identity.as_ref(), &mut findings).await;

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::backlog::Backlog;
 use super::lookup::Hints;
-use super::{Cache, Folder, ObjectStore};
+use super::{Cache, Folder, ObjectError, ObjectStore};
 use crate::config::NodeConfig;
 use crate::replication::{CatalogHandle, GroupHandle};
 
@@ -112,8 +112,16 @@ impl TierLeader {
         time::sleep(self.tiering.interval / 12).await;
     }
 
+    /// The gravest last.
     pub fn errors(&self) -> Vec<String> {
-        self.progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect())
+        let mut errors: Vec<_> = self
+            .progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect());
+        if let Some(error @ ObjectError::Lost { object, .. }) = &self.folder.recent_loss()
+            && self.group.state(|state| state.tier().evicted_objects().any(|evicted| evicted == object))
+        {
+            errors.push(format!("a recent read failed: {error}"));
+        }
+        errors
     }
 
     /// For how long each stream's uploads have been behind.

@@ -6,13 +6,14 @@
 //! ```
 //! Invariant: an object counts as missing only if the marker is there. An unmounted directory or a wrong prefix is an outage.
 
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::bucket::{self, Bucket, Directory};
-use braid_env::{random, task, time};
+use braid_env::{disk, random, task, time};
 use braid_probe::{Bug, planted};
 use braid_stream::tier::{Object, ObjectId};
 use braid_stream::{ClusterId, GroupId};
@@ -26,6 +27,9 @@ use crate::metrics::tier::{Method, TierMetrics};
 /// A request may take this long, plus the time for its bytes.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_S_MIN: u64 = 256 << 10;
+
+/// For so long, operators are told of a read that met a lost object.
+const LOSS_REPORTED: Duration = Duration::from_secs(600);
 
 const MARKER_BYTES: u64 = 16;
 
@@ -62,6 +66,9 @@ impl ObjectError {
 #[derive(Clone)]
 pub struct ObjectStore {
     bucket: Arc<dyn Bucket>,
+    config: Arc<ObjectStoreConfig>,
+    /// Each group's last one.
+    losses: Arc<Mutex<BTreeMap<GroupId, (time::Instant, ObjectError)>>>,
     pub(crate) metrics: Arc<TierMetrics>,
 }
 
@@ -74,7 +81,7 @@ impl ObjectStore {
             (None, Some(directory)) => Arc::new(Directory::new(directory)),
             (None, None) => open_s3(config).await?,
         };
-        Ok(ObjectStore { bucket, metrics: Arc::default() })
+        Ok(ObjectStore { bucket, config: Arc::new(config.clone()), losses: Arc::default(), metrics: Arc::default() })
     }
 
     pub fn folder(&self, cluster: ClusterId, group: GroupId) -> Folder {
@@ -86,15 +93,21 @@ impl ObjectStore {
         self.get(&marker_key(cluster), 0..MARKER_BYTES).await
     }
 
-    pub(crate) async fn write_marker(&self, cluster: ClusterId) -> Result<(), ObjectError> {
+    pub async fn write_marker(&self, cluster: ClusterId) -> Result<(), ObjectError> {
+        // If its disk is not mounted, a new directory would be on another one.
+        if let Some(dir) = self.config.directory().filter(|_| bucket::simulated().is_none())
+            && matches!(disk::exists(&dir).await, Ok(false))
+        {
+            return Err(ObjectError::Unavailable(format!("there is no directory {}", dir.display())));
+        }
         self.put(&marker_key(cluster), vec![format!("{:016x}", random::u64()).into()]).await
     }
 
     /// Returns the marker. Fails unless this is the cluster's bucket.
     pub async fn check_marker(&self, cluster: ClusterId) -> Result<Bytes, ObjectError> {
-        let key = marker_key(cluster);
+        let (url, key) = (&self.config.url, marker_key(cluster));
         let why =
-            format!("it lacks {key}, so it is not mounted, was emptied, or is not the one that the other nodes use");
+            format!("{url} lacks {key}, so it is not mounted, was emptied, or is not the one that the other nodes use");
         self.read_marker(cluster).await?.ok_or(ObjectError::Unavailable(why))
     }
 
@@ -124,7 +137,9 @@ impl ObjectStore {
         let timeout = TIMEOUT + Duration::from_secs(bytes / BYTES_PER_S_MIN);
         let result = time::timeout(timeout, request).await.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()));
         self.metrics.count_request(method, result.is_ok().then_some(bytes));
-        result.map_err(|error| ObjectError::Unavailable(format!("{} {key}: {error}", method.name())))
+        result.map_err(|error| {
+            ObjectError::Unavailable(format!("{} {key} in {}: {error}", method.name(), self.config.url))
+        })
     }
 }
 
@@ -176,7 +191,22 @@ impl Folder {
             Some(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
             None => Err(ObjectError::missing(key, object)),
         };
-        decoded.inspect_err(|_| self.store.metrics.lost_objects.increment(1))
+        decoded.inspect_err(|error| {
+            self.store.metrics.lost_objects.increment(1);
+            if self.recent_loss().is_none() {
+                tracing::error!("{error}");
+            }
+            self.store
+                .losses
+                .lock()
+                .expect("no panic while locked")
+                .insert(self.group, (time::Instant::now(), error.clone()));
+        })
+    }
+
+    pub(super) fn recent_loss(&self) -> Option<ObjectError> {
+        let (at, error) = self.store.losses.lock().expect("no panic while locked").get(&self.group).cloned()?;
+        (at.elapsed() < LOSS_REPORTED).then_some(error)
     }
 
     /// Unchecked bytes. `None` if the object is missing.

@@ -7,7 +7,7 @@ use braid_stream::Level;
 use tokio::time::timeout;
 
 use super::facts::Facts;
-use super::words::{capital, groups_text, nodes_text};
+use super::words::{groups_text, nodes_text};
 use super::{Finding, Step, Urgency};
 use crate::text::age_text;
 
@@ -39,14 +39,17 @@ fn findings(status: &StorageStatus, full_in: Option<Duration>) -> Vec<Finding> {
     let slowest =
         status.streams.iter().filter(|stream| stream.upload_lag > LAG_MAX).max_by_key(|stream| stream.upload_lag);
     let (summary, advice) = if let Some(error) = status.node_errors.values().next() {
-        let nodes = capital(&nodes_text(&Vec::from_iter(status.node_errors.keys().copied())));
+        let nodes = nodes_text(&Vec::from_iter(status.node_errors.keys().copied()));
         (
-            format!("{nodes} can't use the object store: {error}."),
+            format!("Tiered storage fails on {nodes}: {}.", error.trim_end_matches('.')),
             "Check the object_store settings, the server or mount, and the key.",
         )
     } else if let Some(error) = status.group_errors.values().next() {
         let groups = groups_text(&Vec::from_iter(status.group_errors.keys().copied()));
-        (format!("In {groups}, {error}."), "Check the bucket's quota and the key's permissions.")
+        (
+            format!("In {groups}, {}.", error.trim_end_matches('.')),
+            "Check the bucket's quota and lifecycle rules, and the key's permissions.",
+        )
     } else if let Some(stream) = slowest {
         (
             format!("The uploads of stream {} have been behind for {}.", stream.stream, age_text(stream.upload_lag)),
@@ -61,11 +64,15 @@ fn findings(status: &StorageStatus, full_in: Option<Duration>) -> Vec<Finding> {
         (Urgency::Soon, "")
     };
     let full = full_in.map_or(String::new(), |time| format!(" The first is full in {}.", age_text(time)));
-    let impact = format!("{reads}Writes go on, and their records stay on the disks.{full}");
+    let impact = format!("{reads}Writes go on, and what is not uploaded stays on the disks.{full}");
     vec![Finding {
         urgency,
         summary,
         impact,
-        steps: vec![Step::manual(advice), Step::run("See all errors:", "braid cluster storage")],
+        steps: vec![
+            Step::manual(advice),
+            Step::run("See all errors:", "braid cluster storage"),
+            Step::run("Look for lost objects:", "braid cluster check-bucket"),
+        ],
     }]
 }

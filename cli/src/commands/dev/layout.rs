@@ -47,11 +47,15 @@ impl Layout {
 
     /// Without one, the nodes keep that of their last start: it may have the only copy of records.
     pub async fn set_object_store(&mut self, config: Option<ObjectStoreConfig>) -> Result<(), Failure> {
-        let Some(config) = config else {
-            let before = braid_env::text::read_blocking(self.config(1)).unwrap_or_default();
-            self.object_store = before.split_inclusive('\n').filter(|line| line.starts_with("object_store")).collect();
-            return Ok(());
-        };
+        let before = braid_env::text::read_blocking(self.config(1)).unwrap_or_default();
+        self.object_store = before.split_inclusive('\n').filter(|line| line.starts_with("object_store")).collect();
+        let Some(config) = config else { return Ok(()) };
+        if let Some(other) =
+            self.object_store.lines().next().filter(|line| !line.ends_with(&serde_json::json!(config.url).to_string()))
+        {
+            let hint = format!("If its objects have moved, change that line in {}.", self.config(1).display());
+            return Err(Failure::usage(format!("the cluster in {} has {other}", self.dir.display())).hint(hint));
+        }
         ObjectStore::open(&config).await.map_err(Failure::usage)?;
         if let Some(dir) = config.directory() {
             fs::create_dir_all(&dir)
@@ -220,6 +224,23 @@ impl Layout {
 mod tests {
     use super::*;
     use braid_node::config::NodeConfig;
+
+    #[tokio::test]
+    async fn the_object_store_is_remembered_and_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = |name| ObjectStoreConfig {
+            url: format!("file://{}/{name}", dir.path().display()),
+            endpoint: None,
+            region: None,
+            key_file: None,
+        };
+        for name in [Some("a"), None, Some("a"), Some("b")] {
+            let mut layout = Layout::new(dir.path(), 4570, "on", "info").unwrap();
+            assert_eq!(layout.set_object_store(name.map(store)).await.is_ok(), name != Some("b"));
+            layout.write().unwrap();
+            assert!(layout.toml(3).contains(&store("a").url));
+        }
+    }
 
     #[test]
     fn every_node_gets_a_valid_configuration() {

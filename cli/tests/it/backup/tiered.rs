@@ -55,7 +55,7 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
     );
     let old = start(&settings).await;
     let status = json(&old, "cluster storage", 0);
-    assert!(status["tiered"] == false && status["errors"].to_string().contains("403"), "{status}");
+    assert!(status["tiered"] == false && status["errors"].to_string().contains("SignatureDoesNotMatch"), "{status}");
     fs::write(&key, "\u{feff}braid:secret\r\n").unwrap();
     let large = Vec::from_iter((100..140).map(|number| number.to_string().repeat(300_000)));
     put_and_evict(&old, &Vec::from_iter(large.iter().map(String::as_str))).await;
@@ -76,6 +76,7 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
             .contains("set object_store")
     );
     let new = restore(&backup, &settings).await;
+    assert_eq!(json(&new, "cluster storage", 0)["tiered"], true);
     for (cluster, last) in [(&new, "new"), (&old, "old")] {
         json(cluster, "stream update s --local-retention 0s", 0);
         put_and_evict(cluster, &[last]).await;
@@ -88,10 +89,12 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
 async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     let dir = tempfile::tempdir().unwrap();
     let (bucket, away) = (dir.path().join("bucket"), dir.path().join("away"));
-    fs::create_dir(&bucket).unwrap();
     let url = format!("file://{}", bucket.display());
     let settings = format!("{SETTINGS}\nobject_store = {url:?}");
     let mut old = start(&settings).await;
+    until("an error", || json(&old, "cluster storage", 0)["errors"].to_string().contains("there is no directory"))
+        .await;
+    fs::create_dir(&bucket).unwrap();
     put_and_evict(&old, &["first"]).await;
     let folders =
         [&bucket].into_iter().flat_map(fs::read_dir).flatten().flatten().flat_map(|cluster| cluster.path().read_dir());
@@ -104,8 +107,8 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     fs::rename(&bucket, &away).unwrap();
     put(&old, &[("s", "local")]).await;
     assert!(run(&old, &["cluster", "check-bucket"], 1).contains("unavailable"));
-    let diagnosis = String::from_utf8(old.braid(&["doctor"]).output().unwrap().stdout).unwrap();
-    assert!(diagnosis.contains("Node 1 can't use the object store"), "{diagnosis}");
+    let diagnose = || String::from_utf8(old.braid(&["doctor"]).output().unwrap().stdout).unwrap();
+    assert!(diagnose().contains("Tiered storage fails on node 1"));
     fs::rename(&away, &bucket).unwrap();
 
     let mut bytes = fs::read(&first).unwrap();
@@ -115,6 +118,8 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     assert_eq!(json(&old, "cluster check-bucket", 0)["objects"], 2);
     assert_eq!(json(&old, "cluster check-bucket --deep", 1)["lost"][0]["key"], key);
     assert!(run(&old, &["backup", "create", &file(&old, "backup")], 4).contains(key));
+
+    assert!(!old.braid(&["get", "s"]).output().unwrap().status.success() && diagnose().contains(key));
 
     old.kill(0);
     let salvage = ["node", "salvage", "--data-dir", &file(&old, "data"), "--to"];
