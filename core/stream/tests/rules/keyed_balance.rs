@@ -107,8 +107,8 @@ fn a_transactions_tables_stay_together_if_they_fit() {
     let (mut cluster, tables) = (Cluster::new(), |bytes| usage(StateKind::LeaseTables, 4, 1, bytes));
     let slots: SlotSet = tables(0).into_keys().collect();
     assert_eq!(rebalance(&mut cluster, &tables(1)), [1, 1, 1, 0, 1, 0]);
-    assert_eq!(keyed::colocate(&cluster.catalog, &slots, &by_group(&cluster, &tables(17 << 20))), None);
-    let changes = keyed::colocate(&cluster.catalog, &slots, &by_group(&cluster, &tables(16 << 20))).unwrap();
+    assert_eq!(keyed::colocate(&cluster.catalog, &slots, &by_group(&cluster, &tables(9 << 20))), None);
+    let changes = keyed::colocate(&cluster.catalog, &slots, &by_group(&cluster, &tables(8 << 20))).unwrap();
     complete(&mut cluster, changes.into_iter().map(TopologyChange::Homes).collect());
     assert_eq!(rebalance(&mut cluster, &tables(1)), [4, 0, 0, 0, 0, 0]);
 }
