@@ -305,7 +305,12 @@ command: string | null, };
 
 export type StopCheck = { node: number | null, zone: string | null, safe: boolean, reasons: Array<string>, };
 
-export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
+export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, local_retention_ms: number | null, storage: StreamStorage | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
+
+/**
+ * A stream's bytes on the nodes' disks and in the object store.
+ */
+export type StreamStorage = { stream: string, local_bytes: number, tiered_bytes: number, stored_bytes: number, objects: number, upload_lag_ms: number, complete: boolean, };
 
 export type StreamSummary = { name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
 
