@@ -245,6 +245,7 @@ fn bounds(plan: &Plan) -> Bounds {
         liveness: LIVENESS,
         throttled: true,
         elections: None,
+        tiered: plan.topology.tiered,
         damaged: plan.faults.iter().any(|s| s.fault.kind.damages()),
     }
 }

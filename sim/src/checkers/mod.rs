@@ -85,6 +85,8 @@ pub struct Bounds {
     pub elections: Option<Vec<At>>,
     /// Whether the run may have damaged stored bytes, so that nodes may report damage.
     pub damaged: bool,
+    /// Whether records move to an object store.
+    pub tiered: bool,
 }
 
 impl Bounds {
@@ -101,6 +103,7 @@ impl Bounds {
             throttled: true,
             elections: Some(Vec::new()),
             damaged: false,
+            tiered: false,
         }
     }
 

@@ -37,7 +37,11 @@ pub fn check(history: &History, bounds: &Bounds) -> Vec<Violation> {
 const PAGE_NS: u64 = 100_000_000;
 
 /// Whether one of its limits cut the page, or may have.
-fn may_be_cut(page: &PageRead) -> bool {
+fn may_be_cut(page: &PageRead, bounds: &Bounds) -> bool {
+    // A page also ends before a block that can't be downloaded. It must then say that more follows.
+    if bounds.tiered && !page.page.records.is_empty() && page.page.behind_ms > 0 {
+        return true;
+    }
     if !page.page.records.is_empty() && page.returned.ns - page.invoked.ns >= PAGE_NS {
         return true;
     }
@@ -60,7 +64,7 @@ fn behind_the_acknowledged(
         if let Some(last) = page.page.records.last() {
             position = Some(last.offset() + 1);
         }
-        let Some(reached) = position.filter(|_| !may_be_cut(page)) else { continue };
+        let Some(reached) = position.filter(|_| !may_be_cut(page, bounds)) else { continue };
         // Reads skip trimmed records silently.
         let reached = reached.max(bounds.trimmed_by(history, &read.stream, view, page.returned));
         let there = view.next_at_least(page.invoked);
