@@ -84,7 +84,10 @@ pub async fn create(
             let why = format!("Raft group {group} deleted old log entries before they were copied: try again");
             return Err(BackupError::Refused(why));
         }
-        cut = Cut::take(client).await?;
+        let before = std::mem::replace(&mut cut, Cut::take(client).await?);
+        if before.catalog.cluster_id != cut.catalog.cluster_id {
+            return Err(BackupError::Refused("another cluster has taken over these endpoints: try again".into()));
+        }
     }
     let groups = cut.ends.keys().filter_map(|group| copies.remove(&group.0)).collect();
     let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;

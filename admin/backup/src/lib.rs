@@ -5,9 +5,8 @@
 //!                                                  └─▶ restore ─▶ data directories of new nodes
 //! ```
 //! A backup has the catalog's state, each group's log up to one point, and the objects of the records that have
-//! left those logs. Invariant: no stream or shard changed between
-//! the moment of the catalog and that of the logs, so together they are a cluster that could have existed. Everything
-//! that was acknowledged before the backup began is in it.
+//! left those logs. Invariant: no stream or shard changed between the moment of the catalog and that of the logs, so
+//! together they are a cluster that could have existed. Everything that was acknowledged before the backup began is in it.
 //!
 //! A new backup only copies what the logs have gained since the last one in the same directory.
 //!

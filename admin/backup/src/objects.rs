@@ -126,7 +126,9 @@ impl<'a> GroupObjects<'a> {
         if !errors.is_empty()
             && let Some(error) = self.tier().await?.objects().find_map(|object| errors.remove(&object.id))
         {
-            return Err(error.into());
+            return Err(BackupError::Refused(format!(
+                "{error}; see docs/operate/tiered-storage.md, \"A lost object\""
+            )));
         }
         Ok(errors.is_empty())
     }

@@ -35,7 +35,10 @@ pub async fn restore(
     let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty());
     let bucket = if has_objects { Some(open_bucket(&config, cluster, is_first).await?) } else { None };
     let mut restore = Restore::begin(config, cluster, catalog, backup.taken_ms).await?;
-    if has_objects {
+    if let Some(bucket) = &bucket {
+        if is_first {
+            bucket.write_marker(cluster).await?;
+        }
         restore.enable_tiering()?;
     }
     // All groups, not only this node's: the catalog records where each shard ends.
@@ -63,14 +66,15 @@ pub async fn restore(
     Ok(Restored { cluster, groups: groups.len(), longer_ms })
 }
 
-/// The first node writes the marker. The others must find it.
+/// Changes nothing. The first node must reach the bucket, and the others must find its marker.
 async fn open_bucket(config: &NodeConfig, cluster: ClusterId, is_first: bool) -> Result<ObjectStore, BackupError> {
     let unset = || BackupError::Refused("the backup has tiered records: set object_store for the new nodes".into());
     let bucket =
         ObjectStore::open(&config.object_store_config().ok_or_else(unset)?).await.map_err(BackupError::Refused)?;
     if is_first {
-        bucket.write_marker(cluster).await?;
+        bucket.has_marker(cluster).await?;
+    } else {
+        bucket.check_marker(cluster).await?;
     }
-    bucket.check_marker(cluster).await?;
     Ok(bucket)
 }

@@ -75,8 +75,7 @@ pub struct SalvagedShard {
 }
 
 /// Writes a backup of what `data_dirs` and their `bucket` contain to `store`, which must have none.
-/// `progress` is told of each data group that
-/// is read: its number in the order, and how many there are.
+/// `progress` is told of each data group that is read: its number in the order, and how many there are.
 ///
 /// # Errors
 /// Also if a node runs on a directory, if they belong to different clusters, or if none has the catalog.
@@ -97,10 +96,8 @@ pub async fn salvage(
     }
     let writer = store.write().await?;
     if writer.last().await?.is_some() {
-        return Err(BackupError::Refused(format!(
-            "{} has backups: salvage to a new location",
-            writer.store().root().display()
-        )));
+        let root = writer.store().root().display();
+        return Err(BackupError::Refused(format!("{root} has backups: salvage to a new location")));
     }
     let prefix = name_of(time::wall_ms());
     let newer = directories.groups().filter(|group| *group >= catalog.next_group());
@@ -142,14 +139,8 @@ pub async fn salvage(
     let backup = Backup::new(new_cluster_id().to_string(), taken_ms, catalog, copies);
     verify(writer.store(), &backup).await?;
     let lacks_keyed_state = reconciled.lacks_slots || inventory.lost_rows > 0;
-    Ok(Salvaged {
-        backup: writer.complete(backup).await?,
-        groups,
-        shards,
-        left_out: reconciled.left_out,
-        lacks_keyed_state,
-        notes,
-    })
+    let backup = writer.complete(backup).await?;
+    Ok(Salvaged { backup, groups, shards, left_out: reconciled.left_out, lacks_keyed_state, notes })
 }
 
 fn report_shards(

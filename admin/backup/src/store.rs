@@ -141,7 +141,7 @@ impl GroupCopy {
         GroupCopy { group, start: None, logs: Vec::new(), keyed_end: None, objects: BTreeMap::new() }
     }
 
-    /// The oldest one that can list it.
+    /// The oldest format of a backup's list that can describe this copy.
     fn format(&self) -> u32 {
         match self.keyed_end {
             _ if !self.objects.is_empty() => FORMAT_OBJECTS,

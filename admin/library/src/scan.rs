@@ -165,7 +165,9 @@ impl Reader {
             }
             Code::NotFound => Error::NotFound,
             Code::InvalidArgument => Error::Invalid,
-            Code::DataLoss => Error::Failed,
+            Code::DataLoss => {
+                |message| Error::Failed(format!("{message}; see docs/operate/operations.md, \"Corrupt data\""))
+            }
             _ => {
                 self.channel = None;
                 self.node += 1;

@@ -93,14 +93,27 @@ impl ObjectStore {
         self.get(&marker_key(cluster), 0..MARKER_BYTES).await
     }
 
+    /// Fails if the bucket can't be read.
+    pub async fn has_marker(&self, cluster: ClusterId) -> Result<bool, ObjectError> {
+        self.check_directory().await?;
+        // S3 answers a GET in a missing bucket like one of a missing object.
+        self.folder(cluster, GroupId::CATALOG).list(ObjectId(0)).await?;
+        Ok(self.read_marker(cluster).await?.is_some())
+    }
+
     pub async fn write_marker(&self, cluster: ClusterId) -> Result<(), ObjectError> {
-        // If its disk is not mounted, a new directory would be on another one.
+        self.check_directory().await?;
+        self.put(&marker_key(cluster), vec![format!("{:016x}", random::u64()).into()]).await
+    }
+
+    /// A missing one is not created: its disk may not be mounted.
+    async fn check_directory(&self) -> Result<(), ObjectError> {
         if let Some(dir) = self.config.directory().filter(|_| bucket::simulated().is_none())
             && matches!(disk::exists(&dir).await, Ok(false))
         {
             return Err(ObjectError::Unavailable(format!("there is no directory {}", dir.display())));
         }
-        self.put(&marker_key(cluster), vec![format!("{:016x}", random::u64()).into()]).await
+        Ok(())
     }
 
     /// Returns the marker. Fails unless this is the cluster's bucket.

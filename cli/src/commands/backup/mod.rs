@@ -73,7 +73,8 @@ pub enum Command {
 /// The new cluster may have other nodes than the old one, and more or fewer. Each needs its
 /// configuration file, and can read the backup's files. Records keep their sequence numbers, so
 /// consumers go on where they were; new records go to new shards. This needs no running node, and
-/// writes only to data_dir. Run it as the user that runs the node, with the same version on all nodes.
+/// writes only to data_dir and, for tiered records, to object_store. Run it as the user that runs the
+/// node, with the same version on all nodes.
 ///
 /// Examples:
 ///   braid restore /mnt/backups/braid --config node-1.toml
