@@ -260,11 +260,13 @@ pub fn list(streams: &[StreamDescription], format: Format) -> Result<(), Failure
             Some(bounds) => format!("{} ({}..{}{on_demand})", stream.open_shards, bounds.min, bounds.max),
             None => stream.open_shards.to_string(),
         };
+        let local = stream.local_retention.filter(|local| *local < stream.retention);
+        let local = local.map(|local| format!(" ({} local)", duration_text(local)));
         table.add_row([
             stream.name.clone(),
             status_text(stream),
             shards,
-            duration_text(stream.retention),
+            duration_text(stream.retention) + &local.unwrap_or_default(),
             format!("{}, {} records", bytes_text(limits.write_bytes_per_s), limits.write_records_per_s),
             stream.tags.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(","),
             time::utc(unix_ms(stream.created)),

@@ -44,7 +44,7 @@ pub struct Args {
     #[arg(long)]
     check: bool,
 
-    /// With --check: also ask the initial members whether this node may take part, and compare the clocks
+    /// With --check: also ask the initial members whether this node may take part, compare the clocks, and read the object store
     #[arg(long, requires = "check")]
     online: bool,
 

@@ -1,5 +1,5 @@
 //! What a node needs from its machine and its cluster. Every start checks the machine; `braid node --check` also checks the
-//! ports, the certificates and the keys and, with `--online`, asks the cluster.
+//! ports, the certificates and the keys and, with `--online`, asks the cluster and the object store.
 //!
 //! Invariant: nothing is changed, so an operator may run the check as root, and while the node runs.
 
@@ -11,7 +11,9 @@ use std::time::Duration;
 use braid_env::{disk, net};
 use braid_node::config::{NodeConfig, memory_summary};
 use braid_node::control::{IDENTITY_FILE, Identity, inquire};
+use braid_node::tier::ObjectStore;
 use braid_node::{Node, StartError};
+use braid_stream::ClusterId;
 use rustix::fs::{Access, access};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
@@ -80,15 +82,12 @@ pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<
     ports(config, &mut findings).await;
     let is_reported = |error: &StartError| matches!(error, StartError::DataDir { .. }) && !config.data_dir.is_dir();
     findings.wrong.extend(Node::check_files(config).await.iter().filter(|e| !is_reported(e)).map(ToString::to_string));
-    findings.notes.extend(
-        config
-            .object_store
-            .iter()
-            .map(|url| format!("object store: {url}; not contacted, see `braid cluster storage`")),
-    );
     let mut silent = false;
     if online {
         silent = !cluster(config, identity.as_ref(), &mut findings).await;
+        object_store(config, identity.as_ref(), &mut findings).await;
+    } else if let Some(url) = &config.object_store {
+        findings.notes.push(format!("object store: {url}; --online contacts it"));
     }
     findings.notes.push(format!("memory for requests, answers and logs: {}", memory_summary(config)));
     if format == Format::Json {
@@ -113,6 +112,20 @@ pub async fn check(config: &NodeConfig, online: bool, format: Format) -> Result<
         return Err(Failure::new(Exit::Unreachable, why));
     }
     Ok(())
+}
+
+async fn object_store(config: &NodeConfig, identity: Option<&Identity>, findings: &mut Findings) {
+    let Some(settings) = config.object_store_config() else { return };
+    // `Node::check_files` has reported invalid settings.
+    let Ok(store) = ObjectStore::open(&settings).await else { return };
+    let (cluster, url) = (identity.and_then(Identity::cluster), settings.url);
+    match store.has_marker(ClusterId(cluster.unwrap_or_default())).await {
+        Ok(false) if cluster.is_some() => findings
+            .warnings
+            .push(format!("{url} lacks this cluster's marker; if tiered storage is on, it is the wrong object store")),
+        Ok(_) => findings.notes.push(format!("object store: {url} can be read; writes were not tried")),
+        Err(error) => findings.wrong.push(error.to_string()),
+    }
 }
 
 /// This process's limit of open files, after it was raised as far as possible. `None` if there is none.

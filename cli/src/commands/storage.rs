@@ -39,9 +39,7 @@ impl ObjectStoreArgs {
             region: self.object_store_region.clone(),
             key_file,
         };
-        config
-            .check()
-            .map_err(|why| Failure::usage(why.replace("object_store_", "--object-store-").replace('_', "-")))?;
+        config.check().map_err(Failure::usage)?;
         Ok(Some(config))
     }
 }

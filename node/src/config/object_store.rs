@@ -31,7 +31,7 @@ impl ObjectStoreConfig {
                 Err("the object store must be file:///DIR, with an absolute path, or s3://BUCKET/PATH")
             }
             (None, Some(_), _, Some(_)) => Ok(()),
-            _ => Err("an s3:// URL needs object_store_endpoint and object_store_key_file"),
+            _ => Err("an s3:// URL needs the object store's endpoint and key file"),
         }
     }
 }

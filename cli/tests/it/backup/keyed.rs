@@ -77,6 +77,7 @@ async fn a_backup_has_spread_state_and_a_salvage_names_a_lost_home() {
     let report =
         braid(&["node", "salvage", "--data-dir", &file(&old, "data"), "--to", &file(&old, "salvaged")]).unwrap();
     assert!(report["notes"].to_string().contains("Raft group 2 lacks 2047 of its slots"), "{report}");
+    assert_eq!(report["complete"], false);
     let new = restore(&file(&old, "salvaged"), SETTINGS).await;
     migrate(&new, "2", "3", "100");
     assert!(counts(&new).await.len() == 1 && run(&new, &tail, 0).contains("second"));

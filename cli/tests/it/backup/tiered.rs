@@ -56,7 +56,12 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
     let old = start(&settings).await;
     let status = json(&old, "cluster storage", 0);
     assert!(status["tiered"] == false && status["errors"].to_string().contains("SignatureDoesNotMatch"), "{status}");
+    let config = file(&old, "node-1.toml");
+    let check = |url| braid(&["node", "--check", "--online", "--config", &config, "--object-store", url]);
+    assert!(check("s3://lake/other").unwrap_err().0.contains("SignatureDoesNotMatch"));
     fs::write(&key, "\u{feff}braid:secret\r\n").unwrap();
+    assert!(check("s3://lake/other").unwrap()["warnings"].to_string().contains("lacks this cluster's marker"));
+    assert!(check("s3://missing").unwrap_err().0.contains("NoSuchBucket"));
     let large = Vec::from_iter((100..140).map(|number| number.to_string().repeat(300_000)));
     put_and_evict(&old, &Vec::from_iter(large.iter().map(String::as_str))).await;
     let has_trimmed = |group: &Value| group["log_bytes"].as_u64().unwrap() < 36_000_000;
@@ -102,7 +107,7 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
         folders.flatten().flatten().find_map(|group| group.path().read_dir().ok()?.next()).unwrap().unwrap().path();
     put_and_evict(&old, &["second"]).await;
     assert!(run(&old, &["stream", "update", "s", "--local-retention", "8d"], 2).contains("local retention"));
-    json(&old, "stream update s --local-retention 1h", 0);
+    assert!(run(&old, &["stream", "update", "s", "--local-retention", "1h"], 0).contains("(1h local)"));
 
     fs::rename(&bucket, &away).unwrap();
     put(&old, &[("s", "local")]).await;
@@ -119,7 +124,7 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
     assert_eq!(json(&old, "cluster check-bucket --deep", 1)["lost"][0]["key"], key);
     assert!(run(&old, &["backup", "create", &file(&old, "backup")], 4).contains(key));
 
-    assert!(!old.braid(&["get", "s"]).output().unwrap().status.success() && diagnose().contains(key));
+    assert!(run(&old, &["get", "s"], 1).contains("Corrupt data") && diagnose().contains(key));
 
     old.kill(0);
     let salvage = ["node", "salvage", "--data-dir", &file(&old, "data"), "--to"];
@@ -132,4 +137,7 @@ async fn an_outage_and_a_lost_object_are_named_and_a_salvage_keeps_the_rest() {
         bytes[9] ^= 1;
         fs::write(&first, &bytes).unwrap();
     }
+    let clusters = bucket.read_dir().unwrap().count();
+    assert!(braid(&["restore", &file(&old, "salvaged-0"), "--config", &file(&old, "node-1.toml")]).is_err());
+    assert_eq!(bucket.read_dir().unwrap().count(), clusters, "a refused restore leaves no marker");
 }
