@@ -207,7 +207,6 @@ impl Node {
         let background = Background { config, membership, past, index, clock, service, readiness };
         tasks.running.push(task::spawn_vital(background.run(wait_stop(tasks.stopping))));
 
-        let tasks = tasks.running;
         Ok(Node {
             client_address,
             peer_address,
@@ -219,7 +218,7 @@ impl Node {
             ready,
             told_to_stop,
             stop,
-            tasks,
+            tasks: tasks.running,
             _lock: lock,
         })
     }

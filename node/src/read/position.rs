@@ -60,7 +60,7 @@ impl GroupReader {
             // A reader at the tip does not depend on the object store.
             None if next == extent.shard.next => Some(extent.shard.last_time_ms),
             None => match self.locate_here(shard, position, Precision::Slice).await {
-                // Nor does one that begins in the log, or right after a lost object.
+                // The record before `next` is unreadable. That must not stop a reader that does not need it.
                 Err(ReadError::Object(error))
                     if next >= extent.evicted || matches!(error, ObjectError::Lost { .. }) =>
                 {

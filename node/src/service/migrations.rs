@@ -10,7 +10,7 @@ use braid_stream::balance::keyed;
 use braid_stream::catalog::{CatalogError, HomeChange, Hop, Migration, TopologyChange, TopologyError};
 use braid_stream::ids::GroupId;
 use braid_stream::migration::{Cursor, MigrationCommand, MigrationId, MigrationStep, Piece};
-use braid_stream::slot::{Slot, SlotSet, SlotUsage, StateKind, StateUsage};
+use braid_stream::slot::{SlotSet, SlotUsage, StateKind};
 use braid_stream::{Applied, CatalogCommand, Group, GroupCommand, Level};
 use futures_util::future::join_all;
 
@@ -59,7 +59,7 @@ impl Service {
                 format!("Raft group {} has no room for these {kind}: move fewer, or choose another group", hop.to);
             return Err(Error::new(Reason::LimitExceeded, why));
         }
-        self.check_space(call, hop, &slots).await.map_err(Error::not_done)?;
+        self.check_space(call, hop.to, &moving).await.map_err(Error::not_done)?;
         for (begun, slots) in keyed::batches(&slots, &moving).into_iter().enumerate() {
             let begin = TopologyChange::Homes(HomeChange::Begin { hop, slots, pin: SlotSet::default() });
             let partly = |error: Error| Error::lost(format!("some slots are migrating, but then: {}", error.message));
@@ -92,7 +92,9 @@ impl Service {
             // The target first: nothing is frozen while it has no leader.
             let mut cursor = self.progress(hop.to, SlotCall::Progress(id)).await?;
             if cursor == Some(Cursor::default()) {
-                self.check_space(&within(STEP), hop, slots).await?;
+                let mut moving = self.slot_usage(&within(STEP), hop.from).await?;
+                moving.retain(|slot, _| slots.contains(*slot));
+                self.check_space(&within(STEP), hop.to, &moving).await?;
                 self.progress(hop.from, step(MigrationStep::Freeze)).await?;
             }
             while let Some(from) = cursor {
@@ -116,12 +118,9 @@ impl Service {
     }
 
     /// The device store's rows are too many for a disk's reserve. Other state is not.
-    async fn check_space(&self, call: &Call, hop: Hop, slots: &SlotSet) -> Result<(), Error> {
-        let has_rows = |(slot, usage): (Slot, StateUsage)| {
-            slot.kind() == StateKind::DeviceStore && usage.entries > 0 && slots.contains(slot)
-        };
-        if self.slot_usage(call, hop.from).await?.into_iter().any(has_rows) {
-            self.ask_home(call, hop.to, &SlotCall::CheckSpace).await?;
+    async fn check_space(&self, call: &Call, target: GroupId, moving: &SlotUsage) -> Result<(), Error> {
+        if moving.iter().any(|(slot, usage)| slot.kind() == StateKind::DeviceStore && usage.entries > 0) {
+            self.ask_home(call, target, &SlotCall::CheckSpace).await?;
         }
         Ok(())
     }

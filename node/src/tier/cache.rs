@@ -178,3 +178,55 @@ impl State {
             (self.bytes - entry.bytes, self.prefetched_bytes - entry.prefetched_bytes);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    const BYTES: usize = 1_000;
+
+    fn cache(entries: usize) -> Arc<Cache> {
+        Cache::new((entries * (BYTES + ENTRY_BYTES)) as u64)
+    }
+
+    fn key(frame: usize) -> Key {
+        (GroupId(1), ObjectId(1), Some(frame))
+    }
+
+    /// Returns the cached value, or else caches this one.
+    async fn get(cache: &Arc<Cache>, frame: usize, value: char) -> char {
+        *finish(cache.start(key(frame), BYTES, false, ready(Ok((value, BYTES))))).await.unwrap()
+    }
+
+    fn start_endless(cache: &Arc<Cache>, frame: usize, is_prefetch: bool) -> bool {
+        cache.start::<char>(key(frame), BYTES, is_prefetch, pending()).is_some()
+    }
+
+    #[tokio::test]
+    async fn the_least_recently_used_entry_makes_room() {
+        let cache = cache(2);
+        for frame in [0, 1, 0, 2] {
+            get(&cache, frame, 'a').await;
+        }
+        assert_eq!([get(&cache, 0, 'b').await, get(&cache, 1, 'b').await], ['a', 'b']);
+        assert_eq!(cache.bytes(), cache.capacity);
+    }
+
+    #[tokio::test]
+    async fn a_failure_is_not_cached() {
+        let (cache, error) = (cache(2), ObjectError::not_configured());
+        let failed = finish::<char>(cache.start::<char>(key(0), BYTES, false, ready(Err(error.clone())))).await;
+        assert_eq!((failed, cache.bytes()), (Err(error), 0));
+        assert_eq!(get(&cache, 0, 'a').await, 'a');
+    }
+
+    #[tokio::test]
+    async fn downloads_in_progress_are_bounded_and_read_ahead_gets_a_third() {
+        let cache = cache(3);
+        assert_eq!([0, 1].map(|frame| start_endless(&cache, frame, true)), [true, false]);
+        assert!(start_endless(&cache, 0, false) && start_endless(&cache, 1, true));
+        assert_eq!([2, 3].map(|frame| start_endless(&cache, frame, false)), [true, false]);
+    }
+}

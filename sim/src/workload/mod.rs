@@ -159,19 +159,19 @@ pub async fn run(
     for it in &spec.keepers {
         tasks.push(task::spawn(keeper::work(Actor::new(&scene, &it.client, 0), it.clone())));
     }
-    let movers = spec.movers.iter().map(|mover| mover::work(Actor::new(&scene, &mover.client, 0), mover.clone()));
-    tasks.extend(movers.map(task::spawn));
-    for contender in &spec.contenders {
-        tasks.push(task::spawn(contender::work(Actor::new(&scene, &contender.client, 0), contender.clone())));
-    }
-    let editors = spec.editors.iter().map(|editor| editor::work(Actor::new(&scene, &editor.client, 0), editor.clone()));
-    tasks.extend(editors.map(task::spawn));
-    tasks.extend(spawn_keyed(&scene, spec));
+    tasks.extend(spawn_elastic(&scene, spec).chain(spawn_keyed(&scene, spec)));
     for task in tasks {
         if let Err(died) = task.await {
             assert!(!died.is_panic(), "a client's task panicked: {died}");
         }
     }
+}
+
+fn spawn_elastic(scene: &Shared, spec: &WorkloadSpec) -> impl Iterator<Item = task::JoinHandle<()>> {
+    let movers = spec.movers.iter().map(|own| mover::work(Actor::new(scene, &own.client, 0), own.clone()));
+    let contenders = spec.contenders.iter().map(|own| contender::work(Actor::new(scene, &own.client, 0), own.clone()));
+    let editors = spec.editors.iter().map(|own| editor::work(Actor::new(scene, &own.client, 0), own.clone()));
+    movers.map(task::spawn).chain(contenders.map(task::spawn)).chain(editors.map(task::spawn))
 }
 
 fn spawn_keyed(scene: &Shared, spec: &WorkloadSpec) -> impl Iterator<Item = task::JoinHandle<()>> {
