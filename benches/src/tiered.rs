@@ -16,14 +16,22 @@ use comfy_table::Table;
 use crate::table;
 
 const STREAM: &str = "logs";
+const LIVE_STREAM: &str = "live";
 const SHARDS: u32 = 16;
 const MANY_SHARDS: u32 = 1_000;
 const ROUNDS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_secs(300);
 
+/// jemalloc returns freed memory within this time.
+const ALLOCATOR_DECAY: Duration = Duration::from_secs(12);
+
 /// Far more than a block holds, so that no repeated line helps the compression.
 const LINES: usize = 200_003;
 
+/// What the shards give a consumer by default, in bytes per second.
+const READ_LIMIT: f64 = (SHARDS << 21) as f64;
+
+const PUTS: &str = "requests_total method=\"PUT\"";
 const GETS: &str = "requests_total method=\"GET\"";
 const GOT_BYTES: &str = "transferred_bytes_total method=\"GET\"";
 
@@ -32,6 +40,7 @@ struct Bench {
     cluster: Cluster,
     client: Client,
     metrics: Vec<String>,
+    is_tiered: bool,
 }
 
 /// Each round writes `bytes` to a new cluster.
@@ -40,7 +49,7 @@ pub async fn run(binary: &Path, bytes: usize) {
     let mut rows = table(&["", "measured", "compared with", "ratio"]);
     throughput(binary, &lines, bytes, &mut rows).await;
     selective_reads(binary, &lines, bytes, &mut rows).await;
-    growth(binary, &lines, bytes / 4, &mut rows).await;
+    growth(binary, &lines, bytes / 2, &mut rows).await;
     println!("{rows}");
 }
 
@@ -68,38 +77,81 @@ fn log_line(nth: usize) -> Bytes {
 }
 
 async fn throughput(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) {
-    let (mut rates, megabytes) = (<[[Vec<f64>; 2]; 2]>::default(), bytes as f64 / 1e6);
-    for (round, is_tiered) in (0..ROUNDS).flat_map(|round| [(round, false), (round, true)]) {
-        let (bench, began) = (Bench::start(binary, is_tiered, SHARDS).await, Instant::now());
-        let written = bench.write(lines, bytes).await;
-        rates[0][usize::from(is_tiered)].push(megabytes / began.elapsed().as_secs_f64());
-        if is_tiered {
-            let (during, all) = (bench.storage().await, bench.evict().await);
-            if round == 0 {
-                compare(
-                    rows,
-                    "uploaded when ingest ends : all, MB",
-                    during.tiered_bytes as f64 / 1e6,
-                    all.tiered_bytes as f64 / 1e6,
-                );
-                compare(rows, "stored : written, MB", all.stored_bytes as f64 / 1e6, megabytes);
-                compare(rows, "PUTs : GB written", bench.metric("requests_total method=\"PUT\""), megabytes / 1e3);
-                compare(rows, "GETs : GB written", bench.metric(GETS), megabytes / 1e3);
-                compare(rows, "read back : written, MB", bench.metric(GOT_BYTES) / 1e6, megabytes);
-            }
-        }
-        let (gets, began) = (bench.metric(GETS), Instant::now());
-        assert_eq!(bench.read(ConsumerOptions::default(), usize::MAX).await, written);
-        rates[1][usize::from(is_tiered)].push(megabytes / began.elapsed().as_secs_f64());
-        if is_tiered && round == 0 {
-            compare(rows, "GETs : GB replayed", bench.metric(GETS) - gets, megabytes / 1e3);
-        }
+    let (mut local, mut tiered) = (Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        local.push(Round::run(Bench::start(binary, false, SHARDS).await, lines, bytes).await);
+        tiered.push(Round::run(Bench::start(binary, true, SHARDS).await, lines, bytes).await);
     }
-    for (name, mut rates) in ["ingest with : without uploads, MB/s", "cold : local replay, MB/s"].into_iter().zip(rates)
-    {
-        rates.iter_mut().for_each(|rounds| rounds.sort_by(f64::total_cmp));
-        eprintln!("{name}: {:.0?} : {:.0?}", rates[1], rates[0]);
-        compare(rows, name, rates[1][ROUNDS / 2], rates[0][ROUNDS / 2]);
+    let median = |rounds: &[Round], figure: Figure| {
+        let mut values = Vec::from_iter(rounds.iter().map(figure));
+        values.sort_by(f64::total_cmp);
+        values[ROUNDS / 2]
+    };
+    let against_local: [(&str, Figure); 4] = [
+        ("ingest with : without uploads, MB/s", |round| round.ingest),
+        ("cold : local replay, MB/s", |round| round.replay),
+        ("a writer's p99 beside them, ms", |round| round.p99_beside_replay),
+        ("the same at the shards' read limit", |round| round.p99_beside_limited),
+    ];
+    for (name, figure) in against_local {
+        compare(rows, name, median(&tiered, figure), median(&local, figure));
+    }
+    let (megabytes, alone) = (bytes as f64 / 1e6, median(&tiered, |round| round.p99_alone));
+    let others: [(&str, Figure, f64); 7] = [
+        ("the same : without readers", |round| round.p99_beside_limited, alone),
+        ("uploaded when ingest ends : all, %", |round| 100.0 * round.uploaded_share, 100.0),
+        ("stored : written, MB", |round| round.stored_bytes / 1e6, megabytes),
+        ("read back : written, MB", |round| round.verified_bytes / 1e6, megabytes),
+        ("PUTs : GB written", |round| round.puts, megabytes / 1e3),
+        ("GETs : GB written", |round| round.verify_gets, megabytes / 1e3),
+        ("GETs : GB replayed", |round| round.replay_gets, megabytes / 1e3),
+    ];
+    for (name, figure, base) in others {
+        compare(rows, name, median(&tiered, figure), base);
+    }
+}
+
+/// One ingest and its replays. Rates are in MB/s, and a writer's latencies in ms.
+#[derive(Debug, Default)]
+struct Round {
+    ingest: f64,
+    replay: f64,
+    p99_alone: f64,
+    p99_beside_replay: f64,
+    p99_beside_limited: f64,
+    uploaded_share: f64,
+    stored_bytes: f64,
+    verified_bytes: f64,
+    puts: f64,
+    verify_gets: f64,
+    replay_gets: f64,
+}
+
+type Figure = fn(&Round) -> f64;
+
+impl Round {
+    async fn run(bench: Bench, lines: &[Bytes], bytes: usize) -> Round {
+        let (mut round, began) = (Round::default(), Instant::now());
+        let written = bench.write(lines, bytes).await;
+        let rate = |began: Instant| written as f64 / 1e6 / began.elapsed().as_secs_f64();
+        round.ingest = rate(began);
+        if bench.is_tiered {
+            let (during, all) = (bench.storage().await, bench.evict().await);
+            round.uploaded_share = during.tiered_bytes as f64 / all.tiered_bytes as f64;
+            round.stored_bytes = all.stored_bytes as f64;
+            [round.puts, round.verify_gets, round.verified_bytes] =
+                [PUTS, GETS, GOT_BYTES].map(|name| bench.metric(name));
+        }
+        bench.client.create_and_wait_active(LIVE_STREAM, 1, StreamSettings::default()).await.expect("a stream");
+        let (gets, began) = (bench.metric(GETS), Instant::now());
+        let replay = async { assert_eq!(bench.read(ConsumerOptions::default(), usize::MAX, None).await, written) };
+        round.p99_beside_replay = bench.p99_during(replay).await;
+        (round.replay, round.replay_gets) = (rate(began), bench.metric(GETS) - gets);
+        round.p99_alone = bench.p99_during(tokio::time::sleep(Duration::from_secs(5))).await;
+        round.p99_beside_limited =
+            bench.p99_during(bench.read(ConsumerOptions::default(), written / 4, Some(READ_LIMIT))).await;
+        eprintln!("{round:.2?}");
+        round
     }
 }
 
@@ -111,7 +163,7 @@ async fn selective_reads(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mu
     let stored_share = bench.evict().await.stored_bytes as f64 / bytes as f64;
     let mut options = ConsumerOptions::default();
     options.shards = Some([bench.client.list_shards(STREAM).await.expect("the shards")[500].id].into());
-    let (before, own) = (bench.metric(GOT_BYTES), bench.read(options.clone(), usize::MAX).await as f64);
+    let (before, own) = (bench.metric(GOT_BYTES), bench.read(options.clone(), usize::MAX, None).await as f64);
     compare(
         rows,
         "one shard of 1,000: fetched : its compressed bytes, kB",
@@ -120,10 +172,10 @@ async fn selective_reads(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mu
     );
     // This empties the caches.
     bench.cluster.restart(&Vec::from_iter(0..NODES), Duration::ZERO).await;
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    until("the nodes' first probes", async || bench.metric("store_up{") == NODES as f64).await;
     (options.start, options.subscribe, options.max_poll_records) = (Position::AtTimestamp(middle), false, 1);
     let before = bench.metric(GETS);
-    assert!(bench.read(options, 1).await > 0);
+    assert!(bench.read(options, 1, None).await > 0);
     compare(rows, "GETs : first record by time", bench.metric(GETS) - before, 1.0);
 }
 
@@ -131,10 +183,11 @@ async fn growth(binary: &Path, lines: &[Bytes], bytes: usize, rows: &mut Table) 
     let mut results = Vec::new();
     for times in [10, 1] {
         let mut bench = Bench::start(binary, true, SHARDS).await;
+        // Long enough for full objects, and short enough to bound the disk space.
+        bench.set_local_retention(Duration::from_secs(5)).await;
         bench.write(lines, times * bytes).await;
         bench.evict().await;
-        // Time to purge the log, and for the allocator to return the uploads' buffers.
-        tokio::time::sleep(Duration::from_secs(12)).await;
+        tokio::time::sleep(ALLOCATOR_DECAY).await;
         let memory = (0..NODES).map(|node| bench.cluster.resident_bytes(node)).max().unwrap_or(0);
         results.push((memory as f64 / 1e6, bench.replace_node().await.as_secs_f64()));
     }
@@ -171,7 +224,7 @@ impl Bench {
         let client = cluster.client().await;
         client.create_and_wait_active(STREAM, shards, StreamSettings::default()).await.expect("a stream");
         until("tiering", async || client.storage().await.is_ok_and(|storage| storage.is_tiered == is_tiered)).await;
-        Bench { cluster, client, metrics }
+        Bench { cluster, client, metrics, is_tiered }
     }
 
     /// Returns the exact size.
@@ -191,26 +244,53 @@ impl Bench {
         written
     }
 
-    async fn read(&self, options: ConsumerOptions, bytes_max: usize) -> usize {
+    async fn read(&self, options: ConsumerOptions, bytes_max: usize, bytes_per_s: Option<f64>) -> usize {
+        let began = tokio::time::Instant::now();
         let (mut consumer, mut bytes) =
             (self.client.consumer(STREAM, options.until_tip(true)).await.expect("a consumer"), 0);
         while bytes < bytes_max
             && let Some(batch) = consumer.next().await
         {
             bytes += batch.expect("records").records.iter().map(|record| record.data.len()).sum::<usize>();
+            if let Some(rate) = bytes_per_s {
+                tokio::time::sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate)).await;
+            }
         }
         bytes
+    }
+
+    /// Of single puts to another stream of the same Raft group, in ms.
+    async fn p99_during(&self, phase: impl Future) -> f64 {
+        let (client, (stop, mut stopped)) = (self.cluster.client().await, tokio::sync::oneshot::channel());
+        let writer = tokio::spawn(async move {
+            let mut latencies = Vec::new();
+            while latencies.is_empty() || stopped.try_recv().is_err() {
+                let began = Instant::now();
+                client.append(LIVE_STREAM, vec![PutRecord::new("k", "live")], None).await.expect("a put");
+                latencies.push(began.elapsed());
+                tokio::time::sleep(Duration::from_millis(4)).await;
+            }
+            latencies
+        });
+        phase.await;
+        stop.send(()).expect("the writer runs");
+        let mut latencies = writer.await.expect("the writer ends");
+        latencies.sort_unstable();
+        latencies[(latencies.len() - 1) * 99 / 100].as_secs_f64() * 1e3
     }
 
     async fn storage(&self) -> StreamStorage {
         self.client.stream_storage(STREAM).await.expect("the stream")
     }
 
+    async fn set_local_retention(&self, time: Duration) {
+        let settings = StreamSettings::default().local_retention(time);
+        self.client.patch_stream(STREAM, settings).await.expect("a local retention");
+        self.client.wait_active(STREAM).await.expect("the stream");
+    }
+
     async fn evict(&self) -> StreamStorage {
-        self.client
-            .patch_stream(STREAM, StreamSettings::default().local_retention(Duration::ZERO))
-            .await
-            .expect("a local retention");
+        self.set_local_retention(Duration::ZERO).await;
         until("the eviction", async || {
             matches!(self.storage().await, StreamStorage { local_bytes: 0, is_complete: true, .. })
         })
