@@ -66,6 +66,16 @@ prepare_initial_member() {
   store "$scratch/plan/node-$id" "${cluster#;}"
 }
 
+active_nodes() { braid node list --timeout 5s -o json | objects | grep -E "$active"; }
+
+# Pods that join at once are offered the same id, and all but one would exit. So added pods take turns, but none waits for ever.
+await_turn() {
+  local deadline=$((SECONDS + 20 * (ordinal - $(wc -l <<<"$1"))))
+  until [ "$SECONDS" -ge "$deadline" ] || active_nodes | grep -F "\"$(pod_host $((ordinal - 1))):7071\"" >/dev/null; do
+    sleep 1
+  done
+}
+
 prepare_new_member() {
   local members="$1" zone contact invitation peer
   for zone in $(grep -F "$at_this_pod" <<<"$members" | field zone); do
@@ -93,7 +103,8 @@ start() {
   [ -n "$BRAID_ZONE" ] || fail "this pod has no zone label: enable the API server's feature gate PodTopologyLabelsAdmission"
   if [ -z "$id" ]; then
     scratch="$(mktemp -d)"
-    if members="$(braid node list --timeout 5s -o json | objects | grep -E "$active")"; then
+    if members="$(active_nodes)"; then
+      await_turn "$members"
       prepare_new_member "$members"
     else
       prepare_initial_member
