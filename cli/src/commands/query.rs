@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use braid_client::{Client, Position, Reason, Record, StreamSettings};
-use braid_pipeline::{Message, Query, Spec, Window};
+use braid_pipeline::{Message, Query, Session, Spec, Window, limits};
+use braid_sql::Analytics;
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
@@ -15,11 +16,14 @@ use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::terminal::escaped;
 use crate::output::{Format, note};
+use crate::units::time::Moment;
 
 /// `create` and `update` look for warnings in this much of the source's oldest records.
 const SAMPLE_SHARDS: usize = 4;
 const SAMPLE_SHARD_BYTES: u64 = 64 << 10;
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const WINDOW_FLAGS: &str = "--tumble, --window, --lookback or --session";
 
 /// Run SQL on a stream continuously, and write the results to another
 #[derive(clap::Subcommand)]
@@ -36,6 +40,9 @@ pub enum Command {
     ///   braid query create per-minute --stream sensors --into averages \
     ///     --tumble 1m --time-field ts --late 10s \
     ///     "SELECT window_start, device, avg(temp) FROM sensors GROUP BY ALL"
+    ///   braid query create jumps --stream sensors --into jumps --lookback 10m \
+    ///     "FROM sensors QUALIFY
+    ///        temp - lag(temp) OVER (PARTITION BY device ORDER BY _time) > 5"
     #[command(
         verbatim_doc_comment,
         override_usage = "braid query create [OPTIONS] --stream <S> --into <S> <NAME> [SQL]"
@@ -49,8 +56,14 @@ pub enum Command {
         /// Begin here: trim-horizon (the oldest record), latest (now) or a time, such as 2026-01-31 or 2h
         #[arg(long, alias = "since", value_name = "POSITION", value_parser = Start::parse, default_value = "trim-horizon")]
         from: Start,
+        /// Stop before the records that arrived at this time, such as now or 2026-02-01, and close the last windows
+        #[arg(long, value_name = "TIME", value_parser = Moment::parse)]
+        until: Option<Moment>,
+        /// Run once over the stored records, whose event times may come in any order; no record is late
+        #[arg(long)]
+        backfill: bool,
         #[command(flatten)]
-        window: WindowFlags,
+        window: Box<WindowFlags>,
         #[command(flatten)]
         flags: Box<Flags>,
     },
@@ -73,10 +86,25 @@ pub struct WindowFlags {
     #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size", requires = "hop")]
     window: Option<u64>,
     /// The time between the starts of two hopping windows
-    #[arg(long, value_name = "DURATION", value_parser = parse_ms, requires = "window", conflicts_with = "tumble")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, requires = "window", conflicts_with_all = ["tumble", "lookback", "session"])]
     hop: Option<u64>,
+    /// Instead of windows: each record sees those of this long before it, for OVER, lag and self-joins
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size")]
+    lookback: Option<u64>,
+    /// Session windows: each ends after this long without a record of its key
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size")]
+    session: Option<u64>,
+    /// The field with a session's key; dots select nested fields [default: use the partition key]
+    #[arg(long, value_name = "FIELD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    session_key: Option<String>,
+    /// A longer session is cut before it is twice this long [default: 1h, or four times --session]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
+    session_max: Option<u64>,
+    /// The time zone of the windows and the SQL, such as America/New_York [default: UTC]
+    #[arg(long, value_name = "ZONE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    time_zone: Option<String>,
     /// The field with a record's event time; dots select nested fields [default: use the arrival time]
-    #[arg(long, value_name = "FIELD", requires = "size", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "FIELD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     time_field: Option<String>,
 }
 
@@ -103,24 +131,64 @@ pub struct Flags {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { creation, into, from, window: WindowFlags { tumble, window, hop, time_field }, flags } => {
-            let time_field = time_field.unwrap_or_default();
+        Command::Create { creation, into, from, until, backfill, window, mut flags } => {
+            flags.read_file()?;
             let spec = Query {
                 stream: creation.stream.clone(),
                 start_ms: edit::start_ms(from)?,
+                end_ms: until.map(Moment::unix_ms),
+                backfill,
                 output_stream: into,
-                window: tumble.or(window).map(|size_ms| Window {
-                    size_ms,
-                    hop_ms: hop,
-                    time_field,
-                    ..Default::default()
-                }),
+                window: window.window(flags.sql.as_deref().unwrap_or_default())?,
                 ..Default::default()
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
         }
-        Command::Update(update) => edit::update(update, endpoints, format).await,
+        Command::Update(mut update) => {
+            update.settings.read_file()?;
+            edit::update(update, endpoints, format).await
+        }
         Command::Shared(verb) => resource::run(Query::KIND, verb, endpoints, format).await,
+    }
+}
+
+impl WindowFlags {
+    /// Without a flag for its size, the window is the one that SQL of Kinesis Analytics asks for.
+    fn window(self, sql: &str) -> Result<Option<Window>, Failure> {
+        let WindowFlags { tumble, window, hop, lookback, session, session_key, session_max, time_zone, time_field } =
+            self;
+        if session.is_none() && (session_key.is_some() || session_max.is_some()) {
+            return Err(Failure::usage("--session-key and --session-max apply only with --session"));
+        }
+        let default_max =
+            |gap_ms: u64| gap_ms.saturating_mul(4).clamp(limits::SESSION_MS_DEFAULT, limits::QUERY_WINDOW_MS_MAX);
+        let analytics =
+            Analytics::new(sql).map_err(|error| Failure::usage(Analytics::advice(sql).unwrap_or(error.to_string())))?;
+        let size_ms = tumble.or(window).or(session_max).or(session.map(default_max)).or(analytics.step_ms);
+        let lookback = lookback.or(analytics.preceding_ms.filter(|_| analytics.is_stream && size_ms.is_none()));
+        if lookback.or(size_ms).is_none() && (time_field.is_some() || time_zone.is_some()) {
+            return Err(Failure::usage(format!("--time-field and --time-zone apply only with {WINDOW_FLAGS}")));
+        }
+        Ok(lookback.or(size_ms).map(|size_ms| Window {
+            size_ms,
+            hop_ms: hop,
+            time_field: time_field.unwrap_or_default(),
+            time_zone: time_zone.unwrap_or_default(),
+            lookback: lookback.is_some(),
+            session: session.map(|gap_ms| Session { gap_ms, key_field: session_key.unwrap_or_default() }),
+            ..Default::default()
+        }))
+    }
+}
+
+impl Flags {
+    /// Only once: the file may be a pipe.
+    fn read_file(&mut self) -> Result<(), Failure> {
+        if let Some(file) = self.file.take() {
+            let text = braid_env::text::read_blocking(&file);
+            self.sql = Some(text.map_err(|error| Failure::usage(format!("--file {}: {error}", file.display())))?);
+        }
+        Ok(())
     }
 }
 
@@ -138,7 +206,10 @@ impl Settings for Flags {
         ("sql", "file or the SQL"),
         ("output_stream", "into"),
         ("key_column", "key"),
-        ("size_ms", "tumble or --window"),
+        ("size_ms", "tumble, --window, --lookback or --session-max"),
+        ("gap_ms", "session"),
+        ("key_field", "session-key"),
+        ("end_ms", "until"),
         ("hop_ms", "hop"),
         ("late_ms", "late"),
         ("idle_ms", "idle"),
@@ -146,16 +217,15 @@ impl Settings for Flags {
 
     fn apply(&self, spec: &mut Query) -> Result<(), Failure> {
         set(&mut spec.sql, &self.sql);
-        if let Some(file) = &self.file {
-            let text = braid_env::text::read_blocking(file);
-            spec.sql = text.map_err(|error| Failure::usage(format!("--file {}: {error}", file.display())))?;
-        }
         if spec.sql.trim().is_empty() {
             return Err(Failure::usage("the SQL is missing: give it as the last argument, or with --file"));
         }
         set(&mut spec.schema, &self.schema);
         set(&mut spec.key_column, &self.key);
         match &mut spec.window {
+            _ if spec.backfill && self.late.or(self.idle).is_some() => {
+                return Err(Failure::usage("--late and --idle don't apply to --backfill, which waits for all records"));
+            }
             Some(window) if window.time_field.is_empty() && self.idle.is_some() => {
                 return Err(Failure::usage("--idle applies only with --time-field"));
             }
@@ -164,7 +234,7 @@ impl Settings for Flags {
                 set(&mut window.idle_ms, &self.idle);
             }
             None if self.late.or(self.idle).is_some() => {
-                return Err(Failure::usage("--late and --idle apply only with --tumble or --window"));
+                return Err(Failure::usage(format!("--late and --idle apply only with {WINDOW_FLAGS}")));
             }
             None => {}
         }

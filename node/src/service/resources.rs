@@ -79,6 +79,7 @@ impl Service {
         self.in_force(Level::RESOURCES).await?;
         let NewResource { spec, secrets, tags, paused, token } = new;
         let checked = check_spec(key, &spec, None, self.agreed_ms()?)?;
+        self.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
         let request = request_digest(&token, (&spec[..], secrets.names(), &tags, paused))?;
         let (uses, uid) = (&checked.uses, ResourceUid(random::u64()));
         self.current_catalog(call).await?;

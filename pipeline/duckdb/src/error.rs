@@ -7,7 +7,7 @@ use std::{fmt, io};
 use bytesize::ByteSize;
 use serde_json::{Value, from_str};
 
-use crate::VERSION;
+use crate::{Rewrite, VERSION};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -46,7 +46,7 @@ pub struct SqlError {
     /// Set by [`SqlError::locate`].
     pub position: Option<Position>,
     pub(crate) offset_bytes: Option<usize>,
-    length_bytes: Option<usize>,
+    pub(crate) length_bytes: Option<usize>,
 }
 
 /// A position in a query. Both count from 1, and the column counts characters.
@@ -54,6 +54,15 @@ pub struct SqlError {
 pub struct Position {
     pub line: usize,
     pub column: usize,
+}
+
+impl Position {
+    pub(crate) fn at(query: &str, offset: usize) -> Option<Position> {
+        query.get(..offset).map(|before| Position {
+            line: before.matches('\n').count() + 1,
+            column: before.chars().rev().take_while(|character| *character != '\n').count() + 1,
+        })
+    }
 }
 
 impl fmt::Display for Position {
@@ -87,10 +96,14 @@ impl SqlError {
     /// Sets the position. `query` is the text that was given to [`crate::subquery`].
     #[must_use]
     pub fn locate(mut self, query: &str) -> SqlError {
-        self.position = self.offset_bytes.and_then(|offset| query.get(..offset)).map(|before| Position {
-            line: before.matches('\n').count() + 1,
-            column: before.chars().rev().take_while(|character| *character != '\n').count() + 1,
-        });
+        self.position = self.offset_bytes.and_then(|offset| Position::at(query, offset));
+        self
+    }
+
+    /// Sets the position in the user's text, for an error in the edited one.
+    #[must_use]
+    pub fn locate_before(mut self, rewrite: &Rewrite) -> SqlError {
+        self.position = self.offset_bytes.and_then(|offset| rewrite.position(offset));
         self
     }
 

@@ -7,23 +7,27 @@
 // A child process never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
+mod analytics;
 mod error;
 mod non_finite;
 mod ordering;
 mod parse;
 mod program;
 mod quote;
+mod rewrite;
 mod session;
 #[cfg(test)]
 mod tests;
 mod text;
 mod tokens;
 
+pub use analytics::{Analytics, STEP_MACRO};
 pub use error::{Error, Position, SqlError};
 pub use non_finite::non_finite_to_null;
 pub use ordering::{Origin, ordered_values};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use program::{Program, VERSION};
 pub use quote::{create_view, identifier, literal, subquery};
+pub use rewrite::Rewrite;
 pub use session::{Access, Limits, OUTPUT_BYTES_MAX, Session};
 pub use text::TextTally;

@@ -68,6 +68,16 @@ pub struct Session {
 impl Session {
     /// Starts DuckDB, which takes some tens of milliseconds. Its time zone is UTC.
     pub async fn start(program: &Program, limits: Limits, access: Access) -> Result<Session, Error> {
+        Session::start_in_zone(program, limits, access, "UTC").await
+    }
+
+    /// The same with an IANA time zone.
+    pub async fn start_in_zone(
+        program: &Program,
+        limits: Limits,
+        access: Access,
+        zone: &str,
+    ) -> Result<Session, Error> {
         let private = std::fs::Permissions::from_mode(0o700);
         let directory = tempfile::Builder::new().prefix("braid-sql-").permissions(private).tempdir()?;
         let mut command = Command::new(program.path());
@@ -82,7 +92,7 @@ impl Session {
         }
         let stderr = child.stderr.take().map(|stderr| tokio::spawn(read_stderr(stderr)));
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take().expect("stdout is piped"));
-        let settings = settings(&limits, access, directory.path());
+        let settings = settings(&limits, access, directory.path(), zone);
         let mut session = Session {
             child,
             stdin,
@@ -200,12 +210,12 @@ fn limit_process(child: &Child, limits: &Limits) -> io::Result<()> {
     Ok(())
 }
 
-fn settings(limits: &Limits, access: Access, directory: &Path) -> String {
+fn settings(limits: &Limits, access: Access, directory: &Path, zone: &str) -> String {
     let path = |path: &Path| literal(&path.to_string_lossy());
     let mut settings = vec![
         "errors_as_json = true".to_owned(),
         "autoinstall_known_extensions = false".to_owned(),
-        "TimeZone = 'UTC'".to_owned(),
+        format!("TimeZone = {}", literal(zone)),
         format!("threads = {}", limits.threads),
         format!("async_threads = {}", limits.threads),
         format!("memory_limit = '{}B'", limits.memory_bytes),

@@ -12,6 +12,11 @@ impl Token<'_> {
         self.text.chars().all(is_word_character)
     }
 
+    /// 1 for an opening bracket, -1 for a closing one.
+    pub fn nesting(&self) -> i32 {
+        i32::from(self.text.starts_with(['(', '[', '{'])) - i32::from(self.text.starts_with([')', ']', '}']))
+    }
+
     pub fn is(&self, word: &str) -> bool {
         self.text.eq_ignore_ascii_case(word)
     }

@@ -28,8 +28,8 @@ pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
     Compression, Counts, Decision, Delivery, Files, Format, Http, KeyRenaming, Loaded, OpenSearch, PendingBatch,
-    PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark, Resolutions, Rotation, Transform,
-    Trigger, Window,
+    PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark, Resolutions, Rotation, Session,
+    Transform, Trigger, Window,
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};

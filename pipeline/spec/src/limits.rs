@@ -47,6 +47,8 @@ pub const SQL_BYTES_MAX: usize = 16 << 10;
 /// Of a query's windows, their hop and its idle time.
 pub const QUERY_WINDOW_MS_MIN: u64 = 1_000;
 pub const QUERY_WINDOW_MS_MAX: u64 = 168 * HOUR_MS;
+/// A longer session may be cut.
+pub const SESSION_MS_DEFAULT: u64 = HOUR_MS;
 /// The windows that one record is in. The SQL reads it once for each.
 pub const HOPS_MAX: u64 = 60;
 /// Covers the time between a record's arrival and its commit, also during a change of leader.

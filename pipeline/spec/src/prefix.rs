@@ -145,7 +145,7 @@ impl Prefix {
 }
 
 /// From the bundled database, so that nodes and workers agree whatever their machines have installed.
-fn zone(name: &str) -> Result<TimeZone, SpecError> {
+pub(crate) fn zone(name: &str) -> Result<TimeZone, SpecError> {
     if name.is_empty() {
         return Ok(TimeZone::UTC);
     }

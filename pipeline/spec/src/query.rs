@@ -1,8 +1,13 @@
 //! The defaults and checks of a continuous query, except for what its SQL means: that takes DuckDB.
 
+use braid_stream::Level;
+use braid_stream::limits::{HOUR_MS, TIME_MS_MAX};
+use jiff::tz::TimeZone;
+
 use crate::kind::{require, sized, start, stream_name, unchanged, within};
+use crate::prefix::zone;
 use crate::schema::{NAME_BYTES_MAX, Schema};
-use crate::{Query, Spec, SpecError, Uses, Window, limits};
+use crate::{Kind, Query, Spec, SpecError, Uses, Window, limits};
 
 impl Spec for Query {
     const KIND: &'static str = "query";
@@ -16,10 +21,16 @@ impl Spec for Query {
         let (source, output) =
             (stream_name("stream", &self.stream)?, stream_name("output_stream", &self.output_stream)?);
         require("output_stream", output != source, "must not be the source")?;
+        let start_ms = start(&mut self.start_ms, now_ms)?;
+        self.end_ms = self.end_ms.or(self.backfill.then_some(now_ms + 1));
+        if let Some(end_ms) = self.end_ms {
+            require("end_ms", start_ms < end_ms, "must be after the start")?;
+            within("end_ms", end_ms, 0..=TIME_MS_MAX)?;
+        }
         Ok(Uses {
             source,
             owns_source: false,
-            start_ms: start(&mut self.start_ms, now_ms)?,
+            start_ms,
             error_stream: None,
             output_stream: Some(output),
             replays: false,
@@ -33,8 +44,9 @@ impl Spec for Query {
         unchanged("stream", &self.stream, &old.stream)?;
         unchanged("start_ms", self.start_ms, old.start_ms)?;
         unchanged("output_stream", &self.output_stream, &old.output_stream)?;
+        unchanged("end_ms", (self.end_ms, self.backfill), (old.end_ms, old.backfill))?;
         let shape =
-            |query: &Query| query.window.clone().map(|window| (window.size_ms, window.hop_ms, window.time_field));
+            |query: &Query| query.window.clone().map(|window| Window { late_ms: None, idle_ms: None, ..window });
         unchanged("window", shape(self), shape(old))
     }
 }
@@ -46,13 +58,61 @@ impl Query {
     }
 }
 
+impl Kind {
+    /// The feature level from which all nodes can read this spec.
+    pub fn level(&self, spec: &[u8]) -> Level {
+        let is_new = |query: Query| {
+            query.end_ms.is_some()
+                || query.window.is_some_and(|window| window.keeps_history() || !window.time_zone.is_empty())
+        };
+        if self.name == Query::KIND && Query::from_bytes(spec).is_ok_and(is_new) {
+            Level::TIERS
+        } else {
+            Level::RESOURCES
+        }
+    }
+}
+
 impl Window {
+    /// Whether records are still needed after the watermark has passed them.
+    pub fn keeps_history(&self) -> bool {
+        self.lookback || self.session.is_some()
+    }
+
+    /// `None` if none was given.
+    pub fn zone(&self) -> Result<Option<TimeZone>, SpecError> {
+        (!self.time_zone.is_empty()).then(|| zone(&self.time_zone)).transpose()
+    }
+
+    /// For how long after its time a record may have to be read again.
+    pub fn reach_ms(&self) -> u64 {
+        let gap_ms = self.session.as_ref().map_or(0, |session| session.gap_ms);
+        let clock_change_ms = if self.time_zone.is_empty() || self.hop_ms() <= HOUR_MS { 0 } else { HOUR_MS };
+        let kept_ms = if self.keeps_history() { 2 * (self.size_ms + gap_ms) } else { self.size_ms + clock_change_ms };
+        kept_ms + self.late_ms() + self.idle_ms()
+    }
+
+    fn complete_hop(&mut self) -> Result<(), SpecError> {
+        if self.keeps_history() {
+            return require("hop_ms", self.hop_ms.is_none(), "does not apply to a lookback or to sessions");
+        }
+        let (size_ms, hop_ms) = (self.size_ms, *self.hop_ms.get_or_insert(self.size_ms));
+        within("hop_ms", hop_ms, limits::QUERY_WINDOW_MS_MIN.max(size_ms.div_ceil(limits::HOPS_MAX))..=size_ms)?;
+        require("hop_ms", size_ms.is_multiple_of(hop_ms), format!("must divide the window's size, {size_ms}"))?;
+        let fits_clock = self.time_zone.is_empty() || HOUR_MS.is_multiple_of(hop_ms) || hop_ms.is_multiple_of(HOUR_MS);
+        require("time_zone", fits_clock, "needs windows that begin whole hours apart, or that divide an hour")
+    }
+
     fn complete(&mut self) -> Result<(), SpecError> {
         let size_ms = self.size_ms;
         within("size_ms", size_ms, limits::QUERY_WINDOW_MS_MIN..=limits::QUERY_WINDOW_MS_MAX)?;
-        let hop_ms = *self.hop_ms.get_or_insert(size_ms);
-        within("hop_ms", hop_ms, limits::QUERY_WINDOW_MS_MIN.max(size_ms.div_ceil(limits::HOPS_MAX))..=size_ms)?;
-        require("hop_ms", size_ms.is_multiple_of(hop_ms), format!("must divide the window's size, {size_ms}"))?;
+        self.zone()?;
+        self.complete_hop()?;
+        if let Some(session) = &self.session {
+            require("lookback", !self.lookback, "does not apply to sessions")?;
+            within("gap_ms", session.gap_ms, limits::QUERY_WINDOW_MS_MIN..=size_ms)?;
+            sized("key_field", &session.key_field, NAME_BYTES_MAX)?;
+        }
         within("late_ms", *self.late_ms.get_or_insert(limits::LATE_MS_DEFAULT), 0..=limits::QUERY_WINDOW_MS_MAX)?;
         if self.time_field.is_empty() {
             return require("idle_ms", self.idle_ms.is_none(), "applies only with a time field");

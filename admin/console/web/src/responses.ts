@@ -188,7 +188,7 @@ export type Problem = { cause: Cause, message: string, };
  */
 export type Progress = { lag: Reader | null, totals: Counts | null, replayed: Counts | null, };
 
-export type QueryResults = { results: number, watermark_ms: number | null, warnings: Array<string>, };
+export type QueryResults = { results: number, watermark_ms: number | null, complete: boolean, warnings: Array<string>, };
 
 export type RaftGroup = { group: number,
 /**

@@ -102,7 +102,9 @@ impl Case {
                 lost_in: lag.lost_in,
                 lost: lag.lost_records,
             });
-            let totals = Positions::in_source(client, resource).await.unwrap_or_default().totals;
+            let Positions { totals, query, .. } = Positions::in_source(client, resource).await.unwrap_or_default();
+            // The records after a query's end don't wait for it.
+            case.backlog.take_if(|_| query.is_some_and(|query| query.is_complete));
             case.expired = totals.expired;
             // A row that fails when it is loaded again stays among the delivered in the totals.
             if totals.failed > 0 || resource.kind == Delivery::KIND {

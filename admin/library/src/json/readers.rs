@@ -88,6 +88,7 @@ pub struct Progress {
 pub struct QueryResults {
     results: u64,
     watermark_ms: Option<i64>,
+    complete: bool,
     warnings: Vec<String>,
 }
 
@@ -157,6 +158,7 @@ impl From<&Description> for Pipeline {
         let query = description.query.as_ref().map(|query| QueryResults {
             results: query.results,
             watermark_ms: query.watermark_ms,
+            complete: query.is_complete,
             warnings: query.warnings.clone(),
         });
         let listed = Pipeline::new(&description.resource, &description.state);

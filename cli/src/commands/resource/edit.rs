@@ -122,7 +122,7 @@ pub fn edit<S: Settings>(spec: &mut S::Spec, settings: &S, unset: &[String]) -> 
     let uses = spec.clone().complete(wall_ms()).map_err(|SpecError { field, message }| {
         let renamed = S::FLAGS.iter().find(|(known, _)| *known == field);
         let flag = renamed.map_or_else(|| field.replace('_', "-"), |(_, flag)| flag.to_string());
-        let unit = if field.ends_with("_ms") { " (in ms)" } else { "" };
+        let unit = if field.ends_with("_ms") && message.contains(char::is_numeric) { " (in ms)" } else { "" };
         Failure::usage(format!("--{flag}: {message}{unit}"))
     })?;
     for source in settings.secrets() {

@@ -102,6 +102,7 @@ fn progress_rows(description: &Description) -> Rows {
     rows.push(("records", description.totals.as_ref().map_or_else(unknown, |totals| counts_text(*totals, "failed"))));
     if let Some(query) = &description.query {
         rows.push(("results", counted(query.results, "row")));
+        rows.extend(query.is_complete.then(|| ("complete", "all results are written; delete the query".to_owned())));
         rows.extend(query.watermark_ms.map(|ms| ("watermark", utc(ms.max(0) as u64))));
         rows.extend(query.warnings.iter().map(|warning| ("warning", warning.clone())));
     }
@@ -174,6 +175,7 @@ fn flatten(path: &str, value: &Value, rows: &mut Rows) {
         (Value::Array(items), _) => return items.iter().for_each(|item| flatten(path, item, rows)),
         (Value::String(text), _) => (path, text.clone()),
         (_, Some(ms)) if path == "start_ms" => ("from", start_text(ms)),
+        (_, Some(ms)) if path == "end_ms" => ("until", utc(ms)),
         (_, Some(ms)) if path.ends_with("_ms") => {
             (path.trim_end_matches("_ms"), duration_text(std::time::Duration::from_millis(ms)))
         }

@@ -170,6 +170,30 @@ fn a_stored_query_and_its_checkpoint_keep_their_bytes() {
 }
 
 #[test]
+fn lookbacks_sessions_zones_and_ends_keep_their_bytes_and_need_their_level() {
+    let session = Some(braid_pipeline::Session { gap_ms: 1, key_field: "k".into() });
+    let window = Window { time_zone: "z".into(), lookback: true, session, ..Window::default() };
+    let spec = Query { window: Some(window), end_ms: Some(8), backfill: true, ..Query::default() };
+    assert_eq!(spec.encode_to_vec(), b"\x2a\x0c\x32\x01z\x38\x01\x42\x05\x08\x01\x12\x01k\x40\x08\x48\x01");
+    assert!(QueryProgress::decode(&b"\x68\x01"[..]).unwrap().is_complete);
+
+    let level = |spec: Query| check(&spec, None).map(|checked| Kind::named("query").unwrap().level(&checked.spec).0);
+    for (spec, expected) in [
+        (per_minute(|_| ()), Ok(7)),
+        (per_minute(|window| window.lookback = true), Ok(12)),
+        (per_minute(|window| window.time_zone = "Asia/Kolkata".into()), Ok(12)),
+        (Query { backfill: true, ..per_minute(|_| ()) }, Ok(12)),
+        (Query { end_ms: Some(7), ..per_minute(|_| ()) }, Err("end_ms")),
+        (per_minute(|window| window.time_zone = "Mars".into()), Err("time_zone")),
+        (per_minute(|window| (window.time_zone, window.size_ms) = ("Asia/Kolkata".into(), 7_000)), Err("time_zone")),
+        (per_minute(|window| (window.lookback, window.hop_ms) = (true, Some(1_000))), Err("hop_ms")),
+        (per_minute(|window| window.session = Some(Default::default())), Err("gap_ms")),
+    ] {
+        assert_eq!(level(spec.clone()).map_err(|error| error.field), expected, "{spec:?}");
+    }
+}
+
+#[test]
 fn a_stored_failure_keeps_its_bytes() {
     let golden = concat!(
         r#"{"resource":"u","batch":"s0-1-2-3","errorOutputType":"processing-failed","errorCode":"C","errorMessage":"m","#,

@@ -33,44 +33,54 @@ impl<'a> ErrorStream<'a> {
     pub async fn open(&self, name: &str) -> Result<Producer, Stall> {
         let name = format!("{}.{name}", self.runner.resource.uid);
         let options = ProducerOptions::default().exactly_once(&name).max_buffered_bytes(2 * MIB as usize);
-        self.stream.producer(options).await.map_err(|error| self.unusable(error))
+        self.stream.producer(options).await.map_err(|error| unusable(&self.stream, error))
     }
 
     pub async fn append(&self, producer: Producer, failures: &Failures) -> Result<(), Stall> {
         let _turn = self.runner.error_stream_turns.acquire().await;
-        let limits = self.stream.describe().await.map_err(|error| self.unusable(error))?.limits;
+        let limits = self.stream.describe().await.map_err(|error| unusable(&self.stream, error))?.limits;
         let mut puts = Vec::new();
         for failure in failures.values() {
             let record = rows::error_record(failure, limits.record_bytes_max);
-            puts.push(producer.reserve(&record).await.map_err(|error| self.unusable(error))?.put(record));
+            puts.push(producer.reserve(&record).await.map_err(|error| unusable(&self.stream, error))?.put(record));
         }
         for put in puts {
-            put.await.map_err(|error| self.unusable(error))?;
+            put.await.map_err(|error| unusable(&self.stream, error))?;
         }
         Ok(())
     }
 
-    /// Visits the resource's failures up to the stream's end. Returns where to continue.
-    pub async fn scan(&self, start: Start, mut visit: impl FnMut(RowId, Failure)) -> Result<Checkpoint, Stall> {
+    pub async fn scan(&self, start: Start, visit: impl FnMut(RowId, Failure)) -> Result<Checkpoint, Stall> {
         let _turn = self.runner.error_stream_turns.acquire().await;
-        let options = ConsumerOptions::default().name("").until_tip(true).max_buffered(1);
-        let options = match start {
-            Start::Record(record) => options
-                .start(Position::AtTimestamp(from_unix_ms(record.arrival_s.saturating_sub(CLOCK_MARGIN_S) * 1000))),
-            Start::Checkpoint(checkpoint) => options.resume(checkpoint),
-        };
-        let mut consumer = self.stream.consumer(options).await.map_err(|error| self.unusable(error))?;
-        while let Some(read) = consumer.next().await {
-            for record in read.map_err(|error| self.unusable(error))?.records {
-                if let Some((id, failure)) = rows::parse_failure(&self.runner.resource.uid, &record.data) {
-                    visit(id, failure);
-                }
+        scan(&self.stream, &self.runner.resource.uid, start, visit).await
+    }
+}
+
+/// Visits a resource's failures up to the stream's end. Returns where to continue.
+pub(super) async fn scan(
+    stream: &StreamHandle,
+    uid: &str,
+    start: Start,
+    mut visit: impl FnMut(RowId, Failure),
+) -> Result<Checkpoint, Stall> {
+    let options = ConsumerOptions::default().name("").until_tip(true).max_buffered(1);
+    let options = match start {
+        Start::Record(record) => {
+            options.start(Position::AtTimestamp(from_unix_ms(record.arrival_s.saturating_sub(CLOCK_MARGIN_S) * 1000)))
+        }
+        Start::Checkpoint(checkpoint) => options.resume(checkpoint),
+    };
+    let mut consumer = stream.consumer(options).await.map_err(|error| unusable(stream, error))?;
+    while let Some(read) = consumer.next().await {
+        for record in read.map_err(|error| unusable(stream, error))?.records {
+            if let Some((id, failure)) = rows::parse_failure(uid, &record.data) {
+                visit(id, failure);
             }
         }
-        Ok(consumer.checkpoint())
     }
+    Ok(consumer.checkpoint())
+}
 
-    fn unusable(&self, error: impl Into<braid_client::Error>) -> Stall {
-        Stall(format!("error stream {}: {}", self.stream.name(), error.into()))
-    }
+fn unusable(stream: &StreamHandle, error: impl Into<braid_client::Error>) -> Stall {
+    Stall(format!("error stream {}: {}", stream.name(), error.into()))
 }

@@ -20,13 +20,16 @@ use super::warnings::Warnings;
 /// Name, type, and value for a record and its time.
 type Attribute = (&'static str, &'static str, fn(&Input, i64) -> Value);
 
+const ROWTIME: &str = "ROWTIME";
+
 /// Columns that are not fields. A table has those that the SQL names.
-const ATTRIBUTES: [Attribute; 6] = [
+const ATTRIBUTES: [Attribute; 7] = [
     ("_key", "VARCHAR", |input, _| json!(input.key)),
     ("_shard", "BIGINT", |input, _| json!(input.number.shard_index)),
     ("_sequence_number", "VARCHAR", |input, _| json!(input.number.to_string())),
     ("_arrival", "TIMESTAMPTZ", |input, _| time(input.arrival_ms as i64)),
     ("_time", "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
+    (ROWTIME, "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
     ("_data", "VARCHAR", |input, _| json!(String::from_utf8_lossy(&input.data))),
 ];
 /// The engine adds these, if the query has windows.
@@ -52,12 +55,19 @@ enum Mode {
 
 impl Columns {
     pub fn new(reads: Reads, has_windows: bool, given: Schema, inferred: Schema) -> Columns {
-        let attributes = Vec::from_iter(ATTRIBUTES.into_iter().filter(|(name, ..)| reads.names(name)));
+        let is_meant = |(name, ..): &Attribute| reads.names(name) && (*name != ROWTIME || reads.has_rowtime);
+        let attributes = Vec::from_iter(ATTRIBUTES.into_iter().filter(is_meant));
         let of_window = WINDOW_COLUMNS.into_iter().filter(|name| has_windows && reads.names(name));
         let taken = attributes.iter().map(|(name, ..)| *name).chain(of_window).collect();
         let mut columns = Columns { reads, attributes, taken, given, inferred, warnings: Warnings::default() };
         columns.watch_ordered();
         columns
+    }
+
+    /// Leaves out the field of this name.
+    pub fn reserve(mut self, name: Option<&'static str>) -> Columns {
+        self.taken.extend(name);
+        self
     }
 
     /// Also refuses a record for a field that the SQL only passes on.
@@ -69,7 +79,10 @@ impl Columns {
     /// Whether [`check_all_fields`](Columns::check_all_fields) may change which rows a step has, or their order. A
     /// window's rows are sorted by their text, which differs for a field that is passed on.
     pub fn changes_older_results(&self, has_windows: bool) -> bool {
-        has_windows && self.reads.passes_on || self.reads.row.is_some() || self.reads.has_values && !self.reads.all
+        self.has(ROWTIME)
+            || has_windows && self.reads.passes_on
+            || self.reads.row.is_some()
+            || self.reads.has_values && !self.reads.all
     }
 
     pub fn reads_all(&self) -> bool {

@@ -3,19 +3,20 @@
 //! Invariant: the same table gives the same rows in the same order. DuckDB has one thread, `statement` refuses functions
 //! that are not deterministic, and a window's rows are sorted unless the SQL orders them.
 
-use std::ops::Range;
-
 use braid_client::SequenceNumber;
 use braid_duckdb::{
-    Access, Error, Limits, Program, Session, create_view, identifier, literal, non_finite_to_null, subquery,
+    Access, Analytics, Error, Limits, Program, STEP_MACRO, Session, create_view, literal, non_finite_to_null, subquery,
 };
 use braid_pipeline::Query;
 use braid_pipeline::schema::Schema;
 use braid_stream::limits::MIB;
 use serde::Deserialize;
 
-use super::columns::{Columns, WINDOW_COLUMNS};
-use super::statement::{self, Functions, Reads};
+use super::columns::Columns;
+use super::history::SESSION_COLUMN;
+use super::lookback::EMIT_COLUMN;
+use super::plan::{Plan, Scope};
+use super::statement::Reads;
 use super::windows::Table;
 use crate::config::QueryLimits;
 use crate::stall::Stall;
@@ -31,11 +32,14 @@ pub struct Engine {
     session: Session,
     spec: Query,
     reads: Reads,
-    sorts: bool,
+    plan: Plan,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Deserialize)]
 pub struct ResultRow {
+    /// Orders the rows of a lookback or of several sessions.
+    #[serde(default)]
+    rank: i64,
     /// A JSON object.
     pub row: String,
     pub key: Option<String>,
@@ -47,23 +51,18 @@ impl Engine {
         let program = tokio::task::spawn_blocking(Program::find).await.expect("no panic").map_err(failed)?;
         let limits =
             Limits { memory_bytes: limits.sql_bytes, spill_bytes: Some(0), time: Some(limits.sql_timeout), threads: 1 };
-        let mut session = Session::start(&program, limits, Access::Sandbox).await.map_err(failed)?;
-        let query = session.parse(&spec.sql).await.map_err(failed)?;
-        let functions: Functions =
-            serde_json::from_slice(&session.run(statement::LIST_FUNCTIONS).await.map_err(failed)?)
-                .map_err(|error| Stall::caused_by("DuckDB's list of functions", &error))?;
-        let has_windows = spec.window.is_some();
-        let table_name = statement::check(&query, &functions, &spec.stream, has_windows).map_err(Stall)?;
-        let mut modifiers = query.tree["modifiers"].as_array().into_iter().flatten();
-        let sorts = has_windows && !modifiers.any(|modifier| modifier["type"] == "ORDER_MODIFIER");
-        let (spec, reads) = (Query { sql: query.text, ..spec.clone() }, Reads::new(query.tree, table_name));
-        let mut engine = Engine { program, limits, session, spec, reads, sorts };
-        engine.check_key().await?;
+        let mut session = start_session(&program, limits, spec).await?;
+        let advised = |stall| Analytics::advice(&spec.sql).map_or(stall, Stall);
+        let (plan, reads) = Plan::new(spec, &mut session).await.map_err(advised)?;
+        let mut engine = Engine { program, limits, session, spec: spec.clone(), reads, plan };
+        engine.check_key().await.map_err(advised)?;
         Ok(engine)
     }
 
     pub fn columns(&self, inferred: Schema) -> Result<Columns, Stall> {
-        Ok(Columns::new(self.reads.clone(), self.spec.window.is_some(), self.spec.given_schema()?, inferred))
+        let has_windows = matches!(self.plan.scope, Scope::Window | Scope::Sessions);
+        Ok(Columns::new(self.reads.clone(), has_windows, self.spec.given_schema()?, inferred)
+            .reserve(self.plan.hidden_column()))
     }
 
     /// After an error, the engine is closed.
@@ -79,26 +78,21 @@ impl Engine {
                 result.row = row;
             }
         }
-        if self.sorts {
+        if self.plan.needs_sort {
             rows.sort_unstable();
         }
         Ok(rows)
     }
 
     async fn run(&mut self, columns: &Columns, table: &Table) -> Result<Result<Vec<u8>, Error>, Stall> {
-        let key = match self.spec.key_column.as_str() {
-            "" => "NULL".to_owned(),
-            name => format!("braid_result.{}::VARCHAR", identifier(name)),
-        };
-        let select = format!("SELECT to_json(braid_result)::VARCHAR AS row, {key} AS key FROM");
-        let script =
-            self.script(columns, table, &format!("{select} {} braid_result", subquery(&self.spec.sql))).await?;
+        let select = self.plan.select(&table.window_ms.clone().unwrap_or_default());
+        let script = self.script(columns, table, &select).await?;
         Ok(self.session.run(&script).await)
     }
 
     /// An error ends DuckDB's process.
     async fn restart(&mut self) -> Result<(), Stall> {
-        self.session = Session::start(&self.program, self.limits, Access::Sandbox).await.map_err(failed)?;
+        self.session = start_session(&self.program, self.limits, &self.spec).await?;
         Ok(())
     }
 
@@ -123,8 +117,8 @@ impl Engine {
     /// Checks names and types without running the SQL, and so finds the names that are both an alias and a field.
     /// Returns the result's columns, or `None` if a `*` needs fields that only the records can bring.
     async fn bind(&mut self) -> Result<Option<Vec<String>>, Stall> {
-        let table = Table { window_ms: self.spec.window.as_ref().map(|_| 0..0), ..Table::default() };
-        let describe = format!("SELECT column_name FROM (DESCRIBE FROM {})", subquery(&self.spec.sql));
+        let table = Table::default();
+        let describe = format!("SELECT column_name, column_type FROM (DESCRIBE FROM {})", self.plan.result());
         let (mut errors, is_doubtful) = (Vec::new(), !self.reads.doubtful.is_empty());
         for guess in self.reads.guesses() {
             if !errors.is_empty() {
@@ -133,11 +127,7 @@ impl Engine {
             self.reads = guess;
             let script = self.script(&self.columns(Schema::default())?, &table, &describe).await?;
             match self.session.rows(&script).await {
-                Ok(rows) => {
-                    return Ok(Some(
-                        rows.iter().filter_map(|row| row["column_name"].as_str()).map(String::from).collect(),
-                    ));
-                }
+                Ok(rows) => return self.written_columns(&rows).map(Some),
                 Err(Error::Sql(error)) if EMPTY_STAR.iter().any(|words| error.message.contains(words)) => {
                     return self.restart().await.map(|()| None);
                 }
@@ -149,12 +139,26 @@ impl Engine {
         let error = errors.swap_remove(0);
         let advice = if error.message.contains("\"NULL\"") {
             "; the type of a field is not known yet: give it with --schema"
+        } else if self.plan.scope == Scope::Lookback && error.message.contains("\"_time\"") {
+            "; with --lookback, a subquery must pass on _time"
         } else if is_doubtful {
             "; if a field has the name of an alias, give it with --schema"
         } else {
             ""
         };
         Err(Stall(self.summary(error) + advice))
+    }
+
+    fn written_columns(&self, described: &[serde_json::Value]) -> Result<Vec<String>, Stall> {
+        let columns = described.iter().filter_map(|row| row["column_name"].as_str().zip(row["column_type"].as_str()));
+        let is_hidden = |name: &str| self.plan.hidden_column().is_some_and(|hidden| hidden.eq_ignore_ascii_case(name));
+        let (hidden, written): (Vec<_>, Vec<_>) = columns.partition(|(name, _)| is_hidden(name));
+        if self.plan.scope == Scope::Lookback && !hidden.iter().any(|(_, sql_type)| sql_type.starts_with("TIMESTAMP")) {
+            return Err(Stall(format!(
+                "the outermost SELECT needs a timestamp AS {EMIT_COLUMN}; give a field that type with --schema"
+            )));
+        }
+        Ok(written.into_iter().map(|(name, _)| name.to_owned()).collect())
     }
 
     /// Writes the table to a file, and returns a script in which `select` sees it under the stream's name.
@@ -170,11 +174,12 @@ impl Engine {
         if definitions.is_empty() {
             definitions.push(("_empty".to_owned(), "BOOLEAN".to_owned())); // a table needs a column
         }
+        if self.plan.scope == Scope::Sessions {
+            definitions.push((SESSION_COLUMN.to_owned(), "BIGINT[]".to_owned()));
+        }
         let types = definitions.iter().map(|(name, sql_type)| format!("{}: {}", literal(name), literal(sql_type)));
-        let bounds =
-            table.window_ms.iter().flat_map(|Range { start, end }| WINDOW_COLUMNS.into_iter().zip([start, end]));
-        let bounds = bounds.filter(|(name, _)| columns.has(name));
-        let bounds: String = bounds.map(|(name, ms)| format!(", make_timestamptz({}) AS {name}", ms * 1_000)).collect();
+        let window_ms = table.window_ms.clone().unwrap_or_default();
+        let bounds = self.plan.bounds(columns, &window_ms);
         let line_bytes = table.lines.iter().map(|line| line.len() + 1).fold(LINE_BYTES_MIN, usize::max);
         let rows = format!(
             "SELECT *{bounds} FROM read_ndjson({}, columns = {{{}}}, records = true, hive_partitioning = false, \
@@ -182,7 +187,9 @@ impl Engine {
             literal(&path.to_string_lossy()),
             Vec::from_iter(types).join(", "),
         );
-        Ok(format!("{};\nFROM {}", create_view(&self.reads.table, &rows), subquery(select)))
+        let step = format!("CREATE OR REPLACE MACRO {STEP_MACRO} AS make_timestamptz({});\n", window_ms.start * 1_000);
+        let step = if self.plan.has_step { &step } else { "" };
+        Ok(format!("{step}{};\nFROM {}", create_view(&self.reads.table, &rows), subquery(select)))
     }
 
     async fn explain(&mut self, error: Error, columns: &Columns, table: &Table) -> Stall {
@@ -192,7 +199,8 @@ impl Engine {
             Error::Sql(error) if error.kind == "binder" => self.summary(error),
             // The message may quote a record, and a report is visible to those who may not read the stream.
             Error::Sql(error) => {
-                let position = error.clone().locate(&self.spec.sql).position.map(|position| format!(" at {position}"));
+                let position =
+                    error.clone().locate_before(&self.plan.rewrite).position.map(|position| format!(" at {position}"));
                 let record = self.find_failing_record(columns, table.clone()).await;
                 let command = record
                     .map(|number| format!("; to see the record: braid get {} -n 1 --from {number}", self.spec.stream));
@@ -229,10 +237,15 @@ impl Engine {
 
     /// One line with the position.
     fn summary(&self, error: braid_duckdb::SqlError) -> String {
-        let mut error = error.summarize(&self.spec.sql);
+        let mut error = error.summarize(&self.plan.sql).locate_before(&self.plan.rewrite);
         error.message = Vec::from_iter(error.message.lines().filter(|line| !line.starts_with('\t'))).join(" ");
         error.to_string()
     }
+}
+
+async fn start_session(program: &Program, limits: Limits, spec: &Query) -> Result<Session, Stall> {
+    let zone = spec.window.as_ref().map(|window| window.time_zone.as_str()).filter(|zone| !zone.is_empty());
+    Session::start_in_zone(program, limits, Access::Sandbox, zone.unwrap_or("UTC")).await.map_err(failed)
 }
 
 fn failed(error: Error) -> Stall {

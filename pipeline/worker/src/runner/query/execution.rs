@@ -12,12 +12,13 @@
 //! Invariant: each window's results are in the output stream once. Each record is in all its windows, or in the error stream
 //! once.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use braid_client::{Position, PutRecord, ShardId, ShardLease};
+use braid_client::{Position, PutRecord, SequenceNumber, ShardId, ShardLease};
 use braid_pipeline::limits::{QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
 use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress};
 use braid_stream::limits::{COMMIT_METADATA_BYTES_MAX, MIB, PARTITION_KEY_CHARS_MAX};
@@ -31,12 +32,13 @@ use tracing::warn;
 use super::QueryRunner;
 use super::engine::Engine;
 use super::output::Output;
-use super::record::{Input, Refusal};
+use super::record::{Input, LATE, Refusal};
 use super::shared::Shared;
 use super::source::{Source, too_many_shards};
 use super::state::{self, Closing, State, Step};
 use super::windows::Table;
 use crate::context::WindowMemory;
+use crate::runner::error_stream::{Start, scan};
 use crate::runner::health::Part;
 use crate::runner::rows::error_record;
 use crate::stall::{Stall, printable};
@@ -95,7 +97,7 @@ impl<'a> Execution<'a> {
             stored_at: Instant::now(),
             state,
             memory: context.worker.window_memory(),
-            source: Source::open(client, resource, spec.start_ms()).await?,
+            source: Source::open(client, resource, spec).await?,
             engine,
             results: Output::open(client, "output", &spec.output_stream, &resource.uid).await?,
             errors: Output::open(client, "error", &resource.error_stream, &resource.uid).await?,
@@ -144,6 +146,7 @@ impl<'a> Execution<'a> {
     }
 
     async fn restore(&mut self, checkpoint: &QueryProgress) -> Result<(), Stall> {
+        let late = &self.late_records(checkpoint).await?;
         let (source, shared) = (&self.source, &Mutex::new((&mut self.state, &mut self.memory)));
         let rereads = state::open_ranges(checkpoint).map(|range| async move {
             let (first, last) = range.into_inner();
@@ -151,7 +154,8 @@ impl<'a> Execution<'a> {
             let visit = |inputs: Vec<Input>| {
                 let (state, memory) = &mut *shared.lock().expect("no panic while locked");
                 missing -= inputs.iter().filter(|input| input.sub_sequence == 0).count() as u64;
-                block_in_place(|| inputs.into_iter().for_each(|input| state.restore(input)));
+                let timely = inputs.into_iter().filter(|input| !late.contains(&(input.number, input.sub_sequence)));
+                block_in_place(|| timely.for_each(|input| state.restore(input)));
                 memory.resize(state.window_bytes())
             };
             source.reread(Position::AtSequence(first), last, visit).await?;
@@ -159,7 +163,22 @@ impl<'a> Execution<'a> {
         });
         let missing = try_join_all(Vec::from_iter(rereads)).await?;
         self.state.count_expired(missing.into_iter().sum());
+        self.source.finish_again(&mut self.state);
         Ok(())
+    }
+
+    /// A history has rows from before the watermark, so only the error stream knows which of their neighbours were late.
+    async fn late_records(&self, checkpoint: &QueryProgress) -> Result<BTreeSet<(SequenceNumber, u32)>, Stall> {
+        let (QueryRunner { client, resource, spec, .. }, mut late) = (self.runner, BTreeSet::new());
+        let oldest = state::open_ranges(checkpoint).map(|range| *range.start()).min_by_key(|first| first.arrival_s);
+        if let Some(oldest) = oldest.filter(|_| spec.window.as_ref().is_some_and(|window| window.keeps_history())) {
+            let stream = client.stream(&resource.error_stream);
+            let scanned = scan(&stream, &resource.uid, Start::Record(oldest), |id, failure| {
+                late.extend((failure.error_code == LATE).then_some((id.sequence_number, id.sub_sequence)));
+            });
+            scanned.await?;
+        }
+        Ok(late)
     }
 
     async fn pending_inputs(&self, checkpoint: &QueryProgress) -> Result<Vec<Input>, Stall> {
@@ -187,7 +206,8 @@ impl<'a> Execution<'a> {
         let results = self.evaluate(tables).await?;
         let failures = Vec::from_iter(failures.into_iter().map(|(input, refusal)| self.failure(id, input, refusal)));
         if results.is_empty() && failures.is_empty() {
-            let is_idle = self.stored.borrow().counts == self.state.checkpoint().counts;
+            let summary = |checkpoint: &QueryProgress| (checkpoint.counts, checkpoint.is_complete);
+            let is_idle = summary(&self.stored.borrow()) == summary(&self.state.checkpoint());
             let interval = if is_idle { IDLE_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
             return if self.stored_at.elapsed() >= interval { self.advance().await } else { Ok(()) };
         }

@@ -4,9 +4,10 @@
 //! |---|---|
 //! | `leases` | elects that worker, and shows its positions as the source's consumer group |
 //! | `execution` | the exactly-once protocol, over `source`, `engine` and `output` |
-//! | `state` | the pure part, over `windows`, `watermark`, `columns` and `record` |
+//! | `state` | the pure part, over `store`, `watermark`, `columns` and `record` |
+//! | `store` | the rows that wait: `windows` on a `grid`, or a `history` for lookbacks and sessions |
 //! | `shared` | the stored schema, and the fence against older workers |
-//! | `statement` | which SQL is allowed |
+//! | `plan` | the SQL that runs; `statement` and `lookback` say which is allowed |
 //! | `warnings` | why results may not be what the SQL's author means |
 //! | `check` | what `braid query create` asks before it stores a query |
 
@@ -14,13 +15,18 @@ mod check;
 mod columns;
 mod engine;
 mod execution;
+mod grid;
+mod history;
 mod leases;
+mod lookback;
 mod output;
+mod plan;
 mod record;
 mod shared;
 mod source;
 mod state;
 mod statement;
+mod store;
 #[cfg(test)]
 mod tests;
 mod warnings;
@@ -89,11 +95,14 @@ pub(super) async fn run(
 
 async fn open(client: &Client, context: &Context, resource: &Resource) -> Result<Query, Stall> {
     let spec: Query = decode(&resource.spec)?;
-    if let Some(window) = &spec.window {
-        let open_for = Duration::from_millis(window.size_ms + window.late_ms() + window.idle_ms());
-        let retention = client.stream(&resource.source).describe().await?.retention;
+    let window = spec.window.as_ref().filter(|_| !spec.backfill);
+    let rereads =
+        [(window, &resource.source), (window.filter(|window| window.keeps_history()), &resource.error_stream)];
+    for (window, stream) in rereads {
+        let Some(open_for) = window.map(|window| Duration::from_millis(window.reach_ms())) else { continue };
+        let retention = client.stream(stream).describe().await?.retention;
         if retention <= open_for {
-            let (stream, days) = (&resource.source, open_for.as_secs() / 86_400 + 1);
+            let days = open_for.as_secs() / 86_400 + 1;
             return Err(Stall(format!(
                 "a window is open for up to {}, but stream {stream} keeps its records for only {}: extend its retention \
                  with `braid stream update {stream} --retention {days}d`",

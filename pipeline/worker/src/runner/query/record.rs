@@ -9,6 +9,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
+pub const LATE: &str = "Late";
 pub const MISFIT: &str = "TypeMismatch";
 
 /// A number is a time in the first of these units in which it is before the year 5138.
@@ -51,7 +52,7 @@ impl Refusal {
         let which = if missed == windows { String::new() } else { format!(" for {missed} of its {windows} windows") };
         let (time, watermark) = (text(time_ms), text(watermark_ms));
         Refusal {
-            code: "Late",
+            code: LATE,
             message: format!("it is late{which}: its time is {time}, and the watermark was {watermark}"),
         }
     }
@@ -82,16 +83,27 @@ pub fn parse_strictly(data: &[u8]) -> Result<Object, Refusal> {
     Err(Refusal { code: "NotJson", message })
 }
 
-/// The event time in `field`, which is a name or a path with dots.
-pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
+/// `field` is a name or a path with dots. `code` is for a record that lacks it.
+fn find<'a>(object: &'a Object, field: &str, code: &'static str) -> Result<&'a Value, Refusal> {
     let nested = || {
         let mut names = field.split('.');
         let first = object.get(names.next()?)?;
         names.try_fold(first, |value, name| value.get(name))
     };
-    let refusal = |message| Refusal { code: "NoTime", message };
-    let value =
-        object.get(field).or_else(nested).ok_or_else(|| refusal(format!("the record has no field {field:?}")))?;
+    object
+        .get(field)
+        .or_else(nested)
+        .ok_or_else(|| Refusal { code, message: format!("the record has no field {field:?}") })
+}
+
+/// The JSON in `field`, or without one the partition key.
+pub fn session_key(input: &Input, object: &Object, field: &str) -> Result<String, Refusal> {
+    if field.is_empty() { Ok(input.key.clone()) } else { find(object, field, "NoKey").map(Value::to_string) }
+}
+
+/// The event time in `field`.
+pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
+    let (value, refusal) = (find(object, field, "NoTime")?, |message| Refusal { code: "NoTime", message });
     let expected = "a time such as 2026-02-25T13:20:00Z, nor a number of seconds or milliseconds since 1970";
     let time = instant(value).ok_or_else(|| refusal(format!("the field {field:?} is neither {expected}")))?;
     Ok(time.as_microsecond().div_euclid(1_000))

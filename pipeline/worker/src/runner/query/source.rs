@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use braid_client::{Client, Fetched, Position, Record, Resource, SequenceNumber, Shard};
 use braid_env::time::{from_unix_ms, unix_ms};
+use braid_pipeline::Query;
 use braid_pipeline::limits::QUERY_SHARDS_MAX;
 use braid_stream::limits::MIB;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 
 use super::record::Input;
-use super::state::State;
+use super::state::{State, last_frontier_ms};
 use crate::stall::Stall;
 
 /// How often a shard without a backlog is read. It adds to every result's delay.
@@ -28,6 +29,8 @@ pub struct Source<'a> {
     client: &'a Client,
     resource: &'a Resource,
     start: Position,
+    /// Records from this arrival time on are not taken.
+    end_ms: u64,
     listed: BTreeMap<u32, Shard>,
     /// The shards that are not finished, but whose parents are.
     readers: BTreeMap<u32, Reader>,
@@ -46,9 +49,10 @@ struct Reader {
 }
 
 impl<'a> Source<'a> {
-    pub async fn open(client: &'a Client, resource: &'a Resource, start_ms: u64) -> Result<Source<'a>, Stall> {
+    pub async fn open(client: &'a Client, resource: &'a Resource, spec: &Query) -> Result<Source<'a>, Stall> {
+        let (start_ms, end_ms) = (spec.start_ms(), spec.end_ms.unwrap_or(u64::MAX));
         let start = if start_ms == 0 { Position::TrimHorizon } else { Position::AtTimestamp(from_unix_ms(start_ms)) };
-        let mut source = Source { client, resource, start, listed: BTreeMap::new(), readers: BTreeMap::new() };
+        let mut source = Source { client, resource, start, end_ms, listed: BTreeMap::new(), readers: BTreeMap::new() };
         source.list().await?;
         Ok(source)
     }
@@ -86,6 +90,15 @@ impl<'a> Source<'a> {
             }
             from = continuation.map_or(from, Position::AfterSequence);
             tokio::time::sleep(throttle).await;
+        }
+    }
+
+    /// Restored records give finished shards a clock again, which would hold the watermark back.
+    pub fn finish_again(&self, state: &mut State) {
+        for &index in self.listed.keys() {
+            if state.is_finished(index) {
+                state.finish(index, &self.children(index));
+            }
         }
     }
 
@@ -127,8 +140,14 @@ impl<'a> Source<'a> {
     /// Waits until a shard is due, and reads those that are. A shard with records that wait for other shards is not due.
     pub async fn read(&mut self) -> Result<(), Stall> {
         // Records that came after another shard's poll wait for the next. They must not make their own shard miss it.
-        let is_wanted =
-            |reader: &Reader| reader.buffer.is_empty() || reader.is_at_tip && reader.buffered_bytes() < TIP_BYTES_MAX;
+        let last_ms = last_frontier_ms(self.end_ms);
+        let is_wanted = |reader: &Reader| {
+            reader.frontier_ms < last_ms
+                && (reader.buffer.is_empty() || reader.is_at_tip && reader.buffered_bytes() < TIP_BYTES_MAX)
+        };
+        if self.frontier_ms() >= last_ms {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         let wanted = self.readers.values().filter(|reader| is_wanted(reader));
         let Some(due) = wanted.map(|reader| reader.next_read).min() else { return Ok(()) };
         sleep_until(due).await;
@@ -139,7 +158,7 @@ impl<'a> Source<'a> {
             Ok((*index, Some(source.fetch(shard, reader.from, source.readers.len()).await?)))
         });
         for (index, fetched) in try_join_all(Vec::from_iter(reads)).await? {
-            self.readers.get_mut(&index).expect("it was just read").push(fetched, now);
+            self.readers.get_mut(&index).expect("it was just read").push(fetched, now, self.end_ms);
         }
         Ok(())
     }
@@ -192,7 +211,7 @@ impl Reader {
     }
 
     /// `None`: the stream has forgotten the shard.
-    fn push(&mut self, fetched: Option<Fetched>, started: Instant) {
+    fn push(&mut self, fetched: Option<Fetched>, started: Instant, end_ms: u64) {
         self.has_ended = fetched.as_ref().is_none_or(|fetched| fetched.end_of_shard);
         let Fetched { records, has_more, throttle, time, .. } = fetched.unwrap_or_default();
         self.read_ms = time.map_or(self.read_ms, unix_ms);
@@ -203,7 +222,10 @@ impl Reader {
         if self.is_at_tip {
             self.frontier_ms = self.frontier_ms.max(self.read_ms);
         }
-        self.buffer.extend(inputs(records));
+        if records.last().is_some_and(|last| unix_ms(last.arrival) >= end_ms) {
+            (self.frontier_ms, self.has_ended) = (last_frontier_ms(end_ms), false);
+        }
+        self.buffer.extend(inputs(records).take_while(|input| input.arrival_ms < end_ms));
         self.next_read = (Instant::now() + throttle).max(if has_more { started } else { started + POLL_INTERVAL });
     }
 }

@@ -7,12 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use braid_client::SequenceNumber;
-use braid_pipeline::limits::EARLY_MS_MAX;
-use braid_pipeline::{Counts, PendingStep, Query, QueryProgress, QueryShard, RecordMark};
+use braid_pipeline::limits::{EARLY_MS_MAX, LATE_MS_DEFAULT};
+use braid_pipeline::{Counts, PendingStep, Query, QueryProgress, QueryShard, RecordMark, Window};
 use braid_stream::Offset;
 
 use super::columns::Columns;
+use super::history::{History, Purpose};
+use super::lookback::EMIT_COLUMN;
 use super::record::{self, Input, Refusal};
+use super::store::{NewRow, Store};
 use super::watermark::Watermark;
 use super::windows::{Table, Windows};
 
@@ -27,7 +30,13 @@ pub struct State {
     pub columns: Columns,
     rules: u32,
     time_field: String,
-    windows: Option<(Windows, Watermark)>,
+    /// `None` without sessions.
+    key_field: Option<String>,
+    windows: Option<(Box<dyn Store>, Watermark)>,
+    /// The frontier at which a query with an end has read all its records.
+    last_frontier_ms: u64,
+    /// Whether the watermark waits for that.
+    is_unordered: bool,
     /// Each shard's last record that was processed.
     read: BTreeMap<u32, SequenceNumber>,
     finished: BTreeSet<u32>,
@@ -70,13 +79,16 @@ impl State {
         }
         let windows = spec.window.as_ref().map(|window| {
             let watermark = Watermark::new(window, stored.watermark_ms, stored.frontier_ms as i64);
-            (Windows::new(window, stored.closed_ms), watermark)
+            (open_store(window, &spec.sql, stored.closed_ms), watermark)
         });
         State {
             columns,
             rules,
             time_field: spec.window.as_ref().map(|window| window.time_field.clone()).unwrap_or_default(),
+            key_field: spec.window.as_ref().and_then(|window| Some(window.session.as_ref()?.key_field.clone())),
             windows,
+            last_frontier_ms: last_frontier_ms(spec.end_ms.unwrap_or(u64::MAX)),
+            is_unordered: spec.backfill && spec.window.as_ref().is_some_and(|window| !window.time_field.is_empty()),
             read: stored.shards.iter().filter_map(|shard| Some((shard.index, number(shard, shard.read?)))).collect(),
             finished: stored.finished.iter().copied().collect(),
             non_finite: BTreeMap::new(),
@@ -103,15 +115,15 @@ impl State {
 
     /// Whether the last step has left windows that are due. Then the next should take no records.
     pub fn has_due_windows(&self) -> bool {
-        let is_due = |(windows, watermark): &(Windows, Watermark)| {
+        let is_due = |(windows, watermark): &(Box<dyn Store>, Watermark)| {
             windows.next_end_ms().is_some_and(|end_ms| Some(end_ms) <= watermark.value_ms())
         };
         self.windows.as_ref().is_some_and(is_due)
     }
 
-    /// Takes a record that an earlier step has counted and, if need be, reported.
+    /// Takes a record that an earlier step has counted and, if need be, reported. A history must not get the late ones.
     pub fn restore(&mut self, input: Input) {
-        if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Table::default())
+        if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Table::default(), true)
             && let Some(misfits) = &mut self.misfits
         {
             misfits.push((input, refusal));
@@ -131,7 +143,7 @@ impl State {
             if let Some(last) = self.read.insert(input.number.shard_index, input.number) {
                 self.counts.expired += input.number.offset.0.saturating_sub(last.offset.0 + 1);
             }
-            match self.admit(&input, &mut batch) {
+            match self.admit(&input, &mut batch, false) {
                 Ok(()) => self.counts.delivered += 1,
                 Err(refusal) => failures.push((input, refusal)),
             }
@@ -197,6 +209,7 @@ impl State {
             pending: None,
             warnings: self.columns.warnings(),
             rules: self.rules,
+            is_complete: self.frontier_ms >= self.last_frontier_ms && self.window_bytes() == 0,
         }
     }
 
@@ -223,9 +236,8 @@ impl State {
             || checkpoint.pending.is_some() && self.columns.changes_older_results(self.windows.is_some())
     }
 
-    /// Puts the record into its open windows, or without windows into `batch`. A record that has missed only some of its
-    /// windows is put into the others, and refused too.
-    fn admit(&mut self, input: &Input, batch: &mut Table) -> Result<(), Refusal> {
+    /// Puts the record into the store, or without one into `batch`.
+    fn admit(&mut self, input: &Input, batch: &mut Table, is_restored: bool) -> Result<(), Refusal> {
         let object = match record::parse_strictly(&input.data) {
             Err(_) if self.rules > 0 => {
                 let object = record::parse(&input.data)?;
@@ -243,24 +255,30 @@ impl State {
         if time_ms > arrival_ms + EARLY_MS_MAX as i64 {
             return Err(Refusal::early(time_ms, arrival_ms));
         }
-        let missed = windows.missed(time_ms);
-        if missed < windows.overlap() {
-            windows.insert(time_ms, input.number, self.columns.line(input, object, time_ms)?);
+        let (is_kept, verdict) = windows.judge(time_ms, is_restored);
+        if is_kept {
+            let session_key = self.key_field.as_ref().map(|field| record::session_key(input, &object, field));
+            let session_key = session_key.transpose()?.unwrap_or_default();
+            windows.insert(NewRow { input, time_ms, session_key, line: self.columns.line(input, object, time_ms)? });
             watermark.observe(input.number.shard_index, &input.key, time_ms, arrival_ms);
         }
-        match windows.closed_ms() {
-            Some(closed_ms) if missed > 0 => Err(Refusal::late(time_ms, closed_ms, missed, windows.overlap())),
-            _ => Ok(()),
-        }
+        verdict
     }
 
     fn close_due(&mut self) -> Vec<Table> {
         let Some((windows, watermark)) = &mut self.windows else { return Vec::new() };
-        watermark.advance(self.frontier_ms as i64, !windows.is_empty());
+        let until_ms = if self.frontier_ms >= self.last_frontier_ms {
+            windows.last_end_ms().inspect(|end_ms| watermark.raise(*end_ms))
+        } else {
+            if !self.is_unordered {
+                watermark.advance(self.frontier_ms as i64, windows.bytes() > 0);
+            }
+            watermark.value_ms().map(|value_ms| windows.pace(value_ms, self.frontier_ms))
+        };
         let (mut tables, mut rows) = (Vec::new(), 0);
         while tables.len() < STEP_WINDOWS_MAX
             && rows < STEP_ROWS_MAX
-            && let Some(table) = watermark.value_ms().and_then(|until_ms| windows.close_next(until_ms))
+            && let Some(table) = until_ms.and_then(|until_ms| windows.close_next(until_ms))
         {
             rows += table.lines.len();
             tables.push(table);
@@ -275,6 +293,20 @@ impl State {
     fn oldest_open(&self) -> BTreeMap<u32, SequenceNumber> {
         self.windows.as_ref().map(|(windows, _)| windows.oldest()).unwrap_or_default()
     }
+}
+
+fn open_store(window: &Window, sql: &str, closed_ms: Option<i64>) -> Box<dyn Store> {
+    let purpose = match &window.session {
+        Some(session) => Purpose::Sessions { gap_ms: session.gap_ms as i64 },
+        None if window.lookback => Purpose::Lookback { has_delays: sql.to_ascii_lowercase().contains(EMIT_COLUMN) },
+        None => return Box::new(Windows::new(window, closed_ms)),
+    };
+    Box::new(History::new(purpose, window.size_ms as i64, closed_ms))
+}
+
+/// A record is committed some time after its arrival, so a query waits beyond its end.
+pub fn last_frontier_ms(end_ms: u64) -> u64 {
+    end_ms.saturating_add(LATE_MS_DEFAULT)
 }
 
 /// Whether an older worker has begun the pending step. Its numbered output repeats only by that worker's rules.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use braid_duckdb::Position;
 use serde_json::Value;
 
 use super::columns::WINDOW_COLUMNS;
@@ -32,6 +31,8 @@ const UNSTABLE: [&str; 18] = [
 /// The others read files or DuckDB's state, or run SQL that is not in the tree.
 const TABLE_FUNCTIONS: [&str; 5] = ["generate_series", "json_each", "json_tree", "range", "unnest"];
 
+const TWICE: &str = "reading a table twice";
+
 /// Lists [`Functions`], in one row.
 pub const LIST_FUNCTIONS: &str = r"
     SELECT list(function_name) FILTER (stability = 'VOLATILE' AND function_name <> 'error') AS volatile,
@@ -43,6 +44,23 @@ pub const LIST_FUNCTIONS: &str = r"
 pub struct Functions {
     volatile: BTreeSet<String>,
     aggregates: BTreeSet<String>,
+}
+
+/// Why SQL can't run continuously.
+pub struct Refused {
+    pub message: String,
+    /// In bytes.
+    pub offset: Option<usize>,
+}
+
+impl Refused {
+    /// A clause has no position of its own, so that of its first expression stands in.
+    pub fn at(node: &Value, message: String) -> Refused {
+        let clauses = [&node["group_expressions"], &node["modifiers"]].into_iter().flat_map(descendants);
+        let nodes = [node].into_iter().chain(clauses).chain(descendants(node));
+        let mut offsets = nodes.filter_map(|node| usize::try_from(node["query_location"].as_u64()?).ok());
+        Refused { message, offset: offsets.find(|offset| *offset <= braid_duckdb::QUERY_BYTES_MAX) }
+    }
 }
 
 /// Each guess starts a DuckDB process.
@@ -60,6 +78,8 @@ pub struct Reads {
     pub passes_on: bool,
     /// It has a `VALUES`, which 0c94f23 takes for a `*`.
     pub has_values: bool,
+    /// `ROWTIME` is a record's time, and no field.
+    pub has_rowtime: bool,
     /// The stream's name, if the query uses it as a value.
     pub row: Option<String>,
     /// The first name of every reference to a column.
@@ -190,7 +210,7 @@ pub fn check(
     functions: &Functions,
     stream: &str,
     has_windows: bool,
-) -> Result<String, String> {
+) -> Result<String, Refused> {
     let nodes = descendants(&query.tree);
     let local = stream.rsplit('/').next().unwrap_or(stream);
     let table = query.tables.iter().find(|name| [stream, local].iter().any(|known| known.eq_ignore_ascii_case(name)));
@@ -202,19 +222,20 @@ pub fn check(
             if !is_stream && query.tables.iter().any(|name| name.eq_ignore_ascii_case(&path)) {
                 Some(format!("there is no table {path:?}: a query reads only its stream, {local:?}"))
             } else {
-                (!seen.insert(path) && !has_windows).then(|| needs_window("reading a table twice"))
+                (!seen.insert(path) && !has_windows).then(|| needs_window(TWICE))
             }
         } else {
             None
         };
         let refusal = refusal.or_else(|| unrepeatable(node, functions));
-        let refusal = refusal.or_else(|| across_records(node, functions).filter(|_| !has_windows));
+        let refusal =
+            refusal.or_else(|| across_records(node, functions).filter(|_| !has_windows).as_deref().map(needs_window));
         if let Some(refusal) = refusal {
-            return Err(position(&query.text, node)
-                .map_or_else(|| refusal.clone(), |position| format!("{refusal} ({position})")));
+            return Err(Refused::at(node, refusal));
         }
     }
-    table.cloned().ok_or_else(|| format!("the query does not read its stream: add FROM {local:?}"))
+    let message = format!("the query does not read its stream: add FROM {local:?}");
+    table.cloned().ok_or(Refused { message, offset: None })
 }
 
 fn unrepeatable(node: &Value, functions: &Functions) -> Option<String> {
@@ -239,8 +260,8 @@ fn unrepeatable(node: &Value, functions: &Functions) -> Option<String> {
     Some(format!("{name} would give other results when a worker repeats a step; for a time, use _arrival or _time"))
 }
 
-/// Without windows, the SQL sees batches of any size.
-fn across_records(node: &Value, functions: &Functions) -> Option<String> {
+/// Names what combines records. Without windows, the SQL sees batches of any size.
+pub fn across_records(node: &Value, functions: &Functions) -> Option<String> {
     let (function, column) = (texts(&node["function_name"]).concat(), texts(&node["column_names"]).join("."));
     let is_filled = |key: &str| node[key].as_array().is_some_and(|items| !items.is_empty());
     let what = if node["class"] == "WINDOW" {
@@ -258,11 +279,12 @@ fn across_records(node: &Value, functions: &Functions) -> Option<String> {
     } else {
         return None;
     };
-    Some(needs_window(what))
+    Some(what.to_owned())
 }
 
 fn needs_window(what: &str) -> String {
-    format!("{what} needs a window: add --tumble or --window")
+    let lookback = if ["OVER", TWICE].contains(&what) { "--lookback, " } else { "" };
+    format!("{what} needs a window: add {lookback}--tumble or --window")
 }
 
 /// The names of columns and parameters that a node defines.
@@ -306,7 +328,7 @@ fn references(node: &Value) -> Vec<Vec<String>> {
 }
 
 /// A node and all objects in it, each before its children.
-fn descendants(node: &Value) -> Vec<&Value> {
+pub fn descendants(node: &Value) -> Vec<&Value> {
     match node {
         Value::Array(items) => items.iter().flat_map(descendants).collect(),
         Value::Object(fields) => [node].into_iter().chain(fields.values().flat_map(descendants)).collect(),
@@ -315,16 +337,7 @@ fn descendants(node: &Value) -> Vec<&Value> {
 }
 
 /// A name or a list of names, in lowercase.
-fn texts(value: &Value) -> Vec<String> {
+pub fn texts(value: &Value) -> Vec<String> {
     let items = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
     items.iter().filter_map(Value::as_str).filter(|text| !text.is_empty()).map(str::to_ascii_lowercase).collect()
-}
-
-/// A clause has no position of its own, so that of its first expression stands in.
-fn position(sql: &str, node: &Value) -> Option<Position> {
-    let clauses = [&node["group_expressions"], &node["modifiers"]].into_iter().flat_map(descendants);
-    let mut nodes = [node].into_iter().chain(clauses).chain(descendants(node));
-    let before = nodes.find_map(|node| sql.get(..usize::try_from(node["query_location"].as_u64()?).ok()?))?;
-    let column = before.chars().rev().take_while(|character| *character != '\n').count() + 1;
-    Some(Position { line: before.matches('\n').count() + 1, column })
 }

@@ -65,7 +65,7 @@ impl Warnings {
 
 fn unseen(field: &str) -> String {
     let advice = match field.to_ascii_lowercase().as_str() {
-        "rowtime" => "for a record's time, use _time",
+        "rowtime" => "for a record's time, use _time or SELECT STREAM",
         "stream" => "for the keyword of SELECT STREAM, use capitals",
         _ => "check its spelling",
     };

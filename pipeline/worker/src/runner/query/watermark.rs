@@ -46,6 +46,8 @@ struct ShardClock {
     lag_ms: Option<i64>,
     /// It holds the watermark back until the frontier is here.
     holds_until_ms: i64,
+    /// It is a parent's, and has seen no record of this shard.
+    is_inherited: bool,
 }
 
 #[derive(Copy, Clone)]
@@ -79,8 +81,8 @@ impl Watermark {
     pub fn hand_down(&mut self, parent: u32, children: &[u32]) {
         let Some(clock) = self.shards.remove(&parent) else { return };
         for child in children {
-            if self.shards.get(child).is_none_or(|other| other.time_ms() > clock.time_ms()) {
-                self.shards.insert(*child, clock.clone());
+            if self.shards.get(child).is_none_or(|other| other.is_inherited && other.time_ms() > clock.time_ms()) {
+                self.shards.insert(*child, ShardClock { is_inherited: true, ..clock.clone() });
             }
         }
     }
@@ -128,7 +130,7 @@ impl ShardClock {
             time_ms: known.map_or(time_ms, |key| key.time_ms.max(time_ms)),
             heard_ms,
         });
-        self.heard_ms = heard_ms;
+        (self.heard_ms, self.is_inherited) = (heard_ms, false);
     }
 
     fn update(&mut self, idle_ms: i64) {

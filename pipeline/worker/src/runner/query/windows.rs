@@ -13,16 +13,21 @@ use braid_client::SequenceNumber;
 use braid_pipeline::Window;
 use braid_stream::Offset;
 
+use super::grid::Grid;
+use super::record::Refusal;
+use super::store::{NewRow, Store};
+
 /// The structs that hold a row, and the allocator's share.
 const ROW_OVERHEAD_BYTES: u64 = 80;
 const PANE_OVERHEAD_BYTES: u64 = 1_000;
 
 pub struct Windows {
-    size_ms: i64,
-    hop_ms: i64,
+    grid: Grid,
+    /// The number of windows that each time is in.
+    overlap: i64,
     /// The windows that end by this time are closed.
     closed_ms: Option<i64>,
-    /// By their start.
+    /// By their number in the grid.
     panes: BTreeMap<i64, Pane>,
     bytes: u64,
 }
@@ -47,6 +52,7 @@ struct Row {
 /// What the SQL sees in one run.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Table {
+    /// With a history: the span whose results are due.
     pub window_ms: Option<Range<i64>>,
     /// JSON objects.
     pub lines: Vec<Arc<str>>,
@@ -63,37 +69,43 @@ impl Table {
 
 impl Windows {
     pub fn new(window: &Window, closed_ms: Option<i64>) -> Windows {
-        let (size_ms, hop_ms) = (window.size_ms as i64, window.hop_ms() as i64);
-        Windows { size_ms, hop_ms, closed_ms, panes: BTreeMap::new(), bytes: 0 }
+        let grid = Grid { hop_ms: window.hop_ms() as i64, zone: window.zone().expect("the spec is checked") };
+        Windows {
+            grid,
+            overlap: (window.size_ms / window.hop_ms()) as i64,
+            closed_ms,
+            panes: BTreeMap::new(),
+            bytes: 0,
+        }
     }
 
-    pub fn closed_ms(&self) -> Option<i64> {
+    /// The pane after the first open window that has rows.
+    fn next_end(&self) -> Option<i64> {
+        let first = *self.panes.first_key_value()?.0;
+        Some(self.closed_ms.map_or(first, |closed_ms| first.max(self.grid.pane(closed_ms))) + 1)
+    }
+}
+
+impl Store for Windows {
+    fn closed_ms(&self) -> Option<i64> {
         self.closed_ms
     }
 
-    pub fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.panes.is_empty()
+    /// A row that has missed only some of its windows is kept for the others, and is late too.
+    fn judge(&self, time_ms: i64, _is_restored: bool) -> (bool, Result<(), Refusal>) {
+        let Some(closed_ms) = self.closed_ms.filter(|closed_ms| time_ms < *closed_ms) else { return (true, Ok(())) };
+        match (self.grid.pane(closed_ms) - self.grid.pane(time_ms)).min(self.overlap) {
+            0 => (true, Ok(())),
+            missed => (missed < self.overlap, Err(Refusal::late(time_ms, closed_ms, missed, self.overlap))),
+        }
     }
 
-    /// The number of windows that each time is in.
-    pub fn overlap(&self) -> i64 {
-        self.size_ms / self.hop_ms
-    }
-
-    /// How many of this time's windows are closed.
-    pub fn missed(&self, time_ms: i64) -> i64 {
-        let passed = |closed_ms: i64| ((closed_ms - self.floor(time_ms)) / self.hop_ms).clamp(0, self.overlap());
-        self.closed_ms.map_or(0, passed)
-    }
-
-    /// A shard's records must come in order.
-    pub fn insert(&mut self, time_ms: i64, number: SequenceNumber, line: Arc<str>) {
-        assert!(self.missed(time_ms) < self.overlap(), "the row has an open window");
-        let pane = self.panes.entry(self.floor(time_ms)).or_default();
+    fn insert(&mut self, NewRow { input, time_ms, line, .. }: NewRow<'_>) {
+        let (number, pane) = (input.number, self.panes.entry(self.grid.pane(time_ms)).or_default());
         let bytes = line.len() as u64 + ROW_OVERHEAD_BYTES + if pane.rows.is_empty() { PANE_OVERHEAD_BYTES } else { 0 };
         let first = pane.firsts.entry(number.shard_index).or_insert(number);
         let later_s = number.arrival_s.saturating_sub(first.arrival_s) as u32;
@@ -102,20 +114,21 @@ impl Windows {
         self.bytes += bytes;
     }
 
-    /// The end of the first open window that has rows.
-    pub fn next_end_ms(&self) -> Option<i64> {
-        let first_ms = *self.panes.first_key_value()?.0;
-        Some(self.closed_ms.map_or(first_ms, |closed_ms| first_ms.max(self.floor(closed_ms))) + self.hop_ms)
+    fn next_end_ms(&self) -> Option<i64> {
+        Some(self.grid.start_ms(self.next_end()?))
     }
 
-    /// Closes the next window with rows that ends by `until_ms`. If there is none, closes all that end by then.
-    pub fn close_next(&mut self, until_ms: i64) -> Option<Table> {
-        let Some(end_ms) = self.next_end_ms().filter(|end_ms| *end_ms <= until_ms) else {
+    fn last_end_ms(&self) -> Option<i64> {
+        Some(self.grid.start_ms(self.panes.last_key_value()?.0 + self.overlap))
+    }
+
+    fn close_next(&mut self, until_ms: i64) -> Option<Table> {
+        let Some(end) = self.next_end().filter(|end| self.grid.start_ms(*end) <= until_ms) else {
             self.closed_ms = self.closed_ms.max(Some(until_ms));
             return None;
         };
-        let start_ms = end_ms - self.size_ms;
-        let panes = self.panes.range(start_ms..end_ms).map(|(_, pane)| pane);
+        let [start_ms, end_ms] = [end - self.overlap, end].map(|pane| self.grid.start_ms(pane));
+        let panes = self.panes.range(end - self.overlap..end).map(|(_, pane)| pane);
         let mut rows = Vec::from_iter(panes.flat_map(|pane| pane.rows.iter().map(move |row| (pane, row))));
         // An order that does not depend on how the shards' reads were interleaved.
         rows.sort_by_key(|(_, row)| (row.time_ms, row.shard, row.offset.0));
@@ -125,22 +138,21 @@ impl Windows {
             let arrival_s = first.arrival_s + u64::from(row.later_s);
             table.push(SequenceNumber { offset: row.offset, arrival_s, ..first }, row.line.clone());
         }
-        self.bytes -= self.panes.remove(&start_ms).map_or(0, |pane| pane.bytes);
+        // More than one if the clock skips a whole pane.
+        let last_closed = self.grid.pane(end_ms) - self.overlap;
+        while let Some(first) = self.panes.first_entry().filter(|first| *first.key() <= last_closed) {
+            self.bytes -= first.remove().bytes;
+        }
         self.closed_ms = Some(end_ms);
         Some(table)
     }
 
-    /// Where to read each shard again to restore the rows.
-    pub fn oldest(&self) -> BTreeMap<u32, SequenceNumber> {
+    fn oldest(&self) -> BTreeMap<u32, SequenceNumber> {
         let mut oldest = BTreeMap::new();
         for (shard, number) in self.panes.values().flat_map(|pane| &pane.firsts) {
             let known: &mut SequenceNumber = oldest.entry(*shard).or_insert(*number);
             *known = (*known).min(*number);
         }
         oldest
-    }
-
-    fn floor(&self, time_ms: i64) -> i64 {
-        time_ms - time_ms.rem_euclid(self.hop_ms)
     }
 }

@@ -73,6 +73,7 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
             Source: <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
             "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
             Results: pipeline.results !== undefined && counted(pipeline.results, "row"),
+            Complete: pipeline.complete === true && "All results are written.",
             Watermark: typeof pipeline.watermark_ms === "number" && dateTime(Math.max(0, pipeline.watermark_ms)),
             Workers: pipeline.workers
               .map((worker) => `${visible(worker.name)} (${counted(worker.shards, "shard")})`)

@@ -1,9 +1,12 @@
-//! `recovery` and `watermark` test the pure part with seeded inputs. `sql` tests the engine with the real DuckDB.
+//! `recovery`, `history`, `zones` and `watermark` test the pure part. The others test the engine with the real DuckDB.
 
+mod history;
+mod lookback;
 mod quoting;
 mod recovery;
 mod sql;
 mod watermark;
+mod zones;
 
 use braid_client::SequenceNumber;
 use braid_pipeline::schema::Schema;
@@ -32,7 +35,14 @@ fn spec(sql: &str, window: Option<Window>) -> Query {
 
 /// By the field `t`.
 fn window(size_ms: u64, hop_ms: u64, late_ms: u64) -> Window {
-    Window { size_ms, hop_ms: Some(hop_ms), time_field: "t".into(), late_ms: Some(late_ms), idle_ms: Some(60_000) }
+    Window {
+        size_ms,
+        hop_ms: Some(hop_ms),
+        time_field: "t".into(),
+        late_ms: Some(late_ms),
+        idle_ms: Some(60_000),
+        ..Window::default()
+    }
 }
 
 /// For `SELECT *`.

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use serde_json::Value;
 
 use super::super::columns::Columns;
-use super::super::record::{Input, MISFIT};
+use super::super::record::{Input, LATE, MISFIT};
 use super::super::shared::Shared;
 use super::super::state::{self, Closing, State, Step};
 use super::super::statement::Reads;
@@ -21,7 +21,7 @@ const SHARDS: u32 = 3;
 const HOP_MS: i64 = 2_000;
 
 #[derive(Copy, Clone, Debug)]
-enum Fate {
+pub enum Fate {
     Lives,
     DiesBeforeStoring,
     DiesWithPendingStep,
@@ -29,16 +29,16 @@ enum Fate {
 }
 
 /// The source, and what a successor finds.
-struct Cluster {
+pub struct Cluster {
     spec: Query,
-    records: Vec<Input>,
+    pub records: Vec<Input>,
     checkpoint: QueryProgress,
     schema: Schema,
-    output: Vec<Step>,
+    pub output: Vec<Step>,
 }
 
 /// Shard, key, time since the last arrival, how far the event time is off, and the field `v`.
-fn records() -> impl Strategy<Value = Vec<Input>> {
+pub fn records() -> impl Strategy<Value = Vec<Input>> {
     let gap_ms = prop_oneof![20 => 0..900i64, 1 => 0..100_000i64];
     let error_ms = prop_oneof![20 => -3_000..0i64, 3 => -30_000..30_000i64, 1 => -999_000..999_000i64];
     let value = prop_oneof![20 => Just("1"), 2 => Just("1.5"), 1 => Just("\"a\""), 1 => Just("[1,\"a\"]"), 1 => Just("[]"), 1 => Just("?")];
@@ -54,12 +54,42 @@ fn records() -> impl Strategy<Value = Vec<Input>> {
     })
 }
 
+/// The time that each takes, and how it ends.
+pub fn steps() -> impl Strategy<Value = Vec<(u64, Fate)>> {
+    vec((0..4_000u64, fate()), 0..60)
+}
+
 fn fate() -> impl Strategy<Value = Fate> {
     use Fate::*;
     prop_oneof![5 => Just(Lives), 1 => Just(DiesBeforeStoring), 1 => Just(DiesWithPendingStep), 1 => Just(DiesAfterAdvancing)]
 }
 
 impl Cluster {
+    /// Takes these steps, and then enough for all windows to close.
+    pub fn play(spec: Query, records: Vec<Input>, steps: Vec<(u64, Fate)>) -> (Cluster, State) {
+        let checkpoint = QueryProgress { version: 1, ..QueryProgress::default() };
+        let mut cluster = Cluster { spec, records, checkpoint, schema: Schema::default(), output: Vec::new() };
+        let (mut state, mut frontier_ms) = (cluster.recover(), START_MS as u64);
+        for (elapsed_ms, fate) in
+            steps.into_iter().chain([(10_000_000, Fate::DiesWithPendingStep), (10_000_000, Fate::Lives)].repeat(10))
+        {
+            frontier_ms += elapsed_ms;
+            state = cluster.step(state, frontier_ms, fate);
+        }
+        assert_eq!(state.window_bytes(), 0, "silence closes the last window");
+        (cluster, state)
+    }
+
+    /// The record's code in the error stream.
+    pub fn failure(&self, input: &Input) -> Option<&str> {
+        let mut failures = self.output.iter().flat_map(|step| &step.failures);
+        failures.find(|(failed, _)| failed.number == input.number).map(|(_, refusal)| refusal.code)
+    }
+
+    fn is_left_out(&self, input: &Input) -> bool {
+        self.spec.window.as_ref().is_some_and(|window| window.keeps_history()) && self.failure(input) == Some(LATE)
+    }
+
     /// The records that the state has not read and that `wanted` selects, by shard.
     fn unread(&self, state: &State, wanted: impl Fn(&Input) -> bool) -> Vec<Input> {
         let is_unread = |input: &&Input| Some(input.number) > state.last_read(input.number.shard_index);
@@ -80,7 +110,11 @@ impl Cluster {
         for range in Vec::from_iter(state::open_ranges(&self.checkpoint)).into_iter().rev() {
             let is_open =
                 |input: &&Input| input.number.shard_index == range.start().shard_index && range.contains(&input.number);
-            self.records.iter().filter(is_open).for_each(|input| state.restore(input.clone()));
+            self.records
+                .iter()
+                .filter(is_open)
+                .filter(|input| !self.is_left_out(input))
+                .for_each(|input| state.restore(input.clone()));
         }
         if let Some(pending) = self.checkpoint.pending {
             let ends = BTreeMap::from_iter(state::pending_ends(&self.checkpoint).map(|end| (end.shard_index, end)));
@@ -109,7 +143,7 @@ impl Cluster {
     }
 }
 
-fn field(json: &[u8], name: &str) -> Option<i64> {
+pub fn field(json: &[u8], name: &str) -> Option<i64> {
     serde_json::from_slice::<Value>(json).ok()?[name].as_i64()
 }
 
@@ -120,17 +154,10 @@ proptest! {
     fn every_record_is_in_all_its_windows_or_reported(
         records in records(),
         overlap in 1..4i64,
-        steps in vec((0..4_000u64, fate()), 0..60),
+        steps in steps(),
     ) {
         let spec = spec("FROM s", Some(window((overlap * HOP_MS) as u64, HOP_MS as u64, 2_000)));
-        let checkpoint = QueryProgress { version: 1, ..QueryProgress::default() };
-        let mut cluster = Cluster { spec, records, checkpoint, schema: Schema::default(), output: Vec::new() };
-        let (mut state, mut frontier_ms) = (cluster.recover(), START_MS as u64);
-        for (elapsed_ms, fate) in steps.into_iter().chain([(10_000_000, Fate::Lives); 20]) {
-            frontier_ms += elapsed_ms;
-            state = cluster.step(state, frontier_ms, fate);
-        }
-        prop_assert_eq!(state.window_bytes(), 0, "silence closes the last window");
+        let (cluster, state) = Cluster::play(spec, records, steps);
 
         let (mut ends, mut windows_by_id, mut reported) = (Vec::new(), BTreeMap::<i64, Vec<i64>>::new(), BTreeMap::new());
         for step in &cluster.output {
@@ -274,6 +301,7 @@ fn the_largest_checkpoint_fits_into_a_commit() {
         pending: Some(PendingStep { id: u64::MAX, closed_ms: Some(-1) }),
         warnings: Vec::new(),
         rules: 1,
+        is_complete: true,
     };
     let bytes = Progress { query: Some(query), ..Progress::default() }.encoded_len();
     assert!(bytes <= COMMIT_METADATA_BYTES_MAX, "{bytes}");

@@ -125,7 +125,7 @@ async fn ordering_numbers_or_times_as_text_is_a_warning() {
         (windowed("SELECT max(o.wind::DOUBLE) AS n FROM s"), r#"{"n":37.9}"#, None),
         (windowed(since), r#"{"n":0}"#, Some(r#"TRY_CAST("t" AS TIMESTAMPTZ)"#)),
         (Query { schema: "t timestamp".into(), ..windowed(since) }, r#"{"n":1}"#, None),
-        (windowed("SELECT STREAM max(ROWTIME) AS n FROM s"), r#"{"n":null}"#, Some("use _time")),
+        (windowed("SELECT max(ROWTIME) AS n FROM s"), r#"{"n":null}"#, Some("use _time")),
     ] {
         let output = run(spec, &records).await;
         assert_eq!((output[0].as_str(), output.len()), (row, 1 + usize::from(warning.is_some())), "{output:?}");

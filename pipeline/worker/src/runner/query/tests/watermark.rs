@@ -99,3 +99,13 @@ fn by_arrival_time_it_follows_the_frontier() {
         assert_eq!(watermark.value_ms(), Some(START_MS - 5_000));
     }
 }
+
+#[test]
+fn a_restored_parent_does_not_hold_back_a_child_that_has_records() {
+    let mut watermark = Watermark::new(&window(60_000, 60_000, 0), None, 0);
+    watermark.observe(0, "k", 1_000, START_MS);
+    watermark.observe(1, "k", 50_000, START_MS + 1);
+    watermark.hand_down(0, &[1]);
+    watermark.advance(START_MS + 10_000, true);
+    assert_eq!(watermark.value_ms(), Some(50_000));
+}

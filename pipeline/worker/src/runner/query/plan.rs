@@ -1,0 +1,155 @@
+//! Turns a query's spec into the SQL that DuckDB runs.
+//!
+//! Invariant: the user's text stays one `SELECT` that `statement` has checked, and errors have positions in that text.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use braid_duckdb::{Analytics, Error, Rewrite, Session, identifier, subquery};
+use braid_pipeline::Query;
+use humantime::format_duration;
+
+use super::columns::{Columns, WINDOW_COLUMNS};
+use super::history::SESSION_COLUMN;
+use super::lookback::{self, EMIT_COLUMN};
+use super::statement::{self, Functions, Reads, Refused};
+use crate::stall::Stall;
+
+/// What one run of the SQL sees.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub enum Scope {
+    Batch,
+    Window,
+    Lookback,
+    /// Several of them. The SQL sees each alone.
+    Sessions,
+}
+
+pub struct Plan {
+    pub scope: Scope,
+    pub sql: String,
+    pub rewrite: Rewrite,
+    pub has_step: bool,
+    /// Whether its rows come in no defined order.
+    pub needs_sort: bool,
+    table: String,
+    key_column: String,
+}
+
+impl Plan {
+    pub async fn new(spec: &Query, session: &mut Session) -> Result<(Plan, Reads), Stall> {
+        let scope = match &spec.window {
+            None => Scope::Batch,
+            Some(window) if window.lookback => Scope::Lookback,
+            Some(window) if window.session.is_some() => Scope::Sessions,
+            Some(_) => Scope::Window,
+        };
+        let analytics = Analytics::new(&spec.sql).map_err(|error| Stall(error.to_string()))?;
+        check_windows(spec, &analytics)?;
+        let Analytics { is_stream, step_ms, mut rewrite, .. } = analytics;
+        let mut query = parse(session, &rewrite).await?;
+        let functions = session.run(statement::LIST_FUNCTIONS).await.map_err(|error| Stall(error.to_string()))?;
+        let functions: Functions = serde_json::from_slice(&functions)
+            .map_err(|error| Stall::caused_by("DuckDB's list of functions", &error))?;
+        let located = |Refused { message, offset }| match offset.and_then(|offset| rewrite.position(offset)) {
+            Some(position) => Stall(format!("{message} ({position})")),
+            None => Stall(message),
+        };
+        let table = statement::check(&query, &functions, &spec.stream, scope != Scope::Batch).map_err(located)?;
+        if let Some(window) = spec.window.as_ref().filter(|window| window.lookback)
+            && let Some(item) =
+                lookback::emit_item(&query.tree, &table, &window.time_field, &functions).map_err(located)?
+        {
+            rewrite.select_first(&query.text, &item);
+            query = parse(session, &rewrite).await?;
+        }
+        let mut modifiers = query.tree["modifiers"].as_array().into_iter().flatten();
+        let is_ordered = scope == Scope::Window && modifiers.any(|modifier| modifier["type"] == "ORDER_MODIFIER");
+        let (needs_sort, has_step) = (scope != Scope::Batch && !is_ordered, step_ms.is_some());
+        let reads = Reads { has_rowtime: is_stream || has_step, ..Reads::new(query.tree, table.clone()) };
+        Ok((
+            Plan { scope, sql: query.text, rewrite, has_step, needs_sort, table, key_column: spec.key_column.clone() },
+            reads,
+        ))
+    }
+
+    /// The column that orders the results. No field can have its name.
+    pub fn hidden_column(&self) -> Option<&'static str> {
+        match self.scope {
+            Scope::Batch | Scope::Window => None,
+            Scope::Lookback => Some(EMIT_COLUMN),
+            Scope::Sessions => Some(SESSION_COLUMN),
+        }
+    }
+
+    /// The window's columns that the SQL names, as further items of a select list.
+    pub fn bounds(&self, columns: &Columns, window_ms: &Range<i64>) -> String {
+        let bounds = match self.scope {
+            Scope::Sessions => [2, 3].map(|index| format!("{}[{index}] * 1000", identifier(SESSION_COLUMN))),
+            _ => [window_ms.start, window_ms.end].map(|ms| (ms * 1_000).to_string()),
+        };
+        let named = WINDOW_COLUMNS.into_iter().zip(bounds).filter(|(name, _)| columns.has(name));
+        named.map(|(name, micros)| format!(", make_timestamptz({micros}) AS {name}")).collect()
+    }
+
+    /// A table expression with the SQL's result and the hidden column.
+    pub fn result(&self) -> String {
+        let (query, table, session) = (subquery(&self.sql), identifier(&self.table), identifier(SESSION_COLUMN));
+        if self.scope != Scope::Sessions {
+            return query;
+        }
+        format!(
+            "(WITH braid_rows AS MATERIALIZED (FROM {table}) \
+             FROM (SELECT DISTINCT {session}[1] AS {session} FROM braid_rows) braid_sessions, LATERAL (\
+             WITH {table} AS (SELECT * EXCLUDE ({session}) FROM braid_rows WHERE braid_rows.{session}[1] = braid_sessions.{session}) \
+             FROM {query}))"
+        )
+    }
+
+    /// A `SELECT` for the [`ResultRow`](super::engine::ResultRow)s that are due in this span.
+    pub fn select(&self, Range { start, end }: &Range<i64>) -> String {
+        let key = match self.key_column.as_str() {
+            "" => "NULL".to_owned(),
+            name => format!("braid_result.{}::VARCHAR", identifier(name)),
+        };
+        let rest = format!("{key} AS key FROM {} braid_result", self.result());
+        let Some(hidden) = self.hidden_column().map(identifier) else {
+            return format!("SELECT to_json(braid_result)::VARCHAR AS row, {rest}");
+        };
+        let row = format!("to_json(struct_pack(*COLUMNS(* EXCLUDE ({hidden}))))::VARCHAR AS row");
+        if self.scope == Scope::Sessions {
+            return format!("SELECT {hidden} AS rank, {row}, {rest}");
+        }
+        let micros = format!("epoch_us({hidden}::TIMESTAMPTZ)");
+        format!(
+            "SELECT {micros} AS rank, {row}, {rest} WHERE {micros} >= {} AND {micros} < {}",
+            start * 1_000,
+            end * 1_000
+        )
+    }
+}
+
+/// The windows in the SQL must fit those of the spec.
+fn check_windows(spec: &Query, analytics: &Analytics) -> Result<(), Stall> {
+    let window = spec.window.clone().unwrap_or_default();
+    let text = |ms| format_duration(Duration::from_millis(ms)).to_string().replace(' ', "");
+    if let Some(step_ms) = analytics
+        .step_ms
+        .filter(|ms| (window.size_ms, window.hop_ms.unwrap_or(window.size_ms)) != (*ms, *ms) || window.keeps_history())
+    {
+        return Err(Stall(format!("its STEP or FLOOR needs a query with --tumble {}", text(step_ms))));
+    }
+    match analytics.preceding_ms.filter(|ms| window.lookback && *ms > window.size_ms) {
+        Some(ms) => {
+            Err(Stall(format!("a frame reaches back {}, but --lookback is {}", text(ms), text(window.size_ms))))
+        }
+        None => Ok(()),
+    }
+}
+
+async fn parse(session: &mut Session, rewrite: &Rewrite) -> Result<braid_duckdb::Query, Stall> {
+    session.parse(&rewrite.text()).await.map_err(|error| match error {
+        Error::Sql(error) => Stall(error.locate_before(rewrite).to_string()),
+        error => Stall(error.to_string()),
+    })
+}

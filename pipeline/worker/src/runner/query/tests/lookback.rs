@@ -1,0 +1,161 @@
+//! The SQL of lookbacks, of sessions and of Kinesis Analytics, from records to results.
+
+use braid_pipeline::schema::Schema;
+use braid_pipeline::{Query, QueryProgress, Session, Window};
+
+use super::super::engine::Engine;
+use super::super::state::{Closing, State};
+use super::{START_MS, input, spec};
+use crate::config::QueryLimits;
+
+/// Each arrives at its second, in a step of its own.
+const RECORDS: [(i64, &str); 5] = [
+    (0, r#"{"k":"a","v":1}"#),
+    (8, r#"{"k":"b","v":2,"_emit_at":1,"braid:session":1}"#),
+    (9, r#"{"k":"a","v":4}"#),
+    (12, r#"{"k":"a","v":8}"#),
+    (45, r#"{"k":"a","v":16}"#),
+];
+
+fn ten_seconds() -> Window {
+    Window { size_ms: 10_000, late_ms: Some(0), ..Window::default() }
+}
+
+fn lookback(sql: &str) -> Query {
+    spec(sql, Some(Window { lookback: true, ..ten_seconds() }))
+}
+
+fn sessions(sql: &str) -> Query {
+    spec(sql, Some(Window { session: Some(Session { gap_ms: 5_000, key_field: "k".into() }), ..ten_seconds() }))
+}
+
+fn tumbling(sql: &str) -> Query {
+    spec(sql, Some(ten_seconds()))
+}
+
+/// The results, without their quotes.
+async fn run(spec: &Query) -> Result<String, String> {
+    let mut engine = Engine::start(spec, &QueryLimits::default()).await.map_err(|stall| stall.0)?;
+    let mut state = State::new(spec, 1, engine.columns(Schema::default()).unwrap(), &QueryProgress::default());
+    let (mut results, end) = (String::new(), (99, "no record"));
+    for (offset, (second, data)) in (0..).zip(RECORDS.into_iter().chain([end])) {
+        let record = input(0, offset, START_MS + second * 1_000, "key", data);
+        let closing = Closing::Frontier(record.arrival_ms);
+        for table in state.step(vec![record], closing, 0).tables {
+            let rows = engine.evaluate(&state.columns, &table).await.map_err(|stall| stall.0)?;
+            results.extend(rows.into_iter().map(|result| result.row.replace('"', "")));
+        }
+    }
+    Ok(results)
+}
+
+async fn assert_results(cases: &[(Query, &str)]) {
+    for (spec, expected) in cases {
+        assert_eq!(run(spec).await.as_deref(), Ok(*expected), "{}", spec.sql);
+    }
+}
+
+#[tokio::test]
+async fn a_row_sees_earlier_records_and_comes_once() {
+    let within = "a.k = b.k AND b._time > a._time AND b._time <= a._time + INTERVAL 5 SECONDS";
+    let sum = "sum(v) OVER (PARTITION BY k ORDER BY _time RANGE INTERVAL 10 SECONDS PRECEDING)";
+    let silent = format!("SELECT v, _time + INTERVAL 5 SECONDS AS _emit_at FROM s a ANTI JOIN s b ON {within}");
+    assert_results(&[
+        (lookback(&format!("SELECT {sum} AS n FROM s; -- sliding")), "{n:1}{n:2}{n:5}{n:12}{n:16}"),
+        (
+            lookback(&format!("WITH t AS (SELECT _time, {sum} AS n FROM s) FROM t SELECT(n) WHERE n > 9")),
+            "{n:12}{n:16}",
+        ),
+        (lookback("SELECT lag(v) OVER (ORDER BY _time) AS n FROM s"), "{n:null}{n:1}{n:2}{n:4}{n:null}"),
+        (lookback("SELECT v FROM s QUALIFY row_number() OVER (PARTITION BY k ORDER BY _time) = 1"), "{v:1}{v:2}{v:16}"),
+        (lookback("FROM s WHERE v = 2"), "{k:b,v:2,braid:session:1,_time:2026-02-25 13:20:08+00}"),
+        (lookback(&format!("SELECT a.v, b.v AS w FROM s a JOIN s b ON {within}")), "{v:4,w:8}"),
+        (
+            lookback("SELECT a.v, b.v AS w FROM s a ASOF JOIN (FROM s WHERE k = 'b') b ON a._time > b._time"),
+            "{v:4,w:2}{v:8,w:2}",
+        ),
+        (lookback(&silent), "{v:1}{v:2}{v:8}{v:16}"),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn the_sql_sees_each_session_alone() {
+    let bounds = "SELECT k, second(window_start) AS a, second(window_end) AS z FROM s GROUP BY ALL";
+    assert_results(&[
+        (sessions("SELECT count(*) AS n FROM s"), "{n:1}{n:1}{n:2}{n:1}"),
+        (sessions("SELECT count(*) AS n FROM s WHERE v > 2"), "{n:0}{n:0}{n:2}{n:1}"),
+        (sessions(bounds), "{k:a,a:0,z:5}{k:b,a:8,z:13}{k:a,a:9,z:17}{k:a,a:45,z:50}"),
+        (
+            sessions("SELECT * EXCLUDE (_emit_at) FROM s ORDER BY v DESC LIMIT 1"),
+            "{k:a,v:1}{k:b,v:2}{k:a,v:8}{k:a,v:16}",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn kinesis_analytics_runs_as_written() {
+    let step = "STEP(\"s\".ROWTIME BY INTERVAL '10' SECOND)";
+    let windows = "WINDOW w AS (PARTITION BY k RANGE INTERVAL '10' SECOND PRECEDING), r AS (ROWS 1 PRECEDING)";
+    let local = Window { size_ms: 60_000, time_zone: "Asia/Kolkata".into(), ..ten_seconds() };
+    assert_results(&[
+        (spec("SELECT STREAM ROWTIME, v FROM s WHERE v = 2", None), "{ROWTIME:2026-02-25 13:20:08+00,v:2}"),
+        (
+            tumbling(&format!("SELECT STREAM k, SUM(v) AS n FROM s GROUP BY k, {step}")),
+            "{k:a,n:5}{k:b,n:2}{k:a,n:8}{k:a,n:16}",
+        ),
+        (
+            tumbling(&format!("SELECT STREAM COUNT(*) AS n, {step} FROM s HAVING n > 1")),
+            "{n:3,window_start:2026-02-25 13:20:00+00}",
+        ),
+        (
+            spec("SELECT STREAM FLOOR(ROWTIME TO MINUTE) AS t, COUNT(*) AS n FROM s", Some(local)),
+            "{t:2026-02-25 18:50:00+05:30,n:5}",
+        ),
+        (
+            lookback(&format!("SELECT STREAM SUM(v) OVER w AS n, SUM(v) OVER r AS m FROM s {windows}")),
+            "{n:1,m:1}{n:2,m:3}{n:5,m:6}{n:12,m:12}{n:16,m:16}",
+        ),
+    ])
+    .await;
+}
+
+#[tokio::test]
+async fn what_cannot_be_right_is_refused_with_advice() {
+    for (spec, cause) in [
+        (lookback("SELECT count(*) FROM s"), "final with … AS _emit_at (line 1, column 8)"),
+        (lookback("SELECT DISTINCT k FROM s"), "with DISTINCT"),
+        (lookback("FROM s a LEFT JOIN s b USING (k)"), "with an outer"),
+        (lookback("FROM (SELECT a._time FROM s a, s b)"), "a self-join in a subquery"),
+        (lookback("WITH t AS (FROM s) FROM s WHERE v NOT IN (SELECT v + 1 FROM t)"), "a subquery of the stream"),
+        (lookback("SELECT lead(v) OVER (ORDER BY _time) FROM s"), "OVER takes aggregates"),
+        (lookback("SELECT lag(v) OVER (ORDER BY _time DESC) FROM s"), "ascending"),
+        (lookback("SELECT sum(v) OVER (ORDER BY _time) FROM s"), "add a frame"),
+        (lookback("SELECT sum(v) OVER (ORDER BY _time ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM s"), "FOLLOWING"),
+        (
+            lookback("SELECT sum(v) OVER (ORDER BY _time RANGE INTERVAL '1 hour' PRECEDING) FROM s"),
+            "1h, but --lookback is 10s",
+        ),
+        (lookback("FROM (SELECT v FROM s)"), "must pass on _time"),
+        (lookback("SELECT 1 AS _emit_at, v FROM s"), "needs a timestamp"),
+        (lookback("SELECT window_end FROM s"), "has no window_start"),
+        (lookback("SELECT STREAM sum(v) OVER (ROWS 1 PRECEDING), nope(v) FROM s"), "(line 1, column 47)"),
+        (lookback("SELECT k::INT FROM s"), "conversion error at line 1, column 9"),
+        (sessions("SELECT k::INT FROM s"), "braid get s -n 1"),
+        (tumbling("SELECT STREAM STEP(ROWTIME BY INTERVAL '1' MINUTE) FROM s"), "--tumble 1m"),
+        (tumbling("SELECT STREAM STEP(ts BY INTERVAL '10' SECOND) FROM s"), "add --time-field (line 1, column 15)"),
+        (
+            tumbling("SELECT STREAM * FROM TABLE(TOP_K_ITEMS_TUMBLING(CURSOR(SELECT STREAM * FROM s), 'k', 3, 10))"),
+            "LIMIT",
+        ),
+        (
+            tumbling("SELECT STREAM k FROM s WINDOWED BY STAGGER (PARTITION BY k RANGE INTERVAL '1' MINUTE)"),
+            "--session",
+        ),
+        (tumbling("CREATE OR REPLACE PUMP p AS INSERT INTO o SELECT STREAM k FROM s"), "--into"),
+    ] {
+        let outcome = run(&spec).await;
+        assert!(outcome.as_ref().is_err_and(|refusal| refusal.contains(cause)), "{}: {outcome:?}", spec.sql);
+    }
+}
