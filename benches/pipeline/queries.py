@@ -76,10 +76,37 @@ def query_rate(cluster: Cluster, scale: float) -> Result:
     return Result("records per CPU second", records / cpu_s, 25_000, details, higher_is_better=True)
 
 
+def lookback_growth(cluster: Cluster, scale: float) -> Result:
+    """A sliding average over a backlog, and over one that is ten times as long."""
+    frame = "PARTITION BY device ORDER BY _time RANGE INTERVAL 10 SECONDS PRECEDING"
+
+    def rate(name: str, records: int) -> float:
+        cluster.braid("stream", "create", name, "--shards", 4)
+        source = cluster.home / "readings.jsonl"
+        source.write_bytes(b"".join(reading(index, 1_700_000_000_000 + index) for index in range(records)))
+        cluster.braid("put", name, "--file", source, "--key-field=id", "--producer=bench")
+        sql = f"SELECT device, temp FROM {name} QUALIFY temp > avg(temp) OVER ({frame}) + 10 AND temp > 39.5"
+        flags = ("--lookback=10s", "--time-field=ts", "--idle=10m", "--until=now", "--no-wait")
+        cluster.braid("query", "create", "q", "--stream", name, "--into=peaks", *flags, sql)
+        with cluster.worker() as worker:
+            worker.wait_for("the end", lambda: cluster.braid("query", "describe", "q").get("complete"))
+            cpu_s = worker.cpu_s() + worker.children_cpu_s()
+        if describe(cluster, "delivered") != records:
+            sys.exit(f"{failed(cluster)} records were late")
+        cluster.braid("query", "delete", "q")
+        return records / cpu_s
+
+    records = math.ceil(200_000 * scale)
+    small, large = rate("small", records), rate("large", 10 * records)
+    details = {"records": records, "records_per_cpu_s": small, "with_ten_times": large}
+    return Result("CPU time per record, with ten times the input", small / large, 1.2, details)
+
+
 PARTS: dict[str, Callable[[Cluster, float], Result]] = {
     "window-arrival": lambda cluster, scale: window_delay(cluster, scale, options=()),
     "window-event": lambda cluster, scale: window_delay(cluster, scale, options=("--time-field=ts", "--idle=5s")),
     "query-rate": query_rate,
+    "lookback": lookback_growth,
 }
 
 

@@ -1,5 +1,6 @@
 //! Continuous queries from the command line. `cli/tests/it/pipeline/queries.rs` tests them under faults.
 
+use super::endpoint::Endpoint;
 use super::manual::{Page, run_page};
 use super::shell::{Shell, records};
 
@@ -12,6 +13,20 @@ fn the_page_on_queries_works_and_mistakes_lose_nothing() {
     it_is_listed_paused_and_deleted_like_the_other_kinds(&dev.shell);
 }
 
+#[test]
+fn the_recipes_work() {
+    let dev = run_page(
+        &Page::read("use/query-recipes.md", &[("localhost:8080", Endpoint::start().address.to_string())]),
+        &[],
+    );
+    for (name, rows) in [("top", 2), ("odd", 1), ("hot", 1), ("once", 5), ("silent", 2), ("visits", 2), ("counts", 1)] {
+        dev.shell.until(
+            &format!("braid query describe {name} -o json"),
+            &[r#""complete":true"#, &format!(r#""results":{rows},"#)],
+        );
+    }
+}
+
 fn mistakes_are_refused_at_creation(shell: &Shell) {
     shell.write("bad.sql", "\u{feff}SELECT device\r\n  FORM sensors\r\n");
     for (arguments, exit_code, text) in [
@@ -21,6 +36,12 @@ fn mistakes_are_refused_at_creation(shell: &Shell) {
         ("", 2, "the SQL is missing"),
         ("--late 1s 'FROM sensors'", 2, "only with --tumble"),
         ("--tumble 1m --idle 1s 'FROM sensors'", 2, "only with --time-field"),
+        ("--time-zone UTC 'FROM sensors'", 2, "only with --tumble"),
+        ("--tumble 1d --time-zone Mars 'FROM sensors'", 2, "not an IANA time zone"),
+        ("--tumble 1m --session-key device 'FROM sensors'", 2, "only with --session"),
+        ("--tumble 1m --backfill --late 1s 'FROM sensors'", 2, "don't apply to --backfill"),
+        ("--from 1h --until 2h 'FROM sensors'", 2, "--until: must be after the start"),
+        ("'SELECT STREAM nope(a) OVER (RANGE INTERVAL 5 SECOND PRECEDING) FROM sensors'", 2, "nope does not exist"),
         ("--window 1m --hop 7s 'FROM sensors'", 2, "--hop: must divide"),
     ] {
         shell.expect(&format!("braid query create bad --stream sensors --into never {arguments}"), exit_code, text);
