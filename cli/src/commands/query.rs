@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use braid_client::{Client, Position, Reason, Record, StreamSettings};
 use braid_pipeline::{Message, Query, Session, Spec, Window, limits};
-use braid_sql::Analytics;
+use braid_sql::{Analytics, aliased_items};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
@@ -160,12 +160,15 @@ impl WindowFlags {
         if session.is_none() && (session_key.is_some() || session_max.is_some()) {
             return Err(Failure::usage("--session-key and --session-max apply only with --session"));
         }
+        if session_max.is_some() && session_max < session {
+            return Err(Failure::usage("--session-max must be at least --session"));
+        }
         let default_max =
             |gap_ms: u64| gap_ms.saturating_mul(4).clamp(limits::SESSION_MS_DEFAULT, limits::QUERY_WINDOW_MS_MAX);
-        let analytics =
-            Analytics::new(sql).map_err(|error| Failure::usage(Analytics::advice(sql).unwrap_or(error.to_string())))?;
+        let analytics = Analytics::new(sql, time_field.as_deref().unwrap_or_default())
+            .map_err(|error| Failure::usage(Analytics::advice(sql).unwrap_or(error.to_string())))?;
         let size_ms = tumble.or(window).or(session_max).or(session.map(default_max)).or(analytics.step_ms);
-        let lookback = lookback.or(analytics.preceding_ms.filter(|_| analytics.is_stream && size_ms.is_none()));
+        let lookback = lookback.or(analytics.lookback_ms.filter(|_| size_ms.is_none()));
         if lookback.or(size_ms).is_none() && (time_field.is_some() || time_zone.is_some()) {
             return Err(Failure::usage(format!("--time-field and --time-zone apply only with {WINDOW_FLAGS}")));
         }
@@ -216,6 +219,12 @@ impl Settings for Flags {
     ];
 
     fn apply(&self, spec: &mut Query) -> Result<(), Failure> {
+        let changes_times = |sql: &String| {
+            !spec.sql.is_empty() && aliased_items(sql, "_emit_at") != aliased_items(&spec.sql, "_emit_at")
+        };
+        if spec.window.as_ref().is_some_and(|window| window.lookback) && self.sql.as_ref().is_some_and(changes_times) {
+            return Err(Failure::usage("another _emit_at would lose or repeat rows: create a new query"));
+        }
         set(&mut spec.sql, &self.sql);
         if spec.sql.trim().is_empty() {
             return Err(Failure::usage("the SQL is missing: give it as the last argument, or with --file"));

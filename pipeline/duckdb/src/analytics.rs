@@ -30,18 +30,30 @@ pub struct Analytics {
     pub step_ms: Option<u64>,
     /// The longest `INTERVAL … PRECEDING`.
     pub preceding_ms: Option<u64>,
+    /// The longest interval that it adds, subtracts or compares with.
+    pub operand_ms: Option<u64>,
+    /// The lookback of a `SELECT STREAM` that reaches back only by such frames.
+    pub lookback_ms: Option<u64>,
     pub rewrite: Rewrite,
 }
 
 impl Analytics {
-    pub fn new(sql: &str) -> Result<Analytics, SqlError> {
+    /// `time_field` may stand for `ROWTIME` in a `STEP`.
+    pub fn new(sql: &str, time_field: &str) -> Result<Analytics, SqlError> {
         let tokens = tokens(sql);
         let is_stream = tokens.windows(3).any(|three| {
             three[0].is("select")
                 && three[1].text == "STREAM"
                 && ![",", "as", "from"].iter().any(|end| three[2].is(end))
         });
-        let mut analytics = Analytics { is_stream, step_ms: None, preceding_ms: None, rewrite: Rewrite::new(sql) };
+        let mut analytics = Analytics {
+            is_stream,
+            step_ms: None,
+            preceding_ms: None,
+            operand_ms: None,
+            lookback_ms: None,
+            rewrite: Rewrite::new(sql),
+        };
         for (index, token) in tokens.iter().enumerate() {
             let (before, rest) = tokens.split_at(index);
             if let Some((ms, [next, ..])) = interval(rest)
@@ -49,19 +61,37 @@ impl Analytics {
             {
                 analytics.preceding_ms = analytics.preceding_ms.max(Some(ms));
             }
+            if before.last().is_some_and(|last| last.text.starts_with(['+', '-', '<', '=', '>'])) {
+                analytics.operand_ms = analytics.operand_ms.max(interval(rest).map(|(ms, _)| ms));
+            }
             if is_stream && is_unordered_frame(before, rest) {
                 let tie_breaker = if token.is("rows") { ", _sequence_number" } else { "" };
                 analytics.rewrite.replace(token.offset..token.offset, format!(" ORDER BY _time{tie_breaker} "));
             }
             let located = |message| SqlError { position: Position::at(sql, token.offset), ..SqlError::parser(message) };
-            analytics.replace_step(before, rest).map_err(located)?;
+            analytics
+                .replace_step(before, rest, time_field)
+                .and_then(|()| analytics.replace_similar(rest))
+                .map_err(located)?;
         }
+        let count = |words: &[&str]| tokens.iter().filter(|token| words.iter().any(|word| token.is(word))).count();
+        if analytics.step_ms.is_some() && count(&["over"]) > 0 {
+            return Err(SqlError::parser(
+                "STEP and FLOOR make windows, which OVER would not see beyond: round a time with date_trunc, or use --tumble",
+            ));
+        }
+        let is_plain =
+            is_stream && count(&["select", "rows", "groups", "lag", "row_number", "last_value", "join"]) == 1;
+        analytics.lookback_ms = analytics.preceding_ms.filter(|_| is_plain);
         Ok(analytics)
     }
 
     /// Braid's way for a form that it does not have. For SQL that was refused.
     pub fn advice(sql: &str) -> Option<String> {
         let tokens = tokens(sql);
+        if tokens.windows(2).any(|two| two[1].is("over") && two[0].text != ")") {
+            return Some("a table has no OVER: use --lookback, and compare the tables' ROWTIME in ON".into());
+        }
         let uses = |word: &&&str| {
             tokens
                 .windows(3)
@@ -75,8 +105,23 @@ impl Analytics {
         })
     }
 
+    /// There, `SIMILAR TO` has the wildcards of `LIKE`. DuckDB would take them for plain characters.
+    fn replace_similar(&mut self, rest: &[Token<'_>]) -> Result<(), &'static str> {
+        if let [similar, to, pattern, ..] = rest
+            && self.is_stream
+            && similar.is("similar")
+            && to.is("to")
+        {
+            if !pattern.text.starts_with('\'') || pattern.text.contains(['|', '*', '+', '?', '(', '[', '{', '\\']) {
+                return Err("SIMILAR TO takes only a text with % and _: for more, use regexp_full_match");
+            }
+            self.rewrite.replace(similar.offset..pattern.offset, "LIKE ".into());
+        }
+        Ok(())
+    }
+
     /// Does nothing unless `rest` begins with `STEP(… BY` or `FLOOR(… TO`.
-    fn replace_step(&mut self, before: &[Token<'_>], rest: &[Token<'_>]) -> Result<(), &'static str> {
+    fn replace_step(&mut self, before: &[Token<'_>], rest: &[Token<'_>], time_field: &str) -> Result<(), &'static str> {
         let [function, open, inside @ ..] = rest else { return Ok(()) };
         let qualifier = if inside.get(1).is_some_and(|dot| dot.is(".")) { 2 } else { 0 };
         let [column, word, size @ ..] = &inside[qualifier..] else { return Ok(()) };
@@ -87,7 +132,7 @@ impl Analytics {
             }
             _ => return Ok(()),
         };
-        if !column.is("rowtime") && !column.is("\"rowtime\"") {
+        if !["rowtime", time_field].iter().any(|name| column.text.trim_matches('"').eq_ignore_ascii_case(name)) {
             return Err("windows go by ROWTIME; to make a field that time, add --time-field");
         }
         let Some((ms, [close @ Token { text: ")", .. }, after @ ..])) = size else {
@@ -104,6 +149,20 @@ impl Analytics {
         self.rewrite.replace(function.offset..close.offset + 1, format!("{STEP_MACRO}{alias}"));
         Ok(())
     }
+}
+
+/// The expressions that the SQL selects under this alias, in a form that ignores case and white space.
+pub fn aliased_items(sql: &str, alias: &str) -> Vec<String> {
+    let tokens = tokens(sql);
+    let ends = (1..tokens.len()).filter(|index| {
+        tokens[index - 1].is("as") && tokens[*index].text.trim_matches('"').eq_ignore_ascii_case(alias)
+    });
+    let item = |end: usize| {
+        let start =
+            enclosing(&tokens[..end]).find(|token| token.is(",") || token.is("select")).map(|token| token.offset);
+        tokens[..end].iter().filter(|token| Some(token.offset) > start).map(|token| token.text.to_lowercase()).collect()
+    };
+    ends.map(item).collect()
 }
 
 /// Whether `rest` begins with a frame such as `ROWS 2 PRECEDING`, in a window without `ORDER BY`.

@@ -21,7 +21,7 @@ mod tests;
 mod text;
 mod tokens;
 
-pub use analytics::{Analytics, STEP_MACRO};
+pub use analytics::{Analytics, STEP_MACRO, aliased_items};
 pub use error::{Error, Position, SqlError};
 pub use non_finite::non_finite_to_null;
 pub use ordering::{Origin, ordered_values};

@@ -24,7 +24,7 @@ impl Spec for Query {
         let start_ms = start(&mut self.start_ms, now_ms)?;
         self.end_ms = self.end_ms.or(self.backfill.then_some(now_ms + 1));
         if let Some(end_ms) = self.end_ms {
-            require("end_ms", start_ms < end_ms, "must be after the start")?;
+            require("end_ms", start_ms + 1 < end_ms, "must be after the start")?;
             within("end_ms", end_ms, 0..=TIME_MS_MAX)?;
         }
         Ok(Uses {
@@ -87,9 +87,9 @@ impl Window {
     /// For how long after its time a record may have to be read again.
     pub fn reach_ms(&self) -> u64 {
         let gap_ms = self.session.as_ref().map_or(0, |session| session.gap_ms);
-        let clock_change_ms = if self.time_zone.is_empty() || self.hop_ms() <= HOUR_MS { 0 } else { HOUR_MS };
-        let kept_ms = if self.keeps_history() { 2 * (self.size_ms + gap_ms) } else { self.size_ms + clock_change_ms };
-        kept_ms + self.late_ms() + self.idle_ms()
+        let clock_change_ms = if self.time_zone.is_empty() || self.size_ms <= HOUR_MS { 0 } else { HOUR_MS };
+        let blocks = if self.keeps_history() { 2 } else { 1 };
+        blocks * (self.size_ms + gap_ms + clock_change_ms) + self.late_ms() + self.idle_ms()
     }
 
     fn complete_hop(&mut self) -> Result<(), SpecError> {

@@ -21,7 +21,7 @@ mod spool;
 mod statement;
 mod table;
 
-pub use braid_duckdb::{Access, Analytics, Error as DuckdbError, Limits};
+pub use braid_duckdb::{Access, Analytics, Error as DuckdbError, Limits, aliased_items};
 pub use error::Error;
 pub use scan::{Progress, Source};
 pub use statement::{Column, FileFormat, Rows, Statement, threads_for};

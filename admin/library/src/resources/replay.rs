@@ -83,7 +83,7 @@ impl Replay {
         let Resource { kind, name, .. } = resource;
         if kind == Query::KIND {
             let message = "a query can't replay its failures: the results of their windows are final".into();
-            let advice = Some("To compute them again, create another query with --from.".into());
+            let advice = Some("To compute them again, create another query with --backfill.".into());
             return Err(Error::Refused { message, advice });
         }
         if resource.paused {

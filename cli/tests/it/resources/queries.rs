@@ -19,6 +19,7 @@ fn the_recipes_work() {
         &Page::read("use/query-recipes.md", &[("localhost:8080", Endpoint::start().address.to_string())]),
         &[],
     );
+    dev.shell.expect("braid query update silent 'SELECT device, _time AS _emit_at FROM sensors'", 2, "lose or repeat");
     for (name, rows) in [("top", 2), ("odd", 1), ("hot", 1), ("once", 5), ("silent", 2), ("visits", 2), ("counts", 1)] {
         dev.shell.until(
             &format!("braid query describe {name} -o json"),

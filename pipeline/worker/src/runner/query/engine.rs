@@ -141,6 +141,8 @@ impl Engine {
             "; the type of a field is not known yet: give it with --schema"
         } else if self.plan.scope == Scope::Lookback && error.message.contains("\"_time\"") {
             "; with --lookback, a subquery must pass on _time"
+        } else if self.plan.has_step && error.message.contains("ROWTIME") {
+            "; for the time of a window's row, select window_end and group by it"
         } else if is_doubtful {
             "; if a field has the name of an alias, give it with --schema"
         } else {

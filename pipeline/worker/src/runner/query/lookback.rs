@@ -30,30 +30,54 @@ pub fn emit_item(
     {
         return Err(Refused::at(node, "a query with --lookback has no window_start or window_end".into()));
     }
-    if nodes.iter().any(|node| texts(&node["alias"]) == [EMIT_COLUMN]) {
+    if has_own_time(&nodes) {
         return Ok(None);
     }
     let (sources, outer) = (Sources::new(&nodes, table), joined(&tree["from_table"]));
+    let tables = Vec::from_iter(outer.iter().filter(|table| table["type"] != "JOIN" && sources.are_read_by(table)));
+    let (selected, qualifying) = (descendants(&tree["select_list"]), descendants(&tree["qualify"]));
     for node in nodes {
-        let refusal = if node["class"] == "WINDOW" {
-            check_over(node, time_field).err().map(String::from)
+        let is_among = |others: &[&Value]| others.iter().any(|other| std::ptr::eq(*other, node));
+        let what = if is_time(&node["alias"], time_field) && !is_among(&selected) && !node["class"].is_null() {
+            return Err(Refused::at(node, "with --lookback, a subquery can't redefine the records' time".into()));
+        } else if node["class"] != "WINDOW" {
+            let what = sources.awaits_records(node, is_among(&outer), time_field);
+            what.map(String::from).or_else(|| across_records(node, functions))
+        } else if tables.len() > 1 && (is_among(&selected) || is_among(&qualifying)) {
+            Some("OVER on a self-join".into())
         } else {
-            let is_outer = outer.iter().any(|other| std::ptr::eq(*other, node));
-            let what =
-                sources.awaits_records(node, is_outer).map(String::from).or_else(|| across_records(node, functions));
-            what.map(|what| {
-                format!("with {what}, later records could change a row: use --tumble, or say when it is final with … AS {EMIT_COLUMN}")
-            })
+            check_over(node, time_field, is_among(&selected)).map_err(|message| Refused::at(node, message.into()))?
         };
-        if let Some(message) = refusal {
-            return Err(Refused::at(node, message));
+        if let Some(what) = what {
+            let advice = format!("use --tumble, or say when it is final with … AS {EMIT_COLUMN}");
+            return Err(Refused::at(node, format!("with {what}, later records could change a row: {advice}")));
         }
     }
-    let times = outer.into_iter().filter(|table| table["type"] != "JOIN" && sources.are_read_by(table)).map(|table| {
+    let times = tables.into_iter().map(|table| {
         let name = texts(&table["alias"]).pop().or_else(|| texts(&table["table_name"]).pop());
         name.map(|name| identifier(&name) + ".").unwrap_or_default() + "_time"
     });
     Ok(Some(format!("greatest({}) AS {EMIT_COLUMN}", Vec::from_iter(times).join(", "))))
+}
+
+/// Whether a row may be due later than one of its records, other than by a frame.
+pub fn spans_time(tree: &Value, table: &str) -> bool {
+    let nodes = descendants(tree);
+    let sources = Sources::new(&nodes, table);
+    has_own_time(&nodes)
+        || nodes.iter().any(|node| sources.are_read_by(&node["left"]) && sources.are_read_by(&node["right"]))
+}
+
+fn has_own_time(nodes: &[&Value]) -> bool {
+    nodes.iter().any(|node| texts(&node["alias"]) == [EMIT_COLUMN])
+}
+
+/// Whether this name or path is the records' time.
+fn is_time(names: &Value, time_field: &str) -> bool {
+    let path = format!(".{}", texts(names).join("."));
+    ["_time", "rowtime", time_field]
+        .iter()
+        .any(|name| !name.is_empty() && path.ends_with(&format!(".{}", name.to_ascii_lowercase())))
 }
 
 impl Sources {
@@ -73,12 +97,19 @@ impl Sources {
     }
 
     /// Names a join or a subquery whose records' times the outermost `SELECT` can't see.
-    fn awaits_records(&self, node: &Value, is_outer: bool) -> Option<&'static str> {
+    fn awaits_records(&self, node: &Value, is_outer: bool, time_field: &str) -> Option<&'static str> {
         if node["type"] != "JOIN" {
             return (node["class"] == "SUBQUERY" && self.are_read_by(node)).then_some("a subquery of the stream");
         }
+        let orders_times = |node: &&Value| {
+            node["type"].as_str().is_some_and(|name| name.contains("THAN"))
+                && ["left", "right"].iter().all(|side| is_time(&node[side]["column_names"], time_field))
+        };
+        let is_by_time =
+            is_time(&node["using_columns"], time_field) || descendants(&node["condition"]).iter().any(orders_times);
         match (node["join_type"].as_str(), self.are_read_by(&node["left"]), self.are_read_by(&node["right"])) {
             _ if node["ref_type"] == "POSITIONAL" => Some("a positional join"),
+            (_, _, true) if node["ref_type"] == "ASOF" && !is_by_time => Some("an ASOF join by anything but _time"),
             (Some("INNER"), true, true) if !is_outer => Some("a self-join in a subquery"),
             (Some("INNER"), ..) | (Some("LEFT" | "SEMI" | "ANTI"), _, false) | (Some("RIGHT"), false, _) => None,
             _ => Some("an outer, semi or anti join of the stream"),
@@ -92,22 +123,25 @@ fn joined(table: &Value) -> Vec<&Value> {
     sides.flat_map(joined).chain([table]).collect()
 }
 
-fn check_over(node: &Value, time_field: &str) -> Result<(), &'static str> {
-    let order = &node["orders"][0];
-    let path = format!(".{}", texts(&order["expression"]["column_names"]).join("."));
-    let is_time = |name: &str| !name.is_empty() && path.ends_with(&format!(".{}", name.to_ascii_lowercase()));
-    if !["_time", "rowtime", time_field].into_iter().any(is_time) || order["type"] == "DESCENDING" {
+/// Names what looks ahead, if anything does. `is_written`: it is in the outermost select list.
+fn check_over(node: &Value, time_field: &str, is_written: bool) -> Result<Option<String>, &'static str> {
+    let (order, offset) = (&node["orders"][0], &node["arguments"][1]["expression"]);
+    if !is_time(&order["expression"]["column_names"], time_field) || order["type"] == "DESCENDING" {
         return Err("with --lookback, OVER needs ORDER BY _time, ascending");
     }
+    let is_count =
+        offset.is_null() || offset["literal"]["text"].as_str().is_some_and(|text| text.parse::<u64>().is_ok());
     match node["type"].as_str().unwrap_or_default().trim_start_matches("WINDOW_") {
-        _ if node["end"].as_str().is_some_and(|end| end.contains("FOLLOWING")) => {
-            Err("a lookback has no FOLLOWING rows")
+        _ if node["end"].as_str().is_some_and(|end| end.contains("FOLLOWING")) => Ok(Some("FOLLOWING".into())),
+        "LAG" | "ROW_NUMBER" | "LAST_VALUE" if node["arg_orders"][0].is_object() => Ok(Some("its own ORDER BY".into())),
+        "LAG" if !is_count => Ok(Some("a lag that may be negative".into())),
+        "ROW_NUMBER" if is_written => {
+            Err("row_number counts only within the lookback: use it in QUALIFY, or count a frame")
         }
-        "LAG" | "ROW_NUMBER" | "LAST_VALUE" => Ok(()),
         "AGGREGATE" | "FIRST_VALUE" | "NTH_VALUE" if node["start"] == "UNBOUNDED_PRECEDING" => {
             Err("a lookback does not reach the first record: add a frame, such as RANGE INTERVAL 5 MINUTES PRECEDING")
         }
-        "AGGREGATE" | "FIRST_VALUE" | "NTH_VALUE" => Ok(()),
-        _ => Err("with --lookback, OVER takes aggregates, lag, row_number, first_value, last_value and nth_value"),
+        "LAG" | "ROW_NUMBER" | "LAST_VALUE" | "AGGREGATE" | "FIRST_VALUE" | "NTH_VALUE" => Ok(None),
+        _ => Ok(texts(&node["function_name"]).pop()),
     }
 }

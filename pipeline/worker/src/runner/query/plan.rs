@@ -44,9 +44,9 @@ impl Plan {
             Some(window) if window.session.is_some() => Scope::Sessions,
             Some(_) => Scope::Window,
         };
-        let analytics = Analytics::new(&spec.sql).map_err(|error| Stall(error.to_string()))?;
-        check_windows(spec, &analytics)?;
-        let Analytics { is_stream, step_ms, mut rewrite, .. } = analytics;
+        let time_field = spec.window.as_ref().map_or("", |window| &window.time_field);
+        let analytics = Analytics::new(&spec.sql, time_field).map_err(|error| Stall(error.to_string()))?;
+        let (mut rewrite, Analytics { is_stream, step_ms, .. }) = (analytics.rewrite.clone(), &analytics);
         let mut query = parse(session, &rewrite).await?;
         let functions = session.run(statement::LIST_FUNCTIONS).await.map_err(|error| Stall(error.to_string()))?;
         let functions: Functions = serde_json::from_slice(&functions)
@@ -56,9 +56,9 @@ impl Plan {
             None => Stall(message),
         };
         let table = statement::check(&query, &functions, &spec.stream, scope != Scope::Batch).map_err(located)?;
-        if let Some(window) = spec.window.as_ref().filter(|window| window.lookback)
-            && let Some(item) =
-                lookback::emit_item(&query.tree, &table, &window.time_field, &functions).map_err(located)?
+        check_windows(spec, &analytics, lookback::spans_time(&query.tree, &table))?;
+        if scope == Scope::Lookback
+            && let Some(item) = lookback::emit_item(&query.tree, &table, time_field, &functions).map_err(located)?
         {
             rewrite.select_first(&query.text, &item);
             query = parse(session, &rewrite).await?;
@@ -66,7 +66,7 @@ impl Plan {
         let mut modifiers = query.tree["modifiers"].as_array().into_iter().flatten();
         let is_ordered = scope == Scope::Window && modifiers.any(|modifier| modifier["type"] == "ORDER_MODIFIER");
         let (needs_sort, has_step) = (scope != Scope::Batch && !is_ordered, step_ms.is_some());
-        let reads = Reads { has_rowtime: is_stream || has_step, ..Reads::new(query.tree, table.clone()) };
+        let reads = Reads { has_rowtime: *is_stream || has_step, ..Reads::new(query.tree, table.clone()) };
         Ok((
             Plan { scope, sql: query.text, rewrite, has_step, needs_sort, table, key_column: spec.key_column.clone() },
             reads,
@@ -129,8 +129,8 @@ impl Plan {
     }
 }
 
-/// The windows in the SQL must fit those of the spec.
-fn check_windows(spec: &Query, analytics: &Analytics) -> Result<(), Stall> {
+/// The windows in the SQL must fit those of the spec. `spans_time`: intervals outside of frames count too.
+fn check_windows(spec: &Query, analytics: &Analytics, spans_time: bool) -> Result<(), Stall> {
     let window = spec.window.clone().unwrap_or_default();
     let text = |ms| format_duration(Duration::from_millis(ms)).to_string().replace(' ', "");
     if let Some(step_ms) = analytics
@@ -139,10 +139,15 @@ fn check_windows(spec: &Query, analytics: &Analytics) -> Result<(), Stall> {
     {
         return Err(Stall(format!("its STEP or FLOOR needs a query with --tumble {}", text(step_ms))));
     }
-    match analytics.preceding_ms.filter(|ms| window.lookback && *ms > window.size_ms) {
-        Some(ms) => {
-            Err(Stall(format!("a frame reaches back {}, but --lookback is {}", text(ms), text(window.size_ms))))
-        }
+    if !window.lookback && analytics.is_stream && analytics.preceding_ms.is_some() {
+        return Err(Stall("a sliding window needs a query with --lookback".into()));
+    }
+    match analytics
+        .preceding_ms
+        .max(analytics.operand_ms.filter(|_| spans_time))
+        .filter(|ms| window.lookback && *ms > window.size_ms)
+    {
+        Some(ms) => Err(Stall(format!("an INTERVAL spans {}, but --lookback is {}", text(ms), text(window.size_ms)))),
         None => Ok(()),
     }
 }

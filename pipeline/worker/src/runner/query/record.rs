@@ -98,7 +98,16 @@ fn find<'a>(object: &'a Object, field: &str, code: &'static str) -> Result<&'a V
 
 /// The JSON in `field`, or without one the partition key.
 pub fn session_key(input: &Input, object: &Object, field: &str) -> Result<String, Refusal> {
-    if field.is_empty() { Ok(input.key.clone()) } else { find(object, field, "NoKey").map(Value::to_string) }
+    if field.is_empty() {
+        return Ok(input.key.clone());
+    }
+    match find(object, field, "NoKey")? {
+        Value::Null => Err(Refusal { code: "NoKey", message: format!("the field {field:?} is null") }),
+        // As in SQL, 2.0 is 2.
+        value => {
+            Ok(value.as_f64().filter(|_| value.is_f64()).map_or_else(|| value.to_string(), |number| number.to_string()))
+        }
+    }
 }
 
 /// The event time in `field`.

@@ -10,6 +10,7 @@ use braid_client::SequenceNumber;
 use braid_pipeline::limits::{EARLY_MS_MAX, LATE_MS_DEFAULT};
 use braid_pipeline::{Counts, PendingStep, Query, QueryProgress, QueryShard, RecordMark, Window};
 use braid_stream::Offset;
+use braid_stream::limits::HOUR_MS;
 
 use super::columns::Columns;
 use super::history::{History, Purpose};
@@ -301,7 +302,10 @@ fn open_store(window: &Window, sql: &str, closed_ms: Option<i64>) -> Box<dyn Sto
         None if window.lookback => Purpose::Lookback { has_delays: sql.to_ascii_lowercase().contains(EMIT_COLUMN) },
         None => return Box::new(Windows::new(window, closed_ms)),
     };
-    Box::new(History::new(purpose, window.size_ms as i64, closed_ms))
+    // In a time zone, `INTERVAL 1 DAY` may be 25 hours.
+    let has_local_days = window.lookback && !window.time_zone.is_empty() && window.size_ms >= 24 * HOUR_MS;
+    let clock_change_ms = if has_local_days { HOUR_MS } else { 0 };
+    Box::new(History::new(purpose, (window.size_ms + clock_change_ms) as i64, closed_ms))
 }
 
 /// A record is committed some time after its arrival, so a query waits beyond its end.

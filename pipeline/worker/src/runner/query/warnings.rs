@@ -66,6 +66,7 @@ impl Warnings {
 fn unseen(field: &str) -> String {
     let advice = match field.to_ascii_lowercase().as_str() {
         "rowtime" => "for a record's time, use _time or SELECT STREAM",
+        "approximate_arrival_time" => "use _arrival",
         "stream" => "for the keyword of SELECT STREAM, use capitals",
         _ => "check its spelling",
     };

@@ -1,9 +1,11 @@
 //! The SQL of lookbacks, of sessions and of Kinesis Analytics, from records to results.
 
+use braid_duckdb::Analytics;
 use braid_pipeline::schema::Schema;
 use braid_pipeline::{Query, QueryProgress, Session, Window};
 
 use super::super::engine::Engine;
+use super::super::record;
 use super::super::state::{Closing, State};
 use super::{START_MS, input, spec};
 use crate::config::QueryLimits;
@@ -66,7 +68,7 @@ async fn a_row_sees_earlier_records_and_comes_once() {
             lookback(&format!("WITH t AS (SELECT _time, {sum} AS n FROM s) FROM t SELECT(n) WHERE n > 9")),
             "{n:12}{n:16}",
         ),
-        (lookback("SELECT lag(v) OVER (ORDER BY _time) AS n FROM s"), "{n:null}{n:1}{n:2}{n:4}{n:null}"),
+        (lookback("SELECT lag(v, 1) OVER (ORDER BY _time) AS n FROM s"), "{n:null}{n:1}{n:2}{n:4}{n:null}"),
         (lookback("SELECT v FROM s QUALIFY row_number() OVER (PARTITION BY k ORDER BY _time) = 1"), "{v:1}{v:2}{v:16}"),
         (lookback("FROM s WHERE v = 2"), "{k:b,v:2,braid:session:1,_time:2026-02-25 13:20:08+00}"),
         (lookback(&format!("SELECT a.v, b.v AS w FROM s a JOIN s b ON {within}")), "{v:4,w:8}"),
@@ -100,7 +102,10 @@ async fn kinesis_analytics_runs_as_written() {
     let windows = "WINDOW w AS (PARTITION BY k RANGE INTERVAL '10' SECOND PRECEDING), r AS (ROWS 1 PRECEDING)";
     let local = Window { size_ms: 60_000, time_zone: "Asia/Kolkata".into(), ..ten_seconds() };
     assert_results(&[
-        (spec("SELECT STREAM ROWTIME, v FROM s WHERE v = 2", None), "{ROWTIME:2026-02-25 13:20:08+00,v:2}"),
+        (
+            spec("SELECT STREAM ROWTIME, v FROM s WHERE k SIMILAR TO '%b%'", None),
+            "{ROWTIME:2026-02-25 13:20:08+00,v:2}",
+        ),
         (
             tumbling(&format!("SELECT STREAM k, SUM(v) AS n FROM s GROUP BY k, {step}")),
             "{k:a,n:5}{k:b,n:2}{k:a,n:8}{k:a,n:16}",
@@ -121,6 +126,37 @@ async fn kinesis_analytics_runs_as_written() {
     .await;
 }
 
+#[test]
+fn only_frames_by_time_imply_a_lookback_and_a_step_may_name_the_time_field() {
+    let frame = "SELECT STREAM count(*) OVER (RANGE INTERVAL '1' MINUTE PRECEDING)";
+    let lookback_ms = |rest: &str| Analytics::new(&format!("{frame} {rest}"), "").unwrap().lookback_ms;
+    let rests = ["FROM s", ", sum(v) OVER (ROWS 2 PRECEDING) FROM s", &format!("FROM ({frame} FROM s)")];
+    assert_eq!(rests.map(lookback_ms), [Some(60_000), None, None]);
+    assert_eq!(Analytics::new("SELECT FLOOR(s.TS TO HOUR) FROM s", "ts").unwrap().step_ms, Some(3_600_000));
+}
+
+#[test]
+fn equal_numbers_share_a_session_and_null_has_none() {
+    let key = |value| {
+        let input = input(0, 0, 0, "", &format!(r#"{{"k":{value}}}"#));
+        record::session_key(&input, &record::parse(&input.data).unwrap(), "k").map_err(|refusal| refusal.code)
+    };
+    assert_eq!(["2", "2.0", "null"].map(key), [Ok("2".into()), Ok("2".into()), Err("NoKey")]);
+}
+
+#[test]
+fn a_lookback_of_a_local_day_reaches_25_hours() {
+    const HOUR_MS: i64 = 3_600_000;
+    let window =
+        Window { lookback: true, size_ms: 24 * HOUR_MS as u64, time_zone: "America/New_York".into(), ..ten_seconds() };
+    let spec = spec("SELECT _time + INTERVAL 1 DAY AS _emit_at FROM s", Some(window));
+    for time_ms in (0..25).map(|hour| START_MS + hour * HOUR_MS) {
+        let mut state = super::state(&spec, Schema::default(), &QueryProgress::default());
+        let step = state.step(vec![input(0, 0, time_ms, "k", "{}")], Closing::Frontier(2 * START_MS as u64), 0);
+        assert!(step.tables.into_iter().any(|table| table.window_ms.unwrap().contains(&(time_ms + 25 * HOUR_MS))));
+    }
+}
+
 #[tokio::test]
 async fn what_cannot_be_right_is_refused_with_advice() {
     for (spec, cause) in [
@@ -129,7 +165,19 @@ async fn what_cannot_be_right_is_refused_with_advice() {
         (lookback("FROM s a LEFT JOIN s b USING (k)"), "with an outer"),
         (lookback("FROM (SELECT a._time FROM s a, s b)"), "a self-join in a subquery"),
         (lookback("WITH t AS (FROM s) FROM s WHERE v NOT IN (SELECT v + 1 FROM t)"), "a subquery of the stream"),
-        (lookback("SELECT lead(v) OVER (ORDER BY _time) FROM s"), "OVER takes aggregates"),
+        (lookback("SELECT lead(v) OVER (ORDER BY _time) FROM s"), "with lead"),
+        (lookback("SELECT lag(v, -1) OVER (ORDER BY _time) FROM s"), "may be negative"),
+        (lookback("SELECT lag(v ORDER BY v) OVER (ORDER BY _time) FROM s"), "its own ORDER BY"),
+        (lookback("SELECT row_number() OVER (ORDER BY _time) FROM s"), "use it in QUALIFY"),
+        (lookback("FROM s a, s b QUALIFY row_number() OVER (ORDER BY a._time) = 1"), "OVER on a self-join"),
+        (lookback("FROM s a ASOF JOIN s b ON a.v > b.v"), "an ASOF join"),
+        (lookback("FROM s a JOIN s b ON b._time < a._time + INTERVAL 1 MINUTE"), "1m, but --lookback is 10s"),
+        (lookback("SELECT v, _time + INTERVAL 11 SECONDS AS _emit_at FROM s"), "11s, but --lookback is 10s"),
+        (lookback("FROM (SELECT v, _arrival AS _time FROM s)"), "can't redefine"),
+        (lookback("SELECT STREAM * FROM s JOIN s OVER (ROWS 1 PRECEDING) b ON true"), "a table has no OVER"),
+        (tumbling("SELECT STREAM count(*) OVER (RANGE INTERVAL '5' MINUTE PRECEDING) FROM s"), "with --lookback"),
+        (tumbling("SELECT STREAM FLOOR(ROWTIME TO SECOND), lag(v) OVER () FROM s"), "date_trunc"),
+        (tumbling("SELECT STREAM v FROM s WHERE k SIMILAR TO '(a|b)%'"), "regexp_full_match"),
         (lookback("SELECT lag(v) OVER (ORDER BY _time DESC) FROM s"), "ascending"),
         (lookback("SELECT sum(v) OVER (ORDER BY _time) FROM s"), "add a frame"),
         (lookback("SELECT sum(v) OVER (ORDER BY _time ROWS BETWEEN 1 PRECEDING AND 1 FOLLOWING) FROM s"), "FOLLOWING"),
