@@ -53,7 +53,8 @@ def variants(node: Node) -> Iterator[str]:
     if any(part.lstrip("!(").startswith("planted") for part in parts):
         return
     if node.type == "binary_expression" and parts[1] in SWAPS:
-        yield f"({parts[0]}) {SWAPS[parts[1]]} ({parts[2]})"
+        is_set_difference = parts[1] == "-" and parts[0].startswith("&")
+        yield f"({parts[0]}) {'|' if is_set_difference else SWAPS[parts[1]]} ({parts[2]})"
     if node.type == "unary_expression" and parts[0] == "!":
         yield parts[1]
     if node.type == "call_expression":

@@ -282,6 +282,7 @@ fn a_salvaged_log_counts_only_the_rows_that_it_has() {
     replica.transact(&["lost", "replaced", "deleted"].map(|name| put(STORE, "a", name, 1)), None).unwrap();
     let mut salvaged = Replica { index: Index::default(), ..replica.clone() };
     salvaged.group.forget_rows();
+    assert_eq!(salvaged.group.device_store().partition(slot("a")).floor, 2);
     replica.transact(&[put(STORE, "a", "replaced", 2), write(STORE, What::Delete(key("a", "deleted")))], None).unwrap();
     salvaged.apply(replica.log[1].clone());
     let partition = salvaged.group.device_store().partition(slot("a"));
