@@ -9,7 +9,6 @@
 
 mod analytics;
 mod error;
-mod non_finite;
 mod ordering;
 mod parse;
 mod program;
@@ -18,16 +17,16 @@ mod rewrite;
 mod session;
 #[cfg(test)]
 mod tests;
-mod text;
 mod tokens;
 
 pub use analytics::{Analytics, STEP_MACRO, aliased_items};
+pub use braid_schema::non_finite_to_null;
+pub use braid_schema::sql::identifier;
+pub use braid_schema::text::TextTally;
 pub use error::{Error, Position, SqlError};
-pub use non_finite::non_finite_to_null;
 pub use ordering::{Origin, ordered_values};
 pub use parse::{QUERY_BYTES_MAX, Query};
 pub use program::{Program, VERSION};
-pub use quote::{create_view, identifier, literal, subquery};
+pub use quote::{create_reference, create_view, literal, subquery};
 pub use rewrite::Rewrite;
 pub use session::{Access, Limits, OUTPUT_BYTES_MAX, Session};
-pub use text::TextTally;

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use braid_schema::text::is_time;
 use serde_json::Value;
-
-use crate::text::is_time;
 
 /// Each `SELECT *, *` doubles the columns, so a short query could take any amount of memory.
 const COPIES_MAX: usize = 500_000;

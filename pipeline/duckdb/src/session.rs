@@ -11,6 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
@@ -62,7 +63,9 @@ pub struct Session {
     stderr: Option<JoinHandle<Vec<u8>>>,
     limits: Limits,
     output_bytes_max: u64,
-    directory: TempDir,
+    directory: Arc<TempDir>,
+    /// For a restart.
+    launched: (Program, Access, String),
 }
 
 impl Session {
@@ -80,6 +83,29 @@ impl Session {
     ) -> Result<Session, Error> {
         let private = std::fs::Permissions::from_mode(0o700);
         let directory = tempfile::Builder::new().prefix("braid-sql-").permissions(private).tempdir()?;
+        Session::launch(program, limits, access, zone, directory.into()).await
+    }
+
+    /// False after an error.
+    pub fn is_open(&self) -> bool {
+        self.stdin.is_some()
+    }
+
+    /// Starts a new process with an empty database. The directory keeps its files.
+    pub async fn restart(&mut self) -> Result<(), Error> {
+        let (program, access, zone) = &self.launched;
+        let started = Session::launch(program, self.limits, *access, zone, self.directory.clone()).await?;
+        *self = Session { output_bytes_max: self.output_bytes_max, ..started };
+        Ok(())
+    }
+
+    async fn launch(
+        program: &Program,
+        limits: Limits,
+        access: Access,
+        zone: &str,
+        directory: Arc<TempDir>,
+    ) -> Result<Session, Error> {
         let mut command = Command::new(program.path());
         command.args(["-no-init", "-no-agent", "-batch", "-bail", "-jsonlines"]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -101,6 +127,7 @@ impl Session {
             limits: Limits { time: None, ..limits },
             output_bytes_max: OUTPUT_BYTES_MAX,
             directory,
+            launched: (program.clone(), access, zone.into()),
         };
         session.exchange(&format!("{settings}.safe_mode")).await?;
         session.limits = limits;

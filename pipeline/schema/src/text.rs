@@ -2,7 +2,7 @@
 
 use std::ops::AddAssign;
 
-use crate::identifier;
+use crate::sql::identifier;
 
 /// What exports write for a missing value.
 const PLACEHOLDERS: [&str; 8] = ["", "-", "?", "n/a", "na", "nan", "none", "null"];
@@ -64,7 +64,7 @@ impl AddAssign for TextTally {
 }
 
 /// Whether it starts with a date and a time of day.
-pub(crate) fn is_time(text: &str) -> bool {
+pub fn is_time(text: &str) -> bool {
     const PATTERN: &[u8] = b"0000-00-00T00:00";
     let fits = |(byte, expected): (u8, &u8)| match expected {
         b'0' => byte.is_ascii_digit(),

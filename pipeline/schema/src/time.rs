@@ -1,0 +1,102 @@
+//! Reads times from numbers and text.
+
+use jiff::Timestamp;
+use jiff::civil::{Date, DateTime, Time};
+use jiff::fmt::strtime;
+use jiff::tz::{AmbiguousOffset, TimeZone};
+use serde_json::Value;
+
+/// A number is a time in the first of these units in which it is before the year 5138.
+const UNITS_PER_MS: [f64; 4] = [1e-3, 1.0, 1e3, 1e6];
+const TIME_MS_MAX: f64 = 1e14;
+
+const UNIT_NAMES: [&str; 4] = ["epoch-s", "epoch-ms", "epoch-us", "epoch-ns"];
+
+#[derive(Debug)]
+pub(crate) enum TimeFormat {
+    /// As [`instant`] reads it.
+    Any,
+    Epoch {
+        per_ms: f64,
+    },
+    Pattern(String),
+}
+
+impl TimeFormat {
+    pub fn parse(text: &str) -> Result<TimeFormat, String> {
+        if let Some(index) = UNIT_NAMES.iter().position(|name| *name == text) {
+            return Ok(TimeFormat::Epoch { per_ms: UNITS_PER_MS[index] });
+        }
+        let format = TimeFormat::Pattern(text.into());
+        let example = strtime::format(text, &Timestamp::constant(1_700_000_000, 1_000_000).to_zoned(TimeZone::UTC));
+        example.ok().and_then(|example| format.timestamp(&example, &TimeZone::UTC)).map(|_| format).ok_or_else(|| {
+            format!(
+                "the time format {text:?} is neither {}, nor a pattern with a whole date, such as %d/%m/%Y %H:%M",
+                UNIT_NAMES.join(", ")
+            )
+        })
+    }
+
+    /// In whole microseconds, from the year 1 on.
+    pub fn timestamp(&self, text: &str, zone: &TimeZone) -> Option<Timestamp> {
+        let number = || text.parse().ok().map(Value::Number);
+        let time = match self {
+            TimeFormat::Any => match number() {
+                Some(number) => since_epoch(&number)?,
+                None => text.parse().ok().or_else(|| in_zone(text.parse().ok()?, zone))?,
+            },
+            TimeFormat::Epoch { per_ms } => in_unit(&number()?, *per_ms)?,
+            TimeFormat::Pattern(pattern) => {
+                let parsed = strtime::parse(pattern, text).ok()?;
+                let absolute = parsed.to_timestamp().or_else(|_| parsed.to_zoned().map(|zoned| zoned.timestamp())).ok();
+                absolute.or_else(|| {
+                    in_zone(parsed.to_datetime().ok().filter(|_| parsed.iana_time_zone().is_none())?, zone)
+                })?
+            }
+        };
+        Timestamp::from_microsecond(time.as_nanosecond().div_euclid(1_000) as i64)
+            .ok()
+            .filter(|time| TimeZone::UTC.to_datetime(*time).year() > 0)
+    }
+
+    /// `None` also if it would drop a time of day.
+    pub fn date(&self, text: &str, zone: &TimeZone) -> Option<Date> {
+        let time: DateTime = match self {
+            TimeFormat::Any => text.parse().ok()?,
+            TimeFormat::Epoch { .. } => zone.to_datetime(self.timestamp(text, zone)?),
+            TimeFormat::Pattern(pattern) => DateTime::strptime(pattern, text).ok()?,
+        };
+        (time.time() == Time::midnight() && time.year() > 0).then(|| time.date())
+    }
+}
+
+/// Of a time that the clock shows twice, the first. `None` for one that it skips.
+fn in_zone(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
+    let found = zone.to_ambiguous_timestamp(time);
+    if matches!(found.offset(), AmbiguousOffset::Gap { .. }) { None } else { found.earlier().ok() }
+}
+
+/// Text without an offset is in UTC. A number counts seconds, ms, µs or ns since the epoch, depending on its size.
+pub fn instant(value: &Value) -> Option<Timestamp> {
+    let Value::String(text) = value else { return since_epoch(value) };
+    let civil = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
+    let number = || since_epoch(&Value::Number(text.parse().ok()?));
+    text.parse().ok().or_else(number).or_else(civil)
+}
+
+fn since_epoch(value: &Value) -> Option<Timestamp> {
+    let number = value.as_f64()?;
+    let per_ms = UNITS_PER_MS.into_iter().find(|per_ms| number.abs() / per_ms < TIME_MS_MAX)?;
+    in_unit(value, per_ms)
+}
+
+fn in_unit(value: &Value, per_ms: f64) -> Option<Timestamp> {
+    let (number, ns_per_unit) =
+        (value.as_f64().filter(|number| number.abs() / per_ms < 10.0 * TIME_MS_MAX)?, (1e6 / per_ms).round());
+    // A double can't hold today's nanoseconds, and must not round a time into the next window.
+    let ns = match value.as_i64() {
+        Some(whole) => i128::from(whole) * ns_per_unit as i128,
+        None => (number * ns_per_unit / 1e3).round() as i128 * 1_000,
+    };
+    Timestamp::new(ns.div_euclid(1_000_000_000).try_into().ok()?, ns.rem_euclid(1_000_000_000) as i32).ok()
+}
