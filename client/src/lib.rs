@@ -56,6 +56,7 @@ pub use admin::cluster::{
 };
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 pub use admin::copies::{CatalogCopy, LogCopy, LogPosition};
+pub use admin::documents::{Document, Documents};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
 pub use admin::keyed::{HomeGroup, HomeUsage};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};

@@ -501,6 +501,9 @@ impl Braid for Node {
         resume_resource ResumeResourceRequest ResumeResourceResponse;
         delete_resource DeleteResourceRequest DeleteResourceResponse;
         change_resource_tags ChangeResourceTagsRequest ChangeResourceTagsResponse;
+        change_document ChangeDocumentRequest ChangeDocumentResponse;
+        get_document GetDocumentRequest GetDocumentResponse;
+        list_documents ListDocumentsRequest ListDocumentsResponse;
         store_resource_state StoreResourceStateRequest StoreResourceStateResponse;
         worker_heartbeat WorkerHeartbeatRequest WorkerHeartbeatResponse;
     }

@@ -505,7 +505,7 @@ pub enum Note {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResourceValue {
     pub uid: String,
-    /// `spec` or `state`.
+    /// `spec` or `state`; a `schema` by its revision, or the `successor` of a revision.
     pub part: &'static str,
     pub version: u64,
     pub value: String,

@@ -8,6 +8,7 @@ pub(crate) mod balancer;
 pub(crate) mod cluster;
 pub(crate) mod contents;
 pub(crate) mod copies;
+pub(crate) mod documents;
 pub(crate) mod groups;
 pub(crate) mod keyed;
 pub(crate) mod resources;

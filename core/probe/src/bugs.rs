@@ -479,6 +479,8 @@ bugs! {
         "a stream is deleted and recreated while a node that gets requests hears nothing from the catalog's leader";
     ResourceUpdateLost "resource-update-lost" Apply "the catalog applies a resource's update whatever version it was for",
         "two clients update one resource at the same time";
+    DocumentUpdateLost "document-update-lost" Apply "the catalog stores a document whatever revision it was to replace",
+        "two clients change one schema at the same time";
     ResourceGroupKept "resource-group-kept" Apply "a deleted resource's consumer group stays",
         "a resource is deleted, and its source is not";
     LevelIgnored "level-ignored" Apply "commands are proposed without checking the feature level",

@@ -15,6 +15,7 @@ mod attributes;
 mod change;
 mod check;
 mod checkpoint;
+mod documents;
 mod error;
 mod forgetting;
 #[cfg(test)]
@@ -51,6 +52,8 @@ pub use attributes::{Account, AttributeError, Attributes, Consumer, ConsumerStat
 use change::Changes;
 pub use change::{Change, Step};
 pub use check::Violation;
+use documents::Documents;
+pub use documents::{ChangeDocument, DocumentError, DocumentKey, DocumentKind, DocumentVersion};
 pub use error::{
     CatalogError, ForgetError, GroupError, InitError, NodeError, ReshardError, ShardCountError, StreamError,
 };
@@ -107,6 +110,7 @@ pub struct Catalog {
     topology: Topology,
     homes: Homes,
     storage: Storage,
+    documents: Documents,
 }
 
 /// The state that all commands use.
@@ -257,6 +261,7 @@ impl Catalog {
             CatalogCommand::SetPacking(packing) => self.set_packing(packing),
             CatalogCommand::ChangeTopology(change) => self.change_topology(change)?,
             CatalogCommand::ChangeStorage(change) => self.change_storage(change)?,
+            CatalogCommand::ChangeDocument(change) => self.change_document(change)?,
         };
         self.head.revision += 1;
         note(&reply);

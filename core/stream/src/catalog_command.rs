@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, Settings, ShardMetric, Standing,
-    StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
+    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, Settings,
+    ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -62,6 +62,7 @@ const TAG_CHANGE_RESOURCE: u8 = 50;
 const TAG_SET_PACKING: u8 = 51;
 const TAG_CHANGE_TOPOLOGY: u8 = 52;
 const TAG_CHANGE_STORAGE: u8 = 53;
+const TAG_CHANGE_DOCUMENT: u8 = 54;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -102,6 +103,7 @@ pub enum CatalogCommand {
     SetPacking(SetPacking),
     ChangeTopology(TopologyChange),
     ChangeStorage(StorageChange),
+    ChangeDocument(ChangeDocument),
 }
 
 /// The first command. Repeating it unchanged has no effect.
@@ -483,6 +485,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeTopology(TopologyChange::Homes(_)) => Level::SLOTS,
             CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
             CatalogCommand::ChangeStorage(_) => Level::TIERS,
+            CatalogCommand::ChangeDocument(_) => Level::DOCUMENTS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
                 | ResourceChange::Update(_)
@@ -506,6 +509,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeAccess(it) => it.at_ms = at_ms,
             CatalogCommand::SealStream(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeResource(it) => it.at_ms = at_ms,
+            CatalogCommand::ChangeDocument(change) => change.at_ms = at_ms,
             CatalogCommand::ChangeStorage(StorageChange::CreateStream { create, .. }) => create.create.at_ms = at_ms,
             CatalogCommand::ChangeStorage(
                 StorageChange::UpdateStream { .. } | StorageChange::RaiseRetentionCeiling { .. },
@@ -585,6 +589,7 @@ impl CatalogCommand {
             CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
             CatalogCommand::ChangeTopology(change) => versioned::encode(&[VERSION, TAG_CHANGE_TOPOLOGY], change),
             CatalogCommand::ChangeStorage(change) => versioned::encode(&[VERSION, TAG_CHANGE_STORAGE], change),
+            CatalogCommand::ChangeDocument(change) => versioned::encode(&[VERSION, TAG_CHANGE_DOCUMENT], change),
         })
     }
 
@@ -630,6 +635,7 @@ impl CatalogCommand {
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),
             TAG_CHANGE_TOPOLOGY => CatalogCommand::ChangeTopology(versioned::decode_body(body)?),
+            TAG_CHANGE_DOCUMENT => CatalogCommand::ChangeDocument(versioned::decode_body(body)?),
             TAG_CHANGE_STORAGE => CatalogCommand::ChangeStorage(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),
         })

@@ -34,6 +34,7 @@
 //! | 10 | shards move between groups; groups are added and removed; several replicas move at once; dead nodes are evacuated |
 //! | 11 | consumer groups and tables migrate between groups; the device store; the limit of resources grows with the nodes |
 //! | 12 | tiered storage; the retention ceiling can be raised |
+//! | 13 | schemas, reference tables and dashboards; the specs that use them, join streams or replay a query |
 
 use std::fmt;
 
@@ -70,8 +71,10 @@ impl Level {
     pub const SLOTS: Level = Level(11);
     /// See the table above.
     pub const TIERS: Level = Level(12);
+    /// See the table above.
+    pub const DOCUMENTS: Level = Level(13);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::TIERS;
+    pub const NEWEST: Level = Level::DOCUMENTS;
 }
 
 impl Default for Level {

@@ -184,6 +184,15 @@ pub const GROUP_FORMER_MEMBERS_KEPT: usize = 64;
 pub const RESOURCES_MAX: usize = 250;
 /// Resources in a cluster of any size. Every worker runs all of them, and reports on them in one call.
 pub const RESOURCES_CEILING: usize = 2_000;
+/// One version of a schema, a reference table or a dashboard. It fits into a call between nodes.
+pub const DOCUMENT_BYTES_MAX: usize = 480 << 10;
+
+/// All documents of one kind, with their older versions. They are in every node's memory.
+pub const DOCUMENTS_BYTES_MAX: usize = 16 << 20;
+
+/// The documents of one kind. One response lists them.
+pub const DOCUMENTS_MAX: usize = 10_000;
+
 /// A resource's encoded spec. It is in every node's memory, and in every checkpoint of the catalog.
 pub const RESOURCE_SPEC_BYTES_MAX: usize = 96 << 10;
 /// The state that a resource's workers share, such as an inferred schema.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use braid_probe::{Mark, reachable};
 use braid_stream::catalog::{
-    AccessError, AttributeError, CatalogError, GroupError, NodeError, ReshardError, ResourceError, ShardCountError,
-    StreamError, StreamStatus, TopologyError,
+    AccessError, AttributeError, CatalogError, DocumentError, GroupError, NodeError, ReshardError, ResourceError,
+    ShardCountError, StreamError, StreamStatus, TopologyError,
 };
 use braid_stream::consumer_group::ConsumerGroupRefused;
 use braid_stream::group::Refused;
@@ -457,6 +457,7 @@ impl From<CatalogError> for Error {
             CatalogError::Stream(it) => of_stream(it, text),
             CatalogError::Attribute(it) => Error::new(of_attribute(&it), text),
             CatalogError::Access(it) => Error::new(of_access(&it), text),
+            CatalogError::Document(refused) => refused.into(),
             CatalogError::Resource(refused) => refused.into(),
             CatalogError::Group(GroupError::TooMany) => Error::new(Reason::LimitExceeded, text),
             CatalogError::Node(NodeError::Unknown { .. }) => Error::new(Reason::NodeNotFound, text),
@@ -469,6 +470,18 @@ impl From<CatalogError> for Error {
             }
             CatalogError::Init(_) | CatalogError::Group(_) => Error::new(Reason::Internal, text),
         }
+    }
+}
+
+impl From<DocumentError> for Error {
+    fn from(error: DocumentError) -> Error {
+        let reason = match error {
+            DocumentError::NotFound(_) => Reason::ResourceNotFound,
+            DocumentError::Conflict(_) => Reason::VersionConflict,
+            DocumentError::TooLarge(..) => Reason::Invalid,
+            DocumentError::Full(_) => Reason::LimitExceeded,
+        };
+        Error::new(reason, error.to_string())
     }
 }
 

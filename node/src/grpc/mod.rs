@@ -12,6 +12,7 @@ mod access;
 mod attributes;
 mod balancer;
 mod cluster;
+mod documents;
 mod edge;
 mod groups;
 mod identity;
@@ -193,4 +194,7 @@ calls! {
     change_resource_tags(ChangeResourceTagsRequest) -> v1::ChangeResourceTagsResponse = resources::tag;
     store_resource_state(StoreResourceStateRequest) -> v1::StoreResourceStateResponse = resources::store_state;
     worker_heartbeat(WorkerHeartbeatRequest) -> v1::WorkerHeartbeatResponse = resources::heartbeat;
+    change_document(ChangeDocumentRequest) -> v1::ChangeDocumentResponse = documents::change;
+    get_document(GetDocumentRequest) -> v1::GetDocumentResponse = documents::get;
+    list_documents(ListDocumentsRequest) -> v1::ListDocumentsResponse = documents::list;
 }

@@ -127,6 +127,9 @@ mod tests {
             .map(|name| Operation::grpc(name).expect(name));
         let kinesis = table().operations().map(|served| Operation::find("kinesis", served.name).expect(served.name));
         let actions = braid_pipeline::KINDS.iter().flat_map(|kind| kind.iam.actions()).chain(["braid:RunResources"]);
+        let documents = braid_stream::catalog::DocumentKind::ALL.map(braid_pipeline::DocumentActions::new);
+        let actions =
+            actions.chain(documents.into_iter().flat_map(|kind| [kind.get, kind.list, kind.put, kind.delete]));
         let actions = actions.map(Operation::get).filter(|row| row.service() != "firehose");
         let rows = OPERATIONS.iter().filter(|row| ["braid", "kinesis"].contains(&row.service()));
         assert_eq!(

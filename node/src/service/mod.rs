@@ -10,6 +10,7 @@
 //!                       ├─ balancer, healing: what the catalog's leader decides by itself
 //!                       ├─ storage, tiering: records in the object store
 //!                       ├─ groups: who reads which shard, for consumer groups
+//!                       ├─ documents: schemas, reference tables, dashboards
 //!                       ├─ resources: deliveries and triggers, and what workers are to run
 //!                       ├─ intent, authorization, revocation: whether the caller may
 //!                       ├─ admission: what a new machine needs to become a node
@@ -36,6 +37,7 @@ mod cluster;
 mod copies;
 mod device_store;
 mod devices;
+mod documents;
 mod fetch;
 mod following;
 mod get;

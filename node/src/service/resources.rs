@@ -125,6 +125,7 @@ impl Service {
         if old.updated_by != request {
             ResourceError::check_version(key, old.version, if_version)?;
             let checked = check_spec(key, &spec, Some(&old.definition.spec), self.clock.now_ms())?;
+            self.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
             self.authorize_owner(call, key, &checked, false)?;
             let secrets = self.merge_secrets(key, &old, &secrets, &checked.uses)?;
             let definition = Definition { secrets, ..definition(call, &checked) };

@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
+use braid_stream::Level;
 use braid_stream::limits::TIME_MS_MAX;
 
-use crate::kind::{function_name, require, sized, start, stream_name, unchanged, url, within};
+use crate::document::{declaration, keeps_framing};
+use crate::kind::{columns, function_name, require, sized, start, stream_name, unchanged, url, within};
 use crate::prefix::Prefix;
-use crate::schema::{Schema, check_name};
+use crate::schema::check_name;
 use crate::{
     Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Postgres, Rotation, Spec,
     SpecError, Transform, Uses, limits, secret,
@@ -46,8 +48,16 @@ impl Spec for Delivery {
             require(field, field == "error_files" || !prefix.uses_error_type(), ERROR_TYPE)?;
         }
         let bytes = if prefix.is_some() { limits::FILE_BYTES_DEFAULT } else { limits::BATCH_BYTES_DEFAULT };
-        let bytes = *self.batch_bytes.get_or_insert(bytes);
-        within("batch_bytes", bytes, limits::BATCH_BYTES_MIN..=limits::BATCH_BYTES_MAX)?;
+        let declared = declaration(&self.declared)?.unwrap_or_default();
+        require(
+            "split",
+            self.split.is_none() || declared.framing().is_none(),
+            "the stream's schema already splits the records",
+        )?;
+        let bytes_max =
+            if declared.envelope.is_some() { limits::PACKED_BATCH_BYTES_MAX } else { limits::BATCH_BYTES_MAX };
+        let bytes = *self.batch_bytes.get_or_insert(bytes.min(bytes_max));
+        within("batch_bytes", bytes, limits::BATCH_BYTES_MIN..=bytes_max)?;
         let interval_ms = *self.interval_ms.get_or_insert(limits::INTERVAL_MS_DEFAULT);
         within("interval_ms", interval_ms, 0..=limits::INTERVAL_MS_MAX)?;
         within("retry_ms", self.retry_ms(), 0..=limits::RETRY_MS_MAX)?;
@@ -65,6 +75,7 @@ impl Spec for Delivery {
         // These two decide what a record's id means.
         unchanged("keep_aggregates", self.keep_aggregates, old.keep_aggregates)?;
         unchanged("split", &self.split, &old.split)?;
+        keeps_framing(&self.declared, &old.declared)?;
         let same = self.destination.as_ref().map(discriminant) == old.destination.as_ref().map(discriminant);
         require("destination", same, "its type can't be changed: create another delivery")
     }
@@ -73,6 +84,11 @@ impl Spec for Delivery {
 const ERROR_TYPE: &str = "only the prefix of error files can use !{firehose:error-output-type}";
 
 impl Delivery {
+    pub(crate) fn level(&self) -> Level {
+        let has_new_types = matches!(&self.destination, Some(Destination::Files(files)) if columns(&files.schema).is_ok_and(|given| given.has_decimal_or_map()));
+        if has_new_types || self.declared.is_some() { Level::DOCUMENTS } else { Level::RESOURCES }
+    }
+
     fn check_partitioning(&self, prefix: Option<&Prefix>) -> Result<(), SpecError> {
         sized("partition_query", &self.partition_query, limits::JQ_BYTES_MAX)?;
         let paired = prefix.is_some_and(Prefix::uses_query) != self.partition_query.is_empty();
@@ -123,7 +139,7 @@ impl Files {
         require("compression", parquet || self.compression() != Compression::Snappy, "Snappy applies only to Parquet")?;
         if !self.schema.is_empty() {
             require("schema", parquet, "applies only to Parquet")?;
-            Schema::parse(&self.schema)?;
+            columns(&self.schema)?;
         }
         require("omit_partition_columns", parquet || !self.omit_partition_columns, "applies only to Parquet")?;
         if let Some(renaming) = &self.key_renaming {

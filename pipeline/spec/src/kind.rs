@@ -3,8 +3,9 @@
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use braid_stream::StreamName;
+use braid_schema::Schema;
 use braid_stream::limits::TIME_MS_MAX;
+use braid_stream::{Level, StreamName};
 use prost::Message;
 use serde::{Serialize, Serializer};
 use url::{Position, Url};
@@ -123,6 +124,15 @@ impl Kind {
         }
     }
 
+    /// The feature level from which all nodes can read this spec.
+    pub fn level(&self, spec: &[u8]) -> Level {
+        match self.name {
+            Query::KIND => Query::decode(spec).unwrap_or_default().level(),
+            Trigger::KIND => Level::RESOURCES,
+            _ => Delivery::decode(spec).unwrap_or_default().level(),
+        }
+    }
+
     pub fn named(name: &str) -> Option<&'static Kind> {
         KINDS.iter().find(|kind| kind.name == name)
     }
@@ -156,6 +166,10 @@ pub(crate) fn unchanged<T: PartialEq>(field: &'static str, new: T, old: T) -> Re
 
 pub(crate) fn stream_name(field: &'static str, name: &str) -> Result<StreamName, SpecError> {
     StreamName::parse(name).map_err(|error| SpecError::new(field, error))
+}
+
+pub(crate) fn columns(text: &str) -> Result<Schema, SpecError> {
+    Schema::parse_optional(text).map_err(|reason| SpecError::new("schema", reason))
 }
 
 pub(crate) fn start(start_ms: &mut Option<u64>, now_ms: u64) -> Result<u64, SpecError> {

@@ -4,7 +4,10 @@
 //! so end a struct literal with `..Default::default()`.
 
 mod blocker;
+mod dashboard;
 mod delivery;
+mod destination;
+mod document;
 mod failure;
 mod iam;
 mod kind;
@@ -16,6 +19,8 @@ mod progress;
 mod query;
 pub mod schema;
 pub mod secret;
+#[doc(hidden)]
+pub mod trial;
 mod trigger;
 
 mod generated {
@@ -23,15 +28,18 @@ mod generated {
 }
 
 pub use blocker::Blocker;
+pub use dashboard::{Chart, ChartKind, Dashboard};
+pub use document::{DocumentActions, check_document};
 pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Compression, Counts, Decision, Delivery, Files, Format, Http, KeyRenaming, Loaded, OpenSearch, PendingBatch,
-    PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark, Resolutions, Rotation, Session,
-    Transform, Trigger, Window,
+    Compression, Counts, Decision, DeclaredSchema, Delivery, Files, Format, Http, JoinedStream, KeyRenaming, Loaded,
+    OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark,
+    ReferenceMark, Resolutions, Rotation, Session, Transform, Trigger, Window,
 };
 pub use iam::IamNames;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
 pub use location::Location;
 pub use prost::Message;
+pub use query::Joins;

@@ -58,5 +58,19 @@ pub const IDLE_MS_DEFAULT: u64 = 60_000;
 pub const EARLY_MS_MAX: u64 = 300_000;
 /// The shards that a query reads or holds records of. Their positions must fit into one commit.
 pub const QUERY_SHARDS_MAX: usize = 128;
+/// The same with a second stream or a reference table, which take room in that commit.
+pub const JOIN_SHARDS_MAX: usize = 64;
 /// The results that a query writes in one step: those of one large window, or of several small ones.
 pub const RESULT_ROWS_MAX: usize = 500_000;
+
+/// The source records of a delivery's batch, if they are compressed. The worker holds them unpacked.
+pub const PACKED_BATCH_BYTES_MAX: u64 = 2 << 20;
+/// The reference tables of a query. It asks for each before a step.
+pub const REFERENCES_MAX: usize = 8;
+
+/// The charts of a dashboard. Each runs once a second.
+pub const CHARTS_MAX: usize = 24;
+pub const CHART_SQL_BYTES_MAX: usize = 16 << 10;
+pub const TITLE_BYTES_MAX: usize = 200;
+/// The longest retention.
+pub const DASHBOARD_RANGE_S_MAX: u64 = 365 * 86_400;

@@ -1,4 +1,4 @@
-//! A resource's spec and state are compare-and-set registers. In the end, its error stream and its consumer group exist if
+//! A resource's spec and state, and a schema, are compare-and-set registers. In the end, its error stream and its consumer group exist if
 //! and only if it does.
 
 use std::collections::{BTreeMap, BTreeSet};

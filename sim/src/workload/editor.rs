@@ -1,4 +1,4 @@
-//! Operators who create, update and delete the same trigger at once, and store its workers' state.
+//! Operators who create, update and delete the same trigger at once, and store its workers' state. Or the same schema.
 //!
 //! Each value that an editor writes is unique, so the checker sees a lost or repeated write.
 
@@ -20,15 +20,18 @@ pub async fn work(mut actor: Actor, spec: EditorSpec) {
     }
     while !actor.is_over() {
         // Faults and other editors make steps fail. Only what was acknowledged is noted.
-        let _ = step(&mut actor).await;
+        let _ = step(&mut actor, spec.edits_schema).await;
         actor.rest_us(spec.interval_ms * 1_000).await;
     }
 }
 
-async fn step(actor: &mut Actor) -> Result<(), Error> {
+async fn step(actor: &mut Actor, edits_schema: bool) -> Result<(), Error> {
     let node = actor.node();
     let endpoints = vec![actor.scene.endpoints[node].clone()];
     let client = Client::connect(endpoints, producer::options(actor.spec.deadline_ms)).await?;
+    if edits_schema {
+        return edit_schema(actor, &client).await;
+    }
     let triggers = client.resources(Trigger::KIND);
     let value = format!("value-{}", actor.dice.u64());
     let began_ns = actor.scene.recorder.now_ns();
@@ -46,6 +49,24 @@ async fn step(actor: &mut Actor) -> Result<(), Error> {
     if let Some(written) = write(&triggers, &resource, value, actor.dice.between(0, 19)).await? {
         note(actor, written);
     }
+    Ok(())
+}
+
+async fn edit_schema(actor: &mut Actor, client: &Client) -> Result<(), Error> {
+    let (schemas, column, deletes) = (client.schemas(), actor.dice.u64(), actor.dice.percent(5));
+    let (recorder, value) = (&actor.scene.recorder, format!(r#"{{"columns":"c{column} int"}}"#));
+    let began_ns = recorder.now_ns();
+    let note = |uid, part, version, value| {
+        recorder.note(Note::Resource { began_ns, value: ResourceValue { uid, part, version, value } })
+    };
+    let Some(old) = schemas.get(NAME).await? else { return schemas.put(NAME, 0, value.into()).await };
+    // With the revision, because a retried creation may repeat a body after a deletion.
+    note(NAME.into(), "schema", old.revision, format!("{} {}", old.revision, String::from_utf8_lossy(&old.body)));
+    if deletes {
+        return schemas.delete(NAME, old.revision).await;
+    }
+    schemas.put(NAME, old.revision, value.clone().into()).await?;
+    note(old.revision.to_string(), "successor", 1, value);
     Ok(())
 }
 

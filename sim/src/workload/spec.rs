@@ -280,6 +280,9 @@ pub struct AdminSpec {
 /// Changes a resource while others do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct EditorSpec {
+    /// It changes a stream's schema instead.
+    #[serde(default)]
+    pub edits_schema: bool,
     pub client: ClientSpec,
     pub interval_ms: u64,
 }
@@ -484,10 +487,12 @@ impl WorkloadSpec {
     /// With dice of their own, so that the seed's other clients stay as they were.
     fn draw_editors(&mut self, seed: u64) {
         let mut dice = Dice::of(seed.rotate_left(32));
-        if dice.percent(12) {
+        let edits_schema = !dice.percent(12);
+        if !edits_schema || dice.percent(8) {
             let (interval_ms, id) = (dice.between(50, 1_000), self.next_id());
-            self.editors =
-                (0..3).map(|nth| EditorSpec { client: draw_client(&mut dice, id + nth), interval_ms }).collect();
+            self.editors = (0..3)
+                .map(|nth| EditorSpec { client: draw_client(&mut dice, id + nth), interval_ms, edits_schema })
+                .collect();
         }
     }
 

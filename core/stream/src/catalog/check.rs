@@ -10,6 +10,7 @@ use std::fmt;
 use super::Catalog;
 use super::attributes::Attributes;
 use super::change::{Change, Step};
+use super::documents::DocumentKey;
 use super::moving::Standing;
 use super::resources::ResourceKey;
 use super::stream::{Stream, StreamShard, StreamStatus};
@@ -128,6 +129,8 @@ pub enum Violation {
     WrongAccess,
     /// A stream that this resource uses is deleted.
     ResourceWithoutStream(ResourceKey),
+    /// Its versions are out of order, or its stream is gone.
+    WrongDocument(DocumentKey),
     /// A moving shard is not open in its source, or its target does not exist.
     WrongShardMoves {
         stream: StreamId,
@@ -178,6 +181,7 @@ impl Catalog {
         self.check_quotas(&mut found);
         self.check_stream_keys(&mut found);
         self.check_resources(&mut found);
+        self.check_documents(&mut found);
         found
     }
 
@@ -451,6 +455,7 @@ impl fmt::Display for Violation {
             }
             Violation::ResourceWithoutStream(key) => write!(f, "{key} uses a stream that is deleted"),
             Violation::WrongShardMoves { stream } => write!(f, "stream {stream} has moves that don't fit its shards"),
+            Violation::WrongDocument(key) => write!(f, "{key} lacks its stream, or its versions are out of order"),
             Violation::WrongHomes => f.write_str("the homes and migrations of keyed state don't fit together"),
             Violation::WrongAccess => write!(f, "an access key belongs to nobody, or there are too many users"),
             Violation::OverQuota { namespace } => write!(f, "the account {namespace:?} has more than its quota"),

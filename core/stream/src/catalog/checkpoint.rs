@@ -62,7 +62,8 @@ const SHARD_MOVES: u8 = 14;
 const TOPOLOGY: u8 = 15;
 const HOMES: u8 = 16;
 const STORAGE: u8 = 17;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=STORAGE;
+const DOCUMENTS: u8 = 18;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=DOCUMENTS;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -88,6 +89,7 @@ impl Catalog {
         sections::write(&mut out, TOPOLOGY, &self.topology);
         sections::write(&mut out, HOMES, &self.homes);
         sections::write(&mut out, STORAGE, &self.storage);
+        sections::write(&mut out, DOCUMENTS, &self.documents);
         Bytes::from(out)
     }
 
@@ -125,6 +127,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         topology: found.read(TOPOLOGY)?,
         homes: found.read(HOMES)?,
         storage: found.read(STORAGE)?,
+        documents: found.read(DOCUMENTS)?,
     })
 }
 
@@ -168,6 +171,7 @@ impl Flat {
         assert!(shard_moves.is_empty() && topology == Topology::default(), "shards and groups stay before level 10");
         assert!(homes == Homes::default(), "slots stay before level 11");
         assert!(it.storage == Storage::default(), "records stay local before level 12");
+        assert!(it.documents.is_empty(), "there are no documents before level 13");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -235,6 +239,7 @@ impl Flat {
             topology: Topology::default(),
             homes: Homes::default(),
             storage: Storage::default(),
+            documents: BTreeMap::new(),
         }
     }
 }

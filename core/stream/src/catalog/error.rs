@@ -9,6 +9,7 @@ use std::fmt;
 use super::TopologyError;
 use super::access::AccessError;
 use super::attributes::AttributeError;
+use super::documents::DocumentError;
 use super::moving::Standing;
 use super::resources::ResourceError;
 use super::stream::StreamStatus;
@@ -44,6 +45,8 @@ pub enum CatalogError {
     Access(AccessError),
     #[error(transparent)]
     Resource(#[from] ResourceError),
+    #[error(transparent)]
+    Document(#[from] DocumentError),
     #[error(transparent)]
     Topology(#[from] TopologyError),
 }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use command::{ChangeResource, CreateResource, ResourceChange, UpdateResource};
+pub(super) use envelope::as_vec;
 pub use envelope::{Definition, EncryptedSecret, Owner, RequestDigest, Resource, ResourceKey, ResourceUid, UsedStream};
 pub use error::ResourceError;
 
@@ -41,10 +42,9 @@ impl Catalog {
         (RESOURCES_MAX * (nodes / 3)).clamp(RESOURCES_MAX, RESOURCES_CEILING)
     }
 
-    /// The stream whose failed records `stream` holds, if that is a managed error stream.
-    pub fn source_of_errors(&self, stream: &StreamName) -> Option<&StreamName> {
-        let mut all = self.resources().values();
-        Some(&all.find(|resource| resource.errors.is_managed && resource.errors.name == *stream)?.source.name)
+    /// The resource whose failed records `stream` holds, if that is a managed error stream.
+    pub fn owner_of_errors(&self, stream: &StreamName) -> Option<(&ResourceKey, &Resource)> {
+        self.resources().iter().find(|(_, resource)| resource.errors.is_managed && resource.errors.name == *stream)
     }
 
     pub(super) fn change_resource(&mut self, command: &ChangeResource) -> Result<CatalogReply, CatalogError> {

@@ -79,6 +79,7 @@ impl Catalog {
             shard_moves: self.shard_moves,
             topology: self.topology.restored(),
             homes: self.homes,
+            documents: self.documents,
             // The new nodes have yet to show that they share an object store.
             storage: Storage { is_tiered: false, ..self.storage },
         })

@@ -15,6 +15,7 @@ use braid_probe::{Bug, planted};
 use serde::{Deserialize, Serialize};
 
 use super::attributes::Attributes;
+use super::documents::{DocumentKey, DocumentKind};
 use super::stream::{Stream, StreamStatus};
 use super::{Catalog, CatalogError, CatalogReply, Change, StreamError};
 use crate::catalog_command::{CreateStream, CreateTaggedStream, PatchStream, SetSettings, UpdateStream};
@@ -178,6 +179,7 @@ impl Catalog {
             // The children may already have records.
             last_s = last_s.max(steps.iter().flat_map(|step| step.children.values()).map(|it| it.created_s).max());
         }
+        self.documents.remove(&DocumentKey { kind: DocumentKind::Schema, name: name.clone() });
         if let Some(second) = last_s
             && self.level() >= Level::SECTIONS
             && !planted(Bug::NamesakeNumbers)

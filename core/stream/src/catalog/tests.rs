@@ -1,5 +1,6 @@
 //! Random commands keep every rule, and a corrupted state breaks each rule.
 
+mod documents;
 mod packing;
 mod reconcile;
 mod resources;
@@ -1068,6 +1069,7 @@ fn kind(violation: &Violation) -> usize {
         Violation::ResourceWithoutStream(_) => 26,
         Violation::WrongShardMoves { .. } => 27,
         Violation::WrongHomes => 28,
+        Violation::WrongDocument(_) => 29,
     }
 }
 
@@ -1080,9 +1082,10 @@ fn every_rule_can_be_seen_broken() {
     fn shard(catalog: &mut Catalog, index: u32) -> &mut StreamShard {
         stream(catalog).shards.get_mut(&index).unwrap()
     }
-    let corruptions: [fn(&mut Catalog); 37] = [
+    let corruptions: [fn(&mut Catalog); 38] = [
         |c| c.homes.assign(&crate::slot::SlotSet::all(), GroupId(99)),
         |c| drop(c.shard_moves.insert(StreamId(1), ShardMoves { revision: 1, hops: Hops::new() })),
+        |c| c.documents = documents::with_schema().documents.into_keys().map(|key| (key, Vec::new())).collect(),
         |c| c.resources = resources::with_resource().resources,
         |c| c.members.cluster = None,
         |c| {
@@ -1170,7 +1173,7 @@ fn every_rule_can_be_seen_broken() {
         assert!(!found[0].to_string().is_empty());
         seen.insert(kind(&found[0]));
     }
-    assert_eq!(seen, (0..=28).collect());
+    assert_eq!(seen, (0..=29).collect());
 }
 
 #[test]

@@ -3,8 +3,8 @@
 //! Invariant: nobody reads a stream through a resource that they may not read themselves, neither at its destination nor in
 //! its error stream. And nobody writes through one to a stream, bucket or directory that their policy keeps them from.
 
-use braid_pipeline::{Checked, IamNames, Kind, Location};
-use braid_stream::catalog::{Catalog, Resource, ResourceKey};
+use braid_pipeline::{Checked, IamNames, Joins, Kind, Location};
+use braid_stream::catalog::{Catalog, DocumentKind, Resource, ResourceKey};
 use braid_stream::name::{ConsumerName, StreamName};
 
 use super::managing_resource;
@@ -17,6 +17,7 @@ const RUN: &str = "braid:RunResources";
 const GET_RECORDS: &str = "kinesis:GetRecords";
 const SUBSCRIBE: &str = "kinesis:SubscribeToShard";
 const READ: [&str; 2] = [GET_RECORDS, "kinesis:GetShardIterator"];
+const GET_REFERENCE: &str = "braid:GetReference";
 const WRITE: &str = "kinesis:PutRecords";
 
 /// What workers may do to sources and error streams, besides [`READ`].
@@ -35,6 +36,7 @@ struct Reach<'a> {
     replays: bool,
     function: Option<&'a String>,
     locations: Vec<Location>,
+    joins: Joins,
 }
 
 impl Reach<'_> {
@@ -52,6 +54,13 @@ impl Reach<'_> {
             needed.extend(actions.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
         }
         needed.extend(self.output.map(|stream| Permission::new(WRITE, Target::Stream(stream.clone()))));
+        if let Some(stream) = &self.joins.stream {
+            needed.extend(READ.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
+        }
+        for name in &self.joins.references {
+            let table = ResourceKey::new(DocumentKind::Reference.name(), name.clone());
+            needed.push(Permission::new(GET_REFERENCE, Target::Resource(table)));
+        }
         if let Some(name) = self.function {
             let function =
                 Target::Function { namespace: key.name.namespace().unwrap_or_default().into(), name: name.clone() };
@@ -81,6 +90,7 @@ impl Service {
             replays: uses.replays,
             function: uses.function.as_ref(),
             locations: locations(key, spec).map_err(|why| Error::invalid("spec", why))?,
+            joins: Joins::new(&key.kind, spec),
         };
         let mut needed = reach.permissions(key);
         needed.extend((is_new && uses.owns_source).then(|| reach.on_source(key, "kinesis:CreateStream")));
@@ -102,6 +112,7 @@ impl Service {
             replays: definition.replays,
             function: definition.function.as_ref(),
             locations: locations(key, &definition.spec)?,
+            joins: joins(key, resource),
         };
         self.check_all(&owner, &reach.permissions(key))
     }
@@ -120,7 +131,17 @@ impl Service {
         target: &Target,
         denied: &Denied,
     ) -> bool {
-        let is_needed = match target {
+        let is_joined = |has: &dyn Fn(Joins) -> bool| {
+            self.in_catalog(|catalog| catalog.resources().iter().any(|(key, resource)| has(joins(key, resource))))
+        };
+        // `is_worker` asks about the cluster, and comes back here.
+        if matches!(target, Target::Cluster) || denied.is_explicit() || !self.is_worker(principal) {
+            return false;
+        }
+        match target {
+            Target::Resource(key) if action.id == GET_REFERENCE => {
+                is_joined(&|joins| joins.references.contains(&key.name))
+            }
             Target::Resource(key) => iam(&key.kind).is_some_and(|names| names.describe == action.id),
             Target::Stream(stream) => {
                 let reads = READ.contains(&action.id) || FOLLOW.contains(&action.id);
@@ -131,17 +152,17 @@ impl Service {
                             && resource.output.as_ref().is_some_and(|used| used.name == *stream))
                 };
                 self.in_catalog(|catalog| catalog.resources().values().any(needs))
+                    || reads && is_joined(&|joins| joins.stream.as_ref() == Some(stream))
             }
             _ => false,
-        };
-        is_needed && !denied.is_explicit() && self.is_worker(principal)
+        }
     }
 
     pub(in crate::service) fn is_worker(&self, principal: &Principal) -> bool {
         self.authorize_action(principal, RUN, Target::Cluster).is_ok()
     }
 
-    /// A managed error stream holds records of its source. To read it takes the right to read those, too.
+    /// A managed error stream holds records of its source, and of a joined stream. To read it takes the right to read those, too.
     pub(in crate::service) fn check_error_stream(
         &self,
         principal: &Principal,
@@ -151,8 +172,13 @@ impl Service {
         let Some(stream) = target.stream().filter(|_| [GET_RECORDS, SUBSCRIBE].contains(&action.id)) else {
             return Ok(());
         };
-        let source = self.in_catalog(|catalog| catalog.source_of_errors(stream).cloned());
-        source.map_or(Ok(()), |source| self.authorize_action(principal, GET_RECORDS, Target::Stream(source)))
+        let sources = self.in_catalog(|catalog| {
+            catalog
+                .owner_of_errors(stream)
+                .map(|(key, resource)| [Some(resource.source.name.clone()), joins(key, resource).stream])
+        });
+        let mut sources = sources.into_iter().flatten().flatten();
+        sources.try_for_each(|source| self.authorize_action(principal, GET_RECORDS, Target::Stream(source)))
     }
 
     /// Only workers move a resource's consumer group: anybody else would make it skip or repeat records.
@@ -218,6 +244,10 @@ impl Service {
     pub(in crate::service) fn in_catalog<R: Default>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
         self.router.catalog().map(|catalog| catalog.state(read)).unwrap_or_default()
     }
+}
+
+pub(super) fn joins(key: &ResourceKey, resource: &Resource) -> Joins {
+    Joins::new(&key.kind, &resource.definition.spec)
 }
 
 fn iam(kind: &str) -> Option<&'static IamNames> {

@@ -172,7 +172,7 @@ impl Service {
             let start = if resource.start_ms == 0 { Start::Horizon } else { Start::At(resource.start_ms) };
             self.change(group, &name, Change::Create { at_ms: self.clock.now_ms(), start }).await?;
         }
-        if let key @ Some(_) = self.in_catalog(|catalog| missing_encryption(catalog, resource)) {
+        if let key @ Some(_) = self.in_catalog(|catalog| missing_encryption(catalog, key, resource)) {
             self.change_attributes(call, &resource.errors.name, AttributeChange::Encryption { key }).await?;
         }
         Ok(())
@@ -225,10 +225,11 @@ fn managed_groups(group: &GroupHandle) -> Vec<(GroupName, ResourceUid)> {
     })
 }
 
-/// The key id of the source, if that is encrypted and its managed error stream is not.
-pub(super) fn missing_encryption(catalog: &Catalog, resource: &Resource) -> Option<String> {
+/// The key id of the source or the joined stream, if that is encrypted and its managed error stream is not.
+pub(super) fn missing_encryption(catalog: &Catalog, key: &ResourceKey, resource: &Resource) -> Option<String> {
     let Resource { source, errors, .. } = resource;
     let is_plain = catalog.stream_by_id(errors.id).is_some() && catalog.current_key(errors.id).is_none();
-    catalog.current_key(source.id).filter(|_| errors.is_managed && is_plain)?;
-    catalog.attributes(source.id).encryption_key
+    let joined = super::authorization::joins(key, resource).stream.and_then(|name| catalog.names().get(&name).copied());
+    let encrypted = [source.id].into_iter().chain(joined).find(|stream| catalog.current_key(*stream).is_some());
+    catalog.attributes(encrypted.filter(|_| errors.is_managed && is_plain)?).encryption_key
 }

@@ -153,7 +153,7 @@ impl Service {
 
     fn assignment(&self, key: ResourceKey, resource: Resource) -> Assignment {
         let runnable = self.check_owner(&key, &resource).and_then(|()| {
-            if self.in_catalog(|catalog| missing_encryption(catalog, &resource)).is_some() {
+            if self.in_catalog(|catalog| missing_encryption(catalog, &key, &resource)).is_some() {
                 return Err("its source is encrypted, and its error stream is not yet".into());
             }
             self.decrypt_secrets(&resource)

@@ -170,6 +170,26 @@ fn a_stored_query_and_its_checkpoint_keep_their_bytes() {
 }
 
 #[test]
+fn schemas_joins_replays_and_dashboards_keep_their_bytes() {
+    let declared = Some(DeclaredSchema { version: 1, declaration: "d".into() });
+    let delivery = Delivery { declared: declared.clone(), ..Delivery::default() };
+    assert_eq!(delivery.encode_to_vec(), b"\x9a\x03\x05\x08\x01\x12\x01d");
+    let joined =
+        JoinedStream { stream: "j".into(), time_field: "t".into(), declared: declared.clone(), schema: "s".into() };
+    let query =
+        Query { declared, joined: Some(joined), references: vec!["r".into()], replay_until_ms: 2, ..Query::default() };
+    let golden = b"\x52\x05\x08\x01\x12\x01d\x5a\x10\n\x01j\x12\x01t\x1a\x05\x08\x01\x12\x01d\"\x01s\x62\x01r\x68\x02";
+    assert_eq!(query.encode_to_vec(), golden);
+
+    let references = vec![ReferenceMark { name: "r".into(), version: 1, revision: 2 }];
+    let progress = QueryProgress { replayed: Some(Counts::default()), references, ..QueryProgress::default() };
+    assert_eq!(progress.encode_to_vec(), b"\x72\x00\x7a\x07\n\x01r\x10\x01\x18\x02");
+
+    let golden = r#"{"braid_dashboard":1,"range_s":60,"charts":[{"title":"t","kind":"line","sql":"FROM s"}]}"#;
+    assert_eq!(serde_json::to_string(&Dashboard::parse(golden.as_bytes()).unwrap()).unwrap(), golden);
+}
+
+#[test]
 fn lookbacks_sessions_zones_and_ends_keep_their_bytes_and_need_their_level() {
     let session = Some(braid_pipeline::Session { gap_ms: 1, key_field: "k".into() });
     let window = Window { time_zone: "z".into(), lookback: true, session, ..Window::default() };

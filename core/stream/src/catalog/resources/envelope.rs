@@ -171,7 +171,7 @@ impl fmt::Display for ResourceUid {
 }
 
 /// Stores `Bytes`, which every heartbeat clones, like a `Vec<u8>`.
-pub(super) mod as_vec {
+pub(in crate::catalog) mod as_vec {
     use bytes::Bytes;
     use serde::{Deserialize, Deserializer, Serializer};
 

@@ -1,0 +1,65 @@
+//! Stores and reads streams' schemas, reference tables and dashboards.
+//!
+//! Invariant: a read includes every change that was acknowledged before it.
+
+use braid_pipeline::check_document;
+use braid_stream::catalog::{ChangeDocument, DocumentError, DocumentKey, DocumentKind, DocumentVersion};
+use braid_stream::{CatalogCommand, Level, StreamName};
+
+use super::Service;
+use crate::call::{Call, Error};
+
+impl Service {
+    /// Without a body, deletes it.
+    pub async fn change_document(
+        &self,
+        call: &Call,
+        key: DocumentKey,
+        if_revision: u64,
+        body: Option<Vec<u8>>,
+    ) -> Result<(), Error> {
+        self.in_force(Level::DOCUMENTS).await?;
+        let change = ChangeDocument { at_ms: self.agreed_ms()?, key, if_revision, body };
+        change.check_size()?;
+        if let Some(body) = &change.body {
+            check_document(change.key.kind, body).map_err(|reason| Error::invalid("body", reason))?;
+        }
+        self.at_catalog(call, CatalogCommand::ChangeDocument(change)).await
+    }
+
+    /// Its kept versions, the newest last. Only the wanted one has its body, unless the caller knows that.
+    pub async fn document(
+        &self,
+        call: &Call,
+        key: DocumentKey,
+        version: Option<u64>,
+        known_revision: u64,
+    ) -> Result<Vec<DocumentVersion>, Error> {
+        let found = self.current_catalog(call).await?.state(|catalog| catalog.documents().get(&key).cloned());
+        let mut versions = found.ok_or(DocumentError::NotFound(key))?;
+        let wanted = version.or(versions.last().map(|newest| newest.version));
+        for kept in &mut versions {
+            if Some(kept.version) == wanted && kept.revision != known_revision {
+                self.hold(&call.unread, kept.body.len() as u64)?;
+            } else {
+                kept.body.clear();
+            }
+        }
+        Ok(versions)
+    }
+
+    /// Those that `action` lets the caller list.
+    pub async fn document_names(
+        &self,
+        call: &Call,
+        kind: DocumentKind,
+        action: &str,
+    ) -> Result<Vec<StreamName>, Error> {
+        let namespace = self.visible_namespace(call, action);
+        let is_listed = |key: &&DocumentKey| {
+            key.kind == kind && namespace.as_ref().is_none_or(|only| key.name.namespace().unwrap_or_default() == only)
+        };
+        let catalog = self.current_catalog(call).await?;
+        Ok(catalog.state(|state| state.documents().keys().filter(is_listed).map(|key| key.name.clone()).collect()))
+    }
+}

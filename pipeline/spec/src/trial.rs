@@ -1,0 +1,39 @@
+//! What `braid` and the console exchange with the `braid-worker` of their own version, to try a spec on sample records.
+
+use serde::{Deserialize, Serialize};
+
+/// The most rows and failures of an outcome.
+pub const SHOWN_MAX: usize = 20;
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Trial {
+    pub spec: Vec<u8>,
+    /// For the source, and then for a joined stream.
+    pub samples: Vec<Vec<Sample>>,
+    /// The bodies of the spec's reference tables, in its order.
+    pub references: Vec<Vec<u8>>,
+    /// If not, SQL is only checked.
+    pub wants_rows: bool,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Sample {
+    pub sequence_number: String,
+    pub arrival_ms: u64,
+    pub key: String,
+    pub data: Vec<u8>,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Outcome {
+    /// What the SQL reads.
+    pub fields: Vec<String>,
+    /// The fields that it needs as timestamps, and the spec that says so.
+    pub times: Vec<String>,
+    pub spec: Vec<u8>,
+    /// The result's columns, if declared schemas decide them.
+    pub columns: Option<String>,
+    pub warnings: Vec<String>,
+    pub rows: Vec<String>,
+    pub failures: Vec<String>,
+}
