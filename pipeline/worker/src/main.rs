@@ -22,6 +22,7 @@ mod supervisor;
 #[cfg(test)]
 mod testing;
 mod transforms;
+mod trial;
 
 use std::io;
 use std::path::PathBuf;
@@ -71,11 +72,8 @@ struct Arguments {
 enum Command {
     /// Compile the jq program on standard input
     CheckJq,
-    /// Check the SQL of the query whose encoded spec is on standard input
-    #[command(hide = true)]
-    CheckQuery,
-    #[command(hide = true)]
-    PreviewQuery,
+    #[command(flatten)]
+    Trial(trial::Command),
     #[command(hide = true)]
     RunJq {
         #[arg(long)]
@@ -97,8 +95,7 @@ fn main() -> ExitCode {
             }
             Ok(()) => Ok(()),
         },
-        Some(Command::CheckQuery) => runner::query::check().map_err(io::Error::other),
-        Some(Command::PreviewQuery) => runner::query::preview().map_err(io::Error::other),
+        Some(Command::Trial(command)) => trial::run(command).map_err(io::Error::other),
         Some(Command::RunJq { library, raw_strings }) => jq::child::serve(&library, raw_strings),
         None => run(arguments).map_err(io::Error::other),
     };

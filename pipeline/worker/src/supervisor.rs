@@ -7,12 +7,15 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_client::{Assignment, Client, ErrorKind, WorkerReport};
+use braid_client::{Assignment, Client, ErrorKind, Resource, WorkerReport};
+use braid_pipeline::{Query, Spec};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::config::ConfigSource;
 use crate::context::Worker;
+use crate::runner::query::balance::{self, Yielded};
 use crate::runner::{Buffers, RunnerHandle};
 use crate::stall::{Stall, printable};
 
@@ -28,18 +31,30 @@ pub struct Supervisor {
     client: Option<Client>,
     /// By uid.
     runners: BTreeMap<String, RunnerHandle>,
+    queries: watch::Sender<Vec<Resource>>,
+    yielded: watch::Sender<Yielded>,
 }
 
 impl Supervisor {
     pub fn new(name: String, source: ConfigSource, worker: Worker) -> Supervisor {
         let buffers = Arc::new(Buffers::new(worker.config.memory_bytes));
-        Supervisor { name, source, worker: Arc::new(worker), buffers, client: None, runners: BTreeMap::new() }
+        Supervisor {
+            name,
+            source,
+            worker: Arc::new(worker),
+            buffers,
+            client: None,
+            runners: BTreeMap::new(),
+            queries: Default::default(),
+            yielded: Default::default(),
+        }
     }
 
     /// Fails only if the environment names no usable cluster.
     pub async fn run(&mut self) -> Result<Infallible, Stall> {
         let client = connect().await?;
         self.client = Some(client.clone());
+        tokio::spawn(balance::run(client.clone(), self.name.clone(), self.queries.subscribe(), self.yielded.clone()));
         info!("worker {} is connected", self.name);
         let (mut config_problem, mut cluster_problem, mut heard) = (None, None, Instant::now());
         loop {
@@ -86,6 +101,9 @@ impl Supervisor {
 
     fn reconcile(&mut self, client: &Client, mut assignments: Vec<Assignment>) {
         assignments.retain(|Assignment { resource, .. }| !resource.paused && resource.denied.is_none());
+        let resources = assignments.iter().map(|assignment| &assignment.resource);
+        self.queries.send_replace(resources.filter(|resource| resource.kind == Query::KIND).cloned().collect());
+        assignments.retain(|Assignment { resource, .. }| !self.yielded.borrow().contains(&resource.uid));
         let wanted: BTreeMap<&String, u64> =
             assignments.iter().map(|Assignment { resource, .. }| (&resource.uid, resource.version)).collect();
         self.runners.retain(|uid, runner| {

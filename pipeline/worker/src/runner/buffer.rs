@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep_until};
 use super::memory::{READ_BYTES, Reservation, Share};
 use super::pipeline::Input;
 use crate::stall::Stall;
-use crate::transforms::split;
 
 /// The structs that hold a record on its way, beside its key and data.
 const RECORD_OVERHEAD_BYTES: u64 = 300;
@@ -127,8 +126,8 @@ impl<'a> Buffer<'a> {
 
     /// An estimate of the memory that a record needs.
     pub fn cost(&self, record: &Record) -> u64 {
-        let rows = self.input.split.as_ref().map_or(1, |delimiter| split::parts(&record.data, delimiter).len() as u64);
-        record.data.len() as u64 + rows * (RECORD_OVERHEAD_BYTES + record.partition_key.len() as u64)
+        let (rows, copied) = self.input.split.as_ref().map_or((1, 0), |splitter| splitter.measure(&record.data));
+        record.data.len() as u64 + copied + rows * (RECORD_OVERHEAD_BYTES + record.partition_key.len() as u64)
     }
 
     /// When the buffered records must be written. `None` if there are none.

@@ -10,6 +10,8 @@ use crate::sinks::postgres::PostgresSink;
 use crate::sinks::{self, Sink};
 use crate::stall::Stall;
 use crate::transforms::Transforms;
+use crate::transforms::decode::typed_files;
+use crate::transforms::split::Splitter;
 
 /// The names of the outputs. They are stored with their receipts.
 pub const DATA: &str = "data";
@@ -41,7 +43,7 @@ pub struct Input {
     pub replay_until_ms: u64,
     pub replay_by_position_until_ms: u64,
     pub deaggregate: bool,
-    pub split: Option<Vec<u8>>,
+    pub split: Option<Splitter>,
     pub interval: Duration,
     pub batch_bytes: u64,
     pub batch_records: usize,
@@ -59,7 +61,9 @@ impl Pipeline {
     fn delivery(context: &Context, spec: &Delivery) -> Result<Pipeline, Stall> {
         let mut postgres = None;
         let (data, step) = match spec.destination.as_ref().expect("the spec is checked") {
-            Destination::Files(files) => (sinks::files::open(context, files, DATA)?, "delivery-failed"),
+            Destination::Files(files) => {
+                (sinks::files::open(context, &typed_files(spec, files)?, DATA)?, "delivery-failed")
+            }
             Destination::Postgres(table) => {
                 let sink = postgres.insert(sinks::postgres::open(context, table)?).clone();
                 (sink as Arc<dyn Sink>, "postgres-failed")
@@ -78,7 +82,7 @@ impl Pipeline {
                 replay_until_ms: spec.replay_until_ms,
                 replay_by_position_until_ms: spec.replay_by_position_until_ms,
                 deaggregate: !spec.keep_aggregates,
-                split: spec.split.clone(),
+                split: Splitter::new(spec)?,
                 interval: Duration::from_millis(spec.interval_ms()),
                 batch_bytes: spec.batch_bytes(),
                 batch_records: usize::MAX,

@@ -16,7 +16,6 @@ use super::pipeline::Pipeline;
 use crate::batch::{BatchId, Rejection, Row, RowId};
 use crate::stall::{Stall, printable};
 use crate::transforms::fanout::{self, Fanout, Origin};
-use crate::transforms::split;
 
 pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
     let rows = records.into_iter().map(|record| Row {
@@ -34,8 +33,8 @@ pub fn from_source(pipeline: &Pipeline, records: Vec<Record>, cut: &mut Cut) {
     if pipeline.backup.is_some() {
         cut.backup = cut.rows.clone();
     }
-    if let Some(delimiter) = &pipeline.input.split {
-        cut.rows = split::apply(&cut.rows, delimiter);
+    if let Some(splitter) = &pipeline.input.split {
+        cut.rows = splitter.apply(&cut.rows);
     }
 }
 

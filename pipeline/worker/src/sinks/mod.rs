@@ -11,7 +11,6 @@
 mod claim;
 #[cfg(test)]
 pub mod conformance;
-mod decimal;
 pub mod files;
 pub mod http;
 pub mod opensearch;

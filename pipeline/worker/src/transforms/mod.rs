@@ -1,5 +1,6 @@
-//! What a delivery does to its rows before it writes them: jq, a function, and the query for partition values.
+//! What a delivery does to its rows before it writes them: the schema, jq, a function, and the query for partition values.
 
+pub mod decode;
 pub mod fanout;
 mod function;
 pub mod jq;
@@ -8,13 +9,15 @@ pub mod split;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use braid_pipeline::{Delivery, Destination, Format};
+use braid_schema::Decoder;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::batch::{Rejection, Row, RowId};
-use crate::context::Context;
+use crate::context::{Context, Worker};
 use crate::stall::Stall;
 use fanout::{Alignment, Ambiguous, Digest, Fanout, Selected};
 use function::FunctionTransform;
@@ -28,6 +31,7 @@ const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay 
 
 #[derive(Default)]
 pub struct Transforms {
+    decoder: Option<(Arc<Decoder>, Arc<Worker>)>,
     jq: Option<Jq>,
     jq_digest: Digest,
     function: Option<FunctionTransform>,
@@ -52,6 +56,7 @@ impl Transforms {
             |program: &str, raw_strings| (!program.is_empty()).then(|| Jq::new(program, raw_strings, config.cores()));
         let writes_text = matches!(&spec.destination, Some(Destination::Files(files)) if matches!(files.format(), Format::Raw | Format::Lines));
         Ok(Transforms {
+            decoder: decode::decoder(spec)?.map(|decoder| (decoder.into(), context.worker.clone())),
             jq: jq(&spec.jq, writes_text),
             jq_digest: fanout::digest(spec.jq.as_bytes()),
             function: spec
@@ -76,6 +81,10 @@ impl Transforms {
 
     pub async fn apply(&self, rows: Vec<Row>) -> Result<Transformed, Stall> {
         let mut result = Transformed { rows, ..Transformed::default() };
+        if let Some((decoder, worker)) = &self.decoder {
+            let (rows, decoder) = (result.next_step(self.output_bytes_max), decoder.clone());
+            result = worker.compute(move || result.keep_decoded(&decoder, rows)).await;
+        }
         if self.jq.is_some() || result.rows.iter().any(|row| row.origin.is_some()) {
             let rows = result.next_step(self.output_bytes_max);
             let records: Vec<&[Row]> = rows.chunk_by(are_siblings).collect();
@@ -108,6 +117,17 @@ impl Transformed {
         if self.take_room(&row, size_of::<Row>() + row.data.len() + values) {
             self.rows.push(row);
         }
+    }
+
+    fn keep_decoded(mut self, decoder: &Decoder, rows: Vec<Row>) -> Transformed {
+        for row in rows {
+            match decode::part(decoder, &row.data) {
+                Ok(Some(data)) => self.keep(Row { data, ..row }),
+                Ok(None) => self.filtered += 1,
+                Err(reason) => self.rejected.push(row.reject(STEP, "Schema.Mismatch", reason)),
+            }
+        }
+        self
     }
 
     fn keep_partitioned(&mut self, row: &Row, outputs: Outputs) {

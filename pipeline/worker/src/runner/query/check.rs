@@ -1,46 +1,136 @@
-//! The subcommands with which `braid query create` and `update` try a query on their own machine.
+//! Tries a query on the machine where it is created or updated.
 
-use std::io::{self, Read};
+use braid_client::SequenceNumber;
+use braid_duckdb::Analytics;
+use braid_pipeline::trial::{Outcome, SHOWN_MAX, Sample, Trial};
+use braid_pipeline::{Message, Query, QueryProgress, QueryShard, ReferenceMark, Spec};
+use braid_schema::{Proposal, Scalar, Schema, Type, quote};
 
-use braid_pipeline::schema::Schema;
-use braid_pipeline::{Query, Spec};
-use serde::Deserialize;
-
-use super::engine::Engine;
-use super::record;
+use super::columns::Columns;
+use super::engine::{self, Engine};
+use super::plan;
+use super::record::Input;
+use super::references::Reference;
+use super::state::{Closing, State};
 use crate::config::QueryLimits;
+use crate::runner::pipeline::decode;
 use crate::stall::Stall;
 
-#[derive(Deserialize)]
-struct Sample {
-    /// An encoded [`Query`].
-    spec: Vec<u8>,
-    records: Vec<String>,
+/// Each is tried in a DuckDB process of its own.
+const TIME_FIELDS_MAX: usize = 8;
+
+/// The fields that an encoded query reads.
+pub async fn fields(spec: &[u8]) -> Result<String, Stall> {
+    let engine = Engine::start(&Query::from_bytes(spec)?, &QueryLimits::default()).await?;
+    Ok(field_names(&engine.columns(Schema::default())?).join(", "))
 }
 
-/// `braid-worker check-query`: checks the spec on standard input, and prints the fields that its SQL reads.
-#[tokio::main(flavor = "current_thread")]
-pub async fn check() -> Result<(), Stall> {
-    let mut spec = Vec::new();
-    io::stdin().read_to_end(&mut spec).map_err(|error| Stall::caused_by("can't read the spec", &error))?;
-    let engine = Engine::start(&Query::from_bytes(&spec)?, &QueryLimits::default()).await?;
-    let columns = engine.columns(Schema::default())?;
-    let fields = columns.definitions().into_iter().map(|(name, _)| name);
-    println!("{}", Vec::from_iter(fields.chain(columns.reads_all().then(|| "*".to_owned()))).join(", "));
-    Ok(())
+/// The tables that its SQL names.
+pub async fn tables(trial: Trial) -> Result<Vec<String>, Stall> {
+    let spec = Query::from_bytes(&trial.spec)?;
+    let mut session = engine::launch(&spec, &QueryLimits::default()).await?;
+    let parsed = async { plan::parse(&mut session, &plan::analyze(&spec)?.rewrite).await }.await;
+    Ok(parsed.map_err(|stall| Analytics::advice(&spec.sql).map_or(stall, Stall))?.tables.into_iter().collect())
 }
 
-/// `braid-worker preview-query`: prints the warnings for the [`Sample`] on standard input, one on each line.
-#[tokio::main(flavor = "current_thread")]
-pub async fn preview() -> Result<(), Stall> {
-    let Sample { spec, records } = serde_json::from_reader(io::stdin().lock())
-        .map_err(|error| Stall::caused_by("can't read the sample", &error))?;
-    let engine = Engine::start(&Query::from_bytes(&spec)?, &QueryLimits::default()).await?;
-    let mut columns = engine.columns(Schema::default())?;
-    for object in records.iter().filter_map(|text| record::parse(text.as_bytes()).ok()) {
-        // A misfit is no warning: the error stream will have it.
-        let _ = columns.fields(object);
+/// A query passes text on as it is, where `braid sql` sees a timestamp. If the SQL needs one, the field gets that type.
+pub async fn run(trial: Trial) -> Result<Outcome, Stall> {
+    let spec = Query::from_bytes(&trial.spec)?;
+    let first = attempt(&spec, &trial).await;
+    if !matches!(first, Ok((_, true))) {
+        let all = time_fields(&spec, &trial);
+        for times in all.chunks(1).chain((all.len() > 1).then_some(&all[..])) {
+            if let Ok((outcome, true)) = attempt(&with_times(spec.clone(), times), &trial).await {
+                return Ok(Outcome { times: times.iter().map(|(_, name)| name.clone()).collect(), ..outcome });
+            }
+        }
     }
-    columns.warnings().iter().for_each(|warning| println!("{warning}"));
-    Ok(())
+    Ok(first?.0)
+}
+
+/// Also returns whether the SQL gets along with the samples' types.
+async fn attempt(given: &Query, trial: &Trial) -> Result<(Outcome, bool), Stall> {
+    let spec = Query { backfill: true, end_ms: Some(0), replay_until_ms: 0, ..decode(&given.encode_to_vec())? };
+    let references = spec
+        .references
+        .iter()
+        .zip(&trial.references)
+        .map(|(name, body)| Reference::new(ReferenceMark { name: name.clone(), ..ReferenceMark::default() }, body));
+    let mut engine =
+        Engine::with_references(&spec, &QueryLimits::default(), references.collect::<Result<_, _>>()?).await?;
+    let columns = engine.columns(Schema::default())?;
+    let mut outcome = Outcome { spec: given.encode_to_vec(), fields: field_names(&columns), ..Outcome::default() };
+    if columns.tables().all(Columns::is_declared) {
+        let described = engine.describe(&columns).await.ok().filter(|schema| schema.check().is_ok());
+        outcome.columns = described.map(|schema| schema.to_string());
+    }
+    let mut state = State::new(&spec, 0, columns, &QueryProgress::default());
+    let step = state.step(inputs(trial), Closing::Frontier(u64::MAX), 0);
+    outcome.warnings = state.columns.warnings();
+    outcome.failures = step.failures.into_iter().map(|(_, refusal)| refusal.message).take(SHOWN_MAX).collect();
+    if !step.tables.is_empty()
+        && let Err(stall) = engine.describe(&state.columns).await
+    {
+        outcome.warnings.push(format!("the SQL fails: {stall}"));
+        return Ok((outcome, false));
+    }
+    let orders_text = outcome.warnings.iter().any(|warning| warning.contains(" holds times, "));
+    for table in step.tables.iter().filter(|_| trial.wants_rows) {
+        outcome.rows.extend(engine.evaluate(&state.columns, table).await?.into_iter().map(|result| result.row));
+        if outcome.rows.len() >= SHOWN_MAX {
+            break;
+        }
+    }
+    outcome.rows.truncate(SHOWN_MAX);
+    Ok((outcome, !orders_text))
+}
+
+fn field_names(columns: &Columns) -> Vec<String> {
+    let names = |table: &Columns| {
+        let prefix = columns.joined.as_ref().map(|_| format!("{}.", table.table())).unwrap_or_default();
+        let names =
+            table.definitions().into_iter().map(|(name, _)| name).chain(table.reads_all().then(|| "*".to_owned()));
+        Vec::from_iter(names.map(|name| format!("{prefix}{name}")))
+    };
+    columns.tables().flat_map(names).collect()
+}
+
+fn inputs(trial: &Trial) -> Vec<Input> {
+    let mut inputs = Vec::<Input>::new();
+    for (samples, base) in trial.samples.iter().zip([0, QueryShard::SECOND_STREAM]) {
+        for Sample { sequence_number, arrival_ms, key, data } in samples.iter().cloned() {
+            let Ok(mut number) = SequenceNumber::parse(&sequence_number) else { continue };
+            number.shard_index += base;
+            let sub_sequence =
+                inputs.last().filter(|last| last.number == number).map_or(0, |last| last.sub_sequence + 1);
+            inputs.push(Input { number, sub_sequence, arrival_ms, key, data: data.into() });
+        }
+    }
+    inputs
+}
+
+/// The fields without a given type that hold times and occur in the SQL, each with its stream's index.
+fn time_fields(spec: &Query, trial: &Trial) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    for (index, (input, samples)) in spec.inputs().iter().zip(&trial.samples).enumerate() {
+        let records = Vec::from_iter(samples.iter().map(|sample| &sample.data[..]));
+        let inferred = Proposal::for_records(&records).and_then(|proposed| Schema::parse(&proposed.columns));
+        let given = engine::given_types(input).unwrap_or_default().0;
+        let times = inferred.unwrap_or_default().fields.into_iter().filter(|field| {
+            field.data_type == Type::Scalar(Scalar::Timestamp)
+                && given.position(&field.name).is_none()
+                && spec.sql.to_lowercase().contains(&field.name.to_lowercase())
+        });
+        found.extend(times.map(|field| (index, field.name)));
+    }
+    found.truncate(TIME_FIELDS_MAX);
+    found
+}
+
+fn with_times(mut spec: Query, times: &[(usize, String)]) -> Query {
+    for (index, name) in times {
+        let schema = spec.joined.as_mut().filter(|_| *index > 0).map_or(&mut spec.schema, |joined| &mut joined.schema);
+        *schema += &format!("{}{} timestamp", if schema.is_empty() { "" } else { ", " }, quote(name));
+    }
+    spec
 }

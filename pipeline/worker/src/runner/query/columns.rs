@@ -6,14 +6,16 @@
 //! Invariant: a record that fits the schema fits every later one, and a record that does not fit never will. So a successor
 //! that judges old records by the newest schema comes to the same verdicts.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use braid_duckdb::{identifier, ordered_values};
-use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
+use braid_duckdb::ordered_values;
+use braid_schema::widen::{Mode, fit_member, position};
+use braid_schema::{Decoder, Field, Scalar, Schema, Type, check_name};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::record::{self, Input, MISFIT, Object, Refusal};
+use super::record::{self, Input, MISFIT, Object, Refusal, in_stream};
 use super::statement::Reads;
 use super::warnings::Warnings;
 
@@ -25,8 +27,8 @@ const ROWTIME: &str = "ROWTIME";
 /// Columns that are not fields. A table has those that the SQL names.
 const ATTRIBUTES: [Attribute; 7] = [
     ("_key", "VARCHAR", |input, _| json!(input.key)),
-    ("_shard", "BIGINT", |input, _| json!(input.number.shard_index)),
-    ("_sequence_number", "VARCHAR", |input, _| json!(input.number.to_string())),
+    ("_shard", "BIGINT", |input, _| json!(in_stream(input.number).shard_index)),
+    ("_sequence_number", "VARCHAR", |input, _| json!(in_stream(input.number).to_string())),
     ("_arrival", "TIMESTAMPTZ", |input, _| time(input.arrival_ms as i64)),
     ("_time", "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
     (ROWTIME, "TIMESTAMPTZ", |_, time_ms| time(time_ms)),
@@ -43,14 +45,10 @@ pub struct Columns {
     given: Schema,
     inferred: Schema,
     pub warnings: Warnings,
-}
-
-/// Whether a check may change the type.
-#[derive(Copy, Clone, PartialEq, Eq)]
-enum Mode {
-    Given,
-    Check,
-    Widen,
+    /// If there is one, `given` is its schema.
+    pub decoder: Option<Decoder>,
+    /// The table of the joined stream.
+    pub joined: Option<Box<Columns>>,
 }
 
 impl Columns {
@@ -59,9 +57,55 @@ impl Columns {
         let attributes = Vec::from_iter(ATTRIBUTES.into_iter().filter(is_meant));
         let of_window = WINDOW_COLUMNS.into_iter().filter(|name| has_windows && reads.names(name));
         let taken = attributes.iter().map(|(name, ..)| *name).chain(of_window).collect();
-        let mut columns = Columns { reads, attributes, taken, given, inferred, warnings: Warnings::default() };
+        let mut columns = Columns {
+            reads,
+            attributes,
+            taken,
+            given,
+            inferred,
+            warnings: Warnings::default(),
+            decoder: None,
+            joined: None,
+        };
         columns.watch_ordered();
         columns
+    }
+
+    /// This table, and the joined one.
+    pub fn tables(&self) -> impl Iterator<Item = &Columns> {
+        [self].into_iter().chain(self.joined.as_deref())
+    }
+
+    /// The table that this shard's records go to.
+    pub fn for_shard(&mut self, shard: u32) -> &mut Columns {
+        if record::is_second(shard) && self.joined.is_some() {
+            self.joined.as_mut().expect("just checked")
+        } else {
+            self
+        }
+    }
+
+    /// Its name in the SQL.
+    pub fn table(&self) -> &str {
+        &self.reads.table
+    }
+
+    /// Whether no record can change the types of the fields that the SQL names.
+    pub fn is_declared(&self) -> bool {
+        self.decoder.is_some()
+            && self.reads.required.iter().all(|path| !self.wants(&path[0]) || self.given.position(&path[0]).is_some())
+    }
+
+    /// A part's fields by the declared schema, and the first misfit that the SQL would read. `None` for a header line.
+    pub fn decode(&self, decoder: &Decoder, part: &[u8]) -> Result<Option<(Object, Option<Refusal>)>, Refusal> {
+        let Some(row) = decoder.row(part).map_err(|message| Refusal { code: "Malformed", message })? else {
+            return Ok(None);
+        };
+        let misfit = row.misfits.iter().find(|misfit| self.wants(&misfit.column));
+        Ok(Some((
+            record::parse_strictly(row.json.as_bytes())?,
+            misfit.map(|misfit| Refusal { code: MISFIT, message: misfit.to_string() }),
+        )))
     }
 
     /// Leaves out the field of this name.
@@ -90,12 +134,26 @@ impl Columns {
     }
 
     pub fn warnings(&self) -> Vec<String> {
-        let read = self.reads.required.iter().filter(|path| self.wants(&path[0]));
-        self.warnings.list(read, [&self.given.fields, &self.inferred.fields])
+        let own = |table: &Columns| {
+            // A name without its table may mean either stream.
+            let is_foreign = |name: &str| {
+                !table.has_field(name) && self.tables().any(|other| other.has_field(name) && other.reads.names(name))
+            };
+            let read = table.reads.required.iter().filter(|path| table.wants(&path[0]) && !is_foreign(&path[0]));
+            table.warnings.list(read, [&table.given.fields, &table.inferred.fields])
+        };
+        let mut seen = BTreeSet::new();
+        self.tables().flat_map(own).filter(|warning| seen.insert(warning.clone())).collect()
     }
 
+    #[cfg(test)]
     pub fn inferred(&self) -> &Schema {
         &self.inferred
+    }
+
+    /// For each table.
+    pub fn schemas(&self) -> Vec<Schema> {
+        self.tables().map(|table| table.inferred.clone()).collect()
     }
 
     pub fn has(&self, window_column: &str) -> bool {
@@ -140,17 +198,21 @@ impl Columns {
         let lists = self.reads.lists.intersection(&self.reads.required);
         lists.for_each(|path| pad(&mut inferred, path, &Type::Array(Box::new(null.clone()))));
         self.reads.required.iter().for_each(|path| pad(&mut inferred, path, &null));
+        // So a misspelled name is an error.
+        inferred.retain(|_| !self.decoder.as_ref().is_some_and(Decoder::is_closed));
         let fields = self.given.fields.iter().chain(inferred.iter().filter(|field| !is_given(&field.name)));
         let fields = fields.filter(|field| self.wants(&field.name));
         let attributes = self.attributes.iter().map(|(name, sql_type, _)| (name.to_string(), sql_type.to_string()));
-        fields.map(|field| (field.name.clone(), sql_type(&field.data_type))).chain(attributes).collect()
+        fields.map(|field| (field.name.clone(), field.data_type.sql())).chain(attributes).collect()
     }
 
     /// The stream's name means its whole row, unless a field has that name.
     fn reads_row(&self) -> bool {
-        let is_field =
-            |name: &str| position(&self.given.fields, name).or(position(&self.inferred.fields, name)).is_some();
-        self.reads.row.as_deref().is_some_and(|name| !is_field(name))
+        self.reads.row.as_deref().is_some_and(|name| !self.has_field(name))
+    }
+
+    fn has_field(&self, name: &str) -> bool {
+        self.given.position(name).or(self.inferred.position(name)).is_some()
     }
 
     fn watch_ordered(&mut self) {
@@ -165,6 +227,7 @@ impl Columns {
     fn fit(&mut self, object: &mut Object, mode: Mode) -> Result<(), String> {
         let takes_anything = self.reads.passes_on || self.reads.row.is_some() && !self.reads.all;
         object.iter_mut().try_for_each(|(name, value)| match position(&self.given.fields, name) {
+            Some(_) if self.decoder.is_some() => Ok(()),
             Some(_) => fit_member(&mut self.given.fields, name, value, Mode::Given, 0),
             None if mode == Mode::Widen && takes_anything && !self.reads.names(name) => self.widen_to_fit(name, value),
             None => fit_member(&mut self.inferred.fields, name, value, mode, 0),
@@ -187,93 +250,6 @@ impl Columns {
     }
 }
 
-/// SQL ignores the case of names.
-fn position(fields: &[Field], name: &str) -> Option<usize> {
-    fields.iter().position(|field| field.name.eq_ignore_ascii_case(name))
-}
-
-fn fit_member(fields: &mut Vec<Field>, name: &str, value: &mut Value, mode: Mode, depth: usize) -> Result<(), String> {
-    let index = match position(fields, name) {
-        _ if value.is_null() => return Ok(()),
-        Some(index) if fields[index].name == name => index,
-        Some(index) => {
-            return Err(format!(
-                "the fields {name:?} and {:?} differ only in case; choose one with --schema",
-                fields[index].name
-            ));
-        }
-        None if mode == Mode::Given => return Ok(()),
-        None if mode == Mode::Widen && fields.len() < COLUMNS_MAX => {
-            fields.push(Field { name: name.to_owned(), data_type: first_type(value, depth) });
-            fields.len() - 1
-        }
-        None => return Err(format!("the limit is {COLUMNS_MAX} columns")),
-    };
-    fit(&mut fields[index].data_type, value, mode, depth).map_err(|reason| format!("field {name:?}: {reason}"))
-}
-
-/// Also rewrites times and dates as DuckDB reads them.
-fn fit(data_type: &mut Type, value: &mut Value, mode: Mode, depth: usize) -> Result<(), String> {
-    let fits = match (&mut *data_type, &mut *value) {
-        (_, Value::Null) | (Type::Scalar(Scalar::Json), _) => true,
-        (Type::Struct(fields), Value::Object(members)) => {
-            return members.iter_mut().try_for_each(|(name, value)| fit_member(fields, name, value, mode, depth + 1));
-        }
-        (Type::Array(element), Value::Array(items)) => {
-            return items.iter_mut().try_for_each(|item| fit(element, item, mode, depth + 1));
-        }
-        // As a double, it would lose digits, and so would all other integers of its column.
-        (Type::Scalar(Scalar::Bigint | Scalar::Double), Value::Number(number))
-            if number.is_u64() && !number.is_i64() && mode != Mode::Given =>
-        {
-            return Err(format!("{number} is too large for a bigint"));
-        }
-        (Type::Scalar(scalar @ Scalar::Bigint), Value::Number(number)) if !number.is_i64() && mode == Mode::Widen => {
-            *scalar = Scalar::Double;
-            true
-        }
-        (Type::Scalar(Scalar::Bigint), value) => value.is_i64(),
-        (Type::Scalar(Scalar::Int), value) => value.as_i64().is_some_and(|number| i32::try_from(number).is_ok()),
-        (Type::Scalar(Scalar::Double), value) => value.is_number(),
-        (Type::Scalar(Scalar::String), value) => value.is_string(),
-        (Type::Scalar(Scalar::Boolean), value) => value.is_boolean(),
-        (Type::Scalar(Scalar::Timestamp), value) => {
-            let time = record::instant(value).map(|time| format!("{time:.6}")).filter(|text| !text.starts_with('-'));
-            time.map(|text| *value = text.into()).is_some()
-        }
-        (Type::Scalar(Scalar::Date), Value::String(text)) => {
-            text.parse::<jiff::civil::Date>().is_ok_and(|date| date.year() > 0 && date.to_string() == *text)
-        }
-        _ => false,
-    };
-    // In words that stay the same when the type widens.
-    let expected = match data_type {
-        _ if fits => return Ok(()),
-        Type::Struct(_) => "an object".to_owned(),
-        Type::Array(_) => "an array".to_owned(),
-        Type::Scalar(Scalar::Bigint | Scalar::Double) if mode != Mode::Given => "a number".to_owned(),
-        Type::Scalar(scalar) => format!("of type {}", scalar.name()),
-    };
-    Err(format!("{:.40} is not {expected}", value.to_string()))
-}
-
-/// A schema has no type for `[]` or `{}`, so json takes them, and whatever comes later.
-fn first_type(value: &Value, depth: usize) -> Type {
-    Type::Scalar(match value {
-        Value::Bool(_) => Scalar::Boolean,
-        Value::Number(_) => Scalar::Bigint,
-        Value::String(_) => Scalar::String,
-        Value::Array(items) if depth < DEPTH_MAX => {
-            let first = items.iter().find(|item| !item.is_null()).unwrap_or(&Value::Null);
-            return Type::Array(Box::new(first_type(first, depth + 1)));
-        }
-        Value::Object(members) if depth < DEPTH_MAX && members.values().any(|member| !member.is_null()) => {
-            return Type::Struct(Vec::new());
-        }
-        _ => Scalar::Json,
-    })
-}
-
 /// Adds the field at `path` with the type `unknown`, unless it is there.
 fn pad(fields: &mut Vec<Field>, path: &[String], unknown: &Type) {
     let Some((name, rest)) = path.split_first().filter(|(name, _)| check_name(name).is_ok()) else { return };
@@ -288,19 +264,6 @@ fn pad(fields: &mut Vec<Field>, path: &[String], unknown: &Type) {
     }
     if let Type::Struct(members) = data_type {
         pad(members, rest, unknown);
-    }
-}
-
-fn sql_type(data_type: &Type) -> String {
-    match data_type {
-        Type::Array(element) => format!("{}[]", sql_type(element)),
-        Type::Struct(fields) => {
-            let member = |field: &Field| format!("{} {}", identifier(&field.name), sql_type(&field.data_type));
-            format!("STRUCT({})", Vec::from_iter(fields.iter().map(member)).join(", "))
-        }
-        Type::Scalar(Scalar::Null) => "\"NULL\"".to_owned(),
-        Type::Scalar(Scalar::Timestamp) => "TIMESTAMPTZ".to_owned(),
-        Type::Scalar(scalar) => scalar.name().to_uppercase(),
     }
 }
 

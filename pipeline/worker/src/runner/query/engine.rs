@@ -5,17 +5,20 @@
 
 use braid_client::SequenceNumber;
 use braid_duckdb::{
-    Access, Analytics, Error, Limits, Program, STEP_MACRO, Session, create_view, literal, non_finite_to_null, subquery,
+    Access, Analytics, Error, Limits, Program, STEP_MACRO, Session, create_reference, create_view, literal,
+    non_finite_to_null, subquery,
 };
-use braid_pipeline::Query;
-use braid_pipeline::schema::Schema;
+use braid_pipeline::{JoinedStream, Query};
+use braid_schema::{Decoder, Field, Schema, Target, Type};
 use braid_stream::limits::MIB;
 use serde::Deserialize;
 
 use super::columns::Columns;
 use super::history::SESSION_COLUMN;
 use super::lookback::EMIT_COLUMN;
-use super::plan::{Plan, Scope};
+use super::plan::{Plan, ROW_COLUMN, Scope};
+use super::record::{in_stream, is_second};
+use super::references::Reference;
 use super::statement::Reads;
 use super::windows::Table;
 use crate::config::QueryLimits;
@@ -27,11 +30,11 @@ const LINE_BYTES_MIN: usize = 16 * MIB as usize;
 const EMPTY_STAR: [&str; 3] = ["SELECT list is empty", "No matching columns found", "an empty set of columns"];
 
 pub struct Engine {
-    program: Program,
-    limits: Limits,
     session: Session,
     spec: Query,
     reads: Reads,
+    joined_reads: Option<Reads>,
+    pub references: Vec<Reference>,
     plan: Plan,
 }
 
@@ -48,21 +51,69 @@ pub struct ResultRow {
 impl Engine {
     /// Fails if DuckDB is missing, or refuses the SQL for a table without rows.
     pub async fn start(spec: &Query, limits: &QueryLimits) -> Result<Engine, Stall> {
-        let program = tokio::task::spawn_blocking(Program::find).await.expect("no panic").map_err(failed)?;
-        let limits =
-            Limits { memory_bytes: limits.sql_bytes, spill_bytes: Some(0), time: Some(limits.sql_timeout), threads: 1 };
-        let mut session = start_session(&program, limits, spec).await?;
+        Engine::with_references(spec, limits, Vec::new()).await
+    }
+
+    /// The same with the spec's reference tables, in its order.
+    pub async fn with_references(
+        spec: &Query,
+        limits: &QueryLimits,
+        references: Vec<Reference>,
+    ) -> Result<Engine, Stall> {
+        let mut session = launch(spec, limits).await?;
         let advised = |stall| Analytics::advice(&spec.sql).map_or(stall, Stall);
-        let (plan, reads) = Plan::new(spec, &mut session).await.map_err(advised)?;
-        let mut engine = Engine { program, limits, session, spec: spec.clone(), reads, plan };
+        let mut known =
+            spec.inputs().iter().map(|input| Ok(given_types(input)?.0)).collect::<Result<Vec<_>, Stall>>()?;
+        known.extend(references.iter().map(|reference| reference.table.schema.clone()));
+        let (plan, mut reads) = Plan::new(spec, &known, &mut session).await.map_err(advised)?;
+        let (reads, joined_reads) = (reads.remove(0), reads.pop());
+        let mut engine = Engine { session, spec: spec.clone(), reads, joined_reads, references, plan };
+        engine.load_references().await?;
         engine.check_key().await.map_err(advised)?;
         Ok(engine)
     }
 
     pub fn columns(&self, inferred: Schema) -> Result<Columns, Stall> {
-        let has_windows = matches!(self.plan.scope, Scope::Window | Scope::Sessions);
-        Ok(Columns::new(self.reads.clone(), has_windows, self.spec.given_schema()?, inferred)
-            .reserve(self.plan.hidden_column()))
+        self.all_columns(&[inferred])
+    }
+
+    /// With what was inferred for the source, and for the joined stream.
+    pub fn all_columns(&self, inferred: &[Schema]) -> Result<Columns, Stall> {
+        let (has_windows, inputs) = (matches!(self.plan.scope, Scope::Window | Scope::Sessions), self.spec.inputs());
+        let table = |reads: &Reads, index: usize| {
+            let (given, decoder) = given_types(&inputs[index])?;
+            let mut columns =
+                Columns::new(reads.clone(), has_windows, given, inferred.get(index).cloned().unwrap_or_default());
+            columns.decoder = decoder;
+            Ok::<_, Stall>(columns.reserve(self.plan.hidden_column()))
+        };
+        let mut columns = table(&self.reads, 0)?;
+        columns.joined = self.joined_reads.as_ref().map(|reads| table(reads, 1).map(Box::new)).transpose()?;
+        Ok(columns)
+    }
+
+    /// Makes [`Engine::references`] the session's tables.
+    pub async fn load_references(&mut self) -> Result<(), Stall> {
+        for (reference, name) in self.references.iter().rev().zip(self.plan.tables.iter().rev()) {
+            let script = create_reference(name, &reference.table, self.session.directory());
+            self.session.run(&script.map_err(|error| failed(error.into()))?).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// The result's columns for these types.
+    pub async fn describe(&mut self, columns: &Columns) -> Result<Schema, Stall> {
+        match self.try_describe(columns).await? {
+            Ok(rows) => self.written_columns(&rows),
+            Err(Error::Sql(error)) => self.restart().await.and(Err(Stall(self.summary(error)))),
+            Err(error) => Err(failed(error)),
+        }
+    }
+
+    async fn try_describe(&mut self, columns: &Columns) -> Result<Result<Vec<serde_json::Value>, Error>, Stall> {
+        let describe = format!("SELECT column_name, column_type FROM (DESCRIBE FROM {})", self.plan.result());
+        let script = self.script(columns, &Table::default(), &describe).await?;
+        Ok(self.session.rows(&script).await)
     }
 
     /// After an error, the engine is closed.
@@ -80,6 +131,8 @@ impl Engine {
         }
         if self.plan.needs_sort {
             rows.sort_unstable();
+        } else if self.plan.keeps_order {
+            rows.sort_by_key(|result| result.rank);
         }
         Ok(rows)
     }
@@ -92,8 +145,8 @@ impl Engine {
 
     /// An error ends DuckDB's process.
     async fn restart(&mut self) -> Result<(), Stall> {
-        self.session = start_session(&self.program, self.limits, &self.spec).await?;
-        Ok(())
+        self.session.restart().await.map_err(failed)?;
+        self.load_references().await
     }
 
     /// Binds the SQL, and checks that its result has the key's column. That may be a field for which only `*` stands.
@@ -117,17 +170,16 @@ impl Engine {
     /// Checks names and types without running the SQL, and so finds the names that are both an alias and a field.
     /// Returns the result's columns, or `None` if a `*` needs fields that only the records can bring.
     async fn bind(&mut self) -> Result<Option<Vec<String>>, Stall> {
-        let table = Table::default();
-        let describe = format!("SELECT column_name, column_type FROM (DESCRIBE FROM {})", self.plan.result());
         let (mut errors, is_doubtful) = (Vec::new(), !self.reads.doubtful.is_empty());
         for guess in self.reads.guesses() {
             if !errors.is_empty() {
                 self.restart().await?;
             }
             self.reads = guess;
-            let script = self.script(&self.columns(Schema::default())?, &table, &describe).await?;
-            match self.session.rows(&script).await {
-                Ok(rows) => return self.written_columns(&rows).map(Some),
+            match self.try_describe(&self.columns(Schema::default())?).await? {
+                Ok(rows) => {
+                    return Ok(Some(self.written_columns(&rows)?.fields.into_iter().map(|field| field.name).collect()));
+                }
                 Err(Error::Sql(error)) if EMPTY_STAR.iter().any(|words| error.message.contains(words)) => {
                     return self.restart().await.map(|()| None);
                 }
@@ -151,22 +203,48 @@ impl Engine {
         Err(Stall(self.summary(error) + advice))
     }
 
-    fn written_columns(&self, described: &[serde_json::Value]) -> Result<Vec<String>, Stall> {
+    fn written_columns(&self, described: &[serde_json::Value]) -> Result<Schema, Stall> {
         let columns = described.iter().filter_map(|row| row["column_name"].as_str().zip(row["column_type"].as_str()));
-        let is_hidden = |name: &str| self.plan.hidden_column().is_some_and(|hidden| hidden.eq_ignore_ascii_case(name));
+        let is_hidden = |name: &str| {
+            self.plan
+                .hidden_column()
+                .is_some_and(|hidden| hidden.eq_ignore_ascii_case(name) || name.starts_with(ROW_COLUMN))
+        };
         let (hidden, written): (Vec<_>, Vec<_>) = columns.partition(|(name, _)| is_hidden(name));
         if self.plan.scope == Scope::Lookback && !hidden.iter().any(|(_, sql_type)| sql_type.starts_with("TIMESTAMP")) {
             return Err(Stall(format!(
                 "the outermost SELECT needs a timestamp AS {EMIT_COLUMN}; give a field that type with --schema"
             )));
         }
-        Ok(written.into_iter().map(|(name, _)| name.to_owned()).collect())
+        Ok(Schema {
+            fields: written
+                .into_iter()
+                .map(|(name, sql_type)| Field { name: name.into(), data_type: Type::from_sql(sql_type) })
+                .collect(),
+        })
     }
 
-    /// Writes the table to a file, and returns a script in which `select` sees it under the stream's name.
+    /// Returns a script in which `select` sees the table's rows under their streams' names.
     async fn script(&self, columns: &Columns, table: &Table, select: &str) -> Result<String, Stall> {
-        let path = self.session.directory().join("rows.json");
-        let mut text = table.lines.join("\n");
+        let (window_ms, mut script) = (table.window_ms.clone().unwrap_or_default(), String::new());
+        if self.plan.has_step {
+            script =
+                format!("CREATE OR REPLACE MACRO {STEP_MACRO} AS make_timestamptz({});\n", window_ms.start * 1_000);
+        }
+        // Only the source has the window's columns, so that their names are not ambiguous.
+        script += &self.view(columns, table, false, &self.plan.bounds(columns, &window_ms)).await?;
+        if let Some(joined) = &columns.joined {
+            script += &self.view(joined, table, true, "").await?;
+        }
+        Ok(format!("{script}FROM {}", subquery(select)))
+    }
+
+    /// Writes one stream's rows to a file, and returns the statement that makes it a view.
+    async fn view(&self, columns: &Columns, table: &Table, is_joined: bool, bounds: &str) -> Result<String, Stall> {
+        let path = self.session.directory().join(if is_joined { "joined.json" } else { "rows.json" });
+        let own =
+            table.lines.iter().zip(&table.numbers).filter(|(_, number)| is_second(number.shard_index) == is_joined);
+        let mut text = Vec::from_iter(own.map(|(line, _)| &**line)).join("\n");
         text.push('\n');
         tokio::fs::write(&path, text)
             .await
@@ -180,8 +258,6 @@ impl Engine {
             definitions.push((SESSION_COLUMN.to_owned(), "BIGINT[]".to_owned()));
         }
         let types = definitions.iter().map(|(name, sql_type)| format!("{}: {}", literal(name), literal(sql_type)));
-        let window_ms = table.window_ms.clone().unwrap_or_default();
-        let bounds = self.plan.bounds(columns, &window_ms);
         let line_bytes = table.lines.iter().map(|line| line.len() + 1).fold(LINE_BYTES_MIN, usize::max);
         let rows = format!(
             "SELECT *{bounds} FROM read_ndjson({}, columns = {{{}}}, records = true, hive_partitioning = false, \
@@ -189,9 +265,7 @@ impl Engine {
             literal(&path.to_string_lossy()),
             Vec::from_iter(types).join(", "),
         );
-        let step = format!("CREATE OR REPLACE MACRO {STEP_MACRO} AS make_timestamptz({});\n", window_ms.start * 1_000);
-        let step = if self.plan.has_step { &step } else { "" };
-        Ok(format!("{step}{};\nFROM {}", create_view(&self.reads.table, &rows), subquery(select)))
+        Ok(create_view(columns.table(), &rows) + ";\n")
     }
 
     async fn explain(&mut self, error: Error, columns: &Columns, table: &Table) -> Stall {
@@ -204,8 +278,10 @@ impl Engine {
                 let position =
                     error.clone().locate_before(&self.plan.rewrite).position.map(|position| format!(" at {position}"));
                 let record = self.find_failing_record(columns, table.clone()).await;
-                let command = record
-                    .map(|number| format!("; to see the record: braid get {} -n 1 --from {number}", self.spec.stream));
+                let command = record.map(|number| {
+                    let stream = self.spec.inputs().swap_remove(is_second(number.shard_index).into()).stream;
+                    format!("; to see the record: braid get {stream} -n 1 --from {}", in_stream(number))
+                });
                 let (position, command) = (position.unwrap_or_default(), command.unwrap_or_default());
                 format!("{} error{position}; TRY(…) turns one into NULL{command}", error.kind)
             }
@@ -245,9 +321,24 @@ impl Engine {
     }
 }
 
-async fn start_session(program: &Program, limits: Limits, spec: &Query) -> Result<Session, Stall> {
+/// The types that the spec gives a stream's fields, and the decoder if they need one.
+pub fn given_types(input: &JoinedStream) -> Result<(Schema, Option<Decoder>), Stall> {
+    let given = Schema::parse_optional(&input.schema).map_err(Stall)?;
+    if input.declared.is_none() && !given.has_decimal_or_map() {
+        return Ok((given, None));
+    }
+    let declared = input.declared.as_ref().map(|declared| declared.parse()).transpose()?.unwrap_or_default();
+    let decoder =
+        declared.overlaid(&given).and_then(|declared| Decoder::new(&declared, Target::Duckdb)).map_err(Stall)?;
+    Ok((decoder.schema().clone(), Some(decoder)))
+}
+
+pub async fn launch(spec: &Query, limits: &QueryLimits) -> Result<Session, Stall> {
+    let program = tokio::task::spawn_blocking(Program::find).await.expect("no panic").map_err(failed)?;
+    let limits =
+        Limits { memory_bytes: limits.sql_bytes, spill_bytes: Some(0), time: Some(limits.sql_timeout), threads: 1 };
     let zone = spec.window.as_ref().map(|window| window.time_zone.as_str()).filter(|zone| !zone.is_empty());
-    Session::start_in_zone(program, limits, Access::Sandbox, zone.unwrap_or("UTC")).await.map_err(failed)
+    Session::start_in_zone(&program, limits, Access::Sandbox, zone.unwrap_or("UTC")).await.map_err(failed)
 }
 
 fn failed(error: Error) -> Stall {

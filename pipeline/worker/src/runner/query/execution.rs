@@ -19,8 +19,8 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::{Position, PutRecord, SequenceNumber, ShardId, ShardLease};
-use braid_pipeline::limits::{QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
-use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress};
+use braid_pipeline::limits::{JOIN_SHARDS_MAX, QUERY_SHARDS_MAX, RESULT_ROWS_MAX};
+use braid_pipeline::{Counts, Failure, Message, Progress, QueryProgress, QueryShard};
 use braid_stream::limits::{COMMIT_METADATA_BYTES_MAX, MIB, PARTITION_KEY_CHARS_MAX};
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
@@ -32,7 +32,8 @@ use tracing::warn;
 use super::QueryRunner;
 use super::engine::Engine;
 use super::output::Output;
-use super::record::{Input, LATE, Refusal};
+use super::record::{Input, LATE, NO_DATA, Refusal, in_stream, is_second};
+use super::references::Reference;
 use super::shared::Shared;
 use super::source::{Source, too_many_shards};
 use super::state::{self, Closing, State, Step};
@@ -48,6 +49,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 /// The fence outlasts its last use by this much, so that it does not cost every step two writes.
 const FENCE_LINGER: Duration = Duration::from_secs(60);
+/// The key in a failure that names the joined stream, if the record is from there.
+const STREAM_KEY: &str = "stream";
 const RESULT_BYTES_MAX: usize = 64 * MIB as usize;
 
 pub struct Execution<'a> {
@@ -87,9 +90,17 @@ impl<'a> Execution<'a> {
         stored: &'a watch::Sender<QueryProgress>,
     ) -> Result<Execution<'a>, Stall> {
         let QueryRunner { client, context, resource, spec, .. } = runner;
-        let engine = Engine::start(spec, &context.worker.config.queries).await?;
+        let checkpoint = stored.borrow().clone();
+        let references = Reference::fetch_all(
+            client,
+            &spec.references,
+            &checkpoint.references,
+            checkpoint.version != context.version,
+        )
+        .await?;
+        let engine = Engine::with_references(spec, &context.worker.config.queries, references).await?;
         let shared = Shared::load(context.state.clone()).await?;
-        let state = State::new(spec, context.version, engine.columns(shared.schema.clone())?, &stored.borrow());
+        let state = State::new(spec, context.version, engine.all_columns(&shared.schemas)?, &stored.borrow());
         let mut execution = Execution {
             runner,
             lease,
@@ -104,7 +115,6 @@ impl<'a> Execution<'a> {
             shared,
             fenced_until: Instant::now(),
         };
-        let checkpoint = stored.borrow().clone();
         execution.restore(&checkpoint).await?;
         let inputs = execution.pending_inputs(&checkpoint).await?;
         // The first step reports what an update has made a misfit, so it must begin at the checkpoint of the old version.
@@ -127,11 +137,34 @@ impl<'a> Execution<'a> {
     /// Returns whether it has stored a checkpoint, which shows that an earlier failure is over.
     pub async fn step(&mut self) -> Result<bool, Stall> {
         let stored_at = self.stored_at;
+        if (self.source.has_records() || self.state.window_bytes() > 0) && !self.refresh_references().await? {
+            // Other columns may change what the SQL reads of the records.
+            self.advance().await?;
+            self.memory.resize(0)?;
+            *self = Execution::resume(self.runner, self.lease, self.stored).boxed().await?;
+            return Ok(true);
+        }
         let in_step = self.runner.spec.window.is_some();
         let (inputs, frontier_ms) =
             if self.state.has_due_windows() { (Vec::new(), 0) } else { self.source.cut(in_step) };
         self.write(self.state.checkpoint(), inputs, Closing::Frontier(frontier_ms), self.source.now_ms()).await?;
         Ok(self.stored_at != stored_at)
+    }
+
+    /// It follows the read, so a record sees the tables that were stored before it. False if one has other columns now.
+    async fn refresh_references(&mut self) -> Result<bool, Stall> {
+        let mut has_changed = false;
+        for known in &mut self.engine.references {
+            match Reference::fetch_unless(&self.runner.client, &known.mark.name, known.mark.revision).await? {
+                Some(newest) if newest.table.schema != known.table.schema => return Ok(false),
+                Some(newest) => (*known, has_changed) = (newest, true),
+                None => {}
+            }
+        }
+        if has_changed {
+            self.engine.load_references().await?;
+        }
+        Ok(true)
     }
 
     /// Stores a last checkpoint, and leaves the fence only if that needs it.
@@ -154,11 +187,12 @@ impl<'a> Execution<'a> {
             let visit = |inputs: Vec<Input>| {
                 let (state, memory) = &mut *shared.lock().expect("no panic while locked");
                 missing -= inputs.iter().filter(|input| input.sub_sequence == 0).count() as u64;
-                let timely = inputs.into_iter().filter(|input| !late.contains(&(input.number, input.sub_sequence)));
+                let parts = block_in_place(|| Vec::from_iter(inputs.into_iter().flat_map(|input| state.parts(input))));
+                let timely = parts.into_iter().filter(|input| !late.contains(&(input.number, input.sub_sequence)));
                 block_in_place(|| timely.for_each(|input| state.restore(input)));
                 memory.resize(state.window_bytes())
             };
-            source.reread(Position::AtSequence(first), last, visit).await?;
+            source.reread(Position::AtSequence(in_stream(first)), last, visit).await?;
             Ok::<_, Stall>(missing)
         });
         let missing = try_join_all(Vec::from_iter(rereads)).await?;
@@ -173,7 +207,10 @@ impl<'a> Execution<'a> {
         let oldest = state::open_ranges(checkpoint).map(|range| *range.start()).min_by_key(|first| first.arrival_s);
         if let Some(oldest) = oldest.filter(|_| spec.window.as_ref().is_some_and(|window| window.keeps_history())) {
             let stream = client.stream(&resource.error_stream);
-            let scanned = scan(&stream, &resource.uid, Start::Record(oldest), |id, failure| {
+            let scanned = scan(&stream, &resource.uid, Start::Record(oldest), |mut id, failure| {
+                if failure.details.contains_key(STREAM_KEY) {
+                    id.sequence_number.shard_index += QueryShard::SECOND_STREAM;
+                }
                 late.extend((failure.error_code == LATE).then_some((id.sequence_number, id.sub_sequence)));
             });
             scanned.await?;
@@ -184,7 +221,7 @@ impl<'a> Execution<'a> {
     async fn pending_inputs(&self, checkpoint: &QueryProgress) -> Result<Vec<Input>, Stall> {
         let mut all = Vec::new();
         for last in Vec::from_iter(state::pending_ends(checkpoint)) {
-            let from = self.source.after(self.state.last_read(last.shard_index));
+            let from = self.source.position(&self.state, last.shard_index);
             let visit = |inputs| {
                 Vec::extend(&mut all, inputs);
                 Ok(())
@@ -206,14 +243,15 @@ impl<'a> Execution<'a> {
         let results = self.evaluate(tables).await?;
         let failures = Vec::from_iter(failures.into_iter().map(|(input, refusal)| self.failure(id, input, refusal)));
         if results.is_empty() && failures.is_empty() {
-            let summary = |checkpoint: &QueryProgress| (checkpoint.counts, checkpoint.is_complete);
+            let summary = |checkpoint: &QueryProgress| (checkpoint.counts, checkpoint.replayed, checkpoint.is_complete);
             let is_idle = summary(&self.stored.borrow()) == summary(&self.state.checkpoint());
             let interval = if is_idle { IDLE_CHECKPOINT_INTERVAL } else { CHECKPOINT_INTERVAL };
             return if self.stored_at.elapsed() >= interval { self.advance().await } else { Ok(()) };
         }
         self.results.check(&results)?;
         self.errors.check(&failures)?;
-        self.store(self.state.pending(before)).await?;
+        let references = self.engine.references.iter().map(|reference| reference.mark.clone()).collect();
+        self.store(QueryProgress { references, ..self.state.pending(before) }).await?;
         self.state.count_results(results.len() as u64);
         tokio::try_join!(self.results.append(id, results), self.errors.append(id, failures))?;
         self.advance().await
@@ -236,6 +274,8 @@ impl<'a> Execution<'a> {
     }
 
     fn failure(&self, step: u64, input: Input, Refusal { code, message }: Refusal) -> PutRecord {
+        let (number, joined) =
+            (in_stream(input.number), self.runner.spec.joined.iter().filter(|_| is_second(input.number.shard_index)));
         let failure = Failure {
             resource: self.runner.resource.uid.clone(),
             batch: step.to_string(),
@@ -245,26 +285,29 @@ impl<'a> Execution<'a> {
             attempts_made: 1,
             arrival_timestamp: input.arrival_ms,
             attempt_ending_timestamp: step,
-            shard_id: ShardId(input.number.shard_index).to_string(),
-            sequence_number: input.number.to_string(),
+            shard_id: ShardId(number.shard_index).to_string(),
+            sequence_number: number.to_string(),
             sub_sequence_number: input.sub_sequence,
             partition_key: input.key,
-            raw_data: Some(BASE64_STANDARD.encode(&input.data)),
+            raw_data: (code != NO_DATA).then(|| BASE64_STANDARD.encode(&input.data)),
+            details: joined.map(|joined| (STREAM_KEY.into(), joined.stream.clone().into())).collect(),
             ..Failure::default()
         };
         error_record(&failure, self.errors.record_bytes_max)
     }
 
     async fn store(&mut self, checkpoint: QueryProgress) -> Result<(), Stall> {
-        if checkpoint.shards.len() > QUERY_SHARDS_MAX {
-            return Err(too_many_shards(checkpoint.shards.len()));
+        let joins = self.runner.spec.joined.is_some() || !self.runner.spec.references.is_empty();
+        let limit = if joins { JOIN_SHARDS_MAX } else { QUERY_SHARDS_MAX };
+        if checkpoint.shards.len() > limit {
+            return Err(too_many_shards(checkpoint.shards.len(), limit));
         }
         let needs_fence = self.state.needs_fence(&checkpoint);
         if needs_fence {
             self.fenced_until = Instant::now() + FENCE_LINGER;
         }
         // First, because a successor must judge the checkpoint's records by the same types and rules.
-        self.shared.store(self.state.columns.inferred(), needs_fence || self.shared.is_fenced).await?;
+        self.shared.store(self.state.columns.schemas(), needs_fence || self.shared.is_fenced).await?;
         for warning in checkpoint.warnings.iter().filter(|warning| !self.stored.borrow().warnings.contains(warning)) {
             warn!("{warning}");
         }
@@ -280,13 +323,13 @@ impl<'a> Execution<'a> {
         self.runner.health.count(Counts {
             delivered: after.delivered - before.delivered,
             failed: after.failed - before.failed,
-            filtered: 0,
+            filtered: after.filtered - before.filtered,
             expired: after.expired - before.expired,
         });
         self.stored_at = Instant::now();
         // Only after a commit, which shows that no successor relies on the fence.
         if !needs_fence && self.stored_at >= self.fenced_until {
-            self.shared.store(self.state.columns.inferred(), false).await?;
+            self.shared.store(self.state.columns.schemas(), false).await?;
         }
         Ok(())
     }

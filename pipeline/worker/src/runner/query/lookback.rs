@@ -20,7 +20,7 @@ struct Sources(BTreeSet<String>);
 /// The item to add to the outermost select list. `None` if the SQL has its own.
 pub fn emit_item(
     tree: &Value,
-    table: &str,
+    streams: &[String],
     time_field: &str,
     functions: &Functions,
 ) -> Result<Option<String>, Refused> {
@@ -33,7 +33,7 @@ pub fn emit_item(
     if has_own_time(&nodes) {
         return Ok(None);
     }
-    let (sources, outer) = (Sources::new(&nodes, table), joined(&tree["from_table"]));
+    let (sources, outer) = (Sources::new(&nodes, streams), joined(&tree["from_table"]));
     let tables = Vec::from_iter(outer.iter().filter(|table| table["type"] != "JOIN" && sources.are_read_by(table)));
     let (selected, qualifying) = (descendants(&tree["select_list"]), descendants(&tree["qualify"]));
     for node in nodes {
@@ -60,10 +60,33 @@ pub fn emit_item(
     Ok(Some(format!("greatest({}) AS {EMIT_COLUMN}", Vec::from_iter(times).join(", "))))
 }
 
-/// Whether a row may be due later than one of its records, other than by a frame.
-pub fn spans_time(tree: &Value, table: &str) -> bool {
+/// Without windows, a row must come from a record. One that a reference table alone gives would come once for each batch.
+pub fn check_batch_joins(tree: &Value, streams: &[String]) -> Result<(), Refused> {
     let nodes = descendants(tree);
-    let sources = Sources::new(&nodes, table);
+    let sources = Sources::new(&nodes, streams);
+    let found = nodes.iter().find_map(|node| Some((node, sources.awaits_records(node, true, "")?)));
+    found.map_or(Ok(()), |(node, what)| {
+        Err(Refused::at(node, format!("{what} needs a window: add --tumble or --window")))
+    })
+}
+
+/// The stream's name in the outermost `FROM`, unless the SQL could notice a further column there.
+pub fn outer_stream(tree: &Value, stream: &str) -> Option<String> {
+    let (nodes, name) = (descendants(tree), [stream.to_ascii_lowercase()]);
+    let table = joined(&tree["from_table"]).into_iter().find(|table| texts(&table["table_name"]) == name)?;
+    let alias = texts(&table["alias"]).pop().unwrap_or(name[0].clone());
+    let notices = |node: &&Value| {
+        node["columns"] == true
+            || node["type"] == "POSITIONAL_REFERENCE"
+            || [&node["column_names"], &node["schema"]].iter().any(|path| texts(path) == [&*alias])
+    };
+    (!nodes.iter().any(notices)).then_some(alias)
+}
+
+/// Whether a row may be due later than one of its records, other than by a frame.
+pub fn spans_time(tree: &Value, streams: &[String]) -> bool {
+    let nodes = descendants(tree);
+    let sources = Sources::new(&nodes, streams);
     has_own_time(&nodes)
         || nodes.iter().any(|node| sources.are_read_by(&node["left"]) && sources.are_read_by(&node["right"]))
 }
@@ -81,8 +104,8 @@ fn is_time(names: &Value, time_field: &str) -> bool {
 }
 
 impl Sources {
-    fn new(nodes: &[&Value], table: &str) -> Sources {
-        let mut sources = Sources([table.to_ascii_lowercase()].into());
+    fn new(nodes: &[&Value], streams: &[String]) -> Sources {
+        let mut sources = Sources(streams.iter().map(|name| name.to_ascii_lowercase()).collect());
         for definition in nodes.iter().filter_map(|node| node["cte_map"]["map"].as_array()).flatten() {
             if sources.are_read_by(&definition["value"]) {
                 sources.0.extend(texts(&definition["key"]));

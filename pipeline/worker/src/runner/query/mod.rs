@@ -3,7 +3,8 @@
 //! | | |
 //! |---|---|
 //! | `leases` | elects that worker, and shows its positions as the source's consumer group |
-//! | `execution` | the exactly-once protocol, over `source`, `engine` and `output` |
+//! | `balance` | moves queries to workers that have fewer |
+//! | `execution` | the exactly-once protocol, over `source`, `references`, `engine` and `output` |
 //! | `state` | the pure part, over `store`, `watermark`, `columns` and `record` |
 //! | `store` | the rows that wait: `windows` on a `grid`, or a `history` for lookbacks and sessions |
 //! | `shared` | the stored schema, and the fence against older workers |
@@ -11,7 +12,8 @@
 //! | `warnings` | why results may not be what the SQL's author means |
 //! | `check` | what `braid query create` asks before it stores a query |
 
-mod check;
+pub mod balance;
+pub mod check;
 mod columns;
 mod engine;
 mod execution;
@@ -22,6 +24,7 @@ mod lookback;
 mod output;
 mod plan;
 mod record;
+mod references;
 mod shared;
 mod source;
 mod state;
@@ -48,8 +51,8 @@ use super::pipeline::decode;
 use super::{RETRY_INTERVAL, stopped};
 use crate::context::Context;
 use crate::stall::Stall;
-pub use check::{check, preview};
 use engine::Engine;
+use references::Reference;
 
 struct QueryRunner {
     client: Client,
@@ -98,7 +101,7 @@ async fn open(client: &Client, context: &Context, resource: &Resource) -> Result
     let window = spec.window.as_ref().filter(|_| !spec.backfill);
     let rereads =
         [(window, &resource.source), (window.filter(|window| window.keeps_history()), &resource.error_stream)];
-    for (window, stream) in rereads {
+    for (window, stream) in rereads.into_iter().chain(spec.joined.as_ref().map(|joined| (window, &joined.stream))) {
         let Some(open_for) = window.map(|window| Duration::from_millis(window.reach_ms())) else { continue };
         let retention = client.stream(stream).describe().await?.retention;
         if retention <= open_for {
@@ -111,6 +114,7 @@ async fn open(client: &Client, context: &Context, resource: &Resource) -> Result
             )));
         }
     }
-    Engine::start(&spec, &context.worker.config.queries).await?;
+    let references = Reference::fetch_all(client, &spec.references, &[], false).await?;
+    Engine::with_references(&spec, &context.worker.config.queries, references).await?;
     Ok(spec)
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use braid_duckdb::{Analytics, Error, Rewrite, Session, identifier, subquery};
 use braid_pipeline::Query;
+use braid_schema::Schema;
 use humantime::format_duration;
 
 use super::columns::{Columns, WINDOW_COLUMNS};
@@ -14,6 +15,9 @@ use super::history::SESSION_COLUMN;
 use super::lookback::{self, EMIT_COLUMN};
 use super::statement::{self, Functions, Reads, Refused};
 use crate::stall::Stall;
+
+/// A record's position in its batch. Columns whose names begin so are not written.
+pub const ROW_COLUMN: &str = "braid:row";
 
 /// What one run of the SQL sees.
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -32,12 +36,16 @@ pub struct Plan {
     pub has_step: bool,
     /// Whether its rows come in no defined order.
     pub needs_sort: bool,
-    table: String,
+    /// Whether each row has its record's position, because a join changes their order.
+    pub keeps_order: bool,
+    /// The streams and then the reference tables, as the SQL spells them.
+    pub tables: Vec<String>,
     key_column: String,
 }
 
 impl Plan {
-    pub async fn new(spec: &Query, session: &mut Session) -> Result<(Plan, Reads), Stall> {
+    /// `known` has the given columns of each table. Also returns what it reads of each stream.
+    pub async fn new(spec: &Query, known: &[Schema], session: &mut Session) -> Result<(Plan, Vec<Reads>), Stall> {
         let scope = match &spec.window {
             None => Scope::Batch,
             Some(window) if window.lookback => Scope::Lookback,
@@ -45,7 +53,7 @@ impl Plan {
             Some(_) => Scope::Window,
         };
         let time_field = spec.window.as_ref().map_or("", |window| &window.time_field);
-        let analytics = Analytics::new(&spec.sql, time_field).map_err(|error| Stall(error.to_string()))?;
+        let analytics = analyze(spec)?;
         let (mut rewrite, Analytics { is_stream, step_ms, .. }) = (analytics.rewrite.clone(), &analytics);
         let mut query = parse(session, &rewrite).await?;
         let functions = session.run(statement::LIST_FUNCTIONS).await.map_err(|error| Stall(error.to_string()))?;
@@ -55,10 +63,16 @@ impl Plan {
             Some(position) => Stall(format!("{message} ({position})")),
             None => Stall(message),
         };
-        let table = statement::check(&query, &functions, &spec.stream, scope != Scope::Batch).map_err(located)?;
-        check_windows(spec, &analytics, lookback::spans_time(&query.tree, &table))?;
+        let tables = statement::check(&query, &functions, spec).map_err(located)?;
+        let streams = &tables[..tables.len() - spec.references.len()];
+        let mut ordered_by = None;
+        if scope == Scope::Batch && !spec.references.is_empty() {
+            lookback::check_batch_joins(&query.tree, streams).map_err(located)?;
+            ordered_by = lookback::outer_stream(&query.tree, &streams[0]);
+        }
+        check_windows(spec, &analytics, lookback::spans_time(&query.tree, streams))?;
         if scope == Scope::Lookback
-            && let Some(item) = lookback::emit_item(&query.tree, &table, time_field, &functions).map_err(located)?
+            && let Some(item) = lookback::emit_item(&query.tree, streams, time_field, &functions).map_err(located)?
         {
             rewrite.select_first(&query.text, &item);
             query = parse(session, &rewrite).await?;
@@ -66,9 +80,26 @@ impl Plan {
         let mut modifiers = query.tree["modifiers"].as_array().into_iter().flatten();
         let is_ordered = scope == Scope::Window && modifiers.any(|modifier| modifier["type"] == "ORDER_MODIFIER");
         let (needs_sort, has_step) = (scope != Scope::Batch && !is_ordered, step_ms.is_some());
-        let reads = Reads { has_rowtime: *is_stream || has_step, ..Reads::new(query.tree, table.clone()) };
+        let reads = Vec::from_iter(streams.iter().map(|stream| {
+            let neighbours =
+                Vec::from_iter(tables.iter().map(String::as_str).zip(known).filter(|(name, _)| name != stream));
+            Reads { has_rowtime: *is_stream || has_step, ..Reads::new(query.tree.clone(), stream.clone(), &neighbours) }
+        }));
+        if let Some(table) = &ordered_by {
+            rewrite.select_first(&query.text, &format!("{}.{}", identifier(table), identifier(ROW_COLUMN)));
+            query = parse(session, &rewrite).await?;
+        }
         Ok((
-            Plan { scope, sql: query.text, rewrite, has_step, needs_sort, table, key_column: spec.key_column.clone() },
+            Plan {
+                scope,
+                sql: query.text,
+                rewrite,
+                has_step,
+                needs_sort,
+                keeps_order: ordered_by.is_some(),
+                tables,
+                key_column: spec.key_column.clone(),
+            },
             reads,
         ))
     }
@@ -76,6 +107,7 @@ impl Plan {
     /// The column that orders the results. No field can have its name.
     pub fn hidden_column(&self) -> Option<&'static str> {
         match self.scope {
+            Scope::Batch if self.keeps_order => Some(ROW_COLUMN),
             Scope::Batch | Scope::Window => None,
             Scope::Lookback => Some(EMIT_COLUMN),
             Scope::Sessions => Some(SESSION_COLUMN),
@@ -85,6 +117,7 @@ impl Plan {
     /// The window's columns that the SQL names, as further items of a select list.
     pub fn bounds(&self, columns: &Columns, window_ms: &Range<i64>) -> String {
         let bounds = match self.scope {
+            _ if self.keeps_order => return format!(", row_number() OVER () AS {}", identifier(ROW_COLUMN)),
             Scope::Sessions => [2, 3].map(|index| format!("{}[{index}] * 1000", identifier(SESSION_COLUMN))),
             _ => [window_ms.start, window_ms.end].map(|ms| (ms * 1_000).to_string()),
         };
@@ -94,7 +127,7 @@ impl Plan {
 
     /// A table expression with the SQL's result and the hidden column.
     pub fn result(&self) -> String {
-        let (query, table, session) = (subquery(&self.sql), identifier(&self.table), identifier(SESSION_COLUMN));
+        let (query, table, session) = (subquery(&self.sql), identifier(&self.tables[0]), identifier(SESSION_COLUMN));
         if self.scope != Scope::Sessions {
             return query;
         }
@@ -116,8 +149,14 @@ impl Plan {
         let Some(hidden) = self.hidden_column().map(identifier) else {
             return format!("SELECT to_json(braid_result)::VARCHAR AS row, {rest}");
         };
-        let row = format!("to_json(struct_pack(*COLUMNS(* EXCLUDE ({hidden}))))::VARCHAR AS row");
-        if self.scope == Scope::Sessions {
+        // A `*` repeats the position, under a numbered name.
+        let written = if self.keeps_order {
+            format!("lambda name: NOT starts_with(name, '{ROW_COLUMN}')")
+        } else {
+            format!("* EXCLUDE ({hidden})")
+        };
+        let row = format!("to_json(struct_pack(*COLUMNS({written})))::VARCHAR AS row");
+        if self.scope != Scope::Lookback {
             return format!("SELECT {hidden} AS rank, {row}, {rest}");
         }
         let micros = format!("epoch_us({hidden}::TIMESTAMPTZ)");
@@ -152,7 +191,12 @@ fn check_windows(spec: &Query, analytics: &Analytics, spans_time: bool) -> Resul
     }
 }
 
-async fn parse(session: &mut Session, rewrite: &Rewrite) -> Result<braid_duckdb::Query, Stall> {
+pub fn analyze(spec: &Query) -> Result<Analytics, Stall> {
+    let time_field = spec.window.as_ref().map_or("", |window| &window.time_field);
+    Analytics::new(&spec.sql, time_field).map_err(|error| Stall(error.to_string()))
+}
+
+pub async fn parse(session: &mut Session, rewrite: &Rewrite) -> Result<braid_duckdb::Query, Stall> {
     session.parse(&rewrite.text()).await.map_err(|error| match error {
         Error::Sql(error) => Stall(error.locate_before(rewrite).to_string()),
         error => Stall(error.to_string()),

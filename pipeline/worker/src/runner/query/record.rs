@@ -3,18 +3,15 @@
 use braid_client::{Record, SequenceNumber};
 use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
+use braid_pipeline::{Failure, QueryShard};
+use braid_schema::time::instant;
 use bytes::Bytes;
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 use serde_json::{Map, Value};
 
 pub const LATE: &str = "Late";
+pub const NO_DATA: &str = "NoData";
 pub const MISFIT: &str = "TypeMismatch";
-
-/// A number is a time in the first of these units in which it is before the year 5138.
-const UNITS_PER_MS: [f64; 4] = [1e-3, 1.0, 1e3, 1e6];
-const TIME_MS_MAX: f64 = 1e14;
 
 pub type Object = Map<String, Value>;
 
@@ -45,6 +42,30 @@ impl From<Record> for Input {
             data: record.data,
         }
     }
+}
+
+impl Input {
+    /// The record that this one, of the error stream, reports. The refusal says that its data was too large to be there.
+    pub fn failed_record(&self) -> Option<(Input, Option<Refusal>)> {
+        let failure: Failure = serde_json::from_slice(&self.data).ok()?;
+        let (number, data) = (SequenceNumber::parse(&failure.sequence_number).ok()?, failure.data());
+        let refusal = data
+            .is_none()
+            .then(|| Refusal { code: NO_DATA, message: "the record is too large for a replay: put it again".into() });
+        let Failure { sub_sequence_number: sub_sequence, arrival_timestamp: arrival_ms, partition_key: key, .. } =
+            failure;
+        Some((Input { number, sub_sequence, arrival_ms, key, data: data.unwrap_or_default().into() }, refusal))
+    }
+}
+
+/// Whether the shard is one of the joined stream, or of the error stream.
+pub fn is_second(shard: u32) -> bool {
+    shard >= QueryShard::SECOND_STREAM
+}
+
+/// The number as the record's stream knows it.
+pub fn in_stream(number: SequenceNumber) -> SequenceNumber {
+    SequenceNumber { shard_index: number.shard_index % QueryShard::SECOND_STREAM, ..number }
 }
 
 impl Refusal {
@@ -116,26 +137,6 @@ pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
     let expected = "a time such as 2026-02-25T13:20:00Z, nor a number of seconds or milliseconds since 1970";
     let time = instant(value).ok_or_else(|| refusal(format!("the field {field:?} is neither {expected}")))?;
     Ok(time.as_microsecond().div_euclid(1_000))
-}
-
-/// Text without an offset is in UTC. A number counts seconds, ms, µs or ns since the epoch, depending on its size.
-pub fn instant(value: &Value) -> Option<Timestamp> {
-    let Value::String(text) = value else { return since_epoch(value) };
-    let civil = || TimeZone::UTC.to_timestamp(text.parse::<DateTime>().ok()?).ok();
-    let number = || since_epoch(&Value::Number(text.parse().ok()?));
-    text.parse().ok().or_else(number).or_else(civil)
-}
-
-fn since_epoch(value: &Value) -> Option<Timestamp> {
-    let number = value.as_f64()?;
-    let per_ms = UNITS_PER_MS.into_iter().find(|per_ms| number.abs() / per_ms < TIME_MS_MAX)?;
-    let ns_per_unit = (1e6 / per_ms).round();
-    // A double can't hold today's nanoseconds, and must not round a time into the next window.
-    let ns = match value.as_i64() {
-        Some(whole) => i128::from(whole) * ns_per_unit as i128,
-        None => (number * ns_per_unit / 1e3).round() as i128 * 1_000,
-    };
-    Timestamp::from_nanosecond(ns).ok()
 }
 
 fn text(time_ms: i64) -> String {

@@ -6,7 +6,8 @@
 
 use std::sync::Arc;
 
-use braid_pipeline::schema::{FENCE, Schema};
+use braid_pipeline::schema::FENCE;
+use braid_schema::Schema;
 
 use crate::context::SharedState;
 use crate::stall::Stall;
@@ -14,7 +15,8 @@ use crate::stall::Stall;
 pub struct Shared {
     state: Arc<dyn SharedState>,
     version: u64,
-    pub schema: Schema,
+    /// The source's, and in a second line the joined stream's.
+    pub schemas: Vec<Schema>,
     pub is_fenced: bool,
 }
 
@@ -23,18 +25,19 @@ impl Shared {
         let (version, bytes) = state.load().await?;
         let whole = String::from_utf8_lossy(&bytes);
         let text = whole.strip_prefix(FENCE).unwrap_or(&whole);
-        let schema = if text.is_empty() { Schema::default() } else { Schema::parse(text)? };
-        Ok(Shared { state, version, schema, is_fenced: whole.starts_with(FENCE) })
+        let schemas = text.split('\n').map(Schema::parse_optional).collect::<Result<_, _>>().map_err(Stall)?;
+        Ok(Shared { state, version, schemas, is_fenced: whole.starts_with(FENCE) })
     }
 
     /// Writes only if something has changed.
-    pub async fn store(&mut self, schema: &Schema, is_fenced: bool) -> Result<(), Stall> {
-        if (schema, is_fenced) != (&self.schema, self.is_fenced) {
-            let text = format!("{}{schema}", if is_fenced { FENCE } else { "" });
+    pub async fn store(&mut self, schemas: Vec<Schema>, is_fenced: bool) -> Result<(), Stall> {
+        if (&schemas, is_fenced) != (&self.schemas, self.is_fenced) {
+            let lines = Vec::from_iter(schemas.iter().map(Schema::to_string)).join("\n");
+            let text = format!("{}{lines}", if is_fenced { FENCE } else { "" });
             if !self.state.store(self.version, text.into()).await? {
                 return Err(Stall("another worker has changed the stored schema".to_owned()));
             }
-            (self.version, self.schema, self.is_fenced) = (self.version + 1, schema.clone(), is_fenced);
+            (self.version, self.schemas, self.is_fenced) = (self.version + 1, schemas, is_fenced);
         }
         Ok(())
     }

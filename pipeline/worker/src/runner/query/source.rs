@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use braid_client::{Client, Fetched, Position, Record, Resource, SequenceNumber, Shard};
 use braid_env::time::{from_unix_ms, unix_ms};
-use braid_pipeline::Query;
 use braid_pipeline::limits::QUERY_SHARDS_MAX;
+use braid_pipeline::{Query, QueryShard};
 use braid_stream::limits::MIB;
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep_until};
 
-use super::record::Input;
+use super::record::{Input, in_stream, is_second};
 use super::state::{State, last_frontier_ms};
 use crate::stall::Stall;
 
@@ -22,18 +22,30 @@ use crate::stall::Stall;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// What all shards together read at once.
 const READ_BYTES: u64 = 8 * MIB;
+/// The same for compressed records, whose rows must fit into one step too.
+const PACKED_READ_BYTES: u64 = MIB / 4;
 /// A shard at its tip is polled while less than this waits in its buffer.
 const TIP_BYTES_MAX: usize = 64 << 10;
 
 pub struct Source<'a> {
     client: &'a Client,
-    resource: &'a Resource,
-    start: Position,
-    /// Records from this arrival time on are not taken.
-    end_ms: u64,
+    /// The name whose read rate it uses.
+    reader: &'a str,
+    /// The source, and then the joined stream, or the error stream for a replay.
+    feeds: Vec<Feed<'a>>,
+    read_bytes: u64,
     listed: BTreeMap<u32, Shard>,
     /// The shards that are not finished, but whose parents are.
     readers: BTreeMap<u32, Reader>,
+}
+
+#[derive(Copy, Clone)]
+struct Feed<'a> {
+    stream: &'a str,
+    start: Position,
+    /// Records from this arrival time on are not taken.
+    end_ms: u64,
+    is_replay: bool,
 }
 
 struct Reader {
@@ -49,10 +61,34 @@ struct Reader {
 }
 
 impl<'a> Source<'a> {
-    pub async fn open(client: &'a Client, resource: &'a Resource, spec: &Query) -> Result<Source<'a>, Stall> {
+    pub async fn open(client: &'a Client, resource: &'a Resource, spec: &'a Query) -> Result<Source<'a>, Stall> {
         let (start_ms, end_ms) = (spec.start_ms(), spec.end_ms.unwrap_or(u64::MAX));
         let start = if start_ms == 0 { Position::TrimHorizon } else { Position::AtTimestamp(from_unix_ms(start_ms)) };
-        let mut source = Source { client, resource, start, end_ms, listed: BTreeMap::new(), readers: BTreeMap::new() };
+        let mut feeds = vec![Feed { stream: &resource.source, start, end_ms, is_replay: false }];
+        feeds.extend(spec.joined.as_ref().map(|joined| Feed {
+            stream: &joined.stream,
+            start,
+            end_ms,
+            is_replay: false,
+        }));
+        if spec.replay_until_ms > 0 {
+            let (start, end_ms) = (Position::TrimHorizon, spec.replay_until_ms + 1);
+            feeds.push(Feed { stream: &resource.error_stream, start, end_ms, is_replay: true });
+        }
+        let is_packed = spec
+            .inputs()
+            .iter()
+            .filter_map(|input| input.declared.as_ref()?.parse().ok())
+            .any(|declared| declared.envelope.is_some());
+        let read_bytes = if is_packed { PACKED_READ_BYTES } else { READ_BYTES };
+        let mut source = Source {
+            client,
+            read_bytes,
+            reader: &resource.consumer_group,
+            feeds,
+            listed: BTreeMap::new(),
+            readers: BTreeMap::new(),
+        };
         source.list().await?;
         Ok(source)
     }
@@ -64,13 +100,22 @@ impl<'a> Source<'a> {
 
     /// The cluster's time, before the first read.
     pub async fn ask_time(&self) -> Result<u64, Stall> {
-        let Some(newest) = self.listed.values().next_back() else { return Ok(0) };
-        let Resource { source, consumer_group, .. } = self.resource;
-        Ok(self.client.fetch(source, newest, Position::Latest, 0, consumer_group).await?.time.map_or(0, unix_ms))
+        let Some((index, newest)) = self.listed.last_key_value() else { return Ok(0) };
+        Ok(self
+            .client
+            .fetch(self.feed(*index).stream, newest, Position::Latest, 0, self.reader)
+            .await?
+            .time
+            .map_or(0, unix_ms))
     }
 
-    pub fn after(&self, last: Option<SequenceNumber>) -> Position {
-        last.map_or(self.start, Position::AfterSequence)
+    /// Where the state continues in this shard.
+    pub fn position(&self, state: &State, index: u32) -> Position {
+        state.last_read(index).map_or(self.feed(index).start, |last| Position::AfterSequence(in_stream(last)))
+    }
+
+    pub fn has_records(&self) -> bool {
+        self.readers.values().any(|reader| !reader.buffer.is_empty())
     }
 
     /// Reads the records from `from` to `last` again, as far as retention has left them.
@@ -82,10 +127,10 @@ impl<'a> Source<'a> {
     ) -> Result<(), Stall> {
         let Some(shard) = self.listed.get(&last.shard_index) else { return Ok(()) };
         loop {
-            let fetched = self.fetch(shard, from, QUERY_SHARDS_MAX.min(self.listed.len())).await?;
+            let fetched = self.fetch(last.shard_index, shard, from, QUERY_SHARDS_MAX.min(self.listed.len())).await?;
             let Fetched { continuation, has_more, throttle, .. } = fetched;
-            visit(inputs(fetched.records).take_while(|input| input.number <= last).collect())?;
-            if !has_more || continuation >= Some(last) {
+            visit(inputs(last.shard_index, fetched.records).take_while(|input| input.number <= last).collect())?;
+            if !has_more || continuation >= Some(in_stream(last)) {
                 return Ok(());
             }
             from = continuation.map_or(from, Position::AfterSequence);
@@ -121,18 +166,18 @@ impl<'a> Source<'a> {
         if self.listed.keys().any(|index| state.is_finished(*index) && self.children(*index).is_empty()) {
             return Err(Stall("a node's list of shards is out of date".to_owned()));
         }
-        let newest = self.listed.keys().next_back().copied().unwrap_or(0);
-        state.forget(|index| index < newest && !self.listed.contains_key(&index));
+        let next = |index| self.listed.range(index..).next().map(|(next, _)| *next);
+        state.forget(|index| next(index).is_some_and(|next| next != index && is_second(next) == is_second(index)));
         let is_done = |index: u32| {
             state.is_finished(index) || !self.listed.contains_key(&index) && !self.readers.contains_key(&index)
         };
-        let is_ready = |shard: &&Shard| !is_done(shard.id.0) && shard.parents.iter().all(|parent| is_done(parent.0));
-        for index in Vec::from_iter(self.listed.values().filter(is_ready).map(|shard| shard.id.0)) {
-            let from = self.after(state.last_read(index));
+        let is_ready = |index: &u32| !is_done(*index) && self.parents(*index).all(is_done);
+        for index in Vec::from_iter(self.listed.keys().copied().filter(is_ready)) {
+            let from = self.position(state, index);
             self.readers.entry(index).or_insert_with(|| Reader::new(from));
         }
         if self.readers.len() > QUERY_SHARDS_MAX {
-            return Err(too_many_shards(self.readers.len()));
+            return Err(too_many_shards(self.readers.len(), QUERY_SHARDS_MAX));
         }
         Ok(())
     }
@@ -140,7 +185,7 @@ impl<'a> Source<'a> {
     /// Waits until a shard is due, and reads those that are. A shard with records that wait for other shards is not due.
     pub async fn read(&mut self) -> Result<(), Stall> {
         // Records that came after another shard's poll wait for the next. They must not make their own shard miss it.
-        let last_ms = last_frontier_ms(self.end_ms);
+        let last_ms = last_frontier_ms(self.feeds[0].end_ms);
         let is_wanted = |reader: &Reader| {
             reader.frontier_ms < last_ms
                 && (reader.buffer.is_empty() || reader.is_at_tip && reader.buffered_bytes() < TIP_BYTES_MAX)
@@ -155,10 +200,16 @@ impl<'a> Source<'a> {
         let due = self.readers.iter().filter(|(_, reader)| is_wanted(reader) && reader.next_read <= now);
         let reads = due.map(|(index, reader)| async move {
             let Some(shard) = source.listed.get(index) else { return Ok::<_, Stall>((*index, None)) };
-            Ok((*index, Some(source.fetch(shard, reader.from, source.readers.len()).await?)))
+            Ok((*index, Some(source.fetch(*index, shard, reader.from, source.readers.len()).await?)))
         });
         for (index, fetched) in try_join_all(Vec::from_iter(reads)).await? {
-            self.readers.get_mut(&index).expect("it was just read").push(fetched, now, self.end_ms);
+            let Feed { end_ms, is_replay, .. } = self.feed(index);
+            let reader = self.readers.get_mut(&index).expect("it was just read");
+            reader.push(index, fetched, now, end_ms);
+            if is_replay {
+                // Its times say nothing about the source's.
+                reader.frontier_ms = if reader.frontier_ms >= last_frontier_ms(end_ms) { u64::MAX } else { 0 };
+            }
         }
         Ok(())
     }
@@ -177,19 +228,31 @@ impl<'a> Source<'a> {
     }
 
     fn children(&self, index: u32) -> Vec<u32> {
-        let children = self.listed.values().filter(|shard| shard.parents.iter().any(|parent| parent.0 == index));
-        children.map(|shard| shard.id.0).collect()
+        self.listed.keys().copied().filter(|child| self.parents(*child).any(|parent| parent == index)).collect()
+    }
+
+    fn parents(&self, index: u32) -> impl Iterator<Item = u32> {
+        self.listed[&index].parents.iter().map(move |parent| parent.0 | index & QueryShard::SECOND_STREAM)
+    }
+
+    fn feed(&self, index: u32) -> Feed<'a> {
+        self.feeds[usize::from(is_second(index))]
     }
 
     async fn list(&mut self) -> Result<(), Stall> {
-        let shards = self.client.stream(&self.resource.source).shards().await?;
-        self.listed = shards.into_iter().map(|shard| (shard.id.0, shard)).collect();
+        let mut listed = BTreeMap::new();
+        for (feed, base) in self.feeds.iter().zip([0, QueryShard::SECOND_STREAM]) {
+            listed.extend(
+                self.client.stream(feed.stream).shards().await?.into_iter().map(|shard| (base + shard.id.0, shard)),
+            );
+        }
+        self.listed = listed;
         Ok(())
     }
 
-    async fn fetch(&self, shard: &Shard, from: Position, at_once: usize) -> Result<Fetched, Stall> {
-        let (Resource { source, consumer_group, .. }, bytes) = (self.resource, MIB.min(READ_BYTES / at_once as u64));
-        Ok(Box::pin(self.client.fetch(source, shard, from, bytes, consumer_group)).await?)
+    async fn fetch(&self, index: u32, shard: &Shard, from: Position, at_once: usize) -> Result<Fetched, Stall> {
+        let bytes = MIB.min(self.read_bytes / at_once as u64);
+        Ok(Box::pin(self.client.fetch(self.feed(index).stream, shard, from, bytes, self.reader)).await?)
     }
 }
 
@@ -211,7 +274,7 @@ impl Reader {
     }
 
     /// `None`: the stream has forgotten the shard.
-    fn push(&mut self, fetched: Option<Fetched>, started: Instant, end_ms: u64) {
+    fn push(&mut self, index: u32, fetched: Option<Fetched>, started: Instant, end_ms: u64) {
         self.has_ended = fetched.as_ref().is_none_or(|fetched| fetched.end_of_shard);
         let Fetched { records, has_more, throttle, time, .. } = fetched.unwrap_or_default();
         self.read_ms = time.map_or(self.read_ms, unix_ms);
@@ -225,15 +288,16 @@ impl Reader {
         if records.last().is_some_and(|last| unix_ms(last.arrival) >= end_ms) {
             (self.frontier_ms, self.has_ended) = (last_frontier_ms(end_ms), false);
         }
-        self.buffer.extend(inputs(records).take_while(|input| input.arrival_ms < end_ms));
+        self.buffer.extend(inputs(index, records).take_while(|input| input.arrival_ms < end_ms));
         self.next_read = (Instant::now() + throttle).max(if has_more { started } else { started + POLL_INTERVAL });
     }
 }
 
-fn inputs(records: Vec<Record>) -> impl Iterator<Item = Input> {
-    records.into_iter().flat_map(Record::unpack).map(Input::from)
+fn inputs(shard_index: u32, records: Vec<Record>) -> impl Iterator<Item = Input> {
+    let inputs = records.into_iter().flat_map(Record::unpack).map(Input::from);
+    inputs.map(move |input| Input { number: SequenceNumber { shard_index, ..input.number }, ..input })
 }
 
-pub fn too_many_shards(shards: usize) -> Stall {
-    Stall(format!("the query needs {shards} shards at once; the limit is {QUERY_SHARDS_MAX}: see docs/use/queries.md"))
+pub fn too_many_shards(shards: usize, limit: usize) -> Stall {
+    Stall(format!("the query needs {shards} shards at once; the limit is {limit}: see docs/use/queries.md"))
 }

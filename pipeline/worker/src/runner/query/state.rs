@@ -15,7 +15,7 @@ use braid_stream::limits::HOUR_MS;
 use super::columns::Columns;
 use super::history::{History, Purpose};
 use super::lookback::EMIT_COLUMN;
-use super::record::{self, Input, Refusal};
+use super::record::{self, Input, Object, Refusal, is_second};
 use super::store::{NewRow, Store};
 use super::watermark::Watermark;
 use super::windows::{Table, Windows};
@@ -30,7 +30,10 @@ const RULES: u32 = 1;
 pub struct State {
     pub columns: Columns,
     rules: u32,
-    time_field: String,
+    /// The source's, and the joined stream's.
+    time_fields: Vec<String>,
+    /// The index that the current record's next part gets.
+    next_part: u32,
     /// `None` without sessions.
     key_field: Option<String>,
     windows: Option<(Box<dyn Store>, Watermark)>,
@@ -44,6 +47,7 @@ pub struct State {
     /// Each shard's last record that is JSON only if its `NaN` or `Infinity` is null.
     non_finite: BTreeMap<u32, Offset>,
     counts: Counts,
+    replayed: Option<Counts>,
     results: u64,
     step: u64,
     frontier_ms: u64,
@@ -85,7 +89,9 @@ impl State {
         State {
             columns,
             rules,
-            time_field: spec.window.as_ref().map(|window| window.time_field.clone()).unwrap_or_default(),
+            time_fields: spec.inputs().into_iter().map(|input| input.time_field).collect(),
+            next_part: 0,
+            replayed: stored.replayed,
             key_field: spec.window.as_ref().and_then(|window| Some(window.session.as_ref()?.key_field.clone())),
             windows,
             last_frontier_ms: last_frontier_ms(spec.end_ms.unwrap_or(u64::MAX)),
@@ -122,7 +128,19 @@ impl State {
         self.windows.as_ref().is_some_and(is_due)
     }
 
-    /// Takes a record that an earlier step has counted and, if need be, reported. A history must not get the late ones.
+    /// What a declared schema splits the record into. An aggregate's records must come one after the other.
+    pub fn parts(&mut self, input: Input) -> Vec<Input> {
+        let decoder = self.columns.for_shard(input.number.shard_index).decoder.as_ref();
+        let Some(decoder) = decoder.filter(|decoder| decoder.splits()) else { return vec![input] };
+        let (parts, first) = (decoder.parts(&input.data), if input.sub_sequence == 0 { 0 } else { self.next_part });
+        self.next_part = first + parts.len() as u32;
+        let numbered = parts.into_iter().zip(first..);
+        numbered
+            .map(|(part, sub_sequence)| Input { sub_sequence, data: part.into_owned().into(), ..input.clone() })
+            .collect()
+    }
+
+    /// Takes a part that an earlier step has counted and, if need be, reported. A history must not get the late ones.
     pub fn restore(&mut self, input: Input) {
         if let Err(refusal @ Refusal { code: record::MISFIT, .. }) = self.admit(&input, &mut Table::default(), true)
             && let Some(misfits) = &mut self.misfits
@@ -141,16 +159,20 @@ impl State {
     pub fn step(&mut self, inputs: Vec<Input>, closing: Closing, now_ms: u64) -> Step {
         let (mut batch, mut failures) = (Table::default(), Vec::new());
         for input in inputs {
-            if let Some(last) = self.read.insert(input.number.shard_index, input.number) {
-                self.counts.expired += input.number.offset.0.saturating_sub(last.offset.0 + 1);
+            let last = self.read.insert(input.number.shard_index, input.number);
+            if self.windows.is_none() && is_second(input.number.shard_index) {
+                failures.extend(self.replay(&input, &mut batch));
+                continue;
             }
-            match self.admit(&input, &mut batch, false) {
-                Ok(()) => self.counts.delivered += 1,
-                Err(refusal) => failures.push((input, refusal)),
+            self.counts.expired += last.map_or(0, |last| input.number.offset.0.saturating_sub(last.offset.0 + 1));
+            for part in self.parts(input) {
+                let verdict = self.admit(&part, &mut batch, false);
+                failures.extend(count(&mut self.counts, part, verdict));
             }
         }
-        failures.extend(self.misfits.take().into_iter().flatten());
-        self.counts.failed += failures.len() as u64;
+        let misfits = self.misfits.take().unwrap_or_default();
+        self.counts.failed += misfits.len() as u64;
+        failures.extend(misfits);
         let mut tables = Vec::from_iter((!batch.lines.is_empty()).then_some(batch));
         match closing {
             Closing::Frontier(frontier_ms) => {
@@ -208,6 +230,8 @@ impl State {
             closed_ms: self.closed_ms(),
             step: self.step,
             pending: None,
+            replayed: self.replayed,
+            references: Vec::new(),
             warnings: self.columns.warnings(),
             rules: self.rules,
             is_complete: self.frontier_ms >= self.last_frontier_ms && self.window_bytes() == 0,
@@ -237,8 +261,18 @@ impl State {
             || checkpoint.pending.is_some() && self.columns.changes_older_results(self.windows.is_some())
     }
 
-    /// Puts the record into the store, or without one into `batch`.
-    fn admit(&mut self, input: &Input, batch: &mut Table, is_restored: bool) -> Result<(), Refusal> {
+    /// Runs the record that a failure holds. Returns it if it fails again.
+    fn replay(&mut self, failure: &Input, batch: &mut Table) -> Option<(Input, Refusal)> {
+        let (input, refusal) = failure.failed_record()?;
+        let verdict = refusal.map_or_else(|| self.admit(&input, batch, false), Err);
+        count(self.replayed.get_or_insert_default(), input, verdict)
+    }
+
+    fn parse(&mut self, input: &Input) -> Result<Option<(Object, Option<Refusal>)>, Refusal> {
+        let columns = self.columns.for_shard(input.number.shard_index);
+        if let Some(decoder) = &columns.decoder {
+            return columns.decode(decoder, &input.data);
+        }
         let object = match record::parse_strictly(&input.data) {
             Err(_) if self.rules > 0 => {
                 let object = record::parse(&input.data)?;
@@ -247,12 +281,21 @@ impl State {
             }
             parsed => parsed?,
         };
-        let arrival_ms = input.arrival_ms as i64;
+        Ok(Some((object, None)))
+    }
+
+    /// Puts the record into the store, or without one into `batch`. False for a header line.
+    fn admit(&mut self, input: &Input, batch: &mut Table, is_restored: bool) -> Result<bool, Refusal> {
+        let Some((object, misfit)) = self.parse(input)? else { return Ok(false) };
+        let (arrival_ms, shard) = (input.arrival_ms as i64, input.number.shard_index);
+        let line =
+            |object, time_ms| misfit.map_or_else(|| self.columns.for_shard(shard).line(input, object, time_ms), Err);
         let Some((windows, watermark)) = &mut self.windows else {
-            batch.push(input.number, self.columns.line(input, object, arrival_ms)?);
-            return Ok(());
+            batch.push(input.number, line(object, arrival_ms)?);
+            return Ok(true);
         };
-        let time_ms = if self.time_field.is_empty() { arrival_ms } else { record::time_ms(&object, &self.time_field)? };
+        let time_field = &self.time_fields[usize::from(is_second(shard))];
+        let time_ms = if time_field.is_empty() { arrival_ms } else { record::time_ms(&object, time_field)? };
         if time_ms > arrival_ms + EARLY_MS_MAX as i64 {
             return Err(Refusal::early(time_ms, arrival_ms));
         }
@@ -260,10 +303,10 @@ impl State {
         if is_kept {
             let session_key = self.key_field.as_ref().map(|field| record::session_key(input, &object, field));
             let session_key = session_key.transpose()?.unwrap_or_default();
-            windows.insert(NewRow { input, time_ms, session_key, line: self.columns.line(input, object, time_ms)? });
+            windows.insert(NewRow { input, time_ms, session_key, line: line(object, time_ms)? });
             watermark.observe(input.number.shard_index, &input.key, time_ms, arrival_ms);
         }
-        verdict
+        verdict.map(|()| true)
     }
 
     fn close_due(&mut self) -> Vec<Table> {
@@ -294,6 +337,15 @@ impl State {
     fn oldest_open(&self) -> BTreeMap<u32, SequenceNumber> {
         self.windows.as_ref().map(|(windows, _)| windows.oldest()).unwrap_or_default()
     }
+}
+
+fn count(counts: &mut Counts, input: Input, verdict: Result<bool, Refusal>) -> Option<(Input, Refusal)> {
+    match verdict {
+        Ok(true) => counts.delivered += 1,
+        Ok(false) => counts.filtered += 1,
+        Err(_) => counts.failed += 1,
+    }
+    verdict.err().map(|refusal| (input, refusal))
 }
 
 fn open_store(window: &Window, sql: &str, closed_ms: Option<i64>) -> Box<dyn Store> {

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use braid_pipeline::Query;
+use braid_schema::Schema;
 use serde_json::Value;
 
 use super::columns::WINDOW_COLUMNS;
@@ -93,7 +95,8 @@ pub struct Reads {
 }
 
 impl Reads {
-    pub fn new(tree: Value, table: String) -> Reads {
+    /// `neighbours` are the query's other streams and reference tables, with the columns that they are known to have.
+    pub fn new(tree: Value, table: String, neighbours: &[(&str, &Schema)]) -> Reads {
         let tree = Arc::new(tree);
         let nodes = descendants(&tree);
         let of_type = |name: &'static str| nodes.iter().filter(move |node| node["type"] == name);
@@ -111,7 +114,11 @@ impl Reads {
         let all = count_stars(&nodes) > 0 || nodes.iter().any(|node| reads_by_position(node));
         let mut reads = Reads { tree: tree.clone(), table, all, passes_on: passes_on(&tree), ..Reads::default() };
         reads.has_values = of_type("EXPRESSION_LIST").next().is_some();
+        let foreign = Foreign::new(&nodes, &reads.table, neighbours);
         for mut path in nodes.iter().flat_map(|node| references(node)) {
+            if foreign.qualifiers.contains(&path[0].to_ascii_lowercase()) && path.len() > 1 {
+                continue;
+            }
             let (first, is_list) = (path[0].to_ascii_lowercase(), unnested.contains(&path));
             let is_qualified = path.len() > 1 && (streams.contains(&first) || others.contains(&first));
             path.drain(..usize::from(is_qualified));
@@ -121,7 +128,9 @@ impl Reads {
             reads.lists.extend(is_list.then(|| path.clone()));
             if !is_qualified && rows.contains(&name) {
                 (reads.all, reads.passes_on) = (true, false);
-            } else if is_qualified && streams.contains(&first) || !is_table && !aliases.contains(&name) {
+            } else if is_qualified && streams.contains(&first)
+                || !is_table && !aliases.contains(&name) && !foreign.columns.contains(&name)
+            {
                 reads.required.insert(path);
             } else if !is_qualified {
                 reads.doubtful.insert(path);
@@ -165,6 +174,32 @@ impl Reads {
     }
 }
 
+/// The names that mean another table than the stream, in lowercase.
+struct Foreign {
+    qualifiers: BTreeSet<String>,
+    /// The stream may have these too.
+    columns: BTreeSet<String>,
+}
+
+impl Foreign {
+    fn new(nodes: &[&Value], table: &str, neighbours: &[(&str, &Schema)]) -> Foreign {
+        let qualifiers = |name: &str| {
+            let tables = nodes.iter().filter(|node| {
+                node["type"] == "BASE_TABLE" && texts(&node["table_name"]) == [name.to_ascii_lowercase()]
+            });
+            BTreeSet::from_iter(tables.flat_map(|node| [&node["table_name"], &node["alias"]]).flat_map(texts))
+        };
+        let columns =
+            neighbours.iter().flat_map(|(_, schema)| &schema.fields).map(|field| field.name.to_ascii_lowercase());
+        Foreign {
+            qualifiers: &BTreeSet::from_iter(neighbours.iter().flat_map(|(name, _)| qualifiers(name)))
+                - &qualifiers(table),
+            columns: &BTreeSet::from_iter(columns)
+                - &nodes.iter().flat_map(|node| texts(&node["using_columns"])).collect(),
+        }
+    }
+}
+
 /// Without the `*` that the parser puts around each `VALUES`.
 fn count_stars(nodes: &[&Value]) -> usize {
     let count = |name: &str| nodes.iter().filter(|node| node["type"] == name).count();
@@ -204,28 +239,28 @@ fn is_constant(expression: &Value) -> bool {
     expression["class"] == "CONSTANT"
 }
 
-/// Checks that the results depend on the records alone, and not on when a worker reads them. Returns the table's name.
-pub fn check(
-    query: &braid_duckdb::Query,
-    functions: &Functions,
-    stream: &str,
-    has_windows: bool,
-) -> Result<String, Refused> {
-    let nodes = descendants(&query.tree);
-    let local = stream.rsplit('/').next().unwrap_or(stream);
-    let table = query.tables.iter().find(|name| [stream, local].iter().any(|known| known.eq_ignore_ascii_case(name)));
-    let mut seen = BTreeSet::new();
-    for node in nodes {
+/// Checks that the results depend on the records alone, and not on when a worker reads them. Returns the names in the SQL of the
+/// streams, and then of the reference tables.
+pub fn check(query: &braid_duckdb::Query, functions: &Functions, spec: &Query) -> Result<Vec<String>, Refused> {
+    let streams = Vec::from_iter(spec.inputs().into_iter().map(|input| input.stream));
+    let local = |name: &str| name.rsplit('/').next().unwrap_or(name).to_owned();
+    let means =
+        |table: &str, name: &String| name.eq_ignore_ascii_case(table) || local(name).eq_ignore_ascii_case(table);
+    let (known, has_windows, mut seen) =
+        (streams.iter().chain(&spec.references), spec.window.is_some(), BTreeSet::new());
+    for node in descendants(&query.tree) {
         let path = texts(&node["qualified_name"]["path"]).join(".");
-        let refusal = if node["type"] == "BASE_TABLE" {
-            let is_stream = table.is_some_and(|table| table.eq_ignore_ascii_case(&path));
-            if !is_stream && query.tables.iter().any(|name| name.eq_ignore_ascii_case(&path)) {
-                Some(format!("there is no table {path:?}: a query reads only its stream, {local:?}"))
-            } else {
-                (!seen.insert(path) && !has_windows).then(|| needs_window(TWICE))
-            }
-        } else {
+        let refusal = if node["type"] != "BASE_TABLE" || spec.references.iter().any(|name| means(&path, name)) {
             None
+        } else if !streams.iter().any(|name| means(&path, name))
+            && query.tables.iter().any(|name| name.eq_ignore_ascii_case(&path))
+        {
+            Some(format!(
+                "there is no table {path:?}: a query reads only its stream, {:?}, one joined stream, and reference tables",
+                local(&spec.stream)
+            ))
+        } else {
+            (!seen.insert(path) && !has_windows).then(|| needs_window(TWICE))
         };
         let refusal = refusal.or_else(|| unrepeatable(node, functions));
         let refusal =
@@ -234,8 +269,11 @@ pub fn check(
             return Err(Refused::at(node, refusal));
         }
     }
-    let message = format!("the query does not read its stream: add FROM {local:?}");
-    table.cloned().ok_or(Refused { message, offset: None })
+    let spelled = |name: &String| {
+        let message = format!("the query does not read its stream: add FROM {:?}", local(name));
+        query.tables.iter().find(|table| means(table, name)).cloned().ok_or(Refused { message, offset: None })
+    };
+    known.map(spelled).collect()
 }
 
 fn unrepeatable(node: &Value, functions: &Functions) -> Option<String> {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_duckdb::{Origin, TextTally};
-use braid_pipeline::schema::{Field, Scalar, Type};
+use braid_schema::{Field, Scalar, Type};
 use serde_json::Value;
 
 use super::record::Object;

@@ -16,7 +16,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use braid_pipeline::Window;
+use braid_pipeline::{QueryShard, Window};
 
 /// The keys that vote for a shard's time.
 const KEYS_MAX: usize = 15;
@@ -112,7 +112,10 @@ impl Watermark {
 
     fn vote(&self) -> Option<i64> {
         let holding = self.shards.values().filter(|clock| self.frontier_ms < clock.holds_until_ms);
-        holding.map(ShardClock::time_ms).chain(median(self.shards.values().map(ShardClock::time_ms))).min()
+        // Of two joined streams, the slower decides.
+        let streams = [self.shards.range(..QueryShard::SECOND_STREAM), self.shards.range(QueryShard::SECOND_STREAM..)];
+        let medians = streams.into_iter().filter_map(|shards| median(shards.map(|(_, clock)| clock.time_ms())));
+        holding.map(ShardClock::time_ms).chain(medians).min()
     }
 }
 

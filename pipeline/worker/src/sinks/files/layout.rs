@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use braid_pipeline::prefix::{Prefix, SEGMENT_BYTES_MAX, STAGING_DIRECTORY};
 use braid_pipeline::{Compression, Files, Format};
+use braid_schema::json::{self, Kind};
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
 
-use super::json::{self, Kind};
 use super::{Reasons, Record};
 use crate::batch::{Batch, Row};
 use crate::context::Context;

@@ -3,7 +3,6 @@
 //! [`layout`] groups the rows, [`text`] or [`parquet`] encodes each group, and [`staging`] makes the files visible
 //! exactly once in a [`store`].
 
-mod json;
 mod layout;
 mod parquet;
 mod staging;

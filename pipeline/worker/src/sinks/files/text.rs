@@ -3,10 +3,11 @@
 use std::io::{self, BufWriter, Write};
 
 use braid_pipeline::{Compression, Format};
+use braid_schema::json;
 use flate2::write::GzEncoder;
 use serde_json::value::RawValue;
 
-use super::{Encoded, Reasons, Record, json};
+use super::{Encoded, Reasons, Record};
 use crate::stall::Stall;
 
 pub fn encode(records: &[Record], format: Format, compression: Compression) -> Result<Encoded, Stall> {

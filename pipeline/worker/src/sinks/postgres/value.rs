@@ -5,12 +5,11 @@
 
 use std::borrow::Cow;
 
+use braid_schema::decimal::{Decimal, loses_digits};
 use jiff::civil::Time;
 use jiff::fmt::temporal::Pieces;
 use serde_json::value::RawValue;
 use tokio_postgres::types::{Oid, Type};
-
-use crate::sinks::decimal::{Decimal, loses_digits};
 
 /// PostgreSQL's limit.
 const ARRAY_DIMENSIONS_MAX: usize = 6;

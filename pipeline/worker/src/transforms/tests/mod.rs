@@ -84,8 +84,12 @@ async fn the_partition_query_gives_scalars() {
 
 #[test]
 fn splitting_loses_no_text_and_numbers_the_parts() {
-    let json = split::apply(&testing::batch(0, ["{\"a\":\"}{\"}{}\n[1] {broken", ""]).rows, b"");
+    let json =
+        split::Splitter::Delimiter(b"".to_vec()).apply(&testing::batch(0, ["{\"a\":\"}{\"}{}\n[1] {broken", ""]).rows);
     assert_eq!(texts(&json), [r#"{"a":"}{"}"#, "{}", "[1]", "{broken", ""]);
     assert_eq!(json.iter().map(|row| row.id.sub_sequence).collect::<Vec<_>>(), [0, 1, 2, 3, 0]);
-    assert_eq!(texts(&split::apply(&testing::batch(0, ["a####b#c##"]).rows, b"##")), ["a", "b#c"]);
+    assert_eq!(
+        texts(&split::Splitter::Delimiter(b"##".to_vec()).apply(&testing::batch(0, ["a####b#c##"]).rows)),
+        ["a", "b#c"]
+    );
 }

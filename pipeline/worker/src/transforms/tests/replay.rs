@@ -165,7 +165,8 @@ async fn a_replay_that_is_repeated_keeps_the_outputs_that_its_program_adds() {
 
 #[tokio::test]
 async fn a_part_of_a_split_record_is_replayed_alone() {
-    let parts = split::apply(&testing::batch(0, [r#"["a","b"] ["c","D"] ["E"]"#]).rows, b"");
+    let parts =
+        split::Splitter::Delimiter(b"".to_vec()).apply(&testing::batch(0, [r#"["a","b"] ["c","D"] ["E"]"#]).rows);
     let mut outcome = Outcome::default();
     outcome.write(jq(".[]").apply(parts).await.unwrap());
     outcome.replay("reverse[] | ascii_downcase", false).await;

@@ -1,8 +1,8 @@
 //! The SQL of lookbacks, of sessions and of Kinesis Analytics, from records to results.
 
 use braid_duckdb::Analytics;
-use braid_pipeline::schema::Schema;
 use braid_pipeline::{Query, QueryProgress, Session, Window};
+use braid_schema::Schema;
 
 use super::super::engine::Engine;
 use super::super::record;

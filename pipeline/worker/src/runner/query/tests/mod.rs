@@ -9,8 +9,8 @@ mod watermark;
 mod zones;
 
 use braid_client::SequenceNumber;
-use braid_pipeline::schema::Schema;
 use braid_pipeline::{Query, QueryProgress, Spec, Window};
+use braid_schema::Schema;
 use braid_stream::Offset;
 use proptest::test_runner::{Config, RngSeed};
 
@@ -48,7 +48,12 @@ fn window(size_ms: u64, hop_ms: u64, late_ms: u64) -> Window {
 /// For `SELECT *`.
 fn state(spec: &Query, inferred: Schema, stored: &QueryProgress) -> State {
     let reads = Reads { all: true, ..Reads::default() };
-    State::new(spec, 1, Columns::new(reads, spec.window.is_some(), spec.given_schema().unwrap(), inferred), stored)
+    State::new(
+        spec,
+        1,
+        Columns::new(reads, spec.window.is_some(), Schema::parse_optional(&spec.schema).unwrap(), inferred),
+        stored,
+    )
 }
 
 fn input(shard: u32, offset: u64, arrival_ms: i64, key: &str, data: &str) -> Input {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_pipeline::limits::QUERY_SHARDS_MAX;
-use braid_pipeline::schema::Schema;
+use braid_pipeline::limits::{JOIN_SHARDS_MAX, QUERY_SHARDS_MAX, REFERENCES_MAX};
 use braid_pipeline::{Counts, Message, PendingStep, Progress, Query, QueryProgress, QueryShard, RecordMark};
+use braid_schema::Schema;
 use braid_stream::limits::COMMIT_METADATA_BYTES_MAX;
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -263,9 +263,9 @@ async fn a_fenced_schema_is_no_schema_to_an_older_worker() {
     let state = crate::testing::context(crate::testing::config()).state;
     for schema in [Schema::default(), Schema::parse("v bigint").unwrap()] {
         for is_fenced in [true, false] {
-            Shared::load(state.clone()).await.unwrap().store(&schema, is_fenced).await.unwrap();
+            Shared::load(state.clone()).await.unwrap().store(vec![schema.clone()], is_fenced).await.unwrap();
             let loaded = Shared::load(state.clone()).await.unwrap();
-            assert_eq!((&loaded.schema, loaded.is_fenced), (&schema, is_fenced));
+            assert_eq!((loaded.schemas, loaded.is_fenced), (vec![schema.clone()], is_fenced));
             let text = String::from_utf8(state.load().await.unwrap().1.into()).unwrap();
             if is_fenced {
                 assert!(Schema::parse(&text).unwrap_err().to_string().contains("upgrade this worker"));
@@ -302,7 +302,18 @@ fn the_largest_checkpoint_fits_into_a_commit() {
         warnings: Vec::new(),
         rules: 1,
         is_complete: true,
+        replayed: Some(Counts { delivered: u64::MAX, failed: u64::MAX, filtered: 0, expired: u64::MAX }),
+        references: Vec::new(),
     };
-    let bytes = Progress { query: Some(query), ..Progress::default() }.encoded_len();
-    assert!(bytes <= COMMIT_METADATA_BYTES_MAX, "{bytes}");
+    let reference = braid_pipeline::ReferenceMark { name: "r".repeat(128), version: u64::MAX, revision: u64::MAX };
+    let join = QueryProgress {
+        shards: vec![QueryShard { index: u32::MAX, ..shard }; JOIN_SHARDS_MAX],
+        finished: vec![u32::MAX; 400],
+        references: vec![reference; REFERENCES_MAX],
+        ..query.clone()
+    };
+    for query in [query, join] {
+        let bytes = Progress { query: Some(query), ..Progress::default() }.encoded_len();
+        assert!(bytes <= COMMIT_METADATA_BYTES_MAX, "{bytes}");
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use braid_pipeline::Query;
-use braid_pipeline::schema::Schema;
+use braid_schema::Schema;
 use braid_stream::limits::MIB;
 
 use super::super::engine::Engine;

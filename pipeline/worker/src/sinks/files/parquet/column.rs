@@ -1,20 +1,16 @@
-//! The buffer of one column, and the rules for the JSON values that each type takes.
+//! The buffer of one column.
 
 use std::iter::repeat_n;
 
-use braid_pipeline::schema::Scalar;
+use braid_schema::Scalar;
+use braid_schema::decimal::Decimal;
+use braid_schema::freeze::{EXACT_INTEGERS, convert};
+use braid_schema::json;
 use bytes::Bytes;
-use jiff::Timestamp;
-use jiff::civil::Date;
 use parquet::column::writer::{ColumnWriter, ColumnWriterImpl};
-use parquet::data_type::DataType;
+use parquet::data_type::{ByteArray, DataType};
 use parquet::errors::Result as ParquetResult;
 
-use crate::sinks::decimal::loses_digits;
-use crate::sinks::files::json::{self, Kind};
-
-/// A double holds every integer below this.
-const EXACT_INTEGERS: u64 = 1 << f64::MANTISSA_DIGITS;
 /// How many entries are unpacked for the library at a time.
 const CHUNK_ENTRIES: usize = 1_024;
 
@@ -70,7 +66,12 @@ impl Column {
 
     #[inline]
     pub fn push_text(&mut self, text: &str, repetition: u8) {
-        self.text.extend_from_slice(text.as_bytes());
+        self.push_bytes(text.as_bytes(), repetition);
+    }
+
+    #[inline]
+    fn push_bytes(&mut self, bytes: &[u8], repetition: u8) {
+        self.text.extend_from_slice(bytes);
         self.values.push(self.text.len() as i64);
         self.push_levels(self.defined, repetition);
     }
@@ -79,6 +80,10 @@ impl Column {
     pub fn push_json(&mut self, value: &str, repetition: u8) -> Result<(), &'static str> {
         if value == "null" {
             self.push_levels(self.defined - 1, repetition);
+        } else if let Scalar::Decimal { precision, scale } = self.scalar {
+            let unscaled = Decimal::parse(value.trim_matches('"')).and_then(|number| number.unscaled(precision, scale));
+            let bytes = unscaled.ok_or("no number of that precision and scale")?.to_be_bytes();
+            self.push_bytes(&bytes[bytes.len() - decimal_bytes(precision)..], repetition);
         } else if self.scalar != Scalar::Json {
             self.values.push(convert(self.scalar, value, self.may_round)?);
             self.push_levels(self.defined, repetition);
@@ -109,17 +114,15 @@ impl Column {
     }
 
     pub fn write(mut self, writer: &mut ColumnWriter<'_>) -> ParquetResult<()> {
+        let (text, mut start) = (Bytes::from(std::mem::take(&mut self.text)), 0);
+        let mut until = |end| ByteArray::from(text.slice(std::mem::replace(&mut start, end as usize)..end as usize));
         match writer {
             ColumnWriter::BoolColumnWriter(writer) => self.write_as(writer, |value| value != 0),
             ColumnWriter::Int32ColumnWriter(writer) => self.write_as(writer, |value| value as i32),
             ColumnWriter::Int64ColumnWriter(writer) => self.write_as(writer, |value| value),
             ColumnWriter::DoubleColumnWriter(writer) => self.write_as(writer, |bits| f64::from_bits(bits as u64)),
-            ColumnWriter::ByteArrayColumnWriter(writer) => {
-                let (text, mut start) = (Bytes::from(std::mem::take(&mut self.text)), 0);
-                self.write_as(writer, |end| {
-                    text.slice(std::mem::replace(&mut start, end as usize)..end as usize).into()
-                })
-            }
+            ColumnWriter::ByteArrayColumnWriter(writer) => self.write_as(writer, until),
+            ColumnWriter::FixedLenByteArrayColumnWriter(writer) => self.write_as(writer, |end| until(end).into()),
             _ => unreachable!("no scalar has another physical type"),
         }
     }
@@ -149,51 +152,7 @@ impl Column {
     }
 }
 
-/// Works on the text, because a JSON parser turns an integer beyond 64 bits into a double without saying so.
-fn convert(scalar: Scalar, value: &str, may_round: bool) -> Result<i64, &'static str> {
-    match (scalar, json::kind(value)) {
-        (Scalar::Boolean, Kind::Boolean) => Ok((value == "true").into()),
-        (Scalar::Int, Kind::Integer) => value.parse::<i32>().map(i64::from).or(Err("an integer beyond 32 bits")),
-        (Scalar::Bigint, Kind::Integer) => value.parse().or(Err("an integer beyond 64 bits")),
-        (Scalar::Double, kind @ (Kind::Integer | Kind::Float)) => {
-            double(value, kind, may_round).map(|number| number.to_bits() as i64)
-        }
-        (Scalar::Timestamp, Kind::String) => timestamp(value),
-        (Scalar::Date, Kind::String) => date(value).ok_or("not a date like 2026-02-25"),
-        (_, Kind::Null) => Err("null"),
-        (_, Kind::Boolean) => Err("a boolean"),
-        (_, Kind::Integer) => Err("an integer"),
-        (_, Kind::Float) => Err("a double"),
-        (_, Kind::String) => Err("a string"),
-        (_, Kind::Array) => Err("an array"),
-        (_, Kind::Object) => Err("an object"),
-    }
-}
-
-fn double(value: &str, kind: Kind, may_round: bool) -> Result<f64, &'static str> {
-    let number: f64 = value.parse().expect("Rust reads every JSON number");
-    let nonzero = || value.trim_start_matches(['-', '0', '.']).starts_with(|digit: char| digit.is_ascii_digit());
-    if number.is_infinite() || (number == 0.0 && nonzero()) {
-        return Err("a number beyond the range of a double");
-    }
-    if kind == Kind::Integer && number.abs() >= EXACT_INTEGERS as f64 && format!("{number:.0}") != value {
-        return Err("an integer that a double would round");
-    }
-    let is_short = value.len() <= f64::DIGITS as usize && !number.is_subnormal();
-    if kind == Kind::Float && !may_round && !is_short && loses_digits::<f64>(value) {
-        return Err("a number that a double would round, which only a declared double may do");
-    }
-    Ok(number)
-}
-
-fn timestamp(value: &str) -> Result<i64, &'static str> {
-    let time = json::string(value).and_then(|text| text.parse::<Timestamp>().ok());
-    let time = time.ok_or("not a time with an offset, like 2026-02-25T13:20:00Z")?;
-    if time.subsec_nanosecond() % 1_000 == 0 { Ok(time.as_microsecond()) } else { Err("finer than a microsecond") }
-}
-
-fn date(value: &str) -> Option<i64> {
-    // The parser would also take a time of day, and drop it.
-    let date: Date = json::string(value).filter(|text| text.len() == "yyyy-MM-dd".len())?.parse().ok()?;
-    Some(date.duration_since(Date::constant(1970, 1, 1)).as_hours() / 24)
+/// The fewest bytes for a decimal of this precision, with its sign.
+pub fn decimal_bytes(precision: u8) -> usize {
+    (10_u128.pow(precision.into()).ilog2() + 2).div_ceil(8) as usize
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use braid_pipeline::Compression;
-use braid_pipeline::schema::{Field, Scalar, Type};
+use braid_schema::{Field, Scalar, Type};
 use parquet::basic::{Compression as Codec, LogicalType, Repetition, TimeUnit, Type as Physical};
 use parquet::errors::Result;
 use parquet::file::properties::WriterProperties;
@@ -11,6 +11,7 @@ use parquet::file::writer::SerializedFileWriter;
 use parquet::schema::types::{Type as Node, TypePtr};
 
 use super::Plan;
+use super::column::decimal_bytes;
 use super::rules::Rules;
 use super::shred::{Misfit, Shredder};
 use crate::sinks::files::{Encoded, Reasons, Record};
@@ -79,9 +80,22 @@ fn node(name: &str, data_type: &Type) -> Result<TypePtr> {
             let list = list.with_fields(vec![node("element", element)?]).build()?;
             group.with_logical_type(Some(LogicalType::List)).with_fields(vec![Arc::new(list)]).build()
         }
+        Type::Map(element) => {
+            let key = Node::primitive_type_builder("key", Physical::BYTE_ARRAY).with_repetition(Repetition::REQUIRED);
+            let key = key.with_logical_type(Some(LogicalType::String)).build()?;
+            let entry = Node::group_type_builder("key_value").with_repetition(Repetition::REPEATED);
+            let entry = entry.with_fields(vec![Arc::new(key), node("value", element)?]).build()?;
+            group.with_logical_type(Some(LogicalType::Map)).with_fields(vec![Arc::new(entry)]).build()
+        }
         Type::Scalar(scalar) => {
             let (physical, logical) = representation(*scalar);
-            let leaf = Node::primitive_type_builder(name, physical).with_repetition(Repetition::OPTIONAL);
+            let mut leaf = Node::primitive_type_builder(name, physical).with_repetition(Repetition::OPTIONAL);
+            if let Scalar::Decimal { precision, scale } = *scalar {
+                leaf = leaf
+                    .with_length(decimal_bytes(precision) as i32)
+                    .with_precision(precision.into())
+                    .with_scale(scale.into());
+            }
             leaf.with_logical_type(logical).build()
         }
     };
@@ -96,6 +110,10 @@ fn representation(scalar: Scalar) -> (Physical, Option<LogicalType>) {
         Scalar::Double => (Physical::DOUBLE, None),
         Scalar::String => (Physical::BYTE_ARRAY, Some(LogicalType::String)),
         Scalar::Json | Scalar::Null => (Physical::BYTE_ARRAY, Some(LogicalType::Json)),
+        Scalar::Decimal { precision, scale } => (
+            Physical::FIXED_LEN_BYTE_ARRAY,
+            Some(LogicalType::Decimal { precision: precision.into(), scale: scale.into() }),
+        ),
         Scalar::Date => (Physical::INT32, Some(LogicalType::Date)),
         Scalar::Timestamp => {
             (Physical::INT64, Some(LogicalType::Timestamp { is_adjusted_to_u_t_c: true, unit: TimeUnit::MICROS }))

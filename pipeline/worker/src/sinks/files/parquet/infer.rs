@@ -7,43 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use braid_pipeline::schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
+use braid_schema::freeze::close;
+use braid_schema::json::{self, Kind};
+use braid_schema::{COLUMNS_MAX, DEPTH_MAX, Field, Scalar, Schema, Type, check_name};
 use serde_json::value::RawValue;
 
 use super::Plan;
 use super::rules::Rules;
 use super::shred::{Misfit, Shredder, element_path, member_path};
 use crate::sinks::files::Record;
-use crate::sinks::files::json::{self, Kind};
-
-/// The given fields with their given types, followed by the other stored ones, as far as they fit.
-pub fn overlay(given: Schema, mut stored: Schema) -> Schema {
-    loop {
-        let mut schema = given.clone();
-        merge_fields(&mut schema.fields, &stored.fields);
-        if schema.check().is_ok() || stored.fields.pop().is_none() {
-            return schema;
-        }
-    }
-}
-
-fn merge_fields(given: &mut Vec<Field>, stored: &[Field]) {
-    let indexes: BTreeMap<String, usize> = given.iter().map(|field| field.name.to_lowercase()).zip(0..).collect();
-    for field in stored {
-        match indexes.get(&field.name.to_lowercase()) {
-            Some(index) => merge_types(&mut given[*index].data_type, &field.data_type),
-            None => given.push(field.clone()),
-        }
-    }
-}
-
-fn merge_types(given: &mut Type, stored: &Type) {
-    match (given, stored) {
-        (Type::Struct(given), Type::Struct(stored)) => merge_fields(given, stored),
-        (Type::Array(given), Type::Array(stored)) => merge_types(given, stored),
-        _ => {}
-    }
-}
 
 /// A rejected record adds nothing.
 pub fn extend(schema: Schema, rules: &Rules, records: &[&Record]) -> Plan {
@@ -61,16 +33,6 @@ pub fn extend(schema: Schema, rules: &Rules, records: &[&Record]) -> Plan {
     }
     draft.schema.fields.iter_mut().for_each(|field| close(&mut field.data_type));
     Plan { schema: Arc::new(draft.schema), rejected: Arc::new(rejected) }
-}
-
-/// Where a batch had only `[]` or `{}`, json keeps them, and takes whatever comes later.
-fn close(data_type: &mut Type) {
-    match data_type {
-        Type::Array(element) => close(element),
-        Type::Struct(fields) if !fields.is_empty() => fields.iter_mut().for_each(|field| close(&mut field.data_type)),
-        Type::Struct(_) | Type::Scalar(Scalar::Null) => *data_type = Type::Scalar(Scalar::Json),
-        Type::Scalar(_) => {}
-    }
 }
 
 struct Draft<'r> {
@@ -143,12 +105,16 @@ impl Proposal<'_> {
     fn value(&mut self, data_type: &mut Type, path: &str, value: &str, depth: usize) -> Result<(), String> {
         let kind = json::kind(value);
         if *data_type == Type::Scalar(Scalar::Null) {
-            *data_type = first_type(kind, depth);
+            *data_type = Type::of_kind(kind, depth);
             self.widenable.extend((kind == Kind::Integer).then(|| path.to_owned()));
         }
         match (data_type, kind) {
             (Type::Scalar(scalar), Kind::Float) if self.widenable.contains(path) => *scalar = Scalar::Double,
             (Type::Struct(fields), Kind::Object) => self.object(fields, path, value, depth + 1)?,
+            (Type::Map(element), Kind::Object) => {
+                let path = element_path(path);
+                json::members(value)?.iter().try_for_each(|(_, value)| self.value(element, &path, value, depth + 1))?;
+            }
             (Type::Array(element), Kind::Array) => {
                 let path = element_path(path);
                 for value in serde_json::from_str::<Vec<&RawValue>>(value).map_err(json::malformed)? {
@@ -167,17 +133,4 @@ impl Proposal<'_> {
              Rename or remove them with jq, or give their object the type json; then replay"
         )
     }
-}
-
-fn first_type(kind: Kind, depth: usize) -> Type {
-    Type::Scalar(match kind {
-        Kind::Null => Scalar::Null,
-        Kind::Boolean => Scalar::Boolean,
-        Kind::Integer => Scalar::Bigint,
-        Kind::Float => Scalar::Double,
-        Kind::String => Scalar::String,
-        Kind::Array | Kind::Object if depth == DEPTH_MAX => Scalar::Json,
-        Kind::Array => return Type::Array(Box::new(Type::Scalar(Scalar::Null))),
-        Kind::Object => return Type::Struct(Vec::new()),
-    })
 }

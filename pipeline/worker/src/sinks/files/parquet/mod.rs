@@ -14,8 +14,8 @@ mod shred;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use braid_pipeline::schema::Schema;
 use braid_pipeline::{Compression, Files};
+use braid_schema::Schema;
 use tokio::sync::OnceCell;
 
 use self::file::Outcome;
@@ -84,7 +84,7 @@ impl Table {
             let infer = move || {
                 let mut records: Vec<&Record> = groups.iter().flat_map(|records| records.iter()).collect();
                 records.sort_by_key(|(index, _)| *index);
-                infer::extend(infer::overlay(given, base), &rules, &records)
+                infer::extend(braid_schema::freeze::overlay(given, base), &rules, &records)
             };
             let plan = self.context.worker.compute(infer).await;
             if *plan.schema == stored || self.context.state.store(version, plan.schema.to_string().into()).await? {
@@ -129,5 +129,5 @@ impl Conversion<'_> {
 }
 
 fn parse(text: &str) -> Result<Schema, Stall> {
-    Ok(if text.is_empty() { Schema::default() } else { Schema::parse(text)? })
+    Schema::parse_optional(text).map_err(|reason| Stall(format!("schema: {reason}")))
 }

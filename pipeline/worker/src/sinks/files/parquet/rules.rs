@@ -3,8 +3,8 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_pipeline::schema::{Field, Scalar, Schema, Type};
 use braid_pipeline::{Files, KeyRenaming};
+use braid_schema::{Field, Scalar, Schema, Type};
 
 use super::shred::{element_path, member_path};
 
@@ -64,7 +64,7 @@ impl Rules {
     fn add_doubles(&mut self, path: String, data_type: &Type) {
         match data_type {
             Type::Scalar(scalar) => self.declared_doubles.extend((*scalar == Scalar::Double).then_some(path)),
-            Type::Array(element) => self.add_doubles(element_path(&path), element),
+            Type::Array(element) | Type::Map(element) => self.add_doubles(element_path(&path), element),
             Type::Struct(fields) => {
                 for field in fields {
                     self.add_doubles(member_path(&path, &field.name), &field.data_type);

@@ -4,18 +4,18 @@
 //! an array has two, for not being null and for not being empty. The repetition level is the depth of the array that
 //! the entry continues, or 0 if it begins a row.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::ops::Range;
 
-use braid_pipeline::schema::{Field, Scalar, Schema, Type, quote};
+use braid_schema::json::{self, Text};
+use braid_schema::{Field, Scalar, Schema, Type, quote};
 use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 use super::column::Column;
 use super::rules::Rules;
-use crate::sinks::files::json::{self, Text};
 
 /// Each element of an array makes an entry in every column below it, so a small record could fill the memory.
 const ARRAY_ENTRIES_MAX: usize = 1_000_000;
@@ -53,8 +53,19 @@ struct Node {
 
 enum Shape {
     Scalar(Scalar),
-    Array { element: Box<Node>, depth: u8 },
-    Struct { members: Vec<Member>, by_name: HashMap<String, usize> },
+    Array {
+        element: Box<Node>,
+        depth: u8,
+    },
+    /// Its first column has the keys.
+    Map {
+        element: Box<Node>,
+        depth: u8,
+    },
+    Struct {
+        members: Vec<Member>,
+        by_name: HashMap<String, usize>,
+    },
 }
 
 struct Member {
@@ -170,6 +181,11 @@ impl Output<'_> {
                 let element = self.add_node(element_path(&path), element, null_level + 2, depth + 1);
                 Shape::Array { element: Box::new(element), depth: depth + 1 }
             }
+            Type::Map(element) => {
+                self.columns.push(Column::new(path.clone(), Scalar::String, false, null_level + 2));
+                let element = self.add_node(element_path(&path), element, null_level + 2, depth + 1);
+                Shape::Map { element: Box::new(element), depth: depth + 1 }
+            }
             Type::Struct(fields) => self.add_struct(&path, fields, null_level + 1, depth),
         };
         Node { path, null_level, columns: first..self.columns.len(), shape }
@@ -177,6 +193,15 @@ impl Output<'_> {
 
     fn push_absent(&mut self, node: &Node, definition: u8, repetition: u8) {
         self.columns[node.columns.clone()].iter_mut().for_each(|column| column.push_levels(definition, repetition));
+    }
+
+    fn count_entry<E: Error>(&mut self, path: &str, columns: usize) -> Result<(), E> {
+        self.array_entries += columns;
+        if self.array_entries <= ARRAY_ENTRIES_MAX {
+            return Ok(());
+        }
+        let limit = format!("the record's arrays have more than {ARRAY_ENTRIES_MAX} values, counting nulls");
+        self.fail(format!("{limit}: give field {path} the type json"))
     }
 
     #[cold]
@@ -194,11 +219,30 @@ struct Slot<'a, 'r> {
 }
 
 impl Slot<'_, '_> {
+    fn entries<'de, A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        let Shape::Map { element, depth } = &mut self.node.shape else { return self.mismatch("an object") };
+        let mut keys = HashSet::new();
+        while let Some(Text(key)) = object.next_key()? {
+            let repetition = if keys.is_empty() { self.repetition } else { *depth };
+            self.output.columns[self.node.columns.start].push_text(&key, repetition);
+            if !keys.insert(key) {
+                return self.output.fail(format!("map {} has a key twice: keep one value, as jq does", self.node.path));
+            }
+            object.next_value_seed(Slot { node: element, output: self.output, repetition })?;
+            self.output.count_entry(&self.node.path, self.node.columns.len())?;
+        }
+        if keys.is_empty() {
+            self.output.push_absent(self.node, self.node.null_level + 1, self.repetition);
+        }
+        Ok(())
+    }
+
     #[cold]
     fn mismatch<E: Error>(self, found: &str) -> Result<(), E> {
         let expected = match self.node.shape {
             Shape::Scalar(scalar) => scalar.name(),
             Shape::Array { .. } => "array",
+            Shape::Map { .. } => "map",
             Shape::Struct { .. } => "struct",
         };
         self.output.fail(format!(
@@ -214,7 +258,9 @@ impl<'de> DeserializeSeed<'de> for Slot<'_, '_> {
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<(), D::Error> {
         match self.node.shape {
-            Shape::Scalar(Scalar::String) | Shape::Array { .. } | Shape::Struct { .. } => parser.deserialize_any(self),
+            Shape::Scalar(Scalar::String) | Shape::Array { .. } | Shape::Map { .. } | Shape::Struct { .. } => {
+                parser.deserialize_any(self)
+            }
             Shape::Scalar(_) => {
                 let value = <&RawValue>::deserialize(parser)?.get();
                 let column = &mut self.output.columns[self.node.columns.start];
@@ -247,11 +293,7 @@ impl<'de> Visitor<'de> for Slot<'_, '_> {
         let mut repetition = self.repetition;
         while array.next_element_seed(Slot { node: element, output: self.output, repetition })?.is_some() {
             repetition = *depth;
-            self.output.array_entries += element.columns.len();
-            if self.output.array_entries > ARRAY_ENTRIES_MAX {
-                let limit = format!("the record's arrays have more than {ARRAY_ENTRIES_MAX} values, counting nulls");
-                return self.output.fail(format!("{limit}: give field {} the type json", self.node.path));
-            }
+            self.output.count_entry(&self.node.path, element.columns.len())?;
         }
         if repetition != *depth {
             self.output.push_absent(self.node, self.node.null_level + 1, repetition);
@@ -260,7 +302,7 @@ impl<'de> Visitor<'de> for Slot<'_, '_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
-        let Shape::Struct { members, by_name } = &mut self.node.shape else { return self.mismatch("an object") };
+        let Shape::Struct { members, by_name } = &mut self.node.shape else { return self.entries(object) };
         members.iter_mut().for_each(|member| member.seen = false);
         let (rules, mut next) = (self.output.rules, 0);
         while let Some(Text(key)) = object.next_key()? {

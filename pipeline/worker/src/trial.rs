@@ -1,0 +1,66 @@
+//! The subcommands with which `braid` and the console try a spec. They reach neither the cluster nor a destination.
+
+use std::io::{self, Read};
+
+use braid_pipeline::trial::{Outcome, SHOWN_MAX, Trial};
+use braid_pipeline::{Delivery, Spec};
+use bytes::Bytes;
+use serde_json::json;
+
+use crate::runner::query::check;
+use crate::stall::Stall;
+use crate::transforms::jq::Jq;
+use crate::transforms::{decode, split};
+
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// For the `braid` of release 0c94f23
+    #[command(hide = true)]
+    CheckQuery,
+    #[command(hide = true)]
+    ListTables,
+    #[command(hide = true)]
+    TryQuery,
+    #[command(hide = true)]
+    TryDelivery,
+}
+
+#[tokio::main(flavor = "current_thread")]
+pub async fn run(command: Command) -> Result<(), Stall> {
+    let mut input = Vec::new();
+    io::stdin().read_to_end(&mut input).map_err(|error| Stall::caused_by("can't read the spec", &error))?;
+    let trial = || serde_json::from_slice(&input).map_err(|error| Stall::caused_by("can't read the trial", &error));
+    match command {
+        Command::CheckQuery => println!("{}", check::fields(&input).await?),
+        Command::ListTables => println!("{}", json!(check::tables(trial()?).await?)),
+        Command::TryQuery => println!("{}", json!(check::run(trial()?).await?)),
+        Command::TryDelivery => println!("{}", json!(delivery(trial()?).await?)),
+    }
+    Ok(())
+}
+
+/// The steps up to jq.
+async fn delivery(trial: Trial) -> Result<Outcome, Stall> {
+    let (spec, mut outcome, mut rows) = (Delivery::from_bytes(&trial.spec)?, Outcome::default(), Vec::<Bytes>::new());
+    let (decoder, splitter) = (decode::decoder(&spec)?, split::Splitter::new(&spec)?);
+    for record in trial.samples.into_iter().flatten().map(|sample| Bytes::from(sample.data)) {
+        for part in splitter.as_ref().map_or_else(|| vec![record.clone()], |splitter| splitter.parts(&record)) {
+            match decoder.as_ref().map_or(Ok(Some(part.clone())), |decoder| decode::part(decoder, &part)) {
+                Ok(row) => rows.extend(row),
+                Err(reason) => outcome.failures.push(reason),
+            }
+        }
+    }
+    if !spec.jq.is_empty() {
+        let inputs = std::mem::take(&mut rows);
+        let take = |_: &Bytes, outputs: Result<Vec<Bytes>, String>| match outputs {
+            Ok(outputs) => rows.extend(outputs.into_iter().take(SHOWN_MAX - rows.len())),
+            Err(reason) => outcome.failures.push(reason),
+        };
+        Jq::new(&spec.jq, false, 1).run(&inputs, |row| row, take).await?;
+    }
+    outcome.warnings.extend(spec.transform.map(|_| "the preview does not run the delivery's function".to_owned()));
+    outcome.rows = rows.iter().take(SHOWN_MAX).map(|row| String::from_utf8_lossy(row).into()).collect();
+    outcome.failures.truncate(SHOWN_MAX);
+    Ok(outcome)
+}
