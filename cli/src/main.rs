@@ -24,9 +24,9 @@ mod units;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
-    access, agent, audit, backup, bench, cluster, completions, console, consumer, debug, delivery, dev, doctor,
-    gateway, generate, get, group, kcl, man, members, node, put, query, resource, rule, scale, shard, sql, stream,
-    tail, thing, trigger, worker,
+    access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
+    doctor, gateway, generate, get, group, kcl, man, members, node, put, query, reference, resource, rule, scale,
+    schema, shard, sql, stream, tail, thing, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -99,6 +99,12 @@ enum Command {
     Get(get::Args),
     Tail(tail::Args),
     Sql(sql::Args),
+    #[command(subcommand)]
+    Schema(schema::Command),
+    #[command(subcommand)]
+    Reference(reference::Command),
+    #[command(subcommand)]
+    Dashboard(dashboard::Command),
     Generate(generate::Args),
     Agent(agent::Args),
     #[command(subcommand)]
@@ -241,6 +247,9 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Get(args) => get::run(args, &endpoints, output).await,
         Command::Tail(args) => tail::run(args, &endpoints, output).await,
         Command::Sql(args) => sql::run(args, &endpoints, output).await,
+        Command::Schema(command) => schema::run(command, &endpoints, output).await,
+        Command::Reference(command) => reference::run(command, &endpoints, output).await,
+        Command::Dashboard(command) => dashboard::run(command, &endpoints, output).await,
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
         Command::Agent(args) => agent::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,

@@ -32,9 +32,16 @@ pub mod doctor;
 mod error;
 pub mod json;
 pub mod resources;
-// These two serve the `braid` command, and are not part of the API.
+
+// These serve the `braid` command and the console, and are not part of the API.
+#[doc(hidden)]
+pub mod drafts;
+#[doc(hidden)]
+pub mod programs;
 #[doc(hidden)]
 pub mod scan;
+#[doc(hidden)]
+pub mod schemas;
 #[doc(hidden)]
 pub mod text;
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, HashKey, Import, PutRecord, Reason, SequenceNumber};
+use braid_schema::Declaration;
 use braid_stream::limits::{PUT_RECORDS_MAX, RECORD_BYTES_CEILING};
 use serde_json::json;
 
@@ -108,6 +109,16 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let client = unless_interrupted(endpoints.connect()).await?;
     if args.data.is_none() && args.file.is_none() && io::stdin().is_terminal() {
         eprintln!("Type records, one a line; end with Ctrl-D.");
+    }
+    if args.text.is_csv()
+        && let Ok(Some(stored)) = client.schemas().get(&args.stream).await
+        && Declaration::parse(&stored.body).is_ok_and(|declared| declared.format != braid_schema::Format::Json)
+    {
+        return Err(Failure::usage(format!(
+            "--format csv puts JSON, and the schema of {} has another format",
+            args.stream
+        ))
+        .hint("To put the lines as they are: --format lines"));
     }
     if let Some(after) = &args.after {
         return append(&client, &args.stream, reader, hash, after, format).await;

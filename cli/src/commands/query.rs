@@ -1,27 +1,22 @@
 //! `braid query`: the flags that make a continuous query's spec.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use braid_client::{Client, Position, Reason, Record, StreamSettings};
-use braid_pipeline::{Message, Query, Session, Spec, Window, limits};
+use braid_admin::drafts;
+use braid_admin::schemas::Version;
+use braid_client::Client;
+use braid_pipeline::{Query, Session, Spec, Window, limits};
 use braid_sql::{Analytics, aliased_items};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
 use super::resource::secrets::Source;
 use super::resource::{self, Verb};
-use super::worker;
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::terminal::escaped;
 use crate::output::{Format, note};
 use crate::units::time::Moment;
-
-/// `create` and `update` look for warnings in this much of the source's oldest records.
-const SAMPLE_SHARDS: usize = 4;
-const SAMPLE_SHARD_BYTES: u64 = 64 << 10;
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WINDOW_FLAGS: &str = "--tumble, --window, --lookback or --session";
 
@@ -88,7 +83,7 @@ pub struct WindowFlags {
     /// The time between the starts of two hopping windows
     #[arg(long, value_name = "DURATION", value_parser = parse_ms, requires = "window", conflicts_with_all = ["tumble", "lookback", "session"])]
     hop: Option<u64>,
-    /// Instead of windows: each record sees those of this long before it, for OVER, lag and self-joins
+    /// Instead of windows: each record sees those of this long before it, for OVER, lag and joins
     #[arg(long, value_name = "DURATION", value_parser = parse_ms, group = "size")]
     lookback: Option<u64>,
     /// Session windows: each ends after this long without a record of its key
@@ -121,9 +116,18 @@ pub struct Flags {
     /// With --time-field: how long windows wait for a shard without records [default: 1m]
     #[arg(long, value_name = "DURATION", value_parser = parse_ms)]
     idle: Option<u64>,
-    /// The types of fields, such as 'device string, temp double' [default: those of their first values]
+    /// The types of fields, such as 'device string, temp double' [default: as declared, or those of their first values]
     #[arg(long)]
     schema: Option<String>,
+    /// The version of the stream's schema: a number, latest or none [default at creation: latest]
+    #[arg(long, value_name = "VERSION")]
+    schema_version: Option<Version>,
+    /// The same as --schema, for a second stream that the SQL joins
+    #[arg(long, value_name = "SCHEMA")]
+    join_schema: Option<String>,
+    /// That stream's field with the event time; it can't be changed [default: --time-field]
+    #[arg(long, value_name = "FIELD")]
+    join_time_field: Option<String>,
     /// The result's column that gives the partition key [default: the query's name is the key]
     #[arg(long, value_name = "COLUMN")]
     key: Option<String>,
@@ -202,6 +206,7 @@ impl Settings for Flags {
         ("late", |spec| spec.window.as_mut().is_some_and(|window| clear(&mut window.late_ms))),
         ("idle", |spec| spec.window.as_mut().is_some_and(|window| window.idle_ms.take().is_some())),
         ("schema", |spec| clear(&mut spec.schema)),
+        ("join-schema", |spec| spec.joined.as_mut().is_some_and(|joined| clear(&mut joined.schema))),
         ("key", |spec| clear(&mut spec.key_column)),
     ];
 
@@ -254,41 +259,27 @@ impl Settings for Flags {
         Vec::new()
     }
 
-    async fn prepare(spec: &Query, client: &Client, format: Format) -> Result<(), Failure> {
-        let fields = worker::check_query(&spec.encode_to_vec()).await?;
-        let missing = async |stream| {
-            client.stream(stream).describe().await.err().filter(|error| error.reason() == Some(Reason::StreamNotFound))
-        };
-        // Any other problem with the streams is the cluster's to report, when it gets the spec.
-        if let Some(error) = missing(&spec.stream).await {
-            return Err(error.into());
+    async fn resolve(&self, spec: &mut Query, client: &Client, is_new: bool) -> Result<(), Failure> {
+        if let Some(schema) = &self.join_schema {
+            spec.joined.get_or_insert_default().schema.clone_from(schema);
         }
-        if missing(&spec.output_stream).await.is_some() {
-            client.stream(&spec.output_stream).create(1, StreamSettings::default()).await?;
-            note(format, &format!("Created stream {} with 1 shard.", spec.output_stream));
+        if let Some(field) = &self.join_time_field {
+            spec.joined.get_or_insert_default().time_field.clone_from(field);
         }
+        Ok(drafts::resolve_query(client, spec, self.schema_version, is_new).await?)
+    }
+
+    async fn prepare(spec: &mut Query, client: &Client, format: Format) -> Result<(), Failure> {
+        let outcome = drafts::try_query(client, spec, false).await?;
+        let mut notes = drafts::create_output(client, spec, &outcome).await?;
         // A misspelled field is no error: it is null until a record has it.
-        if !fields.is_empty() {
-            note(format, &format!("The SQL reads: {}", escaped(&fields)));
+        for (label, names) in [("The SQL reads", &outcome.fields), ("As timestamps (--schema)", &outcome.times)] {
+            notes.extend((!names.is_empty()).then(|| format!("{label}: {}", names.join(", "))));
         }
-        // The caller need not be allowed to read the stream, and `describe` has the warnings too.
-        if let Ok(Ok(records)) = tokio::time::timeout(SAMPLE_TIMEOUT, sample(client, &spec.stream)).await
-            && !records.is_empty()
-        {
-            for warning in worker::query_warnings(&spec.encode_to_vec(), &records).await {
-                note(format, &format!("warning: in the oldest records of {}, {}", spec.stream, escaped(&warning)));
-            }
-        }
+        let failure = outcome.failures.first().map(|reason| format!("one fails: {reason}"));
+        let warnings = outcome.warnings.iter().chain(&failure);
+        notes.extend(warnings.map(|warning| format!("warning: in the stored records of {}, {warning}", spec.stream)));
+        notes.iter().for_each(|text| note(format, &escaped(text)));
         Ok(())
     }
-}
-
-async fn sample(client: &Client, stream: &str) -> Result<Vec<String>, braid_client::Error> {
-    let mut records = Vec::new();
-    for shard in client.list_shards(stream).await?.iter().take(SAMPLE_SHARDS) {
-        let fetched = client.fetch(stream, shard, Position::TrimHorizon, SAMPLE_SHARD_BYTES, "braid-sql").await?;
-        let unpacked = fetched.records.into_iter().flat_map(Record::unpack);
-        records.extend(unpacked.filter_map(|record| String::from_utf8(record.data.into()).ok()));
-    }
-    Ok(records)
 }

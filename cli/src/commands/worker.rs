@@ -1,11 +1,10 @@
 //! `braid worker`: finds the program `braid-worker`, and becomes it.
 
-use std::env;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 
-use tokio::io::AsyncWriteExt;
+use braid_admin::programs;
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -87,49 +86,17 @@ pub fn program() -> Result<PathBuf, Failure> {
     find_program("worker")
 }
 
-/// Finds `braid-NAME`. Prefers the one beside this program, which has the same version.
+/// Finds `braid-NAME`.
 pub fn find_program(name: &str) -> Result<PathBuf, Failure> {
-    let program = format!("braid-{name}");
-    let beside = env::current_exe().ok().map(|braid| braid.with_file_name(&program));
-    let path = env::var_os("PATH").unwrap_or_default();
-    let on_path = env::split_paths(&path).filter(|directory| directory.is_absolute());
-    let mut candidates = beside.into_iter().chain(on_path.map(|directory| directory.join(&program)));
-    candidates.find(|candidate| candidate.is_file()).ok_or_else(|| {
-        Failure::failed(format!("the program {program} is neither beside braid nor on PATH"))
+    programs::find(name).map_err(|error| {
+        Failure::failed(error.to_string())
             .hint(format!("The package and the tarball have it. From a checkout: cargo install --locked --path {name}"))
     })
 }
 
 /// Why a jq program doesn't compile. If this machine can't tell, the worker that runs it will.
 pub async fn jq_error(jq: &str) -> Option<String> {
-    let output = ask("check-jq", jq.as_bytes()).await.ok()?;
+    let output = programs::ask_worker("check-jq", jq.as_bytes()).await.ok()?;
     let reason = String::from_utf8_lossy(&output.stderr).trim().to_owned();
     (output.status.code() == Some(Exit::Usage as i32)).then_some(reason)
-}
-
-/// Checks the SQL of an encoded query with this machine's DuckDB. Returns the fields that it reads.
-pub async fn check_query(spec: &[u8]) -> Result<String, Failure> {
-    let output = ask("check-query", spec).await?;
-    if !output.status.success() {
-        return Err(Failure::usage(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
-}
-
-/// The warnings of an encoded query for these records. If this machine can't tell, the worker that runs it will.
-pub async fn query_warnings(spec: &[u8], records: &[String]) -> Vec<String> {
-    let sample = serde_json::json!({ "spec": spec, "records": records }).to_string();
-    let output = ask("preview-query", sample.as_bytes()).await.map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).lines().map(str::to_owned).collect()
-}
-
-async fn ask(subcommand: &str, input: &[u8]) -> Result<Output, Failure> {
-    let mut command = tokio::process::Command::new(program()?);
-    command.arg(subcommand).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let run = async {
-        let mut child = command.kill_on_drop(true).spawn()?;
-        child.stdin.take().expect("it is piped").write_all(input).await?;
-        child.wait_with_output().await
-    };
-    run.await.map_err(|error| Failure::failed(format!("can't run braid-worker {subcommand}: {error}")))
 }

@@ -1,6 +1,6 @@
 //! A JSON object per row of a CSV file, with the header's names in the header's order.
 //!
-//! Invariant: every value stays the text that it was. `007`, `1,5` and `01/02/2026` are strings, because only their author knows
+//! Invariant: without `--schema`, every value stays the text that it was. `007`, `1,5` and `01/02/2026` are strings, because only their author knows
 //! what they mean. A row that does not fit the header is an error.
 
 use std::collections::BTreeSet;
@@ -20,7 +20,7 @@ const COLUMNS_MAX: usize = 16_384;
 
 const HINT: &str = "The first line must be the header. --skip-lines N skips a title; --delimiter names the separator.";
 
-pub(super) fn parse_delimiter(text: &str) -> Result<u8, String> {
+pub fn parse_delimiter(text: &str) -> Result<u8, String> {
     match text.as_bytes() {
         b"tab" | b"\\t" => Ok(b'\t'),
         [byte] if !matches!(byte, b'"' | b'\r' | b'\n') => Ok(*byte),
@@ -51,9 +51,16 @@ pub(super) fn read(text: Text<'_>, options: &TextOptions, sink: Sink<'_, Row>) -
     let names = column_names(&header).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
     // In `a, b, c` the space belongs to the delimiter.
     let is_padded = header.iter().skip(1).all(|name| name.starts_with(' '));
+    let decoder = options.decoder(&names).map_err(|why| reader.get_ref().malformed(&why))?;
     for position in 1.. {
         let Some(row) = next_row(&mut reader)? else { break };
-        let data = to_json(&names, &row, is_padded).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
+        let mut data = to_json(&names, &row, is_padded).map_err(|why| reader.get_ref().malformed(&why).hint(HINT))?;
+        if let Some(decoder) = &decoder {
+            let typed = decoder.row_of_texts(&String::from_utf8_lossy(&data)).and_then(|row| row.whole());
+            data = typed
+                .map_err(|why| reader.get_ref().malformed(&why).hint("--null names a text that stands for no value."))?
+                .into();
+        }
         sink(Row { position, line: reader.get_ref().row_line, data })?;
     }
     Ok(())

@@ -18,6 +18,7 @@ use std::fmt::Display;
 use std::io::{self, BufRead, Cursor, Read};
 
 use braid_env::text::{self, Encoding};
+use braid_schema::{Declaration, Decoder, Schema, Target};
 use braid_stream::limits::RECORD_BYTES_CEILING;
 use bytes::Bytes;
 use tokio::sync::mpsc;
@@ -25,6 +26,7 @@ use tokio::sync::mpsc;
 use crate::exit::{Exit, Failure};
 use crate::units::size::bytes_text;
 pub use chunks::chunks;
+pub use csv::parse_delimiter;
 pub use keys::Keys;
 
 /// Records read ahead, before the producer takes them.
@@ -59,6 +61,14 @@ pub struct TextOptions {
     /// With --format csv: skip N lines above the header
     #[arg(long, value_name = "N")]
     skip_lines: Option<u64>,
+
+    /// With --format csv: the types of some columns, such as 'wind double'; the others stay text
+    #[arg(long, value_parser = Schema::parse)]
+    schema: Option<Schema>,
+
+    /// With --schema: a text that stands for null in these columns, such as NA; repeat it for several
+    #[arg(long = "null", value_name = "TEXT", requires = "schema", allow_hyphen_values = true)]
+    nulls: Vec<String>,
 
     /// The file is still being written: leave a last line without a line feed for the next run
     #[arg(long, conflicts_with = "format")]
@@ -125,8 +135,42 @@ pub fn spawn(
 }
 
 impl TextOptions {
+    /// The options for a table in JSON or CSV, and its text in UTF-8.
+    pub fn for_table<'a>(
+        input: impl BufRead + 'a,
+        encoding: Option<&'static Encoding>,
+        delimiter: Option<u8>,
+        skip_lines: Option<u64>,
+    ) -> io::Result<(TextOptions, impl BufRead + 'a)> {
+        let mut text = text::decode(input, encoding)?;
+        let head = peek(&mut text)?;
+        let is_json = matches!(head.last(), Some(b'[' | b'{')) && delimiter.is_none() && skip_lines.is_none();
+        let format = Some(if is_json { TextFormat::Json } else { TextFormat::Csv });
+        Ok((TextOptions { format, delimiter, skip_lines, ..TextOptions::default() }, Cursor::new(head).chain(text)))
+    }
+
+    pub fn is_csv(&self) -> bool {
+        self.format == Some(TextFormat::Csv)
+    }
+
+    /// For `--schema`, whose columns must be among the header's `names`.
+    fn decoder(&self, names: &[&str]) -> Result<Option<Decoder>, String> {
+        let Some(schema) = &self.schema else { return Ok(None) };
+        if let Some(field) =
+            schema.fields.iter().find(|field| !names.iter().any(|name| name.eq_ignore_ascii_case(&field.name)))
+        {
+            return Err(format!("the header has no column {:?}, which --schema names", field.name));
+        }
+        let declaration =
+            Declaration { columns: schema.to_string(), nulls: self.nulls.clone(), ..Declaration::default() };
+        Decoder::new(&declaration, Target::Json).map(Some)
+    }
+
     /// Refuses options that the format would ignore.
     pub fn check(&self) -> Result<(), Failure> {
+        if self.schema.is_some() && !self.is_csv() {
+            return Err(Failure::usage("--schema needs --format csv"));
+        }
         if (self.delimiter.is_some() || self.skip_lines.is_some()) && self.format != Some(TextFormat::Csv) {
             return Err(Failure::usage("--delimiter and --skip-lines need --format csv"));
         }
@@ -188,7 +232,7 @@ fn peek(text: &mut Text<'_>) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-fn parse_encoding(name: &str) -> Result<&'static Encoding, String> {
+pub fn parse_encoding(name: &str) -> Result<&'static Encoding, String> {
     Encoding::for_label_no_replacement(name.as_bytes())
         .ok_or_else(|| format!("{name:?} is not an encoding such as utf-8, utf-16le, windows-1252 or shift_jis"))
 }

@@ -20,12 +20,14 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-s3", &["braid-env"], &[]),
     ("braid-program", &["braid-env", "braid-transport"], &[]),
     ("braid-version", &["braid-stream"], &[]),
-    ("braid-duckdb", &[], &[]),
+    ("braid-duckdb", &["braid-schema"], &[]),
+    ("braid-schema", &[], &[]),
     ("braid-proto", &[], &[]),
-    ("braid-pipeline", &["braid-stream"], &[]),
+    ("braid-pipeline", &["braid-schema", "braid-stream"], &[]),
     (
         "braid-worker",
         &[
+            "braid-schema",
             "braid-client",
             "braid-duckdb",
             "braid-pipeline",
@@ -67,11 +69,12 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ),
     ("braid-agent", &["braid-client", "braid-stream", "braid-env", "braid-program"], &[]),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
-    ("braid-sql", &["braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
+    ("braid-sql", &["braid-schema", "braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
     ("braid-tables", &["braid-aws", "braid-client", "braid-env"], &[]),
     (
         "braid-admin",
         &[
+            "braid-schema",
             "braid-client",
             "braid-devices",
             "braid-pipeline",
@@ -85,6 +88,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     (
         "braid-console",
         &[
+            "braid-schema",
             "braid-admin",
             "braid-client",
             "braid-devices",
@@ -99,6 +103,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     (
         "braid-cli",
         &[
+            "braid-schema",
             "braid-admin",
             "braid-agent",
             "braid-backup",

@@ -3,6 +3,7 @@
 //! Each shard's range of offsets is fixed first. So a scan ends although producers keep writing, and its progress has
 //! an exact total. Closed shards are read like open ones, so splits and merges need no care.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Write;
 use std::ops::Range;
@@ -11,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
-use braid_client::{Client, Position, RecordSlice, Shard};
+use braid_client::{Client, Position, RecordSlice, SequenceNumber, Shard, ShardId};
+use braid_schema::{Declaration, Decoder, Target};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::sleep;
@@ -49,6 +51,13 @@ pub struct Progress {
 }
 
 impl Progress {
+    /// For another scan, beside files of this size.
+    pub(crate) fn restart(&self, spooled_bytes: u64) {
+        for (counter, value) in [(&self.read, 0), (&self.total, 0), (&self.spooled_bytes, spooled_bytes)] {
+            counter.store(value, Ordering::Relaxed);
+        }
+    }
+
     pub fn read(&self) -> u64 {
         self.read.load(Ordering::Relaxed)
     }
@@ -65,7 +74,33 @@ pub struct Scan {
     stream: String,
     projection: Arc<Projection>,
     progress: Arc<Progress>,
-    shards: Vec<(Shard, Range<u64>)>,
+    shards: Vec<Span>,
+    /// Whether it goes on after an earlier scan.
+    pub continues: bool,
+    pub end: Cursor,
+}
+
+/// The offsets to read in one shard.
+struct Span {
+    shard: Shard,
+    range: Range<u64>,
+    from: Position,
+}
+
+/// Where a scan ends, and by which schema it reads.
+#[derive(Clone, Default)]
+pub struct Cursor {
+    shards: BTreeMap<ShardId, Mark>,
+    schema_revision: u64,
+    decoder: Option<Arc<Decoder>>,
+}
+
+#[derive(Clone, Copy)]
+struct Mark {
+    created_s: u64,
+    last: Option<SequenceNumber>,
+    /// The shard was closed before.
+    is_final: bool,
 }
 
 /// What one shard gave.
@@ -80,36 +115,74 @@ impl Source {
         self.since.map_or(Position::TrimHorizon, Position::AtTimestamp)
     }
 
-    async fn offsets(&self, stream: &str, shard: Shard) -> Result<(Shard, Range<u64>), Error> {
-        let offset_at = async |position| {
-            let fetched = self.client.fetch(stream, &shard, position, 0, self.reader).await?;
-            Ok::<_, Error>(fetched.continuation.map_or(0, |before| before.offset.0 + 1))
+    /// The record before the first that is read, and the last one. `known` is where an earlier scan has ended.
+    async fn bounds(&self, stream: &str, shard: Shard, known: Option<Mark>) -> Result<(Span, Mark), Error> {
+        let before = async |position| {
+            Ok::<_, Error>(self.client.fetch(stream, &shard, position, 0, self.reader).await?.continuation)
         };
         let end = self.until.map_or(Position::Latest, Position::AtTimestamp);
-        let (start, end) = tokio::try_join!(offset_at(self.start()), offset_at(end))?;
-        Ok((shard, start..end.max(start)))
+        let (first, last) = match known {
+            Some(Mark { last, is_final: true, .. }) => (last, last),
+            Some(Mark { last, .. }) => (last, before(end).await?),
+            None => tokio::try_join!(before(self.start()), before(end))?,
+        };
+        let from =
+            known.map_or(self.start(), |known| known.last.map_or(Position::TrimHorizon, Position::AfterSequence));
+        let [start, end] = [first, last].map(|number| number.map_or(0, |number| number.offset.0 + 1));
+        let mark = Mark { created_s: shard.starting_number.created_s, last, is_final: !shard.is_open() };
+        Ok((Span { shard, range: start..end.max(start), from }, mark))
+    }
+}
+
+impl Cursor {
+    /// No record before it has arrived later.
+    pub fn newest_ms(&self) -> u64 {
+        self.shards.values().filter_map(|mark| mark.last).map(|last| (last.arrival_s + 1) * 1_000).max().unwrap_or(0)
     }
 }
 
 impl Scan {
+    /// Goes on `after` an earlier scan, unless the stream or its schema is another by now.
     pub async fn plan(
         source: &Source,
         stream: &str,
+        shards: Vec<Shard>,
+        after: &Cursor,
         projection: Arc<Projection>,
         progress: Arc<Progress>,
     ) -> Result<Scan, Error> {
-        let probes: Vec<_> =
-            source.client.list_shards(stream).await?.into_iter().map(|shard| source.offsets(stream, shard)).collect();
-        let shards: Vec<_> = stream::iter(probes).buffered(SHARDS_AT_ONCE).try_collect().await?;
-        progress.total.fetch_add(shards.iter().map(|(_, range)| range.end - range.start).sum(), Ordering::Relaxed);
-        Ok(Scan { source: source.clone(), stream: stream.to_owned(), projection, progress, shards })
+        let schema = source.client.schemas().get_unless(stream, after.schema_revision).await?;
+        let mut end = Cursor {
+            schema_revision: schema.as_ref().map_or(0, |schema| schema.revision),
+            shards: BTreeMap::new(),
+            decoder: after.decoder.clone(),
+        };
+        if end.schema_revision != after.schema_revision {
+            let decoder =
+                schema.map(|schema| Decoder::new(&Declaration::parse(&schema.body)?, Target::Duckdb).map(Arc::new));
+            end.decoder =
+                decoder.transpose().map_err(|reason| Error::Query(format!("the schema of {stream}: {reason}")))?;
+        }
+        let known = |shard: &Shard| {
+            after.shards.get(&shard.id).copied().filter(|mark| mark.created_s == shard.starting_number.created_s)
+        };
+        let continues =
+            end.schema_revision == after.schema_revision && shards.iter().any(|shard| known(shard).is_some());
+        let probes = Vec::from_iter(
+            shards.iter().map(|shard| source.bounds(stream, shard.clone(), known(shard).filter(|_| continues))),
+        );
+        let (shards, marks): (Vec<Span>, Vec<Mark>) =
+            stream::iter(probes).buffered(SHARDS_AT_ONCE).try_collect().await?;
+        end.shards = shards.iter().map(|span| span.shard.id).zip(marks).collect();
+        progress.total.fetch_add(shards.iter().map(|span| span.range.end - span.range.start).sum(), Ordering::Relaxed);
+        Ok(Scan { source: source.clone(), stream: stream.to_owned(), projection, progress, shards, continues, end })
     }
 
     /// Writes into the new `directory`.
     pub async fn run(self: Arc<Self>, directory: &Path) -> Result<Table, Error> {
         std::fs::create_dir(directory)?;
-        let mut table = Table { stream: self.stream.clone(), files: vec![], contents: Contents::default(), expired: 0 };
-        let indexes = (0..self.shards.len()).filter(|index| !self.shards[*index].1.is_empty());
+        let mut table = Table::new(&self.stream);
+        let indexes = (0..self.shards.len()).filter(|index| !self.shards[*index].range.is_empty());
         let reads: Vec<_> =
             indexes.map(|index| in_task(self.clone().read(index, directory.join(format!("{index}.json"))))).collect();
         // In the order of the shards, so that the same records give the same order of columns and rows.
@@ -129,10 +202,10 @@ impl Scan {
     /// The fields of one page of the oldest records, for a time range without records.
     pub async fn sample(&self) -> Result<Contents, Error> {
         let Source { client, reader, .. } = &self.source;
-        let mut encoder = Encoder::new(self.projection.clone(), false);
+        let mut encoder = Encoder::new(self.projection.clone(), false, self.end.decoder.clone());
         // A shard whose range starts at offset 0 is empty, unless the range ends before the shard does.
-        let candidates = self.shards.iter().filter(|(_, range)| range.start > 0 || self.source.until.is_some());
-        for (shard, _) in candidates.rev().take(SHARDS_AT_ONCE) {
+        let candidates = self.shards.iter().filter(|span| span.range.start > 0 || self.source.until.is_some());
+        for Span { shard, .. } in candidates.rev().take(SHARDS_AT_ONCE) {
             let (page, _) = client.fetch_slice(&self.stream, shard, Position::TrimHorizon, PAGE_BYTES, reader).await?;
             encoder.encode(page.iter(), &mut Vec::new())?;
             if encoder.contents.rows > 0 {
@@ -144,10 +217,10 @@ impl Scan {
 
     /// Fetches each page while another thread encodes the one before.
     async fn read(self: Arc<Self>, index: usize, path: PathBuf) -> Result<Part, Error> {
-        let (shard, range) = &self.shards[index];
-        let encoder = Encoder::new(self.projection.clone(), self.source.keeps_non_json);
+        let Span { shard, range, from } = &self.shards[index];
+        let encoder = Encoder::new(self.projection.clone(), self.source.keeps_non_json, self.end.decoder.clone());
         let mut writer = Writer { scan: self.clone(), encoder, file: File::create(&path)?, lines: Vec::new() };
-        let mut cursor = Some(self.source.start());
+        let mut cursor = Some(*from);
         let (mut page, mut expired) = (self.next_page(shard, range.end, &mut cursor).await?, range.end - range.start);
         while let Some(current) = page {
             expired = expired.saturating_sub(current.count as u64);

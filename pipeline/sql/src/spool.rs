@@ -10,6 +10,8 @@ use std::sync::Arc;
 use braid_client::{RecordRef, SequenceNumber};
 use braid_duckdb::non_finite_to_null;
 use braid_env::time::unix_ms;
+use braid_schema::shape::{FieldBudget, Key, Kind, Shape, find};
+use braid_schema::{Decoder, Type};
 use indexmap::IndexMap;
 use serde::Deserializer;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
@@ -17,7 +19,6 @@ use serde_json::value::RawValue;
 
 use crate::Error;
 use crate::projection::Projection;
-use crate::shape::{FieldBudget, Key, Kind, Shape, find};
 
 /// Each column costs memory in every shard that is being read, and in DuckDB.
 pub const COLUMNS_MAX: usize = 1_000;
@@ -99,10 +100,12 @@ pub struct Field {
     pub key: Option<String>,
     /// It occurred in a valid record.
     pub exists: bool,
+    /// If it has this type, it has no shape.
+    pub declared: Option<Type>,
     pub shape: Shape,
     /// Indexed by [`Kind`].
     pub kinds: [Tally; 5],
-    /// Values that [`Shape::observe`] refused. They are not in the lines.
+    /// Values that [`Shape::observe`] refused, or that don't fit the declared type. They are not in the lines.
     pub unreadable: Tally,
     /// Values that were or held `NaN` or an infinity, which the lines have as null.
     pub non_finite: Tally,
@@ -118,6 +121,9 @@ pub struct Contents {
     pub records: u64,
     pub rows: u64,
     pub not_json: Tally,
+    /// With a declared schema: why the first of those is no row, and the rows with `NaN` or an infinity.
+    pub malformed: Option<String>,
+    pub non_finite: Tally,
     pub line_bytes_max: usize,
     columns: usize,
     budget: FieldBudget,
@@ -128,19 +134,27 @@ impl Contents {
         self.records += other.records;
         self.rows += other.rows;
         self.not_json = self.not_json.plus(other.not_json);
+        self.malformed = self.malformed.take().or(other.malformed);
+        self.non_finite = self.non_finite.plus(other.non_finite);
         self.line_bytes_max = self.line_bytes_max.max(other.line_bytes_max);
         for (name, theirs) in other.fields.into_iter().filter(|(_, field)| field.exists) {
             let Some(index) = self.fields.get_index_of(&name).or_else(|| self.add(&name, theirs.key.is_some())) else {
                 continue;
             };
             let ours = &mut self.fields[index];
-            ours.exists = true;
+            (ours.exists, ours.declared) = (true, theirs.declared);
             ours.shape.merge(theirs.shape, &mut self.budget);
             ours.kinds = Kind::ALL.map(|kind| ours.kinds[kind as usize].plus(theirs.kinds[kind as usize]));
             ours.unreadable = ours.unreadable.plus(theirs.unreadable);
             ours.non_finite = ours.non_finite.plus(theirs.non_finite);
         }
         self.check_width()
+    }
+
+    /// Keeps only the types.
+    pub fn without_counts(mut self) -> Contents {
+        self.fields.values_mut().for_each(|field| (field.unreadable, field.non_finite) = Default::default());
+        Contents { fields: self.fields, ..Contents::default() }
     }
 
     fn add(&mut self, name: &str, is_needed: bool) -> Option<usize> {
@@ -174,13 +188,20 @@ pub struct Encoder {
     projection: Arc<Projection>,
     attributes: Vec<Attribute>,
     keeps_non_json: bool,
+    decoder: Option<Arc<Decoder>>,
     pub contents: Contents,
 }
 
 impl Encoder {
-    pub fn new(projection: Arc<Projection>, keeps_non_json: bool) -> Encoder {
+    pub fn new(projection: Arc<Projection>, keeps_non_json: bool, decoder: Option<Arc<Decoder>>) -> Encoder {
         let attributes = Attribute::ALL.into_iter().filter(|attribute| attribute.is_read(&projection)).collect();
-        Encoder { projection, attributes, keeps_non_json, contents: Contents::default() }
+        let mut contents = Contents::default();
+        for column in decoder.iter().flat_map(|decoder| &decoder.schema().fields) {
+            let index =
+                contents.add(&column.name, projection.includes(&column.name)).expect("a schema has the same limit");
+            (contents.fields[index].exists, contents.fields[index].declared) = (true, Some(column.data_type.clone()));
+        }
+        Encoder { projection, attributes, keeps_non_json, decoder, contents }
     }
 
     /// Appends a line for each row.
@@ -207,6 +228,10 @@ impl Encoder {
         values: &mut Vec<(usize, Option<&'a str>)>,
         lines: &mut Vec<u8>,
     ) {
+        if let Some(decoder) = self.decoder.clone() {
+            let parts = decoder.parts(record.data);
+            return parts.iter().for_each(|part| self.encode_part(&decoder, *record, part, lines));
+        }
         self.contents.records += 1;
         let start = lines.len();
         let text = std::str::from_utf8(record.data).unwrap_or_default();
@@ -221,6 +246,31 @@ impl Encoder {
         }
         self.contents.rows += 1;
         self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
+    }
+
+    fn encode_part<'a>(&mut self, decoder: &Decoder, mut record: RecordRef<'a>, part: &'a [u8], lines: &mut Vec<u8>) {
+        let Some(row) = decoder.row(part).transpose() else { return };
+        record.data = part;
+        let (start, mut values) = (lines.len(), Vec::new());
+        self.contents.records += 1;
+        match &row {
+            Ok(row) => {
+                assert!(self.split(&row.json, &mut values), "the decoder writes an object");
+                row.misfits.iter().for_each(|misfit| self.contents.fields[&misfit.column].unreadable.count(&record));
+                if row.has_non_finite {
+                    self.contents.non_finite.count(&record);
+                }
+            }
+            Err(reason) => {
+                self.contents.not_json.count(&record);
+                self.contents.malformed.get_or_insert_with(|| reason.clone());
+            }
+        }
+        if row.is_ok() || self.keeps_non_json {
+            self.write_line(&record, &values, lines);
+            self.contents.rows += 1;
+            self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
+        }
     }
 
     /// Lists the fields by index, with the values of the needed ones. False unless `text` is one JSON object.
@@ -259,7 +309,9 @@ impl Encoder {
             if std::mem::replace(&mut field.last_record, *records) == *records {
                 continue;
             }
-            match field.shape.observe(value, budget) {
+            let kind =
+                if field.declared.is_some() { Ok(Some(Kind::Object)) } else { field.shape.observe(value, budget) };
+            match kind {
                 Ok(Some(kind)) => {
                     field.kinds[kind as usize].count(record);
                     write_key(key, line);

@@ -5,17 +5,14 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
-use braid_duckdb::{Access, Limits, Program, Session, identifier, literal, subquery};
+use braid_duckdb::{Access, Limits, Program, Session, create_view, identifier, literal, subquery};
 use braid_stream::StreamName;
-use futures_util::future::try_join_all;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use ts_rs::TS;
 
 use crate::projection::Projection;
-use crate::scan::{Progress, Scan, Source};
+use crate::scan::{Cursor, Progress, Scan, Source};
 use crate::table::{Report, Table};
-use crate::{Error, pitfalls};
+use crate::{Column, Error, Rows, pitfalls, relation, rows};
 
 /// Each stream costs calls to all of its shards.
 const STREAMS_MAX: usize = 16;
@@ -30,23 +27,6 @@ pub struct Statement {
     streams: Vec<String>,
     projection: Arc<Projection>,
     tables: Vec<Table>,
-}
-
-/// The first rows of a result, with each value as DuckDB prints it.
-#[derive(Debug, Serialize, TS)]
-#[ts(rename = "SqlRows")]
-pub struct Rows {
-    pub columns: Vec<Column>,
-    pub rows: Vec<Vec<Option<String>>>,
-    pub has_more: bool,
-}
-
-#[derive(Debug, Serialize, TS)]
-#[ts(rename = "SqlColumn")]
-pub struct Column {
-    pub name: String,
-    pub sql_type: String,
-    pub is_number: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,8 +46,7 @@ pub fn threads_for(memory_bytes: u64) -> usize {
 impl Statement {
     /// Starts DuckDB and checks the query's syntax.
     pub async fn prepare(text: &str, limits: Limits, access: Access) -> Result<Statement, Error> {
-        let program = tokio::task::spawn_blocking(Program::find).await.expect("finding does not panic")?;
-        let mut session = Session::start(&program, limits, access).await?;
+        let mut session = start(limits, access).await?;
         let query = session.parse(text).await?;
         let from = &query.tree["from_table"];
         if from["type"] == "SHOW_REF" && from["query"].is_null() {
@@ -88,9 +67,17 @@ impl Statement {
 
     /// Reads the streams, and makes each a table.
     pub async fn load(&mut self, source: &Source, progress: &Arc<Progress>) -> Result<Vec<Report>, Error> {
-        let plans = self.streams.iter().map(|name| Scan::plan(source, name, self.projection.clone(), progress.clone()));
-        let mut reports = Vec::new();
-        for (number, scan) in try_join_all(plans).await?.into_iter().map(Arc::new).enumerate() {
+        let (mut scans, mut reports) = (Vec::new(), Vec::new());
+        for name in &self.streams {
+            match relation::shards(&source.client, name).await? {
+                Some(shards) => scans.push(
+                    Scan::plan(source, name, shards, &Cursor::default(), self.projection.clone(), progress.clone())
+                        .await?,
+                ),
+                None => drop(relation::load_reference(&mut self.session, &source.client, name, 0).await?),
+            }
+        }
+        for (number, scan) in scans.into_iter().map(Arc::new).enumerate() {
             let mut table = scan.clone().run(&self.session.directory().join(format!("stream-{number}"))).await?;
             let mut report = table.report();
             report.warnings.extend(pitfalls::warnings(&self.tree, &self.projection, &table));
@@ -98,28 +85,22 @@ impl Statement {
             if table.contents.records == 0 {
                 table.contents.merge(scan.sample().await?)?;
             }
-            self.session.run(&table.create_view(&self.projection)).await?;
+            self.session.run(&create_view(&table.stream, &table.select(&self.projection, &table.files))).await?;
             self.tables.push(table);
         }
         Ok(reports)
     }
 
     /// Runs the query for at most `rows_max` rows. Fails if they take more than `bytes_max` as JSON.
-    pub async fn rows(mut self, rows_max: usize, bytes_max: u64) -> Result<Rows, Error> {
-        #[derive(Deserialize)]
-        struct Row {
-            cells: Vec<Option<String>>,
-        }
+    pub async fn rows(&mut self, rows_max: usize, bytes_max: u64) -> Result<Rows, Error> {
         self.session.limit_output(bytes_max);
-        let (query, columns) = (subquery(&self.text), self.describe().await?);
-        let cells = (1..=columns.len()).map(|number| format!("#{number}::VARCHAR")).collect::<Vec<_>>().join(", ");
-        let output = self.run(&format!("SELECT [{cells}] AS cells FROM {query} LIMIT {}", rows_max + 1)).await?;
-        let rows = serde_json::Deserializer::from_slice(&output).into_iter().map(|row| row.map(|Row { cells }| cells));
-        let rows = rows.collect::<Result<Vec<_>, _>>();
-        let mut rows = rows.map_err(|error| braid_duckdb::Error::Io(error.into()))?;
-        let has_more = rows.len() > rows_max;
-        rows.truncate(rows_max);
-        Ok(Rows { columns, rows, has_more })
+        rows::select(&mut self.session, &self.text, rows_max, false).await.map_err(|error| self.explain(error))
+    }
+
+    /// The rows that a line chart of the whole result needs. `None` unless it has an axis and numbers.
+    pub async fn points(&mut self) -> Result<Option<Rows>, Error> {
+        let rows = rows::select(&mut self.session, &self.text, 0, true).await.map_err(|error| self.explain(error))?;
+        Ok(rows.whole.is_some().then_some(rows))
     }
 
     /// Runs the query to its end. Returns the result as a temporary file, and its number of rows.
@@ -141,29 +122,37 @@ impl Statement {
     }
 
     async fn describe(&mut self) -> Result<Vec<Column>, Error> {
-        let described = self.session.rows(&format!("DESCRIBE FROM {}", subquery(&self.text))).await;
-        Ok(described.map_err(|error| self.explain(error))?.iter().map(Column::new).collect())
+        rows::describe(&mut self.session, &self.text).await.map_err(|error| self.explain(error))
     }
 
     async fn run(&mut self, script: &str) -> Result<Vec<u8>, Error> {
         self.session.run(script).await.map_err(|error| self.explain(error))
     }
 
-    /// Adds the position in the query, and the fields that an unknown column could have meant.
     fn explain(&self, error: braid_duckdb::Error) -> Error {
-        let braid_duckdb::Error::Sql(error) = error else { return error.into() };
-        if matches!(error.kind.as_str(), "io" | "internal" | "fatal") {
-            return Error::Duckdb(error.into());
-        }
-        let mut error = error.summarize(&self.text);
-        let is_unknown_column = ["not found in FROM clause", "does not have a column named"];
-        if self.tables.is_empty() || !is_unknown_column.iter().any(|words| error.message.contains(words)) {
-            return Error::Query(error.to_string());
-        }
-        error.message = error.message.lines().next().unwrap_or_default().trim_end_matches('!').to_owned();
-        let lines = std::iter::once(error.to_string()).chain(self.tables.iter().map(Table::describe_fields));
-        Error::Query(lines.collect::<Vec<_>>().join("\n"))
+        explain(error, &self.text, &Vec::from_iter(&self.tables))
     }
+}
+
+pub async fn start(limits: Limits, access: Access) -> Result<Session, Error> {
+    let program = tokio::task::spawn_blocking(Program::find).await.expect("finding does not panic")?;
+    Ok(Session::start(&program, limits, access).await?)
+}
+
+/// Adds the position in the query, and the fields that an unknown column could have meant.
+pub fn explain(error: braid_duckdb::Error, query: &str, tables: &[&Table]) -> Error {
+    let braid_duckdb::Error::Sql(error) = error else { return error.into() };
+    if matches!(error.kind.as_str(), "io" | "internal" | "fatal") {
+        return Error::Duckdb(error.into());
+    }
+    let mut error = error.summarize(query);
+    let is_unknown_column = ["not found in FROM clause", "does not have a column named"];
+    if tables.is_empty() || !is_unknown_column.iter().any(|words| error.message.contains(words)) {
+        return Error::Query(error.to_string());
+    }
+    error.message = error.message.lines().next().unwrap_or_default().trim_end_matches('!').to_owned();
+    let lines = std::iter::once(error.to_string()).chain(tables.iter().copied().map(Table::describe_fields));
+    Error::Query(lines.collect::<Vec<_>>().join("\n"))
 }
 
 /// DuckDB writes a `HUGEINT` to Parquet as a double. The returned table expression fails at a value that this would round.
@@ -200,15 +189,4 @@ fn check_streams(streams: &[String]) -> Result<(), Error> {
         }
     }
     Ok(())
-}
-
-impl Column {
-    fn new(described: &Value) -> Column {
-        let text = |field: &str| described[field].as_str().unwrap_or_default().to_owned();
-        let sql_type = text("column_type");
-        let is_number = sql_type.ends_with("INT")
-            || matches!(sql_type.as_str(), "INTEGER" | "UINTEGER" | "FLOAT" | "DOUBLE")
-            || sql_type.starts_with("DECIMAL") && sql_type.ends_with(')');
-        Column { name: text("column_name"), sql_type, is_number }
-    }
 }

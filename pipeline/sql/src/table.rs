@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
-use braid_duckdb::{create_view, identifier, literal};
+use braid_duckdb::{identifier, literal};
+use braid_schema::shape::Kind;
 use serde::Serialize;
 use ts_rs::TS;
 
 use crate::projection::Projection;
-use crate::shape::Kind;
 use crate::spool::{Attribute, Contents, Field, Tally};
 
 /// DuckDB reads its files in buffers of twice its maximum line length.
@@ -66,7 +66,12 @@ struct Reading {
 }
 
 impl Table {
-    pub fn create_view(&self, projection: &Projection) -> String {
+    pub fn new(stream: &str) -> Table {
+        Table { stream: stream.into(), files: Vec::new(), contents: Contents::default(), expired: 0 }
+    }
+
+    /// A query for the rows in these files.
+    pub fn select(&self, projection: &Projection, files: &[PathBuf]) -> String {
         let (mut selected, mut inputs) = (Vec::new(), Vec::new());
         let mut add = |name: &str, key: &str, input_type: &str, expression: String| {
             selected.push(format!("{expression} AS {}", identifier(name)));
@@ -97,16 +102,15 @@ impl Table {
                 if is_time { format!("make_timestamptz({key} * 1000)") } else { key.to_owned() },
             );
         }
-        let files = self.files.iter().map(|file| literal(&file.to_string_lossy())).collect::<Vec<_>>();
-        let query = format!(
+        let files = files.iter().map(|file| literal(&file.to_string_lossy())).collect::<Vec<_>>();
+        format!(
             "SELECT {} FROM read_ndjson([{}], columns = {{{}}}, maximum_object_size = {}, records = true, \
              hive_partitioning = false)",
             selected.join(", "),
             files.join(", "),
             inputs.join(", "),
             self.contents.line_bytes_max.max(LINE_BYTES_MIN),
-        );
-        create_view(&self.stream, &query)
+        )
     }
 
     pub fn report(&self) -> Report {
@@ -121,7 +125,10 @@ impl Table {
         };
         let share = |tally: Tally| format!("{} of {records} records", tally.records);
         let problem = if rows == records { "no fields in" } else { "left out" };
-        warn("not_json", not_json, None, format!("{problem} {}: not a JSON object", share(not_json)));
+        let (reason, non_finite) =
+            (self.contents.malformed.as_deref().unwrap_or("not a JSON object"), self.contents.non_finite);
+        warn("not_json", not_json, None, format!("{problem} {}: {reason}", share(not_json)));
+        warn("non_finite", non_finite, None, format!("NULL for NaN or Infinity in {}", share(non_finite)));
         let columns = self.columns();
         for Column { name, field, .. } in &columns {
             let reading = Reading::new(field);
@@ -191,17 +198,13 @@ impl Table {
 }
 
 impl Reading {
-    /// The most frequent kind decides, so that one odd record does not break a query. `None` if all values are null.
+    /// `None` if all values are null.
     fn new(field: &Field) -> Option<Reading> {
-        let count = |kind: &Kind| field.kinds[*kind as usize].records;
-        let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(|kind| count(kind) > 0).collect();
-        // A tie goes to the later kind, and text holds any value.
-        let commonest = kinds.iter().copied().max_by_key(count)?;
-        let is_mixed = kinds.len() > 1;
-        let sql_type =
-            if is_mixed && commonest == Kind::Text { "VARCHAR".to_owned() } else { field.shape.sql_type_of(commonest) };
-        let holds_anything = sql_type == "VARCHAR" || sql_type == "JSON";
-        Some(Reading { sql_type, only: (is_mixed && !holds_anything).then_some(commonest) })
+        if let Some(declared) = &field.declared {
+            return Some(Reading { sql_type: declared.sql(), only: None });
+        }
+        let (data_type, only) = field.shape.column_type(field.kinds.map(|tally| tally.records))?;
+        Some(Reading { sql_type: data_type.inferred_sql(), only })
     }
 }
 

@@ -1,7 +1,7 @@
 //! How far a resource has come: the positions, totals and lag of its consumer groups.
 
-use braid_client::{Client, ConsumerGroupShard, Reader, Reason, Resource, SequenceNumber, ShardId};
-use braid_pipeline::{Counts, Message, Progress, Query, QueryProgress, Spec};
+use braid_client::{Client, ConsumerGroupShard, Offset, Reader, Reason, Resource, SequenceNumber, ShardId};
+use braid_pipeline::{Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Spec};
 
 use crate::Error;
 use crate::consumers::{Lag, lags};
@@ -31,10 +31,21 @@ impl Positions {
 
     /// What replays have done.
     pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Error> {
+        let mut positions = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
         if resource.kind == Query::KIND {
-            return Ok(Positions::default());
+            // Its checkpoint has them, not its leases.
+            let query = positions.query.take().filter(|query| query.replayed.is_some()).unwrap_or_default();
+            positions.totals = query.replayed.unwrap_or_default();
+            for lease in &mut positions.shards {
+                let (shard_index, index) = (lease.shard.0, lease.shard.0 + QueryShard::SECOND_STREAM);
+                lease.finished = query.finished.contains(&index);
+                lease.processed = query.shards.iter().find(|shard| shard.index == index).and_then(|shard| {
+                    let RecordMark { offset, arrival_s } = shard.read?;
+                    Some(SequenceNumber { created_s: shard.created_s, shard_index, offset: Offset(offset), arrival_s })
+                });
+            }
         }
-        Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await
+        Ok(positions)
     }
 
     async fn fetch(client: &Client, stream: &str, group: &str) -> Result<Positions, Error> {

@@ -29,7 +29,7 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Asks for the failures that wait now, and changes nothing if there are none. A query, and a paused resource, refuse.
+    /// Asks for the failures that wait now, and changes nothing if there are none. A query with windows, and a paused resource, refuse.
     pub async fn request(client: &Client, resource: &Resource) -> Result<Replay, Error> {
         Replay::store(client, resource, false).await
     }
@@ -81,8 +81,8 @@ impl Replay {
 
     async fn store(client: &Client, resource: &Resource, by_position: bool) -> Result<Replay, Error> {
         let Resource { kind, name, .. } = resource;
-        if kind == Query::KIND {
-            let message = "a query can't replay its failures: the results of their windows are final".into();
+        if kind == Query::KIND && Query::from_bytes(&resource.spec)?.window.is_some() {
+            let message = "this query can't replay its failures: the results of their windows are final".into();
             let advice = Some("To compute them again, create another query with --backfill.".into());
             return Err(Error::Refused { message, advice });
         }
@@ -118,6 +118,9 @@ fn with_replay(resource: &Resource, until_ms: u64, by_position: bool) -> Result<
     if resource.kind == Trigger::KIND {
         let spec = Trigger::from_bytes(&resource.spec)?;
         Ok(Trigger { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
+    } else if resource.kind == Query::KIND {
+        let spec = Query::from_bytes(&resource.spec)?;
+        Ok(Query { replay_until_ms: until_ms.max(spec.replay_until_ms), ..spec }.encode_to_vec())
     } else {
         let mut spec = Delivery::from_bytes(&resource.spec)?;
         spec.replay_until_ms = until_ms.max(spec.replay_until_ms);

@@ -67,38 +67,13 @@ impl ServerFlags {
     }
 }
 
-/// Changes the destination's address, and keeps its other settings.
 pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), Failure> {
-    match (&mut spec.destination, parse(url)?) {
-        (none @ None, new) => *none = Some(new),
-        (Some(Destination::Files(old)), Destination::Files(new)) => old.url = new.url,
-        (Some(Destination::Postgres(old)), Destination::Postgres(new)) => old.url = new.url,
-        (Some(Destination::OpenSearch(old)), Destination::OpenSearch(new)) => {
-            (old.url, old.index) = (new.url, new.index)
-        }
-        (Some(Destination::Http(old)), Destination::Http(new)) => old.url = new.url,
-        _ => return Err(Failure::usage("--to: the type of destination can't be changed: create another delivery")),
-    }
-    Ok(())
-}
-
-/// The errors don't repeat the URL, which may hold a password.
-fn parse(text: &str) -> Result<Destination, Failure> {
-    let url = text.to_owned();
-    Ok(match text.split_once("://").unwrap_or_default() {
-        ("file" | "s3", _) => Destination::Files(Files { url, ..Default::default() }),
-        ("postgres" | "postgresql", _) => Destination::Postgres(Postgres { url, ..Default::default() }),
-        ("http" | "https", _) => Destination::Http(Http { url, ..Default::default() }),
-        (scheme @ ("opensearch+http" | "opensearch+https"), rest) => {
-            let no_index = || Failure::usage(format!("--to: names no index: {scheme}://HOST:PORT/INDEX"));
-            let (server, index) = rest.trim_end_matches('/').rsplit_once('/').ok_or_else(no_index)?;
-            let url = format!("{}://{server}", scheme.trim_start_matches("opensearch+"));
-            Destination::OpenSearch(OpenSearch { url, index: index.to_owned(), ..Default::default() })
-        }
-        _ => {
-            let schemes = "file://, s3://, postgres://, opensearch+http(s):// or http(s)://";
-            return Err(Failure::usage(format!("--to: must begin with {schemes}"))
-                .hint("For a directory here: --to \"file://$PWD/lake\""));
+    spec.set_url(url).map_err(|error| {
+        let failure = Failure::usage(format!("--to: {}", error.message));
+        if error.message.starts_with("must begin") {
+            failure.hint("For a directory here: --to \"file://$PWD/lake\"")
+        } else {
+            failure
         }
     })
 }

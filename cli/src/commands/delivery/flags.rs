@@ -2,6 +2,9 @@
 
 use std::path::PathBuf;
 
+use braid_admin::drafts;
+use braid_admin::schemas::Version;
+use braid_client::Client;
 use braid_pipeline::{Delivery, Files};
 
 use super::destination::{ServerFlags, apply_url, buckets, files, http, postgres, search};
@@ -55,6 +58,9 @@ pub struct Flags {
 #[derive(clap::Args)]
 #[command(next_help_heading = "On the way")]
 struct StepFlags {
+    /// The version of the stream's schema: a number, latest or none [default at creation: latest; none for raw and lines]
+    #[arg(long, value_name = "VERSION")]
+    schema_version: Option<Version>,
     /// Filter or transform with jq: each output is delivered
     #[arg(long, value_name = "PROGRAM")]
     jq: Option<String>,
@@ -173,6 +179,10 @@ impl Settings for Flags {
         self.servers.apply(spec)?;
         self.steps.apply(spec)?;
         self.apply_s3(spec, &old_buckets)
+    }
+
+    async fn resolve(&self, spec: &mut Delivery, client: &Client, is_new: bool) -> Result<(), Failure> {
+        Ok(drafts::type_delivery(client, spec, self.steps.schema_version, is_new).await?)
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {

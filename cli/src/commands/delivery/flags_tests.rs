@@ -51,7 +51,8 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
     ] {
         let base = created(destination).unwrap();
         for flag in Line::command().get_arguments().filter_map(|argument| argument.get_long()) {
-            if flag == "unset" {
+            // A schema comes from the cluster: python/tests/schemas tests that flag.
+            if flag == "unset" || flag == "schema-version" {
                 continue;
             }
             match updated(&base, &format!("--{flag} {}", example(flag))) {

@@ -31,8 +31,13 @@ pub trait Settings {
 
     fn secrets(&self) -> Vec<Source<'_>>;
 
+    /// Adds what the spec takes from the cluster.
+    async fn resolve(&self, _spec: &mut Self::Spec, _client: &Client, _is_new: bool) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// The last step before the spec is stored: for checks that need another program.
-    async fn prepare(_spec: &Self::Spec, _client: &Client, _format: Format) -> Result<(), Failure> {
+    async fn prepare(_spec: &mut Self::Spec, _client: &Client, _format: Format) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -76,7 +81,8 @@ pub async fn create<S: Settings>(
 ) -> Result<(), Failure> {
     let secrets = edit(&mut spec, settings, &[])?;
     let admin = Admin::connect(S::Spec::KIND, endpoints, format).await?;
-    S::prepare(&spec, &admin.client, format).await?;
+    settings.resolve(&mut spec, &admin.client, true).await?;
+    S::prepare(&mut spec, &admin.client, format).await?;
     let mut new = NewResource::new(spec.encode_to_vec());
     (new.secrets, new.tags, new.paused) = (secrets, creation.tags.into_iter().collect(), creation.paused);
     let created = admin.resources.create(&creation.change.name, new).await?;
@@ -98,11 +104,12 @@ pub async fn update<S: Settings + clap::Args>(
     let old = S::Spec::from_bytes(&resource.spec).map_err(too_new)?;
     let mut spec = old.clone();
     let secrets = edit(&mut spec, &*settings, &unset)?;
+    settings.resolve(&mut spec, &admin.client, false).await?;
     // Any update makes the caller the owner, which may end a denial.
     if spec == old && secrets.is_empty() && resource.denied.is_none() {
         return admin.conclude(resource, "Nothing to change in", no_wait).await;
     }
-    S::prepare(&spec, &admin.client, format).await?;
+    S::prepare(&mut spec, &admin.client, format).await?;
     let mut update = ResourceUpdate::new(resource.version, spec.encode_to_vec());
     update.secrets = secrets;
     admin.conclude(admin.resources.update(&name, update).await?, "Updated", no_wait).await

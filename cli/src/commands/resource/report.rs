@@ -160,7 +160,8 @@ fn flatten(path: &str, value: &Value, rows: &mut Rows) {
         (Value::Object(fields), _) => {
             for (name, field) in fields {
                 match (path, name.as_str()) {
-                    ("", "annotations" | "replay_until_ms" | "replay_by_position_until_ms") => {}
+                    ("declared" | "joined.declared", "declaration")
+                    | ("", "annotations" | "replay_until_ms" | "replay_by_position_until_ms") => {}
                     ("" | "destination" | "handler", _) => flatten(name, field, rows),
                     _ => flatten(&format!("{path}.{name}"), field, rows),
                 }

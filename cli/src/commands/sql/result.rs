@@ -63,7 +63,7 @@ impl Destination {
         }
     }
 
-    pub async fn write(self, statement: Statement, output: Format) -> Result<(), Failure> {
+    pub async fn write(self, mut statement: Statement, output: Format) -> Result<(), Failure> {
         match self {
             Destination::Table => {
                 let rows = output::waiting(RUNNING.to_owned(), statement.rows(TABLE_ROWS_MAX, TABLE_BYTES_MAX)).await?;

@@ -60,6 +60,7 @@ async fn nobody_reads_through_a_delivery_what_they_may_not_read_themselves() {
     revoking_stops_a_running_delivery(&shell);
     the_doctors_statement_keeps_a_user_in_her_directory(&shell);
     a_query_writes_only_where_its_owner_may(&shell);
+    a_query_joins_only_what_its_owner_may_read(&shell);
     the_doctor_works_with_a_key_that_may_not_list_resources(&shell);
 }
 
@@ -109,6 +110,23 @@ fn a_query_writes_only_where_its_owner_may(shell: &Shell) {
     shell.expect("braid get open-copy --key-file worker.key", 4, "");
     allow_streams(shell, "open");
     shell.until("braid query describe copy", &["denied: ", "stream/open-copy"]);
+}
+
+fn a_query_joins_only_what_its_owner_may_read(shell: &Shell) {
+    allow_streams(shell, "open*");
+    shell.run("printf 'id,site\n3,Oslo' | braid reference set sites -");
+    let create = |table| {
+        format!(
+            "query create {table} --stream open --into open-{table} --lookback 1h --backfill 'FROM open JOIN {table} USING (id)'"
+        )
+    };
+    for (table, action, row) in [("closed", "kinesis:", r#""id":3"#), ("sites", "", "Oslo")] {
+        shell.expect(&format!("{AS_ANALYST} {}", create(table)), 4, action);
+        shell.run(&format!("braid {}", create(table)));
+        shell.until(&format!("braid get open-{table}"), &[row]);
+        shell.expect(&format!("{AS_ANALYST} query update {table} --key id"), 4, action);
+    }
+    shell.expect(&format!("{AS_ANALYST} schema set open 'id int' --force"), 4, "braid:PutSchema");
 }
 
 fn the_doctor_works_with_a_key_that_may_not_list_resources(shell: &Shell) {

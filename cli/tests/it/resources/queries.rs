@@ -14,11 +14,22 @@ fn the_page_on_queries_works_and_mistakes_lose_nothing() {
 }
 
 #[test]
-fn the_recipes_work() {
-    let dev = run_page(
-        &Page::read("use/query-recipes.md", &[("localhost:8080", Endpoint::start().address.to_string())]),
-        &[],
-    );
+fn the_pages_on_schemas_and_dashboards_work() {
+    let dev = run_page(&Page::read("use/schemas.md", &[]), &[]);
+    dev.shell.until("braid get long-calls", &[r#""phone":"007""#]);
+    dev.shell.run("braid stream delete sensors --yes");
+    Page::read("use/dashboards.md", &[]).run(&dev.shell);
+    dev.shell.expect("braid dashboard export house", 0, r#""title": "Now""#);
+    dev.shell.expect("braid dashboard export house | sed s/Now/Then/ | braid dashboard import house -", 4, "--replace");
+}
+
+#[test]
+fn the_recipes_work_with_python() {
+    let smtp = "127.0.0.1:20799";
+    let servers = [("localhost:8080", Endpoint::start().address.to_string()), ("localhost:25", smtp.into())];
+    let dev = run_page(&Page::read("use/query-recipes.md", &servers), &["python"]);
+    let _server = dev.shell.spawn(&format!("python3 -u -m aiosmtpd --nosetuid --listen {smtp}"), "mail.log");
+    dev.shell.until("cat mail.log", &["Subject: Too hot", r#"{"device":"a","temp":35}"#]);
     dev.shell.expect("braid query update silent 'SELECT device, _time AS _emit_at FROM sensors'", 2, "lose or repeat");
     for (name, rows) in [("top", 2), ("odd", 1), ("hot", 1), ("once", 5), ("silent", 2), ("visits", 2), ("counts", 1)] {
         dev.shell.until(
