@@ -9,7 +9,7 @@ use ts_rs::TS;
 use crate::api::Json;
 
 /// A failed request. It is the body of the response.
-#[derive(Debug, Serialize, TS)]
+#[derive(Clone, Debug, Serialize, TS)]
 #[ts(rename = "Problem")]
 pub struct ApiError {
     cause: Cause,

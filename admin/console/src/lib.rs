@@ -8,7 +8,8 @@
 //! Invariant: the console has no rights of its own. It makes every call with the key of the user who signed in, or with
 //! none, so the cluster authorizes and audits it like any other client's.
 //!
-//! Deliberately absent: stored state, and history. Sessions are in memory; trends and read positions are in the browser.
+//! Deliberately absent: stored state, and history. Sessions and live charts are in memory, and dashboards in the cluster.
+//! Trends and read positions are in the browser.
 
 #![warn(missing_docs)]
 // The console does not run in the simulator: it may use clocks and sockets directly.
@@ -19,6 +20,7 @@ mod assets;
 mod error;
 mod guard;
 mod listen;
+mod live;
 mod records;
 mod sessions;
 

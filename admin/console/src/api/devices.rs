@@ -29,6 +29,16 @@ pub struct Named {
     name: String,
 }
 
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Edit {
+    name: String,
+    /// An empty value removes one.
+    attributes: Vec<(String, String)>,
+    /// Empty: its own topics. `None` leaves it.
+    policy: Option<String>,
+}
+
 #[derive(Serialize, TS)]
 pub struct Devices {
     things: Vec<ThingSummary>,
@@ -99,10 +109,36 @@ pub async fn describe(User(client): User, Query(Named { name }): Query<Named>) -
     Ok(Json(ThingDetails { thing, shadow: shadow.map(|shadow| shadow["state"].to_string()) }))
 }
 
+/// Returns the names and texts of the device's files. Nothing else keeps its key.
+pub async fn create(User(client): User, Json(edit): Json<Edit>) -> Reply<[(String, String); 3]> {
+    let (registry, name) = (Registry::new(client)?, &edit.name);
+    braid_devices::topic::check_name(name).map_err(ApiError::invalid)?;
+    let authority = registry.prepare().await?;
+    let issued = authority.certify_thing(name)?;
+    registry.create_thing(name, &ThingChange { certificate: Some(Some(issued.fingerprint)), ..edit.change() }).await?;
+    Ok(Json([
+        (format!("{name}.pem"), issued.certificate),
+        (format!("{name}.key"), issued.key),
+        ("devices-ca.pem".into(), authority.certificate),
+    ]))
+}
+
+pub async fn update(User(client): User, Json(edit): Json<Edit>) -> Reply {
+    Registry::new(client)?.update_thing(&edit.name, &edit.change()).await?;
+    done()
+}
+
 pub async fn revoke(User(client): User, Json(Named { name }): Json<Named>) -> Reply {
     let revocation = ThingChange { certificate: Some(None), ..ThingChange::default() };
     Registry::new(client)?.update_thing(&name, &revocation).await?;
     done()
+}
+
+impl Edit {
+    fn change(&self) -> ThingChange {
+        let policy = self.policy.clone().map(|name| Some(name).filter(|name| !name.is_empty()));
+        ThingChange { attributes: self.attributes.clone(), policy, ..ThingChange::default() }
+    }
 }
 
 impl From<TableError> for ApiError {

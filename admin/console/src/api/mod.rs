@@ -4,7 +4,9 @@
 
 mod cluster;
 mod consumers;
+mod dashboards;
 mod devices;
+mod drafts;
 mod extract;
 mod kcl;
 mod pipelines;
@@ -12,7 +14,7 @@ mod records;
 mod route;
 mod session;
 mod shards;
-mod sql;
+pub mod sql;
 mod streams;
 #[cfg(test)]
 mod typescript_tests;
@@ -24,6 +26,7 @@ use axum::routing::post;
 use tokio::sync::Semaphore;
 
 use crate::error::{ApiError, Cause};
+use crate::live::Boards;
 use crate::sessions::Sessions;
 pub use extract::Json;
 use route::Route;
@@ -37,6 +40,7 @@ const READS_AT_ONCE: usize = 4;
 pub struct Shared {
     sessions: Sessions,
     command_flags: Vec<String>,
+    boards: Boards,
     reads: Semaphore,
     queries: Semaphore,
 }
@@ -55,6 +59,7 @@ pub fn router(sessions: Sessions, command_flags: Vec<String>) -> Router {
         .with_state(Arc::new(Shared {
             sessions,
             command_flags,
+            boards: Boards::default(),
             reads: Semaphore::new(READS_AT_ONCE),
             queries: Semaphore::new(sql::QUERIES_AT_ONCE),
         }))
@@ -68,6 +73,8 @@ fn routes() -> Vec<Route> {
         Route::get("/cluster/stop-checks", cluster::stop_checks),
         Route::get("/streams", streams::list),
         Route::get("/streams/loads", shards::totals),
+        Route::get("/streams/contents", streams::contents_of_several),
+        Route::get("/stream/columns", streams::columns),
         Route::get("/stream", streams::describe),
         Route::get("/stream/contents", streams::contents),
         Route::post("/stream/create", streams::create),
@@ -86,11 +93,17 @@ fn routes() -> Vec<Route> {
         Route::get("/record", records::get),
         Route::post("/record/put", records::put),
         Route::post("/sql", sql::run),
+        Route::get("/dashboards", dashboards::list),
+        Route::get("/dashboard", dashboards::describe),
+        Route::post("/dashboard/change", dashboards::change),
+        Route::post("/dashboard/data", dashboards::data),
         Route::get("/consumers", consumers::list),
         Route::get("/consumer", consumers::describe),
         Route::post("/consumer/reset", consumers::reset),
         Route::get("/devices", devices::list),
         Route::get("/device", devices::describe),
+        Route::post("/device/create", devices::create),
+        Route::post("/device/update", devices::update),
         Route::post("/device/revoke", devices::revoke),
         Route::get("/kcl", kcl::describe),
         Route::post("/kcl/reset", kcl::reset),
@@ -98,6 +111,8 @@ fn routes() -> Vec<Route> {
         Route::get("/pipeline", pipelines::describe),
         Route::get("/pipeline/failures", pipelines::failures),
         Route::get("/pipeline/last-failure", pipelines::last_failure),
+        Route::post("/pipeline/preview", drafts::preview),
+        Route::post("/pipeline/save", drafts::save),
         Route::post("/pipeline/pause", pipelines::pause),
         Route::post("/pipeline/resume", pipelines::resume),
         Route::post("/pipeline/replay", pipelines::replay),

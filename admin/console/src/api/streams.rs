@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_admin::json::{Partial, StreamStorage};
-use braid_client::{StreamDescription, StreamMode, StreamSettings};
+use braid_admin::schemas::{self, Version};
+use braid_client::{Client, StreamDescription, StreamMode, StreamSettings};
 use braid_env::time::unix_ms;
+use braid_schema::{Proposal, Schema};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
@@ -13,6 +15,7 @@ use ts_rs::TS;
 use super::extract::{Query, User};
 use super::{CALLS_AT_ONCE, Json, Reply, done};
 use crate::error::ApiError;
+use crate::records;
 
 /// One page of a list of streams.
 const SEVERAL_MAX: usize = 50;
@@ -91,6 +94,13 @@ pub struct Contents {
     missing_shards: usize,
 }
 
+#[derive(Serialize, TS)]
+pub struct Columns {
+    /// Names and types.
+    columns: Vec<(String, String)>,
+    schema_version: Option<u64>,
+}
+
 /// About one of several streams: all of `T`, or the error.
 #[derive(Serialize, TS)]
 pub struct Report<T> {
@@ -161,14 +171,45 @@ pub async fn describe(User(client): User, Query(Named { stream }): Query<Named>)
 
 /// What a deletion or a shorter retention would remove.
 pub async fn contents(User(client): User, Query(Named { stream }): Query<Named>) -> Reply<Contents> {
-    let contents = client.stream_contents(&stream, None).await?;
+    measure(&client, &stream).await.map(Json)
+}
+
+pub async fn contents_of_several(User(client): User, Query(streams): Query<Several>) -> Reply<Reports<Contents>> {
+    streams.report(|stream| measure(&client, stream)).await
+}
+
+/// The declared columns, and the other fields of some records.
+pub async fn columns(User(client): User, Query(Named { stream }): Query<Named>) -> Reply<Columns> {
+    let declared = schemas::fetch(&client, &stream, Version::Any).await?;
+    let (decoder, mut proposal) = (records::decoder(declared.as_ref())?, Proposal::default());
+    for row in schemas::sample(&client, &stream)
+        .await?
+        .iter()
+        .flat_map(|record| records::rows(decoder.as_ref(), &record.data).into_iter().next())
+    {
+        let _ = proposal.observe(&row, false); // what is no object has no fields
+    }
+    let (given, mut inferred): (Schema, _) =
+        (decoder.map(|decoder| decoder.schema().clone()).unwrap_or_default(), proposal.schema());
+    inferred.fields.retain(|field| given.position(&field.name).is_none());
+    let columns = given
+        .fields
+        .into_iter()
+        .chain(inferred.fields)
+        .map(|field| (field.name, field.data_type.to_string()))
+        .collect();
+    Ok(Json(Columns { columns, schema_version: declared.map(|declared| declared.version) }))
+}
+
+async fn measure(client: &Client, stream: &str) -> Result<Contents, ApiError> {
+    let contents = client.stream_contents(stream, None).await?;
     let shards = contents.shards.iter();
-    Ok(Json(Contents {
+    Ok(Contents {
         records: shards.clone().map(|shard| shard.records).sum::<u64>(),
         bytes: shards.clone().map(|shard| shard.bytes).sum::<u64>(),
         oldest_ms: shards.filter_map(|shard| shard.oldest).min().map(unix_ms),
         missing_shards: contents.missing.len(),
-    }))
+    })
 }
 
 pub async fn create(User(client): User, Json(request): Json<Create>) -> Reply {

@@ -4,19 +4,25 @@
 //! tabs take nothing from consumers. The browser holds the cursor, so a closed tab leaves nothing behind.
 
 mod cursor;
+mod fields;
 mod search;
 mod tail;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use braid_admin::schemas::{self, Version};
 use braid_client::{Client, Fetched, HashKey, Position, Record, Shard, ShardId};
 use braid_env::time::unix_ms;
+use braid_pipeline::DeclaredSchema;
+use braid_schema::Decoder;
 use braid_stream::limits::PARTITION_KEY_CHARS_MAX;
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
 use crate::error::{ApiError, Cause};
 pub use cursor::{Cursor, Mark};
+pub use fields::rows;
+use fields::{Condition, Field};
 pub use search::{Page, search};
 pub use tail::{Tail, newest, tail};
 
@@ -41,6 +47,9 @@ pub struct Filter {
     key: String,
     /// A part of the data, with the same case.
     text: String,
+    /// A [`Condition`].
+    #[serde(default)]
+    field: String,
 }
 
 /// A record for the browser.
@@ -57,6 +66,9 @@ pub struct Row {
     bytes: usize,
     /// Base64. In a list, only the start.
     data: String,
+    /// In a list: those of its first row that matches, and how many rows it has.
+    fields: Vec<Field>,
+    rows: usize,
 }
 
 /// How many of the shards that may hold matches were read.
@@ -73,6 +85,7 @@ pub struct Source {
     filter: Filter,
     shards: Vec<Shard>,
     coverage: Coverage,
+    decoder: Option<Decoder>,
 }
 
 impl Source {
@@ -110,7 +123,8 @@ impl Source {
         }
         let coverage = Coverage { read: shards.len().min(SHARDS_MAX), of: shards.len() };
         shards.truncate(SHARDS_MAX);
-        Ok(Source { client, stream, filter, shards, coverage })
+        let decoder = decoder(schemas::fetch(&client, &stream, Version::Any).await?.as_ref())?;
+        Ok(Source { client, decoder, stream, filter, shards, coverage })
     }
 
     pub async fn record(&self, id: Mark) -> Result<Option<Record>, ApiError> {
@@ -118,6 +132,24 @@ impl Source {
         let fetched = self.fetch(shard, Position::AtSequence(id.number), 1).await?;
         let mut records = fetched.records.into_iter().flat_map(Record::unpack);
         Ok(records.find(|record| Mark::from(record) == id))
+    }
+
+    fn matches(&self, record: &Record) -> bool {
+        let has_row =
+            |condition: Condition<'_>| rows(self.decoder.as_ref(), &record.data).iter().any(|row| condition.holds(row));
+        self.filter.matches(&record.partition_key, &record.data)
+            && Condition::parse(&self.filter.field).is_none_or(has_row)
+    }
+
+    /// For a list.
+    fn row(&self, record: &Record) -> Row {
+        let (rows, condition) = (rows(self.decoder.as_ref(), &record.data), Condition::parse(&self.filter.field));
+        let shown = rows.iter().find(|row| condition.as_ref().is_none_or(|condition| condition.holds(row)));
+        Row {
+            fields: shown.map(|row| fields::list(row)).unwrap_or_default(),
+            rows: rows.len(),
+            ..Row::new(record, PREVIEW_BYTES)
+        }
     }
 
     /// Where a search from `from` begins in this shard. The shards after a sequence number's own are read whole. If the user
@@ -137,13 +169,24 @@ impl Source {
     }
 }
 
+pub fn decoder(declared: Option<&DeclaredSchema>) -> Result<Option<Decoder>, braid_admin::Error> {
+    declared.map(|declared| schemas::decoder(&declared.parse()?)).transpose()
+}
+
 impl Filter {
     pub fn text(text: String) -> Filter {
-        Filter { key: String::new(), text }
+        Filter { key: String::new(), text, field: String::new() }
     }
 
     fn check(&self) -> Result<(), ApiError> {
-        for (name, value, most) in [("key", &self.key, PARTITION_KEY_CHARS_MAX), ("text", &self.text, TEXT_CHARS_MAX)] {
+        if !self.field.is_empty() && Condition::parse(&self.field).is_none() {
+            return Err(ApiError::invalid("a field filter looks like device=pump or temp>30"));
+        }
+        for (name, value, most) in [
+            ("key", &self.key, PARTITION_KEY_CHARS_MAX),
+            ("text", &self.text, TEXT_CHARS_MAX),
+            ("field", &self.field, TEXT_CHARS_MAX),
+        ] {
             if value.chars().count() > most {
                 return Err(ApiError::invalid(format!("the {name} to search for has more than {most} characters")));
             }
@@ -152,7 +195,7 @@ impl Filter {
     }
 
     fn is_empty(&self) -> bool {
-        self.key.is_empty() && self.text.is_empty()
+        self.key.is_empty() && self.text.is_empty() && self.field.is_empty()
     }
 
     fn matches(&self, key: &str, data: &[u8]) -> bool {
@@ -171,6 +214,8 @@ impl Row {
             arrival_ms: unix_ms(record.arrival),
             key: record.partition_key.clone(),
             bytes: record.data.len(),
+            fields: Vec::new(),
+            rows: 0,
             data: BASE64_STANDARD.encode(&record.data[..record.data.len().min(bytes_max)]),
         }
     }
@@ -181,7 +226,7 @@ mod tests {
     use super::*;
 
     fn filter(key: &str, text: &str) -> Filter {
-        Filter { key: key.into(), text: text.into() }
+        Filter { key: key.into(), text: text.into(), ..Filter::default() }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use ts_rs::TS;
 
-use super::{Coverage, Cursor, Mark, PREVIEW_BYTES, ROWS_MAX, Row, Source};
+use super::{Coverage, Cursor, Mark, ROWS_MAX, Row, Source};
 use crate::api::CALLS_AT_ONCE;
 use crate::error::{ApiError, Cause};
 
@@ -119,8 +119,8 @@ impl<'a> Lane<'a> {
                 return Ok(());
             }
             rest.records += 1;
-            if source.filter.matches(&record.partition_key, &record.data) {
-                let row = Row::new(&record, PREVIEW_BYTES);
+            if source.matches(&record) {
+                let row = source.row(&record);
                 let records = std::mem::take(&mut rest.records);
                 self.ahead.push_back(Examined { mark: row.id, arrival_ms: row.arrival_ms, records, row: Some(row) });
             }

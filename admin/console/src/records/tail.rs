@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use ts_rs::TS;
 
-use super::{Coverage, Cursor, Mark, PREVIEW_BYTES, ROWS_MAX, Row, Source};
+use super::{Coverage, Cursor, Mark, ROWS_MAX, Row, Source};
 use crate::api::CALLS_AT_ONCE;
 use crate::error::ApiError;
 
@@ -88,11 +88,10 @@ async fn poll(source: &Source, shard: &Shard, cursor: Option<&Cursor>) -> Result
         fetched.continuation = Some(reached);
     }
     let unpacked = fetched.records.into_iter().flat_map(Record::unpack);
-    let matches: Vec<Record> =
-        unpacked.filter(|record| source.filter.matches(&record.partition_key, &record.data)).collect();
+    let matches: Vec<Record> = unpacked.filter(|record| source.matches(record)).collect();
     let surplus = matches.len().saturating_sub(ROWS_MAX);
     Ok(Sample {
-        rows: matches[surplus..].iter().map(|record| Row::new(record, PREVIEW_BYTES)).collect(),
+        rows: matches[surplus..].iter().map(|record| source.row(record)).collect(),
         tip: shard.ending_number.filter(|_| fetched.end_of_shard).or(fetched.continuation).or(seen),
         skipped: skipped + surplus as u64,
     })

@@ -7,6 +7,7 @@ import "./styles/controls.css";
 import "./styles/pages.css";
 import "./styles/shards.css";
 import "./styles/sql.css";
+import "./styles/dashboards.css";
 
 import { render, type FunctionComponent } from "preact";
 import { useEffect, useErrorBoundary, useState } from "preact/hooks";
@@ -14,6 +15,8 @@ import { events } from "./api";
 import { ClusterPage } from "./pages/cluster/ClusterPage";
 import { ConsumerPage } from "./pages/consumers/ConsumerPage";
 import { ConsumersPage, StreamConsumers } from "./pages/consumers/ConsumersPage";
+import { DashboardPage } from "./pages/dashboards/DashboardPage";
+import { DashboardsPage } from "./pages/dashboards/DashboardsPage";
 import { DevicePage } from "./pages/devices/DevicePage";
 import { DevicesPage } from "./pages/devices/DevicesPage";
 import { PipelinePage } from "./pages/pipelines/PipelinePage";
@@ -27,6 +30,7 @@ import { StreamsPage } from "./pages/StreamsPage";
 import { ON_CHANGE, usePoll } from "./poll";
 import { param, useLocation } from "./router";
 import { CommandFlags } from "./ui/Command";
+import { persistTrends } from "./trend";
 import { Header } from "./ui/Header";
 import { Empty, Loaded } from "./ui/Loaded";
 import { Page } from "./ui/Page";
@@ -40,6 +44,8 @@ const PAGES: Record<string, FunctionComponent> = {
   "/stream/consumers": () => <StreamPage tab={StreamConsumers} />,
   "/stream/pipelines": () => <StreamPage tab={StreamPipelines} />,
   "/sql": SqlPage,
+  "/dashboards": DashboardsPage,
+  "/dashboard": DashboardPage,
   "/consumers": ConsumersPage,
   "/consumer": ConsumerPage,
   "/pipelines": PipelinesPage,
@@ -87,4 +93,5 @@ function Route({ path }: { path: string }) {
   );
 }
 
+persistTrends();
 render(<App />, document.body.appendChild(document.createElement("div")));

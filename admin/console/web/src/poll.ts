@@ -62,7 +62,11 @@ export function usePoll<P extends keyof Reads>(path: P, params: Params | null, e
 }
 
 /** Polls a report on several streams. It asks only once about a stream that is denied: the audit log lists each denial. */
-export function usePollEach<P extends "streams/loads" | "consumers">(path: P, streams: string[], everyMs: number) {
+export function usePollEach<P extends "streams/loads" | "streams/contents" | "consumers">(
+  path: P,
+  streams: string[],
+  everyMs: number,
+) {
   type Report = Reads[P][string] & { error?: Problem };
   const [denied, setDenied] = useState(new Map<string, Report>());
   const asked = streams.filter((stream) => !denied.has(stream));

@@ -11,6 +11,10 @@ export type BusyShard = { id: number, rates: Rates, hottest_key: HotKey | null, 
  */
 export type Cause = "invalid" | "unauthenticated" | "denied" | "not_found" | "refused" | "unavailable" | "unknown_outcome" | "internal";
 
+export type ChartData = { "state": "loading", read: number, total: number, } | { "state": "ready", age_ms: number, result: SqlRows, streams: Array<SqlReport>, } | { "state": "failed", problem: Problem, };
+
+export type ChartKind = "line" | "bar" | "number" | "table";
+
 /**
  * Clients that keep disconnecting each other, because they have one client id.
  */
@@ -31,6 +35,12 @@ export type ClusterNode = { node: number, zone: string, client_address: string, 
  * As text: it is beyond what JSON's readers keep exactly.
  */
 incarnation: string, uptime_ms: number | null, disk_used_bytes: number | null, disk_free_bytes: number | null, warnings: Array<string>, };
+
+export type Columns = {
+/**
+ * Names and types.
+ */
+columns: Array<[string, string]>, schema_version: number | null, };
 
 export type Consumer = { consumer: string, kind: ConsumerKind, shards: number, members?: Array<string>, } & Partial<Lag>;
 
@@ -66,6 +76,16 @@ expired: number, };
  * How many of the shards that may hold matches were read.
  */
 export type Coverage = { read: number, of: number, };
+
+export type Dashboard = {
+/**
+ * The version of this JSON.
+ */
+braid_dashboard: number,
+/**
+ * The charts see the records that arrived in this many seconds before now.
+ */
+range_s: number, charts: Array<SavedChart>, };
 
 export type Devices = { things: Array<Thing>, has_more: boolean, rules: Array<Rule>, gateways: Array<Gateway>, };
 
@@ -178,6 +198,8 @@ export type Pipelines = { pipelines: Array<Pipeline>,
  */
 denied_kinds: Array<string>, };
 
+export type Preview = { rows: Array<string>, failures: Array<string>, warnings: Array<string>, };
+
 /**
  * A failed request. It is the body of the response.
  */
@@ -210,6 +232,12 @@ write_percent: number, };
  */
 export type Reader = { consumer: string, kind: "registered" | "program" | "unnamed" | "unknown", shards: number, silent_ms: number | null, behind_ms: number, unread_records: number, unread_bytes: number, lost_in_ms: number | null, lost_records: number, };
 
+export type RecordField = { path: Array<string>,
+/**
+ * A string's start, or that of other JSON.
+ */
+text: string, is_number: boolean, };
+
 export type Replayed = { failures: number, };
 
 export type Replica = { node: number, zone: string, lag: number | null, voter: boolean, };
@@ -234,9 +262,15 @@ offset: string, arrival_ms: number, key: string, bytes: number,
 /**
  * Base64. In a list, only the start.
  */
-data: string, };
+data: string,
+/**
+ * In a list: those of its first row that matches, and how many rows it has.
+ */
+fields: Array<RecordField>, rows: number, };
 
 export type Rule = { name: string, sql: string, actions: Array<string>, };
+
+export type SavedChart = { title: string, kind: ChartKind, sql: string, };
 
 export type ScalePlan = { splits: number, merges: number, };
 
@@ -275,7 +309,24 @@ export type SqlReport = { stream: string,
  */
 records: number, warnings: Array<SqlWarning>, };
 
-export type SqlResult = { streams: Array<SqlReport>, elapsed_ms: number, columns: Array<SqlColumn>, rows: Array<Array<string | null>>, has_more: boolean, };
+export type SqlResult = {
+/**
+ * For a chart, if `rows` are only the first.
+ */
+points: SqlRows | null, streams: Array<SqlReport>, elapsed_ms: number, columns: Array<SqlColumn>, rows: Array<Array<string | null>>, has_more: boolean,
+/**
+ * The whole result, if these are its points.
+ */
+whole: SqlWhole | null, };
+
+/**
+ * Some rows of a result, with each value as DuckDB prints it.
+ */
+export type SqlRows = { columns: Array<SqlColumn>, rows: Array<Array<string | null>>, has_more: boolean,
+/**
+ * The whole result, if these are its points.
+ */
+whole: SqlWhole | null, };
 
 /**
  * Records that are not in the table as they are in the stream, or that the query probably misreads.
@@ -294,6 +345,8 @@ column: string | null,
  */
 example: string | null, message: string, };
 
+export type SqlWhole = { rows: number, series: number, };
+
 /**
  * One step of a fix.
  */
@@ -304,6 +357,8 @@ export type Step = { say: string,
 command: string | null, };
 
 export type StopCheck = { node: number | null, zone: string | null, safe: boolean, reasons: Array<string>, };
+
+export type StoredDashboard = { revision: number, dashboard: Dashboard, };
 
 export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, local_retention_ms: number | null, storage: StreamStorage | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
 
@@ -353,6 +408,8 @@ export interface Reads {
   "cluster/stop-checks": Array<StopCheck>;
   "streams": Array<StreamSummary>;
   "streams/loads": { [key in string]: Report<Totals> };
+  "streams/contents": { [key in string]: Report<Contents> };
+  "stream/columns": Columns;
   "stream": Stream;
   "stream/contents": Contents;
   "shards": Array<Shard>;
@@ -360,6 +417,8 @@ export interface Reads {
   "shards/scale-plan": ScalePlan;
   "shard": ShardDetails;
   "record": Row;
+  "dashboards": Array<string>;
+  "dashboard": StoredDashboard;
   "consumers": { [key in string]: Report<Consumers> };
   "consumer": ConsumerDetails;
   "devices": Devices;
@@ -383,9 +442,15 @@ export interface Results {
   "records/tail": Tail;
   "record/put": Ack;
   "sql": SqlResult;
+  "dashboard/change": null;
+  "dashboard/data": Array<ChartData>;
   "consumer/reset": null;
+  "device/create": [[string, string], [string, string], [string, string]];
+  "device/update": null;
   "device/revoke": null;
   "kcl/reset": null;
+  "pipeline/preview": Preview;
+  "pipeline/save": Array<string>;
   "pipeline/pause": null;
   "pipeline/resume": null;
   "pipeline/replay": Replayed;

@@ -7,6 +7,7 @@ export const links = {
   stream: (stream: string, shard?: number) => withQuery("/stream", { stream, shard }),
   records: (stream: string, params: Params = {}) => withQuery("/stream/records", { stream, ...params }),
   consumer: (stream: string, name: string, kind: string) => withQuery("/consumer", { stream, name, kind }),
+  dashboard: (name: string) => withQuery("/dashboard", { name }),
   pipeline: (kind: string, name: string) => withQuery("/pipeline", { kind, name }),
 };
 

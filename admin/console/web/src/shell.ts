@@ -2,14 +2,17 @@
 
 import { INVISIBLE } from "./format";
 
-/** Flags by name. True is a switch; false, undefined and "" are left out. */
-type Flags = Record<string, string | number | boolean | undefined>;
+/** Flags by name. True is a switch; false, undefined and "" are left out. A list repeats its flag. */
+type Flags = Record<string, string | string[] | number | boolean | undefined>;
 
 export function braid(verb: string, positionals: string[] = [], flags: Flags = {}): string {
   const options = Object.entries(flags).flatMap(([name, value]) => {
     if (value === false || value === undefined || value === "") return [];
     if (value === true) return [`--${name}`];
-    return String(value).startsWith("-") ? [`--${name}=${value}`] : [`--${name}`, String(value)];
+    return [value]
+      .flat()
+      .map(String)
+      .flatMap((text) => (text.startsWith("-") ? [`--${name}=${text}`] : [`--${name}`, text]));
   });
   const looksLikeFlag = positionals.some((word) => word.startsWith("-"));
   const words = looksLikeFlag ? [...options, "--", ...positionals] : [...positionals, ...options];

@@ -1,4 +1,4 @@
-// The recent values of what the pages have shown. The cluster keeps no history, so trends begin when a page is opened.
+// The recent values of what the pages have shown. The cluster keeps no history, so trends begin when a tab first shows them.
 
 export interface Sample {
   at: number;
@@ -13,7 +13,13 @@ const TRENDS_MAX = 500;
 const GAP_MS = 20_000;
 
 /** The least recently used comes first. */
-const trends = new Map<string, Sample[]>();
+let trends = new Map<string, Sample[]>();
+
+/** Lets trends outlive a reload. The storage has room for the most recent. */
+export function persistTrends(): void {
+  trends = new Map(JSON.parse(sessionStorage.getItem("trends") ?? "[]") as [string, Sample[]][]);
+  addEventListener("pagehide", () => sessionStorage.setItem("trends", JSON.stringify([...trends].slice(-50))));
+}
 
 /** Adds a sample unless it is there already, and returns the trend. */
 export function trend(name: string[], at: number, values: number[]): Sample[] {

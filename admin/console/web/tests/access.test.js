@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync, writeFileSync } from "node:fs";
 import { resolve } from "node:path";
 import { test } from "node:test";
-import { assertAccessible, button, confirm, fixture, shows } from "./support/browser.js";
+import { assertAccessible, button, confirm, fixture, newPage, region, shows } from "./support/browser.js";
 import { Cluster } from "./support/cluster.js";
 
 const stream = "orders";
@@ -12,6 +12,9 @@ const stream = "orders";
 const env = fixture(Cluster.secured, async (cluster) => {
   await cluster.braid("stream", "create", stream, "--shards", 2);
   await cluster.createLeaseTable("ledger");
+  await cluster.braid("stream", "create", "wages");
+  const count = (title) => ({ title, kind: "number", sql: `SELECT '${title}: ' || count(*) FROM ${title}` });
+  await cluster.dashboard("counts", 900, [stream, "wages"].map(count));
   await cluster.braid("thing", "create", "pump");
   await cluster.braid("put", stream, "not JSON", "--key", "ann");
   await cluster.readAsGroup(stream, "billing", /not JSON/);
@@ -85,6 +88,8 @@ test("a read-only user sees everything and can change nothing", async () => {
   await shows(page, "Not safe to stop");
   for (const [url, text] of [
     ["/consumers", "billing"],
+    ["/dashboards", "counts"],
+    ["/dashboard?name=counts", "orders: 0"],
     ["/stream/records?stream=orders", "not JSON"],
     ["/pipeline?kind=delivery&name=lake", "not valid JSON"],
     ["/stream?stream=orders", "Leader"],
@@ -118,16 +123,55 @@ test("a read-only user sees everything and can change nothing", async () => {
     "consumer/reset": { stream, group: "billing", to: "oldest", force: true },
     "kcl/reset": { stream, table: "ledger", to: "oldest", force: true },
     "device/revoke": { name: "pump" },
+    "device/create": { name: "valve", attributes: [] },
+    "device/update": { name: "pump", attributes: [["a", "b"]] },
+    "dashboard/change": { name: "counts", revision: 1 },
+    "pipeline/save": { ...lake, version: 1, settings: { every: "5s" } },
     "pipeline/pause": lake,
     "pipeline/resume": lake,
     "pipeline/replay": lake,
   };
   const routes = readFileSync("../src/api/mod.rs", "utf8").matchAll(/(?:Route::post|\.route)\("\/([^"]+)"/g);
   const posts = [...routes].map(([, path]) => path);
-  const changing = posts.filter((path) => !/^(session\/|records\/|sql$)/.test(path));
+  const changing = posts.filter(
+    (path) => !/^(session\/|records\/|sql$|dashboard\/data$|pipeline\/preview$)/.test(path),
+  );
   assert.deepEqual(Object.keys(changes).sort(), changing.sort(), "this test tries every route that changes something");
   for (const [path, body] of Object.entries(changes)) assert.equal(await call(page, path, body), 403, path);
   assert.deepEqual(await state(), before);
+});
+
+test("viewers share a chart only while each may read its stream", async () => {
+  const { browser, cluster, page } = env;
+  const allow = (name) => {
+    const Resource = [`arn:aws:kinesis:*:*:stream/${name}`, "arn:aws:braid:*:*:dashboard/counts"];
+    const Statement = [
+      {
+        Effect: "Allow",
+        Action: ["kinesis:ListShards", "kinesis:SubscribeToShard", "braid:DescribeDashboard"],
+        Resource,
+      },
+    ];
+    writeFileSync(`${cluster.directory}/clerk.json`, JSON.stringify({ Version: "2012-10-17", Statement }));
+    return keyOf(cluster, "clerk", "--policy", "clerk.json");
+  };
+  const admin = await newPage(browser, cluster.url);
+  for (const [tab, key] of [
+    [admin, cluster.adminKey],
+    [page, await allow("wages")],
+  ]) {
+    await tab.goto("/dashboard?name=counts");
+    await signIn(tab, key);
+    await shows(tab, "wages: 0");
+  }
+  await shows(admin, "orders: 0");
+  await shows(region(page, "orders").getByRole("alert"), "kinesis:");
+  await allow("none");
+  await shows(region(page, "wages").getByRole("alert"), "kinesis:");
+  await cluster.braid("put", "wages", '{"paid": 1}');
+  await shows(admin, "wages: 1");
+  assert.equal(await page.locator(".numbers").count(), 0);
+  await admin.close();
 });
 
 test("the audit log names the user, and a deleted key ends the session", async () => {
@@ -155,7 +199,7 @@ test("a list shows the streams that a user may see, and asks only once about the
   writeFileSync(`${cluster.directory}/one.json`, JSON.stringify({ Version: "2012-10-17", Statement: statements }));
   await page.goto("/streams");
   await signIn(page, await keyOf(cluster, "narrow", "--policy", "one.json"));
-  await shows(page.getByRole("row", { name: /orders\.lake\.errors/ }), "not allowed");
+  await shows(page.getByRole("row", { name: /wages/ }), "not allowed");
   await page.waitForResponse(/loads\?streams=orders$/);
   await page.getByRole("row", { name: /^orders Active.*%/ }).waitFor();
 });

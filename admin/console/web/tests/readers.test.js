@@ -146,7 +146,7 @@ test("a query shows its warnings, and is one consumer", async () => {
   await page.goto("/stream/pipelines?stream=weather");
   await page.getByRole("link", { name: "gusts" }).first().click();
   await shows(page, '"wind" holds numbers');
-  await shows(page, "No late or unreadable records");
+  await shows(page, "No failures wait for a replay");
   await page.goto("/stream/consumers?stream=weather");
   await shows(page, "Pipeline (query)");
   await page.goto("/stream/consumers?stream=weather.gusts.errors");

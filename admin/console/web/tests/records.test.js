@@ -32,7 +32,7 @@ test("a user finds a record by time, and shares the link", async () => {
   await eventually("a later second", () => Date.now() > time + 1_000);
   await cluster.put("timed", [["ann", '{"order":12345678901234567890,"paid":true}']]);
 
-  await page.goto("/stream/records?stream=timed");
+  await page.goto("/stream/records?stream=timed&view=raw");
   await page.getByRole("radio", { name: "Time" }).check();
   await page.getByLabel("Time (UTC)").fill(new Date(time + 500).toISOString());
   await button(page, "Show records").click();
@@ -118,7 +118,7 @@ test("a dialog says why it refuses a value", async () => {
 test("the tail shows a test record, follows a split, and counts what it skips", async () => {
   const { cluster, page } = env;
   await cluster.braid("stream", "create", "live", "--write-records", 100_000, "--write-rate", "64MiB");
-  await page.goto("/stream/records?stream=live");
+  await page.goto("/stream/records?stream=live&view=raw");
   await shows(page, "Waiting for records");
   await button(page, "Put a record").click();
   await confirm(page, "Put record");
@@ -195,6 +195,7 @@ test("markup in a record, a key, a tag or a link stays text", async () => {
   await staysText(`/stream?${new URLSearchParams({ stream: markup })}`, markup);
   await staysText("/stream/records?stream=marked", "reversed\\u202e\\u001b[2J");
   await shows(page, "ff 00 3c");
+  await page.getByRole("radio", { name: "Raw" }).check();
   await page.locator(".records a").nth(1).click();
   await page.locator(".payload .name").waitFor();
   await staysText(undefined, JSON.stringify(markup));

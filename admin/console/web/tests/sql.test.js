@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { existsSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
-import { button, fixture, shows } from "./support/browser.js";
+import { button, downloaded, fixture, shows, stat } from "./support/browser.js";
 import { Cluster, eventually } from "./support/cluster.js";
 import { aggregate } from "./support/records.js";
 
@@ -79,10 +79,27 @@ test("a chart rounds no integer and says what it lacks, and numbers held as text
   await page.goto("/sql");
   await run(page, "SELECT 'id', 9007199254740993");
   await shows(page.locator(".bars"), "9,007,199,254,740,993");
-  await run(page, "SELECT range AS x, range AS y FROM range(1001)");
-  await shows(page.locator("figure"), "The chart shows only the first 1,000 rows");
+  await run(page, "SELECT 'sum', 9007199254740993.12");
+  await shows(page.locator(".bars"), "9,007,199,254,740,993.12");
+  await run(page, "SELECT range AS x, range AS y FROM range(5001)");
+  await shows(page.locator("figure"), "5,001");
   await run(page, "SELECT max(_data->>'temp') FROM sensors");
   await shows(page, '"temp" holds numbers, but the SQL compares them as text');
+});
+
+test("a query lists its columns, is downloaded, and is saved", async () => {
+  const { page } = env;
+  const query = "SELECT device, max(temp) AS top FROM sensors WHERE temp > 0 GROUP BY 1";
+  await page.goto("/sql");
+  await run(page, query);
+  await shows(stat(page, "Columns of sensors"), "ts timestamp");
+  assert.match(await downloaded(page, "Download CSV"), /device\W+top\W+attic\W+30\W*$/);
+  await page.getByText("History").click();
+  await button(page, "Save").click();
+  await page.goto("/sql");
+  await page.getByText("Saved queries").click();
+  await button(page, query).click();
+  assert.equal(await page.getByRole("textbox", { name: "Query" }).inputValue(), query);
 });
 
 test("errors say where, and a query gets neither files nor unlimited memory or rows", async () => {

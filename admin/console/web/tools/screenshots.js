@@ -13,7 +13,7 @@ const directory = process.argv[2];
 const [browser, cluster] = [await launch(), await Cluster.dev()];
 try {
   await populate(cluster, 1);
-  await (directory ? everyView() : readme().then(sql));
+  await (directory ? everyView() : readme().then(sql).then(dashboard));
 } finally {
   await browser.close();
   await cluster.stop();
@@ -47,6 +47,15 @@ async function sql() {
   await button(page, "Run").click();
   await shows(page, "from 900 records");
   await page.screenshot({ path: "../../../docs/use/sql.png" });
+}
+
+async function dashboard() {
+  const page = await newPage(browser, cluster.url, { viewport: { width: 1280, height: 760 } });
+  await visit(
+    page,
+    TOUR.find(([name]) => name === "dashboard"),
+  );
+  await page.screenshot({ path: "../../../docs/use/dashboards.png" });
 }
 
 async function everyView() {

@@ -2,9 +2,9 @@
 
 import { useState } from "preact/hooks";
 import type { Reads, StreamSummary } from "../api";
-import { bytes, duration, number, percent } from "../format";
+import { bytes, counted, duration, number, percent } from "../format";
 import { usePoll, usePollEach } from "../poll";
-import { links } from "../router";
+import { links, param, setParams } from "../router";
 import { braid } from "../shell";
 import { Empty, Loaded, OldData } from "../ui/Loaded";
 import { Meter, Page, Tags } from "../ui/Page";
@@ -24,9 +24,14 @@ const COLUMNS = [
   "#Written/s",
   "#Throttled/s",
   "Busiest shard",
+  "#Records",
+  "#Stored",
   "Retention",
   "Tags",
 ];
+
+/** Error streams, and those of the cluster and the gateways. */
+const isInternal = ({ name }: StreamSummary): boolean => /\..+\.errors$|^braid-mqtt|^braid\//.test(name);
 
 export function StreamsPage() {
   const streams = usePoll("streams", {}, 5_000);
@@ -48,14 +53,21 @@ export function StreamsPage() {
 }
 
 function StreamTable({ streams, isOld }: { streams: StreamSummary[]; isOld: boolean }) {
-  const matching = streams.filter(({ name, tags }) =>
-    matchesFilter(name, ...Object.entries(tags).map((tag) => tag.join("="))),
-  );
+  const hides = !param("internal") && !param("filter") && !streams.every(isInternal);
+  const internal = streams.filter(isInternal).length;
+  const matching = streams
+    .filter((stream) => !hides || !isInternal(stream))
+    .filter(({ name, tags }) => matchesFilter(name, ...Object.entries(tags).map((tag) => tag.join("="))));
   const [shown, pager] = paged(matching, STREAMS_PER_PAGE);
   const loads = usePollEach(
     "streams/loads",
     shown.map(({ name }) => name),
     4_000,
+  );
+  const contents = usePollEach(
+    "streams/contents",
+    shown.map(({ name }) => name),
+    15_000,
   );
   if (streams.length === 0) {
     return (
@@ -79,6 +91,7 @@ function StreamTable({ streams, isOld }: { streams: StreamSummary[]; isOld: bool
             </td>
             <td class="number">{number(stream.open_shards)}</td>
             <LoadCells load={loads.data?.get(stream.name)} />
+            <ContentCells contents={contents.data?.get(stream.name)} />
             <td>{duration(stream.retention_ms)}</td>
             <td class="wraps">
               <Tags tags={stream.tags} />
@@ -87,7 +100,27 @@ function StreamTable({ streams, isOld }: { streams: StreamSummary[]; isOld: bool
         ))}
       </Table>
       {pager}
+      {internal > 0 && (hides || param("internal")) && (
+        <div class="actions start">
+          <button class="link" onClick={() => setParams({ internal: hides ? "shown" : undefined })}>
+            {hides ? "Show" : "Hide"} {counted(internal, "internal stream")}
+          </button>
+        </div>
+      )}
     </div>
+  );
+}
+
+function ContentCells({ contents }: { contents?: Reads["streams/contents"][string] }) {
+  const text = (value: number | undefined, format: (value: number) => string) =>
+    value === undefined ? "–" : (contents?.missing_shards ? "≥ " : "") + format(value);
+  return (
+    <>
+      <td class="number" title={contents?.error?.message}>
+        {text(contents?.records, number)}
+      </td>
+      <td class="number">{text(contents?.bytes, bytes)}</td>
+    </>
   );
 }
 

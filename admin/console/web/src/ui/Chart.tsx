@@ -62,6 +62,7 @@ export function Chart(props: Props) {
             <b>{shown?.values[line] === undefined ? "–" : format(shown.values[line])}</b>
           </span>
         ))}
+        {hovered === null && samples[0] && <span class="muted">watched since {clock(samples[0].at)}</span>}
       </figcaption>
       <div ref={host} class="plot" aria-hidden="true" />
     </figure>

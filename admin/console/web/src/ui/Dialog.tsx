@@ -38,8 +38,9 @@ export function Dialog(props: Closable & { title: string; wide?: boolean; childr
 interface ActionProps extends Closable {
   title: string;
   verb: string;
-  /** Undefined while the input is incomplete. */
-  command: string | undefined;
+  /** Undefined while the input is incomplete. Null if there is none. */
+  command: string | null | undefined;
+  wide?: boolean;
   /** False holds the action back although its command is known. */
   isConfirmed?: boolean;
   isDestructive?: boolean;
@@ -64,7 +65,7 @@ export function ActionDialog({ title, verb, command, isConfirmed = true, run, on
     setBusy(false);
   };
   return (
-    <Dialog title={title} onClose={onClose}>
+    <Dialog title={title} wide={props.wide} onClose={onClose}>
       <form class="stack" onSubmit={(event) => void submit(event)}>
         {props.children}
         {command && (
@@ -78,7 +79,10 @@ export function ActionDialog({ title, verb, command, isConfirmed = true, run, on
           <button type="button" onClick={onClose}>
             {isBusy || problem ? "Close" : "Cancel"}
           </button>
-          <button class={props.isDestructive ? "danger" : "primary"} disabled={isBusy || !command || !isConfirmed}>
+          <button
+            class={props.isDestructive ? "danger" : "primary"}
+            disabled={isBusy || (!command && command !== null) || !isConfirmed}
+          >
             {isBusy ? "Waiting…" : verb}
           </button>
         </div>
@@ -92,12 +96,13 @@ type FieldProps = Pick<InputHTMLAttributes, "min" | "max" | "maxLength" | "place
   hint?: string;
   /** Why the value is not allowed. It takes the place of the hint. */
   error?: string | false;
-  type?: "text" | "number" | "search";
+  type?: "text" | "number" | "search" | "password";
+  suggestions?: string[];
   value: string;
   onValue: (value: string) => void;
 };
 
-export function Field({ label, hint, error, onValue, type = "text", ...input }: FieldProps) {
+export function Field({ label, hint, error, onValue, suggestions, type = "text", ...input }: FieldProps) {
   const id = useId();
   const [min, max] = [Number(input.min), Number(input.max)];
   const isOutside = type === "number" && wholeNumber(input.value, min, max) === undefined;
@@ -112,18 +117,39 @@ export function Field({ label, hint, error, onValue, type = "text", ...input }: 
         {...input}
         type={kind}
         id={id}
+        {...(suggestions && { list: `${id}-list` })}
         aria-describedby={note && `${id}-hint`}
         aria-invalid={Boolean(problem)}
         autocomplete="off"
         spellcheck={false}
         onInput={(event) => onValue(event.currentTarget.value)}
       />
+      {suggestions && (
+        <datalist id={`${id}-list`}>
+          {suggestions.map((text) => (
+            <option key={text} value={text} />
+          ))}
+        </datalist>
+      )}
       {note && (
         <small id={`${id}-hint`} class={problem ? "bad" : "muted"} aria-live="polite">
           {note}
         </small>
       )}
     </div>
+  );
+}
+
+export function TextArea({
+  label,
+  onValue,
+  ...input
+}: Pick<FieldProps, "label" | "placeholder" | "required" | "value" | "onValue">) {
+  return (
+    <label class="field">
+      {label}
+      <textarea {...input} rows={3} spellcheck={false} onInput={(event) => onValue(event.currentTarget.value)} />
+    </label>
   );
 }
 

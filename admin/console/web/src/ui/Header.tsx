@@ -11,6 +11,7 @@ const SECTIONS = [
   { name: "Cluster", href: "/", key: "c", paths: /^\/$/ },
   { name: "Streams", href: "/streams", key: "s", paths: /^\/stream/ },
   { name: "SQL", href: "/sql", key: "q", paths: /^\/sql/ },
+  { name: "Dashboards", href: "/dashboards", key: "b", paths: /^\/dashboard/ },
   { name: "Consumers", href: "/consumers", key: "o", paths: /^\/consumer/ },
   { name: "Pipelines", href: "/pipelines", key: "p", paths: /^\/pipeline/ },
   { name: "Devices", href: "/devices", key: "d", paths: /^\/device/ },
@@ -23,7 +24,10 @@ export function Header({ path, keyId }: { path: string; keyId?: string | null })
   useEffect(() => listenForShortcuts(() => setShowsHelp(true)), []);
   const signOut = () =>
     change("session/sign-out", {}).then(
-      () => location.reload(),
+      () => {
+        sessionStorage.clear();
+        location.reload();
+      },
       (error) => announce(sentence(toProblem(error).message)),
     );
   return (

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
+import { readFileSync } from "node:fs";
 import { after, afterEach, before, beforeEach } from "node:test";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
@@ -59,6 +60,13 @@ export function shows(scope, text) {
 
 export const button = (scope, name) => scope.getByRole("button", { name, exact: true });
 export const stat = (page, name) => page.getByRole("group", { name, exact: true });
+export const region = (page, name) => page.getByRole("region", { name, exact: true });
+
+/** Presses a button, and returns the text of the file that it gives. */
+export async function downloaded(page, name) {
+  const [download] = await Promise.all([page.waitForEvent("download"), button(page, name).click()]);
+  return readFileSync(await download.path(), "utf8");
+}
 
 /** Confirms the open dialog, and waits until the change is accepted. Returns the command that it showed. */
 export async function confirm(page, verb) {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
@@ -86,6 +86,11 @@ export class Cluster {
 
   async json(...args) {
     return JSON.parse(await this.braid("-o", "json", ...args));
+  }
+
+  async dashboard(name, range_s, charts) {
+    writeFileSync(join(this.directory, "dashboard.json"), JSON.stringify({ braid_dashboard: 1, range_s, charts }));
+    await this.braid("dashboard", "import", name, "dashboard.json", "--replace");
   }
 
   /** Runs a command line as a user who has copied it would: in a shell that knows nothing of this cluster. */

@@ -1,6 +1,7 @@
 // A cluster with something on every page, and a tour of the pages. For the accessibility test and for screenshots.
 
 import { button, shows } from "./browser.js";
+import { createFarm } from "./farm.js";
 import { keysIn } from "./records.js";
 
 /** `scale` multiplies the write limit and the load. At 1, a shard has its default limit. */
@@ -9,6 +10,11 @@ export async function populate(cluster, scale) {
   await braid(`stream create clicks --shards 3 --write-records ${1000 * scale} --tag team=web --tag env=production`);
   await braid("stream create orders --shards 2 --retention 7d --tag team=billing");
   await braid("stream create sensors --on-demand");
+  await createFarm(cluster);
+  cluster.offer("soil", 10, (n) => {
+    const [bed, level] = [["north", "south", "west"][n % 3], 14 + 12 * (n % 3)];
+    return [bed, JSON.stringify({ bed, moisture: Math.round(10 * level + 50 * Math.sin(n / 90 + level)) / 10 })];
+  });
   for (const step of ["split clicks 1", "split clicks 0", "merge clicks 6 3", "split clicks 2", "split clicks 7"]) {
     await braid(`shard ${step}`);
   }
@@ -51,10 +57,14 @@ export async function populate(cluster, scale) {
   await cluster.readAsGroup("orders", "audit", /total/);
 }
 
-const opens = (name) => async (page) => {
-  await button(page, name).click();
-  await page.locator("dialog .command").waitFor();
-};
+const presses =
+  (awaited, ...buttons) =>
+  async (page) => {
+    for (const name of buttons) await button(page, name).click();
+    await page.locator(awaited).waitFor();
+  };
+
+const opens = (name) => presses("dialog .command", name);
 
 const runs = (query) => async (page) => {
   await page.getByRole("textbox", { name: "Query" }).fill(query);
@@ -74,7 +84,7 @@ export const TOUR = [
   ["retention", "/stream?stream=orders", "Leader", opens("Retention")],
   ["delete", "/stream?stream=orders", "Leader", opens("Delete")],
   ["tail", "/stream/records?stream=clicks", "/checkout", (page) => button(page, "Pause").click()],
-  ["search", "/stream/records?stream=orders&from=2020-01-01&key=customer-7", "match"],
+  ["search", "/stream/records?stream=orders&from=2020-01-01&key=customer-7&view=raw", "match"],
   ["record", "/stream/records?stream=clicks&from=oldest", "/checkout", openRecord],
   ["no-records", "/stream/records?stream=sensors", "Waiting for records"],
   ["put", "/stream/records?stream=sensors", "Waiting for records", opens("Put a record")],
@@ -86,11 +96,18 @@ export const TOUR = [
     "Each stream",
     runs("SELECT date_trunc('second', _arrival) AS time, sum(total) FROM orders GROUP BY 1"),
   ],
+  ["dashboards", "/dashboards", "farm"],
+  ["dashboard", "/dashboard?name=farm", "driest"],
+  ["chart", "/stream/records?stream=soil", "north", presses(".u-over", "moisture")],
   ["consumers", "/consumers", "audit"],
   ["consumer", "/consumer?stream=orders&name=billing&kind=group", "Shard 1"],
   ["reset", "/consumer?stream=orders&name=billing&kind=group", "billing-1", opens("Reset")],
   ["pipelines", "/pipelines", "Waiting"],
   ["pipeline", "/pipeline?kind=delivery&name=lake", "order 17"],
+  ["query", "/pipeline?kind=query&name=dry", "dry-beds"],
+  ["edit-query", "/pipeline?kind=query&name=dry", "dry-beds", presses(".preview", "Edit", "Preview")],
+  ["create-delivery", "/pipelines", "lake", presses("dialog", "Create delivery")],
+  ["create-thing", "/devices", "site=north", presses("dialog", "Create thing")],
   ["devices", "/devices", "site=north"],
   ["device", "/device?name=pump", "Its own topics"],
   ["no-pipelines", "/stream/pipelines?stream=sensors", "No deliveries"],
@@ -105,6 +122,6 @@ export async function visit(page, [, url, text, act]) {
 }
 
 async function openRecord(page) {
-  await page.locator(".records a").first().click();
+  await page.locator(".fields a").first().click();
   await page.locator(".payload").waitFor();
 }

@@ -11,20 +11,30 @@ import { ActionDialog, type Closable } from "../../ui/Dialog";
 import { Loaded } from "../../ui/Loaded";
 import { Facts, Notice, Page, Panel } from "../../ui/Page";
 import { Attributes, lastSeen, rights, ThingState } from "./DevicesPage";
+import { ThingDialog } from "./ThingDialog";
 
 export function DevicePage() {
   const name = param("name");
   const thing = usePoll("device", { name }, 2_000);
+  const [edited, setEdited] = useState<ThingDetails>();
   const [isRevoking, setRevoking] = useState(false);
   return (
     <Page
       title={visible(name) || "Device"}
       parent={{ name: "Devices", href: "/devices" }}
       badge={thing.data && <ThingState thing={thing.data} />}
-      actions={thing.data?.revoked === false && <button onClick={() => setRevoking(true)}>Revoke</button>}
+      actions={
+        thing.data && (
+          <>
+            <button onClick={() => setEdited(thing.data)}>Edit</button>
+            {!thing.data.revoked && <button onClick={() => setRevoking(true)}>Revoke</button>}
+          </>
+        )
+      }
     >
       <Loaded from={thing}>{(found) => <Details thing={found} />}</Loaded>
       {isRevoking && <RevokeDialog name={name} onClose={() => setRevoking(false)} />}
+      {edited && <ThingDialog stored={edited} onClose={() => setEdited(undefined)} />}
     </Page>
   );
 }

@@ -1,5 +1,6 @@
 // The things of the registry, the rules that take their messages, and the gateways that run.
 
+import { useState } from "preact/hooks";
 import { withQuery, type Devices, type Thing } from "../../api";
 import { counted, dateTime, number, visible } from "../../format";
 import { usePoll } from "../../poll";
@@ -8,6 +9,7 @@ import { braid } from "../../shell";
 import { Empty, Loaded } from "../../ui/Loaded";
 import { Badge, Notice, Page, Panel } from "../../ui/Page";
 import { FilterBox, Table } from "../../ui/Table";
+import { FilesDialog, ThingDialog, type Files } from "./ThingDialog";
 
 export const lastSeen = ({ last_seen_ms: ms }: Thing) => (ms === null ? "Never" : dateTime(ms));
 export const rights = ({ policy }: Thing) => policy ?? "Its own topics";
@@ -31,8 +33,20 @@ export function Attributes({ thing }: { thing: Thing }) {
 export function DevicesPage() {
   const prefix = param("filter").trim();
   const devices = usePoll("devices", { prefix }, 4_000);
+  const [isCreating, setCreating] = useState(false);
+  const [files, setFiles] = useState<Files>();
   return (
-    <Page title="Devices" actions={<FilterBox label="Name begins with" />}>
+    <Page
+      title="Devices"
+      actions={
+        <>
+          <FilterBox label="Name begins with" />
+          <button class="primary" onClick={() => setCreating(true)}>
+            Create thing
+          </button>
+        </>
+      }
+    >
       <Loaded from={devices}>
         {(found) =>
           !prefix && found.things.length + found.rules.length === 0 ? (
@@ -48,6 +62,8 @@ export function DevicesPage() {
           )
         }
       </Loaded>
+      {isCreating && <ThingDialog onFiles={setFiles} onClose={() => setCreating(false)} />}
+      {files && !isCreating && <FilesDialog files={files} onClose={() => setFiles(undefined)} />}
     </Page>
   );
 }

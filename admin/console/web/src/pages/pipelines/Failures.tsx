@@ -19,7 +19,7 @@ export function Failures({ pipeline }: { pipeline: Pipeline }) {
   const list = usePoll("pipeline/failures", { kind, name }, ON_CHANGE, JSON.stringify([totals?.failed, replayed]));
   const [opened, setOpened] = useState<Failure>();
   const [isReplaying, setReplaying] = useState(false);
-  const replay = kind !== "query" && (
+  const replay = !pipeline.spec?.window && (
     <button disabled={!list.data?.failures.length} onClick={() => setReplaying(true)}>
       Replay
     </button>
@@ -30,9 +30,7 @@ export function Failures({ pipeline }: { pipeline: Pipeline }) {
         {({ failures, has_more }) => (
           <>
             {failures.length === 0 ? (
-              <p class="muted">
-                {kind === "query" ? "No late or unreadable records." : "No failures wait for a replay."}
-              </p>
+              <p class="muted">{!replay ? "No late or unreadable records." : "No failures wait for a replay."}</p>
             ) : (
               <FailureTable failures={failures} onOpen={setOpened} />
             )}
@@ -70,7 +68,9 @@ function FailureTable({ failures, onOpen }: { failures: Failure[]; onOpen: (fail
   );
 }
 
-function FailureDialog({ stream, failure, onClose }: Closable & { stream: string; failure: Failure }) {
+function FailureDialog({ failure, onClose, ...props }: Closable & { stream: string; failure: Failure }) {
+  // A failure names a joined stream.
+  const stream = "stream" in failure && typeof failure.stream === "string" ? failure.stream : props.stream;
   return (
     <Dialog title="Failed record" wide onClose={onClose}>
       <Facts

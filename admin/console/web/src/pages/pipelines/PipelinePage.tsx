@@ -10,8 +10,10 @@ import { ActionDialog, type Closable } from "../../ui/Dialog";
 import { Loaded } from "../../ui/Loaded";
 import { Facts, Notice, Page, Panel, Stat } from "../../ui/Page";
 import { LagCharts, LagStats } from "../consumers/lag";
+import { EditDialog } from "./EditDialog";
 import { Failures } from "./Failures";
 import { PipelineState } from "./PipelinesPage";
+import { described, SETTINGS } from "./settings";
 
 type Verb = "pause" | "resume";
 
@@ -19,6 +21,7 @@ export function PipelinePage() {
   const [kind, name] = [param("kind"), param("name")];
   const pipeline = usePoll("pipeline", { kind, name }, 2_000);
   const [verb, setVerb] = useState<Verb>();
+  const [edited, setEdited] = useState<Pipeline>();
   const isPaused = pipeline.data?.state === "paused" || pipeline.data?.state === "pausing";
   return (
     <Page
@@ -27,18 +30,23 @@ export function PipelinePage() {
       badge={pipeline.data && <PipelineState state={pipeline.data.state} />}
       actions={
         pipeline.data && (
-          <button onClick={() => setVerb(isPaused ? "resume" : "pause")}>{isPaused ? "Resume" : "Pause"}</button>
+          <>
+            {SETTINGS[kind] && pipeline.data.spec && <button onClick={() => setEdited(pipeline.data)}>Edit</button>}
+            <button onClick={() => setVerb(isPaused ? "resume" : "pause")}>{isPaused ? "Resume" : "Pause"}</button>
+          </>
         )
       }
     >
       <Loaded from={pipeline}>{(found) => <Details pipeline={found} at={pipeline.at} />}</Loaded>
       {verb && pipeline.data && <PauseDialog pipeline={pipeline.data} verb={verb} onClose={() => setVerb(undefined)} />}
+      {edited && <EditDialog kind={kind} stored={edited} onClose={() => setEdited(undefined)} />}
     </Page>
   );
 }
 
 function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
   const { kind, name, reason, advice, totals, replayed, waiting_since_ms: since } = pipeline;
+  const output = pipeline.spec?.output_stream;
   const lag = { name: [kind, name], at, lag: pipeline.lag ?? undefined };
   return (
     <>
@@ -71,6 +79,7 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
           rows={{
             Kind: kind,
             Source: <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
+            "Output stream": typeof output === "string" && <a href={links.records(output)}>{output}</a>,
             "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
             Results: pipeline.results !== undefined && counted(pipeline.results, "row"),
             Complete: pipeline.complete === true && "All results are written.",
@@ -82,23 +91,12 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
               replayed &&
               replayed.delivered + replayed.failed > 0 &&
               `${number(replayed.delivered)} delivered, ${number(replayed.failed)} failed again`,
-            ...Object.fromEntries(
-              settings("", pipeline.spec).map(([path, value]) => [path, <code key={path}>{value}</code>]),
-            ),
+            ...Object.fromEntries(described(pipeline).map(([path, value]) => [path, <code key={path}>{value}</code>])),
           }}
         />
       </Panel>
     </>
   );
-}
-
-/** The values of a spec that are set, by their paths. */
-function settings(path: string, value: unknown): [string, string][] {
-  if (!value || (Array.isArray(value) && value.length === 0)) return [];
-  if (typeof value !== "object" || Array.isArray(value)) {
-    return [[visible(path), visible(typeof value === "string" ? value : JSON.stringify(value))]];
-  }
-  return Object.entries(value).flatMap(([name, field]) => settings(path ? `${path}.${name}` : name, field));
 }
 
 function PauseDialog({ pipeline: { kind, name, lag }, verb, onClose }: Closable & { pipeline: Pipeline; verb: Verb }) {

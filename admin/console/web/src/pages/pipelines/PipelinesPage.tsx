@@ -1,5 +1,6 @@
 // Deliveries, triggers, queries and channels: all of them, or those of one stream.
 
+import { useState } from "preact/hooks";
 import type { Pipeline, Stream } from "../../api";
 import { dateTime, number, visible } from "../../format";
 import { ON_CHANGE, usePoll } from "../../poll";
@@ -9,6 +10,7 @@ import { Empty, Loaded } from "../../ui/Loaded";
 import { Badge, Notice, Page, type Tone } from "../../ui/Page";
 import { FilterBox, matchesFilter, Table } from "../../ui/Table";
 import { LAG_COLUMNS, LagCells } from "../consumers/lag";
+import { EditDialog } from "./EditDialog";
 
 const STATES: Record<Pipeline["state"], [Tone, string]> = {
   running: ["good", "Running"],
@@ -27,14 +29,40 @@ export function PipelineState({ state }: { state: Pipeline["state"] }) {
 
 export function PipelinesPage() {
   return (
-    <Page title="Pipelines" actions={<FilterBox label="Filter by name or stream" />}>
+    <Page
+      title="Pipelines"
+      actions={
+        <>
+          <FilterBox label="Filter by name or stream" />
+          <CreateButtons />
+        </>
+      }
+    >
       <Pipelines />
     </Page>
   );
 }
 
 export function StreamPipelines({ stream }: { stream: Stream }) {
-  return <Pipelines stream={stream.name} />;
+  return (
+    <>
+      <div class="actions">
+        <CreateButtons stream={stream.name} />
+      </div>
+      <Pipelines stream={stream.name} />
+    </>
+  );
+}
+
+function CreateButtons({ stream }: { stream?: string }) {
+  const [kind, setKind] = useState<string>();
+  return (
+    <>
+      <button onClick={() => setKind("delivery")}>Create delivery</button>
+      <button onClick={() => setKind("query")}>Create query</button>
+      {kind && <EditDialog kind={kind} stream={stream} onClose={() => setKind(undefined)} />}
+    </>
+  );
 }
 
 function Pipelines({ stream }: { stream?: string }) {

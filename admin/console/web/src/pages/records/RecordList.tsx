@@ -4,14 +4,16 @@ import { useMemo, useState } from "preact/hooks";
 import type { Batch, Row } from "../../api";
 import { bytes, counted, dateTime, number, timestamp, visible } from "../../format";
 import { preview } from "../../payload";
-import { param, withParams } from "../../router";
+import { param, setParams, withParams } from "../../router";
 import { braid } from "../../shell";
+import { Choice } from "../../ui/Dialog";
 import { Empty, Failed, OldData } from "../../ui/Loaded";
 import { Badge, Notice, Panel } from "../../ui/Page";
 import { Table } from "../../ui/Table";
+import { FieldTable } from "./FieldTable";
 import { SEARCH_ROWS_MAX, TAIL_ROWS_MAX, useSearch, useTail, type Selection, type Start } from "./reading";
 
-const isFiltered = ({ filter }: Selection) => filter.key !== "" || filter.text !== "";
+const isFiltered = ({ filter }: Selection) => Object.values(filter).some(Boolean);
 
 export function Search({ selection, from }: { selection: Selection; from: Start }) {
   const { rows, shards, problem, found, examined, reachedMs, hasMore, isBusy, more } = useSearch(selection, from);
@@ -92,6 +94,26 @@ function Coverage({ shards }: { shards?: Batch["shards"] }) {
 }
 
 function Rows({ rows }: { rows: Row[] }) {
+  const hasFields = rows.some(({ fields }) => fields.length > 0);
+  const view = hasFields && param("view") !== "raw" ? "fields" : "raw";
+  return (
+    <>
+      {hasFields && (
+        <div class="actions start">
+          <Choice
+            label="Show"
+            options={{ fields: "Fields", raw: "Raw" }}
+            value={view}
+            onValue={(chosen) => setParams({ view: chosen })}
+          />
+        </div>
+      )}
+      {view === "fields" ? <FieldTable rows={rows} /> : <RawTable rows={rows} />}
+    </>
+  );
+}
+
+function RawTable({ rows }: { rows: Row[] }) {
   return (
     <Table
       label="Records"

@@ -14,7 +14,7 @@ const MODES = { live: "Live", oldest: "Oldest", time: "Time", sequence: "Sequenc
 
 export function RecordsTab({ stream }: { stream: Stream }) {
   const [isPutting, setPutting] = useState(false);
-  const view = JSON.stringify(["from", "shard", "key", "text"].map(param));
+  const view = JSON.stringify(["from", "shard", "key", "text", "field"].map(param));
   return (
     <>
       <SearchForm key={view} stream={stream.name} onPut={() => setPutting(true)} />
@@ -30,7 +30,11 @@ export function RecordsTab({ stream }: { stream: Stream }) {
 function Results({ stream }: { stream: string }) {
   const shard = parseShard(param("shard"));
   if (param("shard") && shard === undefined) return <Notice tone="bad">The shard must be a number, such as 3.</Notice>;
-  const selection: Selection = { stream, shard, filter: { key: param("key"), text: param("text") } };
+  const selection: Selection = {
+    stream,
+    shard,
+    filter: { key: param("key"), text: param("text"), field: param("field") },
+  };
   if (!param("from")) return <Tail selection={selection} />;
   const from = parseStart(param("from"));
   if (from) return <Search selection={selection} from={from} />;
@@ -48,6 +52,7 @@ function SearchForm({ stream, onPut }: { stream: string; onPut: () => void }) {
     shard: param("shard"),
     key: param("key"),
     text: param("text"),
+    field: param("field"),
   });
   const bind = (name: keyof typeof fields) => ({
     value: fields[name],
@@ -55,11 +60,11 @@ function SearchForm({ stream, onPut }: { stream: string; onPut: () => void }) {
   });
   const submit = (event: Event) => {
     event.preventDefault();
-    const { time, sequence, shard, key, text } = fields;
+    const { time, sequence, shard, key, text, field } = fields;
     // "15m" becomes a time, so that the link shows the same records tomorrow.
     const ms = parseTime(time);
     const starts = { live: "", oldest: "oldest", time: ms === undefined ? time : iso(ms), sequence: sequence.trim() };
-    navigate(links.records(stream, { from: starts[mode], shard: shard.trim(), key, text }));
+    navigate(links.records(stream, { from: starts[mode], shard: shard.trim(), key, text, field, view: param("view") }));
   };
   return (
     <form class="panel search" role="search" onSubmit={submit}>
@@ -69,6 +74,7 @@ function SearchForm({ stream, onPut }: { stream: string; onPut: () => void }) {
       <Field label="Shard" placeholder="all" maxLength={20} {...bind("shard")} />
       <Field label="Partition key" placeholder="any" maxLength={512} {...bind("key")} />
       <Field label="Data contains" type="search" placeholder="any text" maxLength={512} {...bind("text")} />
+      <Field label="Field filter" placeholder="such as temp>30" maxLength={256} {...bind("field")} />
       <div class="actions">
         <button class="primary">Show records</button>
         <button type="button" onClick={onPut}>

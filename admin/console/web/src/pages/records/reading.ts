@@ -7,7 +7,7 @@ import { repeat } from "../../poll";
 export interface Selection {
   stream: string;
   shard: number | undefined;
-  filter: { key: string; text: string };
+  filter: { key: string; text: string; field: string };
 }
 
 export type Start = "oldest" | { time_ms: number } | { sequence: string };

@@ -1,16 +1,18 @@
 // SQL over streams. The URL holds the query and its time range. A link fills the form, and never runs it.
 
 import { useEffect, useRef, useState } from "preact/hooks";
-import { ApiError, read, toProblem, type Problem, type SqlResult } from "../../api";
-import { parseTime, TIME_HINT, visible } from "../../format";
+import { ApiError, read, toProblem, type Problem, type SavedChart, type SqlResult } from "../../api";
+import { parseTime, TIME_HINT } from "../../format";
 import { ON_CHANGE, usePoll } from "../../poll";
 import { param, setParams } from "../../router";
 import { braid } from "../../shell";
 import { Command } from "../../ui/Command";
 import { Field } from "../../ui/Dialog";
-import { Empty, Failed } from "../../ui/Loaded";
-import { Notice, Page } from "../../ui/Page";
-import { Result } from "./Result";
+import { Empty } from "../../ui/Loaded";
+import { Page } from "../../ui/Page";
+import { ChartDialog } from "../dashboards/ChartDialog";
+import { ColumnLists, remember, Remembered } from "./Aids";
+import { Refusal, Result } from "./Result";
 
 interface Form {
   query: string;
@@ -36,11 +38,13 @@ export function SqlPage() {
     until: param("until"),
   });
   const { run, start, cancel } = useRun();
+  const [live, setLive] = useState<{ chart: SavedChart; rangeS: number }>();
   const isRunning = run && !run.result && !run.problem;
   const bind = (name: keyof Form) => (value: string) => setForm((last) => ({ ...last, [name]: value }));
   const submit = (event: Event) => {
     event.preventDefault();
     setParams({ ...form, query: form.query.length <= LINK_CHARS_MAX ? form.query : undefined, page: undefined });
+    remember(form.query);
     void start(form);
   };
   return (
@@ -73,6 +77,8 @@ export function SqlPage() {
           </button>
         </div>
         <small class="muted">{TIME_HINT}. Ctrl-Enter runs the query.</small>
+        <ColumnLists query={form.query} />
+        <Remembered onQuery={bind("query")} />
       </form>
       {!run && <Suggestions onQuery={bind("query")} />}
       {isRunning && (
@@ -81,13 +87,27 @@ export function SqlPage() {
         </p>
       )}
       {run?.problem && <Refusal problem={run.problem} />}
-      {run?.result && <Result result={run.result} />}
+      {run?.result && (
+        <Result
+          result={run.result}
+          onLive={(kind) =>
+            setLive({ chart: { title: "", kind, sql: run.form.query }, rangeS: secondsSince(run.form) })
+          }
+        />
+      )}
+      {live && <ChartDialog {...live} onClose={() => setLive(undefined)} />}
       {run && !isRunning && <Command line={braid("sql", [run.form.query], range(run.form))} />}
     </Page>
   );
 }
 
 const range = ({ since, until }: Form) => ({ since: since.trim(), until: until.trim() });
+
+/** A live chart's range ends now, and has a start. */
+function secondsSince({ since }: Form): number {
+  const seconds = Math.round((Date.now() - (parseTime(since) ?? NaN)) / 1000);
+  return seconds > 0 ? Math.min(seconds, 365 * 86_400) : 86_400;
+}
 
 /** The latest run. Starting another one, or leaving the page, cancels it in the console too. */
 function useRun() {
@@ -119,16 +139,6 @@ function time(text: string): number | undefined {
   return ms;
 }
 
-/** DuckDB's messages have several lines. */
-function Refusal({ problem }: { problem: Problem }) {
-  if (problem.cause !== "invalid") return <Failed problem={problem} />;
-  return (
-    <Notice tone="bad">
-      <samp>{visible(problem.message, "\n")}</samp>
-    </Notice>
-  );
-}
-
 function Suggestions({ onQuery }: { onQuery: (query: string) => void }) {
   const names = (usePoll("streams", {}, ON_CHANGE).data ?? []).slice(0, SUGGESTIONS_MAX).map(({ name }) => name);
   const perMinute = (stream: string) =>
@@ -136,8 +146,8 @@ function Suggestions({ onQuery }: { onQuery: (query: string) => void }) {
   return (
     <div class="panel">
       <Empty title="Each stream is a table">
-        Its columns are the fields of its JSON records, and _key, _shard, _sequence_number and _arrival. To list them,
-        run DESCRIBE with the stream’s name. A result with numbers after its first column gets a chart.
+        Its columns are the fields of its JSON records, and _key, _shard, _sequence_number and _arrival. They are listed
+        once the query names the stream. A result with numbers after its first column gets a chart.
       </Empty>
       {names.length > 0 && (
         <div class="actions start suggestions">

@@ -1,6 +1,6 @@
 // Chooses a chart for a result. The first column is the axis, and the numbers after it are the values.
 
-import type { SqlResult } from "../../api";
+import type { SqlRows } from "../../api";
 import { number } from "../../format";
 
 export interface Series {
@@ -16,27 +16,45 @@ export type Chart = { title: string; series: Series[]; note: string } & (
 );
 
 /** Classes of the stylesheet. There are at most this many series. */
-export const COLORS = ["blue", "teal", "red", "amber", "purple", "gray"];
+export const COLORS = [
+  "blue",
+  "teal",
+  "red",
+  "amber",
+  "purple",
+  "pink",
+  "green",
+  "sky",
+  "brown",
+  "navy",
+  "orange",
+  "gray",
+];
 const BARS_MAX = 30;
 
-type Row = SqlResult["rows"][number];
+type Row = SqlRows["rows"][number];
 type Cell = Row[number] | undefined;
 
-/** Lines over times or numbers, bars over anything else. Undefined unless each row has its own place in the chart. */
-export function chartOf({ columns, rows, has_more }: SqlResult): Chart | undefined {
-  const [axis] = columns;
-  const numbers = columns.flatMap(({ name, is_number }, index) => (is_number && index > 0 ? [{ name, index }] : []));
+/** By default, lines over times or numbers, and bars over anything else. Undefined if the rows don't make such a chart. */
+export function chartOf({ columns, rows, has_more, whole }: SqlRows, wanted?: "line" | "bar"): Chart | undefined {
+  const [axis, ...others] = columns.map((column, index) => ({ ...column, index }));
+  const [numbers, groups] = [others.filter(({ is_number }) => is_number), others.filter(({ is_number }) => !is_number)];
   if (!axis || !numbers[0] || rows.length === 0) return undefined;
   const isTime = /^(DATE|TIMESTAMP[\w ]*)$/.test(axis.sql_type);
   const title = `${numbers.map(({ name }) => name).join(", ")} by ${axis.name}`;
-  // With three columns, the one that is not a number names the series.
-  const group = columns.length === 3 && numbers.length === 1 ? 3 - numbers[0].index : undefined;
-  const cells = (row: Row) =>
-    numbers.map(({ name, index }) => [group ? (row[group] ?? "NULL") : name, row[index]] as const);
+  // The columns that are not numbers name the series. Unless a chart is wanted, only a single one does.
+  const naming = wanted || whole || groups.length === 1 ? groups : [];
+  const cells = (row: Row) => {
+    const labels = naming.map(({ index }) => row[index] ?? "NULL");
+    const nameOf = (name: string) => (numbers.length > 1 || labels.length === 0 ? [...labels, name] : labels).join(" ");
+    return numbers.map(({ name, index }) => [nameOf(name), row[index]] as const);
+  };
   const limit = has_more ? [`only the first ${number(rows.length)} rows`] : [];
+  if (whole && whole.series > COLORS.length) limit.push(`${COLORS.length} of ${number(whole.series)} groups`);
+  if (whole && whole.rows > rows.length) limit.push(`the highs and lows of ${number(whole.rows)} rows`);
 
-  if (!isTime && !axis.is_number) {
-    const table = tabulate(rows, (row) => row[0] ?? "NULL", cells);
+  if (wanted === "bar" || (!isTime && !axis.is_number)) {
+    const table = wanted !== "line" && tabulate(rows, (row) => row[0] ?? "NULL", cells);
     if (!table) return undefined;
     const labels = table.places.slice(0, BARS_MAX);
     const cut = labels.length < table.places.length ? [`the first ${BARS_MAX} of ${table.places.length} bars`] : [];
@@ -44,7 +62,15 @@ export function chartOf({ columns, rows, has_more }: SqlResult): Chart | undefin
   }
   const place = (row: Row) => (isTime ? seconds(row[0]) : finite(row[0]));
   const placed = rows.filter((row) => place(row) !== null);
-  const table = tabulate(placed, (row) => place(row) ?? 0, cells);
+  // Records that were put together have the same arrival time. Each gets a point of its own, too close to tell apart.
+  const repeats = new Map<string, number>();
+  const apart = (row: Row) => {
+    const [at, key] = [place(row) ?? 0, `${place(row)} ${cells(row)[0]?.[0]}`];
+    const earlier = repeats.get(key) ?? 0;
+    repeats.set(key, earlier + 1);
+    return at + earlier * Math.max(Math.abs(at), 1) * Number.EPSILON;
+  };
+  const table = tabulate(placed, apart, cells);
   if (!table || placed.length === 0) return undefined;
   const points = table.places.sort((left, right) => left - right);
   const cut = placed.length < rows.length ? [`the rows with a finite ${axis.name}`] : [];
@@ -53,22 +79,27 @@ export function chartOf({ columns, rows, has_more }: SqlResult): Chart | undefin
 
 function tabulate<Place>(rows: Row[], placeOf: (row: Row) => Place, cells: (row: Row) => (readonly [string, Cell])[]) {
   const all = new Map<string, Map<Place, Cell>>();
+  const known = new Set<Place>();
   for (const row of rows) {
+    const place = placeOf(row);
+    known.add(place);
     for (const [name, value] of cells(row)) {
       const values = all.get(name) ?? new Map<Place, Cell>();
-      if (values.has(placeOf(row))) return undefined;
-      all.set(name, values.set(placeOf(row), value));
+      if (values.has(place)) return undefined;
+      all.set(name, values.set(place, value));
     }
   }
   const select = (places: Place[], cut: string[]) => {
+    // By name, so that a series keeps its color.
     const series = [...all]
+      .sort(([left], [right]) => (left < right ? -1 : 1))
       .slice(0, COLORS.length)
       .map(([name, values]) => ({ name, texts: places.map((place) => values.get(place)) }))
       .map(({ name, texts }) => ({ name, texts, values: texts.map(finite) }));
     const cuts = series.length < all.size ? [...cut, `the first ${series.length} of ${all.size} series`] : cut;
     return { series, note: cuts.length > 0 ? `The chart shows ${cuts.join(" and ")}.` : "" };
   };
-  return { places: [...new Set(rows.map(placeOf))], select };
+  return { places: [...known], select };
 }
 
 function finite(text: string | null | undefined): number | null {

@@ -26,6 +26,8 @@ export function Lineage({ shards, open, selected, loadOf, select }: ShardView & 
       : "Time runs upward; gray shards are closed.",
     omitted > 0 && `${counted(omitted, "older change")} not shown.`,
   ];
+  // Strands that never cross would repeat the hash bar.
+  if (crossings.length === 0 && part === open) return <p class="muted caption">{caption.filter(Boolean).join(" ")}</p>;
   return (
     <>
       <div class="lineage" style={{ height: `${height}px` }} role="img" aria-label="Lineage of the shards">
