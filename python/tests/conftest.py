@@ -1,9 +1,11 @@
 import contextlib
 import itertools
+import json
 import os
+import subprocess
 
 import pytest
-from cluster import UNLIMITED, Cluster, Proxy
+from cluster import BOUND_S, UNLIMITED, Cluster, Proxy
 
 _names = (f"stream-{number}" for number in itertools.count())
 
@@ -53,3 +55,46 @@ def stream(new_stream):
 def proxy(cluster):
     with contextlib.closing(Proxy(cluster.ports[0])) as started:
         yield started
+
+
+@pytest.fixture
+def cli(cluster):
+    """Runs a command, and returns its lines of JSON."""
+
+    def run(*arguments):
+        output = subprocess.check_output(cluster.command(*arguments, "--output=json"), text=True, timeout=BOUND_S)
+        return [json.loads(line) for line in output.splitlines()]
+
+    return run
+
+
+@pytest.fixture
+def replace_worker(cluster, tmp_path):
+    """Starts a worker. Unless it is to `keep` them, it kills the others first."""
+    workers = []
+
+    def kill():
+        for worker in workers:
+            worker.kill()
+            worker.wait()
+
+    def replace(keep=False):
+        if not keep:
+            kill()
+        workers.append(subprocess.Popen(cluster.command("worker", "--config", tmp_path / "worker.toml")))
+
+    (tmp_path / "worker.toml").write_text(f'directories = ["{tmp_path}"]')
+    yield replace
+    kill()
+
+
+@pytest.fixture
+def refused(cluster):
+    """Runs a command that must fail, and returns what it says."""
+
+    def run(*arguments):
+        done = subprocess.run(cluster.command(*arguments), text=True, timeout=BOUND_S, capture_output=True, check=False)
+        assert done.returncode in (1, 2, 3, 4), done
+        return done.stderr
+
+    return run

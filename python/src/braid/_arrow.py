@@ -38,6 +38,12 @@ def record_batch(shard_id: str, records: Sequence[v1.Record]) -> pa.RecordBatch:
     return pa.record_batch(columns, schema=SCHEMA)
 
 
+def check_size(size: int, max_bytes: int) -> None:
+    if size > max_bytes:
+        advice = "shorten the time range, or raise max_bytes"
+        raise BraidError(f"the table exceeds {max_bytes:,} bytes: {advice}", reason="LIMIT_EXCEEDED")
+
+
 async def read_table(transport: Transport, stream: str, ranges: Sequence[ShardRange], max_bytes: int) -> pa.Table:
     """Reads the ranges concurrently, and concatenates them in their order."""
     name, size = f"reader-{secrets.token_hex(8)}", 0
@@ -49,9 +55,7 @@ async def read_table(transport: Transport, stream: str, ranges: Sequence[ShardRa
             async for records in chunks:
                 batches.append(record_batch(wanted.shard_id, records))
                 size += batches[-1].nbytes
-                if size > max_bytes:
-                    advice = "shorten the time range, or raise max_bytes"
-                    raise BraidError(f"the table exceeds {max_bytes:,} bytes: {advice}", reason="LIMIT_EXCEEDED")
+                check_size(size, max_bytes)
         finally:
             await chunks.aclose()
         return batches

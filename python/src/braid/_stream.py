@@ -168,9 +168,11 @@ class AsyncStream:
         return await AsyncGroupConsumer.join(self._transport, request, max_batch_records)
 
     async def to_arrow(
-        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30
+        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30, fields: bool = False
     ) -> pyarrow.Table:
         """Returns the records that arrived at or after `since` and before `until`, each partition key's in order.
+
+        With `fields`, the table has the typed columns of `braid sql`, which must be on PATH.
 
         Raises:
             BraidError: With the reason "LIMIT_EXCEEDED" if the table would be larger than `max_bytes`.
@@ -181,13 +183,17 @@ class AsyncStream:
         check_count("max_bytes", max_bytes, 1, 1 << 62)
         bounds = starting_position(since, "since"), starting_position(until, "until")
         ranges = await plan_time_range(self._transport, self.name, *bounds)
+        if fields:
+            from braid._fields import read_fields
+
+            return await read_fields(self._transport.settings, self.name, *bounds, max_bytes)
         return await read_table(self._transport, self.name, ranges, max_bytes)
 
     async def to_pandas(
-        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30
+        self, since: Start = "earliest", until: Start = "latest", *, max_bytes: int = 1 << 30, fields: bool = False
     ) -> pandas.DataFrame:
         """Returns the table of `to_arrow` as a DataFrame."""
-        return (await self.to_arrow(since, until, max_bytes=max_bytes)).to_pandas()
+        return (await self.to_arrow(since, until, max_bytes=max_bytes, fields=fields)).to_pandas()
 
     async def create(
         self,

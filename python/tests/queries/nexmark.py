@@ -22,7 +22,7 @@ QUERIES = {
         "q1": f"SELECT auction, bidder, price * 0.908::DOUBLE AS euros {BIDS}",
         "q2": f"SELECT auction, price {BIDS} AND auction % 7 = 0",
         "q10": f"SELECT auction, strftime(ts, '%Y-%m-%d') AS day, strftime(ts, '%H:%M') AS minute {BIDS}",
-        "q13": "SELECT id, side FROM events JOIN (VALUES (0, 'a'), (1, 'b')) s(rest, side) ON auction % 3 = rest",
+        "q13": "SELECT id, side FROM events JOIN sides ON auction % 3 = rest",
         "q14": f"SELECT id, hour(ts) BETWEEN 8 AND 18 AS by_day {BIDS} AND price * 0.908 BETWEEN 1000 AND 50000",
         "q21": f"SELECT id, if(channel = 'web', '0', regexp_extract(url, 'channel_id=([^&]*)', 1)) AS source {BIDS}",
         "q22": f"SELECT id, split_part(url, '/', 2) AS first, split_part(url, '/', 3) AS second {BIDS}",

@@ -28,7 +28,9 @@ def canonical(rows):
     return sorted(json.dumps({**row, "_emit_at": None}, sort_keys=True) for row in rows)
 
 
-def test_results_equal_a_batch_computation(client, cli, replace_worker):
+def test_results_equal_a_batch_computation(client, cli, replace_worker, tmp_path):
+    (tmp_path / "sides.csv").write_text("rest,side\n0,a\n1,b\n")
+    cli("reference", "set", "sides", tmp_path / "sides.csv")
     events = client.stream("events")
     events.create(3, limits=UNLIMITED, retention=timedelta(days=2))
     queries = [(name, flags, sql) for flags, named in QUERIES.items() for name, sql in named.items()]

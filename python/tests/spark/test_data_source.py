@@ -49,16 +49,30 @@ def test_the_examples_run_and_a_repeated_micro_batch_stores_nothing_twice(spark,
     sensors, alerts = client.stream("sensors"), client.stream("alerts")
     sensors.create(2)
     alerts.create(2)
-    readings = [json.dumps({"device": f"d{temp % 5}", "temp": temp}) for temp in range(50)]
+    client.stream("doors").create(1)
+    client.stream("doors").import_records([("d1", '{"device": "d1", "opened": 100}')], producer="doors")
+    # The last reading ends the others' sessions.
+    readings = [
+        json.dumps({"id": n // 2, "device": f"d{n % 5}", "temp": n, "ts": 100 + n + n // 49 * 900}) for n in range(50)
+    ]
     sensors.import_records(((json.loads(reading)["device"], reading) for reading in readings), producer="sensors")
     code = examples("use/spark.md", cluster).replace("checkpoints/", f"{tmp_path}/")
     code = code.replace('.format("braid")', f'.format("braid").option("endpoint", "{cluster.endpoints[0]}")')
     for _ in range(2):
-        exec(code, {})  # noqa: S102
+        exec(code, names := {})  # noqa: S102
         assert sorted(data.decode() for data in alerts.to_arrow()["data"].to_pylist()) == sorted(readings[31:])
         # As if the driver had died after the write. Spark then repeats the batch.
         for name in ("0", ".0.crc"):
             os.remove(tmp_path / "hot/commits" / name)
+    for name, column, expected in [
+        ("once", "id", range(25)),
+        ("visits", "count", [9, 10, 10, 10, 10]),
+        ("draft", "temp", [1, 6, 11]),
+    ]:
+        names[name].select(column).writeStream.format("memory").queryName(name).trigger(
+            availableNow=True
+        ).start().awaitTermination()
+        assert sorted(row[0] for row in spark.table(name).collect()) == list(expected), name
 
 
 @pytest.mark.parametrize(
