@@ -122,7 +122,7 @@ pub async fn create_output(client: &Client, spec: &Query, outcome: &Outcome) -> 
             outcome.columns.as_ref().filter(|columns| declared.is_some_and(|declared| declared.columns != **columns));
         return Ok(Vec::from_iter(
             differing
-                .map(|columns| format!("warning: the schema of {stream} differs from the result's columns: {columns}")),
+                .map(|columns| format!("warning: the schema of {stream} differs from the result's columns; give these to `braid schema set`: {columns}")),
         ));
     }
     client.stream(stream).create(1, StreamSettings::default()).await?;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use braid_pipeline::Dashboard;
+use braid_sql::{Access, Limits, Statement};
 use serde_json::json;
 
 use super::documents::{self, read_text};
@@ -42,7 +43,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     match command {
         Command::Import { name, file, replace } => {
             let parsed = Dashboard::parse(read_text(&file)?.as_bytes());
-            let body = parsed.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?.to_json();
+            let parsed = parsed.map_err(|error| {
+                Failure::usage(format!("{} is no valid dashboard in JSON: {error}", file.display()))
+            })?;
+            check_sql(&parsed).await?;
+            let body = parsed.to_json();
             let old = dashboards.get(&name).await?;
             if old.as_ref().is_some_and(|old| old.body != body && !replace) {
                 return Err(
@@ -60,4 +65,15 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::List => documents::list(&dashboards, "dashboard", format).await,
         Command::Delete { name } => documents::delete(&dashboards, "dashboard", &name, format).await,
     }
+}
+
+/// Only the syntax, because the streams may come later. Without DuckDB on this machine, the console shows the errors.
+async fn check_sql(dashboard: &Dashboard) -> Result<(), Failure> {
+    for chart in &dashboard.charts {
+        let limits = Limits { memory_bytes: 64 << 20, spill_bytes: None, time: None, threads: 1 };
+        if let Err(error @ braid_sql::Error::Query(_)) = Statement::prepare(&chart.sql, limits, Access::Sandbox).await {
+            return Err(Failure::usage(format!("chart {:?}: {error}", chart.title)));
+        }
+    }
+    Ok(())
 }

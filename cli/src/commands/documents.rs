@@ -1,5 +1,7 @@
 //! What the commands for schemas, reference tables and dashboards share.
 
+use std::fs::File;
+use std::io;
 use std::path::Path;
 
 use braid_client::{Document, Documents};
@@ -42,11 +44,12 @@ pub async fn delete(documents: &Documents, what: &str, name: &str, format: Forma
 }
 
 /// `-` is standard input.
-pub fn input_path(path: &Path) -> &Path {
-    if path == Path::new("-") { Path::new("/dev/stdin") } else { path }
+pub fn open(path: &Path) -> io::Result<Box<dyn io::Read>> {
+    Ok(if path == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(path)?) })
 }
 
 pub fn read_text(path: &Path) -> Result<String, Failure> {
-    braid_env::text::read_blocking(input_path(path))
+    open(path)
+        .and_then(braid_env::text::read_from)
         .map_err(|error| Failure::usage(format!("can't read {}: {error}", path.display())))
 }

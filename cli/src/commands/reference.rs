@@ -1,20 +1,22 @@
 //! `braid reference`: small tables that SQL joins with streams.
 
-use std::fs::File;
+use std::collections::BTreeMap;
 use std::io::BufReader;
 use std::path::PathBuf;
 
 use braid_admin::text::counted;
 use braid_client::Client;
-use braid_pipeline::Joins;
-use braid_schema::{Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Schema, json::members};
+use braid_pipeline::{Query, Spec};
+use braid_schema::json::{members, string};
+use braid_schema::text::TextTally;
+use braid_schema::{Field, Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Scalar, Schema, Type};
 use serde_json::json;
 
-use super::documents::{self, input_path};
+use super::documents;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::input::{Keys, TextOptions};
-use crate::output::{Format, print_result};
+use crate::output::{Format, print_result, print_warning};
 
 /// Store small tables that SQL and queries join with streams
 #[derive(clap::Subcommand)]
@@ -55,6 +57,12 @@ pub struct Set {
     /// For CSV: skip N lines above the header
     #[arg(long, value_name = "N")]
     skip_lines: Option<u64>,
+    /// A text that stands for null, such as NA; repeat it for several
+    #[arg(long = "null", value_name = "TEXT", allow_hyphen_values = true)]
+    nulls: Vec<String>,
+    /// Store it even if it drops a column that a query names
+    #[arg(long)]
+    force: bool,
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -63,13 +71,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Set(set) => set.run(&client, format).await,
         Command::List => documents::list(&client.references(), "table", format).await,
         Command::Delete { name } => {
-            for query in client.resources("query").list().await.unwrap_or_default() {
-                if Joins::new(&query.kind, &query.spec).references.iter().any(|table| table.as_str() == name) {
-                    return Err(Failure::new(
-                        Exit::Refused,
-                        format!("query {} reads {name}: change or delete it first", query.name),
-                    ));
-                }
+            if let Some((query, _)) = readers(&client, &name).await.first() {
+                return Err(Failure::new(
+                    Exit::Refused,
+                    format!("query {query} reads {name}: change or delete it first"),
+                ));
             }
             documents::delete(&client.references(), "reference table", &name, format).await
         }
@@ -85,8 +91,23 @@ impl Set {
         }
         let before = old.as_ref().and_then(|old| ReferenceTable::decode_schema(&old.body).ok()).unwrap_or_default();
         let table = self
-            .table(&objects, is_csv, before)
+            .table(&objects, is_csv, before.clone())
             .map_err(|reason| Failure::usage(format!("{}: {reason}", self.file.display())))?;
+        for (query, sql) in readers(client, name).await.iter().filter(|_| !self.force) {
+            let is_lost = |field: &&Field| table.schema.position(&field.name).is_none() && has_word(sql, &field.name);
+            if let Some(field) = before.fields.iter().find(is_lost) {
+                let message = format!("the file has no column {:?}, which query {query} names", field.name);
+                return Err(Failure::new(Exit::Refused, message)
+                    .hint("Update the query first. With --force, it may read nulls there."));
+            }
+        }
+        for column in self.numbers_as_text(&table) {
+            let advice = "correct its values, or give --null or --schema";
+            print_warning(
+                &format!("{column:?} is text, so that '9' > '10', but looks like numbers or times: {advice}"),
+                format,
+            );
+        }
         let version = documents::replace(&client.references(), name, old, table.encode()).await?;
         let line = format!(
             "Stored version {version} of {name}, with {}: {}",
@@ -103,7 +124,7 @@ impl Set {
     /// The rows as JSON objects, and whether their values are the texts of CSV.
     fn read(&self) -> Result<(Vec<String>, bool), Failure> {
         let failed = |error| Failure::usage(format!("can't read {}: {error}", self.file.display()));
-        let file = BufReader::new(File::open(input_path(&self.file)).map_err(failed)?);
+        let file = BufReader::new(documents::open(&self.file).map_err(failed)?);
         let (options, text) =
             TextOptions::for_table(file, self.encoding, self.delimiter, self.skip_lines).map_err(failed)?;
         let (mut objects, mut bytes) = (Vec::new(), 0);
@@ -115,10 +136,39 @@ impl Set {
                     REFERENCE_BYTES_MAX >> 20
                 )));
             }
-            objects.push(String::from_utf8_lossy(&item.data).into_owned());
+            objects.push(self.with_nulls(&String::from_utf8_lossy(&item.data)));
             Ok(())
         })?;
         Ok((objects, options.is_csv()))
+    }
+
+    fn with_nulls(&self, object: &str) -> String {
+        let member = |(name, value): (_, &str)| {
+            let text = string(value).unwrap_or(value.into());
+            format!("{}:{}", json!(name), if self.nulls.iter().any(|null| *null == text) { "null" } else { value })
+        };
+        members(object).map_or_else(
+            |_| object.into(),
+            |all| format!("{{{}}}", Vec::from_iter(all.into_iter().map(member)).join(",")),
+        )
+    }
+
+    /// Also finds those with units and separators, as spreadsheets save them.
+    fn numbers_as_text(&self, table: &ReferenceTable) -> Vec<String> {
+        let is_given = |name: &str| self.schema.as_ref().is_some_and(|given| given.position(name).is_some());
+        let texts = table
+            .schema
+            .fields
+            .iter()
+            .filter(|field| field.data_type == Type::Scalar(Scalar::String) && !is_given(&field.name));
+        let mut tallies = BTreeMap::from_iter(texts.map(|field| (field.name.clone(), TextTally::default())));
+        for (name, value) in table.lines.lines().flat_map(|line| members(line).unwrap_or_default()) {
+            if let Some((tally, text)) = tallies.get_mut(&*name).zip(string(value)) {
+                tally.add_text(&text.replace(|mark| ",'$€£%()−".contains(mark), ""));
+            }
+        }
+        tallies.retain(|_, tally| tally.warning(&[]).is_some());
+        tallies.into_keys().collect()
     }
 
     /// A column keeps its type, so that queries keep working.
@@ -147,4 +197,21 @@ impl Set {
         // With the reader's limit.
         ReferenceTable::decode(&table.map_err(|reason| format!("{reason}; --schema gives another type"))?.encode())
     }
+}
+
+/// The names and the SQL of the queries that read a table, as far as the caller may see them.
+async fn readers(client: &Client, table: &str) -> Vec<(String, String)> {
+    let queries = client.resources("query").list().await.unwrap_or_default().into_iter();
+    let specs = queries.filter_map(|query| Some((query.name, Query::from_bytes(&query.spec).ok()?)));
+    specs
+        .filter(|(_, spec)| spec.references.iter().any(|name| name == table))
+        .map(|(name, spec)| (name, spec.sql))
+        .collect()
+}
+
+fn has_word(sql: &str, name: &str) -> bool {
+    let words = |text: &str| {
+        format!(" {} ", text.to_lowercase().replace(|mark: char| !mark.is_alphanumeric() && mark != '_', " "))
+    };
+    words(sql).contains(&words(name))
 }

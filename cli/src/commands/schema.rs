@@ -70,7 +70,7 @@ pub struct Set {
     /// Start from this file, as `infer` and `show` print it; - is standard input
     #[arg(long, short, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// What a record is [default: json]
+    /// What a record is [default: as before, or json]
     #[arg(long, value_parser = named::<RecordFormat>(&["json", "csv", "text", "protobuf"]))]
     format: Option<RecordFormat>,
     /// What is around it
@@ -117,6 +117,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             print(&proposed, format)
         }
         Command::Show { stream, version } => {
+            client.list_shards(&stream).await?;
             let found = schemas::fetch(&client, &stream, version.map_or(Version::Latest, Version::Number))
                 .await?
                 .unwrap_or_default();
@@ -181,7 +182,7 @@ impl Set {
         let format = self.format.or(self.descriptor.as_ref().map(|_| RecordFormat::Protobuf));
         let mut new = match &self.file {
             Some(file) => serde_json::from_str(&read_text(file)?)
-                .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?,
+                .map_err(|error| Failure::usage(format!("{} is no valid schema in JSON: {error}", file.display())))?,
             None => old.filter(|old| format.is_none_or(|format| format == old.format)).cloned().unwrap_or_default(),
         };
         if let Some(path) = &self.descriptor {

@@ -41,8 +41,13 @@ pub async fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 
 /// As [`read`], for tools that never run in the simulator.
 pub fn read_blocking(path: impl AsRef<Path>) -> io::Result<String> {
+    read_from(File::open(path)?)
+}
+
+/// The same for an open file, such as standard input.
+pub fn read_from(input: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    input.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     into_string(normalize(&bytes)?)
 }
 

@@ -116,7 +116,7 @@ impl Declaration {
     /// Refuses the options that would have no effect.
     pub(crate) fn check(&self, schema: &Schema) -> Result<(), String> {
         let (is_protobuf, times) = (self.format == Format::Protobuf, schema.time_paths());
-        if let Some(path) = self.time_formats.keys().find(|path| !times.contains(path)) {
+        if let Some(path) = self.time_formats.keys().find(|path| !times.contains(path) && !schema.fields.is_empty()) {
             return Err(format!("{path:?} has a time format, but is no timestamp or date of the schema"));
         }
         let is_odd = |delimiter: char| !delimiter.is_ascii() || "\"\r\n".contains(delimiter);
@@ -129,7 +129,10 @@ impl Declaration {
             (self.format == Format::Text && schema.fields.len() > 1, "the format text has one column"),
             (self.delimiter.is_some() && self.format != Format::Csv, "a delimiter applies only to the format csv"),
             (self.delimiter.is_some_and(is_odd), "a delimiter is one ASCII character, and no quote or line break"),
-            (self.time_zone.is_some() && times.is_empty(), "a time zone applies only to timestamps, and there is none"),
+            (
+                (self.time_zone.is_some() || !self.time_formats.is_empty()) && times.is_empty(),
+                "a time zone or format applies only to timestamps, and there is none",
+            ),
             (
                 (self.message.is_some(), self.descriptor.is_some()) != (is_protobuf, is_protobuf),
                 "the format protobuf, a descriptor and a message need each other",

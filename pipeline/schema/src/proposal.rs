@@ -8,6 +8,9 @@ use crate::{
     COLUMNS_MAX, Declaration, Decoder, Envelope, Field, Format, Scalar, Schema, Target, Type, check_name, json,
 };
 
+/// Programs print a double with up to 17 digits, of which the last may be noise.
+const DOUBLE_CHARS_MAX: usize = 19;
+
 /// The types of the fields of some rows.
 #[derive(Default)]
 pub struct Proposal {
@@ -57,6 +60,9 @@ impl Proposal {
             let is_mixed = counts.iter().filter(|count| **count > 0).count() != 1;
             let data_type = match shape.column_type(*counts) {
                 _ if self.has_texts && (is_mixed || shape.rounds_integers()) => Type::Scalar(Scalar::String),
+                _ if is_mixed && counts[Kind::List as usize] + counts[Kind::Object as usize] > 0 => {
+                    Type::Scalar(Scalar::Json)
+                }
                 found => found.map_or(Type::Scalar(Scalar::Json), |(data_type, _)| data_type),
             };
             if check_name(name).is_ok() && schema.position(name).is_none() {
@@ -93,7 +99,9 @@ impl Proposal {
 /// Whether a bigint or a double holds all that the text says. `12e3` may be a part's number.
 fn is_number(text: &str) -> bool {
     text.parse::<serde_json::Number>().is_ok_and(|number| {
-        number.is_i64() || (text.contains('.') || text.contains("e-")) && !loses_digits::<f64>(text)
+        number.is_i64()
+            || (text.contains('.') || text.contains("e-"))
+                && (text.len() <= DOUBLE_CHARS_MAX || !loses_digits::<f64>(text))
     })
 }
 

@@ -41,13 +41,14 @@ impl TimeFormat {
     pub fn timestamp(&self, text: &str, zone: &TimeZone) -> Option<Timestamp> {
         let number = || text.parse().ok().map(Value::Number);
         let time = match self {
-            TimeFormat::Any => match number() {
-                Some(number) => since_epoch(&number)?,
-                None => text.parse().ok().or_else(|| in_zone(text.parse().ok()?, zone))?,
+            TimeFormat::Any => match (compact(text), number()) {
+                (Some(time), _) => in_zone(time, zone)?,
+                (None, Some(number)) => since_epoch(&number)?,
+                (None, None) => text.parse().ok().or_else(|| in_zone(text.parse().ok()?, zone))?,
             },
             TimeFormat::Epoch { per_ms } => in_unit(&number()?, *per_ms)?,
             TimeFormat::Pattern(pattern) => {
-                let parsed = strtime::parse(pattern, text).ok()?;
+                let parsed = by_pattern(pattern, text)?;
                 let absolute = parsed.to_timestamp().or_else(|_| parsed.to_zoned().map(|zoned| zoned.timestamp())).ok();
                 absolute.or_else(|| {
                     in_zone(parsed.to_datetime().ok().filter(|_| parsed.iana_time_zone().is_none())?, zone)
@@ -64,10 +65,22 @@ impl TimeFormat {
         let time: DateTime = match self {
             TimeFormat::Any => text.parse().ok()?,
             TimeFormat::Epoch { .. } => zone.to_datetime(self.timestamp(text, zone)?),
-            TimeFormat::Pattern(pattern) => DateTime::strptime(pattern, text).ok()?,
+            TimeFormat::Pattern(pattern) => by_pattern(pattern, text)?.to_datetime().ok()?,
         };
         (time.time() == Time::midnight() && time.year() > 0).then(|| time.date())
     }
+}
+
+/// `20260225` and `20260225132005`. As counts since the epoch, they would be in 1970 and 2612.
+fn compact(text: &str) -> Option<DateTime> {
+    let pattern = [(8, "%Y%m%d"), (14, "%Y%m%d%H%M%S")].into_iter().find(|(length, _)| *length == text.len())?.1;
+    DateTime::strptime(pattern, text).ok().filter(|time| (1900..2100).contains(&time.year()))
+}
+
+/// `%Y` would take `26` for the year 26.
+fn by_pattern(pattern: &str, text: &str) -> Option<strtime::BrokenDownTime> {
+    let is_whole = |year: i16| year >= 1_000 || text.contains(&format!("{year:04}"));
+    strtime::parse(pattern, text).ok().filter(|parsed| parsed.year().is_none_or(is_whole))
 }
 
 /// Of a time that the clock shows twice, the first. `None` for one that it skips.

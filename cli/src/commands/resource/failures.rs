@@ -49,5 +49,7 @@ fn text(record: &FailedRecord) -> Result<String, Failure> {
     if let Some((end, _)) = line.char_indices().nth(LINE_CHARS_MAX) {
         line.replace_range(end.., "…");
     }
-    Ok(format!("{line}\n    {}: {}", escaped(&record.error_code), escaped(&record.error_message)))
+    let stream = record.details.get("stream").and_then(|stream| stream.as_str());
+    let origin = stream.map(|stream| format!(" (in stream {})", escaped(stream))).unwrap_or_default();
+    Ok(format!("{line}\n    {}: {}{origin}", escaped(&record.error_code), escaped(&record.error_message)))
 }

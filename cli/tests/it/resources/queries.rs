@@ -17,8 +17,22 @@ fn the_page_on_queries_works_and_mistakes_lose_nothing() {
 fn the_pages_on_schemas_and_dashboards_work() {
     let dev = run_page(&Page::read("use/schemas.md", &[]), &[]);
     dev.shell.until("braid get long-calls", &[r#""phone":"007""#]);
-    dev.shell.run("braid stream delete sensors --yes");
+    dev.shell.expect(
+        "braid query create mixed --stream sensors --into mixed 'SELECT temp, new FROM sensors' --no-wait",
+        0,
+        "Its schema: temp double\n",
+    );
+    dev.shell.run("braid query delete mixed --yes");
+    dev.shell.until("braid stream delete sensors --yes && echo gone", &["gone"]);
+    let set = "printf 'k,p\n1,9\n2,10\n3,n/a' | braid reference set";
+    dev.shell.expect(&format!("{set} texts -"), 0, "\"p\" is text");
+    dev.shell.expect(&format!("{set} numbers - --null n/a"), 0, "p bigint");
     Page::read("use/dashboards.md", &[]).run(&dev.shell);
+    dev.shell.expect(
+        "braid dashboard export house | sed s/FROM/FORM/ | braid dashboard import typo -",
+        2,
+        "chart \"Temperature\"",
+    );
     dev.shell.expect("braid dashboard export house", 0, r#""title": "Now""#);
     dev.shell.expect("braid dashboard export house | sed s/Now/Then/ | braid dashboard import house -", 4, "--replace");
 }

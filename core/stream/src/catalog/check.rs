@@ -391,6 +391,7 @@ fn check_lineage(stream: &Stream, found: &mut Vec<Violation>) {
 }
 
 impl fmt::Display for Violation {
+    #[allow(clippy::too_many_lines)] // a table
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Violation::NotInitialised => write!(f, "the catalog has content but no cluster"),

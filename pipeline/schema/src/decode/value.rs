@@ -80,7 +80,15 @@ impl Converter {
             (_, Kind::Null) => row.json.push_str("null"),
             (Node::Scalar(scalar, format), _) => {
                 let converted = self.scalar(*scalar, format, value, &mut row.has_non_finite);
-                row.json.push_str(&converted.ok_or_else(|| format!("{value:.40} is not of type {scalar}"))?);
+                let fits_in_utc =
+                    || json::string(value).and_then(|text| format.timestamp(&text, &TimeZone::UTC)).is_some();
+                row.json.push_str(&converted.ok_or_else(|| {
+                    if *scalar == Scalar::Timestamp && fits_in_utc() {
+                        format!("{value:.40} is a time that the zone's clock skips")
+                    } else {
+                        format!("{value:.40} is not of type {scalar}")
+                    }
+                })?);
             }
             (Node::Array(element), Kind::Array) => {
                 row.json.push('[');

@@ -60,9 +60,10 @@ fn a_proposal_finds_envelope_format_and_types() {
             json!({ "columns": "t timestamp, v array<double>, id string" }),
         ),
         (
-            "id\tv\n007\t1\n12\t\n1e5\t2.5".into(),
+            "id\tv\n007\t1\n12\t\n1e5\t52.520006599999995".into(),
             json!({ "format": "csv", "delimiter": "\t", "columns": "id string, v double" }),
         ),
+        (gzip(r#"{"j":"a"}{"j":[1]}"#), json!({ "envelope": "gzip", "columns": "j json" })),
         (
             gzip("1,+49\n2,+1"),
             json!({ "format": "csv", "envelope": "gzip", "columns": "column1 bigint, column2 string" }),

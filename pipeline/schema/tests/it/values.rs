@@ -45,12 +45,16 @@ fn a_value_is_exact_or_does_not_fit() {
 
 #[test]
 fn times_follow_their_format_and_zone() {
+    for (value, time) in [("20260225", "2026-02-25T00:00:00Z"), ("20260225132005", "2026-02-25T13:20:05Z")] {
+        assert_eq!(convert(json!({ "columns": "v timestamp" }), value), Some(format!("{time:?}")));
+    }
     for (format, value, expected) in [
         ("%d.%m.%Y %H:%M", "01.07.2026 12:00", Some("2026-07-01T10:00:00Z")),
         ("%d.%m.%Y %H:%M", "25.10.2026 02:30", Some("2026-10-25T00:30:00Z")),
         ("%d.%m.%Y %H:%M", "29.03.2026 02:30", None),
         ("%d/%b/%Y:%H:%M:%S %z", "01/Jul/2026:12:00:00 -0700", Some("2026-07-01T19:00:00Z")),
         ("%Y%m%d", "20260101", Some("2025-12-31T23:00:00Z")),
+        ("%m/%d/%Y", "02/25/26", None),
         ("epoch-ms", "1500", Some("1970-01-01T00:00:01.5Z")),
         ("epoch-s", "-1.25", Some("1969-12-31T23:59:58.75Z")),
         ("epoch-s", "1772025600000", None),

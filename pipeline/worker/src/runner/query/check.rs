@@ -60,9 +60,16 @@ async fn attempt(given: &Query, trial: &Trial) -> Result<(Outcome, bool), Stall>
         Engine::with_references(&spec, &QueryLimits::default(), references.collect::<Result<_, _>>()?).await?;
     let columns = engine.columns(Schema::default())?;
     let mut outcome = Outcome { spec: given.encode_to_vec(), fields: field_names(&columns), ..Outcome::default() };
-    if columns.tables().all(Columns::is_declared) {
-        let described = engine.describe(&columns).await.ok().filter(|schema| schema.check().is_ok());
-        outcome.columns = described.map(|schema| schema.to_string());
+    if columns.tables().any(|table| table.decoder.is_some()) {
+        let mut described = engine.describe(&columns).await.unwrap_or_default();
+        if !columns.tables().all(Columns::is_declared) {
+            // The others' types may depend on records.
+            let declared = Vec::from_iter(
+                columns.tables().flat_map(|table| &table.decoder).flat_map(|decoder| &decoder.schema().fields),
+            );
+            described.fields.retain(|field| declared.contains(&field));
+        }
+        outcome.columns = (!described.fields.is_empty() && described.check().is_ok()).then(|| described.to_string());
     }
     let mut state = State::new(&spec, 0, columns, &QueryProgress::default());
     let step = state.step(inputs(trial), Closing::Frontier(u64::MAX), 0);

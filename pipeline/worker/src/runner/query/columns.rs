@@ -78,11 +78,8 @@ impl Columns {
 
     /// The table that this shard's records go to.
     pub fn for_shard(&mut self, shard: u32) -> &mut Columns {
-        if record::is_second(shard) && self.joined.is_some() {
-            self.joined.as_mut().expect("just checked")
-        } else {
-            self
-        }
+        let is_joined = record::is_second(shard) && self.joined.is_some();
+        if is_joined { self.joined.as_mut().expect("just checked") } else { self }
     }
 
     /// Its name in the SQL.

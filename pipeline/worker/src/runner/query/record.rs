@@ -134,6 +134,9 @@ pub fn session_key(input: &Input, object: &Object, field: &str) -> Result<String
 /// The event time in `field`.
 pub fn time_ms(object: &Object, field: &str) -> Result<i64, Refusal> {
     let (value, refusal) = (find(object, field, "NoTime")?, |message| Refusal { code: "NoTime", message });
+    if value.is_null() {
+        return Err(refusal(format!("the field {field:?} is null, or does not fit its declared type")));
+    }
     let expected = "a time such as 2026-02-25T13:20:00Z, nor a number of seconds or milliseconds since 1970";
     let time = instant(value).ok_or_else(|| refusal(format!("the field {field:?} is neither {expected}")))?;
     Ok(time.as_microsecond().div_euclid(1_000))
