@@ -60,13 +60,17 @@ pub async fn resolve_query(
         {
             continue;
         }
-        // The trial refuses what is neither.
-        if known.contains(&name) || client.list_shards(&name).await.is_err() {
-            spec.references.extend(
-                (known.contains(&name) || client.references().exists(&name).await.unwrap_or(false)).then_some(name),
-            );
-        } else if spec.joined.as_ref().is_none_or(|joined| joined.stream.is_empty()) {
-            spec.joined.get_or_insert_default().stream = name;
+        match client.list_shards(&name).await {
+            _ if known.contains(&name) => spec.references.push(name),
+            Err(_) if client.references().exists(&name).await.unwrap_or(false) => spec.references.push(name),
+            Err(error) if error.reason() == Some(Reason::PermissionDenied) => {
+                return Err(error.into());
+            }
+            Ok(_) if spec.joined.as_ref().is_none_or(|joined| joined.stream.is_empty()) => {
+                spec.joined.get_or_insert_default().stream = name;
+            }
+            // The trial refuses any other table.
+            _ => {}
         }
     }
     let version = version.or(is_new.then_some(Version::Any));

@@ -55,7 +55,7 @@ pub struct Shape {
     last_parent: u64,
 }
 
-/// Counts nested fields against [`NESTED_FIELDS_MAX`].
+/// Counts nested fields against `NESTED_FIELDS_MAX`.
 #[derive(Debug, Default)]
 pub struct FieldBudget(usize);
 

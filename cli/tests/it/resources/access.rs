@@ -120,7 +120,7 @@ fn a_query_joins_only_what_its_owner_may_read(shell: &Shell) {
             "query create {table} --stream open --into open-{table} --lookback 1h --backfill 'FROM open JOIN {table} USING (id)'"
         )
     };
-    for (table, action, row) in [("closed", "kinesis:", r#""id":3"#), ("sites", "", "Oslo")] {
+    for (table, action, row) in [("closed", "kinesis:", r#""id":3"#), ("sites", "sites", "Oslo")] {
         shell.expect(&format!("{AS_ANALYST} {}", create(table)), 4, action);
         shell.run(&format!("braid {}", create(table)));
         shell.until(&format!("braid get open-{table}"), &[row]);
