@@ -5,7 +5,7 @@ use std::io::BufReader;
 use std::path::PathBuf;
 
 use braid_admin::text::counted;
-use braid_client::Client;
+use braid_client::{Client, Reason};
 use braid_pipeline::{Query, Spec};
 use braid_schema::json::{members, string};
 use braid_schema::text::TextTally;
@@ -30,9 +30,9 @@ pub enum Command {
     ///   braid sql "FROM sensors JOIN sites USING (device)"
     #[command(verbatim_doc_comment)]
     Set(Set),
-    /// List them
+    /// List the tables
     List,
-    /// Delete one that no query reads
+    /// Delete a table that no query reads
     Delete {
         /// Its name
         name: String,
@@ -71,7 +71,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Set(set) => set.run(&client, format).await,
         Command::List => documents::list(&client.references(), "table", format).await,
         Command::Delete { name } => {
-            if let Some((query, _)) = readers(&client, &name).await.first() {
+            if let Some((query, _)) = readers(&client, &name, format).await?.first() {
                 return Err(Failure::new(
                     Exit::Refused,
                     format!("query {query} reads {name}: change or delete it first"),
@@ -90,10 +90,10 @@ impl Set {
             return Err(Failure::new(Exit::Refused, format!("in SQL, {name} means the stream: choose another name")));
         }
         let before = old.as_ref().and_then(|old| ReferenceTable::decode_schema(&old.body).ok()).unwrap_or_default();
-        let table = self
+        let (table, body) = self
             .table(&objects, is_csv, before.clone())
             .map_err(|reason| Failure::usage(format!("{}: {reason}", self.file.display())))?;
-        for (query, sql) in readers(client, name).await.iter().filter(|_| !self.force) {
+        for (query, sql) in readers(client, name, format).await?.iter().filter(|_| !self.force) {
             let is_lost = |field: &&Field| table.schema.position(&field.name).is_none() && has_word(sql, &field.name);
             if let Some(field) = before.fields.iter().find(is_lost) {
                 let message = format!("the file has no column {:?}, which query {query} names", field.name);
@@ -108,7 +108,7 @@ impl Set {
                 format,
             );
         }
-        let version = documents::replace(&client.references(), name, old, table.encode()).await?;
+        let version = documents::replace(&client.references(), name, old, body).await?;
         let line = format!(
             "Stored version {version} of {name}, with {}: {}",
             counted(objects.len() as u64, "row"),
@@ -171,8 +171,8 @@ impl Set {
         tallies.into_keys().collect()
     }
 
-    /// A column keeps its type, so that queries keep working.
-    fn table(&self, objects: &[String], is_csv: bool, before: Schema) -> Result<ReferenceTable, String> {
+    /// A column keeps its type, so that queries keep working. Also returns the stored form.
+    fn table(&self, objects: &[String], is_csv: bool, before: Schema) -> Result<(ReferenceTable, Vec<u8>), String> {
         let (mut proposal, given) = (Proposal::default(), self.schema.clone().unwrap_or_default());
         objects.iter().try_for_each(|object| proposal.observe(object, is_csv))?;
         let mut schema = if objects.is_empty() {
@@ -194,19 +194,30 @@ impl Set {
             return Err(format!("{name:.40?} can't be a column's name, or there are too many"));
         }
         let table = ReferenceTable::new(schema, objects.iter().map(String::as_str));
-        // With the reader's limit.
-        ReferenceTable::decode(&table.map_err(|reason| format!("{reason}; --schema gives another type"))?.encode())
+        let body = table.map_err(|reason| format!("{reason}; --schema gives another type"))?.encode();
+        // Decoding applies the reader's limit.
+        Ok((ReferenceTable::decode(&body)?, body))
     }
 }
 
-/// The names and the SQL of the queries that read a table, as far as the caller may see them.
-async fn readers(client: &Client, table: &str) -> Vec<(String, String)> {
-    let queries = client.resources("query").list().await.unwrap_or_default().into_iter();
-    let specs = queries.filter_map(|query| Some((query.name, Query::from_bytes(&query.spec).ok()?)));
-    specs
-        .filter(|(_, spec)| spec.references.iter().any(|name| name == table))
-        .map(|(name, spec)| (name, spec.sql))
-        .collect()
+/// The names and the SQL of the queries that read a table. Warns if the caller can't see all queries.
+async fn readers(client: &Client, table: &str, format: Format) -> Result<Vec<(String, String)>, Failure> {
+    let (queries, mut is_partial) = match client.resources(Query::KIND).list().await {
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => (Vec::new(), true),
+        listed => (listed?, false),
+    };
+    let mut readers = Vec::new();
+    for query in queries {
+        match Query::from_bytes(&query.spec).ok().filter(|_| !query.spec.is_empty()) {
+            Some(spec) if spec.references.iter().any(|name| name == table) => readers.push((query.name, spec.sql)),
+            Some(_) => {}
+            None => is_partial = true,
+        }
+    }
+    if is_partial {
+        print_warning(&format!("some queries can't be examined, so it is unknown whether they read {table}"), format);
+    }
+    Ok(readers)
 }
 
 fn has_word(sql: &str, name: &str) -> bool {
