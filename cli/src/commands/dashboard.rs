@@ -29,9 +29,9 @@ pub enum Command {
         /// Its name
         name: String,
     },
-    /// List them
+    /// List the dashboards
     List,
-    /// Delete one
+    /// Delete a dashboard
     Delete {
         /// Its name
         name: String,

@@ -6,7 +6,7 @@ use braid_admin::drafts;
 use braid_admin::schemas::Version;
 use braid_client::Client;
 use braid_pipeline::{Query, Session, Spec, Window, limits};
-use braid_sql::{Analytics, aliased_items};
+use braid_sql::{Analytics, check_emit_times};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
@@ -224,11 +224,9 @@ impl Settings for Flags {
     ];
 
     fn apply(&self, spec: &mut Query) -> Result<(), Failure> {
-        let changes_times = |sql: &String| {
-            !spec.sql.is_empty() && aliased_items(sql, "_emit_at") != aliased_items(&spec.sql, "_emit_at")
-        };
-        if spec.window.as_ref().is_some_and(|window| window.lookback) && self.sql.as_ref().is_some_and(changes_times) {
-            return Err(Failure::usage("another _emit_at would lose or repeat rows: create a new query"));
+        let looks_back = spec.window.as_ref().is_some_and(|window| window.lookback);
+        if let Some(sql) = self.sql.as_ref().filter(|_| looks_back && !spec.sql.is_empty()) {
+            check_emit_times(&spec.sql, sql).map_err(Failure::usage)?;
         }
         set(&mut spec.sql, &self.sql);
         if spec.sql.trim().is_empty() {

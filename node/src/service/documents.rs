@@ -10,7 +10,7 @@ use super::Service;
 use crate::call::{Call, Error};
 
 impl Service {
-    /// Without a body, deletes it.
+    /// Stores a new version of a document, or deletes the document if `body` is `None`.
     pub async fn change_document(
         &self,
         call: &Call,
@@ -27,7 +27,7 @@ impl Service {
         self.at_catalog(call, CatalogCommand::ChangeDocument(change)).await
     }
 
-    /// Its kept versions, the newest last. Only the wanted one has its body, unless the caller knows that.
+    /// A document's versions, the newest last. Only the requested version has a body, and only if the caller lacks it.
     pub async fn document(
         &self,
         call: &Call,
@@ -48,7 +48,7 @@ impl Service {
         Ok(versions)
     }
 
-    /// Those that `action` lets the caller list.
+    /// The documents that `action` lets the caller list.
     pub async fn document_names(
         &self,
         call: &Call,

@@ -151,8 +151,14 @@ impl Analytics {
     }
 }
 
+/// Checks that an update of a query with a lookback emits each row at the same time as before.
+pub fn check_emit_times(old_sql: &str, new_sql: &str) -> Result<(), &'static str> {
+    let is_same = aliased_items(old_sql, "_emit_at") == aliased_items(new_sql, "_emit_at");
+    if is_same { Ok(()) } else { Err("another _emit_at would lose or repeat rows: create a new query") }
+}
+
 /// The expressions that the SQL selects under this alias, in a form that ignores case and white space.
-pub fn aliased_items(sql: &str, alias: &str) -> Vec<String> {
+fn aliased_items(sql: &str, alias: &str) -> Vec<String> {
     let tokens = tokens(sql);
     let ends = (1..tokens.len()).filter(|index| {
         tokens[index - 1].is("as") && tokens[*index].text.trim_matches('"').eq_ignore_ascii_case(alias)

@@ -19,7 +19,7 @@ mod session;
 mod tests;
 mod tokens;
 
-pub use analytics::{Analytics, STEP_MACRO, aliased_items};
+pub use analytics::{Analytics, STEP_MACRO, check_emit_times};
 pub use braid_schema::non_finite_to_null;
 pub use braid_schema::sql::identifier;
 pub use braid_schema::text::TextTally;

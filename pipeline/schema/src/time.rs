@@ -83,7 +83,7 @@ fn by_pattern(pattern: &str, text: &str) -> Option<strtime::BrokenDownTime> {
     strtime::parse(pattern, text).ok().filter(|parsed| parsed.year().is_none_or(is_whole))
 }
 
-/// Of a time that the clock shows twice, the first. `None` for one that it skips.
+/// An ambiguous time means the earlier instant. `None` for a time in a daylight saving gap.
 fn in_zone(time: DateTime, zone: &TimeZone) -> Option<Timestamp> {
     let found = zone.to_ambiguous_timestamp(time);
     if matches!(found.offset(), AmbiguousOffset::Gap { .. }) { None } else { found.earlier().ok() }

@@ -8,16 +8,10 @@ use braid_pipeline::Dashboard;
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
-use super::extract::{Query, User};
+use super::extract::{Named, Query, User};
 use super::{App, Json, Reply, done};
 use crate::error::{ApiError, Cause};
 use crate::live::ChartData;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Named {
-    name: String,
-}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -9,7 +9,7 @@ use braid_devices::table::{Stored, TableError, Unreadable};
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
-use super::extract::{Query, User};
+use super::extract::{Named, Query, User};
 use super::{Json, Reply, done};
 use crate::error::{ApiError, Cause};
 
@@ -21,12 +21,6 @@ const THINGS_MAX: usize = 100;
 pub struct Search {
     #[serde(default)]
     prefix: String,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Named {
-    name: String,
 }
 
 #[derive(Deserialize)]

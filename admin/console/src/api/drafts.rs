@@ -10,7 +10,7 @@ use braid_admin::schemas::Version;
 use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
 use braid_env::time::wall_ms;
 use braid_pipeline::{Delivery, Destination, Format, Message, Query, Spec, Window, secret};
-use braid_sql::{Analytics, aliased_items};
+use braid_sql::{Analytics, check_emit_times};
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
@@ -23,7 +23,7 @@ use crate::error::ApiError;
 pub struct Draft {
     kind: String,
     name: String,
-    /// The one that the user has seen. `None` creates it.
+    /// The version that the user has edited. `None` for a new resource.
     version: Option<u64>,
     settings: Settings,
 }
@@ -88,15 +88,15 @@ impl Draft {
     async fn query(&mut self, client: &Client) -> Result<Query, ApiError> {
         let (mut spec, is_new, settings) =
             (self.stored::<Query>(client).await?, self.version.is_none(), &mut self.settings);
-        let emit_times = aliased_items(&spec.sql, "_emit_at");
+        let old_sql = spec.sql.clone();
         settings.texts([("sql", &mut spec.sql), ("schema", &mut spec.schema), ("key", &mut spec.key_column)]);
         if is_new {
             settings.texts([("stream", &mut spec.stream), ("into", &mut spec.output_stream)]);
             (spec.start_ms, spec.window) = (settings.start_ms()?, settings.window(&spec.sql)?);
         }
         if let Some(window) = &mut spec.window {
-            if window.lookback && !is_new && emit_times != aliased_items(&spec.sql, "_emit_at") {
-                return Err(ApiError::invalid("another _emit_at would lose or repeat rows: create a new query"));
+            if window.lookback && !is_new {
+                check_emit_times(&old_sql, &spec.sql).map_err(ApiError::invalid)?;
             }
             settings.duration("late", &mut window.late_ms)?;
         }
@@ -166,7 +166,7 @@ impl Settings {
         }
     }
 
-    /// Without a size, it is the one that SQL of Kinesis Analytics asks for.
+    /// Defaults to the window that SQL in Kinesis Analytics' dialect implies.
     fn window(&mut self, sql: &str) -> Result<Option<Window>, ApiError> {
         let analytics = Analytics::new(sql, self.0.get("time-field").map_or("", String::as_str)).ok();
         let (mut tumble, mut lookback) =

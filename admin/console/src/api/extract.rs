@@ -11,12 +11,19 @@ use axum::http::header;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use braid_client::Client;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 use super::Shared;
 use crate::error::ApiError;
+
+/// The arguments of a call that needs only a name.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Named {
+    pub name: String,
+}
 
 /// Room for a test record of the default maximum size, with JSON's escapes.
 const BODY_BYTES_MAX: usize = 2 << 20;
