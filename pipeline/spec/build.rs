@@ -2,7 +2,7 @@
 
 use std::error::Error;
 
-const SOURCES: [&str; 4] = ["delivery", "progress", "query", "trigger"];
+const SOURCES: [&str; 5] = ["delivery", "progress", "query", "source", "trigger"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut config = tonic_prost_build::Config::new();
     config.btree_map(["."]).type_attribute(".", r#"#[derive(serde::Serialize)] #[serde(rename_all = "snake_case")]"#);
     config.type_attribute("Counts", r#"#[cfg_attr(feature = "typescript", derive(ts_rs::TS))]"#);
+    config.type_attribute("Column", "#[derive(serde::Deserialize)]").boxed("Files.iceberg");
     for (field, name) in
         [("Files.format", "Format"), ("Files.compression", "Compression"), ("OpenSearch.rotation", "Rotation")]
     {

@@ -55,7 +55,7 @@ pub struct Resource {
     pub source: String,
     /// The stream for the records that fail.
     pub error_stream: String,
-    /// Its consumer group on `source`. Replays use the same name on `error_stream`.
+    /// Its consumer group on `source`. A reset replaces it.
     pub consumer_group: String,
     /// What its workers share: see [`Resources::store_state`].
     pub state: Bytes,
@@ -65,6 +65,13 @@ pub struct Resource {
     pub denied: Option<String>,
     /// The workers that run it.
     pub workers: Vec<WorkerReport>,
+}
+
+impl Resource {
+    /// Its consumer group on `error_stream`: the name that `consumer_group` had before the first reset.
+    pub fn replay_group(&self) -> String {
+        format!("{}.{}", self.consumer_group.rsplit_once('.').unwrap_or_default().0, self.uid)
+    }
 }
 
 /// A resource to create.

@@ -35,6 +35,7 @@
 //! | 11 | consumer groups and tables migrate between groups; the device store; the limit of resources grows with the nodes |
 //! | 12 | tiered storage; the retention ceiling can be raised |
 //! | 13 | schemas, reference tables and dashboards; the specs that use them, join streams or replay a query |
+//! | 14 | sources; the specs of deliveries with Iceberg tables, upserts, created tables or resets |
 
 use std::fmt;
 
@@ -73,8 +74,10 @@ impl Level {
     pub const TIERS: Level = Level(12);
     /// See the table above.
     pub const DOCUMENTS: Level = Level(13);
+    /// See the table above.
+    pub const SOURCES: Level = Level(14);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::DOCUMENTS;
+    pub const NEWEST: Level = Level::SOURCES;
 }
 
 impl Default for Level {

@@ -164,6 +164,7 @@ fn to_visible(service: &Service, call: &Call, view: ResourceView) -> v1::Resourc
 }
 
 fn to_resource(view: ResourceView) -> v1::Resource {
+    let consumer_group = view.consumer_group();
     let ResourceView { key, resource, arn, source_arn, owner, denied, workers } = view;
     let uid = resource.uid.to_string();
     let report = |WorkerReport { worker, version, shards, ready, waiting, waiting_since_ms }| v1::WorkerReport {
@@ -176,7 +177,7 @@ fn to_resource(view: ResourceView) -> v1::Resource {
         waiting_since_ms,
     };
     v1::Resource {
-        consumer_group: key.consumer_group(resource.uid).into(),
+        consumer_group,
         workers: workers.into_iter().map(report).collect(),
         kind: key.kind,
         name: key.name.into(),

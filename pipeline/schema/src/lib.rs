@@ -18,6 +18,7 @@ mod evolution;
 pub mod freeze;
 pub mod json;
 mod non_finite;
+pub mod postgres;
 mod proposal;
 mod reference;
 pub mod shape;

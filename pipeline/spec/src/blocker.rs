@@ -12,12 +12,22 @@ pub enum Blocker {
     LostPositions,
     /// A batch was staged before an update, at a destination that now fails.
     FormerDestination,
+    /// An Iceberg table was rolled back, restored or replaced.
+    LostCommits,
+    /// A source can't read all changes: its slot is gone, or the database has another history.
+    LostChanges,
 }
 
 impl Blocker {
     /// The blocker that a worker's reason names, if any.
     pub fn find(reason: &str) -> Option<Blocker> {
-        let all = [Blocker::FormerDestination, Blocker::LostPositions, Blocker::LostRows];
+        let all = [
+            Blocker::FormerDestination,
+            Blocker::LostPositions,
+            Blocker::LostRows,
+            Blocker::LostCommits,
+            Blocker::LostChanges,
+        ];
         all.into_iter().find(|blocker| reason.contains(&blocker.to_string()))
     }
 }
@@ -27,6 +37,8 @@ impl fmt::Display for Blocker {
         f.write_str(match self {
             Blocker::LostRows => "the database has lost rows that retention has removed from the stream",
             Blocker::LostPositions => "the table has rows, but braid_positions has no position of this delivery",
+            Blocker::LostCommits => "the table has lost rows that were committed to it",
+            Blocker::LostChanges => "the stream may lack changes of the database",
             Blocker::FormerDestination => "a batch for the former destination is pending",
         })
     }

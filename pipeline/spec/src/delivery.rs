@@ -11,8 +11,8 @@ use crate::kind::{columns, function_name, require, sized, start, stream_name, un
 use crate::prefix::Prefix;
 use crate::schema::check_name;
 use crate::{
-    Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Postgres, Rotation, Spec,
-    SpecError, Transform, Uses, limits, secret,
+    Compression, Delivery, Destination, Files, Format, Http, KeyRenaming, OpenSearch, Rotation, Spec, SpecError,
+    TableName, Transform, Uses, limits, secret,
 };
 
 impl Spec for Delivery {
@@ -38,6 +38,8 @@ impl Spec for Delivery {
             Destination::Http(http) => http.check(&mut uses)?,
         }
         self.check_partitioning(prefix.as_ref())?;
+        self.complete_upsert()?;
+        within("reset", self.reset.unwrap_or_default().to_ms, 0..=TIME_MS_MAX)?;
         for (field, files) in [("backup", &mut self.backup), ("error_files", &mut self.error_files)] {
             let Some(files) = files else { continue };
             let prefix = files.complete(&mut uses).map_err(|error| SpecError::new(field, error))?;
@@ -76,6 +78,14 @@ impl Spec for Delivery {
         unchanged("keep_aggregates", self.keep_aggregates, old.keep_aggregates)?;
         unchanged("split", &self.split, &old.split)?;
         keeps_framing(&self.declared, &old.declared)?;
+        unchanged("upsert", self.upsert_key(), old.upsert_key())?;
+        let is_next = self.pass().checked_sub(old.pass()) == Some(1);
+        require("reset", self.reset == old.reset || is_next, "its pass must grow by one")?;
+        // The table holds the positions.
+        let table =
+            |spec: &Delivery| spec.iceberg().map(|(files, table)| (files.url.clone(), table.catalog.is_empty()));
+        let message = "a delivery can't change to, from or between Iceberg tables: create another one";
+        require("destination", table(self) == table(old), message)?;
         let same = self.destination.as_ref().map(discriminant) == old.destination.as_ref().map(discriminant);
         require("destination", same, "its type can't be changed: create another delivery")
     }
@@ -84,9 +94,46 @@ impl Spec for Delivery {
 const ERROR_TYPE: &str = "only the prefix of error files can use !{firehose:error-output-type}";
 
 impl Delivery {
+    /// The number of its resets.
+    pub fn pass(&self) -> u32 {
+        self.reset.map_or(0, |reset| reset.pass)
+    }
+
+    /// Empty if it only appends.
+    pub fn upsert_key(&self) -> &[String] {
+        self.upsert.as_ref().map_or(&[], |upsert| &upsert.key)
+    }
+
     pub(crate) fn level(&self) -> Level {
+        let creates_table =
+            matches!(&self.destination, Some(Destination::Postgres(table)) if !table.create_table.is_empty());
+        if creates_table || self.iceberg().is_some() || self.upsert.is_some() || self.reset.is_some() {
+            return Level::SOURCES;
+        }
         let has_new_types = matches!(&self.destination, Some(Destination::Files(files)) if columns(&files.schema).is_ok_and(|given| given.has_decimal_or_map()));
         if has_new_types || self.declared.is_some() { Level::DOCUMENTS } else { Level::RESOURCES }
+    }
+
+    fn complete_upsert(&mut self) -> Result<(), SpecError> {
+        let Some(upsert) = &mut self.upsert else { return Ok(()) };
+        match &self.destination {
+            Some(Destination::Postgres(table)) => {
+                require("upsert", table.column.is_empty(), "needs a column for each field")?
+            }
+            Some(Destination::OpenSearch(index)) => {
+                require("upsert", index.rotation() == Rotation::None, "needs one index, without rotation")?
+            }
+            _ => return Err(SpecError::new("upsert", "applies only to PostgreSQL and OpenSearch")),
+        }
+        within("upsert", upsert.key.len(), 1..=limits::KEY_FIELDS_MAX)?;
+        require("upsert", BTreeSet::from_iter(&upsert.key).len() == upsert.key.len(), "names a field twice")?;
+        upsert.key.iter().try_for_each(|name| check_name(name)).map_err(|reason| SpecError::new("upsert", reason))?;
+        if !upsert.source_table.is_empty() {
+            let name =
+                TableName::parse(&upsert.source_table).map_err(|error| SpecError::new("source_table", error.message));
+            upsert.source_table = name?.to_string();
+        }
+        Ok(())
     }
 
     fn check_partitioning(&self, prefix: Option<&Prefix>) -> Result<(), SpecError> {
@@ -135,6 +182,7 @@ impl Files {
             .map(Compression::try_from)
             .transpose()
             .map_err(|error| SpecError::new("compression", error))?;
+        self.complete_iceberg(uses)?;
         let parquet = self.format() == Format::Parquet;
         require("compression", parquet || self.compression() != Compression::Snappy, "Snappy applies only to Parquet")?;
         if !self.schema.is_empty() {
@@ -169,25 +217,6 @@ impl KeyRenaming {
             let is_new = keys.insert(if self.lowercase { key.to_lowercase() } else { key.clone() });
             require(FIELD, is_new, format!("two columns have the key {key:?}"))?;
         }
-        Ok(())
-    }
-}
-
-impl Postgres {
-    fn check(&self, uses: &mut Uses) -> Result<(), SpecError> {
-        let url = url("url", &self.url, &["postgres", "postgresql"])?;
-        let whole = !url.username().is_empty() && url.path().len() > 1;
-        require("url", whole, "must name a user and a database: postgres://USER@HOST/DATABASE")?;
-        let modes = ["disable", "prefer", "require", "verify-full"];
-        let known = url.query_pairs().all(|(key, value)| key == "sslmode" && modes.contains(&&*value));
-        require("url", known, format!("its only parameter is sslmode: {}", modes.join(", ")))?;
-        require("table", !self.table.is_empty(), "is missing")?;
-        for (field, name) in [("table", &self.table), ("schema", &self.schema), ("column", &self.column)] {
-            sized(field, name, limits::IDENTIFIER_BYTES_MAX)?;
-            require(field, !name.contains('\0'), "has a NUL character")?;
-        }
-        uses.targets.push(url.into());
-        uses.secrets.push(secret::PASSWORD);
         Ok(())
     }
 }

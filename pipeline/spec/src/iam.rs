@@ -85,3 +85,18 @@ pub(crate) const CHANNEL: IamNames = IamNames {
     untag: "kinesis:UntagResource",
     list_tags: "kinesis:ListTagsForResource",
 };
+
+pub(crate) const SOURCE: IamNames = IamNames {
+    service: "braid",
+    resource_type: "source",
+    create: "braid:CreateSource",
+    update: "braid:UpdateSource",
+    describe: "braid:DescribeSource",
+    list: "braid:ListSources",
+    delete: "braid:DeleteSource",
+    pause: "braid:PauseSource",
+    resume: "braid:ResumeSource",
+    tag: "braid:TagSource",
+    untag: "braid:UntagSource",
+    list_tags: "braid:ListTagsForSource",
+};

@@ -12,7 +12,7 @@ use url::{Position, Url};
 
 use crate::iam::{self, IamNames};
 use crate::limits::{FUNCTION_NAME_CHARS_MAX, URL_BYTES_MAX};
-use crate::{Delivery, Query, Trigger};
+use crate::{Delivery, Query, Reset, Source, Trigger};
 
 /// To add a kind, implement [`Spec`] and list it here. Its actions need rows in the node's table of operations.
 pub const KINDS: &[Kind] = &[
@@ -21,6 +21,7 @@ pub const KINDS: &[Kind] = &[
     Kind::new::<Query>(iam::QUERY),
     // Kinesis' channels are deliveries with names and actions of their own.
     Kind { name: "channel", ..Kind::new::<Delivery>(iam::CHANNEL) },
+    Kind::new::<Source>(iam::SOURCE),
 ];
 
 /// Why a spec is refused.
@@ -128,9 +129,21 @@ impl Kind {
     pub fn level(&self, spec: &[u8]) -> Level {
         match self.name {
             Query::KIND => Query::decode(spec).unwrap_or_default().level(),
+            Source::KIND => Level::SOURCES,
+            Trigger::KIND if Trigger::decode(spec).unwrap_or_default().starts_at_timestamp => Level::SOURCES,
             Trigger::KIND => Level::RESOURCES,
             _ => Delivery::decode(spec).unwrap_or_default().level(),
         }
+    }
+
+    /// Whether it has a consumer group on its stream. A source only writes there.
+    pub fn reads_stream(&self) -> bool {
+        self.name != Source::KIND
+    }
+
+    /// The last reset of a complete spec.
+    pub fn reset(&self, spec: &[u8]) -> Option<Reset> {
+        self.writes_files().then(|| Delivery::decode(spec).ok()?.reset).flatten()
     }
 
     pub fn named(name: &str) -> Option<&'static Kind> {

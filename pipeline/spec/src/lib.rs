@@ -1,4 +1,4 @@
-//! The specs of deliveries, triggers and queries: their defaults, limits and checks, and the formats that workers store.
+//! The specs of deliveries, triggers, queries and sources: their defaults, limits and checks, and the formats that workers store.
 //!
 //! Nodes, workers and the CLI share this crate, so they agree on what a spec means. It does no I/O. Specs gain fields,
 //! so end a struct literal with `..Default::default()`.
@@ -10,15 +10,18 @@ mod destination;
 mod document;
 mod failure;
 mod iam;
+mod iceberg;
 mod kind;
 pub mod limits;
 mod location;
 pub mod pattern;
+mod postgres;
 pub mod prefix;
 mod progress;
 mod query;
 pub mod schema;
 pub mod secret;
+mod source;
 #[doc(hidden)]
 pub mod trial;
 mod trigger;
@@ -34,12 +37,15 @@ pub use failure::Failure;
 pub use generated::delivery::Destination;
 pub use generated::trigger::Handler;
 pub use generated::{
-    Compression, Counts, Decision, DeclaredSchema, Delivery, Files, Format, Http, JoinedStream, KeyRenaming, Loaded,
-    OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard, RecordMark,
-    ReferenceMark, Resolutions, Rotation, Session, Transform, Trigger, Window,
+    Column, Compression, Counts, Decision, DeclaredSchema, Delivery, Files, Format, Http, Iceberg, JoinedStream,
+    KeyRenaming, Loaded, OpenSearch, PendingBatch, PendingStep, Postgres, Progress, Query, QueryProgress, QueryShard,
+    RecordMark, ReferenceMark, Reset, Resolutions, Rotation, Session, Source, SourceProgress, SourceTable, Transform,
+    Trigger, Upsert, Window,
 };
 pub use iam::IamNames;
+pub use iceberg::PartitionField;
 pub use kind::{Checked, KINDS, Kind, Spec, SpecError, Uses};
 pub use location::Location;
 pub use prost::Message;
 pub use query::Joins;
+pub use source::{Lsn, TableDefinition, TableDefinitions, TableName};

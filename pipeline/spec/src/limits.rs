@@ -74,3 +74,14 @@ pub const CHART_SQL_BYTES_MAX: usize = 16 << 10;
 pub const TITLE_BYTES_MAX: usize = 200;
 /// The longest retention.
 pub const DASHBOARD_RANGE_S_MAX: u64 = 365 * 86_400;
+
+/// The fields of an upsert's key: PostgreSQL's limit for an index.
+pub const KEY_FIELDS_MAX: usize = 32;
+pub const PARTITION_FIELDS_MAX: usize = 10;
+/// Longer than most queries take. Every commit rewrites the list of all snapshots.
+pub const KEEP_SNAPSHOTS_MS_DEFAULT: u64 = HOUR_MS;
+pub const KEEP_SNAPSHOTS_MS_MAX: u64 = 720 * HOUR_MS;
+/// The tables of a source. Their progress must fit into one commit.
+pub const SOURCE_TABLES_MAX: usize = 100;
+/// PostgreSQL's default for `max_wal_size`, so a slot that holds more makes the WAL grow.
+pub const WARN_WAL_BYTES_DEFAULT: u64 = 1 << 30;

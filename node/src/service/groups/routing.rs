@@ -25,7 +25,7 @@ impl Service {
         name: Option<ConsumerName>,
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        self.check_group_call(call, name.as_ref(), request)?;
+        self.check_group_call(call, stream, name.as_ref(), request)?;
         let (stream, name) = (self.router.serving_stream(stream).await?.stream.id, name.as_ref());
         let attempt = || self.call_homes(call, stream, name, request).boxed();
         match name {

@@ -3,10 +3,11 @@
 //! Invariant: nobody reads a stream through a resource that they may not read themselves, neither at its destination nor in
 //! its error stream. And nobody writes through one to a stream, bucket or directory that their policy keeps them from.
 
-use braid_pipeline::{Checked, IamNames, Joins, Kind, Location};
+use braid_pipeline::{Checked, Delivery, IamNames, Joins, Kind, Location, Spec};
 use braid_stream::catalog::{Catalog, DocumentKind, Resource, ResourceKey};
 use braid_stream::name::{ConsumerName, StreamName};
 
+use super::coordinator::find_owner;
 use super::managing_resource;
 use crate::access::{self, Denied, Operation, Principal, arn};
 use crate::call::{Call, Error, GroupCall, Reason};
@@ -185,16 +186,22 @@ impl Service {
     pub(in crate::service) fn check_group_call(
         &self,
         call: &Call,
+        stream: &StreamName,
         group: Option<&ConsumerName>,
         request: &GroupCall,
     ) -> Result<(), Error> {
-        let Some((kind, _)) = group.and_then(managing_resource) else { return Ok(()) };
+        let Some((kind, uid)) = group.and_then(managing_resource) else { return Ok(()) };
         let refused = |reason, why| Error::new(reason, format!("this consumer group belongs to a {kind}: {why}"));
+        let is_replaced = |catalog: &Catalog| Some(find_owner(catalog, catalog.stream(stream)?.id, uid)?.1);
         match request {
             GroupCall::Describe | GroupCall::DescribeWithMetadata => Ok(()),
+            GroupCall::Reset { .. } if kind == Delivery::KIND => {
+                Err(refused(Reason::NotPossible, "use `braid delivery reset`".into()))
+            }
             GroupCall::Reset { .. } | GroupCall::GoOn { .. } | GroupCall::Delete { .. } => {
                 Err(refused(Reason::NotPossible, format!("delete the {kind}, or create one with another start")))
             }
+            _ if self.in_catalog(is_replaced) == Some(true) => Err(refused(Reason::NotPossible, "it was reset".into())),
             _ => self
                 .authorize_action(&call.principal, RUN, Target::Cluster)
                 .map_err(|denied| refused(Reason::Denied, denied.to_string())),

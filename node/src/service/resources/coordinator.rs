@@ -3,18 +3,17 @@
 //!
 //! Invariant: they compare with the catalog every second, so a call that ends half-way leaves nothing undone.
 
-use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_log::Term;
-use braid_pipeline::Kind;
+use braid_pipeline::{Kind, Reset};
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::{Catalog, Resource, ResourceKey, ResourceUid};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::consumer_group::{Change, Start};
-use braid_stream::ids::GroupId;
+use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::ConsumerName;
 use braid_stream::slot::{Slot, SlotSet};
 use braid_stream::{Group, Level};
@@ -34,6 +33,9 @@ const GROUP: GroupId = GroupId::PLACES;
 
 /// A new coordinator listens for two heartbeats before it says that no worker runs a resource.
 const WARM_UP: Duration = Duration::from_secs(1);
+
+/// A heartbeat creates its consumer group if that is missing. So after a reset, the former group stays until all nodes refuse it.
+const RESET_GRACE_MS: u64 = 10_000;
 
 /// What this node keeps as the coordinator.
 #[derive(Default)]
@@ -67,7 +69,10 @@ impl Service {
     /// Has the homes of a resource's consumer groups create or delete them.
     pub(super) async fn reconcile_now(&self, call: &Call, key: &ResourceKey, resource: &Resource) -> Result<(), Error> {
         let (name, request) = (source_group(key, resource), &CoordinatorCall::Reconcile(key.clone()));
-        let slots = &SlotSet::from_iter([name.slot(), Slot::of_consumer_group(resource.errors.id, &name.name)]);
+        let slots = &SlotSet::from_iter([
+            name.slot(),
+            Slot::of_consumer_group(resource.errors.id, &key.consumer_group(resource.uid)),
+        ]);
         let attempt = || async move {
             let homes = self.homes(slots)?;
             for &home in homes.keys() {
@@ -132,21 +137,25 @@ impl Service {
         }
     }
 
-    /// Deletes the consumer groups of deleted resources. Then provisions one resource, or all.
+    /// Deletes the consumer groups of deleted resources, and those that a reset has replaced. Then provisions one resource, or all.
     async fn reconcile(&self, group: &GroupHandle, only: Option<&ResourceKey>) -> Result<(), Error> {
         let members = self.members(group);
         let _one = members.reconciling.lock().await;
         let call = Call::of_node(Instant::now() + self.deadline);
         // In this order: a catalog that is older than the list could lack the resource of a new consumer group.
-        let (groups, slots) = (managed_groups(group), group.state(Group::slots));
-        let (uids, resources) = self.current_catalog(&call).await?.state(|catalog| {
+        let (mut groups, slots) = (managed_groups(group), group.state(Group::slots));
+        let now_ms = self.clock.now_ms();
+        let resources = self.current_catalog(&call).await?.state(|catalog| {
             let wanted = resources_in(catalog, &slots).filter(|(key, _)| only.is_none_or(|only| only == *key));
-            let uids = BTreeSet::from_iter(catalog.resources().values().map(|resource| resource.uid));
-            (uids, Vec::from_iter(wanted.map(|(key, resource)| (key.clone(), resource.clone()))))
+            groups.retain(|(name, uid)| {
+                find_owner(catalog, name.stream, *uid)
+                    .is_none_or(|(resource, is_replaced)| is_replaced && now_ms > resource.updated_ms + RESET_GRACE_MS)
+            });
+            Vec::from_iter(wanted.map(|(key, resource)| (key.clone(), resource.clone())))
         });
         self.needs_level(group, Level::RESOURCES).await?;
-        for (name, uid) in groups {
-            if !uids.contains(&uid) && !planted(Bug::ResourceGroupKept) {
+        for (name, _) in groups {
+            if !planted(Bug::ResourceGroupKept) {
                 match self.change(group, &name, Change::Delete).await {
                     Err(error) if error.reason == Reason::ConsumerNotFound => {}
                     deleted => deleted?,
@@ -168,8 +177,10 @@ impl Service {
         resource: &Resource,
     ) -> Result<(), Error> {
         let name = source_group(key, resource);
-        if group.state(|state| state.consumers().get(name.stream, &name.name).is_none()) {
-            let start = if resource.start_ms == 0 { Start::Horizon } else { Start::At(resource.start_ms) };
+        let reads = Kind::named(&key.kind).is_none_or(Kind::reads_stream);
+        if reads && group.state(|state| state.consumers().get(name.stream, &name.name).is_none()) {
+            let start_ms = last_reset(key, resource).to_ms;
+            let start = if start_ms == 0 { Start::Horizon } else { Start::At(start_ms) };
             self.change(group, &name, Change::Create { at_ms: self.clock.now_ms(), start }).await?;
         }
         if let key @ Some(_) = self.in_catalog(|catalog| missing_encryption(catalog, key, resource)) {
@@ -185,7 +196,7 @@ impl Service {
             ResourceSeries {
                 key: key.clone(),
                 source: resource.source.name.clone(),
-                consumer_group: key.consumer_group(resource.uid),
+                consumer_group: source_group(&key, &resource).name,
                 workers: workers.len(),
                 paused: resource.paused,
                 waiting: workers.iter().any(|report| report.waiting.is_some()),
@@ -204,8 +215,25 @@ pub fn managing_resource(group: &ConsumerName) -> Option<(&str, ResourceUid)> {
     ResourceKey::parse_consumer_group(group).filter(|(kind, _)| Kind::named(kind).is_some())
 }
 
-fn source_group(key: &ResourceKey, resource: &Resource) -> GroupName {
-    GroupName { stream: resource.source.id, name: key.consumer_group(resource.uid) }
+/// Its name ends with the resource's uid plus the number of resets. The group on the error stream keeps the first name.
+pub(super) fn source_group(key: &ResourceKey, resource: &Resource) -> GroupName {
+    let uid = ResourceUid(resource.uid.0.wrapping_add(last_reset(key, resource).pass.into()));
+    GroupName { stream: resource.source.id, name: key.consumer_group(uid) }
+}
+
+/// The resource of the consumer group whose name ends with `uid`, and whether a reset has replaced that group.
+pub(super) fn find_owner(catalog: &Catalog, stream: StreamId, uid: ResourceUid) -> Option<(&Resource, bool)> {
+    catalog.resources().iter().find_map(|(key, resource)| {
+        let pass = u32::try_from(uid.0.wrapping_sub(resource.uid.0)).ok()?;
+        let current = last_reset(key, resource).pass;
+        (pass <= current).then_some((resource, pass < current && stream == resource.source.id))
+    })
+}
+
+/// The creation counts as reset 0.
+fn last_reset(key: &ResourceKey, resource: &Resource) -> Reset {
+    let reset = Kind::named(&key.kind).and_then(|kind| kind.reset(&resource.definition.spec));
+    reset.unwrap_or(Reset { pass: 0, to_ms: resource.start_ms })
 }
 
 fn resources_in<'a>(catalog: &'a Catalog, slots: &SlotSet) -> impl Iterator<Item = (&'a ResourceKey, &'a Resource)> {

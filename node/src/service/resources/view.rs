@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Resource, ResourceError, ResourceKey, ResourceUid};
 
-use super::coordinator::missing_encryption;
+use super::coordinator::{missing_encryption, source_group};
 use super::{ResourceSecrets, reports, resource_kind};
 use crate::access::{Operation, user_arn};
 use crate::audit::{Event, Parameters};
@@ -36,6 +36,13 @@ pub struct ResourceView {
     /// Why it may not run.
     pub denied: Option<String>,
     pub workers: Vec<WorkerReport>,
+}
+
+impl ResourceView {
+    /// The name of its consumer group on its source.
+    pub fn consumer_group(&self) -> String {
+        source_group(&self.key, &self.resource).name.into()
+    }
 }
 
 /// One page of a list of resources.
