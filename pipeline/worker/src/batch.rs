@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use braid_client::SequenceNumber;
+use braid_pipeline::PendingBatch;
 use bytes::Bytes;
 
+use crate::stall::Stall;
 use crate::transforms::fanout::Origin;
 
 /// Consecutive records of one shard, after the transforms.
@@ -22,6 +24,8 @@ pub struct Batch {
 pub struct BatchId {
     /// The shard belongs to the error stream, not to the source.
     pub replay: bool,
+    /// The number of the delivery's resets. A destination takes the records of each pass for new ones, except in a replay.
+    pub pass: u32,
     pub first: SequenceNumber,
     pub last: SequenceNumber,
 }
@@ -80,7 +84,26 @@ pub struct Rejection {
 impl BatchId {
     /// Names the shard within the resource. It includes the creation time, because a restored cluster reuses indexes.
     pub fn shard(&self) -> String {
-        format!("{}{}-{}", if self.replay { 'r' } else { 's' }, self.first.shard_index, self.first.created_s)
+        format!("{}{}", BatchId::shard_prefix(self.replay, self.pass, self.first.shard_index), self.first.created_s)
+    }
+
+    /// A shard's name up to its creation time.
+    pub fn shard_prefix(replay: bool, pass: u32, index: u32) -> String {
+        match pass {
+            _ if replay => format!("r{index}-"),
+            0 => format!("s{index}-"),
+            _ => format!("p{pass}s{index}-"),
+        }
+    }
+
+    /// Whether a shard's name is in use in this pass.
+    pub fn is_in_pass(shard: &str, pass: u32) -> bool {
+        shard.split_once('s').is_none_or(|(before, _)| before.trim_start_matches('p').parse().unwrap_or(0) == pass)
+    }
+
+    pub fn from_pending(pending: &PendingBatch, replay: bool, pass: u32) -> Result<BatchId, Stall> {
+        let parse = |text| SequenceNumber::parse(text).map_err(|error| Stall::caused_by("the stored batch", &error));
+        Ok(BatchId { replay, pass, first: parse(&pending.first)?, last: parse(&pending.last)? })
     }
 }
 

@@ -18,6 +18,8 @@ pub struct Worker {
     pub config: Config,
     pub egress: Egress,
     pub functions: Functions,
+    /// One Iceberg table at a time merges files, because that takes much memory.
+    pub compactions: Semaphore,
     cores: Arc<Semaphore>,
     window_bytes: AtomicU64,
 }
@@ -38,6 +40,8 @@ pub struct Context {
     pub uid: String,
     /// Counts its specs from 1.
     pub version: u64,
+    /// The number of its resets.
+    pub pass: u32,
     pub arn: String,
     pub source_arn: String,
     pub owner: String,
@@ -60,7 +64,7 @@ impl Worker {
     pub fn new(config: Config) -> Result<Worker, Stall> {
         let cores = Arc::new(Semaphore::new(config.cores()));
         let (egress, functions) = (Egress::new(&config)?, Functions::new(&config));
-        Ok(Worker { egress, functions, cores, window_bytes: 0.into(), config })
+        Ok(Worker { egress, functions, compactions: Semaphore::new(1), cores, window_bytes: 0.into(), config })
     }
 
     pub fn window_memory(&self) -> WindowMemory<'_> {

@@ -11,6 +11,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod batch;
+mod change;
 mod config;
 mod context;
 mod egress;
@@ -45,7 +46,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "malloc_conf")]
 static MALLOC_CONF: &[u8; 47] = b"narenas:2,dirty_decay_ms:1000,muzzy_decay_ms:0\0";
 
-/// Runs deliveries, triggers and queries. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
+/// Runs deliveries, triggers, queries and sources. BRAID_ENDPOINT, BRAID_CA and BRAID_KEY or BRAID_KEY_FILE name the cluster
 #[derive(Parser)]
 #[command(version = braid_version::text())]
 struct Arguments {

@@ -35,6 +35,7 @@ pub fn context(config: Config) -> Context {
         name: "lake".into(),
         uid: "0123456789abcdef".into(),
         version: 1,
+        pass: 0,
         arn: "arn:aws:firehose:us-east-1:000000000000:deliverystream/lake".into(),
         source_arn: "arn:aws:kinesis:us-east-1:000000000000:stream/clicks".into(),
         owner: "analytics".into(),
@@ -61,7 +62,12 @@ pub fn batch(first: u64, records: impl IntoIterator<Item = impl Into<Bytes>>) ->
         origin: None,
     };
     let rows: Vec<Row> = records.into_iter().map(Into::into).zip(first..).map(row).collect();
-    let id = BatchId { replay: false, first: sequence_number(first), last: rows.last().unwrap().id.sequence_number };
+    let id = BatchId {
+        replay: false,
+        pass: 0,
+        first: sequence_number(first),
+        last: rows.last().unwrap().id.sequence_number,
+    };
     Batch { id, attempt: Attempt { epoch: 1, number: first + 1 }, rows }
 }
 

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use braid_client::{Record, SequenceNumber, ShardReader, ShardRecords};
+use braid_env::time::wall_ms;
 use tokio::time::{Instant, sleep_until};
 
 use super::memory::{READ_BYTES, Reservation, Share};
@@ -28,6 +29,8 @@ pub struct Buffer<'a> {
     reservation: Reservation<'a>,
     /// When the buffer was last empty or cut.
     filling_since: Instant,
+    /// The first multiple of the interval after `filling_since`, by the wall clock.
+    next_tick: Instant,
     next_read: Instant,
     edge: Edge,
 }
@@ -64,6 +67,7 @@ impl<'a> Buffer<'a> {
             memory_bytes: 0,
             reservation: share.empty(),
             filling_since: Instant::now(),
+            next_tick: Instant::now(),
             next_read: Instant::now(),
             edge: Edge::Backlog,
         }
@@ -136,6 +140,7 @@ impl<'a> Buffer<'a> {
         let full = self.data_bytes >= self.input.batch_bytes || self.records.len() >= self.input.batch_records;
         let latest = self.filling_since + self.input.interval;
         Some(match self.edge {
+            Edge::Backlog | Edge::Tip if !full && self.input.is_aligned && self.until.is_none() => self.next_tick,
             // Old records are not due by their age, or a backfill would write a small file for each read.
             Edge::Backlog if !full => latest,
             Edge::Tip if !full && self.until.is_none() => {
@@ -147,7 +152,7 @@ impl<'a> Buffer<'a> {
 
     fn push(&mut self, read: ShardRecords) {
         if self.records.is_empty() {
-            self.filling_since = Instant::now();
+            self.start_filling();
         }
         self.edge = if read.end_of_shard {
             Edge::ShardEnd { expired: if read.records.is_empty() { read.missed } else { 0 } }
@@ -164,6 +169,13 @@ impl<'a> Buffer<'a> {
         }
         self.drop_after_replay();
         self.reservation.resize(self.memory_bytes.max(self.reservation.bytes()));
+    }
+
+    fn start_filling(&mut self) {
+        let interval_ms = self.input.interval.as_millis() as u64;
+        self.filling_since = Instant::now();
+        self.next_tick =
+            self.filling_since + Duration::from_millis(interval_ms - wall_ms().checked_rem(interval_ms).unwrap_or(0));
     }
 
     fn drop_after_replay(&mut self) {
@@ -190,7 +202,7 @@ impl<'a> Buffer<'a> {
         if self.records.len() < self.records.capacity() / 4 {
             self.records.shrink_to_fit();
         }
-        self.filling_since = Instant::now();
+        self.start_filling();
         batch
     }
 

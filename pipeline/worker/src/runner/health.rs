@@ -21,6 +21,8 @@ pub enum Part {
     Destination,
     /// The search for rows that a database has lost, and their reload.
     Reload,
+    /// The periodic work on an Iceberg table, or on a source's tables.
+    Maintenance,
     ConsumerGroup {
         replay: bool,
     },

@@ -1,7 +1,7 @@
 //! The commit protocol's durable state, in the cluster: a shard's lease, and the resource's error stream.
 
 use async_trait::async_trait;
-use braid_client::{Position, Producer, SequenceNumber, ShardLease};
+use braid_client::{Client, Position, Producer, Reason, Resource, SequenceNumber, ShardLease};
 use braid_pipeline::{Counts, Failure, Message, Progress};
 use bytes::Bytes;
 
@@ -10,10 +10,15 @@ use super::commit::{Advance, Failures, Ledger};
 use super::error_stream::{ErrorStream, Start};
 use super::health::Part;
 use crate::batch::BatchId;
+use crate::sinks::iceberg::{Leases, ShardProgress};
 use crate::stall::Stall;
 
 pub(super) fn decode_progress(metadata: Bytes) -> Result<Progress, Stall> {
     Progress::decode(metadata).map_err(|error| Stall::caused_by("the stored progress is corrupt", &error))
+}
+
+pub(super) fn group_name(resource: &Resource, replay: bool) -> String {
+    if replay { resource.replay_group() } else { resource.consumer_group.clone() }
 }
 
 pub(super) struct ClusterLedger<'a> {
@@ -75,5 +80,35 @@ impl Ledger for ClusterLedger<'_> {
         let keep = |id, failure: Failure| failures.extend((failure.batch == name).then_some((id, failure)));
         self.error_stream.scan(Start::Record(batch.last), keep).await?;
         Ok(failures)
+    }
+}
+
+/// The leases of all shards, whoever holds them.
+pub(super) struct ClusterLeases {
+    pub client: Client,
+    pub member: String,
+    pub resource: Resource,
+}
+
+#[async_trait]
+impl Leases for ClusterLeases {
+    async fn read(&self) -> Result<Vec<ShardProgress>, Stall> {
+        let mut all = Vec::new();
+        for (stream, replay) in [(&self.resource.source, false), (&self.resource.error_stream, true)] {
+            let groups = match self.client.consumer_groups(stream, Some(&group_name(&self.resource, replay))).await {
+                Err(error) if replay && error.reason() == Some(Reason::ConsumerNotFound) => continue,
+                groups => groups?,
+            };
+            for lease in groups.into_iter().flat_map(|group| group.shards) {
+                let is_held_here = lease.member.map(|member| member == self.member);
+                all.push(ShardProgress {
+                    replay,
+                    index: lease.shard.0,
+                    is_held_here,
+                    progress: decode_progress(lease.metadata)?,
+                });
+            }
+        }
+        Ok(all)
     }
 }

@@ -1,9 +1,10 @@
 //! Runs one version of one resource: joins its consumer group, and starts a task for each shard that it gets.
 //!
-//! A replay is the same pipeline with the error stream as its source. A continuous query has its own runner, in `query`.
+//! A replay is the same pipeline with the error stream as its source. Queries and sources have their own runners.
 
 mod buffer;
 mod commit;
+mod election;
 mod error_stream;
 mod health;
 mod ledger;
@@ -13,6 +14,7 @@ pub mod query;
 mod reload;
 pub mod rows;
 mod shard;
+mod source;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +22,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use braid_client::{Assignment, Client, GroupOptions, Position, Resource, WorkerReport};
 use braid_env::time::from_unix_ms;
-use braid_pipeline::{Query, Spec};
+use braid_pipeline::{Kind, Query, Source, Spec};
 use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -29,9 +31,12 @@ use tracing::{Instrument, info, info_span};
 
 use crate::context::{Context, SharedState, Worker};
 use crate::stall::Stall;
+use election::Candidate;
 use health::{Health, Part};
+use ledger::{ClusterLeases, group_name};
 pub use memory::Buffers;
 use memory::Share;
+pub use pipeline::DATA;
 use pipeline::Pipeline;
 
 /// After this long without a heartbeat, a worker's shards go to the others.
@@ -75,6 +80,7 @@ impl RunnerHandle {
             name: resource.name.rsplit('/').next().unwrap_or_default().to_owned(),
             uid: resource.uid.clone(),
             version: resource.version,
+            pass: Kind::named(&resource.kind).and_then(|kind| kind.reset(&resource.spec)).map_or(0, |reset| reset.pass),
             arn: resource.arn.clone(),
             source_arn: resource.source_arn.clone(),
             owner: resource.owner.clone(),
@@ -87,12 +93,20 @@ impl RunnerHandle {
         let (stopper, stop) = watch::channel(false);
         let (client, member, memory, health) = (client.clone(), member.to_owned(), buffers.share(), reported.clone());
         let run = async move {
-            if resource.kind == Query::KIND {
+            if matches!(&*resource.kind, Query::KIND | Source::KIND) {
                 drop(memory);
-                return Box::pin(query::run(client, member, context, resource, health, stop)).await;
+                let (is_query, candidate) =
+                    (resource.kind == Query::KIND, Candidate { client, member, context, resource, health, stop });
+                return if is_query {
+                    Box::pin(query::run(candidate)).await
+                } else {
+                    Box::pin(source::run(candidate)).await
+                };
             }
+            let leases =
+                Arc::new(ClusterLeases { client: client.clone(), member: member.clone(), resource: resource.clone() });
             let pipeline = tokio::select! {
-                pipeline = open(&context, &resource, &health) => pipeline,
+                pipeline = open(&context, leases, &health) => pipeline,
                 () = stopped(&stop) => return,
             };
             let (error_stream_turns, reload_wanted) = (Semaphore::new(4), Notify::new());
@@ -133,9 +147,9 @@ impl RunnerHandle {
 }
 
 /// A worker that lacks a function or may not reach the destination stays here, so the others get all shards.
-async fn open(context: &Context, resource: &Resource, health: &Health) -> Pipeline {
+async fn open(context: &Context, leases: Arc<ClusterLeases>, health: &Health) -> Pipeline {
     loop {
-        match Pipeline::open(context, &resource.kind, &resource.spec) {
+        match Pipeline::open(context, &leases.resource.kind, &leases.resource.spec, leases.clone()) {
             Ok(pipeline) => return pipeline,
             Err(stall) => health.checked(Err(stall)),
         }
@@ -158,6 +172,7 @@ impl Runner {
         tokio::select! {
             _ = async { tokio::join!(self.consume(false), replay) } => info!("stopped"),
             () = self.check_destination() => {}
+            () = Box::pin(self.maintain_table()) => {}
             () = Box::pin(reload::run(&self)) => {}
         }
     }
@@ -169,6 +184,18 @@ impl Runner {
             sleep(RETRY_INTERVAL).await;
             while !self.health.is_stalled() {
                 sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn maintain_table(&self) {
+        let Some(table) = &self.pipeline.iceberg else { return std::future::pending().await };
+        let mut maintenance = table.maintenance();
+        loop {
+            sleep(maintenance.pause()).await;
+            match maintenance.run().await {
+                Ok(()) => self.health.clear(Part::Maintenance),
+                Err(stall) => self.health.stall(Part::Maintenance, &stall),
             }
         }
     }
@@ -189,8 +216,9 @@ impl Runner {
         if !replay && input.start_ms > 0 {
             options.start = Position::AtTimestamp(from_unix_ms(input.start_ms));
         }
+        let group = group_name(&self.resource, replay);
         let mut leases = tokio::select! {
-            leases = stream.leases(&self.resource.consumer_group, options) => leases?,
+            leases = stream.leases(&group, options) => leases?,
             () = stopped(&self.stop) => return Ok(()),
         };
         self.health.clear(Part::ConsumerGroup { replay });

@@ -6,6 +6,7 @@ use std::time::Duration;
 use braid_pipeline::{Delivery, Destination, Resolutions, Spec, Trigger, limits};
 
 use crate::context::Context;
+use crate::sinks::iceberg::{IcebergSink, Leases};
 use crate::sinks::postgres::PostgresSink;
 use crate::sinks::{self, Sink};
 use crate::stall::Stall;
@@ -28,6 +29,8 @@ pub struct Pipeline {
     pub data: Arc<dyn Sink>,
     /// The same as `data`, if that is a database.
     pub postgres: Option<Arc<PostgresSink>>,
+    /// The same as `data`, if that is an Iceberg table.
+    pub iceberg: Option<Arc<IcebergSink>>,
     pub backup: Option<Arc<dyn Sink>>,
     pub errors: Option<Arc<dyn Sink>>,
     /// Every attempt at a batch has the same bounds. It costs a commit, which a trigger saves.
@@ -39,37 +42,44 @@ pub struct Pipeline {
 /// What to read, and where to cut it into batches.
 #[derive(Default)]
 pub struct Input {
+    pub pass: u32,
     pub start_ms: u64,
     pub replay_until_ms: u64,
     pub replay_by_position_until_ms: u64,
     pub deaggregate: bool,
     pub split: Option<Splitter>,
     pub interval: Duration,
+    /// All shards cut their batches at the same times, so that one commit can take them all.
+    pub is_aligned: bool,
     pub batch_bytes: u64,
     pub batch_records: usize,
 }
 
 impl Pipeline {
-    pub fn open(context: &Context, kind: &str, spec: &[u8]) -> Result<Pipeline, Stall> {
+    pub fn open(context: &Context, kind: &str, spec: &[u8], leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
         match kind {
-            Delivery::KIND | "channel" => Pipeline::delivery(context, &decode(spec)?),
+            Delivery::KIND | "channel" => Pipeline::delivery(context, &decode(spec)?, leases),
             Trigger::KIND => Pipeline::trigger(context, &decode(spec)?),
             _ => Err(Stall(format!("this worker is too old to run a {kind}"))),
         }
     }
 
-    fn delivery(context: &Context, spec: &Delivery) -> Result<Pipeline, Stall> {
-        let mut postgres = None;
+    fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
+        let (mut postgres, mut iceberg) = (None, None);
         let (data, step) = match spec.destination.as_ref().expect("the spec is checked") {
+            Destination::Files(files) if files.iceberg.is_some() => {
+                let sink = sinks::iceberg::open(context, &typed_files(spec, files)?, spec.interval_ms(), leases)?;
+                (iceberg.insert(sink).clone() as Arc<dyn Sink>, sinks::iceberg::STEP)
+            }
             Destination::Files(files) => {
                 (sinks::files::open(context, &typed_files(spec, files)?, DATA)?, "delivery-failed")
             }
             Destination::Postgres(table) => {
-                let sink = postgres.insert(sinks::postgres::open(context, table)?).clone();
+                let sink = postgres.insert(sinks::postgres::open(context, table, spec.upsert_key())?).clone();
                 (sink as Arc<dyn Sink>, "postgres-failed")
             }
             Destination::OpenSearch(index) => {
-                (sinks::opensearch::open(context, index)?, "AmazonOpenSearchService-failed")
+                (sinks::opensearch::open(context, index, spec.upsert_key())?, "AmazonOpenSearchService-failed")
             }
             Destination::Http(http) => (sinks::http::open(context, http)?, "http-endpoint-failed"),
         };
@@ -78,7 +88,9 @@ impl Pipeline {
         Ok(Pipeline {
             uid: context.uid.clone(),
             input: Input {
-                start_ms: spec.start_ms(),
+                pass: context.pass,
+                is_aligned: iceberg.is_some(),
+                start_ms: spec.reset.map_or(spec.start_ms(), |reset| reset.to_ms),
                 replay_until_ms: spec.replay_until_ms,
                 replay_by_position_until_ms: spec.replay_by_position_until_ms,
                 deaggregate: !spec.keep_aggregates,
@@ -92,6 +104,7 @@ impl Pipeline {
             resolutions: spec.resolutions.unwrap_or_default(),
             data,
             postgres,
+            iceberg,
             backup: spec.backup.as_ref().map(|files| open(files, BACKUP)).transpose()?,
             errors: spec.error_files.as_ref().map(|files| open(files, ERRORS)).transpose()?,
             stable_bounds: true,
@@ -105,18 +118,18 @@ impl Pipeline {
             input: Input {
                 start_ms: spec.start_ms(),
                 replay_until_ms: spec.replay_until_ms,
-                replay_by_position_until_ms: 0,
                 deaggregate: spec.deaggregate,
-                split: None,
                 interval: Duration::from_millis(spec.window_ms),
                 batch_bytes: limits::PAYLOAD_BYTES_MAX * u64::from(spec.parallelism()),
                 batch_records: (spec.batch_size() * spec.parallelism()) as usize,
+                ..Input::default()
             },
             transforms: Transforms::default(),
             version: context.version,
             resolutions: Resolutions::default(),
             data: sinks::trigger::open(context, spec)?,
             postgres: None,
+            iceberg: None,
             backup: None,
             errors: None,
             stable_bounds: false,

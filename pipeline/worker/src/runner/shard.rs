@@ -108,7 +108,7 @@ impl Shard<'_> {
             };
             let (first, last) = (records[0].sequence_number, records[records.len() - 1].sequence_number);
             let bytes = records.iter().map(|record| buffer.cost(record)).sum();
-            self.write(BatchId { replay: self.replay, first, last }, bytes, records).await?;
+            self.write(BatchId { replay: self.replay, pass: pipeline.input.pass, first, last }, bytes, records).await?;
         }
         Ok(())
     }

@@ -13,6 +13,7 @@ mod claim;
 pub mod conformance;
 pub mod files;
 pub mod http;
+pub mod iceberg;
 pub mod opensearch;
 pub mod postgres;
 mod requests;

@@ -11,12 +11,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use braid_pipeline::{Delivery, Destination, Format};
+use braid_pipeline::{Delivery, Destination, Format, TableName};
 use braid_schema::Decoder;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::batch::{Rejection, Row, RowId};
+use crate::change;
 use crate::context::{Context, Worker};
 use crate::stall::Stall;
 use fanout::{Alignment, Ambiguous, Digest, Fanout, Selected};
@@ -31,6 +32,8 @@ const AMBIGUOUS: &str = "jq made several outputs of this record, and the replay 
 
 #[derive(Default)]
 pub struct Transforms {
+    /// Change events of other tables are filtered.
+    source_table: Option<(TableName, Arc<Worker>)>,
     decoder: Option<(Arc<Decoder>, Arc<Worker>)>,
     jq: Option<Jq>,
     jq_digest: Digest,
@@ -57,6 +60,10 @@ impl Transforms {
         let writes_text = matches!(&spec.destination, Some(Destination::Files(files)) if matches!(files.format(), Format::Raw | Format::Lines));
         Ok(Transforms {
             decoder: decode::decoder(spec)?.map(|decoder| (decoder.into(), context.worker.clone())),
+            source_table: spec
+                .upsert
+                .as_ref()
+                .and_then(|upsert| Some((TableName::parse(&upsert.source_table).ok()?, context.worker.clone()))),
             jq: jq(&spec.jq, writes_text),
             jq_digest: fanout::digest(spec.jq.as_bytes()),
             function: spec
@@ -81,6 +88,9 @@ impl Transforms {
 
     pub async fn apply(&self, rows: Vec<Row>) -> Result<Transformed, Stall> {
         let mut result = Transformed { rows, ..Transformed::default() };
+        if let Some((table, worker)) = self.source_table.clone() {
+            result = worker.compute(move || result.keep_changes_of(&table)).await;
+        }
         if let Some((decoder, worker)) = &self.decoder {
             let (rows, decoder) = (result.next_step(self.output_bytes_max), decoder.clone());
             result = worker.compute(move || result.keep_decoded(&decoder, rows)).await;
@@ -117,6 +127,11 @@ impl Transformed {
         if self.take_room(&row, size_of::<Row>() + row.data.len() + values) {
             self.rows.push(row);
         }
+    }
+
+    fn keep_changes_of(mut self, table: &TableName) -> Transformed {
+        self.filtered += self.rows.extract_if(.., |row| change::is_of_other_table(&row.data, table)).count() as u64;
+        self
     }
 
     fn keep_decoded(mut self, decoder: &Decoder, rows: Vec<Row>) -> Transformed {

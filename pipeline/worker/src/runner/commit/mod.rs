@@ -97,8 +97,7 @@ impl<'a, L: Ledger> Committer<'a, L> {
     /// Settles what earlier attempts have left. Returns the batch that must be written next, if any, and its memory.
     pub async fn recover(&mut self) -> Result<Option<(BatchId, u64)>, Stall> {
         let Some(mut pending) = self.ledger.progress()?.pending else { return Ok(None) };
-        let parse = |text| SequenceNumber::parse(text).map_err(|error| Stall::caused_by("the stored batch", &error));
-        let id = BatchId { replay: self.replay, first: parse(&pending.first)?, last: parse(&pending.last)? };
+        let id = BatchId::from_pending(&pending, self.replay, self.pipeline.input.pass)?;
         self.attempt.number += 1;
         self.abandoned.clear();
         if let Some(decision) = pending.decision.take() {

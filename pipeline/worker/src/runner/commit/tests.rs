@@ -220,6 +220,7 @@ fn worker(world: &Shared, destination: Destination) -> Fuse<LocalBoxFuture<'stat
         transforms: Default::default(),
         data: sink(DATA, destination),
         postgres: None,
+        iceberg: None,
         backup: None,
         errors: Some(sink(ERRORS, Destination::Files)),
         stable_bounds: !world.has(Bug::BoundsNotStored),

@@ -39,6 +39,7 @@ use super::source::{Source, too_many_shards};
 use super::state::{self, Closing, State, Step};
 use super::windows::Table;
 use crate::context::WindowMemory;
+use crate::runner::election::Candidate;
 use crate::runner::error_stream::{Start, scan};
 use crate::runner::health::Part;
 use crate::runner::rows::error_record;
@@ -89,7 +90,7 @@ impl<'a> Execution<'a> {
         lease: &'a ShardLease,
         stored: &'a watch::Sender<QueryProgress>,
     ) -> Result<Execution<'a>, Stall> {
-        let QueryRunner { client, context, resource, spec, .. } = runner;
+        let QueryRunner { candidate: Candidate { client, context, resource, .. }, spec } = runner;
         let checkpoint = stored.borrow().clone();
         let references = Reference::fetch_all(
             client,
@@ -155,7 +156,7 @@ impl<'a> Execution<'a> {
     async fn refresh_references(&mut self) -> Result<bool, Stall> {
         let mut has_changed = false;
         for known in &mut self.engine.references {
-            match Reference::fetch_unless(&self.runner.client, &known.mark.name, known.mark.revision).await? {
+            match Reference::fetch_unless(&self.runner.candidate.client, &known.mark.name, known.mark.revision).await? {
                 Some(newest) if newest.table.schema != known.table.schema => return Ok(false),
                 Some(newest) => (*known, has_changed) = (newest, true),
                 None => {}
@@ -203,7 +204,8 @@ impl<'a> Execution<'a> {
 
     /// A history has rows from before the watermark, so only the error stream knows which of their neighbours were late.
     async fn late_records(&self, checkpoint: &QueryProgress) -> Result<BTreeSet<(SequenceNumber, u32)>, Stall> {
-        let (QueryRunner { client, resource, spec, .. }, mut late) = (self.runner, BTreeSet::new());
+        let (QueryRunner { candidate, spec, .. }, mut late) = (self.runner, BTreeSet::new());
+        let (client, resource) = (&candidate.client, &candidate.resource);
         let oldest = state::open_ranges(checkpoint).map(|range| *range.start()).min_by_key(|first| first.arrival_s);
         if let Some(oldest) = oldest.filter(|_| spec.window.as_ref().is_some_and(|window| window.keeps_history())) {
             let stream = client.stream(&resource.error_stream);
@@ -262,7 +264,8 @@ impl<'a> Execution<'a> {
         for table in tables {
             for result in self.engine.evaluate(&self.state.columns, &table).await? {
                 bytes += result.row.len();
-                let key = result.key.as_deref().filter(|key| !key.is_empty()).unwrap_or(&self.runner.context.name);
+                let key =
+                    result.key.as_deref().filter(|key| !key.is_empty()).unwrap_or(&self.runner.candidate.context.name);
                 records.push(PutRecord::new(String::from_iter(key.chars().take(PARTITION_KEY_CHARS_MAX)), result.row));
             }
             if records.len() > RESULT_ROWS_MAX || bytes > RESULT_BYTES_MAX {
@@ -277,7 +280,7 @@ impl<'a> Execution<'a> {
         let (number, joined) =
             (in_stream(input.number), self.runner.spec.joined.iter().filter(|_| is_second(input.number.shard_index)));
         let failure = Failure {
-            resource: self.runner.resource.uid.clone(),
+            resource: self.runner.candidate.resource.uid.clone(),
             batch: step.to_string(),
             error_output_type: "query-failed".to_owned(),
             error_code: code.to_owned(),
@@ -317,10 +320,10 @@ impl<'a> Execution<'a> {
             && progress.query.as_mut().and_then(|query| query.warnings.pop()).is_some()
         {}
         let committed = self.lease.commit(None, false, progress.encode_to_vec().into()).await;
-        committed.map_err(Stall::from).inspect_err(|stall| self.runner.health.stall(Part::Commit, stall))?;
+        committed.map_err(Stall::from).inspect_err(|stall| self.runner.candidate.health.stall(Part::Commit, stall))?;
         let after = checkpoint.counts.unwrap_or_default();
         let before = self.stored.send_replace(checkpoint).counts.unwrap_or_default();
-        self.runner.health.count(Counts {
+        self.runner.candidate.health.count(Counts {
             delivered: after.delivered - before.delivered,
             failed: after.failed - before.failed,
             filtered: after.filtered - before.filtered,

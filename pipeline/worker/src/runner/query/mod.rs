@@ -2,7 +2,7 @@
 //!
 //! | | |
 //! |---|---|
-//! | `leases` | elects that worker, and shows its positions as the source's consumer group |
+//! | `leases` | runs it on the elected worker, and shows its positions as the source's consumer group |
 //! | `balance` | moves queries to workers that have fewer |
 //! | `execution` | the exactly-once protocol, over `source`, `references`, `engine` and `output` |
 //! | `state` | the pure part, over `store`, `watermark`, `columns` and `record` |
@@ -36,64 +36,30 @@ mod warnings;
 mod watermark;
 mod windows;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use braid_client::{Client, Resource};
 use braid_pipeline::Query;
 use humantime::format_duration;
-use tokio::sync::watch;
-use tokio::time::timeout;
-use tracing::info;
 
-use super::health::{Health, Part};
+use super::election::Candidate;
 use super::pipeline::decode;
-use super::{RETRY_INTERVAL, stopped};
 use crate::context::Context;
 use crate::stall::Stall;
 use engine::Engine;
 use references::Reference;
 
 struct QueryRunner {
-    client: Client,
-    member: String,
-    context: Context,
-    resource: Resource,
+    candidate: Candidate,
     spec: Query,
-    health: Arc<Health>,
-    stop: watch::Receiver<bool>,
 }
 
-pub(super) async fn run(
-    client: Client,
-    member: String,
-    context: Context,
-    resource: Resource,
-    health: Arc<Health>,
-    stop: watch::Receiver<bool>,
-) {
-    // A worker that can't run the query stays here, so that another gets the lease.
-    let spec = loop {
-        let checked = tokio::select! {
-            checked = open(&client, &context, &resource) => checked,
-            () = stopped(&stop) => return,
-        };
-        health.checked(checked.as_ref().map(drop).map_err(Stall::clone));
-        match checked {
-            Ok(spec) => break spec,
-            Err(_) if timeout(RETRY_INTERVAL, stopped(&stop)).await.is_ok() => return,
-            Err(_) => {}
-        }
-    };
-    info!("version {} starts", resource.version);
-    let runner = QueryRunner { client, member, context, resource, spec, health, stop };
-    while let Err(stall) = leases::compete(&runner).await {
-        runner.health.stall(Part::ConsumerGroup { replay: true }, &stall);
-        if timeout(RETRY_INTERVAL, stopped(&runner.stop)).await.is_ok() {
-            break;
-        }
-    }
-    info!("stopped");
+pub(super) async fn run(candidate: Candidate) {
+    let Candidate { client, context, resource, health, .. } = &candidate;
+    let Some(spec) = candidate.qualify(|| open(client, context, resource)).await else { return };
+    health.checked(Ok(()));
+    let runner = QueryRunner { candidate, spec };
+    runner.candidate.run(&runner).await;
 }
 
 async fn open(client: &Client, context: &Context, resource: &Resource) -> Result<Query, Stall> {

@@ -132,7 +132,12 @@ impl Reloader<'_> {
         let (Some(first), Some(last)) = (records.first(), records.last()) else {
             return self.give_up(gap, Blocker::LostRows).await;
         };
-        let id = BatchId { replay: source.replay, first: first.sequence_number, last: last.sequence_number };
+        let id = BatchId {
+            replay: source.replay,
+            pass: pipeline.input.pass,
+            first: first.sequence_number,
+            last: last.sequence_number,
+        };
         let mut cut = Cut::new(id, bytes);
         if source.replay {
             rows::from_failures(self.runner, records, &mut cut).await?;

@@ -6,7 +6,7 @@ use braid_client::{ConsumerGroupShard, Position, Reason, Shard};
 
 use crate::batch::BatchId;
 use crate::runner::Runner;
-use crate::runner::ledger::decode_progress;
+use crate::runner::ledger::{decode_progress, group_name};
 use crate::sinks::Claim;
 use crate::sinks::postgres::Gap;
 use crate::stall::Stall;
@@ -32,14 +32,14 @@ impl Shards {
         let (mut sources, mut claims) = (BTreeMap::new(), BTreeMap::new());
         let replays = (pipeline.input.replay_until_ms > 0).then_some((&resource.error_stream, true));
         for (stream, replay) in [(&resource.source, false)].into_iter().chain(replays) {
-            let leases = match client.consumer_groups(stream, Some(&resource.consumer_group)).await {
+            let leases = match client.consumer_groups(stream, Some(&group_name(resource, replay))).await {
                 Err(error) if error.reason() == Some(Reason::ConsumerNotFound) => Vec::new(),
                 groups => groups?.into_iter().flat_map(|group| group.shards).collect(),
             };
             let leases = BTreeMap::from_iter(leases.into_iter().map(|lease| (lease.shard, lease)));
             let shards = client.list_shards(stream).await?;
             let name = |Shard { starting_number, .. }: &Shard| {
-                BatchId { replay, first: *starting_number, last: *starting_number }.shard()
+                BatchId { replay, pass: pipeline.input.pass, first: *starting_number, last: *starting_number }.shard()
             };
             let names = BTreeMap::from_iter(shards.iter().map(|shard| (shard.id, name(shard))));
             for shard in shards {

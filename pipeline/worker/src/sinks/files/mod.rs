@@ -4,9 +4,9 @@
 //! exactly once in a [`store`].
 
 mod layout;
-mod parquet;
+pub(super) mod parquet;
 mod staging;
-mod store;
+pub(super) mod store;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -55,15 +55,15 @@ struct FileSink {
 }
 
 /// A row's index in its batch, and its data.
-type Record = (usize, Bytes);
+pub type Record = (usize, Bytes);
 
 /// Why rows can't be written, with their indexes in the batch.
-type Reasons = Vec<(usize, String)>;
+pub type Reasons = Vec<(usize, String)>;
 
-struct Encoded {
+pub struct Encoded {
     /// `None` if every row was rejected.
-    file: Option<Bytes>,
-    rejected: Reasons,
+    pub file: Option<Bytes>,
+    pub rejected: Reasons,
 }
 
 #[async_trait]

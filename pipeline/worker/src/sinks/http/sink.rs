@@ -99,7 +99,10 @@ impl HttpSink {
 
     async fn send(&self, rows: &[Row]) -> Result<Outcome, Stall> {
         let (worker, config) = (&self.context.worker, &self.config);
-        let id = protocol::request_id(&self.context.uid, rows);
+        let id = match &self.context {
+            Context { uid, pass: 0, .. } => protocol::request_id(uid, rows),
+            Context { uid, pass, .. } => protocol::request_id(&format!("{uid}.{pass}"), rows),
+        };
         let records: Vec<_> = rows.iter().map(|row| row.data.clone()).collect();
         let (body_id, gzip) = (id.clone(), config.gzip);
         let body = worker.compute(move || protocol::request_body(&body_id, wall_ms(), &records, gzip)).await;

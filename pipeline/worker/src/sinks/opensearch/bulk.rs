@@ -8,6 +8,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::config::Config;
+use super::upsert;
 use crate::batch::Row;
 
 /// Asks only for the parts of a response that are read.
@@ -38,7 +39,8 @@ const SHARED_ERRORS: [&str; 2] = ["parse_exception", "class_cast_exception"];
 const SERVER_ERRORS: [&str; 4] =
     ["cluster_block_exception", "index_closed_exception", "index_not_found_exception", "security_exception"];
 /// An `illegal_argument_exception` whose reason begins like this is about the index's settings.
-const SETTINGS_REASONS: [&str; 3] = ["no write index is defined", "pipeline with id", "Validation Failed"];
+const SETTINGS_REASONS: [&str; 4] =
+    ["failed to execute script", "no write index is defined", "pipeline with id", "Validation Failed"];
 
 #[derive(Deserialize)]
 pub struct Response {
@@ -48,6 +50,7 @@ pub struct Response {
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Item {
+    #[serde(alias = "update")]
     Create {
         /// An ingest pipeline may have changed it.
         #[serde(rename = "_id")]
@@ -97,6 +100,9 @@ pub fn check_document(data: &[u8]) -> Result<(), String> {
 
 /// The rows must have passed [`check_document`]: only then is a line break mere white space.
 pub fn request_body(config: &Config, rows: &[Row]) -> Vec<u8> {
+    if !config.key.is_empty() {
+        return upsert::request_body(config, rows);
+    }
     let mut body = Vec::new();
     for row in rows {
         let action = json!({ "create": { "_index": config.index(row), "_id": config.document_id(row) } });
@@ -121,6 +127,16 @@ impl Response {
 }
 
 impl Item {
+    /// For a scripted update, which does nothing if the document is newer.
+    pub fn update_outcome(self) -> Outcome {
+        match self {
+            Item::Create { status: 200 | 201, .. } => Outcome::Stored,
+            Item::Create { status: 409, error, .. } => Outcome::Busy(error),
+            Item::Create { error, .. } if error.kind == "document_missing_exception" => Outcome::Rejected(error),
+            other => other.outcome(""),
+        }
+    }
+
     pub fn outcome(self, sent_id: &str) -> Outcome {
         let Item::Create { id, result, status, error } = self;
         let own_id = id.as_deref() == Some(sent_id);

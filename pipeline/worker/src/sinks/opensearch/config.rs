@@ -3,7 +3,9 @@
 use braid_pipeline::{OpenSearch, Rotation, secret};
 use jiff::Timestamp;
 
+use super::upsert;
 use crate::batch::{Rejection, Row};
+use crate::change::Change;
 use crate::context::Context;
 use crate::sinks::requests::excerpt;
 use crate::stall::Stall;
@@ -14,24 +16,30 @@ pub struct Config {
     /// The user and the password.
     pub credentials: Option<(String, String)>,
     uid: String,
-    index: String,
+    /// The fields that make the id of an upserted document.
+    pub key: Vec<String>,
+    pub index: String,
     rotation: Rotation,
 }
 
 impl Config {
-    pub fn new(context: &Context, spec: &OpenSearch) -> Result<Config, Stall> {
+    pub fn new(context: &Context, spec: &OpenSearch, key: &[String]) -> Result<Config, Stall> {
         let password = context.secrets.get(secret::PASSWORD).cloned().unwrap_or_default();
         Ok(Config {
             url: context.worker.egress.allow(&spec.url)?.as_str().trim_end_matches('/').to_owned(),
             credentials: (!spec.user.is_empty()).then(|| (spec.user.clone(), password)),
             uid: context.uid.clone(),
+            key: key.to_vec(),
             index: spec.index.clone(),
             rotation: spec.rotation(),
         })
     }
 
     pub fn document_id(&self, row: &Row) -> String {
-        format!("{}-{}", self.uid, row.id)
+        if self.key.is_empty() {
+            return format!("{}-{}", self.uid, row.id);
+        }
+        Change::parse(row).and_then(|change| upsert::document_id(&change, &self.key)).unwrap_or_default()
     }
 
     /// By the row's arrival. By the clock, a retry could put a second copy into the next index.

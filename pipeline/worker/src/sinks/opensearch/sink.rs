@@ -32,14 +32,14 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Before sending again the items that a busy server refused. That costs it far less than the whole batch.
 const RETRY_DELAYS_MS: [u64; 3] = [50, 200, 800];
 
-pub fn open(context: &Context, spec: &OpenSearch) -> Result<Arc<dyn Sink>, Stall> {
-    let config = Arc::new(Config::new(context, spec)?);
+pub fn open(context: &Context, spec: &OpenSearch, key: &[String]) -> Result<Arc<dyn Sink>, Stall> {
+    let config = Arc::new(Config::new(context, spec, key)?);
     Ok(Arc::new(OpenSearchSink { worker: context.worker.clone(), config, requests: Semaphore::new(REQUESTS_MAX) }))
 }
 
-struct OpenSearchSink {
-    worker: Arc<Worker>,
-    config: Arc<Config>,
+pub(super) struct OpenSearchSink {
+    pub worker: Arc<Worker>,
+    pub config: Arc<Config>,
     requests: Semaphore,
 }
 
@@ -61,6 +61,10 @@ impl Sink for OpenSearchSink {
         let _permit = self.requests.acquire().await.expect("never closed");
         let mut prepared = Prepared::default();
         for rows in chunks(&batch.rows, REQUEST_DOCUMENTS_MAX, REQUEST_DATA_BYTES_MAX) {
+            if !self.config.key.is_empty() {
+                self.upsert(rows, &mut prepared).await?;
+                continue;
+            }
             let (config, rows) = (self.config.clone(), rows.to_vec());
             let (documents, malformed) = self.worker.compute(move || separate_malformed(&config, rows)).await;
             prepared.rejected.extend(malformed);
@@ -75,7 +79,7 @@ impl Sink for OpenSearchSink {
 
 impl OpenSearchSink {
     /// Succeeds when each row is stored, dropped or rejected.
-    async fn write(&self, rows: Vec<Row>, prepared: &mut Prepared) -> Result<(), Stall> {
+    pub async fn write(&self, rows: Vec<Row>, prepared: &mut Prepared) -> Result<(), Stall> {
         let Prepared { rejected, filtered, .. } = prepared;
         let mut pending = vec![(rows, 0)];
         while let Some((rows, retries)) = pending.pop() {
@@ -89,7 +93,12 @@ impl OpenSearchSink {
             };
             let (mut again, mut suspects) = (Vec::new(), Vec::new());
             for (row, item) in rows.into_iter().zip(items) {
-                match item.outcome(&self.config.document_id(&row)) {
+                let outcome = if self.config.key.is_empty() {
+                    item.outcome(&self.config.document_id(&row))
+                } else {
+                    item.update_outcome()
+                };
+                match outcome {
                     Outcome::Stored => {}
                     Outcome::Dropped => *filtered += 1,
                     Outcome::Rejected(cause) => {
@@ -122,6 +131,9 @@ impl OpenSearchSink {
         let (status, body) = self.call(request.header(CONTENT_TYPE, "application/x-ndjson").body(body)).await?;
         match status {
             StatusCode::OK => match serde_json::from_slice::<bulk::Response>(&body) {
+                Ok(response) if response.items.len() == rows.len() && !self.config.key.is_empty() => {
+                    Ok(Some(response.items))
+                }
                 Ok(response) if response.items.len() == rows.len() => {
                     Ok(Some(response.in_request_order(rows.iter().map(|row| self.config.document_id(row)))))
                 }
@@ -132,7 +144,7 @@ impl OpenSearchSink {
         }
     }
 
-    async fn call(&self, mut request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Stall> {
+    pub async fn call(&self, mut request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Stall> {
         let url = &self.config.url;
         if let Some((user, password)) = &self.config.credentials {
             request = request.basic_auth(user, Some(password));
@@ -144,7 +156,7 @@ impl OpenSearchSink {
         Ok((status, body.ok_or_else(|| Stall(format!("{url} responded with over {RESPONSE_BYTES_MAX} bytes")))?))
     }
 
-    fn request_failed(&self, status: StatusCode, body: &[u8]) -> Stall {
+    pub fn request_failed(&self, status: StatusCode, body: &[u8]) -> Stall {
         let detail = match serde_json::from_slice(body) {
             _ if status == StatusCode::UNAUTHORIZED => ": check the user and the password".into(),
             Ok(ErrorResponse { error }) => format!(": {}", excerpt(&error.to_string())),

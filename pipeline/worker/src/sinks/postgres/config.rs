@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_pipeline::{Postgres, secret};
+use braid_pipeline::secret;
 use percent_encoding::percent_decode_str;
 use tokio_postgres::config::SslMode;
 use tokio_postgres_rustls::MakeRustlsConnect;
@@ -28,8 +28,8 @@ pub struct Config {
 
 impl Config {
     /// The driver gets the URL's parts, never the URL: its parser could find other hosts than the allowed one.
-    pub fn new(context: &Context, spec: &Postgres) -> Result<Config, Stall> {
-        let url = context.worker.egress.allow(&spec.url)?;
+    pub fn new(context: &Context, url: &str) -> Result<Config, Stall> {
+        let url = context.worker.egress.allow(url)?;
         let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(5432));
         let mode = url.query_pairs().filter(|(key, _)| key == "sslmode").last().map(|(_, mode)| mode);
         let (mode, verify) = match mode.as_deref() {

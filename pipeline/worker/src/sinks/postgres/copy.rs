@@ -13,7 +13,7 @@ use super::STEP;
 use super::encode::Line;
 use super::pool::Session;
 use super::table::{Table, quote};
-use crate::batch::Rejection;
+use crate::batch::{Rejection, Row};
 use crate::sinks::requests::excerpt;
 use crate::stall::Stall;
 
@@ -27,27 +27,41 @@ enum Load {
 pub async fn write(session: &Session, table: &Table, lines: &[Line]) -> Result<Vec<Rejection>, Stall> {
     let mut rejected = Vec::new();
     let runs: Vec<&[Line]> = lines.chunk_by(|left, right| left.omitted == right.omitted).collect();
+    for run in runs {
+        let load = session.call(Load::new(session.client(), table, &run[0].omitted)).await?;
+        let refused = isolate(session, run, |lines| load.run(session.client(), lines)).await?;
+        rejected.extend(refused.into_iter().map(|(line, error)| reject(&line.row, &error)));
+    }
+    Ok(rejected)
+}
+
+/// Writes all lines in their order, except those for which `write` returns an error as a value.
+pub async fn isolate<'a, L, E, F>(
+    session: &Session,
+    mut rest: &'a [L],
+    write: impl Fn(&'a [L]) -> F,
+) -> Result<Vec<(&'a L, E)>, Stall>
+where
+    F: Future<Output = Result<Option<E>, Error>>,
+{
+    let (mut refused, mut count) = (Vec::new(), rest.len());
     session.execute("SAVEPOINT lines").await?;
-    for mut rest in runs {
-        let load = session.call(Load::new(session.client(), table, &rest[0].omitted)).await?;
-        let mut count = rest.len();
-        while !rest.is_empty() {
-            count = count.min(rest.len());
-            let Some(error) = session.call(load.run(session.client(), &rest[..count])).await? else {
-                session.execute("RELEASE lines; SAVEPOINT lines").await?;
-                (rest, count) = (&rest[count..], count * 2);
-                continue;
-            };
-            session.execute("ROLLBACK TO lines").await?;
-            if count == 1 {
-                rejected.push(reject(&rest[0], &error));
-                rest = &rest[1..];
-            }
-            count = count.div_ceil(2);
+    while !rest.is_empty() {
+        count = count.min(rest.len());
+        let Some(error) = session.call(write(&rest[..count])).await? else {
+            session.execute("RELEASE lines; SAVEPOINT lines").await?;
+            (rest, count) = (&rest[count..], count * 2);
+            continue;
+        };
+        session.execute("ROLLBACK TO lines").await?;
+        if count == 1 {
+            refused.push((&rest[0], error));
+            rest = &rest[1..];
         }
+        count = count.div_ceil(2);
     }
     session.execute("RELEASE lines").await?;
-    Ok(rejected)
+    Ok(refused)
 }
 
 /// Copies no line, which finds a missing privilege, a read-only server and row-level security.
@@ -88,7 +102,7 @@ impl Load {
     }
 }
 
-fn blames_line(error: &DbError) -> bool {
+pub fn blames_line(error: &DbError) -> bool {
     let mut context = error.where_().unwrap_or_default().lines();
     let names_line = |frame: &str| frame.starts_with("COPY ");
     match *error.code() {
@@ -103,8 +117,8 @@ fn blames_line(error: &DbError) -> bool {
 }
 
 /// Without the error's detail, which may quote other rows of the table.
-fn reject(line: &Line, error: &DbError) -> Rejection {
+pub fn reject(row: &Row, error: &DbError) -> Rejection {
     let context = error.where_().map(|context| format!(" ({context})")).unwrap_or_default();
     let message = excerpt(&format!("{}{context}", error.message()));
-    line.row.reject(STEP, format!("Postgres.{}", error.code().code()), message)
+    row.reject(STEP, format!("Postgres.{}", error.code().code()), message)
 }

@@ -30,7 +30,7 @@ enum Cell<'a> {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum EncodeError {
+pub enum EncodeError {
     #[error("the record is not a JSON object: {0}")]
     Malformed(#[from] serde_json::Error),
     #[error("the table has no column for the field {0:?}")]
@@ -128,7 +128,7 @@ fn escape(text: &str, line: &mut Vec<u8>) {
 }
 
 impl EncodeError {
-    fn code(&self) -> &'static str {
+    pub fn code(&self) -> &'static str {
         match self {
             EncodeError::Malformed(_) => "Postgres.MalformedRecord",
             EncodeError::UnknownField(_) => "Postgres.UnknownField",

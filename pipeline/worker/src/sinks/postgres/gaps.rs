@@ -34,9 +34,9 @@ pub struct GapTransaction<'a> {
 }
 
 impl PostgresSink {
-    /// Only reads. Get the claims first: a batch is committed before it is claimed.
+    /// Changes no position. Get the claims first: a batch is committed before it is claimed.
     pub async fn survey(&self, claims: &Claims) -> Result<Survey, Stall> {
-        let session = self.pool.begin().await?;
+        let session = self.session().await?;
         let schema = Table::schema(&session, &self.spec).await?;
         let stored = self.stored(&session, &schema, None).await?;
         session.end("ROLLBACK").await?;
@@ -75,7 +75,7 @@ impl PostgresSink {
     }
 
     async fn lock_gaps(&self) -> Result<Option<(Session, Table)>, Stall> {
-        let session = self.pool.begin().await?;
+        let session = self.session().await?;
         if !try_lock_gaps(&session, &self.context.uid).await? {
             return session.end("ROLLBACK").await.map(|()| None);
         }

@@ -15,13 +15,17 @@ mod gaps;
 mod locks;
 mod pool;
 mod positions;
+mod provision;
 mod sink;
 mod table;
 #[cfg(test)]
 mod tests;
+mod upsert;
 mod value;
 
+pub use config::Config;
 pub use gaps::GapTransaction;
+pub use locks::hash;
 pub use positions::Gap;
 pub use sink::{PostgresSink, open};
 

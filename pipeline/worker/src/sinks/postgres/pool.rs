@@ -21,6 +21,7 @@ use crate::stall::Stall;
 pub const CONNECTIONS_MAX: usize = 4;
 /// Longer than the `statement_timeout` below, whose error says more.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(130);
+const LONG_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// For logging in and for `BEGIN`, which wait for no lock.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -128,6 +129,12 @@ impl Session {
     /// Adds a timeout, and names the server in an error.
     pub async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Stall> {
         self.pool.call(RESPONSE_TIMEOUT, call).await
+    }
+
+    /// Like `execute`, for a statement whose time grows with the table.
+    pub async fn execute_long(&self, statement: &str) -> Result<(), Stall> {
+        self.execute(&format!("SET LOCAL statement_timeout = {}", LONG_TIMEOUT.as_millis())).await?;
+        self.pool.call(LONG_TIMEOUT, self.client().batch_execute(statement)).await
     }
 
     /// Names the server.

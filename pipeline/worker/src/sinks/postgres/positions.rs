@@ -4,6 +4,7 @@
 //! delivery          shard                          last_offset
 //! UID               SHARD                          of the shard's last batch
 //! UID.databases     HASH                           0; the delivery has written to this database under that name
+//! UID.tables        TABLE.PASS                     0; the delivery has created this table
 //! UID.gaps.SHARD    TABLE.LAST.VERSION[.unsure]    rows after this offset and up to LAST are missing
 //! ```
 //! Older workers use only the first kind of row. No row is ever deleted, since the user may lack that privilege.
@@ -73,6 +74,13 @@ impl<'a> Positions<'a> {
         let row = format!("('{}.databases', '{database:016x}', 0)", self.uid.replace('\'', "''"));
         let insert = format!("INSERT INTO {} (delivery, shard, last_offset) VALUES {row}", self.table);
         session.end(&format!("{insert} ON CONFLICT DO NOTHING; COMMIT")).await
+    }
+
+    /// Returns `false` if the delivery has created the table before, and was not reset since.
+    pub async fn register_table(&self, session: &Session, table: u64, pass: u32) -> Result<bool, Stall> {
+        let row = "(delivery, shard, last_offset) VALUES ($1 || '.tables', $2, 0)";
+        let insert = format!("INSERT INTO {} {row} ON CONFLICT DO NOTHING RETURNING 1", self.table);
+        Ok(!session.query(&insert, &[self.uid, &format!("{table:016x}.{pass}")]).await?.is_empty())
     }
 
     /// Planning checks the privileges, and locks no row.

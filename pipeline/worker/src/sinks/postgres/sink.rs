@@ -13,6 +13,7 @@ use super::locks::{hash, lock_shard};
 use super::pool::{Pool, Session};
 use super::positions::{Positions, Stored};
 use super::table::Table;
+use super::upsert::Upserter;
 use crate::batch::{Attempt, Batch, BatchId, Rejection, Row};
 use crate::context::Context;
 use crate::sinks::claim::{Claim, Identity};
@@ -26,15 +27,23 @@ const CHUNK_BYTES_MAX: usize = 2 << 20;
 /// A receipt is this byte and the schema of the positions, because an update of the spec may name another schema.
 const RECEIPT_VERSION: u8 = 1;
 
-pub fn open(context: &Context, spec: &Postgres) -> Result<Arc<PostgresSink>, Stall> {
-    let config = Config::new(context, spec)?;
+/// With a `key`, rows are upserted.
+pub fn open(context: &Context, spec: &Postgres, key: &[String]) -> Result<Arc<PostgresSink>, Stall> {
+    let config = Config::new(context, &spec.url)?;
     let database = format!("{}/{}", config.address, config.client.get_dbname().unwrap_or_default());
-    Ok(Arc::new(PostgresSink { context: context.clone(), spec: spec.clone(), database, pool: Pool::new(config) }))
+    Ok(Arc::new(PostgresSink {
+        context: context.clone(),
+        spec: spec.clone(),
+        key: key.to_vec(),
+        database,
+        pool: Pool::new(config),
+    }))
 }
 
 pub struct PostgresSink {
     pub(super) context: Context,
     pub(super) spec: Postgres,
+    pub(super) key: Vec<String>,
     /// `HOST:PORT/NAME`. Its hash is stored, so another user or `sslmode` names the same database.
     database: String,
     pub(super) pool: Arc<Pool>,
@@ -43,9 +52,13 @@ pub struct PostgresSink {
 #[async_trait]
 impl Sink for PostgresSink {
     async fn check(&self) -> Result<(), Stall> {
-        let session = self.pool.begin().await?;
-        let table = Table::lock(&session, &self.spec).await?;
-        copy::check(&session, &table).await?;
+        let session = self.session().await?;
+        let table = Arc::new(Table::lock(&session, &self.spec).await?);
+        if self.key.is_empty() {
+            copy::check(&session, &table).await?;
+        } else {
+            Upserter::new(self, &session, &table)?.check().await?;
+        }
         let positions = Positions::new(&table.schema, &self.context.uid);
         if !positions.exists(&session).await? {
             return positions.create(session, "ROLLBACK").await;
@@ -107,7 +120,7 @@ impl PostgresSink {
     async fn begin(&self, batch: &Batch) -> Result<(Session, Arc<Table>, Stored), Stall> {
         let mut has_registered = false;
         loop {
-            let session = self.pool.begin().await?;
+            let session = self.session().await?;
             lock_shard(&session, &self.context.uid, batch.id, batch.attempt).await?;
             let table = Table::lock(&session, &self.spec).await?;
             let stored = self.stored(&session, &table.schema, Some(&batch.id.shard())).await?;
@@ -133,6 +146,8 @@ impl PostgresSink {
         if positions.exists(session).await? {
             positions.load(session, shard, &mut stored).await?;
         }
+        // A reset settles the gaps that were found before it.
+        stored.gaps.retain(|gap| BatchId::is_in_pass(&gap.shard, self.context.pass));
         Ok(stored)
     }
 
@@ -144,6 +159,10 @@ impl PostgresSink {
     ) -> Result<Vec<Rejection>, Stall> {
         let mut rejected = Vec::new();
         for rows in chunks(rows, CHUNK_ROWS_MAX, CHUNK_BYTES_MAX) {
+            if !self.key.is_empty() {
+                rejected.extend(Upserter::new(self, session, table)?.write(rows).await?);
+                continue;
+            }
             let (target, rows) = (table.clone(), rows.to_vec());
             let (lines, unfit) = self.context.worker.compute(move || encode(&target, rows)).await;
             rejected.extend(unfit);

@@ -17,15 +17,17 @@ const COLUMNS: &str = "
     WITH RECURSIVE resolved AS (
         SELECT attnum, attname, atttypid AS type, atttypmod AS modifier, false AS is_array, 0 AS depth,
             atthasdef OR attidentity <> '' OR typdefault IS NOT NULL AS has_default,
-            attgenerated <> '' OR attidentity = 'a' AS is_generated
+            attgenerated <> '' OR attidentity = 'a' AS is_generated, attgenerated <> '' AS is_computed,
+            pg_get_serial_sequence($1, attname) IS NOT NULL AS is_serial, format_type(atttypid, -1) AS type_name
         FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
         WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped
       UNION ALL
         SELECT attnum, attname, CASE typtype WHEN 'd' THEN typbasetype ELSE typelem END, greatest(modifier, typtypmod),
-            is_array OR typtype <> 'd', depth + 1, has_default, is_generated
+            is_array OR typtype <> 'd', depth + 1, has_default, is_generated, is_computed, is_serial, type_name
         FROM resolved JOIN pg_type ON pg_type.oid = type WHERE typtype = 'd' OR typcategory = 'A'
     )
-    SELECT DISTINCT ON (attnum) attname::text, type, modifier, is_array, has_default, is_generated
+    SELECT DISTINCT ON (attnum) attname::text, type, modifier, is_array, has_default, is_generated,
+        is_computed, is_serial, type_name
     FROM resolved ORDER BY attnum, depth DESC";
 
 pub struct Table {
@@ -47,6 +49,12 @@ pub struct Column {
     pub is_array: bool,
     pub has_default: bool,
     pub is_generated: bool,
+    /// Generated from other columns, as opposed to an identity.
+    pub is_computed: bool,
+    /// Its default comes from its own sequence.
+    pub is_serial: bool,
+    /// Without a length or precision: a cast would cut a value to those, where an assignment fails.
+    pub type_name: String,
 }
 
 impl Table {
@@ -95,6 +103,9 @@ impl Column {
             is_array: row.get("is_array"),
             has_default: row.get("has_default"),
             is_generated: row.get("is_generated"),
+            is_computed: row.get("is_computed"),
+            is_serial: row.get("is_serial"),
+            type_name: row.get("type_name"),
         }
     }
 }
@@ -103,7 +114,7 @@ pub fn quote(identifier: &str) -> String {
     format!("\"{}\"", identifier.replace('"', "\"\""))
 }
 
-fn given_name(spec: &Postgres) -> String {
+pub fn given_name(spec: &Postgres) -> String {
     let table = quote(&spec.table);
     if spec.schema.is_empty() { table } else { format!("{}.{table}", quote(&spec.schema)) }
 }

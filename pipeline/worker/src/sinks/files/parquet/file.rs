@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use braid_pipeline::Compression;
-use braid_schema::{Field, Scalar, Type};
+use braid_schema::{Field, Scalar, Schema, Type};
 use parquet::basic::{Compression as Codec, LogicalType, Repetition, TimeUnit, Type as Physical};
 use parquet::errors::Result;
 use parquet::file::properties::WriterProperties;
@@ -26,10 +26,20 @@ pub enum Outcome {
     UnknownField,
 }
 
-pub fn write(plan: &Plan, rules: &Rules, records: &[Record], compression: Compression) -> Result<Outcome> {
-    let written = plan.schema.fields.iter().filter(|field| rules.writes(field));
-    let root = Node::group_type_builder("schema").with_fields(nodes(written)?).build()?;
-    let mut file = SerializedFileWriter::new(Vec::new(), Arc::new(root), Arc::new(properties(compression)))?;
+pub fn root(schema: &Schema, rules: &Rules) -> Result<TypePtr> {
+    let written = schema.fields.iter().filter(|field| rules.writes(field));
+    Node::group_type_builder("schema").with_fields(nodes(written)?).build().map(Arc::new)
+}
+
+/// `root` has the structure and the physical types of the plan's [`root`].
+pub fn write(
+    root: TypePtr,
+    plan: &Plan,
+    rules: &Rules,
+    records: &[Record],
+    compression: Compression,
+) -> Result<Outcome> {
+    let mut file = SerializedFileWriter::new(Vec::new(), root, Arc::new(properties(compression)))?;
     let mut shredder = Shredder::new(&plan.schema, rules);
     let mut rejected = Reasons::new();
     for (index, data) in records {
@@ -57,7 +67,7 @@ fn write_row_group(shredder: &mut Shredder, file: &mut SerializedFileWriter<Vec<
     group.close().map(drop)
 }
 
-fn properties(compression: Compression) -> WriterProperties {
+pub fn properties(compression: Compression) -> WriterProperties {
     let codec = match compression {
         Compression::None => Codec::UNCOMPRESSED,
         Compression::Gzip => Codec::GZIP(Default::default()),

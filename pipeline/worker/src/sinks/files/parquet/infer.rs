@@ -17,9 +17,12 @@ use super::rules::Rules;
 use super::shred::{Misfit, Shredder, element_path, member_path};
 use crate::sinks::files::Record;
 
+/// Says why the destination can't take a schema.
+type Check<'a> = &'a dyn Fn(&Schema) -> Result<(), String>;
+
 /// A rejected record adds nothing.
-pub fn extend(schema: Schema, rules: &Rules, records: &[&Record]) -> Plan {
-    let mut draft = Draft { rules, shredder: Shredder::new(&schema, rules), schema, widenable: BTreeSet::new() };
+pub fn extend(schema: Schema, rules: &Rules, records: &[&Record], check: Check) -> Plan {
+    let mut draft = Draft { rules, check, shredder: Shredder::new(&schema, rules), schema, widenable: BTreeSet::new() };
     let mut rejected: BTreeMap<usize, String> =
         records.iter().filter_map(|(index, data)| Some((*index, draft.admit(data).err()?))).collect();
     // A file without columns can't hold rows.
@@ -37,6 +40,7 @@ pub fn extend(schema: Schema, rules: &Rules, records: &[&Record]) -> Plan {
 
 struct Draft<'r> {
     rules: &'r Rules,
+    check: Check<'r>,
     schema: Schema,
     shredder: Shredder<'r>,
     /// The paths of the new bigint columns whose values so far would be exact as doubles.
@@ -63,10 +67,10 @@ impl<'r> Draft<'r> {
         for document in documents.into_iter().take_while(|document| json::kind(document) == Kind::Object) {
             proposal.object(&mut schema.fields, "", document, 0)?;
         }
-        schema.check().map_err(|reason| proposal.refusal(&reason))?;
+        (self.check)(&schema).map_err(|reason| proposal.refusal(&reason))?;
         let mut shredder = Shredder::new(&schema, rules);
         match shredder.push(data) {
-            Ok(()) => Ok(Draft { rules, schema, shredder, widenable: proposal.widenable }),
+            Ok(()) => Ok(Draft { rules, check: self.check, schema, shredder, widenable: proposal.widenable }),
             Err(Misfit::Invalid(reason)) => Err(reason),
             Err(Misfit::UnknownField) => unreachable!("the proposal has every field of the record"),
         }

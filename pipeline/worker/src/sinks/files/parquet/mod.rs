@@ -6,9 +6,9 @@
 //! Each JSON document of a record is a row. If one doesn't fit, the whole record fails, so its replay repeats no row.
 
 mod column;
-mod file;
-mod infer;
-mod rules;
+pub mod file;
+pub mod infer;
+pub mod rules;
 mod shred;
 
 use std::collections::BTreeMap;
@@ -47,10 +47,10 @@ pub struct Conversion<'a> {
 }
 
 #[derive(Clone)]
-struct Plan {
-    schema: Arc<Schema>,
+pub struct Plan {
+    pub schema: Arc<Schema>,
     /// The rows that inference has rejected, by their index in the batch.
-    rejected: Arc<BTreeMap<usize, String>>,
+    pub rejected: Arc<BTreeMap<usize, String>>,
 }
 
 impl Table {
@@ -60,7 +60,7 @@ impl Table {
             context: context.clone(),
             rules: Arc::new(Rules::new(spec, &given, omitted_keys)),
             given,
-            compression: if spec.compression.is_some() { spec.compression() } else { Compression::Snappy },
+            compression: compression(spec),
             known: Mutex::default(),
             inferring: tokio::sync::Mutex::default(),
         })
@@ -84,7 +84,7 @@ impl Table {
             let infer = move || {
                 let mut records: Vec<&Record> = groups.iter().flat_map(|records| records.iter()).collect();
                 records.sort_by_key(|(index, _)| *index);
-                infer::extend(braid_schema::freeze::overlay(given, base), &rules, &records)
+                infer::extend(braid_schema::freeze::overlay(given, base), &rules, &records, &Schema::check)
             };
             let plan = self.context.worker.compute(infer).await;
             if *plan.schema == stored || self.context.state.store(version, plan.schema.to_string().into()).await? {
@@ -122,12 +122,16 @@ impl Conversion<'_> {
 
     async fn write(&self, plan: Plan, records: Arc<[Record]>) -> Result<Outcome, Stall> {
         let (rules, compression) = (self.table.rules.clone(), self.table.compression);
-        let write = move || file::write(&plan, &rules, &records, compression);
+        let write = move || file::write(file::root(&plan.schema, &rules)?, &plan, &rules, &records, compression);
         let outcome = self.table.context.worker.compute(write).await;
         outcome.map_err(|error| Stall::caused_by("can't encode a Parquet file", &error))
     }
 }
 
-fn parse(text: &str) -> Result<Schema, Stall> {
+pub fn compression(spec: &Files) -> Compression {
+    if spec.compression.is_some() { spec.compression() } else { Compression::Snappy }
+}
+
+pub fn parse(text: &str) -> Result<Schema, Stall> {
     Schema::parse_optional(text).map_err(|reason| Stall(format!("schema: {reason}")))
 }

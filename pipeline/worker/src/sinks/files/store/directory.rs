@@ -14,12 +14,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use braid_pipeline::prefix::STAGING_DIRECTORY;
 use bytes::Bytes;
-use rustix::fs::{AtFlags, Dir, Mode, OFlags, mkdirat, openat, renameat, unlinkat};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, linkat, mkdirat, openat, renameat, unlinkat};
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 use url::Url;
 
-use super::{KEY_BYTES_MAX, SINK_CALLS_MAX, Store, concurrently};
+use super::{IfExists, KEY_BYTES_MAX, SINK_CALLS_MAX, Store, concurrently};
 use crate::config::Config;
 use crate::stall::Stall;
 
@@ -104,6 +104,25 @@ impl Store for Directory {
             let mut file = root.file(key, OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
             file.write_all(&data)?;
             file.sync_all()
+        })
+        .await
+    }
+
+    async fn put_atomically(&self, key: &str, data: Bytes, if_exists: IfExists) -> Result<bool, Stall> {
+        self.call(key, move |root, key| {
+            let (parent, name) = root.parent(key, IfMissing::Create)?;
+            let temporary = format!("{name}.{:016x}.tmp", braid_env::random::u64());
+            let mut file = open(&parent, temporary.as_ref(), OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+            let placed = file.write_all(&data).and_then(|()| file.sync_all()).and_then(|()| match if_exists {
+                // Unlike RENAME_NOREPLACE, a link works on NFS too.
+                IfExists::Keep => Ok(linkat(&parent, &temporary, &parent, name, AtFlags::empty())?),
+                IfExists::Replace => Ok(renameat(&parent, &temporary, &parent, name)?),
+            });
+            let _ = unlinkat(&parent, &temporary, AtFlags::empty()); // a rename has removed it
+            parent.sync_all()?;
+            placed
+                .map(|()| true)
+                .or_else(|error| if error.kind() == ErrorKind::AlreadyExists { Ok(false) } else { Err(error) })
         })
         .await
     }

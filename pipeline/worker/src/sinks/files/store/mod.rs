@@ -32,6 +32,12 @@ pub struct Location {
     pub region: String,
 }
 
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub enum IfExists {
+    Keep,
+    Replace,
+}
+
 #[async_trait]
 pub trait Store: Send + Sync {
     fn key_bytes_max(&self) -> usize;
@@ -44,6 +50,9 @@ pub trait Store: Send + Sync {
 
     /// Writes a file in a volume's directory. Not atomic.
     async fn put(&self, key: &str, data: Bytes) -> Result<(), Stall>;
+
+    /// Writes a file in any directory: durably, and whole or not at all. Returns `false` if another file was kept.
+    async fn put_atomically(&self, key: &str, data: Bytes, if_exists: IfExists) -> Result<bool, Stall>;
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, Stall>;
 

@@ -1,4 +1,5 @@
 //! An S3 bucket. Needs only plain puts, copies, gets, deletes and listings, which every S3 server has.
+//! An Iceberg table without a catalog needs conditional puts too.
 
 use std::error::Error;
 use std::io;
@@ -16,13 +17,15 @@ use object_store::client::{
 };
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
-use object_store::{ClientOptions, CredentialProvider, ObjectStoreExt, RetryConfig, StaticCredentialProvider};
+use object_store::{
+    ClientOptions, CredentialProvider, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, StaticCredentialProvider,
+};
 use sha2::{Digest, Sha256};
 use tokio::sync::Semaphore;
 use url::Url;
 
 use super::access::{Access, Credentials};
-use super::{KEY_BYTES_MAX, Location, SINK_CALLS_MAX, Store};
+use super::{IfExists, KEY_BYTES_MAX, Location, SINK_CALLS_MAX, Store};
 use crate::context::Context;
 use crate::stall::Stall;
 
@@ -110,6 +113,18 @@ impl Store for S3 {
 
     async fn put(&self, key: &str, data: Bytes) -> Result<(), Stall> {
         self.call("write", self.client.put(&self.path(key)?, data.into())).await.map(drop)
+    }
+
+    async fn put_atomically(&self, key: &str, data: Bytes, if_exists: IfExists) -> Result<bool, Stall> {
+        let (path, mode) =
+            (self.path(key)?, if if_exists == IfExists::Keep { PutMode::Create } else { PutMode::Overwrite });
+        let put = async {
+            match self.client.put_opts(&path, data.into(), mode.into()).await {
+                Err(object_store::Error::AlreadyExists { .. }) if if_exists == IfExists::Keep => Ok(false),
+                other => other.map(|_| true),
+            }
+        };
+        self.call("write", put).await
     }
 
     async fn get(&self, key: &str) -> Result<Option<Bytes>, Stall> {

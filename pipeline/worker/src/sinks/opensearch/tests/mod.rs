@@ -21,7 +21,7 @@ fn spec(port: u16, index: &str) -> OpenSearch {
 }
 
 fn sink(port: u16, index: &str) -> Arc<dyn Sink> {
-    open(&testing::context(testing::config()), &spec(port, index)).unwrap()
+    open(&testing::context(testing::config()), &spec(port, index), &[]).unwrap()
 }
 
 fn documents(request: &Request<Bytes>) -> Vec<&str> {
@@ -59,13 +59,15 @@ fn an_index_rotates_by_arrival() {
     ] {
         row.arrival_ms = testing::ARRIVAL_MS + days_after_wednesday * DAY_MS;
         let spec = OpenSearch { rotation: rotation.into(), ..spec(1, "logs") };
-        assert_eq!(Config::new(&context, &spec).unwrap().index(&row), index);
+        assert_eq!(Config::new(&context, &spec, &[]).unwrap().index(&row), index);
     }
 }
 
 #[test]
 fn an_unlisted_host_is_refused() {
-    assert!(open(&testing::context(Default::default()), &spec(1, "a")).is_err_and(|stall| stall.0.contains("`hosts`")));
+    assert!(
+        open(&testing::context(Default::default()), &spec(1, "a"), &[]).is_err_and(|stall| stall.0.contains("`hosts`"))
+    );
 }
 
 #[tokio::test]
@@ -74,7 +76,7 @@ async fn a_record_is_one_line_of_an_authenticated_request() {
     let mut context = testing::context(testing::config());
     context.secrets.insert(secret::PASSWORD.into(), "secret".into());
     let url = format!("http://127.0.0.1:{}/search/", endpoint.port);
-    let sink = open(&context, &OpenSearch { url, user: "user".into(), ..spec(1, "logs") }).unwrap();
+    let sink = open(&context, &OpenSearch { url, user: "user".into(), ..spec(1, "logs") }, &[]).unwrap();
     let records = [&b"{\r\n\"a\": 1.10\n}\n"[..], b"{}\n{\"delete\":{}}", b"[1]", b"", b"{\"a\":\"\xff\"}"];
     assert_eq!(deliver(&*sink, &testing::batch(0, records)).await.len(), 4);
     let request = &endpoint.requests()[0];

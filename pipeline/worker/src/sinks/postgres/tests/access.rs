@@ -55,7 +55,9 @@ async fn the_check_changes_nothing_and_names_what_is_wrong() {
     expect_refusal(&database, r#"no writable column "record""#).await;
     database.spec.table = "absent".into();
     expect_refusal(&database, r#"CREATE TABLE "absent" ("record" jsonb)"#).await;
-    assert!(open(&testing::context(Config::default()), &database.spec).is_err_and(|stall| stall.0.contains("`hosts`")));
+    assert!(
+        open(&testing::context(Config::default()), &database.spec, &[]).is_err_and(|stall| stall.0.contains("`hosts`"))
+    );
 }
 
 #[tokio::test]

@@ -1,0 +1,245 @@
+//! A connection that speaks PostgreSQL's simple query protocol and its replication protocol, which tokio-postgres lacks.
+//!
+//! Invariant: on every connection, a value has the same text, whatever the server's or the user's settings.
+
+use std::error::Error;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use postgres_protocol::authentication::md5_hash;
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use postgres_protocol::message::frontend;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout, timeout_at};
+use tokio_postgres::config::SslMode;
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
+
+use super::pgoutput::{self, Cell};
+use crate::egress::CONNECT_TIMEOUT;
+use crate::sinks::postgres::Config;
+use crate::stall::Stall;
+
+/// Replaces a half-open connection. During replication, the worker asks for a reply every second.
+const SILENCE_MAX: Duration = Duration::from_secs(120);
+const READ_BYTES: usize = 256 << 10;
+/// A message's type and length.
+const HEADER_BYTES: usize = 5;
+
+const SETTINGS: [(&str, &str); 14] = [
+    ("application_name", "braid source"),
+    ("client_encoding", "UTF8"),
+    ("DateStyle", "ISO"),
+    ("IntervalStyle", "iso_8601"),
+    ("TimeZone", "UTC"),
+    ("extra_float_digits", "3"),
+    ("bytea_output", "hex"),
+    ("lc_monetary", "C"),
+    // Fail instead of leaving rows out.
+    ("row_security", "off"),
+    ("lock_timeout", "30s"),
+    // A throttled stream makes the worker pause for any time. A successor ends the sessions of a dead worker.
+    ("statement_timeout", "0"),
+    ("idle_in_transaction_session_timeout", "0"),
+    ("wal_sender_timeout", "0"),
+    ("tcp_keepalives_idle", "30"),
+];
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + Sync> Socket for S {}
+
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub enum Mode {
+    Sql,
+    /// Takes replication commands too.
+    Replication,
+}
+
+pub struct Connection {
+    socket: Box<dyn Socket>,
+    received: BytesMut,
+    /// When it began to wait for the next bytes.
+    silent_since: Option<Instant>,
+    message_bytes_max: usize,
+    address: String,
+}
+
+impl Connection {
+    pub async fn open(config: &Config, mode: Mode, message_bytes_max: usize) -> Result<Connection, Stall> {
+        let open = async {
+            let (socket, address) = (connect(config).await?, config.address.clone());
+            let mut connection =
+                Connection { socket, received: BytesMut::new(), silent_since: None, message_bytes_max, address };
+            connection.log_in(&config.client, mode).await.map(|()| connection)
+        };
+        let opened = timeout(2 * CONNECT_TIMEOUT, open).await.unwrap_or_else(|_| Err("no response".into()));
+        opened.map_err(|error| {
+            error
+                .downcast()
+                .map_or_else(|other| Stall(format!("PostgreSQL at {}: {other}", config.address)), |stall| *stall)
+        })
+    }
+
+    async fn log_in(&mut self, config: &tokio_postgres::Config, mode: Mode) -> Result<(), Failure> {
+        let (user, mut request, mut scram) = (config.get_user().unwrap_or_default(), BytesMut::new(), None);
+        let password = || config.get_password().ok_or("it asks for a password: give --password-file or --password-env");
+        let names = [("user", user), ("database", config.get_dbname().unwrap_or_default())];
+        let replication = (mode == Mode::Replication).then_some(("replication", "database"));
+        frontend::startup_message(names.into_iter().chain(SETTINGS).chain(replication), &mut request)?;
+        loop {
+            self.send(&request.split()).await?;
+            let (b'R', mut body) = self.next().await? else { continue };
+            match (body.try_get_u32()?, &mut scram) {
+                (0, None) => break,
+                (3, None) => frontend::password_message(password()?, &mut request)?,
+                (5, None) => {
+                    let hash = md5_hash(user.as_bytes(), password()?, body.try_get_u32()?.to_be_bytes());
+                    frontend::password_message(hash.as_bytes(), &mut request)?;
+                }
+                (10, None) => {
+                    let scram = scram.insert(ScramSha256::new(password()?, ChannelBinding::unsupported()));
+                    frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut request)?;
+                }
+                (11, Some(scram)) => {
+                    scram.update(&body).and_then(|()| frontend::sasl_response(scram.message(), &mut request))?
+                }
+                (12, Some(exchange)) => scram = exchange.finish(&body).map(|()| None)?,
+                _ => return Err("its authentication method is not supported: use scram-sha-256".into()),
+            }
+        }
+        self.next_row().await?;
+        Ok(())
+    }
+
+    /// The rows of all statements. NULL is empty.
+    pub async fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, Stall> {
+        self.start(sql).await?;
+        let mut rows = Vec::new();
+        while let Some(row) = self.next_row().await? {
+            rows.push(pgoutput::data_row(&row)?.iter().map(Cell::text).collect());
+        }
+        Ok(rows)
+    }
+
+    /// Reads each row into a struct, by the names of the columns.
+    pub async fn select<T: DeserializeOwned>(&mut self, sql: &str) -> Result<Vec<T>, Stall> {
+        let rows = self.query(&format!("SELECT to_json(result) FROM ({sql}) AS result")).await?;
+        rows.iter().map(|row| serde_json::from_str(&row.concat()).map_err(|error| self.stall(error))).collect()
+    }
+
+    /// Sends a query or a replication command. After an error, the connection is of no more use.
+    pub async fn start(&mut self, sql: &str) -> Result<(), Stall> {
+        let mut request = BytesMut::new();
+        frontend::query(sql, &mut request).map_err(|error| self.stall(error))?;
+        self.send(&request).await
+    }
+
+    /// `None` at the query's end.
+    pub async fn next_row(&mut self) -> Result<Option<Bytes>, Stall> {
+        loop {
+            match self.next().await? {
+                (b'D', row) => return Ok(Some(row)),
+                (b'Z', _) => return Ok(None),
+                _ => {}
+            }
+        }
+    }
+
+    /// The next message of the replication stream, if it has arrived.
+    pub fn buffered_copy_data(&mut self) -> Result<Option<Bytes>, Stall> {
+        loop {
+            match self.buffered()? {
+                Some((b'd', data)) => return Ok(Some(data)),
+                Some((b'c' | b'C', _)) => return Err(self.stall("it has ended the replication")),
+                Some(_) => {}
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Lets the server remove the WAL before `lsn`, and asks for its position. 0 confirms nothing.
+    pub async fn confirm(&mut self, lsn: u64) -> Result<(), Stall> {
+        let (mut status, mut request) = (vec![b'r'], BytesMut::new());
+        // Written, flushed, applied.
+        (0..3).for_each(|_| status.put_u64(lsn));
+        status.put_i64(braid_env::time::wall_ms().cast_signed() * 1000 - pgoutput::EPOCH_US);
+        status.put_u8(1);
+        frontend::CopyData::new(&status[..]).expect("it is short").write(&mut request);
+        self.send(&request).await
+    }
+
+    /// Waits for more bytes. Cancel-safe.
+    pub async fn receive(&mut self) -> Result<(), Stall> {
+        self.received.reserve(READ_BYTES);
+        let deadline = *self.silent_since.get_or_insert_with(Instant::now) + SILENCE_MAX;
+        let read = timeout_at(deadline, self.socket.read_buf(&mut self.received)).await;
+        self.silent_since = None;
+        match read.map_err(|_| self.stall(format!("no response within {SILENCE_MAX:?}")))? {
+            Ok(0) => Err(self.stall("it has closed the connection")),
+            read => read.map(drop).map_err(|error| self.stall(error)),
+        }
+    }
+
+    async fn next(&mut self) -> Result<(u8, Bytes), Stall> {
+        loop {
+            if let Some(message) = self.buffered()? {
+                return Ok(message);
+            }
+            self.receive().await?;
+        }
+    }
+
+    fn buffered(&mut self) -> Result<Option<(u8, Bytes)>, Stall> {
+        let Some(&[kind, a, b, c, d]) = self.received.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
+        let bytes = (u32::from_be_bytes([a, b, c, d]) as usize).saturating_sub(4);
+        if bytes > self.message_bytes_max {
+            return Err(self.stall(format!(
+                "a row has {bytes} bytes, over a quarter of memory_bytes in the worker's configuration"
+            )));
+        }
+        if self.received.len() < HEADER_BYTES + bytes {
+            return Ok(None);
+        }
+        self.received.advance(HEADER_BYTES);
+        let body = self.received.split_to(bytes).freeze();
+        if kind != b'E' {
+            return Ok(Some((kind, body)));
+        }
+        // The message and the hint. The detail and the context may quote rows.
+        let fields = body.split(|byte| *byte == 0).filter(|field| matches!(field.first(), Some(b'M' | b'H')));
+        Err(self.stall(Vec::from_iter(fields.map(|field| String::from_utf8_lossy(&field[1..]))).join(". ")))
+    }
+
+    async fn send(&mut self, request: &[u8]) -> Result<(), Stall> {
+        let write = async { self.socket.write_all(request).await.and(self.socket.flush().await) };
+        timeout(SILENCE_MAX, write).await.unwrap_or_else(|late| Err(late.into())).map_err(|error| self.stall(error))
+    }
+
+    fn stall(&self, reason: impl std::fmt::Display) -> Stall {
+        Stall(format!("PostgreSQL at {}: {reason}", self.address))
+    }
+}
+
+async fn connect(config: &Config) -> Result<Box<dyn Socket>, Failure> {
+    let (mut socket, mode, mut request) =
+        (TcpStream::connect(&config.address).await?, config.client.get_ssl_mode(), BytesMut::new());
+    socket.set_nodelay(true)?;
+    if mode == SslMode::Disable {
+        return Ok(Box::new(socket));
+    }
+    frontend::ssl_request(&mut request);
+    socket.write_all(&request).await?;
+    match socket.read_u8().await? {
+        b'S' => {
+            let host = config.address.rsplit_once(':').unwrap_or_default().0.trim_matches(['[', ']']);
+            let connector = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut config.tls.clone(), host)?;
+            Ok(Box::new(connector.connect(socket).await?))
+        }
+        b'N' if mode == SslMode::Prefer => Ok(Box::new(socket)),
+        b'N' => Err("it does not offer TLS".into()),
+        _ => Err("this is no PostgreSQL server".into()),
+    }
+}

@@ -1,0 +1,146 @@
+//! Writes a row's change as a record in Debezium's envelope. Pure.
+//!
+//! Invariant: a record's partition key depends only on the table's name in the spec and on the row's key, and differs between rows.
+
+use braid_client::PutRecord;
+use braid_pipeline::TableName;
+use braid_stream::limits::{PARTITION_KEY_CHARS_MAX, RECORD_BYTES_CEILING};
+use bytes::Bytes;
+use data_encoding::HEXLOWER;
+use serde_json::json;
+use sha2::{Digest, Sha256};
+
+use super::pgoutput::{Cell, Column};
+use super::value::Encoding;
+use crate::change::UNCHANGED;
+
+/// The columns of one table at one time.
+pub struct Relation {
+    name: String,
+    pub columns: Vec<Column>,
+    /// For each column: `"NAME":`, and how to write its values.
+    members: Vec<(String, Encoding)>,
+    /// The part of `source` that all events share.
+    origin: String,
+}
+
+#[derive(Copy, Clone, Default)]
+pub struct Event<'a> {
+    /// `r` for a row of a snapshot, `c`, `u`, `d`, or `t` for a truncation.
+    pub op: u8,
+    /// Empty for null.
+    pub before: &'a [Cell<'a>],
+    pub after: &'a [Cell<'a>],
+    /// If not, only the key of `before` is written.
+    pub is_before_whole: bool,
+    pub number: u64,
+    pub lsn: u64,
+    /// `None` in a snapshot.
+    pub xid: Option<u32>,
+    pub commit_ms: u64,
+    pub read_ms: u64,
+}
+
+impl Relation {
+    pub fn new(source: &str, database: &str, name: &TableName, columns: Vec<Column>) -> Relation {
+        let [source, database, schema, table] = [source, database, &name.schema, &name.table].map(|text| json!(text));
+        Relation {
+            name: name.to_string(),
+            members: columns
+                .iter()
+                .map(|column| (format!("{}:", json!(column.name)), Encoding::new(column.type_oid)))
+                .collect(),
+            origin: format!(
+                r#","source":{{"connector":"postgresql","name":{source},"db":{database},"schema":{schema},"table":{table}"#
+            ),
+            columns,
+        }
+    }
+
+    /// The cells of a row's key.
+    pub fn key<'a>(&'a self, row: &'a [Cell<'a>]) -> impl Iterator<Item = (&'a Column, &'a Cell<'a>)> {
+        self.columns.iter().zip(row).filter(|(column, _)| column.is_key)
+    }
+
+    /// Such as `public.orders:7`. A longer one than a stream takes is hashed.
+    pub fn partition_key(&self, row: &[Cell]) -> String {
+        let mut key = Vec::with_capacity(self.name.len() + 24);
+        key.extend_from_slice(self.name.as_bytes());
+        for (_, cell) in self.key(row) {
+            key.push(b':');
+            for &byte in cell.bytes() {
+                key.extend(matches!(byte, b':' | b'\\').then_some(b'\\'));
+                key.push(byte);
+            }
+        }
+        match String::from_utf8(key) {
+            Ok(key) if key.len() <= PARTITION_KEY_CHARS_MAX => key,
+            long => HEXLOWER.encode(&Sha256::digest(long.map_or_else(|error| error.into_bytes(), String::into_bytes))),
+        }
+    }
+
+    /// If no stream could take the record, it loses the old row and then its largest values. Also returns the names of those.
+    pub fn record(&self, event: Event, json: &mut Vec<u8>) -> (PutRecord, Vec<String>) {
+        let key = self.partition_key(if event.after.is_empty() { event.before } else { event.after });
+        let (mut shortened, mut omitted) = (Vec::new(), Vec::new());
+        self.write(&event, json);
+        while (key.len() + json.len()) as u64 > RECORD_BYTES_CEILING {
+            if omitted.is_empty() {
+                shortened = event.after.to_vec();
+            }
+            let values = self
+                .columns
+                .iter()
+                .zip(&mut shortened)
+                .filter(|(column, cell)| !column.is_key && !cell.bytes().is_empty());
+            match values.max_by_key(|(_, cell)| cell.bytes().len()) {
+                _ if event.is_before_whole && omitted.is_empty() => omitted.push("before".into()),
+                Some((column, largest)) => {
+                    *largest = Cell::Unchanged;
+                    omitted.push(format!("after.{}", column.name));
+                }
+                None => break,
+            }
+            self.write(&Event { after: &shortened, is_before_whole: false, ..event }, json);
+        }
+        (PutRecord::new(key, Bytes::copy_from_slice(json)).number(event.number), omitted)
+    }
+
+    fn write(&self, event: &Event, json: &mut Vec<u8>) {
+        let number = |name: &str, value: Option<u64>, json: &mut Vec<u8>| {
+            json.extend_from_slice(name.as_bytes());
+            serde_json::to_writer(json, &value).expect("a vector grows");
+        };
+        json.clear();
+        json.extend_from_slice(br#"{"before":"#);
+        self.write_row(event.before, event.is_before_whole, json);
+        json.extend_from_slice(br#","after":"#);
+        self.write_row(event.after, true, json);
+        json.extend_from_slice(self.origin.as_bytes());
+        json.extend_from_slice(if event.xid.is_some() { br#","snapshot":"false""# } else { br#","snapshot":"true""# });
+        number(r#","ts_ms":"#, Some(event.commit_ms), json);
+        number(r#","txId":"#, event.xid.map(u64::from), json);
+        number(r#","lsn":"#, Some(event.lsn), json);
+        number(r#","number":"#, Some(event.number), json);
+        json.extend_from_slice(br#"},"op":""#);
+        json.push(event.op);
+        number(r#"","ts_ms":"#, Some(event.read_ms), json);
+        json.push(b'}');
+    }
+
+    fn write_row(&self, row: &[Cell], is_whole: bool, json: &mut Vec<u8>) {
+        let mut separator = b'{';
+        for ((cell, (name, encoding)), _) in
+            row.iter().zip(&self.members).zip(&self.columns).filter(|(_, column)| is_whole || column.is_key)
+        {
+            json.push(std::mem::replace(&mut separator, b','));
+            json.extend_from_slice(name.as_bytes());
+            match cell {
+                Cell::Null => json.extend_from_slice(b"null"),
+                Cell::Unchanged => json.extend_from_slice(UNCHANGED.as_bytes()),
+                Cell::Text(text) => encoding.write(text, json),
+            }
+        }
+        json.extend_from_slice(if separator == b'{' { b"null" } else { b"}" });
+    }
+}

@@ -1,0 +1,105 @@
+//! Runs one version of one source: the elected worker appends PostgreSQL's rows and changes to a stream (ADR 35).
+//!
+//! | | |
+//! |---|---|
+//! | `capture` | the order of the steps, and the periodic checks |
+//! | `snapshot`, `changes` | read the rows, and the replication stream |
+//! | `output` | the exactly-once protocol: checkpoints and numbered records |
+//! | `slot`, `catalog` | what the database must have, and whether it still is the one that was read |
+//! | `event`, `value` | Debezium's envelope |
+//! | `connection`, `pgoutput` | the wire formats |
+
+mod capture;
+mod catalog;
+mod changes;
+mod connection;
+mod event;
+mod output;
+mod pgoutput;
+mod slot;
+mod snapshot;
+mod value;
+
+use std::time::Duration;
+
+use braid_client::ShardLease;
+use braid_pipeline::{Progress, Source, TableDefinitions};
+use futures_util::FutureExt;
+use tokio::time::sleep;
+
+use self::capture::Capture;
+use self::connection::{Connection, Mode};
+use super::election::{Candidate, End, Job};
+use super::health::Part;
+use super::pipeline::decode;
+use crate::sinks::postgres::Config;
+use crate::stall::Stall;
+
+const READY_POLL: Duration = Duration::from_millis(200);
+
+struct SourceRunner<'a> {
+    candidate: &'a Candidate,
+    spec: Source,
+    config: Config,
+    slot: String,
+}
+
+pub(super) async fn run(candidate: Candidate) {
+    let Some(runner) = candidate.qualify(|| SourceRunner::open(&candidate)).await else { return };
+    candidate.health.clear(Part::Destination);
+    tokio::select! {
+        () = candidate.run(&runner) => {}
+        () = runner.report_ready() => {}
+    }
+}
+
+impl<'a> SourceRunner<'a> {
+    async fn open(candidate: &'a Candidate) -> Result<SourceRunner<'a>, Stall> {
+        let spec: Source = decode(&candidate.resource.spec)?;
+        let config = Config::new(&candidate.context, &spec.url)?;
+        let runner = SourceRunner { candidate, spec, config, slot: Source::slot_name(&candidate.resource.uid) };
+        runner.connect(Mode::Sql).await.map(|_| runner)
+    }
+
+    async fn connect(&self, mode: Mode) -> Result<Connection, Stall> {
+        // A row is in memory up to four times: as it arrives, in the growing buffer, and with JSON's escapes.
+        Connection::open(&self.config, mode, self.candidate.context.worker.config.memory_bytes as usize / 4).await
+    }
+
+    fn publication(&self) -> &str {
+        if self.spec.publication.is_empty() { &self.slot } else { &self.spec.publication }
+    }
+
+    /// "Running" promises that later changes are captured. The elected worker stores the tables' definitions once they are.
+    async fn report_ready(&self) {
+        loop {
+            let state = self.candidate.context.state.load().await.unwrap_or_default().1;
+            let known: TableDefinitions = serde_json::from_slice(&state).unwrap_or_default();
+            if self.spec.tables.iter().all(|table| known.contains_key(table)) {
+                self.candidate.health.checked(Ok(()));
+                return std::future::pending().await;
+            }
+            sleep(READY_POLL).await;
+        }
+    }
+}
+
+impl Job for SourceRunner<'_> {
+    async fn lead(
+        &self,
+        lease: &ShardLease,
+        checkpoint: Progress,
+        end: End<'_>,
+        mut succeeded: impl FnMut() + Send,
+    ) -> Result<(), Stall> {
+        // Only the elected worker learns when its findings are over.
+        let _findings = self.candidate.health.hold(Part::Maintenance);
+        let mut capture =
+            Capture::open(self, lease, checkpoint.source.unwrap_or_default(), &mut succeeded).boxed().await?;
+        // Any step may be cut off, as by a crash. Only a commit in progress would cost the lease, which is given up anyway.
+        tokio::select! {
+            result = capture.run().boxed() => result,
+            () = end => Ok(()),
+        }
+    }
+}

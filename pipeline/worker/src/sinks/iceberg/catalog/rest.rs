@@ -1,0 +1,158 @@
+//! A table in a catalog that speaks Iceberg's REST protocol.
+//!
+//! The catalog can't redirect the worker: the addresses and credentials in its responses are not used.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use braid_pipeline::{Iceberg, secret};
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use iceberg::TableRequirement;
+use iceberg::spec::{MAIN_BRANCH, TableMetadata, TableMetadataBuildResult};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tokio::sync::OnceCell;
+
+use super::{Catalog, Stored, Table};
+use crate::context::Context;
+use crate::egress::read_body;
+use crate::sinks::requests::excerpt;
+use crate::stall::Stall;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'_').remove(b'-');
+
+pub struct Rest {
+    http: reqwest::Client,
+    /// Without a final slash.
+    url: String,
+    token: Option<String>,
+    warehouse: String,
+    namespace: Vec<String>,
+    name: String,
+    /// The path of the namespaces, with the prefix that the server asks for.
+    namespaces: OnceCell<String>,
+}
+
+#[async_trait]
+impl Catalog for Rest {
+    async fn check(&self) -> Result<(), Stall> {
+        self.namespaces().await.map(drop)
+    }
+
+    async fn load(&self) -> Result<Option<Stored>, Stall> {
+        let response = self.call(&self.table().await?, None, &[StatusCode::NOT_FOUND]).await?;
+        Ok(response.map(|mut response| Stored {
+            metadata: response.get_mut("metadata").map(Value::take).unwrap_or_default(),
+            version: None,
+        }))
+    }
+
+    async fn create(&self, metadata: &TableMetadata) -> Result<(), Stall> {
+        let mut properties = metadata.properties().clone();
+        properties.insert("format-version".into(), "2".into());
+        let table = json!({
+            "name": self.name,
+            "location": metadata.location(),
+            "schema": **metadata.current_schema(),
+            "partition-spec": **metadata.default_partition_spec(),
+            "properties": properties,
+        });
+        // A user who may create only tables is refused here even if the namespace exists.
+        let namespace = json!({ "namespace": self.namespace });
+        self.call(self.namespaces().await?, Some(namespace), &[StatusCode::CONFLICT, StatusCode::FORBIDDEN]).await?;
+        self.call(&self.tables().await?, Some(table), &[StatusCode::CONFLICT]).await.map(drop)
+    }
+
+    async fn commit(&self, Table { metadata, .. }: &Table, update: TableMetadataBuildResult) -> Result<(), Stall> {
+        let requirements = [
+            TableRequirement::UuidMatch { uuid: metadata.uuid() },
+            TableRequirement::RefSnapshotIdMatch {
+                r#ref: MAIN_BRANCH.into(),
+                snapshot_id: metadata.current_snapshot_id(),
+            },
+            TableRequirement::CurrentSchemaIdMatch { current_schema_id: metadata.current_schema_id() },
+            TableRequirement::LastAssignedFieldIdMatch { last_assigned_field_id: metadata.last_column_id() },
+            TableRequirement::DefaultSpecIdMatch { default_spec_id: metadata.default_partition_spec_id() },
+        ];
+        let identifier = json!({ "namespace": self.namespace, "name": self.name });
+        let request = json!({ "identifier": identifier, "requirements": requirements, "updates": update.changes });
+        self.call(&self.table().await?, Some(request), &[StatusCode::CONFLICT]).await.map(drop)
+    }
+}
+
+impl Rest {
+    pub fn new(context: &Context, spec: &Iceberg) -> Result<Rest, Stall> {
+        let (namespace, name) = spec.table.rsplit_once('.').unwrap_or_default();
+        Ok(Rest {
+            http: context.worker.egress.http.clone(),
+            url: context
+                .worker
+                .egress
+                .allow(&spec.catalog)?
+                .as_str()
+                .trim_end_matches('/')
+                .trim_end_matches("/v1")
+                .to_owned(),
+            token: context.secrets.get(secret::TOKEN).cloned(),
+            warehouse: spec.warehouse.clone(),
+            namespace: namespace.split('.').map(str::to_owned).collect(),
+            name: name.to_owned(),
+            namespaces: OnceCell::new(),
+        })
+    }
+
+    async fn namespaces(&self) -> Result<&String, Stall> {
+        let ask = || async {
+            let query = if self.warehouse.is_empty() {
+                String::new()
+            } else {
+                format!("?warehouse={}", encode(&self.warehouse))
+            };
+            let config = self.call(&format!("config{query}"), None, &[]).await?.unwrap_or_default();
+            let prefix = config["overrides"]["prefix"].as_str().or(config["defaults"]["prefix"].as_str());
+            Ok(format!("{}/namespaces", prefix.unwrap_or_default()).trim_start_matches('/').to_owned())
+        };
+        self.namespaces.get_or_try_init(ask).await
+    }
+
+    async fn tables(&self) -> Result<String, Stall> {
+        Ok(format!("{}/{}/tables", self.namespaces().await?, encode(&self.namespace.join("\u{1f}"))))
+    }
+
+    async fn table(&self) -> Result<String, Stall> {
+        Ok(format!("{}/{}", self.tables().await?, encode(&self.name)))
+    }
+
+    /// A POST if there is a body. `None` for one of the `expected` errors.
+    async fn call(&self, path: &str, body: Option<Value>, expected: &[StatusCode]) -> Result<Option<Value>, Stall> {
+        let (url, catalog) = (format!("{}/v1/{path}", self.url), format!("the catalog at {}", self.url));
+        let mut request = match body {
+            Some(body) => self.http.post(url).header(CONTENT_TYPE, "application/json").body(body.to_string()),
+            None => self.http.get(url),
+        };
+        if let Some(token) = &self.token {
+            request = request.bearer_auth(token);
+        }
+        let failed =
+            |error: reqwest::Error| Stall::caused_by(format!("no response from {catalog}"), &error.without_url());
+        let response = request.timeout(TIMEOUT).send().await.map_err(failed)?;
+        let status = response.status();
+        let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(failed)?;
+        let body = body.ok_or_else(|| Stall(format!("{catalog} responded with over {RESPONSE_BYTES_MAX} bytes")))?;
+        let json: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if status.is_success() || expected.contains(&status) {
+            return Ok(status.is_success().then_some(json));
+        }
+        Err(Stall(format!(
+            "{catalog} responded with {status}: {}",
+            excerpt(json["error"]["message"].as_str().unwrap_or("no reason given"))
+        )))
+    }
+}
+
+fn encode(text: &str) -> String {
+    utf8_percent_encode(text, RESERVED).to_string()
+}

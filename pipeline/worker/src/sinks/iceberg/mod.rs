@@ -1,0 +1,179 @@
+//! An Iceberg table. Each commit holds the shards' new positions, so the table itself knows what it has (ADR 34).
+//!
+//! ```text
+//! prepare   add columns ─▶ write Parquet files, which no snapshot names yet ─▶ list them in a manifest: the receipt
+//! publish   load the table ─▶ read the receipts of all shards from their leases ─▶ commit those that the table lacks
+//! ```
+//! | | |
+//! |---|---|
+//! | `prepare` | rows to files, by `schema` and `partition`; `statistics` describes a file |
+//! | `publish` | the commit protocol, over `positions` and `snapshot` |
+//! | `maintenance` | `compaction`, which uses `merge`; and `cleanup` |
+//! | `catalog`, `storage` | where the current metadata is; the names and formats of files |
+
+mod catalog;
+mod cleanup;
+mod compaction;
+mod maintenance;
+mod merge;
+mod partition;
+mod positions;
+mod prepare;
+mod publish;
+mod schema;
+mod snapshot;
+mod statistics;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex, Weak};
+
+use async_trait::async_trait;
+use braid_pipeline::{Files, Progress};
+use tokio::sync::Semaphore;
+
+use self::catalog::{Catalog, Table};
+use self::prepare::Settings;
+use self::storage::Storage;
+use super::files::store::SINK_CALLS_MAX;
+use super::{Claim, Continuation, Prepared, Recovered, Sink};
+use crate::batch::{Attempt, Batch, BatchId};
+use crate::context::Context;
+use crate::stall::Stall;
+
+/// The error output type of rejected rows.
+pub const STEP: &str = "iceberg-failed";
+/// Each lost race means that another writer has committed.
+const COMMIT_ATTEMPTS_MAX: usize = 20;
+
+/// The progress of a delivery's shards on all workers.
+#[async_trait]
+pub trait Leases: Send + Sync {
+    /// Includes everything that was stored before the call.
+    async fn read(&self) -> Result<Vec<ShardProgress>, Stall>;
+}
+
+#[derive(Clone)]
+pub struct ShardProgress {
+    pub replay: bool,
+    pub index: u32,
+    /// `None` if no worker holds it.
+    pub is_held_here: Option<bool>,
+    pub progress: Progress,
+}
+
+pub struct IcebergSink {
+    this: Weak<IcebergSink>,
+    context: Context,
+    settings: Arc<Settings>,
+    interval_ms: u64,
+    keep_snapshots_ms: u64,
+    storage: Storage,
+    catalog: Box<dyn Catalog>,
+    leases: Arc<dyn Leases>,
+    /// As it was last loaded.
+    cached: Mutex<Option<Arc<Table>>>,
+    /// Locked for writing while a shard waits for the batches of the others.
+    gathering: tokio::sync::RwLock<()>,
+    /// Saves races that this worker would lose against itself.
+    committing: tokio::sync::Mutex<()>,
+    /// Shards meet a new field at about the same time. One infers its type while the others wait.
+    evolving: tokio::sync::Mutex<()>,
+    /// Permits: one for each encoded file in memory.
+    buffers: Semaphore,
+}
+
+/// Does no network I/O.
+pub fn open(
+    context: &Context,
+    spec: &Files,
+    interval_ms: u64,
+    leases: Arc<dyn Leases>,
+) -> Result<Arc<IcebergSink>, Stall> {
+    IcebergSink::new(context, spec, interval_ms, leases, Storage::open(context, spec)?)
+}
+
+#[async_trait]
+impl Sink for IcebergSink {
+    async fn check(&self) -> Result<(), Stall> {
+        self.storage.check(&self.context.uid).await?;
+        self.catalog.check().await?;
+        self.settings.columns(self.load().await?.as_deref()).map(drop)
+    }
+
+    async fn prepare(&self, batch: &Batch) -> Result<Prepared, Stall> {
+        Ok(self.stage(batch, None).await?.0)
+    }
+
+    async fn prepare_after(&self, batch: &Batch, claim: Option<Claim>) -> Result<Continuation, Stall> {
+        let claimed = if let Some(Claim::Stored(loaded)) = claim { Some(loaded) } else { None };
+        self.stage(batch, claimed).await.map(|(prepared, loaded)| Continuation::Prepared(prepared, loaded))
+    }
+
+    /// The clean-up finds the files of other attempts.
+    async fn recover(&self, batch: BatchId, _attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
+        if receipt.is_some() { self.publish(batch).await } else { Ok(Recovered::Lost) }
+    }
+}
+
+impl IcebergSink {
+    fn new(
+        context: &Context,
+        spec: &Files,
+        interval_ms: u64,
+        leases: Arc<dyn Leases>,
+        storage: Storage,
+    ) -> Result<Arc<IcebergSink>, Stall> {
+        let table = spec.iceberg.as_deref().expect("the caller has chosen this sink by it");
+        let (settings, catalog) = (Settings::new(spec, table)?, catalog::open(context, table, &storage)?);
+        Ok(Arc::new_cyclic(|this| IcebergSink {
+            this: this.clone(),
+            context: context.clone(),
+            settings: Arc::new(settings),
+            interval_ms,
+            keep_snapshots_ms: table.keep_snapshots_ms(),
+            storage,
+            catalog,
+            leases,
+            cached: Mutex::default(),
+            gathering: Default::default(),
+            committing: Default::default(),
+            evolving: Default::default(),
+            buffers: Semaphore::new(SINK_CALLS_MAX),
+        }))
+    }
+
+    /// `None` if the table does not exist.
+    async fn load(&self) -> Result<Option<Arc<Table>>, Stall> {
+        let table = self
+            .catalog
+            .load()
+            .await?
+            .map(|stored| Table::new(stored, &self.context, &self.storage))
+            .transpose()?
+            .map(Arc::new);
+        self.cached.lock().expect("no holder panics").clone_from(&table);
+        Ok(table)
+    }
+
+    fn cached(&self) -> Option<Arc<Table>> {
+        self.cached.lock().expect("no holder panics").clone()
+    }
+}
+
+fn contended() -> Stall {
+    Stall("can't commit to the table: other writers keep changing it".into())
+}
+
+impl From<iceberg::Error> for Stall {
+    fn from(error: iceberg::Error) -> Stall {
+        Stall(format!("Iceberg: {error}"))
+    }
+}
+
+impl From<parquet::errors::ParquetError> for Stall {
+    fn from(error: parquet::errors::ParquetError) -> Stall {
+        Stall(error.to_string())
+    }
+}

@@ -1,0 +1,94 @@
+//! Turns a change into the input text of each column.
+
+use braid_schema::json;
+
+use crate::batch::{Rejection, Row};
+use crate::change::{Change, Operation};
+use crate::sinks::postgres::STEP;
+use crate::sinks::postgres::encode::EncodeError;
+use crate::sinks::postgres::table::{Column, Table};
+use crate::sinks::postgres::value::{Kind, Mismatch};
+use crate::sinks::requests::excerpt;
+
+pub struct Line {
+    pub row: Row,
+    pub operation: Operation,
+    pub version: String,
+    /// One for each of the table's columns.
+    pub cells: Vec<Cell>,
+}
+
+#[derive(Clone, PartialEq)]
+pub enum Cell {
+    Default,
+    Unchanged,
+    Value(Option<String>),
+}
+
+impl Line {
+    /// `key` has the indexes of the key's columns.
+    pub fn new(table: &Table, key: &[usize], row: &Row) -> Result<Line, Box<Rejection>> {
+        let change =
+            Change::parse(row).map_err(|reason| row.reject(STEP, "Postgres.MalformedRecord", excerpt(&reason)))?;
+        let cells =
+            cells(table, key, &change).map_err(|error| row.reject(STEP, error.code(), excerpt(&error.to_string())))?;
+        Ok(Line { row: row.clone(), operation: change.operation, version: change.version, cells })
+    }
+
+    pub fn text(&self, column: usize) -> Option<&str> {
+        if let Cell::Value(text) = &self.cells[column] { text.as_deref() } else { None }
+    }
+
+    /// The indexes of the cells that pass a test.
+    pub fn columns(&self, passes: impl Fn(&Cell) -> bool) -> Vec<usize> {
+        (0..self.cells.len()).filter(|index| passes(&self.cells[*index])).collect()
+    }
+}
+
+fn cells(table: &Table, key: &[usize], change: &Change) -> Result<Vec<Cell>, EncodeError> {
+    let mut cells = vec![Cell::Default; table.columns.len()];
+    let mismatch = |index: usize, reason| EncodeError::Value(table.columns[index].name.clone(), reason);
+    for (name, json) in &change.fields {
+        let index = table.find(name);
+        if change.operation == Operation::Delete && index.is_none_or(|index| !key.contains(&index)) {
+            continue;
+        }
+        let index = index.ok_or_else(|| EncodeError::UnknownField(name.to_string()))?;
+        if cells[index] != Cell::Default {
+            return Err(mismatch(index, "is named by two fields"));
+        }
+        cells[index] = Cell::Value(
+            text(&table.columns[index], json, change.is_captured).map_err(|reason| mismatch(index, reason))?,
+        );
+    }
+    change.unchanged.iter().filter_map(|name| table.find(name)).for_each(|index| cells[index] = Cell::Unchanged);
+    // So that records with different fields can share a statement.
+    for (cell, _) in
+        cells.iter_mut().zip(&table.columns).filter(|(cell, column)| **cell == Cell::Default && !column.has_default)
+    {
+        *cell = Cell::Value(None);
+    }
+    match key.iter().find(|index| !matches!(cells[**index], Cell::Value(Some(_)))) {
+        Some(index) if change.operation != Operation::Truncate => {
+            Err(mismatch(*index, "is in the key, and has no value"))
+        }
+        _ => Ok(cells),
+    }
+}
+
+fn text(column: &Column, json: &str, is_captured: bool) -> Result<Option<String>, Mismatch> {
+    // ISO 8601 has no form for years before 1 and after 9999.
+    let is_far = |text: &str| text.ends_with(" BC") || text.find('-') > Some(4);
+    let is_literal = |text: &str| match column.kind {
+        _ if column.is_array => true,
+        Kind::Date | Kind::Timestamp { .. } => is_far(text),
+        kind => kind == Kind::Json,
+    };
+    Ok(Some(match json.starts_with('"').then(|| json::string(json)).flatten() {
+        _ if column.is_computed => return Err("is generated, and takes no value"),
+        _ if json == "null" => return Ok(None),
+        Some(text) if is_captured && is_literal(&text) => text.into(),
+        _ if column.is_array => column.kind.convert_array(json)?,
+        _ => column.kind.convert_json(json)?.into(),
+    }))
+}
