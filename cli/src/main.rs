@@ -26,7 +26,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::{
     access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
     doctor, gateway, generate, get, group, kcl, man, members, node, put, query, reference, resource, rule, scale,
-    schema, shard, sql, stream, tail, thing, trigger, worker,
+    schema, shard, source, sql, stream, tail, thing, trigger, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -107,6 +107,8 @@ enum Command {
     Dashboard(dashboard::Command),
     Generate(generate::Args),
     Agent(agent::Args),
+    #[command(subcommand)]
+    Source(source::Command),
     #[command(subcommand)]
     Delivery(delivery::Command),
     #[command(subcommand)]
@@ -253,6 +255,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Generate(args) => generate::run(args, &endpoints, output).await,
         Command::Agent(args) => agent::run(args, &endpoints, output).await,
         Command::Delivery(command) => delivery::run(command, &endpoints, output).await,
+        Command::Source(command) => source::run(command, &endpoints, output).await,
         Command::Trigger(command) => trigger::run(command, &endpoints, output).await,
         Command::Query(command) => query::run(command, &endpoints, output).await,
         Command::Channel(verb) => resource::run("channel", verb, &endpoints, output).await,

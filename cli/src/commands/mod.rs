@@ -42,6 +42,7 @@ pub mod salvage;
 pub mod scale;
 pub mod schema;
 pub mod shard;
+pub mod source;
 pub mod sql;
 pub mod stop;
 mod storage;

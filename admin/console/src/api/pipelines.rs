@@ -99,10 +99,8 @@ impl Named {
 pub async fn list(User(client): User) -> Reply<Pipelines> {
     let (mut resources, mut denials) = (Vec::new(), Vec::new());
     for kind in KINDS {
-        match client.resources(kind.name).list().await {
+        match braid_admin::resources::list(&client, kind.name).await {
             Ok(listed) => resources.extend(listed),
-            // Older nodes have none.
-            Err(error) if error.reason() == Some(Reason::Unsupported) => {}
             Err(error) if error.reason() == Some(Reason::PermissionDenied) => denials.push((kind.name, error)),
             Err(error) => return Err(error.into()),
         }

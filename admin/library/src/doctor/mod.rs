@@ -12,6 +12,7 @@ mod links;
 mod replicas;
 mod resources;
 mod rules;
+mod sources;
 mod storage;
 mod words;
 

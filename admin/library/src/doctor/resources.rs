@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, Reason, Resource};
-use braid_pipeline::{Blocker, Delivery, KINDS, Query, Spec};
+use braid_client::{Client, Resource};
+use braid_pipeline::{Blocker, Delivery, KINDS, Query, Source, Spec};
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -44,9 +44,14 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
         .await
         .unwrap_or_else(|_| (Vec::new(), Some("the request timed out".into())));
     let deadline = Instant::now() + FETCH_TIMEOUT;
+    let (sources, resources): (Vec<_>, Vec<_>) =
+        resources.into_iter().partition(|resource| resource.kind == Source::KIND);
     // Collected, because a stream that holds this closure could not be sent between threads.
     let cases = stream::iter(Vec::from_iter(resources.iter().map(|resource| Case::fetch(client, resource, deadline))));
     let mut findings = diagnose(&cases.buffered(FETCHED_AT_ONCE).collect::<Vec<_>>().await);
+    for source in &sources {
+        findings.extend(super::sources::examine(client, source, deadline).await);
+    }
     findings.extend(unlisted.map(|why| Finding {
         urgency: Urgency::Note,
         summary: format!("Deliveries, triggers and queries could not all be examined: {why}."),
@@ -60,10 +65,8 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
 async fn list(client: &Client) -> (Vec<Resource>, Option<String>) {
     let (mut resources, mut unlisted) = (Vec::new(), None);
     for kind in KINDS {
-        match client.resources(kind.name).list().await {
+        match crate::resources::list(client, kind.name).await {
             Ok(listed) => resources.extend(listed),
-            // Older nodes have none.
-            Err(error) if error.reason() == Some(Reason::Unsupported) => {}
             Err(error) => unlisted = unlisted.or(Some(error.to_string())),
         }
     }
@@ -133,7 +136,7 @@ impl Case {
         let (cause, step) = self.cause(at_risk.then_some(behind))?;
         let urgency = match self.state {
             _ if lost > 0 || at_risk && lost_in.is_some_and(|left| left < LOST_SOON) => Urgency::Now,
-            _ if self.state.blocker() == Some(Blocker::LostRows) => Urgency::Now,
+            _ if matches!(self.state.blocker(), Some(Blocker::LostRows | Blocker::LostCommits)) => Urgency::Now,
             State::Paused | State::Pausing if !at_risk => Urgency::Note,
             _ => Urgency::Soon,
         };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 pub use cluster::{Cluster, ClusterNode, Link, NodeReport, RaftGroup, Replica};
 pub use partial::Partial;
-pub use readers::{Consumer, Lag, Pipeline, Progress, QueryResults, Worker};
+pub use readers::{Consumer, Lag, Pipeline, Progress, QueryResults, Slot, Worker};
 pub use storage::StreamStorage;
 
 fn ms(duration: Duration) -> u64 {

@@ -65,6 +65,8 @@ pub struct Pipeline {
     progress: Partial<Progress>,
     #[serde(flatten)]
     query: Partial<QueryResults>,
+    #[serde(flatten)]
+    source: Partial<Slot>,
 }
 
 #[derive(Serialize, TS)]
@@ -90,6 +92,16 @@ pub struct QueryResults {
     watermark_ms: Option<i64>,
     complete: bool,
     warnings: Vec<String>,
+}
+
+/// A source's replication slot.
+#[derive(Serialize, TS)]
+pub struct Slot {
+    slot: String,
+    confirmed_lsn: String,
+    retained_wal_bytes: u64,
+    /// The number of tables whose snapshot is not complete.
+    snapshots_left: usize,
 }
 
 impl From<&consumers::Lag> for Consumer {
@@ -144,6 +156,7 @@ impl Pipeline {
             tags: resource.tags.clone(),
             progress: Partial(None),
             query: Partial(None),
+            source: Partial(None),
         }
     }
 }
@@ -161,7 +174,13 @@ impl From<&Description> for Pipeline {
             complete: query.is_complete,
             warnings: query.warnings.clone(),
         });
+        let source = description.source.as_ref().map(|source| Slot {
+            slot: braid_pipeline::Source::slot_name(&description.resource.uid),
+            confirmed_lsn: braid_pipeline::Lsn(source.lsn).to_string(),
+            retained_wal_bytes: source.retained_wal_bytes,
+            snapshots_left: source.snapshots_left(),
+        });
         let listed = Pipeline::new(&description.resource, &description.state);
-        Pipeline { progress: Partial(Some(progress)), query: Partial(query), ..listed }
+        Pipeline { progress: Partial(Some(progress)), query: Partial(query), source: Partial(source), ..listed }
     }
 }

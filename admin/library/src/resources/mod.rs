@@ -1,19 +1,21 @@
-//! Deliveries, triggers, queries and channels: their state, progress and failures, and replays.
+//! Deliveries, triggers, queries, channels and sources: their state, progress and failures, and replays.
 
 pub mod failures;
 mod progress;
 mod replay;
+mod reset;
 mod state;
 
-use braid_client::{Client, Resource};
+use braid_client::{Client, Reason, Resource};
 use braid_pipeline::schema::FENCE;
-use braid_pipeline::{Counts, Kind, QueryProgress};
+use braid_pipeline::{Counts, Kind, QueryProgress, Source, SourceProgress, Spec};
 use serde_json::Value;
 
 use crate::Error;
 use crate::consumers::Lag;
 pub use progress::{Positions, lag};
 pub use replay::Replay;
+pub use reset::Reset;
 pub use state::State;
 pub(crate) use state::remedies;
 
@@ -30,6 +32,8 @@ pub struct Description {
     pub replayed: Result<Counts, Error>,
     /// The checkpoint, if it is a query that has stored one.
     pub query: Option<QueryProgress>,
+    /// The same for a source.
+    pub source: Option<SourceProgress>,
 }
 
 impl Description {
@@ -40,8 +44,17 @@ impl Description {
             Positions::in_error_stream(client, &resource),
         );
         let query = source.as_ref().ok().and_then(|positions| positions.query.clone());
+        let checkpoint = source.as_ref().ok().and_then(|positions| positions.source.clone());
         let [totals, replayed] = [source, errors].map(|positions| Ok(positions?.totals));
-        Description { state: State::new(&resource), resource, lag, totals, replayed, query }
+        Description { state: State::new(&resource), resource, lag, totals, replayed, query, source: checkpoint }
+    }
+}
+
+/// The resources of a kind. There are none if the nodes are too old to know the kind.
+pub async fn list(client: &Client, kind: &str) -> Result<Vec<Resource>, braid_client::Error> {
+    match client.resources(kind).list().await {
+        Err(error) if matches!(error.reason(), Some(Reason::Unsupported | Reason::InvalidArgument)) => Ok(Vec::new()),
+        listed => listed,
     }
 }
 
@@ -53,5 +66,6 @@ pub fn spec_json(resource: &Resource) -> Option<Value> {
 /// The schema that its workers have inferred, without the line that keeps older workers from running a query.
 pub fn stored_schema(resource: &Resource) -> Option<String> {
     let text = String::from_utf8_lossy(&resource.state);
-    Some(text.strip_prefix(FENCE).unwrap_or(&text).to_owned()).filter(|schema| !schema.is_empty())
+    Some(text.strip_prefix(FENCE).unwrap_or(&text).to_owned())
+        .filter(|schema| !schema.is_empty() && resource.kind != Source::KIND)
 }

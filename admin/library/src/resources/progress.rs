@@ -1,7 +1,9 @@
 //! How far a resource has come: the positions, totals and lag of its consumer groups.
 
 use braid_client::{Client, ConsumerGroupShard, Offset, Reader, Reason, Resource, SequenceNumber, ShardId};
-use braid_pipeline::{Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Spec};
+use braid_pipeline::{
+    Counts, Message, Progress, Query, QueryProgress, QueryShard, RecordMark, Source, SourceProgress, Spec,
+};
 
 use crate::Error;
 use crate::consumers::{Lag, lags};
@@ -14,11 +16,20 @@ pub struct Positions {
     pub totals: Counts,
     /// The checkpoint, if the resource is a query that has stored one.
     pub query: Option<QueryProgress>,
+    /// The same for a source.
+    pub source: Option<SourceProgress>,
     shards: Vec<ConsumerGroupShard>,
 }
 
 impl Positions {
     pub async fn in_source(client: &Client, resource: &Resource) -> Result<Positions, Error> {
+        if resource.kind == Source::KIND {
+            let runner = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
+            return Ok(Positions {
+                totals: runner.source.as_ref().and_then(|source| source.counts).unwrap_or_default(),
+                ..runner
+            });
+        }
         let mut positions = Positions::fetch(client, &resource.source, &resource.consumer_group).await?;
         if resource.kind == Query::KIND {
             // The lease that runs a query is one of its error stream.
@@ -31,7 +42,7 @@ impl Positions {
 
     /// What replays have done.
     pub async fn in_error_stream(client: &Client, resource: &Resource) -> Result<Positions, Error> {
-        let mut positions = Positions::fetch(client, &resource.error_stream, &resource.consumer_group).await?;
+        let mut positions = Positions::fetch(client, &resource.error_stream, &resource.replay_group()).await?;
         if resource.kind == Query::KIND {
             // Its checkpoint has them, not its leases.
             let query = positions.query.take().filter(|query| query.replayed.is_some()).unwrap_or_default();
@@ -54,14 +65,14 @@ impl Positions {
             groups => groups?.pop(),
         };
         let Some(group) = group else { return Ok(Positions::default()) };
-        let (mut totals, mut query) = (Counts::default(), None);
+        let (mut totals, mut query, mut source) = (Counts::default(), None, None);
         for shard in &group.shards {
             let progress = Progress::decode(&shard.metadata[..])
                 .map_err(|error| Error::Failed(format!("the progress of {} is malformed: {error}", shard.shard)))?;
             totals = totals + progress.counts.unwrap_or_default();
-            query = progress.query.or(query);
+            (query, source) = (progress.query.or(query), progress.source.or(source));
         }
-        Ok(Positions { members: group.members, totals, query, shards: group.shards })
+        Ok(Positions { members: group.members, totals, query, source, shards: group.shards })
     }
 
     pub(super) fn shard(&self, id: ShardId) -> Option<&ConsumerGroupShard> {

@@ -133,12 +133,17 @@ pub(crate) fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, Strin
             "Repair the former destination. Or send the batch to the new one, although the former may hold some of its records:",
             "abandon-batch",
         )],
+        Blocker::LostCommits => {
+            let instruction = "Bring back the table's later state. Or deliver again from the time of its last rows; `latest` accepts the loss:";
+            return vec![(instruction, format!("braid delivery reset {name} --to TIME"))];
+        }
+        Blocker::LostChanges => {
+            &[("Take a new snapshot of all tables:", "reload"), ("Or go on without these changes:", "accept-loss")]
+        }
         _ => &[],
     };
-    remedies
-        .iter()
-        .map(|(instruction, flag)| (*instruction, format!("braid delivery resolve {name} --{flag}")))
-        .collect()
+    let kind = if blocker == Blocker::LostChanges { "source" } else { "delivery" };
+    remedies.iter().map(|(instruction, flag)| (*instruction, format!("braid {kind} resolve {name} --{flag}"))).collect()
 }
 
 #[cfg(test)]

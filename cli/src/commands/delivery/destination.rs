@@ -1,10 +1,10 @@
 //! `--to`, and the flags of destinations that are servers.
 
-use braid_pipeline::{Delivery, Destination, Files, Http, OpenSearch, Postgres, Rotation};
+use braid_pipeline::{Delivery, Destination, Files, Http, Iceberg, OpenSearch, Postgres, Rotation};
 
 use super::files::one_of;
 use super::refuse;
-use crate::commands::resource::edit::set;
+use crate::commands::resource::edit::{parse_ms, set, with_default_user};
 use crate::exit::Failure;
 use crate::units::tag::parse_tag;
 
@@ -18,6 +18,15 @@ const ROTATIONS: [(&str, Rotation); 5] = [
 
 #[derive(clap::Args)]
 pub struct ServerFlags {
+    /// How long a replaced snapshot stays readable [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ms, help_heading = "Iceberg")]
+    keep_snapshots: Option<u64>,
+    /// A REST catalog, with --table NAMESPACE.TABLE [default: none; the metadata files say what is current]
+    #[arg(long, value_name = "URL", help_heading = "Iceberg")]
+    catalog: Option<String>,
+    /// The catalog's warehouse
+    #[arg(long, value_name = "NAME", help_heading = "Iceberg")]
+    warehouse: Option<String>,
     /// The table
     #[arg(long, value_name = "NAME", help_heading = "PostgreSQL")]
     table: Option<String>,
@@ -43,12 +52,26 @@ pub struct ServerFlags {
 
 impl ServerFlags {
     pub fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
+        let mut table = &self.table;
+        if let Some(iceberg) = iceberg(spec) {
+            set(&mut iceberg.keep_snapshots_ms, &self.keep_snapshots);
+            set(&mut iceberg.catalog, &self.catalog);
+            set(&mut iceberg.warehouse, &self.warehouse);
+            set(&mut iceberg.table, std::mem::replace(&mut table, &None));
+        } else {
+            let given = [
+                ("keep-snapshots", self.keep_snapshots.is_some()),
+                ("catalog", self.catalog.is_some()),
+                ("warehouse", self.warehouse.is_some()),
+            ];
+            refuse(&given, "--format iceberg")?;
+        }
         if let Some(postgres) = postgres(spec) {
             set(&mut postgres.table, &self.table);
             set(&mut postgres.schema, &self.table_schema);
             set(&mut postgres.column, &self.column);
         } else {
-            let flags = [("table", &self.table), ("table-schema", &self.table_schema), ("column", &self.column)];
+            let flags = [("table", table), ("table-schema", &self.table_schema), ("column", &self.column)];
             refuse(&flags.map(|(flag, value)| (flag, value.is_some())), "postgres:// destinations")?;
         }
         if let Some(search) = search(spec) {
@@ -68,7 +91,7 @@ impl ServerFlags {
 }
 
 pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), Failure> {
-    spec.set_url(url).map_err(|error| {
+    spec.set_url(&with_default_user(url)).map_err(|error| {
         let failure = Failure::usage(format!("--to: {}", error.message));
         if error.message.starts_with("must begin") {
             failure.hint("For a directory here: --to \"file://$PWD/lake\"")
@@ -80,6 +103,10 @@ pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), Failure> {
 
 pub fn files(spec: &mut Delivery) -> Option<&mut Files> {
     if let Some(Destination::Files(files)) = &mut spec.destination { Some(files) } else { None }
+}
+
+pub fn iceberg(spec: &mut Delivery) -> Option<&mut Iceberg> {
+    files(spec)?.iceberg.as_deref_mut()
 }
 
 pub fn postgres(spec: &mut Delivery) -> Option<&mut Postgres> {

@@ -9,8 +9,15 @@ use super::refuse;
 use crate::commands::resource::edit::set;
 use crate::exit::Failure;
 
-const FORMATS: [(&str, Format); 4] =
-    [("jsonl", Format::Jsonl), ("parquet", Format::Parquet), ("lines", Format::Lines), ("raw", Format::Raw)];
+/// No format of the spec: Parquet files with a table's metadata.
+const ICEBERG: i32 = -1;
+const FORMATS: [(&str, i32); 5] = [
+    ("jsonl", Format::Jsonl as i32),
+    ("parquet", Format::Parquet as i32),
+    ("iceberg", ICEBERG),
+    ("lines", Format::Lines as i32),
+    ("raw", Format::Raw as i32),
+];
 const COMPRESSIONS: [(&str, Compression); 4] = [
     ("none", Compression::None),
     ("gzip", Compression::Gzip),
@@ -21,7 +28,7 @@ const COMPRESSIONS: [(&str, Compression); 4] = [
 #[derive(clap::Args)]
 #[command(next_help_heading = "Files and S3")]
 pub struct FileFlags {
-    /// jsonl and parquet need JSON; lines ends any record with a newline; raw adds nothing [default: jsonl]
+    /// jsonl, parquet and iceberg need JSON; lines ends any record with a newline; raw adds nothing [default: jsonl]
     #[arg(long, value_parser = one_of(&FORMATS))]
     format: Option<i32>,
     /// How to compress [default: snappy for Parquet, otherwise none]
@@ -30,8 +37,8 @@ pub struct FileFlags {
     /// The path below the URL, with Firehose's expressions [default: !{timestamp:yyyy/MM/dd/HH}/]
     #[arg(long)]
     prefix: Option<String>,
-    /// Short for --prefix 'FIELD=!{field:FIELD}/'; repeat it for nested folders
-    #[arg(long, value_name = "FIELD", value_delimiter = ',', value_parser = partition, conflicts_with = "prefix")]
+    /// Short for --prefix 'FIELD=!{field:FIELD}/'; repeat it for nested folders. For Iceberg also day(FIELD) or bucket(N, FIELD)
+    #[arg(long, value_name = "FIELD", conflicts_with = "prefix")]
     partition_by: Option<Vec<String>>,
     /// Also store the fields of --partition-by in Parquet's files; pandas and pyarrow then need partitioning=None
     #[arg(long)]
@@ -71,10 +78,22 @@ impl FileFlags {
             return refuse(&given, "file:// and s3:// destinations");
         };
         let was_parquet = files.format() == Format::Parquet;
-        set(&mut files.format, &self.format);
+        match self.format {
+            Some(ICEBERG) => {
+                (files.format, files.iceberg) = (Format::Parquet.into(), Some(files.iceberg.take().unwrap_or_default()))
+            }
+            Some(format) => (files.format, files.iceberg) = (format, None),
+            None => {}
+        }
         set(&mut files.compression, &self.compression);
         set(&mut files.prefix, &self.prefix);
-        set(&mut files.prefix, &self.partition_by.as_ref().map(|folders| folders.concat()));
+        if let Some(lists) = &self.partition_by {
+            let fields = lists.iter().flat_map(|list| split_fields(list));
+            match &mut files.iceberg {
+                Some(table) => table.partition_by = fields.map(str::to_owned).collect(),
+                None => files.prefix = Some(fields.map(folder).collect::<Result<_, _>>()?),
+            }
+        }
         set(&mut files.time_zone, &self.time_zone);
         set(&mut files.extension, &self.extension);
         set(&mut files.schema, &self.schema);
@@ -142,10 +161,21 @@ where
         .map(|given| variants.iter().find(|(name, _)| *name == given).expect("a possible value").1.into())
 }
 
-fn partition(field: &str) -> Result<String, &'static str> {
-    let field = field.trim();
+/// Splits at the commas outside of parentheses.
+fn split_fields(list: &str) -> impl Iterator<Item = &str> {
+    let mut is_in_call = false;
+    let separates = move |character| {
+        is_in_call = character == '(' || (is_in_call && character != ')');
+        character == ',' && !is_in_call
+    };
+    list.split(separates).map(str::trim)
+}
+
+fn folder(field: &str) -> Result<String, Failure> {
     if field.is_empty() || field.contains(['{', '}', '/', '=']) {
-        return Err("not a field's name; for expressions, use --prefix");
+        return Err(Failure::usage(format!(
+            "--partition-by: {field:?} is not a field's name; for expressions, use --prefix"
+        )));
     }
     Ok(format!("{field}=!{{field:{field}}}/"))
 }

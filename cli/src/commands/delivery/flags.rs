@@ -7,9 +7,10 @@ use braid_admin::schemas::Version;
 use braid_client::Client;
 use braid_pipeline::{Delivery, Files};
 
-use super::destination::{ServerFlags, apply_url, buckets, files, http, postgres, search};
+use super::destination::{ServerFlags, apply_url, buckets, files, http, iceberg, postgres, search};
 use super::files::{FileFlags, apply_copy, omit_partition_columns};
 use super::refuse;
+use super::tables::TableFlags;
 use crate::commands::resource::edit::{Reset, Settings, clear, parse_ms, set};
 use crate::commands::resource::secrets::Source;
 use crate::commands::worker;
@@ -49,6 +50,8 @@ pub struct Flags {
 
     #[command(flatten)]
     servers: ServerFlags,
+    #[command(flatten)]
+    tables: TableFlags,
     #[command(flatten)]
     steps: StepFlags,
     #[command(flatten)]
@@ -105,7 +108,7 @@ struct SecretFlags {
     /// The environment variable with that password
     #[arg(long, value_name = "VARIABLE")]
     password_env: Option<String>,
-    /// A file with the HTTP endpoint's access key
+    /// A file with the HTTP endpoint's access key, or the catalog's bearer token
     #[arg(long, value_name = "FILE", conflicts_with = "token_env")]
     token_file: Option<PathBuf>,
     /// The environment variable with that key
@@ -123,7 +126,14 @@ impl Settings for Flags {
         ("format", |spec| files(spec).is_some_and(|files| clear(&mut files.format))),
         ("compression", |spec| files(spec).is_some_and(|files| clear(&mut files.compression))),
         ("prefix", |spec| files(spec).is_some_and(|files| clear(&mut files.prefix))),
-        ("partition-by", |spec| files(spec).is_some_and(|files| clear(&mut files.prefix))),
+        ("partition-by", |spec| {
+            iceberg(spec).is_some_and(|table| clear(&mut table.partition_by))
+                || files(spec).is_some_and(|files| clear(&mut files.prefix))
+        }),
+        ("keep-snapshots", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.keep_snapshots_ms))),
+        ("warehouse", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.warehouse))),
+        ("source-table", |spec| spec.upsert.as_mut().is_some_and(|upsert| clear(&mut upsert.source_table))),
+        ("create-table", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.create_table))),
         ("keep-partition-columns", |spec| files(spec).is_some_and(omit_partition_columns)),
         ("keep-slashes", |spec| files(spec).is_some_and(|files| clear(&mut files.keep_slashes))),
         ("time-zone", |spec| files(spec).is_some_and(|files| clear(&mut files.time_zone))),
@@ -135,7 +145,7 @@ impl Settings for Flags {
         ("s3-region", |spec| for_buckets(spec, |files| files.region.clear())),
         ("s3-key", |spec| buckets(spec).iter().any(Option::is_some)),
         ("password", |spec| postgres(spec).is_some() || search(spec).is_some()),
-        ("token", |spec| http(spec).is_some()),
+        ("token", |spec| http(spec).is_some() || iceberg(spec).is_some()),
         ("table-schema", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.schema))),
         ("column", |spec| postgres(spec).is_some_and(|postgres| clear(&mut postgres.column))),
         ("rotation", |spec| search(spec).is_some_and(|search| clear(&mut search.rotation))),
@@ -156,6 +166,7 @@ impl Settings for Flags {
         ("index", "to (the index)"),
         ("interval_ms", "every"),
         ("retry_ms", "retry-for"),
+        ("keep_snapshots_ms", "keep-snapshots"),
         ("endpoint", "s3-endpoint"),
         ("region", "s3-region"),
         ("attributes", "attribute"),
@@ -177,12 +188,14 @@ impl Settings for Flags {
         set(&mut spec.partition_query, &self.partition_query);
         self.files.apply(files(spec))?;
         self.servers.apply(spec)?;
+        self.tables.apply(spec)?;
         self.steps.apply(spec)?;
         self.apply_s3(spec, &old_buckets)
     }
 
     async fn resolve(&self, spec: &mut Delivery, client: &Client, is_new: bool) -> Result<(), Failure> {
-        Ok(drafts::type_delivery(client, spec, self.steps.schema_version, is_new).await?)
+        drafts::type_delivery(client, spec, self.steps.schema_version, is_new).await?;
+        self.tables.resolve(spec, client).await
     }
 
     fn secrets(&self) -> Vec<Source<'_>> {

@@ -24,7 +24,7 @@ fn created(line: &str) -> Result<Delivery, String> {
 
 fn example(flag: &str) -> &'static str {
     match flag {
-        "every" | "retry-for" | "function-timeout" => "7s",
+        "every" | "retry-for" | "keep-snapshots" | "function-timeout" => "7s",
         "batch-bytes" | "function-batch-bytes" => "7KiB",
         "function-retries" => "7",
         "format" => "raw",
@@ -45,21 +45,22 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
     for destination in [
         "--to file:///lake",
         "--to s3://lake --function f",
-        "--to postgres://u@db.example/d --table t",
+        "--to s3://lake --format iceberg",
+        "--to postgres://u@db.example/d --table t --upsert id",
         "--to opensearch+https://search.example/clicks",
         "--to https://app.example",
     ] {
         let base = created(destination).unwrap();
         for flag in Line::command().get_arguments().filter_map(|argument| argument.get_long()) {
-            // A schema comes from the cluster: python/tests/schemas tests that flag.
-            if flag == "unset" || flag == "schema-version" {
+            // A schema comes from the cluster: python/tests/ tests these flags.
+            if ["unset", "schema-version", "create-table"].contains(&flag) {
                 continue;
             }
             match updated(&base, &format!("--{flag} {}", example(flag))) {
                 Err(message) => assert!(message.starts_with(&format!("--{flag}")), "{flag}: {message}"),
                 Ok(changed) => {
                     assert_ne!(changed, base, "{destination} ignores --{flag}");
-                    if !destination.contains(&format!("--{flag} ")) {
+                    if flag != "upsert" && !destination.contains(&format!("--{flag} ")) {
                         assert_eq!(updated(&changed, &format!("--unset {flag}")).unwrap(), base, "{flag}");
                     }
                 }

@@ -3,18 +3,19 @@
 mod destination;
 mod files;
 mod flags;
+mod tables;
 
 use braid_pipeline::{Delivery, Spec};
 
 use super::get::Start;
 use super::resource::edit::{self, Creation};
-use super::resource::{self, Verb, resolve};
+use super::resource::{self, Verb, reset, resolve};
 use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::Format;
 use flags::Flags;
 
-/// Copy a stream to files, S3, PostgreSQL, OpenSearch or HTTP
+/// Copy a stream to files, S3, Iceberg, PostgreSQL, OpenSearch or HTTP
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// Create a delivery, and say whether a worker runs it
@@ -26,6 +27,8 @@ pub enum Command {
     ///   braid delivery create local --stream clicks --to "file://$PWD/lake"
     ///   braid delivery create lake --stream clicks --to s3://bucket/clicks/ \
     ///     --format parquet --every 10s
+    ///   braid delivery create table --stream clicks --to s3://bucket/table \
+    ///     --format iceberg --partition-by 'day(ts)'
     ///   braid delivery create warehouse --stream clicks --table clicks \
     ///     --to postgres://braid@db.example/shop --password-env PGPASSWORD
     #[command(verbatim_doc_comment, group = clap::ArgGroup::new("target").arg("to").required(true))]
@@ -48,6 +51,14 @@ pub enum Command {
     /// `describe` says when this is needed. The decision covers only what the delivery waits for now.
     #[command(override_usage = "braid delivery resolve <--accept-loss|--reload|--abandon-batch> <NAME>")]
     Resolve(resolve::Args),
+    /// Move a delivery to another time in its stream
+    ///
+    /// It shows what that repeats and skips, and asks first. The totals start again from zero.
+    ///
+    /// Example:
+    ///   braid delivery reset lake --to 2h --dry-run
+    #[command(verbatim_doc_comment)]
+    Reset(reset::Args),
     #[command(flatten)]
     Shared(Verb),
 }
@@ -91,6 +102,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             edit::update(update, endpoints, format).await
         }
         Command::Resolve(args) => resolve::run(args, endpoints, format).await,
+        Command::Reset(args) => reset::run(args, endpoints, format).await,
         Command::Shared(verb) => resource::run(Delivery::KIND, verb, endpoints, format).await,
     }
 }

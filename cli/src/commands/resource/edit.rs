@@ -2,7 +2,7 @@
 
 use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
 use braid_env::time::wall_ms;
-use braid_pipeline::{Message, Spec, SpecError};
+use braid_pipeline::{Kind, Message, Spec, SpecError};
 use clap::builder::PossibleValuesParser;
 
 use super::secrets::{self, Source};
@@ -82,11 +82,14 @@ pub async fn create<S: Settings>(
     let secrets = edit(&mut spec, settings, &[])?;
     let admin = Admin::connect(S::Spec::KIND, endpoints, format).await?;
     settings.resolve(&mut spec, &admin.client, true).await?;
-    S::prepare(&mut spec, &admin.client, format).await?;
+    // It may create a stream, which a name that is taken would leave behind.
+    if admin.resources.describe(&creation.change.name).await.is_err() {
+        S::prepare(&mut spec, &admin.client, format).await?;
+    }
     let mut new = NewResource::new(spec.encode_to_vec());
     (new.secrets, new.tags, new.paused) = (secrets, creation.tags.into_iter().collect(), creation.paused);
     let created = admin.resources.create(&creation.change.name, new).await?;
-    if let Some(uses) = uses(&created) {
+    if let Some(uses) = uses(&created).filter(|_| Kind::named(S::Spec::KIND).is_some_and(Kind::reads_stream)) {
         let earlier = if uses.start_ms > 0 { "; earlier records are skipped" } else { "" };
         let start = report::start_text(uses.start_ms);
         note(format, &format!("It reads stream {} from {start}{earlier} (--from).", created.source));
@@ -149,6 +152,16 @@ pub fn set<T: Clone + Into<F>, F>(field: &mut F, flag: &Option<T>) {
 pub fn clear<T: Default>(field: &mut T) -> bool {
     *field = T::default();
     true
+}
+
+/// Gives a PostgreSQL URL without a user the one that `psql` would take.
+pub fn with_default_user(url: &str) -> String {
+    match (url.split_once("://"), std::env::var("PGUSER").or_else(|_| std::env::var("USER"))) {
+        (Some((scheme @ ("postgres" | "postgresql"), rest)), Ok(user)) if !rest.contains('@') => {
+            format!("{scheme}://{user}@{rest}")
+        }
+        _ => url.to_owned(),
+    }
 }
 
 pub fn parse_ms(text: &str) -> Result<u64, String> {

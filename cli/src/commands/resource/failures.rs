@@ -3,7 +3,7 @@
 use braid_admin::resources::failures::{self, Entry, sequence_number};
 use braid_admin::text::counted;
 use braid_client::ShardId;
-use braid_pipeline::{Failure as FailedRecord, Query, Spec};
+use braid_pipeline::{Failure as FailedRecord, Query, Source, Spec};
 use serde_json::json;
 
 use super::Admin;
@@ -20,10 +20,13 @@ impl Admin {
         let resource = self.fetch(name).await?;
         let print = |entry: Entry| match self.format {
             Format::Json => Ok(print_json(&json!(entry.record))?),
+            Format::Table if self.kind == Source::KIND => {
+                Ok(print_line(&escaped(&format!("{}: {}", entry.record.partition_key, entry.record.error_message)))?)
+            }
             Format::Table => Ok(print_line(&text(&entry.record)?)?),
         };
         let summary = match failures::visit::<Failure>(&self.client, &resource, limit, print).await? {
-            count if self.kind == Query::KIND => format!("{} shown.", counted(count, "failure")),
+            count if matches!(self.kind, Query::KIND | Source::KIND) => format!("{} shown.", counted(count, "failure")),
             0 => "No failures wait for a replay.".to_owned(),
             count => {
                 let failures = counted(count, "failure");

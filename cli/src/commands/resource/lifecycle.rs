@@ -7,12 +7,13 @@ use braid_admin::json::Pipeline;
 use braid_admin::resources::{Positions, State, failures};
 use braid_admin::text::counted;
 use braid_client::{Reason, Resource};
+use braid_pipeline::{Query, Source, Spec};
 use serde_json::json;
 
-use super::{Admin, Change, POLL, uses};
+use super::{Admin, Change, POLL, slot, uses};
 use crate::exit::{Exit, Failure};
 use crate::output::confirm::confirm;
-use crate::output::{Format, note, print_json, print_line, waiting};
+use crate::output::{Format, note, print_json, print_line, print_warning, waiting};
 use crate::units::time::duration_text;
 
 /// A worker needs two heartbeats to report a new resource. This allows for ten.
@@ -97,8 +98,11 @@ impl Admin {
         }
     }
 
-    pub(super) async fn delete(&self, name: &str, yes: bool) -> Result<(), Failure> {
+    pub(super) async fn delete(&self, name: &str, yes: bool, keep_slot: bool) -> Result<(), Failure> {
         let kind = self.kind;
+        if keep_slot && kind != Source::KIND {
+            return Err(Failure::usage("--keep-slot applies only to sources"));
+        }
         let losses = match self.fetch(name).await {
             Err(failure) if failure.reason == Some(Reason::PermissionDenied) => vec![OWN_STREAMS.into()],
             resource => self.losses(&resource?).await,
@@ -108,6 +112,11 @@ impl Admin {
             confirm(&format!("Delete {kind} {name}{with}?")).await?;
         } else if !yes && !losses.is_empty() {
             return Err(Failure::usage(format!("this would delete {kind} {name}{with}")).hint("To do so, add --yes."));
+        }
+        if keep_slot {
+            print_warning(&slot::instructions(&self.fetch(name).await?.uid), self.format);
+        } else if kind == Source::KIND {
+            waiting("waiting for a worker to drop the slot".into(), self.drop_slot(name)).await?;
         }
         self.resources.delete(name).await?;
         match self.format {
@@ -127,7 +136,11 @@ impl Admin {
                 Ok(count) => counted(count, "failure"),
                 Err(_) => "any failures".to_owned(),
             };
-            losses.push(if self.kind == "query" { lost } else { format!("{lost} never replayed") });
+            losses.push(if matches!(self.kind, Query::KIND | Source::KIND) {
+                lost
+            } else {
+                format!("{lost} never replayed")
+            });
         }
         losses
     }

@@ -1,12 +1,14 @@
-//! The verbs that deliveries, triggers, queries and channels share. Each kind adds only the flags that make its spec.
+//! The verbs that deliveries, triggers, queries, channels and sources share. Each kind adds only the flags that make its spec.
 
 pub mod edit;
 mod failures;
 mod lifecycle;
 pub mod replay;
 pub mod report;
+pub mod reset;
 pub mod resolve;
 pub mod secrets;
+mod slot;
 
 use std::time::Duration;
 
@@ -54,7 +56,7 @@ pub enum Verb {
     /// Send the failed records again, with the current settings
     ///
     /// Waits, and says how many were delivered. Exit code 1 if some failed again: the next replay sends only those.
-    /// A query with windows has no replay.
+    /// Sources, and queries with windows, have no replay.
     Replay(replay::Args),
     /// Set and remove its tags
     Tag {
@@ -70,13 +72,16 @@ pub enum Verb {
     /// Delete it, with its position and its error stream
     ///
     /// On a terminal, it shows what would be lost and asks first. Elsewhere, it needs --yes if records would be
-    /// lost. Delivered records stay at the destination.
+    /// lost. Delivered records stay at the destination. A source's stream stays, and a worker drops its replication slot.
     Delete {
         /// Its name
         name: String,
         /// Don't ask
         #[arg(long, short)]
         yes: bool,
+        /// For a source whose database is gone: don't wait until its replication slot is dropped
+        #[arg(long)]
+        keep_slot: bool,
     },
 }
 
@@ -135,7 +140,7 @@ pub async fn run(kind: &'static str, verb: Verb, endpoints: &Endpoints, format: 
             admin.resources.tag(&name, tags.into_iter().collect(), remove).await?;
             admin.describe(&name, None).await
         }
-        Verb::Delete { name, yes } => admin.delete(&name, yes).await,
+        Verb::Delete { name, yes, keep_slot } => admin.delete(&name, yes, keep_slot).await,
     }
 }
 

@@ -7,7 +7,7 @@ use braid_admin::resources::{Description, State, spec_json, stored_schema};
 use braid_admin::text::counted;
 use braid_client::{Resource, WorkerReport};
 use braid_env::time::unix_ms;
-use braid_pipeline::Counts;
+use braid_pipeline::{Counts, Lsn, Source, Spec};
 use serde_json::{Value, json};
 
 use super::{Admin, uses};
@@ -33,7 +33,7 @@ impl Admin {
             note(self.format, &format!("No {} found.", self.kind));
             return Ok(());
         }
-        let mut table = table(&[self.kind, "stream", "to", "state"]);
+        let mut table = table(&[self.kind, "stream", if self.kind == Source::KIND { "from" } else { "to" }, "state"]);
         for resource in &resources {
             let target = uses(resource).and_then(|uses| {
                 uses.targets.into_iter().next().or(uses.function).or(uses.output_stream.map(String::from))
@@ -88,15 +88,27 @@ fn progress_rows(description: &Description) -> Rows {
         rows.push(("DATA LOST", format!("retention removed {bound}{records} before delivery")));
     }
     let spec = spec_json(&description.resource).unwrap_or_default();
+    let is_source = description.resource.kind == Source::KIND;
     if spec["resolutions"]["accept_loss_version"].as_u64() > Some(0) {
-        rows.push(("loss accepted", "the database may lack rows that count as delivered".to_owned()));
+        let lacks = if is_source {
+            "the stream may lack changes"
+        } else {
+            "the database may lack rows that count as delivered"
+        };
+        rows.push(("loss accepted", lacks.to_owned()));
     }
     if let Some(since) = description.state.since() {
         let age = age_text(since.elapsed().unwrap_or_default());
         rows.push(("waiting since", format!("{} ({age})", utc(unix_ms(since)))));
     }
     rows.extend(description.state.advice(&description.resource).map(|advice| ("next", advice)));
-    rows.push(("lag", description.lag.as_ref().map_or_else(unknown, lag_text)));
+    rows.extend((!is_source).then(|| ("lag", description.lag.as_ref().map_or_else(unknown, lag_text))));
+    if let Some(source) = description.source.as_ref().filter(|source| source.lsn > 0 && !source.is_slot_dropped) {
+        let (slot, held) = (Source::slot_name(&description.resource.uid), bytes_text(source.retained_wal_bytes));
+        rows.push(("slot", format!("{slot} at {}, holding {held} of WAL", Lsn(source.lsn))));
+        let left = source.snapshots_left() as u64;
+        rows.extend((left > 0).then(|| ("snapshot", format!("{} left", counted(left, "table")))));
+    }
     let lost_in = description.lag.as_ref().ok().and_then(|lag| lag.lost_in);
     rows.extend(lost_in.map(|left| ("retention leaves", age_text(left))));
     rows.push(("records", description.totals.as_ref().map_or_else(unknown, |totals| counts_text(*totals, "failed"))));
@@ -157,6 +169,9 @@ fn flatten(path: &str, value: &Value, rows: &mut Rows) {
     let (label, text) = match (value, value.as_u64()) {
         (Value::Null | Value::Bool(false), _) => return,
         _ if path == "resolutions" => return,
+        (Value::Object(_), _) if path == "postgres.create_table" => {
+            (path, ["name", "data_type"].map(|key| value[key].as_str().unwrap_or_default()).join(" "))
+        }
         (Value::Object(fields), _) => {
             for (name, field) in fields {
                 match (path, name.as_str()) {
@@ -176,6 +191,7 @@ fn flatten(path: &str, value: &Value, rows: &mut Rows) {
         (Value::Array(items), _) => return items.iter().for_each(|item| flatten(path, item, rows)),
         (Value::String(text), _) => (path, text.clone()),
         (_, Some(ms)) if path == "start_ms" => ("from", start_text(ms)),
+        (_, Some(ms)) if path == "reset.to_ms" => ("reset.to", start_text(ms)),
         (_, Some(ms)) if path == "end_ms" => ("until", utc(ms)),
         (_, Some(ms)) if path.ends_with("_ms") => {
             (path.trim_end_matches("_ms"), duration_text(std::time::Duration::from_millis(ms)))

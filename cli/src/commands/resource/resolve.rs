@@ -1,10 +1,10 @@
-//! `resolve`: stores an operator's decision about what a delivery waits for.
+//! `resolve`: stores an operator's decision about what a delivery or a source waits for.
 //!
-//! A decision names the version of the delivery at which it was made, so it never applies to a later incident.
+//! A decision names the version of the resource at which it was made, so it never applies to a later incident.
 
 use braid_admin::resources::State;
 use braid_client::ResourceUpdate;
-use braid_pipeline::{Blocker, Delivery, Message, Spec};
+use braid_pipeline::{Blocker, Delivery, Message, Source, Spec};
 
 use super::{Admin, Change, too_new};
 use crate::connect::Endpoints;
@@ -26,6 +26,19 @@ pub struct Args {
     /// Write the pending batches to the new destination; the former one may hold some of their records too
     #[arg(long)]
     abandon_batch: bool,
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("decision").args(["accept_loss", "reload"]).required(true))]
+pub struct SourceArgs {
+    #[command(flatten)]
+    change: Change,
+    /// Send a truncation and a new snapshot of each table; copies are incomplete until it ends
+    #[arg(long)]
+    reload: bool,
+    /// Go on without the changes that were lost
+    #[arg(long)]
+    accept_loss: bool,
 }
 
 pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
@@ -52,5 +65,22 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     if args.abandon_batch {
         note(format, "The former destination may hold some of these records too, and staged files under _braid/.");
     }
+    admin.conclude(updated, "Resolved", no_wait).await
+}
+
+/// A reload needs no incident: it also follows DDL that has changed rows.
+pub async fn run_for_source(args: SourceArgs, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    let (admin, Change { name, no_wait }) = (Admin::connect(Source::KIND, endpoints, format).await?, args.change);
+    let resource = admin.fetch(&name).await?;
+    let (mut spec, state) = (Source::from_bytes(&resource.spec).map_err(too_new)?, State::new(&resource));
+    let resolutions = spec.resolutions.get_or_insert_default();
+    if args.reload {
+        resolutions.reload_version = resource.version;
+    } else if state.blocker() == Some(Blocker::LostChanges) {
+        resolutions.accept_loss_version = resource.version;
+    } else {
+        return Err(Failure::new(Exit::Refused, format!("source {name} does not wait for --accept-loss ({state})")));
+    }
+    let updated = admin.resources.update(&name, ResourceUpdate::new(resource.version, spec.encode_to_vec())).await?;
     admin.conclude(updated, "Resolved", no_wait).await
 }

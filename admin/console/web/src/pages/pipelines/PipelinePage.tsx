@@ -1,8 +1,8 @@
-// One delivery, trigger or query: its state, lag and failures; pause and resume.
+// One delivery, trigger, query or source: its state, lag and failures; pause and resume.
 
 import { useState } from "preact/hooks";
 import { change, type Pipeline } from "../../api";
-import { counted, dateTime, duration, number, sentence, visible } from "../../format";
+import { bytes, counted, dateTime, duration, number, sentence, visible } from "../../format";
 import { usePoll } from "../../poll";
 import { links, param } from "../../router";
 import { braid } from "../../shell";
@@ -46,7 +46,8 @@ export function PipelinePage() {
 
 function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
   const { kind, name, reason, advice, totals, replayed, waiting_since_ms: since } = pipeline;
-  const output = pipeline.spec?.output_stream;
+  const isSource = kind === "source";
+  const output = isSource ? pipeline.stream : pipeline.spec?.output_stream;
   const lag = { name: [kind, name], at, lag: pipeline.lag ?? undefined };
   return (
     <>
@@ -65,23 +66,25 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
         </Notice>
       ))}
       <div class="stats">
-        <LagStats {...lag} />
+        {!isSource && <LagStats {...lag} />}
+        {pipeline.retained_wal_bytes !== undefined && <Stat label="WAL held" value={bytes(pipeline.retained_wal_bytes)} detail={`by the slot ${pipeline.slot}`} />}
         <Stat
           label={kind === "query" ? "Processed" : "Delivered"}
           value={totals ? number(totals.delivered) : "Unknown"}
           detail={totals && `${number(totals.failed)} failed, ${number(totals.filtered)} filtered`}
         />
       </div>
-      <LagCharts {...lag} />
+      {!isSource && <LagCharts {...lag} />}
       <Failures pipeline={pipeline} />
       <Panel title="Settings">
         <Facts
           rows={{
             Kind: kind,
-            Source: <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
+            Source: !isSource && <a href={links.stream(pipeline.stream)}>{pipeline.stream}</a>,
             "Output stream": typeof output === "string" && <a href={links.records(output)}>{output}</a>,
             "Error stream": <a href={links.records(pipeline.error_stream)}>{pipeline.error_stream}</a>,
             Results: pipeline.results !== undefined && counted(pipeline.results, "row"),
+            Snapshot: !!pipeline.snapshots_left && `${counted(pipeline.snapshots_left, "table")} left`,
             Complete: pipeline.complete === true && "All results are written.",
             Watermark: typeof pipeline.watermark_ms === "number" && dateTime(Math.max(0, pipeline.watermark_ms)),
             Workers: pipeline.workers
@@ -105,12 +108,13 @@ function PauseDialog({ pipeline: { kind, name, lag }, verb, onClose }: Closable 
     await change(`pipeline/${verb}`, { kind, name });
     return `The workers are asked to ${verb} ${name}.`;
   };
+  const backlog = kind === "source" ? "The database keeps all new WAL meanwhile, which can fill its disk." : "Records wait in the stream until retention removes them.";
   const command = braid(`${kind} ${verb}`, [name]);
   return (
     <ActionDialog title={`${label} ${kind} ${name}`} verb={label} {...{ command, run, onClose }}>
       <p>
         {verb === "pause"
-          ? "The workers stop reading, and its position is kept. Records wait in the stream until retention removes them."
+          ? `The workers stop reading, and its position is kept. ${backlog}`
           : "The workers continue where it was paused."}
       </p>
       {lag && lag.lost_in_ms !== null && (

@@ -1,0 +1,118 @@
+//! The flags for upserts and for creating a table, and what they take from the source that writes the stream.
+
+use braid_client::{Client, Reason};
+use braid_pipeline::{Column, Delivery, Destination, Source, Spec, TableDefinition, TableDefinitions, TableName};
+use braid_schema::Schema;
+
+use super::destination::postgres;
+use super::refuse;
+use crate::commands::resource::edit::set;
+use crate::exit::Failure;
+
+#[derive(clap::Args)]
+#[command(next_help_heading = "PostgreSQL and OpenSearch")]
+pub struct TableFlags {
+    /// Keep only the newest record of each key, and apply a source's changes; for OpenSearch, the key is the document id
+    #[arg(long, visible_alias = "document-id", value_name = "FIELDS", value_delimiter = ',')]
+    upsert: Option<Vec<String>>,
+    /// With --upsert: apply only the changes of this table [default: the source's only table, or the one of the same name]
+    #[arg(long, value_name = "SCHEMA.TABLE")]
+    source_table: Option<String>,
+    /// Create PostgreSQL's table if it is missing [default: the columns of the source's table, or of the stream's schema]
+    #[arg(long, value_name = "COLUMNS", value_parser = Schema::parse, require_equals = true)]
+    create_table: Option<Option<Schema>>,
+}
+
+impl TableFlags {
+    pub fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
+        if let Some(key) = &self.upsert {
+            spec.upsert.get_or_insert_default().key = key.iter().map(|field| field.trim().to_owned()).collect();
+        }
+        match &mut spec.upsert {
+            Some(upsert) => set(&mut upsert.source_table, &self.source_table),
+            None => refuse(&[("source-table", self.source_table.is_some())], "a delivery with --upsert")?,
+        }
+        match (postgres(spec), &self.create_table) {
+            (Some(table), Some(Some(schema))) => table.create_table = columns(schema),
+            (Some(table), Some(None)) if !table.column.is_empty() => {
+                table.create_table = vec![Column { name: table.column.clone(), data_type: "jsonb".into() }];
+            }
+            (Some(_), _) => {}
+            (None, given) => refuse(&[("create-table", given.is_some())], "postgres:// destinations")?,
+        }
+        Ok(())
+    }
+
+    pub async fn resolve(&self, spec: &mut Delivery, client: &Client) -> Result<(), Failure> {
+        let needs_columns =
+            self.create_table == Some(None) && postgres(spec).is_some_and(|table| table.column.is_empty());
+        let is_affected = needs_columns || self.upsert.is_some() || self.source_table.is_some();
+        let definition = if is_affected && spec.upsert.is_some() {
+            choose_table(spec, source_tables(client, &spec.stream).await?)?
+        } else {
+            None
+        };
+        let definition = definition.filter(|definition| !definition.key.is_empty());
+        let is_transformed = !spec.jq.is_empty() || spec.transform.is_some();
+        if let Some(TableDefinition { key, .. }) = definition.as_ref().filter(|_| !is_transformed)
+            && (key.len() != spec.upsert_key().len() || !key.iter().all(|column| spec.upsert_key().contains(column)))
+        {
+            return Err(Failure::usage(format!("--upsert: the source's changes are keyed by {}", key.join(","))));
+        }
+        if needs_columns {
+            let declared =
+                spec.declared.as_ref().and_then(|declared| Schema::parse(&declared.parse().ok()?.columns).ok());
+            let found = definition.map(|definition| definition.columns).or(declared.as_ref().map(columns));
+            let unknown = || {
+                Failure::usage("--create-table: the columns are unknown")
+                    .hint("They come from the stream's schema, or with --upsert from a source that has run. Or give them: --create-table='id bigint, name string'")
+            };
+            postgres(spec).expect("checked above").create_table = found.ok_or_else(unknown)?;
+        }
+        Ok(())
+    }
+}
+
+fn columns(schema: &Schema) -> Vec<Column> {
+    let column = |field: &braid_schema::Field| Column {
+        name: field.name.clone(),
+        data_type: braid_schema::postgres::type_name(&field.data_type),
+    };
+    schema.fields.iter().map(column).collect()
+}
+
+/// The tables whose changes go to the stream, as far as the caller may know. A definition is empty until a worker has read it.
+async fn source_tables(client: &Client, stream: &str) -> Result<TableDefinitions, Failure> {
+    let sources = match braid_admin::resources::list(client, Source::KIND).await {
+        Err(error) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
+        listed => listed?,
+    };
+    let mut tables = TableDefinitions::new();
+    for source in sources.iter().filter(|source| source.source == stream) {
+        let mut known: TableDefinitions = serde_json::from_slice(&source.state).unwrap_or_default();
+        let names = Source::from_bytes(&source.spec).map_err(braid_admin::Error::from)?.tables;
+        tables.extend(names.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())));
+    }
+    Ok(tables)
+}
+
+/// Sets `source_table`, so that another table's deletes never reach the destination.
+fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Option<TableDefinition>, Failure> {
+    let (Some(upsert), false) = (&mut spec.upsert, tables.is_empty()) else { return Ok(None) };
+    let target = match &spec.destination {
+        Some(Destination::Postgres(postgres)) => &postgres.table,
+        Some(Destination::OpenSearch(search)) => &search.index,
+        _ => return Ok(None),
+    };
+    let given = TableName::parse(&upsert.source_table).ok();
+    let matches =
+        |name: &TableName| given.as_ref().map_or(tables.len() == 1 || name.table == *target, |given| given == name);
+    let [name] = &Vec::from_iter(tables.keys().flat_map(|name| TableName::parse(name)).filter(matches))[..] else {
+        return Err(Failure::usage(format!(
+            "--source-table: choose one of {}",
+            Vec::from_iter(tables.into_keys()).join(", ")
+        )));
+    };
+    upsert.source_table = name.to_string();
+    Ok(tables.remove(&upsert.source_table))
+}

@@ -1,0 +1,138 @@
+//! `braid source`: the flags that make a source's spec.
+
+use std::path::PathBuf;
+
+use braid_client::{Client, LimitSettings, Reason, StreamMode, StreamSettings};
+use braid_pipeline::{Source, Spec, TableName};
+use braid_stream::limits::{RECORD_BYTES_CEILING, SHARDS_ON_DEMAND};
+
+use super::resource::edit::{self, Creation, Reset, Settings, clear, set, with_default_user};
+use super::resource::{self, Verb, resolve, secrets};
+use crate::connect::Endpoints;
+use crate::exit::Failure;
+use crate::output::{Format, note};
+use crate::units::size::parse_bytes;
+
+/// Copy the rows and changes of PostgreSQL tables to a stream
+#[derive(clap::Subcommand)]
+pub enum Command {
+    /// Create a source, and say whether a worker runs it
+    ///
+    /// The worker checks the server's settings, the user's rights and the tables, and says what to fix. The stream gets
+    /// each row, and then each change once, in Debezium's envelope. A missing stream is created.
+    ///
+    /// Example:
+    ///   braid source create shop --from postgres://braid@db.example/shop \
+    ///     --table public.orders --stream orders --password-env PGPASSWORD
+    #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
+    #[command(mut_arg("from", |from| from.required(true)), mut_arg("table", |table| table.required(true)))]
+    Create {
+        #[command(flatten)]
+        creation: Creation,
+        /// An existing publication of the tables, for a user who doesn't own them [default: the worker creates one]
+        #[arg(long, value_name = "NAME")]
+        publication: Option<String>,
+        #[command(flatten)]
+        flags: Box<Flags>,
+    },
+    /// Change the given settings of a source
+    ///
+    /// Example:
+    ///   braid source update shop --table public.customers
+    #[command(verbatim_doc_comment)]
+    Update(edit::Update<Flags>),
+    /// Take a new snapshot, or go on after changes were lost
+    #[command(override_usage = "braid source resolve <--reload|--accept-loss> <NAME>")]
+    Resolve(resolve::SourceArgs),
+    #[command(flatten)]
+    Shared(Verb),
+}
+
+#[derive(clap::Args)]
+pub struct Flags {
+    /// The database: postgres://USER@HOST/DATABASE
+    #[arg(long, value_name = "URL")]
+    from: Option<String>,
+    /// Add a table, as SQL spells it; repeat it for several
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = parse_table)]
+    table: Vec<String>,
+    /// Stop reading a table
+    #[arg(long, value_name = "SCHEMA.TABLE", value_parser = parse_table)]
+    remove_table: Vec<String>,
+    /// Read only changes, not the rows that a table has when it is added
+    #[arg(long)]
+    no_snapshot: bool,
+    /// Make `braid doctor` warn when the slot holds this much WAL [default: 1GiB]
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    warn_wal: Option<u64>,
+    /// A file with the user's password
+    #[arg(long, value_name = "FILE", conflicts_with = "password_env")]
+    password_file: Option<PathBuf>,
+    /// The environment variable with that password
+    #[arg(long, value_name = "VARIABLE")]
+    password_env: Option<String>,
+}
+
+pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    match command {
+        Command::Create { creation, publication, flags } => {
+            let spec = Source {
+                stream: creation.stream.clone(),
+                publication: publication.unwrap_or_default(),
+                ..Source::default()
+            };
+            edit::create(creation, spec, &*flags, endpoints, format).await
+        }
+        Command::Update(update) => edit::update(update, endpoints, format).await,
+        Command::Resolve(args) => resolve::run_for_source(args, endpoints, format).await,
+        Command::Shared(verb) => resource::run(Source::KIND, verb, endpoints, format).await,
+    }
+}
+
+impl Settings for Flags {
+    type Spec = Source;
+
+    const RESETS: &'static [(&'static str, Reset<Source>)] = &[
+        ("no-snapshot", |spec| clear(&mut spec.no_snapshot)),
+        ("warn-wal", |spec| clear(&mut spec.warn_wal_bytes)),
+        ("password", |_| true),
+    ];
+    const FLAGS: &'static [(&'static str, &'static str)] = &[("url", "from"), ("tables", "table")];
+
+    fn apply(&self, spec: &mut Source) -> Result<(), Failure> {
+        set(&mut spec.url, &self.from.as_deref().map(with_default_user));
+        set(&mut spec.warn_wal_bytes, &self.warn_wal);
+        spec.no_snapshot |= self.no_snapshot;
+        for table in &self.remove_table {
+            let index = spec.tables.iter().position(|known| known == table);
+            spec.tables.remove(
+                index.ok_or_else(|| Failure::usage(format!("--remove-table: the source does not read {table}")))?,
+            );
+        }
+        for table in &self.table {
+            spec.tables.extend((!spec.tables.contains(table)).then(|| table.clone()));
+        }
+        Ok(())
+    }
+
+    fn secrets(&self) -> Vec<secrets::Source<'_>> {
+        vec![secrets::Source { stem: "password", file: &self.password_file, variable: &self.password_env }]
+    }
+
+    async fn prepare(spec: &mut Source, client: &Client, format: Format) -> Result<(), Failure> {
+        let stream = client.stream(&spec.stream);
+        if stream.describe().await.is_err_and(|error| error.reason() == Some(Reason::StreamNotFound)) {
+            let mut limits = LimitSettings::default();
+            limits.record_bytes_max = Some(RECORD_BYTES_CEILING);
+            let mut settings = StreamSettings::of_limits(limits);
+            settings.mode = Some(StreamMode::OnDemand);
+            stream.create(SHARDS_ON_DEMAND, settings).await?;
+            note(format, &format!("Created stream {}, which grows on demand.", spec.stream));
+        }
+        Ok(())
+    }
+}
+
+fn parse_table(text: &str) -> Result<String, String> {
+    TableName::parse(text).map(|name| name.to_string()).map_err(|error| error.message)
+}
