@@ -1,6 +1,6 @@
 //! What Firehose's delivery streams and Kinesis' channels share: both are resources whose spec is a `Delivery`.
 
-use braid_pipeline::{Delivery, Files, Spec};
+use braid_pipeline::{Delivery, Files, Format, Iceberg, Spec};
 use braid_stream::catalog::Resource;
 
 use super::Shared;
@@ -61,6 +61,36 @@ pub fn split_location(files: &Files) -> (String, String) {
         }
         None => (url, files.prefix().to_owned()),
     }
+}
+
+/// The Iceberg table at `WAREHOUSE/NAMESPACE/TABLE`.
+pub fn iceberg_table(warehouse: &str, names: [Member; 2]) -> Result<Files, Fault> {
+    let mut url = warehouse.trim_end_matches('/').to_owned();
+    for member in names {
+        let name = member.required_text(1..=255)?;
+        if name.starts_with('.') || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte)) {
+            return Err(member.malformed("must consist of [a-zA-Z0-9._], and not begin with a dot"));
+        }
+        url.extend(["/", name]);
+    }
+    Ok(Files { url, format: Format::Parquet.into(), iceberg: Some(Iceberg::default().into()), ..Files::default() })
+}
+
+/// The inverse of [`iceberg_table`]: warehouse, namespace and table.
+pub fn split_table(files: &Files) -> [&str; 3] {
+    let (rest, table) = files.url.trim_end_matches('/').rsplit_once('/').unwrap_or_default();
+    let (warehouse, namespace) = rest.rsplit_once('/').unwrap_or_default();
+    [warehouse, namespace, table]
+}
+
+/// Refuses logging to CloudWatch, and says where a `kind` of resource reports its errors.
+pub fn refuse_logging(enabled: &Member, kind: &str) -> Result<(), Fault> {
+    if enabled.flag()? != Some(true) {
+        return Ok(());
+    }
+    enabled.refuse(&format!(
+        "there is no CloudWatch. Set it to false; `braid {kind} describe NAME` and `braid {kind} errors NAME` show the errors"
+    ))
 }
 
 /// The resources of one kind in a caller's account and region.

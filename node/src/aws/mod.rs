@@ -4,6 +4,7 @@
 //!  http ─▶ SERVICES ─┬▶ dynamodb: lease tables ─┐
 //!                    ├▶ sts: identities ────────┼▶ sigv4: who calls ─▶ service::Service
 //!                    ├▶ firehose: deliveries ───┤
+//!                    ├▶ lambda: triggers ───────┤
 //!                    └▶ kinesis: streams ───────┘
 //! ```
 //! Invariant: a service only translates, and uses no other service. To add one, give it a folder and a row in `SERVICES`.
@@ -65,7 +66,7 @@ const SERVICES: &[AwsService] = &[
     },
     AwsService { accepts: sts::accepts, serve: |api, call| sts::serve(api, call).boxed() },
     AwsService { accepts: firehose::accepts, serve: |api, call| firehose::serve(api, call).boxed() },
-    AwsService { accepts: lambda::accepts, serve: |_, call| lambda::serve(call).boxed() },
+    AwsService { accepts: lambda::accepts, serve: |api, call| lambda::serve(api, call).boxed() },
     AwsService { accepts: |_| true, serve: |api, call| kinesis::endpoint::serve(api, call).boxed() },
 ];
 

@@ -28,7 +28,7 @@ use super::http::{HttpCall, Reply, measured};
 use super::sigv4::Caller;
 use super::wire::Form;
 use super::wire::fault::{Fault, FaultKind};
-use super::wire::members::{self, Member};
+use super::wire::members::{self, Member, without_nulls};
 use crate::access::Operation;
 use crate::audit::{Event, Parameters};
 use crate::call::{Call, Origin};
@@ -56,6 +56,8 @@ const AUDITED: &[&str] = &[
     "S3DestinationUpdate",
     "ExtendedS3DestinationConfiguration",
     "ExtendedS3DestinationUpdate",
+    "IcebergDestinationConfiguration",
+    "IcebergDestinationUpdate",
 ];
 
 /// Whether a request is for Firehose.
@@ -164,17 +166,5 @@ impl FirehoseCall<'_> {
         let text = "This operation is not permitted on KinesisStreamAsSource delivery stream type.";
         let resource = self.resource(freshness).await?;
         if resource.source.is_managed { Ok(resource) } else { Err(Fault::argument(text)) }
-    }
-}
-
-/// An operation writes an absent member as null.
-fn without_nulls(value: Value) -> Value {
-    match value {
-        Value::Array(list) => list.into_iter().map(without_nulls).collect(),
-        Value::Object(members) => {
-            let present = members.into_iter().filter(|(_, value)| !value.is_null());
-            present.map(|(name, value)| (name, without_nulls(value))).collect()
-        }
-        other => other,
     }
 }

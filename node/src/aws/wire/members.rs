@@ -87,6 +87,14 @@ impl<'a> Member<'a> {
         self.read(valid, format_args!("an integer from {} to {}", range.start(), range.end()))
     }
 
+    /// A time in ms, from seconds since the epoch.
+    pub fn time_ms(&self) -> Result<Option<u64>, Fault> {
+        let valid = |value: &Value| {
+            value.as_f64().filter(|seconds| *seconds >= 0.0).map(|seconds| (seconds * 1000.0).round() as u64)
+        };
+        self.read(valid, "a time after 1970")
+    }
+
     pub fn text(&self, chars: RangeInclusive<usize>) -> Result<Option<&'a str>, Fault> {
         let valid = |value: &'a Value| value.as_str().filter(|text| chars.contains(&text.chars().count()));
         self.read(valid, format_args!("a string of {} to {} characters", chars.start(), chars.end()))
@@ -175,4 +183,16 @@ impl<'a> Member<'a> {
 /// The inverse of [`Member::choice`].
 pub fn word<T: PartialEq>(choices: &[(&'static str, T)], meaning: T) -> Option<&'static str> {
     choices.iter().find(|(_, known)| *known == meaning).map(|(word, _)| *word)
+}
+
+/// An operation writes an absent member as null.
+pub fn without_nulls(value: Value) -> Value {
+    match value {
+        Value::Array(list) => list.into_iter().map(without_nulls).collect(),
+        Value::Object(members) => {
+            let present = members.into_iter().filter(|(_, value)| !value.is_null());
+            present.map(|(name, value)| (name, without_nulls(value))).collect()
+        }
+        other => other,
+    }
 }

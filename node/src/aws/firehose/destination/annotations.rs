@@ -6,6 +6,7 @@
 use braid_pipeline::Delivery;
 use serde_json::{Value, json};
 
+use crate::aws::deliveries::refuse_logging;
 use crate::aws::wire::fault::Fault;
 use crate::aws::wire::members::Member;
 
@@ -52,7 +53,7 @@ impl Scope {
         let logging = self.keep(spec, config, "CloudWatchLoggingOptions");
         logging.get("LogGroupName").text(0..=512)?;
         logging.get("LogStreamName").text(0..=512)?;
-        logging.get("Enabled").only(false)
+        refuse_logging(&logging.get("Enabled"), "delivery")
     }
 
     pub fn describe_role_and_logging(self, spec: &Delivery, description: &mut Value) {

@@ -7,6 +7,7 @@ pub mod annotations;
 mod bucket;
 mod conversion;
 mod http;
+mod iceberg;
 mod processors;
 mod s3;
 mod search;
@@ -29,7 +30,7 @@ const BUFFER_MIB: u64 = 5;
 const BUFFER_S: u64 = 300;
 
 /// How the members of the supported destinations begin.
-const TYPES: [&str; 5] = ["S3", "ExtendedS3", "Amazonopensearchservice", "Elasticsearch", "HttpEndpoint"];
+const TYPES: [&str; 6] = ["S3", "ExtendedS3", "Iceberg", "Amazonopensearchservice", "Elasticsearch", "HttpEndpoint"];
 
 /// A spec that a request is changing.
 pub struct Draft {
@@ -61,7 +62,12 @@ impl Draft {
                 return Err(config.invalid("is a second destination: give exactly one"));
             }
             let destination = match (name, self.spec.destination.clone().unwrap_or_else(|| blank(name))) {
-                ("S3" | "ExtendedS3", Destination::Files(files)) => Destination::Files(self.apply_s3(&config, files)?),
+                ("S3" | "ExtendedS3", Destination::Files(files)) if files.iceberg.is_none() => {
+                    Destination::Files(self.apply_s3(&config, files)?)
+                }
+                ("Iceberg", Destination::Files(files)) if self.is_new || files.iceberg.is_some() => {
+                    Destination::Files(self.apply_iceberg(&config, files)?)
+                }
                 ("HttpEndpoint", Destination::Http(http)) => Destination::Http(self.apply_http(&config, http)?),
                 ("Amazonopensearchservice" | "Elasticsearch", Destination::OpenSearch(search)) => {
                     DESTINATION.set(&mut self.spec, "Type", &name.into());
@@ -106,6 +112,9 @@ pub fn describe(spec: &Delivery) -> Value {
     };
     let mut all = json!({"DestinationId": ID});
     match &spec.destination {
+        Some(Destination::Files(files)) if files.iceberg.is_some() => {
+            all["IcebergDestinationDescription"] = complete(iceberg::describe(spec, files));
+        }
         Some(Destination::Files(files)) => {
             all["S3DestinationDescription"] = complete(s3::describe(spec, files));
             all["ExtendedS3DestinationDescription"] = complete(s3::describe_extended(spec, files));
@@ -126,7 +135,7 @@ pub fn describe(spec: &Delivery) -> Value {
 
 fn blank(name: &str) -> Destination {
     match name {
-        "S3" | "ExtendedS3" => Destination::Files(Files { format: Format::Raw.into(), ..Files::default() }),
+        "S3" | "ExtendedS3" | "Iceberg" => Destination::Files(Files { format: Format::Raw.into(), ..Files::default() }),
         "HttpEndpoint" => Destination::Http(Http::default()),
         _ => Destination::OpenSearch(OpenSearch { rotation: search::ROTATION_DEFAULT.into(), ..OpenSearch::default() }),
     }

@@ -1,7 +1,8 @@
-//! Channels: deliveries from a stream to S3. They are resources of their own kind, so their names and their actions are
+//! Channels: deliveries from a stream to S3 or to an Iceberg table. They are resources of their own kind, so their names and their actions are
 //! apart from Firehose's.
 
 mod spec;
+mod tables;
 
 use braid_env::random;
 use braid_pipeline::{Delivery, Message};
@@ -82,8 +83,9 @@ impl KinesisCall<'_> {
                 next = summaries.last().map(|last| format!("{TOKEN}{}", last.needed("ChannelName")));
                 break;
             }
-            let summary = summary(&view, &deliveries::spec(&view.resource)?);
-            summaries.push(summary.with("ChannelDestinationType", "S3").with("Streams", vec![stream]));
+            let spec = deliveries::spec(&view.resource)?;
+            let kind = if spec.iceberg().is_some() { "S3_TABLES" } else { "S3" };
+            summaries.push(summary(&view, &spec).with("ChannelDestinationType", kind).with("Streams", vec![stream]));
         }
         Ok(Structure::new().with("ChannelSummaries", summaries).with_some("NextToken", next))
     }

@@ -4,7 +4,8 @@
 
 use braid_pipeline::{Compression, Delivery, Destination, Files, Format, limits};
 
-use crate::aws::deliveries::{ERROR_TYPE, HOUR, bucket_arn, read_bucket, split_location};
+use super::tables;
+use crate::aws::deliveries::{ERROR_TYPE, HOUR, bucket_arn, read_bucket, refuse_logging, split_location};
 use crate::aws::names::Home;
 use crate::aws::wire::fault::Fault;
 use crate::aws::wire::members::{Member, word};
@@ -21,7 +22,6 @@ const ERRORS_OWNER: &str = "DeadLetterBucketOwner";
 
 /// The spec for CreateChannel.
 pub fn create(request: &Member, home: &Home, id: &str) -> Result<Delivery, Fault> {
-    request.get("S3TablesDestinationConfiguration").refuse("Braid does not write Iceberg tables")?;
     let mut spec = Delivery { interval_ms: Some(FRESHNESS_MS_DEFAULT), ..Delivery::default() };
     spec.annotations.insert("ChannelId".into(), id.into());
     keep(&mut spec, request, "ServiceExecutionRoleARN")?;
@@ -30,17 +30,19 @@ pub fn create(request: &Member, home: &Home, id: &str) -> Result<Delivery, Fault
     let stream = home.arn(source.get("StreamARN").required_text(1..=2048)?)?;
     spec.stream = stream.name.to_string();
 
-    let destination = request.get("S3DestinationConfiguration").required()?;
+    let (is_table, records) = (request.get(tables::MEMBER).is_present(), source.get("RecordConfiguration"));
+    let destination = request.get(destination_member(is_table)).required()?;
     let storage = destination.get("StorageConfiguration");
-    let mut files = Files { url: read_bucket(&storage.get("BucketARN"))?, short_names: true, ..Files::default() };
-    files.set_format(source.get("RecordConfiguration").get("RecordFormatType").choice(FORMATS)?.unwrap_or_default());
-    files.set_compression(storage.get("CompressionType").choice(COMPRESSIONS)?.unwrap_or_default());
-    storage.get("StorageClass").only("STANDARD")?;
-    keep(&mut spec, &storage, "ExpectedBucketOwner")?;
-    keep(&mut spec, &storage, "OutputKeyTemplate")?;
-    let template = spec.annotations.entry("OutputKeyTemplate".into()).or_insert_with(|| TEMPLATE_DEFAULT.into());
-    let names = [("channel-name", name), ("channel-id", id), ("stream-name", stream.local())];
-    apply_template(&mut files, template, names).map_err(|why| storage.get("OutputKeyTemplate").invalid(why))?;
+    let files = if is_table {
+        tables::read(&mut spec, &destination, &records)?
+    } else {
+        read_storage(
+            &mut spec,
+            &storage,
+            &records,
+            [("channel-name", name), ("channel-id", id), ("stream-name", stream.local())],
+        )?
+    };
 
     let queue = destination.get("DeadLetterQueueS3Configuration");
     let bucket = if queue.is_present() { &queue } else { &storage };
@@ -57,19 +59,40 @@ pub fn create(request: &Member, home: &Home, id: &str) -> Result<Delivery, Fault
     update(request, spec)
 }
 
+fn destination_member(is_table: bool) -> &'static str {
+    if is_table { tables::MEMBER } else { "S3DestinationConfiguration" }
+}
+
+fn read_storage(
+    spec: &mut Delivery,
+    storage: &Member,
+    records: &Member,
+    names: [(&str, &str); 3],
+) -> Result<Files, Fault> {
+    let mut files = Files { url: read_bucket(&storage.get("BucketARN"))?, short_names: true, ..Files::default() };
+    files.set_format(records.get("RecordFormatType").choice(FORMATS)?.unwrap_or_default());
+    files.set_compression(storage.get("CompressionType").choice(COMPRESSIONS)?.unwrap_or_default());
+    storage.get("StorageClass").only("STANDARD")?;
+    keep(spec, storage, "ExpectedBucketOwner")?;
+    keep(spec, storage, "OutputKeyTemplate")?;
+    let template = spec.annotations.entry("OutputKeyTemplate".into()).or_insert_with(|| TEMPLATE_DEFAULT.into());
+    apply_template(&mut files, template, names).map_err(|why| storage.get("OutputKeyTemplate").invalid(why))?;
+    Ok(files)
+}
+
 /// Applies the members that UpdateChannel can change.
 pub fn update(request: &Member, mut spec: Delivery) -> Result<Delivery, Fault> {
-    let freshness = request.get("S3DestinationConfiguration").get("DataFreshnessInSeconds");
+    let freshness = request.get(destination_member(spec.iceberg().is_some())).get("DataFreshnessInSeconds");
     let seconds = freshness.integer(0..=limits::INTERVAL_MS_MAX / 1000)?;
     spec.interval_ms = seconds.map(|seconds| seconds * 1000).or(spec.interval_ms);
     let logs = request.get("LoggingConfiguration").get("CloudWatchLogs");
-    logs.get("Enabled").only(false)?;
+    refuse_logging(&logs.get("Enabled"), super::KIND)?;
     keep(&mut spec, &logs, "LogGroupName")?;
     keep(&mut spec, &logs, "LogStreamName")?;
     Ok(spec)
 }
 
-fn keep(spec: &mut Delivery, parent: &Member, name: &str) -> Result<(), Fault> {
+pub(super) fn keep(spec: &mut Delivery, parent: &Member, name: &str) -> Result<(), Fault> {
     spec.annotations.extend(parent.get(name).text(1..=1024)?.map(|text| (name.to_owned(), text.to_owned())));
     Ok(())
 }
@@ -113,7 +136,7 @@ pub fn describe(description: Structure, stream: Structure, spec: &Delivery, arn:
         Structure::new().with("BucketARN", arn).with_some("ExpectedBucketOwner", kept(owner))
     };
     let files = match &spec.destination {
-        Some(Destination::Files(files)) => Some(files),
+        Some(Destination::Files(files)) if files.iceberg.is_none() => Some(files),
         _ => None,
     };
     let storage = files.map(|files| {
@@ -128,8 +151,11 @@ pub fn describe(description: Structure, stream: Structure, spec: &Delivery, arn:
     let destination = Structure::new()
         .with("DataFreshnessInSeconds", spec.interval_ms().div_ceil(1000) as i64)
         .with_some("DeadLetterQueueS3Configuration", queue)
-        .with_some("StorageConfiguration", storage);
-    let records = Structure::new().with_some("RecordFormatType", files.and_then(|files| word(FORMATS, files.format())));
+        .with_some("StorageConfiguration", storage)
+        .with_some(tables::LIST, tables::describe(spec));
+    let format = files.map_or(Some("JSON"), |files| word(FORMATS, files.format()));
+    let records =
+        Structure::new().with_some("RecordFormatType", format).with_some("GSRSchemaARN", kept("GSRSchemaARN"));
     let logs = Structure::new()
         .with("Enabled", false)
         .with_some("LogGroupName", kept("LogGroupName"))
@@ -137,6 +163,6 @@ pub fn describe(description: Structure, stream: Structure, spec: &Delivery, arn:
     description
         .with_some("ServiceExecutionRoleARN", kept("ServiceExecutionRoleARN"))
         .with("StreamConfigurationList", vec![stream.with("RecordConfiguration", records)])
-        .with("S3DestinationConfiguration", destination)
+        .with(destination_member(spec.iceberg().is_some()), destination)
         .with("LoggingConfiguration", Structure::new().with("CloudWatchLogs", logs))
 }
