@@ -4,3 +4,4 @@ mod pattern;
 mod prefix;
 mod schema;
 mod specs;
+mod tables;

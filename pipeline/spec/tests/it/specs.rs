@@ -2,11 +2,11 @@
 
 use braid_pipeline::*;
 
-fn files(url: &str) -> Files {
+pub fn files(url: &str) -> Files {
     Files { url: url.into(), ..Files::default() }
 }
 
-fn delivery(destination: Destination) -> Delivery {
+pub fn delivery(destination: Destination) -> Delivery {
     Delivery { stream: "s".into(), destination: Some(destination), ..Delivery::default() }
 }
 
@@ -14,7 +14,7 @@ fn lake() -> Delivery {
     delivery(Destination::Files(files("s3://b")))
 }
 
-fn check<S: Spec>(spec: &S, old: Option<&[u8]>) -> Result<Checked, SpecError> {
+pub fn check<S: Spec>(spec: &S, old: Option<&[u8]>) -> Result<Checked, SpecError> {
     (Kind::named(S::KIND).unwrap().check)(&spec.encode_to_vec(), old, 7)
 }
 

@@ -3,13 +3,13 @@
 //! A replay is the same pipeline with the error stream as its source. Queries and sources have their own runners.
 
 mod buffer;
-mod commit;
+pub mod commit;
 mod election;
 mod error_stream;
 mod health;
 mod ledger;
 mod memory;
-mod pipeline;
+pub mod pipeline;
 pub mod query;
 mod reload;
 pub mod rows;

@@ -124,17 +124,28 @@ impl Pipeline {
                 batch_records: (spec.batch_size() * spec.parallelism()) as usize,
                 ..Input::default()
             },
-            transforms: Transforms::default(),
             version: context.version,
+            stable_bounds: false,
+            ..Pipeline::to_sink(sinks::trigger::open(context, spec)?)
+        })
+    }
+
+    /// Without transforms or other outputs.
+    pub fn to_sink(data: Arc<dyn Sink>) -> Pipeline {
+        Pipeline {
+            uid: String::new(),
+            version: 1,
             resolutions: Resolutions::default(),
-            data: sinks::trigger::open(context, spec)?,
+            input: Input::default(),
+            transforms: Transforms::default(),
+            data,
             postgres: None,
             iceberg: None,
             backup: None,
             errors: None,
-            stable_bounds: false,
+            stable_bounds: true,
             give_up: None,
-        })
+        }
     }
 
     /// In the order in which they are published.

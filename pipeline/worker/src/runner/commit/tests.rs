@@ -213,18 +213,9 @@ impl Sink for ModelSink {
 fn worker(world: &Shared, destination: Destination) -> Fuse<LocalBoxFuture<'static, ()>> {
     let sink = |output, destination| Arc::new(ModelSink { world: world.clone(), output, destination });
     let pipeline = Pipeline {
-        uid: "0".into(),
-        version: 1,
-        resolutions: Default::default(),
-        input: Default::default(),
-        transforms: Default::default(),
-        data: sink(DATA, destination),
-        postgres: None,
-        iceberg: None,
-        backup: None,
         errors: Some(sink(ERRORS, Destination::Files)),
         stable_bounds: !world.has(Bug::BoundsNotStored),
-        give_up: None,
+        ..Pipeline::to_sink(sink(DATA, destination))
     };
     let mut state = world.0.lock().unwrap();
     state.epoch += 1;
