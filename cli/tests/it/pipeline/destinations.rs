@@ -18,6 +18,8 @@ pub enum Destination {
     Directory,
     /// Each attempt at a batch puts its records into other files.
     PartitionedByClock,
+    /// It gets new columns as it grows.
+    Iceberg,
     S3,
     Postgres,
     OpenSearch,
@@ -77,6 +79,15 @@ impl Destinations {
                 .arg(to_files)
                 .args(parquet)
                 .args(["--jq=.tick = (now * 1000000 | floor) % 3", "--partition-by=tick"]),
+            Destination::Iceberg => create
+                .args([
+                    &to_files,
+                    "--format=iceberg",
+                    parquet[1],
+                    "--partition-by=bucket(2, id)",
+                    "--keep-snapshots=20s",
+                ])
+                .arg(r#"--jq=.["digits_\(.id | tostring | length)"] = true"#),
             Destination::S3 => {
                 create.arg(format!("--s3-endpoint=http://{}", serve("seaweedfs"))).args(parquet);
                 create.args(["--to=s3://lake/events/", "--s3-region=us-east-1", "--s3-key-file=s3-key"])
@@ -143,6 +154,11 @@ impl Destinations {
             Destination::Directory | Destination::PartitionedByClock => {
                 self.client("read_directory", &format!("lake/{destination:?}"))
             }
+            Destination::Iceberg => stdout(
+                Command::new(tool("iceberg").join("python"))
+                    .arg(format!("{SCRIPTS}/../python/tests/tables/lakes.py"))
+                    .arg(self.directory().join("lake/Iceberg")),
+            ),
             Destination::S3 => self.client("read_bucket", &endpoint()),
             Destination::Postgres => self.sql("SELECT id FROM events"),
             Destination::OpenSearch => self.client("read_index", &endpoint()),

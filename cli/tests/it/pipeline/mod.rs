@@ -37,7 +37,8 @@ async fn many_records_also_reach_seaweedfs_and_opensearch() {
     use Destination::*;
     let program = std::env::var("PROGRAM").unwrap_or(BINARY.into());
     let records = std::env::var("RECORDS").map_or(1_000_000, |text| text.parse().expect("RECORDS is a number"));
-    run(Path::new(&program), &[Directory, PartitionedByClock, S3, Postgres, OpenSearch, Function], records).await;
+    run(Path::new(&program), &[Directory, PartitionedByClock, Iceberg, S3, Postgres, OpenSearch, Function], records)
+        .await;
 }
 
 /// Injects faults until each has happened, and at least `records` are put.

@@ -1,0 +1,37 @@
+"""Reads an Iceberg table with pyiceberg and with DuckDB. As a program, it prints the ids that both find."""
+
+import sys
+from importlib.resources import files
+
+import duckdb
+from pyiceberg.table import StaticTable
+
+
+def load(location, properties=None):
+    return StaticTable.from_metadata(str(location), properties or {})
+
+
+def query(location, sql):
+    """The table's name is `lake`."""
+    database = duckdb.connect(config={"autoinstall_known_extensions": False, "threads": 1})
+    database.execute("SET enable_progress_bar = false; SET TimeZone = UTC")
+    for name in "avro", "iceberg":
+        database.load_extension(str(next(files(f"duckdb_extension_{name}").rglob("*.duckdb_extension"))))
+    return database.execute(f"WITH lake AS (FROM iceberg_scan(?)) {sql}", [str(location)]).to_arrow_table()
+
+
+def ids(location):
+    table = load(location)
+    found = sorted(table.scan(selected_fields=["id"]).to_arrow()["id"].to_pylist())
+    assert found == query(table.metadata_location, "SELECT id FROM lake ORDER BY id")["id"].to_pylist()
+    return found
+
+
+def has_merged_files(table):
+    return any("_compaction-" in task.file.file_path for task in table.scan().plan_files())
+
+
+if __name__ == "__main__":
+    assert len(load(sys.argv[1]).schemas()) > 1, "no column was added"
+    assert has_merged_files(load(sys.argv[1])), "no file was merged"
+    print(*ids(sys.argv[1]))
