@@ -50,7 +50,7 @@ resource "aws_dynamodb_table" "locks" {
   }
 }
 
-# No worker runs here: these two check that a description matches what the provider has sent.
+# No worker runs here: these check that a description matches what the provider has sent.
 locals {
   role   = "arn:aws:iam::000000000000:role/unused"
   bucket = "arn:aws:s3:::lake"
@@ -124,6 +124,46 @@ resource "aws_kinesis_firehose_delivery_stream" "web" {
     s3_configuration {
       role_arn   = local.role
       bucket_arn = local.bucket
+    }
+  }
+}
+
+resource "aws_kinesis_firehose_delivery_stream" "table" {
+  name        = "table"
+  destination = "iceberg"
+
+  iceberg_configuration {
+    role_arn           = local.role
+    catalog_arn        = "arn:aws:glue:us-east-1:000000000000:catalog"
+    buffering_interval = 60 * var.size
+
+    destination_table_configuration {
+      database_name = "shop"
+      table_name    = "orders"
+    }
+
+    s3_configuration {
+      role_arn   = local.role
+      bucket_arn = local.bucket
+    }
+  }
+}
+
+resource "aws_lambda_event_source_mapping" "orders" {
+  event_source_arn        = aws_kinesis_stream.orders.arn
+  function_name           = "arn:aws:lambda:us-east-1:000000000000:function:clean"
+  starting_position       = "LATEST"
+  batch_size              = 10 * var.size
+  enabled                 = var.size == 1
+  function_response_types = var.size == 1 ? ["ReportBatchItemFailures"] : []
+  tags                    = { size = var.size }
+
+  dynamic "filter_criteria" {
+    for_each = var.size == 1 ? [1] : []
+    content {
+      filter {
+        pattern = jsonencode({ data = { state = ["paid"] } })
+      }
     }
   }
 }

@@ -68,7 +68,7 @@ def test_what_a_channel_refuses(fixture):
     queue = {"BucketARN": BUCKET, "ExpectedBucketOwner": ACCOUNT}
     tables = {"DeadLetterQueueS3Configuration": queue, "S3TablesConfigurationList": [table]}
     for cause, request in {
-        "S3TablesDestinationConfiguration": valid | {"S3TablesDestinationConfiguration": tables},
+        "one destination": valid | {"S3TablesDestinationConfiguration": tables},
         "EncryptionConfiguration": valid | {"EncryptionConfiguration": {"EncryptionType": "KMS", "KeyId": "k"}},
         "CloudWatchLogs.Enabled": valid | {"LoggingConfiguration": {"CloudWatchLogs": {"Enabled": True}}},
         "GSR_JSON": channel("no", stream, "GSR_JSON"),

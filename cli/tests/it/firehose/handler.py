@@ -1,6 +1,7 @@
-"""A transform function, as it would run in Lambda."""
+"""A function for transforms and triggers, as it would run in Lambda."""
 
 import base64
+from pathlib import Path
 
 
 def shout(event, _context):
@@ -9,4 +10,7 @@ def shout(event, _context):
         result = {b"drop": "Dropped", b"fail": "ProcessingFailed"}.get(data, "Ok")
         return {"recordId": record["recordId"], "result": result, "data": base64.b64encode(data.upper()).decode()}
 
+    if "Records" in event:
+        Path("mapped").write_bytes(b"".join(base64.b64decode(record["kinesis"]["data"]) for record in event["Records"]))
+        return None
     return {"records": [transform(record) for record in event["records"]]}

@@ -99,7 +99,7 @@ def test_other_destinations_sources_and_processors(fixture):
     calls = {"CreateDeliveryStream": hose.create, "UpdateDestination": functools.partial(hose.update_destination, **version)}
     for operation, call in calls.items():
         for name, shape in model.operation_model(operation).input_shape.members.items():
-            if shape.type_name == "structure" and not name.startswith((*BASES, "Direct", "Kinesis", "Delivery")):
+            if shape.type_name == "structure" and not name.startswith((*BASES, "Iceberg", "Direct", "Kinesis", "Delivery")):
                 equal(refused(INVALID, call, **{name: {}}), f"{name} is not supported.")
 
     def with_processors(**kinds):
@@ -133,17 +133,6 @@ def test_a_description_has_no_options_that_terraform_would_remove(fixture):
     hose.create(AmazonopensearchserviceDestinationConfiguration={**SEARCH, "S3Configuration": s3("ids/")})
     assert "DocumentIdOptions" not in hose.destination("Amazonopensearchservice")
     hose.delete_delivery_stream()
-
-
-def test_event_source_mappings_point_to_triggers(fixture):
-    client = fixture.client("lambda")
-    for call, members in (
-        (client.create_event_source_mapping, {"FunctionName": "shout", "StartingPosition": "LATEST"}),
-        (client.list_event_source_mappings, {}),
-        (client.delete_event_source_mapping, {"UUID": "0"}),
-        (client.get_account_settings, {}),
-    ):
-        assert "braid trigger" in refused("UnsupportedOperationException", call, **members)
 
 
 def test_defaults_lists_and_tags_in_another_region(fixture):

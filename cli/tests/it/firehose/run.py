@@ -9,7 +9,9 @@ from pathlib import Path
 import access
 import channels
 import delivering
+import mappings
 import members
+import tables
 from fixture import Fixture
 
 
@@ -24,7 +26,7 @@ def passes(scenario, fixture):
 
 
 def main(arguments):
-    modules = (members, delivering, channels, access)
+    modules = (members, delivering, channels, tables, mappings, access)
     scenarios = [value for module in modules for name, value in vars(module).items() if name.startswith("test_")]
     with contextlib.ExitStack() as stack:
         fixture = Fixture(stack, *arguments)

@@ -32,6 +32,7 @@ pub fn create(request: &Member, home: &Home, id: &str) -> Result<Delivery, Fault
 
     let (is_table, records) = (request.get(tables::MEMBER).is_present(), source.get("RecordConfiguration"));
     let destination = request.get(destination_member(is_table)).required()?;
+    request.get(destination_member(!is_table)).refuse("a channel has only one destination")?;
     let storage = destination.get("StorageConfiguration");
     let files = if is_table {
         tables::read(&mut spec, &destination, &records)?
