@@ -1,9 +1,10 @@
 //! A resource's spec and state, and a schema, are compare-and-set registers. In the end, its error stream and its consumer group exist if
-//! and only if it does.
+//! and only if it does, and no consumer group from before a reset is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_stream::catalog::ResourceKey;
+use braid_pipeline::Kind;
+use braid_stream::catalog::{ResourceKey, ResourceUid};
 use braid_stream::{Catalog, Group};
 
 use super::{Bounds, Checker, Violation};
@@ -39,7 +40,9 @@ fn check(history: &History, _: &Bounds) -> Vec<Violation> {
 pub fn unreconciled(catalog: &Catalog, homes: &[Group]) -> Vec<Violation> {
     let mut wanted = BTreeSet::new();
     for (key, resource) in catalog.resources() {
-        wanted.extend([key.consumer_group(resource.uid).to_string(), resource.errors.name.to_string()]);
+        let reset = Kind::named(&key.kind).and_then(|kind| kind.reset(&resource.definition.spec)).unwrap_or_default();
+        let uid = ResourceUid(resource.uid.0.wrapping_add(reset.pass.into()));
+        wanted.extend([key.consumer_group(uid).to_string(), resource.errors.name.to_string()]);
     }
     let groups = homes.iter().flat_map(|home| home.consumers().all()).map(|(_, name, _)| name);
     let groups = groups.filter(|name| ResourceKey::parse_consumer_group(name).is_some()).map(ToString::to_string);

@@ -1,9 +1,9 @@
-//! Operators who create, update and delete the same trigger at once, and store its workers' state. Or the same schema.
+//! Operators who create, update and delete the same resource at once, and store its workers' state. Or the same schema.
 //!
 //! Each value that an editor writes is unique, so the checker sees a lost or repeated write.
 
 use braid_client::{Client, Error, NewResource, Reason, Resource, ResourceUpdate, Resources};
-use braid_pipeline::{Handler, Message, Spec, Trigger};
+use braid_pipeline::{Delivery, Destination, Files, Handler, Message, Reset, Spec, Trigger};
 
 use super::spec::EditorSpec;
 use super::{Actor, producer};
@@ -20,24 +20,25 @@ pub async fn work(mut actor: Actor, spec: EditorSpec) {
     }
     while !actor.is_over() {
         // Faults and other editors make steps fail. Only what was acknowledged is noted.
-        let _ = step(&mut actor, spec.edits_schema).await;
+        let _ = step(&mut actor, &spec).await;
         actor.rest_us(spec.interval_ms * 1_000).await;
     }
 }
 
-async fn step(actor: &mut Actor, edits_schema: bool) -> Result<(), Error> {
+async fn step(actor: &mut Actor, editor: &EditorSpec) -> Result<(), Error> {
     let node = actor.node();
     let endpoints = vec![actor.scene.endpoints[node].clone()];
     let client = Client::connect(endpoints, producer::options(actor.spec.deadline_ms)).await?;
-    if edits_schema {
+    if editor.edits_schema {
         return edit_schema(actor, &client).await;
     }
-    let triggers = client.resources(Trigger::KIND);
+    let kind = if editor.resets { Delivery::KIND } else { Trigger::KIND };
+    let resources = client.resources(kind);
     let value = format!("value-{}", actor.dice.u64());
     let began_ns = actor.scene.recorder.now_ns();
-    let resource = match triggers.describe(NAME).await {
+    let resource = match resources.describe(NAME).await {
         Err(error) if error.reason() == Some(Reason::ResourceNotFound) => {
-            triggers.create(NAME, NewResource::new(spec(&format!("first-{value}")))).await?
+            resources.create(NAME, NewResource::new(spec(kind, 0, &format!("first-{value}")))).await?
         }
         described => described?,
     };
@@ -46,7 +47,7 @@ async fn step(actor: &mut Actor, edits_schema: bool) -> Result<(), Error> {
     for seen in assigned.iter().map(|assignment| &assignment.resource).chain([&resource]) {
         values(seen).into_iter().for_each(|value| note(actor, value));
     }
-    if let Some(written) = write(&triggers, &resource, value, actor.dice.between(0, 19)).await? {
+    if let Some(written) = write(&resources, &resource, value, actor.dice.between(0, 19)).await? {
         note(actor, written);
     }
     Ok(())
@@ -72,15 +73,15 @@ async fn edit_schema(actor: &mut Actor, client: &Client) -> Result<(), Error> {
 
 /// Returns the value, if the cluster acknowledged it.
 async fn write(
-    triggers: &Resources,
+    resources: &Resources,
     old: &Resource,
     value: String,
     choice: u64,
 ) -> Result<Option<ResourceValue>, Error> {
     Ok(match choice {
-        0 => triggers.delete(NAME).await.map(|()| None)?,
+        0 => resources.delete(NAME).await.map(|()| None)?,
         1..=5 => {
-            let is_stored = triggers.store_state(NAME, &old.uid, old.state_version, value.clone().into()).await?;
+            let is_stored = resources.store_state(NAME, &old.uid, old.state_version, value.clone().into()).await?;
             is_stored.then(|| ResourceValue {
                 uid: old.uid.clone(),
                 part: "state",
@@ -89,23 +90,34 @@ async fn write(
             })
         }
         _ => {
-            let uid = triggers.update(NAME, ResourceUpdate::new(old.version, spec(&value))).await?.uid;
+            let uid = resources
+                .update(NAME, ResourceUpdate::new(old.version, spec(&old.kind, old.version, &value)))
+                .await?
+                .uid;
             // Otherwise, the update may have gone to either of two namesakes.
             (uid == old.uid).then_some(ResourceValue { uid, part: "spec", version: old.version + 1, value })
         }
     })
 }
 
-fn spec(value: &str) -> Vec<u8> {
+fn spec(kind: &str, updates: u64, value: &str) -> Vec<u8> {
+    if kind == Delivery::KIND {
+        let destination = Some(Destination::Files(Files { url: "s3://unused".into(), ..Files::default() }));
+        let reset = (updates > 0).then_some(Reset { pass: updates as u32, to_ms: 0 });
+        let spec = Delivery { stream: NAME.into(), jq: value.into(), start_ms: Some(0), ..Delivery::default() };
+        return Delivery { destination, reset, ..spec }.encode_to_vec();
+    }
     let handler = Some(Handler::Function(value.into()));
     Trigger { stream: NAME.into(), handler, start_ms: Some(0), ..Trigger::default() }.encode_to_vec()
 }
 
 fn values(resource: &Resource) -> [ResourceValue; 2] {
-    let Ok(Trigger { handler: Some(Handler::Function(function)), .. }) = Trigger::from_bytes(&resource.spec) else {
-        panic!("no editor wrote the spec of {resource:?}");
+    let written = match (&*resource.kind, Trigger::from_bytes(&resource.spec), Delivery::from_bytes(&resource.spec)) {
+        (Trigger::KIND, Ok(Trigger { handler: Some(Handler::Function(function)), .. }), _) => function,
+        (Delivery::KIND, _, Ok(delivery)) => delivery.jq,
+        _ => panic!("no editor wrote the spec of {resource:?}"),
     };
     let state = String::from_utf8_lossy(&resource.state).into_owned();
-    [("spec", resource.version, function), ("state", resource.state_version, state)]
+    [("spec", resource.version, written), ("state", resource.state_version, state)]
         .map(|(part, version, value)| ResourceValue { uid: resource.uid.clone(), part, version, value })
 }

@@ -283,6 +283,9 @@ pub struct EditorSpec {
     /// It changes a stream's schema instead.
     #[serde(default)]
     pub edits_schema: bool,
+    /// The resource is a delivery, and each update resets it.
+    #[serde(default)]
+    pub resets: bool,
     pub client: ClientSpec,
     pub interval_ms: u64,
 }
@@ -490,8 +493,9 @@ impl WorkloadSpec {
         let edits_schema = !dice.percent(12);
         if !edits_schema || dice.percent(8) {
             let (interval_ms, id) = (dice.between(50, 1_000), self.next_id());
+            let resets = interval_ms % 2 == 0;
             self.editors = (0..3)
-                .map(|nth| EditorSpec { client: draw_client(&mut dice, id + nth), interval_ms, edits_schema })
+                .map(|nth| EditorSpec { client: draw_client(&mut dice, id + nth), interval_ms, edits_schema, resets })
                 .collect();
         }
     }
