@@ -190,7 +190,7 @@ truncated: boolean,
  */
 missing: Array<number>, };
 
-export type Pipeline = { advice: string | null, kind: string, name: string, state: "running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden", reason: string | null, waiting_since_ms: number | null, stream: string, error_stream: string, consumer_group: string, spec: Record<string, unknown> | null, schema: string | null, secrets: Array<string>, workers: Array<Worker>, uid: string, arn: string, owner: string, version: number, created_ms: number, updated_ms: number, tags: { [key in string]: string }, } & Partial<Progress> & Partial<QueryResults>;
+export type Pipeline = { advice: string | null, kind: string, name: string, state: "running" | "starting" | "waiting" | "denied" | "no_worker" | "pausing" | "paused" | "hidden", reason: string | null, waiting_since_ms: number | null, stream: string, error_stream: string, consumer_group: string, spec: Record<string, unknown> | null, schema: string | null, secrets: Array<string>, workers: Array<Worker>, uid: string, arn: string, owner: string, version: number, created_ms: number, updated_ms: number, tags: { [key in string]: string }, } & Partial<Progress> & Partial<QueryResults> & Partial<Slot>;
 
 export type Pipelines = { pipelines: Array<Pipeline>,
 /**
@@ -297,6 +297,15 @@ start: number, end: number, created_s: number, closed_s?: number, parents: Array
 export type ShardDetails = { first_key: string, last_key: string, middle_key: string, leader: number | null, rates: Rates, hot_keys: Array<HotKey>, advice: Advice, split_at: string | null, larger_half_percent: number, };
 
 export type ShardLag = { id: number, member: string | null, silent_ms: number | null, behind_ms: number, unread_records: number, unread_bytes: number, lost_in_ms: number | null, lost_records: number, };
+
+/**
+ * A source's replication slot.
+ */
+export type Slot = { slot: string, confirmed_lsn: string, retained_wal_bytes: number,
+/**
+ * The number of tables whose snapshot is not complete.
+ */
+snapshots_left: number, };
 
 export type SqlColumn = { name: string, sql_type: string, is_number: boolean, };
 

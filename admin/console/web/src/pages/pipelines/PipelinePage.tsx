@@ -67,7 +67,9 @@ function Details({ pipeline, at }: { pipeline: Pipeline; at: number }) {
       ))}
       <div class="stats">
         {!isSource && <LagStats {...lag} />}
-        {pipeline.retained_wal_bytes !== undefined && <Stat label="WAL held" value={bytes(pipeline.retained_wal_bytes)} detail={`by the slot ${pipeline.slot}`} />}
+        {pipeline.retained_wal_bytes !== undefined && (
+          <Stat label="WAL held" value={bytes(pipeline.retained_wal_bytes)} detail={`by the slot ${pipeline.slot}`} />
+        )}
         <Stat
           label={kind === "query" ? "Processed" : "Delivered"}
           value={totals ? number(totals.delivered) : "Unknown"}
@@ -108,7 +110,10 @@ function PauseDialog({ pipeline: { kind, name, lag }, verb, onClose }: Closable 
     await change(`pipeline/${verb}`, { kind, name });
     return `The workers are asked to ${verb} ${name}.`;
   };
-  const backlog = kind === "source" ? "The database keeps all new WAL meanwhile, which can fill its disk." : "Records wait in the stream until retention removes them.";
+  const backlog =
+    kind === "source"
+      ? "The database keeps all new WAL meanwhile, which can fill its disk."
+      : "Records wait in the stream until retention removes them.";
   const command = braid(`${kind} ${verb}`, [name]);
   return (
     <ActionDialog title={`${label} ${kind} ${name}`} verb={label} {...{ command, run, onClose }}>
