@@ -16,6 +16,7 @@ from typing import IO, Any
 
 TIMEOUT_S = 600
 NODES = 3
+SCRIPTS = Path(__file__).resolve().parents[2] / "scripts"
 
 
 @dataclass
@@ -42,6 +43,11 @@ class Program:
     def peak_rss_mib(self) -> float:
         status = Path(f"/proc/{self.process.pid}/status").read_text()
         return int(status.partition("VmHWM:")[2].split()[0]) / 1024
+
+
+def tool(name: str) -> Path:
+    """The directory of a counterpart's programs."""
+    return Path(subprocess.check_output([SCRIPTS / "pipeline-tools", name], text=True).strip())
 
 
 def cpu_s(pid: int) -> float:

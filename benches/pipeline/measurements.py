@@ -164,18 +164,18 @@ def fill(cluster: Cluster, shards: int, records: int, tenants: int = 100) -> Pat
     return source
 
 
-def create_delivery(cluster: Cluster, name: str, option: str) -> Path:
+def create_delivery(cluster: Cluster, name: str, *flags: str, file_format: str = "parquet") -> Path:
     lake = cluster.home / name
-    options = ["--format=parquet", "--compression=snappy", "--from=trim-horizon", "--no-wait", option]
+    options = [f"--format={file_format}", "--compression=snappy", "--from=trim-horizon", "--no-wait", *flags]
     cluster.braid("delivery", "create", name, "--stream", STREAM, "--to", lake.as_uri(), *options)
     return lake
 
 
-def drain(cluster: Cluster, worker: Program, name: str, records: int) -> None:
+def drain(cluster: Cluster, worker: Program, name: str, records: int, poll_s: float = 1) -> None:
     def is_done() -> bool:
         return bool(sum(cluster.braid("delivery", "describe", name)["totals"].values()) >= records)
 
-    worker.wait_for(f"{records} records", is_done, poll_s=1)
+    worker.wait_for(f"{records} records", is_done, poll_s)
 
 
 def verify(lake: Path, records: int) -> None:

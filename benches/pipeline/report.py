@@ -1,4 +1,4 @@
-"""Measures deliveries, triggers and queries against their targets, on Linux. Needs about 10 GB in TMPDIR.
+"""Measures sources, deliveries, triggers and queries against their targets, on Linux. Needs about 10 GB in TMPDIR.
 
 Exits with 1 if a target is missed, a record is lost, or files repeat one.
 """
@@ -13,10 +13,12 @@ from pathlib import Path
 
 import measurements
 import queries
+import sources
+import tables
 from dev_cluster import dev_cluster
 from measurements import Result
 
-PARTS = measurements.PARTS | queries.PARTS
+PARTS = measurements.PARTS | queries.PARTS | sources.PARTS | tables.PARTS
 
 
 def main() -> int:
