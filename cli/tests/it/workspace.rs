@@ -216,6 +216,13 @@ fn the_client_needs_no_rocksdb() {
     assert!(found.is_empty(), "{found:?}");
 }
 
+#[test]
+fn only_the_worker_needs_the_libraries_for_tables() {
+    let tree = cargo("tree -p braid-node -p braid-sim -p braid-cli -e normal,build --prefix none");
+    let is_for_tables = |line: &&str| ["iceberg", "arrow", "postgres"].iter().any(|name| line.starts_with(name));
+    assert_eq!((tree.contains("braid-pipeline "), tree.lines().find(is_for_tables)), (true, None));
+}
+
 /// Otherwise `./scripts/test -p CRATE` compiles dependencies again.
 #[test]
 fn one_crate_asks_for_all_features() {

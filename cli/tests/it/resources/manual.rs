@@ -129,6 +129,19 @@ fn the_page_on_deliveries_works_with_seaweedfs_and_opensearch() {
 }
 
 #[test]
+fn the_page_on_iceberg_works_with_pyiceberg() {
+    let dev = run_page(&Page::read("use/iceberg.md", &[]), &["iceberg"]);
+    dev.shell.until("braid delivery describe lake", &[" 2 delivered, 0 failed"]);
+}
+
+#[test]
+fn the_page_on_sources_works_with_postgres() {
+    let mut postgres = Server::start("postgres");
+    let dev = run_page(&Page::read("use/sources.md", &[("localhost:5432", postgres.address())]), &["postgres"]);
+    dev.shell.until("braid delivery describe copy", &[" delivered, 0 failed"]);
+}
+
+#[test]
 fn the_page_on_triggers_works_with_python() {
     let page = Page::read("use/triggers.md", &[("localhost:8080", Endpoint::start().address.to_string())]);
     run_page(&page, &["python"]).shell.until("braid trigger describe hook", &[" 3 delivered, 0 failed"]);
