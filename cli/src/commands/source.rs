@@ -26,6 +26,7 @@ pub enum Command {
     ///     --table public.orders --stream orders --password-env PGPASSWORD
     #[command(verbatim_doc_comment, mut_arg("stream", |stream| stream.help("The stream to write")))]
     #[command(mut_arg("from", |from| from.required(true)), mut_arg("table", |table| table.required(true)))]
+    #[command(mut_arg("remove_table", |flag| flag.hide(true)))]
     Create {
         #[command(flatten)]
         creation: Creation,

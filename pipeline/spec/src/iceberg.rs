@@ -1,5 +1,7 @@
 //! The defaults and checks of an Iceberg table, and the syntax of its partitions.
 
+use std::collections::BTreeSet;
+
 use crate::kind::{require, sized, url, within};
 use crate::schema::check_name;
 use crate::{Delivery, Destination, Files, Format, Iceberg, SpecError, Uses, limits, secret};
@@ -69,7 +71,13 @@ impl Files {
 impl Iceberg {
     fn complete(&mut self, uses: &mut Uses) -> Result<(), SpecError> {
         within("partition_by", self.partition_by.len(), 0..=limits::PARTITION_FIELDS_MAX)?;
-        self.partition_by.iter().try_for_each(|text| PartitionField::parse(text).map(drop))?;
+        let mut seen = BTreeSet::new();
+        for text in &self.partition_by {
+            let field = PartitionField::parse(text)?;
+            // Iceberg allows one transform by time for each column.
+            let is_new = seen.insert(((!field.is_by_time()).then_some(field.transform), field.column));
+            require("partition_by", is_new, format!("{text:.100?} is redundant with an earlier field"))?;
+        }
         let keep_ms = *self.keep_snapshots_ms.get_or_insert(limits::KEEP_SNAPSHOTS_MS_DEFAULT);
         within("keep_snapshots_ms", keep_ms, 1_000..=limits::KEEP_SNAPSHOTS_MS_MAX)?;
         if self.catalog.is_empty() {

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::kind::{require, stream_name, unchanged, within};
 use crate::postgres::{self, identifier};
-use crate::{Column, Source, SourceProgress, Spec, SpecError, Uses, limits, secret};
+use crate::{Column, Postgres, Source, SourceProgress, Spec, SpecError, Uses, limits, secret};
 
 /// Displays as SQL spells it, with quotes only where they change the meaning.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -69,6 +69,17 @@ impl Source {
     /// The replication slot of the resource with this uid. Its own publication has the same name.
     pub fn slot_name(uid: &str) -> String {
         format!("braid_{uid}")
+    }
+
+    /// Whether it reads this table, as far as the URLs show.
+    pub fn reads(&self, target: &Postgres) -> bool {
+        let database = |text: &str| {
+            let url = postgres::url(text).ok()?;
+            Some((url.host_str()?.to_lowercase(), url.port().unwrap_or(5432), url.path().to_owned()))
+        };
+        let schema = if target.schema.is_empty() { "public" } else { &target.schema };
+        let name = TableName { schema: schema.into(), table: target.table.clone() };
+        database(&self.url) == database(&target.url) && self.tables.contains(&name.to_string())
     }
 
     /// Whether the slot holds more WAL than the spec's threshold, or than half of the server's limit.

@@ -24,6 +24,8 @@ pub struct Change<'a> {
     pub unchanged: Vec<Cow<'a, str>>,
     /// It comes from a database, so a string holds its column's text form, even for JSON and arrays.
     pub is_captured: bool,
+    /// The table's key at the time of the change. Empty if unknown.
+    source_key: Vec<Text<'a>>,
 }
 
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -46,6 +48,8 @@ pub struct Origin<'a> {
     #[serde(borrow)]
     schema: Text<'a>,
     table: Text<'a>,
+    #[serde(default)]
+    key: Vec<Text<'a>>,
     /// Of the source.
     pub name: Option<Text<'a>>,
     /// Orders all events of a source, whatever their shards. Only Braid's sources have it.
@@ -68,6 +72,7 @@ impl<'a> Change<'a> {
                     fields: members,
                     unchanged: Vec::new(),
                     is_captured: false,
+                    source_key: Vec::new(),
                 });
             }
         };
@@ -78,8 +83,19 @@ impl<'a> Change<'a> {
             fields,
             unchanged,
             is_captured: origin.is_some(),
-            version: version(row, origin.and_then(|origin| origin.number)),
+            version: version(row, origin.as_ref().and_then(|origin| origin.number)),
+            source_key: origin.map(|origin| origin.key).unwrap_or_default(),
         })
+    }
+
+    /// With another key than the source's, rows would overwrite each other, or outlive their deletes.
+    pub fn check_key<'k>(&self, mut key: impl ExactSizeIterator<Item = &'k String>) -> Result<(), String> {
+        let has = |name: &String| self.source_key.iter().any(|column| column.0.eq_ignore_ascii_case(name));
+        if self.source_key.is_empty() || (key.len() == self.source_key.len() && key.all(has)) {
+            return Ok(());
+        }
+        let names = Vec::from_iter(self.source_key.iter().map(|column| &*column.0)).join(",");
+        Err(format!("the source's change is keyed by {names}, unlike the delivery"))
     }
 }
 

@@ -59,7 +59,12 @@ def test_each_change_has_debeziums_envelope(cli, client, shop):
         ("d", {"id": 3, "paid": None}, None),
         ("t", None, None),
     ]
-    assert found[0]["source"].items() >= {("name", "shop"), ("db", shop.name), ("table", "orders"), ("snapshot", "true")}
+    assert found[0]["source"].items() >= {
+        ("name", "shop"),
+        ("db", shop.name),
+        ("table", "orders"),
+        ("snapshot", "true"),
+    }
     keys = set(stream.to_arrow()["partition_key"].to_pylist())
     assert keys == {"public.orders", "public.orders:1", "public.orders:2", "public.orders:3"}
 
@@ -109,6 +114,28 @@ def test_a_new_column_waits_in_the_error_stream_and_a_replay_undoes_nothing(cli,
     cli("delivery", "replay", "orders")
     expect(lambda: cli("delivery", "describe", "orders")[0]["replayed"]["delivered"], 3)
     assert warehouse.rows("orders") == shop.rows("orders")
+
+
+def test_a_key_may_change_its_spelling_but_not_its_columns(cli, refused, stream, shop, warehouse):
+    for database in shop, warehouse:
+        database(
+            "CREATE EXTENSION citext; CREATE TABLE users (name citext, n numeric, site int, PRIMARY KEY (name, n))"
+        )
+    capture(cli, shop, stream, "--table=users")
+    loop = ["--stream", stream.name, "--to", shop.url, "--table=users", "--upsert=name,n"]
+    assert "source shop reads this table" in refused("delivery", "create", "loop", *loop)
+    copy(cli, stream, warehouse, "users", "--upsert=name,n")
+    for statement in (
+        "INSERT INTO users SELECT 'a', generate_series(1, 20), 1",
+        "UPDATE users SET name = 'A', n = n + 0.0",
+    ):
+        shop(statement)
+        expect(lambda: warehouse.rows("users"), rows := shop.rows("users"))
+    shop(
+        "ALTER TABLE users DROP CONSTRAINT users_pkey, ADD PRIMARY KEY (n, site); INSERT INTO users VALUES ('A', 1, 2)"
+    )
+    expect(lambda: [failure["errorCode"] for failure in cli("delivery", "errors", "users")], ["Postgres.KeyMismatch"])
+    assert warehouse.rows("users") == rows
 
 
 def test_tables_are_added_and_removed(cli, refused, stream, shop):

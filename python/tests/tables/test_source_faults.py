@@ -78,6 +78,34 @@ def test_lost_changes_stop_it_until_a_reload(cluster, cli, stream, shop, warehou
     expect(lambda: cli("source", "describe", "shop")[0]["state"], "running")
 
 
+def test_a_publication_that_was_narrowed_for_a_while_is_noticed(cli, stream, shop):
+    shop(f"{ORDERS} CREATE PUBLICATION given FOR TABLE orders")
+    capture(cli, shop, stream, "--table=orders", "--publication=given", "--no-snapshot")
+    shop("""BEGIN; ALTER PUBLICATION given SET (publish = 'insert'); DELETE FROM orders;
+        ALTER PUBLICATION given SET (publish = 'insert, update, delete, truncate'); COMMIT""")
+    expect_waiting(cli, "source", "shop", "the publication was dropped or altered")
+    shop("INSERT INTO orders VALUES (3)")
+    cli("source", "resolve", "shop", "--accept-loss")
+    assert [event["after"] for event in events(stream, 1)] == [{"id": 3}]
+
+
+@pytest.mark.slow
+def test_generated_columns_break_no_update_and_are_read_if_published(cli, stream, monkeypatch):
+    monkeypatch.setenv("POSTGRES_VERSION", "18")
+    with Server("postgres") as server:
+        shop = Database(server)
+        shop(f"{ORDERS} ALTER TABLE orders REPLICA IDENTITY FULL, ADD twice int GENERATED ALWAYS AS (2 * id) STORED")
+        capture(cli, shop, stream, "--table=orders", "--no-wait")
+        expect_waiting(cli, "source", "shop", "has a generated column")
+        shop("DELETE FROM orders WHERE id = 2")
+        cli("source", "delete", "shop", "--yes")
+        shop("CREATE PUBLICATION given FOR TABLE orders WITH (publish_generated_columns = stored)")
+        capture(cli, shop, stream, "--table=orders", "--publication=given")
+        events(stream, 1)
+        shop("INSERT INTO orders VALUES (3)")
+        assert [event["after"]["twice"] for event in events(stream, 2)] == [2, 6]
+
+
 def test_a_failover_stops_it_until_the_loss_is_accepted(cli, stream, own_shop):
     own_shop(ORDERS)
     capture(cli, own_shop, stream, "--table=orders")
@@ -114,7 +142,9 @@ def test_a_failover_slot_needs_no_action(cli, stream, monkeypatch):
 
 @pytest.mark.slow
 def test_the_doctor_warns_before_the_slot_is_invalidated(cluster, cli, stream, own_shop, workers):
-    own_shop(f"{ORDERS} ALTER SYSTEM SET max_slot_wal_keep_size = '64MB'; ALTER SYSTEM SET max_prepared_transactions = 1")
+    own_shop(
+        f"{ORDERS} ALTER SYSTEM SET max_slot_wal_keep_size = '64MB'; ALTER SYSTEM SET max_prepared_transactions = 1"
+    )
     own_shop.server.command("start")
     capture(cli, own_shop, stream, "--table=orders", "--warn-wal=8MiB")
     events(stream, 2)

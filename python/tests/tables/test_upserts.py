@@ -57,11 +57,21 @@ def test_a_table_is_made_from_the_streams_schema(cli, stream, warehouse):
 def test_a_missing_unique_key_is_named_and_a_bad_row_fails_alone(cli, stream, warehouse):
     warehouse("CREATE TABLE stock (sku text, n int CHECK (n >= 0), place text DEFAULT 'shelf')")
     copy(cli, stream, warehouse, "stock", "--upsert=sku", "--no-wait")
-    put(stream, [{"sku": "a", "n": 1, "place": "van"}, {"sku": "b", "n": 1}, {"sku": "b", "n": -1}, {"sku": "a", "n": 2}])
+    put(
+        stream,
+        [{"sku": "a", "n": 1, "place": "van"}, {"sku": "b", "n": 1}, {"sku": "b", "n": -1}, {"sku": "a", "n": 2}],
+    )
     expect_waiting(cli, "delivery", "stock", "ADD UNIQUE")
     warehouse("ALTER TABLE stock ADD UNIQUE (sku)")
     expect(lambda: warehouse.rows("stock"), ["(a,2,shelf)", "(b,1,shelf)"])
     expect(lambda: len(cli("delivery", "errors", "stock")), 1)
+
+
+def test_a_key_with_a_nondeterministic_collation_is_refused(cli, stream, warehouse):
+    warehouse("""CREATE COLLATION caseless (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+        CREATE TABLE users (name text COLLATE caseless PRIMARY KEY)""")
+    copy(cli, stream, warehouse, "users", "--upsert=name", "--no-wait")
+    expect_waiting(cli, "delivery", "users", "has a nondeterministic collation")
 
 
 @pytest.mark.slow

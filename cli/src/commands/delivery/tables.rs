@@ -47,11 +47,8 @@ impl TableFlags {
         let needs_columns =
             self.create_table == Some(None) && postgres(spec).is_some_and(|table| table.column.is_empty());
         let is_affected = needs_columns || self.upsert.is_some() || self.source_table.is_some();
-        let definition = if is_affected && spec.upsert.is_some() {
-            choose_table(spec, source_tables(client, &spec.stream).await?)?
-        } else {
-            None
-        };
+        let tables = if spec.upsert.is_some() { source_tables(client, spec).await? } else { TableDefinitions::new() };
+        let definition = if is_affected { choose_table(spec, tables)? } else { None };
         let definition = definition.filter(|definition| !definition.key.is_empty());
         let is_transformed = !spec.jq.is_empty() || spec.transform.is_some();
         if let Some(TableDefinition { key, .. }) = definition.as_ref().filter(|_| !is_transformed)
@@ -82,16 +79,23 @@ fn columns(schema: &Schema) -> Vec<Column> {
 }
 
 /// The tables whose changes go to the stream, as far as the caller may know. A definition is empty until a worker has read it.
-async fn source_tables(client: &Client, stream: &str) -> Result<TableDefinitions, Failure> {
+/// Fails if the destination is one of them.
+async fn source_tables(client: &Client, delivery: &Delivery) -> Result<TableDefinitions, Failure> {
     let sources = match braid_admin::resources::list(client, Source::KIND).await {
         Err(error) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
         listed => listed?,
     };
     let mut tables = TableDefinitions::new();
-    for source in sources.iter().filter(|source| source.source == stream) {
+    for source in sources.iter().filter(|source| source.source == delivery.stream) {
         let mut known: TableDefinitions = serde_json::from_slice(&source.state).unwrap_or_default();
-        let names = Source::from_bytes(&source.spec).map_err(braid_admin::Error::from)?.tables;
-        tables.extend(names.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())));
+        let spec = Source::from_bytes(&source.spec).map_err(braid_admin::Error::from)?;
+        if matches!(&delivery.destination, Some(Destination::Postgres(target)) if spec.reads(target)) {
+            return Err(Failure::usage(format!(
+                "--table: source {} reads this table, so each change would loop forever",
+                source.name
+            )));
+        }
+        tables.extend(spec.tables.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())));
     }
     Ok(tables)
 }

@@ -17,6 +17,7 @@ fn options_that_cannot_be_applied_are_refused_by_name() {
     for (field, spec) in [
         ("partition_by", to(Iceberg { partition_by: vec!["bucket(0, id)".into()], ..Iceberg::default() })),
         ("partition_by", to(Iceberg { partition_by: vec!["day(ts".into()], ..Iceberg::default() })),
+        ("partition_by", to(Iceberg { partition_by: vec!["day(ts)".into(), "hour(ts)".into()], ..Iceberg::default() })),
         ("table", to(Iceberg { table: "a.b".into(), ..Iceberg::default() })),
         ("catalog", to(Iceberg { catalog: "https://catalog.example".into(), ..Iceberg::default() })),
         ("upsert", Delivery { upsert: Some(Upsert::default()), ..plain.clone() }),
@@ -92,8 +93,9 @@ fn a_sources_checkpoint_keeps_its_bytes() {
         is_slot_dropped: true,
         snapshot_ms: 17,
         snapshot_number: 18,
+        publication_xmin: 19,
     });
-    let golden = b"*\x28\n\0\x10\x02\x18\x03 \x04(\x050\x068\x07@\x08J\x01sP\x0aX\x0bb\0h\x0dp\x0ex\x0f\
-        \x80\x01\x01\x88\x01\x11\x90\x01\x12";
+    let golden = b"*\x2b\n\0\x10\x02\x18\x03 \x04(\x050\x068\x07@\x08J\x01sP\x0aX\x0bb\0h\x0dp\x0ex\x0f\
+        \x80\x01\x01\x88\x01\x11\x90\x01\x12\x98\x01\x13";
     assert_eq!(Progress { source, ..Progress::default() }.encode_to_vec(), golden);
 }

@@ -113,6 +113,10 @@ impl<'a> Capture<'a> {
             Vec::from_iter(self.names.iter().filter(|name| !is_complete || self.known(name).is_none()).cloned());
         self.read_tables().await?;
         self.check(&server, &publication, &added)?;
+        if newest > resolved {
+            // The slot still has whatever an altered publication has let through.
+            self.output.front.publication_xmin = publication.xmin;
+        }
         match self.verify(&publication).await {
             Err(stall) if newest > resolved && Blocker::find(&stall.0).is_some() => {
                 warn!("as an operator has decided, the slot is replaced: {stall}");
@@ -166,10 +170,13 @@ impl<'a> Capture<'a> {
         self.measure().await?;
         self.output.drain().await?;
         let slot = Slot::verify(&mut replication, &self.runner.slot, &mut self.output.front).await?;
-        if publication.oid != self.output.front.publication_oid {
-            return Err(lost("the publication was dropped or changed"));
-        }
+        self.verify_publication(publication)?;
         changes::verify_last_commit(self.runner, replication, &slot, &self.output.front).await
+    }
+
+    fn verify_publication(&self, Publication { oid, xmin, .. }: &Publication) -> Result<(), Stall> {
+        let is_same = (*oid, *xmin) == (self.output.front.publication_oid, self.output.front.publication_xmin);
+        if is_same { Ok(()) } else { Err(lost("the publication was dropped or altered")) }
     }
 
     /// Makes the worker's own publication list the spec's tables.
@@ -223,7 +230,8 @@ impl<'a> Capture<'a> {
         let (front, mut replication) = (&mut self.output.front, self.runner.connect(Mode::Replication).await?);
         let System { id, timeline, .. } = System::identify(&mut replication).await?;
         (front.system_id, front.timeline) = (id, timeline);
-        front.publication_oid = Publication::read(&mut self.sql, self.runner.publication()).await?.oid;
+        let Publication { oid, xmin, .. } = Publication::read(&mut self.sql, self.runner.publication()).await?;
+        (front.publication_oid, front.publication_xmin) = (oid, xmin);
         front.lsn = Slot::create(&mut self.sql, &self.runner.slot, server.version).await?.confirmed_lsn;
         // So that its events supersede those of a deleted source, or of a cluster's lost future.
         front.number = front.reserved_number.max(wall_ms() * 1000);
@@ -235,11 +243,8 @@ impl<'a> Capture<'a> {
         self.inspected = Instant::now();
         self.measure().await?;
         self.read_tables().await?;
-        if !Publication::read(&mut self.sql, self.runner.publication()).await?.has_all_operations {
-            // Remembered, because the changes stay lost when the publication is repaired.
-            self.output.front.publication_oid = 0;
-            return self.output.drain().await.and(Err(lost("the publication was dropped or changed")));
-        }
+        let publication = Publication::read(&mut self.sql, self.runner.publication()).await?;
+        self.verify_publication(&publication)?;
         let health = &self.runner.candidate.health;
         match self.names.iter().zip(&self.output.front.tables).find(|(name, known)| !self.is_intact(name, known)) {
             Some((name, _)) => health.stall(

@@ -10,6 +10,8 @@ use crate::stall::Stall;
 
 /// The first with `wal_status`, and with publications of partitioned tables.
 const VERSION_MIN: u32 = 130_000;
+/// The first that refuses updates if the replica identity has a generated column which is not published.
+const STRICT_IDENTITY_VERSION: u32 = 180_000;
 
 const SERVER: &str = "
     SELECT current_setting('server_version_num')::int AS version, current_setting('wal_level') AS wal_level,
@@ -27,6 +29,10 @@ const TABLES: &str = r#"
         (SELECT min(oid::regclass::text) FROM pg_class
             WHERE relreplident = 'n' AND relkind = 'r' AND oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
         ) AS without_identity,
+        (SELECT min(oid::regclass::text) FROM pg_class JOIN pg_attribute ON attrelid = oid
+            WHERE relreplident = 'f' AND relkind = 'r' AND NOT attisdropped AND attgenerated::text NOT IN ('', published.generated)
+                AND oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
+        ) AS with_generated_identity,
         ARRAY(SELECT attname FROM pg_index, unnest(indkey) WITH ORDINALITY AS part (number, nth), pg_attribute
             WHERE indrelid = c.oid AND attrelid = c.oid AND attnum = number AND nth <= indnkeyatts AND indimmediate
                 AND CASE c.relreplident WHEN 'i' THEN indisreplident ELSE indisprimary END
@@ -35,11 +41,14 @@ const TABLES: &str = r#"
                 WHEN atttypid < 10000 AND format_type(atttypid, atttypmod) !~ '"' THEN format_type(atttypid, atttypmod)
                 WHEN typbasetype BETWEEN 20 AND 10000 THEN format_type(typbasetype, typtypmod) ELSE 'text' END)
             FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
-            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '' ORDER BY attnum) AS columns,
+            WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated::text IN ('', published.generated)
+            ORDER BY attnum) AS columns,
         coalesce(member.oid::bigint, 0) AS membership_oid,
         (nspname, relname) IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = (TABLE wanted))
             AND coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') IS NULL AS is_published
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+        CROSS JOIN (SELECT coalesce(min(to_json(p) ->> 'pubgencols'), '') AS generated
+            FROM pg_publication AS p WHERE pubname = (TABLE wanted)) AS published
         LEFT JOIN pg_publication_rel AS member
             ON prrelid = c.oid AND prpubid = (SELECT oid FROM pg_publication WHERE pubname = (TABLE wanted))"#;
 
@@ -67,6 +76,8 @@ pub struct Table {
     may_select: bool,
     /// The table or partition whose replica identity is NOTHING.
     without_identity: Option<String>,
+    /// The one whose replica identity is FULL, with a generated column that the publication omits.
+    with_generated_identity: Option<String>,
     /// In the order of its index.
     pub key: Vec<String>,
     /// Name, type's oid, and the type for a copy.
@@ -80,6 +91,8 @@ pub struct Table {
 pub struct Publication {
     /// 0 if there is none.
     pub oid: u32,
+    /// Changes with each of its options, but not with its tables.
+    pub xmin: u32,
     pub has_all_operations: bool,
 }
 
@@ -145,7 +158,7 @@ impl Table {
 
     /// Once a table without a replica identity is published, the database refuses its updates. So this comes first.
     /// `publication` is empty if the worker manages it.
-    pub fn problems(&self, Server { user, .. }: &Server, publication: &str) -> Vec<String> {
+    pub fn problems(&self, Server { user, version, .. }: &Server, publication: &str) -> Vec<String> {
         let (name, schema) = (&self.sql_name, escape_identifier(&self.schema));
         if !self.is_logged {
             return vec![format!("{name} is a view, or an unlogged or foreign table, so the WAL lacks its changes")];
@@ -153,6 +166,7 @@ impl Table {
         let has_key =
             !self.key.is_empty() && self.columns().iter().filter(|column| column.is_key).count() == self.key.len();
         let part = self.without_identity.as_deref().unwrap_or_default();
+        let full = self.with_generated_identity.as_deref().unwrap_or_default();
         let alter = format!("ALTER PUBLICATION {}", escape_identifier(publication));
         let via_root =
             if self.is_partitioned { format!("; {alter} SET (publish_via_partition_root)") } else { String::new() };
@@ -166,6 +180,12 @@ impl Table {
             (
                 !part.is_empty(),
                 format!("{part} has no replica identity: `ALTER TABLE {part} REPLICA IDENTITY DEFAULT`"),
+            ),
+            (
+                !full.is_empty() && *version >= STRICT_IDENTITY_VERSION,
+                format!(
+                    "{full} has a generated column, so its updates would fail: `ALTER TABLE {full} REPLICA IDENTITY DEFAULT`"
+                ),
             ),
             (
                 !self.may_select,
@@ -192,7 +212,8 @@ impl Table {
 
 impl Publication {
     pub async fn read(connection: &mut Connection, name: &str) -> Result<Publication, Stall> {
-        let select = "SELECT oid::bigint, pubinsert AND pubupdate AND pubdelete AND pubtruncate AS has_all_operations FROM pg_publication";
+        let select = "SELECT oid::bigint, xmin::text::bigint,
+            pubinsert AND pubupdate AND pubdelete AND pubtruncate AS has_all_operations FROM pg_publication";
         Ok(connection
             .select(&format!("{select} WHERE pubname = {}", escape_literal(name)))
             .await?

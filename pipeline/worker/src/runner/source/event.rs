@@ -7,7 +7,7 @@ use braid_pipeline::TableName;
 use braid_stream::limits::{PARTITION_KEY_CHARS_MAX, RECORD_BYTES_CEILING};
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::pgoutput::{Cell, Column};
@@ -44,6 +44,7 @@ pub struct Event<'a> {
 impl Relation {
     pub fn new(source: &str, database: &str, name: &TableName, columns: Vec<Column>) -> Relation {
         let [source, database, schema, table] = [source, database, &name.schema, &name.table].map(|text| json!(text));
+        let key = Value::from_iter(columns.iter().filter(|column| column.is_key).map(|column| &*column.name));
         Relation {
             name: name.to_string(),
             members: columns
@@ -51,7 +52,7 @@ impl Relation {
                 .map(|column| (format!("{}:", json!(column.name)), Encoding::new(column.type_oid)))
                 .collect(),
             origin: format!(
-                r#","source":{{"connector":"postgresql","name":{source},"db":{database},"schema":{schema},"table":{table}"#
+                r#","source":{{"connector":"postgresql","name":{source},"db":{database},"schema":{schema},"table":{table},"key":{key}"#
             ),
             columns,
         }

@@ -159,6 +159,7 @@ impl Keyed {
 
 /// The value of one field, or a JSON array of the texts of several.
 pub fn document_id(change: &Change, key: &[String]) -> Result<String, String> {
+    change.check_key(key.iter())?;
     if change.operation == Operation::Truncate {
         return Ok(TRUNCATION.into());
     }

@@ -96,6 +96,15 @@ impl Table {
 }
 
 impl Column {
+    pub fn is_citext(&self) -> bool {
+        self.type_name.rsplit('.').next() == Some("citext")
+    }
+
+    /// Whether equal values can differ as text, as 1.0 and 1.00 do.
+    pub fn has_spellings(&self) -> bool {
+        self.is_citext() || self.type_name == "numeric"
+    }
+
     fn from_row(row: &tokio_postgres::Row) -> Column {
         Column {
             name: row.get("attname"),

@@ -30,6 +30,8 @@ impl Line {
     pub fn new(table: &Table, key: &[usize], row: &Row) -> Result<Line, Box<Rejection>> {
         let change =
             Change::parse(row).map_err(|reason| row.reject(STEP, "Postgres.MalformedRecord", excerpt(&reason)))?;
+        let names = key.iter().map(|index| &table.columns[*index].name);
+        change.check_key(names).map_err(|reason| row.reject(STEP, "Postgres.KeyMismatch", excerpt(&reason)))?;
         let cells =
             cells(table, key, &change).map_err(|error| row.reject(STEP, error.code(), excerpt(&error.to_string())))?;
         Ok(Line { row: row.clone(), operation: change.operation, version: change.version, cells })

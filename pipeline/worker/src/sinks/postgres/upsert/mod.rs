@@ -32,6 +32,9 @@ pub const VERSION_COLUMNS: &str =
     r#"delivery text, key text, version text COLLATE "C" NOT NULL, older_columns text, PRIMARY KEY (delivery, key)"#;
 /// A frozen worker holds up all shards, so it gets less time than they wait for the lock. JIT costs more than these statements.
 const SETTINGS: &str = "SET LOCAL idle_in_transaction_session_timeout = '25s'; SET LOCAL jit = off";
+const NONDETERMINISTIC_COLUMNS: &str = "
+    SELECT attname::text FROM pg_attribute JOIN pg_collation ON oid = attcollation
+    WHERE attrelid = to_regclass($1) AND NOT collisdeterministic";
 const MISSING_ROW: &str = "the change lacks an unchanged large value, and the table has no row to keep it from";
 
 pub struct Upserter<'a> {
@@ -66,6 +69,14 @@ impl<'a> Upserter<'a> {
 
     /// Writes no row, which finds a missing privilege or unique index.
     pub async fn check(&self) -> Result<(), Stall> {
+        for column in self.session.query(NONDETERMINISTIC_COLUMNS, &[&self.table.name]).await? {
+            if let Some(index) = self.table.find(column.get(0)).filter(|index| self.key.contains(index)) {
+                let name = self.name(index);
+                return Err(Stall(format!(
+                    "--upsert: {name} has a nondeterministic collation: use another, or citext"
+                )));
+            }
+        }
         let writable = (0..self.table.columns.len()).filter(|index| !self.table.columns[*index].is_generated);
         let write = Write { statement: Statement::Upsert, given: self.key.clone(), assigned: writable.collect() };
         let result = self.session.call(async { Ok(self.execute(&write, &[]).await) }).await?;
@@ -135,7 +146,7 @@ impl<'a> Upserter<'a> {
 
     async fn try_apply(&self, lines: &[Line]) -> Result<Option<Refusal>, Error> {
         let blames = |error: &&DbError| match *error.code() {
-            // From a trigger; and from keys that differ only as text, such as 1.0 and 1.00.
+            // From a trigger; and from equal keys that `key_text` spells differently, such as two intervals.
             SqlState::RAISE_EXCEPTION | SqlState::CARDINALITY_VIOLATION => true,
             // From the input function of a type such as tsvector.
             SqlState::SYNTAX_ERROR => error.position().is_none() && error.where_().is_none(),
@@ -241,6 +252,7 @@ impl<'a> Upserter<'a> {
             }
             column if column.type_name == "numeric" => format!("trim_scale({})", value(index)),
             column if column.type_name == "bpchar" => format!("{}::text", value(index)),
+            column if column.is_citext() => format!("lower({}::text)", value(index)),
             _ => value(index),
         };
         format!("jsonb_build_array({})::text COLLATE \"default\"", join(&self.key, ", ", normalized))

@@ -68,9 +68,10 @@ impl<'a> Register<'a> {
             let mut assigned = line.columns(|cell| *cell != Cell::Unchanged);
             let keeps_value = |index: usize| {
                 table.columns[index].is_generated
+                    || (key.contains(&index) && !table.columns[index].has_spellings())
                     || (table.columns[index].is_serial && line.cells[index] == Cell::Default)
             };
-            assigned.retain(|index| !key.contains(index) && !keeps_value(*index));
+            assigned.retain(|index| !keeps_value(*index));
             Write { statement, given, assigned }
         };
         if write.statement != Statement::Update {
