@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use jiff::Timestamp;
 use jiff::civil::Date;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::decimal::loses_digits;
 use crate::json::{self, Kind};
@@ -91,9 +91,16 @@ fn double(value: &str, kind: Kind, may_round: bool) -> Result<f64, &'static str>
 }
 
 fn timestamp(value: &str) -> Result<i64, &'static str> {
-    let time = json::string(value).and_then(|text| text.parse::<Timestamp>().ok());
+    let read = |text: &str| text.parse().map(Timestamp::as_duration).ok().or_else(|| end_of_time(text));
+    let time = json::string(value).and_then(|text| read(&text));
     let time = time.ok_or("not a time with an offset, like 2026-02-25T13:20:00Z")?;
-    if time.subsec_nanosecond() % 1_000 == 0 { Ok(time.as_microsecond()) } else { Err("finer than a microsecond") }
+    if time.subsec_nanos() % 1_000 == 0 { Ok(time.as_micros() as i64) } else { Err("finer than a microsecond") }
+}
+
+/// Databases write 9999-12-31 for "never", and [`Timestamp`] ends a day before that.
+fn end_of_time(text: &str) -> Option<SignedDuration> {
+    let year_before: Timestamp = format!("9998{}", text.strip_prefix("9999")?).parse().ok()?;
+    Some(year_before.as_duration() + SignedDuration::from_hours(365 * 24))
 }
 
 fn date(value: &str) -> Option<i64> {

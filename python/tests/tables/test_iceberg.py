@@ -51,7 +51,7 @@ def test_every_type_survives_new_columns_widening_and_merging(cli, stream, lake)
 def test_partitions_are_those_that_pyiceberg_computes(cli, stream, lake):
     fields = "hour(t),month(u.t),bucket(5, id),truncate(10, id),bucket(3, name),truncate(2, name),a b"
     deliver(cli, "lake", stream, lake.as_uri(), "--format=iceberg", "--partition-by", fields)
-    times = ["1969-12-31T23:59:59.999999Z", "1969-12-31T23:00:00Z", "2026-12-31T23:59:59Z", None]
+    times = ["1969-12-31T23:59:59.999999Z", "1969-12-31T23:00:00Z", "9999-12-31T23:59:59Z", None]
     values = zip([-11, 0, 7, 1 << 62], times, ["../x", "é😀z", "", None])
     put(stream, ({"id": n, "t": t, "u": {"t": t}, "name": name, "a b": name} for n, t, name in values))
     expect_processed(cli, "lake", 4)
@@ -65,6 +65,17 @@ def test_partitions_are_those_that_pyiceberg_computes(cli, stream, lake):
         for nth, field in enumerate(table.specs()[task.file.spec_id].fields):
             transform = field.transform.transform(table.schema().find_type(field.source_id))
             assert task.file.partition[nth] == transform(row[table.schema().find_column_name(field.source_id)])
+
+
+def test_no_first_record_blocks_a_partitioned_table(cli, refused, stream, lake):
+    deliver(cli, "lake", stream, lake.as_uri(), "--format=iceberg", "--partition-by=site")
+    put(stream, [{"id": 0}])
+    expect_processed(cli, "lake", 1)
+    assert "no record has had a value" in cli("delivery", "errors", "lake")[0]["errorMessage"]
+    put(stream, ({"id": n, "site": site} for n, site in enumerate([0.5, "x" * 1024, "x" * 1025], 1)))
+    expect_processed(cli, "lake", 4)
+    assert ids(lake) == [2]
+    assert "does not apply" in refused("delivery", "update", "lake", "--unset=partition-by")
 
 
 def test_a_replaced_table_stops_the_delivery_until_a_reset(cli, stream, lake):
@@ -102,7 +113,11 @@ def test_two_deliveries_on_three_workers_race_on_s3(cli, new_stream, workers, mo
             deliver(cli, stream.name, stream, "s3://lake/clicks", "--format=iceberg", *flags)
         for nth in range(40):
             for parity, stream in enumerate(streams):
-                put(stream, ({"id": n, f"c{n // 999}": 1} for n in range(100 * nth + parity, 100 * nth + 100, 2)), key=str)
+                put(
+                    stream,
+                    ({"id": n, f"c{n // 999}": 1} for n in range(100 * nth + parity, 100 * nth + 100, 2)),
+                    key=str,
+                )
             for stream in streams:
                 expect_processed(cli, stream.name, 50 * nth + 50)
         workers.stop()

@@ -1,6 +1,7 @@
 """A table in a REST catalog, which pyiceberg changes too."""
 
 import itertools
+import re
 
 import pyarrow as pa
 import pytest
@@ -91,9 +92,11 @@ def test_maintenance_keeps_what_others_have_written_deleted_and_tagged(cli, appe
 
 def test_a_rollback_stops_the_delivery_until_a_reset(cli, stream, append):
     first = append().current_snapshot().snapshot_id
+    append()
     table = append()
     table.manage_snapshots().rollback_to_snapshot(first).commit()
     expect_waiting(cli, "delivery", "lake", "it was rolled back")
-    cli("delivery", "reset", "lake", "--to=latest", "--yes")
-    put(stream, [{"id": 2}])
-    expect(lambda: ids(table.refresh().metadata_location), [0, 2])
+    oldest = re.search("arrived at (.*?Z)", str(cli("delivery", "describe", "lake")))[1]
+    cli("delivery", "reset", "lake", "--to", oldest, "--yes")
+    put(stream, [{"id": 3}])
+    expect(lambda: ids(table.refresh().metadata_location), [0, 1, 2, 3])

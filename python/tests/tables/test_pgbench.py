@@ -52,7 +52,9 @@ def test_the_copy_equals_the_source(cluster, cli, stream, workers, tmp_path, acc
     with Server("postgres") as first, Server("postgres") as second:
         shop, warehouse = Database(first), Database(second)
         subprocess.run([tool("postgres") / "pgbench", "--initialize", "--quiet", shop.url], check=True)
-        shop(f"DELETE FROM pgbench_accounts WHERE aid > {accounts}; ALTER TABLE pgbench_history ADD id serial PRIMARY KEY")
+        shop(
+            f"DELETE FROM pgbench_accounts WHERE aid > {accounts}; ALTER TABLE pgbench_history ADD id serial PRIMARY KEY"
+        )
         (tmp_path / "churn.sql").write_text(CHURN)
         with pgbench(shop, tmp_path / "churn.sql", rate):
             capture(cli, shop, stream, *(f"--table={table}" for table in KEYS))

@@ -134,7 +134,7 @@ pub(crate) fn remedies(blocker: Blocker, name: &str) -> Vec<(&'static str, Strin
             "abandon-batch",
         )],
         Blocker::LostCommits => {
-            let instruction = "Bring back the table's later state. Or deliver again from the time of its last rows; `latest` accepts the loss:";
+            let instruction = "Bring back the table's later state. Or deliver again from the arrival of the oldest lost record; `latest` accepts the loss:";
             return vec![(instruction, format!("braid delivery reset {name} --to TIME"))];
         }
         Blocker::LostChanges => {

@@ -126,10 +126,7 @@ impl Settings for Flags {
         ("format", |spec| files(spec).is_some_and(|files| clear(&mut files.format))),
         ("compression", |spec| files(spec).is_some_and(|files| clear(&mut files.compression))),
         ("prefix", |spec| files(spec).is_some_and(|files| clear(&mut files.prefix))),
-        ("partition-by", |spec| {
-            iceberg(spec).is_some_and(|table| clear(&mut table.partition_by))
-                || files(spec).is_some_and(|files| clear(&mut files.prefix))
-        }),
+        ("partition-by", |spec| iceberg(spec).is_none() && files(spec).is_some_and(|files| clear(&mut files.prefix))),
         ("keep-snapshots", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.keep_snapshots_ms))),
         ("warehouse", |spec| iceberg(spec).is_some_and(|table| clear(&mut table.warehouse))),
         ("source-table", |spec| spec.upsert.as_mut().is_some_and(|upsert| clear(&mut upsert.source_table))),

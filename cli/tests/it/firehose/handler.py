@@ -8,7 +8,8 @@ def shout(event, _context):
     def transform(record):
         data = base64.b64decode(record["data"])
         result = {b"drop": "Dropped", b"fail": "ProcessingFailed"}.get(data, "Ok")
-        return {"recordId": record["recordId"], "result": result, "data": base64.b64encode(data.upper()).decode()}
+        outcome = {"recordId": record["recordId"], "result": result, "data": base64.b64encode(data.upper()).decode()}
+        return outcome | ({"metadata": {"otfMetadata": {"operation": "delete"}}} if b"obsolete" in data else {})
 
     if "Records" in event:
         Path("mapped").write_bytes(b"".join(base64.b64decode(record["kinesis"]["data"]) for record in event["Records"]))

@@ -5,7 +5,7 @@ import json
 from channels import channel
 from cluster import ACCOUNT, equal, refused
 from delivering import raw_data
-from fixture import AT_ONCE, BUCKET, INVALID, ROLE, s3
+from fixture import AT_ONCE, BUCKET, INVALID, ROLE, processors, s3
 
 
 def committed(fixture, table):
@@ -21,13 +21,14 @@ def test_firehose_writes_a_table(fixture):
         "RoleARN": ROLE,
         "BufferingHints": AT_ONCE,
         "CatalogConfiguration": {"CatalogARN": f"arn:aws:glue:us-east-1:{ACCOUNT}:catalog"},
-        "DestinationTableConfigurationList": [table | {"PartitionSpec": {"Identity": [{"SourceName": "n"}]}}],
+        "DestinationTableConfigurationList": [table | {"PartitionSpec": {"Identity": [{"SourceName": "N"}]}}],
     }
-    hose = fixture.firehose("iceberg").create(IcebergDestinationConfiguration=described | {"S3Configuration": s3("ice/")})
+    others = {"S3Configuration": s3("ice/"), "ProcessingConfiguration": processors(Lambda={"LambdaArn": "shout"})}
+    hose = fixture.firehose("iceberg").create(IcebergDestinationConfiguration=described | others)
     equal({name: hose.destination("Iceberg")[name] for name in described}, described)
-    hose.put_all(b'{"n":1}', b"broken")
+    hose.put_all(b'{"n":1}', b"broken", b'{"obsolete":1}')
     equal(committed(fixture, "web/clicks"), ("1", ["identity"]))
-    equal(raw_data(fixture.lines("ice/", 1)), [b"broken"])
+    equal(sorted(raw_data(fixture.lines("ice/", 2))), [b"broken", b'{"obsolete":1}'])
     for cause, members in {
         "only appends": {"DestinationTableConfigurationList": [table | {"UniqueKeys": ["n"]}]},
         "braid delivery": {"CloudWatchLoggingOptions": {"Enabled": True}},

@@ -9,7 +9,7 @@ use base64::prelude::BASE64_STANDARD;
 use braid_client::ShardId;
 use braid_env::backoff::Backoff;
 use braid_env::random;
-use braid_pipeline::{Transform, limits};
+use braid_pipeline::{Delivery, Transform, limits};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::json;
@@ -32,6 +32,7 @@ pub struct FunctionTransform {
     arn: String,
     /// Its events name no Kinesis source: handlers tell by that where to put records back.
     direct_put: bool,
+    writes_iceberg: bool,
 }
 
 #[derive(Deserialize)]
@@ -55,14 +56,24 @@ struct Outcome<'a> {
 struct Metadata<'a> {
     #[serde(borrow)]
     partition_keys: Option<BTreeMap<String, &'a RawValue>>,
+    /// Firehose's choice of an Iceberg table, and of insert, update or delete.
+    otf_metadata: Option<&'a RawValue>,
 }
 
 impl FunctionTransform {
-    pub fn open(context: &Context, spec: &Transform, direct_put: bool) -> Result<FunctionTransform, Stall> {
+    pub fn open(context: &Context, spec: &Transform, delivery: &Delivery) -> Result<FunctionTransform, Stall> {
         let account = context.account();
         let arn = format!("arn:aws:lambda:{}:{account}:function:{}", context.region(), spec.function);
         let function = context.worker.functions.get(&spec.function)?;
-        Ok(FunctionTransform { context: context.clone(), spec: spec.clone(), function, arn, direct_put })
+        let (direct_put, writes_iceberg) = (delivery.direct_put, delivery.iceberg().is_some());
+        Ok(FunctionTransform {
+            context: context.clone(),
+            spec: spec.clone(),
+            function,
+            arn,
+            direct_put,
+            writes_iceberg,
+        })
     }
 
     pub async fn check(&self) -> Result<(), Stall> {
@@ -171,7 +182,7 @@ impl FunctionTransform {
             ));
         }
         for (row, outcomes) in rows.iter().zip(matched) {
-            match transformed(row, outcomes) {
+            match transformed(row, outcomes, self.writes_iceberg) {
                 Ok(Some(row)) => result.keep(row),
                 Ok(None) => result.filtered += 1,
                 Err(error) => result.rejected.push(self.reject(row, &error, attempts)),
@@ -187,7 +198,7 @@ impl FunctionTransform {
 }
 
 /// `None` if the function has dropped the row.
-fn transformed(row: &Row, mut outcomes: Vec<Outcome>) -> Result<Option<Row>, HandlerError> {
+fn transformed(row: &Row, mut outcomes: Vec<Outcome>, writes_iceberg: bool) -> Result<Option<Row>, HandlerError> {
     let outcome = outcomes.pop().ok_or_else(|| error("Lambda.MissingRecordId", "the response lacks this record"))?;
     if !outcomes.is_empty() {
         return Err(error("Lambda.DuplicatedRecordId", "the response has this record more than once"));
@@ -200,6 +211,9 @@ fn transformed(row: &Row, mut outcomes: Vec<Outcome>) -> Result<Option<Row>, Han
             return Err(error("Lambda.ProcessingFailedStatus", "the function returned ProcessingFailed"));
         }
         _ => return Err(invalid("result must be Ok, Dropped or ProcessingFailed")),
+    }
+    if writes_iceberg && outcome.metadata.as_ref().is_some_and(|metadata| metadata.otf_metadata.is_some()) {
+        return Err(invalid("otfMetadata is not supported: a delivery only appends, and to one table"));
     }
     let data = outcome.data.and_then(|data| BASE64_STANDARD.decode(data).ok());
     let data = data.ok_or_else(|| invalid("data must be base64"))?.into();

@@ -69,7 +69,7 @@ impl Transforms {
             function: spec
                 .transform
                 .as_ref()
-                .map(|transform| FunctionTransform::open(context, transform, spec.direct_put))
+                .map(|transform| FunctionTransform::open(context, transform, spec))
                 .transpose()?,
             partition_query: jq(&spec.partition_query, false),
             output_bytes_max: config.memory_bytes / 2,

@@ -89,6 +89,7 @@ impl<'a> Compactor<'a> {
                     Positions { compactions: number, ..current.positions.clone() },
                     added,
                     &removed,
+                    None,
                 )
                 .await?;
             }

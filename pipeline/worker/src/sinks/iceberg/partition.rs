@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use braid_pipeline::PartitionField;
 use braid_schema::{Scalar, freeze, json};
 use iceberg::spec::{
-    Datum, Literal, PartitionSpec, Schema, Struct, StructType, TableMetadata, Transform, Type, UnboundPartitionField,
-    UnboundPartitionSpec,
+    Datum, Literal, PartitionSpec, PrimitiveLiteral, Schema, Struct, StructType, TableMetadata, Transform, Type,
+    UnboundPartitionField, UnboundPartitionSpec,
 };
 use iceberg::transform::{BoxedTransformFunction, create_transform_function};
 
@@ -68,6 +68,12 @@ pub fn spec(
         });
     }
     Ok(UnboundPartitionSpec::builder().add_partition_fields(fields)?.build())
+}
+
+/// Passes over the fields that have no column yet.
+pub fn check_types(wanted: &[PartitionField], schema: &Schema) -> Result<(), Stall> {
+    let typed = wanted.iter().filter(|field| schema.field_by_name(&field.column).is_some());
+    spec(&Vec::from_iter(typed.cloned()), schema, None).map(drop)
 }
 
 /// It must be valid in Avro, and be no other column's name.
@@ -189,10 +195,14 @@ impl Source {
             (Scalar::Bigint, _) => Datum::long(number()?),
             (Scalar::Date, _) => Datum::date(number()? as i32),
             (Scalar::Timestamp, _) => Datum::timestamptz_micros(number()?),
-            (_, Transform::Identity) if json.len() > VALUE_BYTES_MAX => return Err("longer than 1,024 bytes"),
             _ => Datum::string(json::string(json).ok_or("no string")?),
         };
-        self.function.transform_literal(&datum).ok().flatten().map(Literal::from).ok_or("out of range")
+        match self.function.transform_literal(&datum).ok().flatten().map(Literal::from).ok_or("out of range")? {
+            Literal::Primitive(PrimitiveLiteral::String(text)) if text.len() > VALUE_BYTES_MAX => {
+                Err("longer than 1,024 bytes")
+            }
+            partition => Ok(partition),
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use braid_pipeline::{Blocker, Loaded};
-use iceberg::spec::TableMetadata;
+use iceberg::spec::{SnapshotRef, TableMetadata};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +13,9 @@ use super::catalog::Table;
 use crate::batch::BatchId;
 use crate::context::Context;
 use crate::stall::Stall;
+
+/// In the summary of an append: when its oldest record arrived in the stream.
+pub const OLDEST_ARRIVAL: &str = "braid.oldest-arrival-ms";
 
 /// A stored format. Its key has the delivery's uid and a shard's name has its creation time, so neither a delivery nor a stream that
 /// is created again finds its predecessor's positions.
@@ -65,7 +68,7 @@ pub fn check_claim(table: Option<&Table>, pass: u32, shard: &str, claim: Option<
         )));
     };
     let mut stored = table.positions.shards.range(shard.to_owned()..).take_while(|(name, _)| name.starts_with(shard));
-    if stored.any(|(_, offset)| *offset >= claim.last_offset) { Ok(()) } else { Err(gone_back(&table.metadata)) }
+    if stored.any(|(_, offset)| *offset >= claim.last_offset) { Ok(()) } else { Err(gone_back(None)) }
 }
 
 /// A rollback changes the current snapshot, and leaves the properties. An ancestry that has expired shows nothing.
@@ -75,21 +78,34 @@ pub fn check_history(Table { metadata, positions, .. }: &Table, pass: u32) -> Re
             "the table has rows from after a later reset: if this cluster was restored, reset the delivery".into(),
         ));
     }
-    let ancestors = std::iter::successors(metadata.current_snapshot(), |snapshot| {
-        metadata.snapshot_by_id(snapshot.parent_snapshot_id()?)
-    });
-    let reached = ancestors
-        .take(metadata.snapshots().len())
+    let reached = ancestry(metadata, metadata.current_snapshot())
         .map(|snapshot| snapshot.sequence_number())
         .find(|number| *number <= positions.sequence_number);
-    let is_bypassed = reached.is_some_and(|number| number < positions.sequence_number);
-    if is_bypassed && positions.pass == pass { Err(gone_back(metadata)) } else { Ok(()) }
+    match reached.filter(|number| *number < positions.sequence_number && positions.pass == pass) {
+        Some(kept) => Err(gone_back(oldest_lost_arrival(metadata, kept, positions.sequence_number))),
+        None => Ok(()),
+    }
 }
 
-fn gone_back(metadata: &TableMetadata) -> Stall {
-    let ms = metadata.current_snapshot().map_or(metadata.last_updated_ms(), |snapshot| snapshot.timestamp_ms());
-    let time = Timestamp::from_millisecond(ms).unwrap_or_default();
-    Stall(format!("{}: it was rolled back or restored, and its current snapshot is from {time}", Blocker::LostCommits))
+/// Of the records in the snapshots after `kept`, up to `last`. `None` if one of those has expired. The time of the current snapshot
+/// would not do: a record can arrive long before it is committed.
+fn oldest_lost_arrival(metadata: &TableMetadata, kept: i64, last: i64) -> Option<Timestamp> {
+    let newest = metadata.snapshots().find(|snapshot| snapshot.sequence_number() == last);
+    let count = ancestry(metadata, newest).position(|snapshot| snapshot.sequence_number() <= kept)?;
+    let arrival_ms =
+        |snapshot: &SnapshotRef| snapshot.summary().additional_properties.get(OLDEST_ARRIVAL)?.parse().ok();
+    Timestamp::from_millisecond(ancestry(metadata, newest).take(count).filter_map(arrival_ms).min()?).ok()
+}
+
+fn ancestry<'a>(metadata: &'a TableMetadata, newest: Option<&'a SnapshotRef>) -> impl Iterator<Item = &'a SnapshotRef> {
+    std::iter::successors(newest, |snapshot| metadata.snapshot_by_id(snapshot.parent_snapshot_id()?))
+        .take(metadata.snapshots().len())
+}
+
+fn gone_back(oldest_arrival: Option<Timestamp>) -> Stall {
+    let detail =
+        oldest_arrival.map_or(" or restored".into(), |time| format!(", and its oldest lost record arrived at {time}"));
+    Stall(format!("{}: it was rolled back{detail}", Blocker::LostCommits))
 }
 
 fn property(context: &Context) -> String {

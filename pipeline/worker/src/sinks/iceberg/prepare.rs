@@ -120,7 +120,8 @@ impl IcebergSink {
                 Err(Stall("a batch's files are gone, or its table has gone back".into()))
             }
         };
-        let receipt = Receipt { manifest, position: table.positions.get(id) }.encode_to_vec();
+        let oldest_arrival_ms = batch.rows.iter().map(|row| row.arrival_ms).min().unwrap_or_default();
+        let receipt = Receipt { manifest, position: table.positions.get(id), oldest_arrival_ms }.encode_to_vec();
         prepared.transaction = Some(Transaction { receipt, publish: Box::pin(publish) });
         Ok((prepared, Some(claim(table, id))))
     }
@@ -177,25 +178,32 @@ impl IcebergSink {
     /// Tries once to create the table or to change it, for these records. Returns those that fit no possible schema.
     async fn evolve(&self, records: Arc<[Record]>) -> Result<BTreeMap<usize, String>, Stall> {
         let table = self.load_checked(&self.leases.read().await?).await?;
-        let (columns, settings, base, count) =
-            (self.settings.columns(table.as_deref())?, self.settings.clone(), table.clone(), records.len());
+        let (columns, settings, base, all) =
+            (self.settings.columns(table.as_deref())?, self.settings.clone(), table.clone(), records.clone());
+        partition::check_types(&settings.partition_by, &schema::to_table(&columns, None, 0)?)?;
         let infer = move || {
             infer::extend(columns, &settings.rules, &Vec::from_iter(&*records), &|columns| {
-                check_names(columns, base.as_deref())
+                check_proposal(columns, &settings.partition_by, base.as_deref())
             })
         };
         let Plan { schema: columns, rejected } = self.context.worker.compute(infer).await;
         match table {
-            _ if rejected.len() == count => {}
+            _ if rejected.len() == all.len() => {}
             None => {
                 let schema = schema::to_table(&columns, None, 0)?;
-                let (spec, location) =
-                    (partition::spec(&self.settings.partition_by, &schema, None)?, self.storage.location.clone());
+                let spec = match partition::spec(&self.settings.partition_by, &schema, None) {
+                    Ok(spec) => spec,
+                    // To wait would hold up the later records, which may have the field.
+                    Err(Stall(reason)) => {
+                        let reject = |(index, _): &Record| (*index, rejected.get(index).unwrap_or(&reason).clone());
+                        return Ok(all.iter().map(reject).collect());
+                    }
+                };
                 let table = TableMetadataBuilder::new(
                     schema,
                     spec,
                     SortOrder::unsorted_order(),
-                    location,
+                    self.storage.location.clone(),
                     FormatVersion::V2,
                     initial_properties(),
                 )?;
@@ -273,10 +281,13 @@ impl Settings {
 }
 
 /// Iceberg confuses a column `a.b` with the member `b` of `a`, and a column with a partition field of its name.
-fn check_names(columns: &Schema, table: Option<&Table>) -> Result<(), String> {
+/// A new table must not get a type that its partitions can't use.
+fn check_proposal(columns: &Schema, partition_by: &[PartitionField], table: Option<&Table>) -> Result<(), String> {
     columns.check()?;
     let schema = schema::to_table(columns, None, 0).map_err(|error| error.message().to_owned())?;
-    let Some(Table { metadata, .. }) = table else { return Ok(()) };
+    let Some(Table { metadata, .. }) = table else {
+        return partition::check_types(partition_by, &schema).map_err(|Stall(reason)| reason);
+    };
     let is_new =
         |name: &str| schema.field_by_name(name).is_some() && metadata.current_schema().field_by_name(name).is_none();
     let taken = metadata.partition_specs_iter().flat_map(|spec| spec.fields()).find(|field| is_new(&field.name));

@@ -41,12 +41,15 @@ pub struct Receipt {
     /// The shard's position in the table, after which the files have all rows.
     #[prost(uint64, optional, tag = "2")]
     pub position: Option<u64>,
+    #[prost(uint64, tag = "3")]
+    pub oldest_arrival_ms: u64,
 }
 
 struct Decided {
     id: BatchId,
     manifest: String,
     files: Entries,
+    oldest_arrival_ms: u64,
 }
 
 impl IcebergSink {
@@ -73,9 +76,10 @@ impl IcebergSink {
                 return Ok(if has_batch(self.load().await?) { Recovered::Published } else { Recovered::Lost });
             }
             let positions = self.advance(&base, &shards, &decided);
+            let oldest_arrival_ms = decided.iter().map(|batch| batch.oldest_arrival_ms).min();
             let (mut manifests, files): (Vec<_>, _) =
-                decided.into_iter().map(|Decided { id, manifest, files }| ((id, manifest), files)).unzip();
-            self.commit_snapshot(&base, positions, files, &BTreeSet::new()).await?;
+                decided.into_iter().map(|Decided { id, manifest, files, .. }| ((id, manifest), files)).unzip();
+            self.commit_snapshot(&base, positions, files, &BTreeSet::new(), oldest_arrival_ms).await?;
             table = self.load().await?;
             manifests.retain(|(id, _)| table.as_ref().is_some_and(|table| table.positions.has(*id)));
             concurrently(
@@ -124,7 +128,7 @@ impl IcebergSink {
         let Some(receipt) = pending.decision.as_ref().and_then(|decision| decision.receipts.get(DATA)) else {
             return Ok(None);
         };
-        let Receipt { manifest, position } =
+        let Receipt { manifest, position, oldest_arrival_ms } =
             Receipt::decode(&receipt[..]).map_err(|error| Stall::caused_by("a batch's receipt is corrupt", &error))?;
         let (id, store) = (BatchId::from_pending(pending, shard.replay, self.context.pass)?, &self.storage.store);
         if table.positions.get(id) != position || FileName::parse(table, &manifest).is_none() {
@@ -142,7 +146,7 @@ impl IcebergSink {
                 }
             }
         }
-        Ok(is_known.then_some(Decided { id, manifest, files }))
+        Ok(is_known.then_some(Decided { id, manifest, files, oldest_arrival_ms }))
     }
 
     /// Also forgets the shards that retention has removed, and earlier passes.

@@ -108,7 +108,7 @@ fn promote(column: &mut Type, given: &Type) -> Result<(), String> {
         (stored, _) if stored == given => {}
         (stored, _) => {
             return Err(format!(
-                "Iceberg can't change {stored} to {given}: rename the field with jq, or the column with another tool"
+                "Iceberg can't change {stored} to {given}: declare {stored} again, or rename the column with another tool"
             ));
         }
     }

@@ -8,7 +8,7 @@ use iceberg::spec::{MAIN_BRANCH, ManifestContentType, ManifestFile, ManifestStat
 use super::IcebergSink;
 use super::catalog::Table;
 use super::compaction::take_tier;
-use super::positions::Positions;
+use super::positions::{OLDEST_ARRIVAL, Positions};
 use super::storage::{Entries, FileName, METADATA, Purpose};
 use crate::stall::Stall;
 
@@ -28,6 +28,7 @@ impl IcebergSink {
         positions: Positions,
         mut contents: Vec<Entries>,
         removed: &Removed,
+        oldest_arrival_ms: Option<u64>,
     ) -> Result<(), Stall> {
         let mut manifests = self.storage.manifests(base.metadata.current_snapshot()).await?;
         manifests.retain(|manifest| manifest.has_added_files() || manifest.has_existing_files());
@@ -51,6 +52,9 @@ impl IcebergSink {
 
         let sequence_number = base.metadata.next_sequence_number();
         let name = FileName::new(base, Purpose::Snapshot(sequence_number));
+        let mut summary =
+            self.summary(base, &contents, if removed.is_empty() { Operation::Append } else { Operation::Replace });
+        summary.additional_properties.extend(oldest_arrival_ms.map(|ms| (OLDEST_ARRIVAL.into(), ms.to_string())));
         let snapshot = Snapshot::builder()
             .with_snapshot_id((braid_env::random::u64() >> 1).cast_signed())
             .with_parent_snapshot_id(base.metadata.current_snapshot_id())
@@ -58,11 +62,7 @@ impl IcebergSink {
             .with_timestamp_ms(wall_ms().cast_signed().max(base.metadata.last_updated_ms()))
             .with_schema_id(base.metadata.current_schema_id())
             .with_manifest_list(name.path(base, METADATA))
-            .with_summary(self.summary(
-                base,
-                &contents,
-                if removed.is_empty() { Operation::Append } else { Operation::Replace },
-            ))
+            .with_summary(summary)
             .build();
         let mut manifests = Vec::new();
         for content in combine(contents)? {

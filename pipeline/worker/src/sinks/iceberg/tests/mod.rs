@@ -117,7 +117,10 @@ async fn positions_receipts_and_file_names_keep_their_bytes() {
         r#""pass":0,"sequence_number":2,"compactions":0,"shards":{"s1-1772000000":1}}"#
     );
     assert_eq!(table.metadata.properties()["braid.positions.0123456789abcdef"], golden);
-    assert_eq!(Receipt { manifest: "m".into(), position: Some(0) }.encode_to_vec(), b"\n\x01m\x10\0");
+    assert_eq!(
+        Receipt { manifest: "m".into(), position: Some(0), oldest_arrival_ms: 3 }.encode_to_vec(),
+        b"\n\x01m\x10\0\x18\x03"
+    );
     for (purpose, golden) in [
         (Purpose::Batch { pass: 1, id: "p1s0-2-3-4".into() }, "1-p1s0-2-3-4"),
         (Purpose::Snapshot(5), "snapshot-5"),
