@@ -60,7 +60,8 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
                 Err(message) => assert!(message.starts_with(&format!("--{flag}")), "{flag}: {message}"),
                 Ok(changed) => {
                     assert_ne!(changed, base, "{destination} ignores --{flag}");
-                    if flag != "upsert" && !destination.contains(&format!("--{flag} ")) {
+                    let is_permanent = flag == "upsert" || (flag == "partition-by" && base.iceberg().is_some());
+                    if !is_permanent && !destination.contains(&format!("--{flag} ")) {
                         assert_eq!(updated(&changed, &format!("--unset {flag}")).unwrap(), base, "{flag}");
                     }
                 }

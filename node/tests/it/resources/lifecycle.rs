@@ -91,7 +91,7 @@ async fn streams_and_consumer_groups_come_and_go_with_their_resource() {
     refused(
         client.reset_consumer_group("clicks", group, Position::Latest, true).await,
         Reason::InvalidArgument,
-        "another start",
+        "braid delivery reset",
     );
 
     let lag = until("lag without a worker", || async {
