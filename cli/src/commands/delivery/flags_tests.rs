@@ -46,6 +46,7 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
         "--to file:///lake",
         "--to s3://lake --function f",
         "--to s3://lake --format iceberg",
+        "--to postgres://u@db.example/d --table t",
         "--to postgres://u@db.example/d --table t --upsert id",
         "--to opensearch+https://search.example/clicks",
         "--to https://app.example",
@@ -57,6 +58,7 @@ fn each_flag_is_refused_by_name_or_applied_and_can_be_unset() {
                 continue;
             }
             match updated(&base, &format!("--{flag} {}", example(flag))) {
+                Err(message) if flag == "column" && base.upsert.is_some() => assert!(message.starts_with("--upsert")),
                 Err(message) => assert!(message.starts_with(&format!("--{flag}")), "{flag}: {message}"),
                 Ok(changed) => {
                     assert_ne!(changed, base, "{destination} ignores --{flag}");
