@@ -60,6 +60,14 @@ impl TimeFormat {
             .filter(|time| TimeZone::UTC.to_datetime(*time).year() > 0)
     }
 
+    /// The same as RFC 3339 text in UTC. It also takes 9999-12-31, which databases write for "never", and [`Timestamp`] can't hold.
+    pub fn timestamp_text(&self, text: &str, zone: &TimeZone) -> Option<String> {
+        self.timestamp(text, zone).map(|time| time.to_string()).or_else(|| {
+            let year_before = self.timestamp(&text.replacen("9999", "9998", 1), zone)?.to_string();
+            Some(format!("9999-12-3{}", year_before.strip_prefix("9998-12-3")?))
+        })
+    }
+
     /// `None` also if it would drop a time of day.
     pub fn date(&self, text: &str, zone: &TimeZone) -> Option<Date> {
         let time: DateTime = match self {
@@ -112,4 +120,17 @@ fn in_unit(value: &Value, per_ms: f64) -> Option<Timestamp> {
         None => (number * ns_per_unit / 1e3).round() as i128 * 1_000,
     };
     Timestamp::new(ns.div_euclid(1_000_000_000).try_into().ok()?, ns.rem_euclid(1_000_000_000) as i32).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_day_of_9999_is_a_time() {
+        let read = |text| TimeFormat::Any.timestamp_text(text, &TimeZone::UTC);
+        assert_eq!(read("9999-12-31 23:59:59.999999").unwrap(), "9999-12-31T23:59:59.999999Z");
+        assert_eq!(read("9999-12-31T12:00:00+02:00").unwrap(), "9999-12-31T10:00:00Z");
+        assert_eq!([read("9999-12-31T23:00:00-02:00"), read("9999-12-32")], [None, None]);
+    }
 }

@@ -164,7 +164,7 @@ impl Converter {
                 let text = Decimal::parse(text)?.to_fixed(precision, scale)?;
                 if self.target == Target::Duckdb { format!("\"{text}\"").into() } else { text.into() }
             }
-            Scalar::Timestamp => format!("\"{}\"", format.timestamp(text, &self.zone)?).into(),
+            Scalar::Timestamp => format!("\"{}\"", format.timestamp_text(text, &self.zone)?).into(),
             Scalar::Date => format!("\"{}\"", format.date(text, &self.zone)?).into(),
             Scalar::Boolean | Scalar::Json | Scalar::Null => return None,
         })
