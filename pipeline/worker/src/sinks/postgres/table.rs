@@ -27,7 +27,7 @@ const COLUMNS: &str = "
         FROM resolved JOIN pg_type ON pg_type.oid = type WHERE typtype = 'd' OR typcategory = 'A'
     )
     SELECT DISTINCT ON (attnum) attname::text, type, modifier, is_array, has_default, is_generated,
-        is_computed, is_serial, type_name
+        is_computed, is_serial, type_name, format_type(type, -1) AS base_type_name
     FROM resolved ORDER BY attnum, depth DESC";
 
 pub struct Table {
@@ -55,6 +55,8 @@ pub struct Column {
     pub is_serial: bool,
     /// Without a length or precision: a cast would cut a value to those, where an assignment fails.
     pub type_name: String,
+    /// The type beneath its domains and arrays.
+    pub base_type_name: String,
 }
 
 impl Table {
@@ -97,12 +99,12 @@ impl Table {
 
 impl Column {
     pub fn is_citext(&self) -> bool {
-        self.type_name.rsplit('.').next() == Some("citext")
+        self.base_type_name.rsplit('.').next() == Some("citext")
     }
 
     /// Whether equal values can differ as text, as 1.0 and 1.00 do.
     pub fn has_spellings(&self) -> bool {
-        self.is_citext() || self.type_name == "numeric"
+        self.is_citext() || self.base_type_name == "numeric"
     }
 
     fn from_row(row: &tokio_postgres::Row) -> Column {
@@ -115,6 +117,7 @@ impl Column {
             is_computed: row.get("is_computed"),
             is_serial: row.get("is_serial"),
             type_name: row.get("type_name"),
+            base_type_name: row.get("base_type_name"),
         }
     }
 }

@@ -250,8 +250,8 @@ impl<'a> Upserter<'a> {
             column if matches!(column.kind, Kind::Timestamp { zoned: true, .. }) => {
                 format!("{} AT TIME ZONE 'UTC'", value(index))
             }
-            column if column.type_name == "numeric" => format!("trim_scale({})", value(index)),
-            column if column.type_name == "bpchar" => format!("{}::text", value(index)),
+            column if column.base_type_name == "numeric" => format!("trim_scale({})", value(index)),
+            column if column.base_type_name == "bpchar" => format!("{}::text", value(index)),
             column if column.is_citext() => format!("lower({}::text)", value(index)),
             _ => value(index),
         };
