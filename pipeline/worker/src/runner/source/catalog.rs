@@ -27,11 +27,11 @@ const TABLES: &str = r#"
         pg_has_role(relowner, 'USAGE') AS is_owned, row_security_active(c.oid) AS hides_rows,
         has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE') AS may_select,
         (SELECT min(oid::regclass::text) FROM pg_class
-            WHERE relreplident = 'n' AND relkind = 'r' AND oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
+            WHERE relreplident = 'n' AND relkind = 'r' AND oid = ANY (tree.oids)
         ) AS without_identity,
         (SELECT min(oid::regclass::text) FROM pg_class JOIN pg_attribute ON attrelid = oid
             WHERE relreplident = 'f' AND relkind = 'r' AND NOT attisdropped AND attgenerated::text NOT IN ('', published.generated)
-                AND oid = ANY (c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)))
+                AND oid = ANY (tree.oids)
         ) AS with_generated_identity,
         ARRAY(SELECT attname FROM pg_index, unnest(indkey) WITH ORDINALITY AS part (number, nth), pg_attribute
             WHERE indrelid = c.oid AND attrelid = c.oid AND attnum = number AND nth <= indnkeyatts AND indimmediate
@@ -47,6 +47,7 @@ const TABLES: &str = r#"
         (nspname, relname) IN (SELECT schemaname, tablename FROM pg_publication_tables WHERE pubname = (TABLE wanted))
             AND coalesce(to_json(member) ->> 'prqual', to_json(member) ->> 'prattrs') IS NULL AS is_published
     FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
+        CROSS JOIN LATERAL (SELECT c.oid || ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid)) AS oids) AS tree
         CROSS JOIN (SELECT coalesce(min(to_json(p) ->> 'pubgencols'), '') AS generated
             FROM pg_publication AS p WHERE pubname = (TABLE wanted)) AS published
         LEFT JOIN pg_publication_rel AS member
