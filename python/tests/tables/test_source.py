@@ -119,11 +119,13 @@ def test_a_new_column_waits_in_the_error_stream_and_a_replay_undoes_nothing(cli,
 def test_a_key_may_change_its_spelling_but_not_its_columns(cli, refused, stream, shop, warehouse):
     for database in shop, warehouse:
         database(
-            "CREATE EXTENSION citext; CREATE TABLE users (name citext, n numeric, site int, PRIMARY KEY (name, n))"
+            "CREATE EXTENSION citext; CREATE DOMAIN login AS citext;"
+            "CREATE TABLE users (name login, n numeric, site int, PRIMARY KEY (name, n))"
         )
     capture(cli, shop, stream, "--table=users")
     loop = ["--stream", stream.name, "--to", shop.url, "--table=users", "--upsert=name,n"]
-    assert "source shop reads this table" in refused("delivery", "create", "loop", *loop)
+    for flags in loop, loop[:-1]:
+        assert "source shop reads this table" in refused("delivery", "create", "loop", *flags)
     copy(cli, stream, warehouse, "users", "--upsert=name,n")
     for statement in (
         "INSERT INTO users SELECT 'a', generate_series(1, 20), 1",

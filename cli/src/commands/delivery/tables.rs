@@ -47,7 +47,12 @@ impl TableFlags {
         let needs_columns =
             self.create_table == Some(None) && postgres(spec).is_some_and(|table| table.column.is_empty());
         let is_affected = needs_columns || self.upsert.is_some() || self.source_table.is_some();
-        let tables = if spec.upsert.is_some() { source_tables(client, spec).await? } else { TableDefinitions::new() };
+        let may_loop = postgres(spec).is_some();
+        let tables = if may_loop || spec.upsert.is_some() {
+            source_tables(client, spec).await?
+        } else {
+            TableDefinitions::new()
+        };
         let definition = if is_affected { choose_table(spec, tables)? } else { None };
         let definition = definition.filter(|definition| !definition.key.is_empty());
         let is_transformed = !spec.jq.is_empty() || spec.transform.is_some();
