@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 
 use crate::rule::{RuleSpec, Target};
-use crate::sql::outline::functions;
+use crate::sql::outline::{functions, syntax};
 
 /// What a gateway understands if it announces nothing, as those of the release 0c94f23. Never change it.
 const UNANNOUNCED: &str = "abs() cast() ceil() clientid() concat() decode() encode() endswith() floor() get() isnull() \
     isundefined() length() lower() newuuid() power() principal() regexp_matches() replace() round() sqrt() startswith() \
     substring() timestamp() topic() trim() upper() --delivery --republish --stream";
-const ADDED: &str = "";
+const ADDED: &str = "nested-SELECT SELECT-VALUE";
 
 pub type Features = BTreeSet<String>;
 
@@ -37,6 +37,7 @@ pub fn needed_by(spec: &RuleSpec) -> Features {
         features.insert(flag.to_owned());
         sources.extend(template.split("${").skip(1).filter_map(|rest| rest.split('}').next()));
     }
+    features.extend(sources.iter().copied().flat_map(syntax).map(str::to_owned));
     features.extend(sources.into_iter().flat_map(functions).map(|name| format!("{name}()")));
     features
 }
@@ -64,5 +65,21 @@ mod tests {
         let needed = needed_by(&spec);
         assert_eq!(Vec::from_iter(&needed), ["--republish", "--stream", "abs()", "later()", "topic()", "upper()"]);
         assert_eq!(Vec::from_iter(needed.difference(&unannounced())), ["later()"]);
+    }
+
+    #[test]
+    fn only_new_syntax_is_kept_from_older_gateways() {
+        for (sql, topic, expected) in [
+            ("SELECT value, a.value AS b, '(SELECT' AS c FROM 'x'", "${value}", ""),
+            ("SELECT value [0] AS a FROM 'x'", "t", ""),
+            ("SELECT VALUE (a + 1) FROM 'x'", "t", "SELECT-VALUE"),
+            ("SELECT ( select value (a) from (b)) AS c", "t", "nested-SELECT"),
+            ("SELECT *", "${(SELECT VALUE a FROM b)}", "nested-SELECT"),
+        ] {
+            let actions = vec![Target::Republish { topic: topic.into() }];
+            let needed = needed_by(&RuleSpec { sql: sql.into(), actions, error_action: None });
+            assert_eq!(String::from_iter(needed.difference(&unannounced()).cloned()), expected, "{sql}");
+            assert!(needed.is_subset(&understood()), "{sql}");
+        }
     }
 }

@@ -5,16 +5,17 @@ use std::cmp::Ordering;
 use regex::Regex;
 use serde_json::{Number, Value};
 
-use super::Input;
 use super::arithmetic::Arithmetic;
 use super::functions::Function;
+use super::scope::Scope;
+use super::select::Select;
 
 /// A double holds every integer up to this.
 const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 pub enum Expr {
     Literal(Value),
-    /// The message, as JSON.
+    /// The message as JSON, or the item of a nested SELECT.
     Payload,
     /// The message's bytes, in base64.
     EncodedPayload,
@@ -34,6 +35,8 @@ pub enum Expr {
     IsUndefined(Box<Expr>),
     Matches(Box<Expr>, Regex),
     Call(Function, Vec<Expr>),
+    /// A nested SELECT, and its FROM.
+    Select(Box<Select>, Box<Expr>),
 }
 
 #[derive(Copy, Clone)]
@@ -56,33 +59,43 @@ pub enum Type {
 }
 
 impl Expr {
-    pub fn evaluate(&self, input: &Input) -> Option<Value> {
+    pub fn evaluate(&self, scope: Scope) -> Option<Value> {
+        scope.budget.check()?;
+        let value = self.compute(scope);
+        if scope.item.is_some() {
+            scope.budget.charge_value(value.as_ref())?;
+        }
+        value
+    }
+
+    fn compute(&self, scope: Scope) -> Option<Value> {
         match self {
             Expr::Literal(value) => Some(value.clone()),
-            Expr::Payload => input.json().cloned(),
-            Expr::EncodedPayload => Some(super::functions::base64(input.payload)),
+            Expr::Payload => scope.root().cloned(),
+            Expr::EncodedPayload => Some(super::functions::base64(scope.input.payload)),
             Expr::Path(root, steps) => {
-                let computed = if matches!(**root, Expr::Payload) { None } else { Some(root.evaluate(input)?) };
-                let root = computed.as_ref().or_else(|| input.json())?;
-                steps.iter().try_fold(root, |value, step| member(value, &step.evaluate(input)?)).cloned()
+                let computed = if matches!(**root, Expr::Payload) { None } else { Some(root.evaluate(scope)?) };
+                let root = computed.as_ref().or_else(|| scope.root())?;
+                steps.iter().try_fold(root, |value, step| member(value, &step.evaluate(scope)?)).cloned()
             }
-            Expr::Array(items) => Some(items.iter().filter_map(|item| item.evaluate(input)).collect()),
+            Expr::Array(items) => Some(items.iter().filter_map(|item| item.evaluate(scope)).collect()),
             Expr::Object(members) => {
-                Some(members.iter().filter_map(|(name, expr)| Some((name.clone(), expr.evaluate(input)?))).collect())
+                Some(members.iter().filter_map(|(name, expr)| Some((name.clone(), expr.evaluate(scope)?))).collect())
             }
-            Expr::Not(inner) => Some((!boolean(&inner.evaluate(input)?)?).into()),
-            Expr::Binary(left, operator, right) => operator.apply(left.evaluate(input), right.evaluate(input)),
-            Expr::Cast(inner, to) => cast(&inner.evaluate(input)?, *to),
+            Expr::Not(inner) => Some((!boolean(&inner.evaluate(scope)?)?).into()),
+            Expr::Binary(left, operator, right) => operator.apply(left.evaluate(scope), right.evaluate(scope)),
+            Expr::Cast(inner, to) => cast(&inner.evaluate(scope)?, *to),
             Expr::Case { operand, arms, otherwise } => {
-                let operand = operand.evaluate(input)?;
-                let arm = arms.iter().find(|(when, _)| when.evaluate(input).is_some_and(|when| equal(&when, &operand)));
-                arm.map(|(_, then)| then).or(otherwise.as_deref())?.evaluate(input)
+                let operand = operand.evaluate(scope)?;
+                let arm = arms.iter().find(|(when, _)| when.evaluate(scope).is_some_and(|when| equal(&when, &operand)));
+                arm.map(|(_, then)| then).or(otherwise.as_deref())?.evaluate(scope)
             }
-            Expr::IsNull(inner) => Some((inner.evaluate(input) == Some(Value::Null)).into()),
-            Expr::IsUndefined(inner) => Some(inner.evaluate(input).is_none().into()),
-            Expr::Matches(inner, pattern) => Some(pattern.is_match(&text(&inner.evaluate(input)?)?).into()),
+            Expr::IsNull(inner) => Some((inner.evaluate(scope) == Some(Value::Null)).into()),
+            Expr::IsUndefined(inner) => Some(inner.evaluate(scope).is_none().into()),
+            Expr::Matches(inner, pattern) => Some(pattern.is_match(&text(&inner.evaluate(scope)?)?).into()),
+            Expr::Select(select, source) => select.on_value(&source.evaluate(scope)?, scope),
             Expr::Call(function, arguments) => {
-                function(input, &arguments.iter().map(|argument| argument.evaluate(input)).collect::<Option<Vec<_>>>()?)
+                function(scope, &arguments.iter().map(|argument| argument.evaluate(scope)).collect::<Option<Vec<_>>>()?)
             }
         }
     }

@@ -7,18 +7,18 @@ use base64::prelude::BASE64_STANDARD;
 use regex::Regex;
 use serde_json::{Number, Value};
 
-use super::Input;
 use super::expr::{Expr, integer, member, number, text, whole};
+use super::scope::Scope;
 use crate::rule::PAYLOAD_BYTES_MAX;
 
-pub type Function = fn(&Input, &[Value]) -> Option<Value>;
+pub type Function = fn(Scope, &[Value]) -> Option<Value>;
 
 /// Name, number of arguments, implementation. `bind` has those that need more than their arguments' values.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Function)] = &[
     ("topic", 0..=1, topic),
-    ("clientid", 0..=0, |input, _| Some(input.client_id.unwrap_or("n/a").into())),
-    ("principal", 0..=0, |input, _| Some(input.principal.into())),
-    ("timestamp", 0..=0, |input, _| Some(input.timestamp_ms.into())),
+    ("clientid", 0..=0, |scope, _| Some(scope.input.client_id.unwrap_or("n/a").into())),
+    ("principal", 0..=0, |scope, _| Some(scope.input.principal.into())),
+    ("timestamp", 0..=0, |scope, _| Some(scope.input.timestamp_ms.into())),
     ("newuuid", 0..=0, |_, _| Some(crate::new_uuid().into())),
     ("get", 2..=2, get),
     ("encode", 2..=2, |_, args| Some(base64(text(&args[0])?.as_bytes()))),
@@ -78,25 +78,25 @@ fn decimal(value: &Value) -> Option<f64> {
 }
 
 /// Levels count from 1.
-fn topic(input: &Input, args: &[Value]) -> Option<Value> {
-    let Some(level) = args.first() else { return Some(input.topic.into()) };
-    input.topic.split('/').nth(usize::try_from(integer(level)?).ok()?.checked_sub(1)?).map(Value::from)
+fn topic(scope: Scope, args: &[Value]) -> Option<Value> {
+    let Some(level) = args.first() else { return Some(scope.input.topic.into()) };
+    scope.input.topic.split('/').nth(usize::try_from(integer(level)?).ok()?.checked_sub(1)?).map(Value::from)
 }
 
 /// A string's characters count from 0, as an array's items do.
-fn get(_: &Input, args: &[Value]) -> Option<Value> {
+fn get(_: Scope, args: &[Value]) -> Option<Value> {
     let Value::String(text) = &args[0] else { return member(&args[0], &args[1]).cloned() };
     Some(text.chars().nth(usize::try_from(integer(&args[1])?).ok()?)?.to_string().into())
 }
 
 /// JSON if the bytes are JSON, otherwise text. Null if the string is not base64.
-fn decode(_: &Input, args: &[Value]) -> Option<Value> {
+fn decode(_: Scope, args: &[Value]) -> Option<Value> {
     let Ok(bytes) = BASE64_STANDARD.decode(args[0].as_str()?) else { return Some(Value::Null) };
     serde_json::from_slice(&bytes).ok().or_else(|| String::from_utf8(bytes).ok().map(Value::from))
 }
 
 /// An array if any argument is one, otherwise text.
-fn concat(_: &Input, args: &[Value]) -> Option<Value> {
+fn concat(_: Scope, args: &[Value]) -> Option<Value> {
     if args.iter().any(Value::is_array) {
         return Some(
             args.iter().flat_map(|arg| arg.as_array().cloned().unwrap_or_else(|| vec![arg.clone()])).collect(),
@@ -106,20 +106,20 @@ fn concat(_: &Input, args: &[Value]) -> Option<Value> {
 }
 
 /// From the first index, which counts from 0, to before the second. An index loses its fraction.
-fn substring(_: &Input, args: &[Value]) -> Option<Value> {
+fn substring(_: Scope, args: &[Value]) -> Option<Value> {
     let index = |value| decimal(value).map(|index| index as usize);
     let (start, end) = (index(&args[1])?, args.get(2).map_or(Some(usize::MAX), index)?);
     Some(text(&args[0])?.chars().take(end).skip(start).collect::<String>().into())
 }
 
 /// Undefined beyond twice a payload's size: a device chooses the arguments, and the result grows with their product.
-fn replace(_: &Input, args: &[Value]) -> Option<Value> {
+fn replace(_: Scope, args: &[Value]) -> Option<Value> {
     let (whole, from, to) = (text(&args[0])?, text(&args[1])?, text(&args[2])?);
     let bytes_max = whole.len() + whole.matches(&from).count() * to.len();
     (bytes_max <= 2 * PAYLOAD_BYTES_MAX).then(|| whole.replace(&from, &to).into())
 }
 
-fn abs(_: &Input, args: &[Value]) -> Option<Value> {
+fn abs(_: Scope, args: &[Value]) -> Option<Value> {
     let whole = number(&args[0])?.as_i64().map(|whole| Number::from(whole.unsigned_abs()));
     whole.or_else(|| Number::from_f64(decimal(&args[0])?.abs())).map(Value::from)
 }

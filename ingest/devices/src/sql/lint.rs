@@ -1,10 +1,12 @@
 //! Finds valid SQL that probably does not mean what its author thinks. Such a rule would drop messages or values without an error.
 
 use sqlparser::keywords::Keyword;
-use sqlparser::tokenizer::{Token, Tokenizer};
+use sqlparser::tokenizer::{Token, TokenWithSpan, Tokenizer};
 
+use super::Query;
+use super::outline::{fold_nested, is_keyword};
 use super::parse::Iot;
-use super::{Column, Query};
+use super::select::{Column, Projection};
 
 /// One sentence for each probable mistake in a query that has been parsed.
 pub fn warnings(sql: &str) -> Vec<String> {
@@ -14,6 +16,9 @@ pub fn warnings(sql: &str) -> Vec<String> {
     warnings.extend(tokens.windows(2).filter_map(starred_filter));
     warnings.extend(repeated_names(sql));
     warnings.extend((0..tokens.len()).find_map(|at| integer_division(&tokens, at)));
+    // A nested SELECT has its own fields, aliases and WHERE.
+    let outer = fold_nested(&Vec::from_iter(tokens.into_iter().map(TokenWithSpan::wrap)));
+    let tokens = Vec::from_iter(outer.into_iter().map(|token| token.token));
     if let Some(at) = tokens.iter().position(|token| is_keyword(token, Keyword::WHERE)) {
         warnings.extend(aliases_in_condition(&tokens[..at], &tokens[at..]));
     }
@@ -33,7 +38,9 @@ fn hyphenated(tokens: &[Token]) -> Option<String> {
 }
 
 fn repeated_names(sql: &str) -> Vec<String> {
-    let columns = Query::parse(sql).map(|query| query.columns).unwrap_or_default();
+    let Ok(Projection::Columns(columns)) = Query::parse(sql).map(|query| query.select.projection) else {
+        return Vec::new();
+    };
     let names = Vec::from_iter(columns.iter().filter_map(|column| match column {
         Column::Named(path, _) => Some(path),
         Column::All => None,
@@ -103,8 +110,4 @@ fn aliases_in_condition(selection: &[Token], condition: &[Token]) -> Vec<String>
     unseen
         .map(|alias| format!("WHERE reads the message's field {alias}, not the alias: repeat its expression"))
         .collect()
-}
-
-fn is_keyword(token: &Token, keyword: Keyword) -> bool {
-    matches!(token, Token::Word(word) if word.keyword == keyword)
 }

@@ -1,7 +1,8 @@
 //! AWS IoT's SQL: one message in, at most one out.
 //!
-//! `parse` turns text into an `Expr`, `expr` evaluates it with `arithmetic`, and `functions` has the table of functions. A missing field or
-//! a failed conversion is *Undefined*, which is `None` here. It is not null, and is left out of a result.
+//! `parse` turns text into a `Select` of `Expr`s, `select` and `expr` evaluate them in a `scope`, and `functions` has the table
+//! of functions. A missing field or a failed conversion is *Undefined*, which is `None` here. It is not null, and is left
+//! out of a result.
 
 mod arithmetic;
 mod expr;
@@ -9,6 +10,8 @@ mod functions;
 mod lint;
 pub mod outline;
 mod parse;
+mod scope;
+mod select;
 #[cfg(test)]
 mod tests;
 
@@ -16,11 +19,13 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub(crate) use self::expr::equal;
-use self::expr::{Expr, boolean, text};
+use self::expr::{Expr, text};
 pub use self::lint::warnings;
+use self::scope::Scope;
+use self::select::Select;
 
 /// A message, as a rule sees it.
 pub struct Input<'a> {
@@ -64,14 +69,7 @@ impl<'a> Input<'a> {
 pub struct Query {
     /// `None` without FROM: only `$aws/rules/RULE` reaches it.
     pub filter: Option<String>,
-    columns: Vec<Column>,
-    condition: Option<Expr>,
-}
-
-enum Column {
-    All,
-    /// The path of its name has several parts for `AS a.b`.
-    Named(Vec<String>, Expr),
+    select: Select,
 }
 
 impl Query {
@@ -83,52 +81,13 @@ impl Query {
     /// prints `nan` would get a PUBACK for a message that is stored nowhere. An empty payload only has no fields.
     pub fn evaluate(&self, input: &Input) -> Result<Option<Bytes>, String> {
         input.is_json_wanted.store(false, Ordering::Relaxed);
-        let result = self.select(input)?;
+        let result = Scope::run(input, |scope| self.select.on_message(scope))??;
         match input.json.get() {
             Some(Err(why)) if input.is_json_wanted.load(Ordering::Relaxed) && !input.payload.is_empty() => {
                 Err(format!("the rule reads fields, but the payload is not JSON: {why}"))
             }
             _ => Ok(result),
         }
-    }
-
-    fn select(&self, input: &Input) -> Result<Option<Bytes>, String> {
-        let passes = |condition: &Expr| condition.evaluate(input).as_ref().and_then(boolean) == Some(true);
-        if !self.condition.as_ref().is_none_or(passes) {
-            return Ok(None);
-        }
-        if let [Column::All] = self.columns[..] {
-            return Ok(Some(input.payload.clone()));
-        }
-        let mut result = Map::new();
-        for column in &self.columns {
-            match column {
-                Column::All if input.payload.is_empty() => {}
-                Column::All => {
-                    let fields = input.json().and_then(Value::as_object);
-                    let fields =
-                        fields.ok_or("the payload is not a JSON object: select * alone, or encode(*, 'base64')")?;
-                    // A device must not overwrite `topic(2) AS id`.
-                    for (name, value) in fields {
-                        result.entry(name).or_insert_with(|| value.clone());
-                    }
-                }
-                Column::Named(path, expr) => set(&mut result, path, expr.evaluate(input)),
-            }
-        }
-        Ok(Some(Value::Object(result).to_string().into()))
-    }
-}
-
-fn set(object: &mut Map<String, Value>, path: &[String], value: Option<Value>) {
-    match (path, value) {
-        ([name], Some(value)) => drop(object.insert(name.clone(), value)),
-        ([name, rest @ ..], Some(value)) => {
-            let mut inner = if let Some(Value::Object(inner)) = object.remove(name) { inner } else { Map::new() };
-            set(&mut inner, rest, Some(value));
-            object.insert(name.clone(), inner.into());
-        }
-        _ => {}
     }
 }
 
@@ -154,8 +113,8 @@ impl Template {
         let mut rendered = String::new();
         for (plain, expr, source) in &self.parts {
             rendered += plain;
-            rendered +=
-                &expr.evaluate(input).as_ref().and_then(text).ok_or_else(|| format!("${{{source}}} has no value"))?;
+            let value = Scope::run(input, |scope| expr.evaluate(scope))?;
+            rendered += &value.as_ref().and_then(text).ok_or_else(|| format!("${{{source}}} has no value"))?;
         }
         Ok(rendered + &self.tail)
     }

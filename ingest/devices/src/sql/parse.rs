@@ -1,4 +1,7 @@
 //! Parses with sqlparser, and keeps the part of its syntax tree that IoT's SQL has. All else is refused by name.
+//!
+//! sqlparser's own SELECT has no VALUE and reads only tables. So it sees a placeholder for each nested SELECT, which is
+//! parsed separately.
 
 use serde_json::Value;
 use sqlparser::ast::{
@@ -8,17 +11,21 @@ use sqlparser::ast::{
 use sqlparser::dialect::Dialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::parser::{Parser, ParserError};
-use sqlparser::tokenizer::Token;
+use sqlparser::tokenizer::{Span, Token, TokenWithSpan, Tokenizer};
 
 use super::arithmetic::Arithmetic;
 use super::expr::{Expr, Operator, Type};
-use super::{Column, Query, functions};
+use super::outline::{NESTED, fold_nested, selects_value};
+use super::select::{Column, Projection, Select};
+use super::{Query, functions};
 use crate::topic::check_filter;
 
 const SQL_BYTES_MAX: usize = 4 << 10;
 /// Bounds the stack: for parentheses in the parser, and for chains of operators in the evaluation.
 const NESTING_MAX: usize = 16;
 const DEPTH_MAX: usize = 100;
+/// Each nested SELECT has a parser of its own, with its own `NESTING_MAX`.
+const SELECT_DEPTH_MAX: usize = 4;
 
 #[derive(Debug)]
 pub struct Iot;
@@ -57,49 +64,101 @@ impl Dialect for Iot {
     }
 }
 
+/// Where an expression stands.
+#[derive(Copy, Clone)]
+struct Context<'a> {
+    /// Of the innermost SELECT, or of a template's expression.
+    tokens: &'a [TokenWithSpan],
+    depth: usize,
+    select_depth: usize,
+}
+
 pub fn query(sql: &str) -> Result<Query, String> {
-    let (columns, filter, condition) = whole(sql, |parser| {
+    let (select, filter) = select(Context { tokens: &tokenize(sql)?, depth: 0, select_depth: 0 }, topic_filter)?;
+    filter.as_deref().map(check_filter).transpose()?;
+    Ok(Query { filter, select })
+}
+
+pub fn expression(source: &str) -> Result<Expr, String> {
+    let tokens = &tokenize(source)?;
+    convert(&whole(fold_nested(tokens), |parser| parser.parse_expr())?, Context { tokens, depth: 0, select_depth: 0 })
+}
+
+/// Also returns what `from` has parsed after FROM.
+fn select<T>(context: Context, from: fn(&mut Parser) -> Result<T, ParserError>) -> Result<(Select, Option<T>), String> {
+    let tokens = fold_nested(context.tokens);
+    let is_value = selects_value(&tokens);
+    let (columns, source, condition) = whole(tokens, |parser| {
         parser.expect_keyword_is(Keyword::SELECT)?;
+        if is_value {
+            parser.expect_keyword_is(Keyword::VALUE)?;
+        }
         let mut columns = vec![column(parser)?];
         while parser.consume_token(&Token::Comma) {
             columns.push(column(parser)?);
         }
-        let filter = parser.parse_keyword(Keyword::FROM).then(|| topic_filter(parser)).transpose()?;
+        let source = parser.parse_keyword(Keyword::FROM).then(|| from(parser)).transpose()?;
         let condition = parser.parse_keyword(Keyword::WHERE).then(|| parser.parse_expr()).transpose()?;
         let _ = parser.consume_token(&Token::SemiColon);
-        Ok((columns, filter, condition))
+        Ok((columns, source, condition))
     })?;
-    filter.as_deref().map(check_filter).transpose()?;
-    let name = |column: Option<(Vec<String>, ast::Expr)>| {
-        let Some((alias, source)) = column else { return Ok(Column::All) };
-        let path = match &source {
-            _ if !alias.is_empty() => alias,
-            ast::Expr::Identifier(field) => vec![field.value.clone()],
-            ast::Expr::CompoundIdentifier(path) => Vec::from_iter(path.last().map(|field| field.value.clone())),
-            ast::Expr::BinaryOp { op: BinaryOperator::Minus, .. } => {
-                return Err(format!("`{source}` needs a name: add AS NAME, or put a field with `-` in backquotes"));
-            }
-            _ => return Err(format!("`{source}` needs a name: add AS NAME")),
-        };
-        Ok(Column::Named(path, convert(&source, 0)?))
+    let projection = match &columns[..] {
+        [Some((_, value))] if is_value => Projection::Value(convert(value, context)?),
+        _ if is_value => return Err("SELECT VALUE takes one expression: put several into an array".into()),
+        [None] => Projection::Unchanged,
+        _ => Projection::Columns(columns.into_iter().map(|column| name(column, context)).collect::<Result<_, _>>()?),
     };
-    Ok(Query {
-        filter,
-        columns: columns.into_iter().map(name).collect::<Result<_, _>>()?,
-        condition: condition.map(|condition| convert(&condition, 0)).transpose()?,
-    })
+    let condition = condition.map(|condition| convert(&condition, context)).transpose()?;
+    Ok((Select { projection, condition }, source))
 }
 
-pub fn expression(source: &str) -> Result<Expr, String> {
-    convert(&whole(source, |parser| parser.parse_expr())?, 0)
+fn nested_select(span: Span, outer: Context) -> Result<Expr, String> {
+    if outer.select_depth == SELECT_DEPTH_MAX {
+        return Err(format!("SELECTs nest deeper than {SELECT_DEPTH_MAX} levels"));
+    }
+    let [start, end] = [span.start, span.end].map(|at| outer.tokens.partition_point(|token| token.span.start < at));
+    let context = Context { tokens: &outer.tokens[start..end], select_depth: outer.select_depth + 1, ..outer };
+    let (select, source) = select(context, |parser| parser.parse_expr())?;
+    match source.map(|source| convert(&source, context)).transpose()? {
+        None | Some(Expr::Literal(_)) => {
+            Err("a nested SELECT needs FROM with an array or an object, without quotes".into())
+        }
+        Some(source) => Ok(Expr::Select(Box::new(select), Box::new(source))),
+    }
 }
 
-fn whole<T>(sql: &str, parse: impl FnOnce(&mut Parser) -> Result<T, ParserError>) -> Result<T, String> {
+fn is_nested_select(source: &ast::Expr) -> bool {
+    let ast::Expr::Value(value) = source else { return false };
+    matches!(&value.value, ast::Value::Placeholder(text) if text == NESTED)
+}
+
+fn name(column: Option<(Vec<String>, ast::Expr)>, context: Context) -> Result<Column, String> {
+    let Some((alias, source)) = column else { return Ok(Column::All) };
+    let path = match &source {
+        _ if !alias.is_empty() => alias,
+        ast::Expr::Identifier(field) => vec![field.value.clone()],
+        ast::Expr::CompoundIdentifier(path) => Vec::from_iter(path.last().map(|field| field.value.clone())),
+        ast::Expr::BinaryOp { op: BinaryOperator::Minus, .. } => {
+            return Err(format!("`{source}` needs a name: add AS NAME, or put a field with `-` in backquotes"));
+        }
+        _ => return Err(format!("`{source}` needs a name: add AS NAME")),
+    };
+    Ok(Column::Named(path, convert(&source, context)?))
+}
+
+fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, String> {
     if sql.len() > SQL_BYTES_MAX {
         return Err(format!("the SQL has {} bytes; the limit is {SQL_BYTES_MAX}", sql.len()));
     }
-    let parsed = Parser::new(&Iot).with_recursion_limit(NESTING_MAX).try_with_sql(sql).and_then(|mut parser| {
-        let parsed = parse(&mut parser)?;
+    Tokenizer::new(&Iot, sql).tokenize_with_location().map_err(|why| format!("invalid SQL: {why}"))
+}
+
+fn whole<T>(
+    tokens: Vec<TokenWithSpan>,
+    parse: impl FnOnce(&mut Parser) -> Result<T, ParserError>,
+) -> Result<T, String> {
+    let mut parser = Parser::new(&Iot).with_recursion_limit(NESTING_MAX).with_tokens_with_locations(tokens);
+    let parsed = parse(&mut parser).and_then(|parsed| {
         let next = parser.peek_token();
         if next.token == Token::EOF { Ok(parsed) } else { parser.expected("the end", next) }
     });
@@ -136,15 +195,17 @@ fn unsupported(what: impl std::fmt::Display) -> String {
     format!("`{what}` is not supported in a rule")
 }
 
-fn convert(source: &ast::Expr, depth: usize) -> Result<Expr, String> {
-    if depth > DEPTH_MAX {
+fn convert(source: &ast::Expr, context: Context) -> Result<Expr, String> {
+    if context.depth > DEPTH_MAX {
         return Err(format!("an expression chains more than {DEPTH_MAX} operators"));
     }
-    let inner = |source: &ast::Expr| convert(source, depth + 1);
+    let context = Context { depth: context.depth + 1, ..context };
+    let inner = |source: &ast::Expr| convert(source, context);
     let boxed = |source: &ast::Expr| inner(source).map(Box::new);
     let field = |name: &ast::Ident| Expr::Literal(name.value.as_str().into());
     Ok(match source {
         ast::Expr::Nested(nested) => inner(nested)?,
+        ast::Expr::Value(value) if is_nested_select(source) => nested_select(value.span, context)?,
         ast::Expr::Value(value) => Expr::Literal(literal(&value.value)?),
         ast::Expr::Identifier(name) => Expr::Path(Box::new(Expr::Payload), vec![field(name)]),
         ast::Expr::CompoundIdentifier(path) => Expr::Path(Box::new(Expr::Payload), path.iter().map(field).collect()),
@@ -167,7 +228,10 @@ fn convert(source: &ast::Expr, depth: usize) -> Result<Expr, String> {
         }
         ast::Expr::BinaryOp { left, op, right } => Expr::Binary(boxed(left)?, operator(op)?, boxed(right)?),
         ast::Expr::In { expr, target: ast::InTarget::List(list), negated, global: false } => {
-            let list = Expr::Array(list.iter().map(inner).collect::<Result<_, _>>()?);
+            let list = match &list[..] {
+                [select] if is_nested_select(select) => inner(select)?,
+                _ => Expr::Array(list.iter().map(inner).collect::<Result<_, _>>()?),
+            };
             let found = Expr::Binary(boxed(expr)?, Operator::In, Box::new(list));
             if *negated { Expr::Not(Box::new(found)) } else { found }
         }
@@ -183,12 +247,12 @@ fn convert(source: &ast::Expr, depth: usize) -> Result<Expr, String> {
         ast::Expr::IsNull(_) | ast::Expr::IsNotNull(_) => {
             return Err(format!("{}: use isNull(…), or isUndefined(…) for a missing field", unsupported(source)));
         }
-        ast::Expr::Function(function) => call(function, depth + 1)?,
+        ast::Expr::Function(function) => call(function, context)?,
         _ => return Err(unsupported(source)),
     })
 }
 
-fn call(function: &ast::Function, depth: usize) -> Result<Expr, String> {
+fn call(function: &ast::Function, context: Context) -> Result<Expr, String> {
     let FunctionArguments::List(list) = &function.args else { return Err(unsupported(function)) };
     // DISTINCT, FILTER, OVER and the like would show in its text.
     let plain = Vec::from_iter(list.args.iter().map(ToString::to_string)).join(", ");
@@ -196,7 +260,7 @@ fn call(function: &ast::Function, depth: usize) -> Result<Expr, String> {
         return Err(unsupported(function));
     }
     let argument = |argument: &FunctionArg| match argument {
-        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => convert(expr, depth),
+        FunctionArg::Unnamed(FunctionArgExpr::Expr(expr)) => convert(expr, context),
         FunctionArg::Unnamed(FunctionArgExpr::Wildcard) => Ok(Expr::Payload),
         _ => Err(unsupported(argument)),
     };

@@ -1,3 +1,5 @@
+mod nested;
+
 use serde_json::json;
 
 use super::*;
@@ -8,6 +10,17 @@ fn run(sql: &str, payload: impl Into<Bytes>) -> Result<Option<Bytes>, String> {
 
 fn select(sql: &str, payload: Value) -> Option<Value> {
     run(sql, payload.to_string()).unwrap().map(|result| serde_json::from_slice(&result).unwrap())
+}
+
+/// `None` for Undefined.
+fn value(expression: &str, payload: &Value) -> Option<Value> {
+    select(&format!("SELECT {expression} AS x"), payload.clone()).unwrap().get("x").cloned()
+}
+
+#[track_caller]
+fn assert_fails(sql: &str, payload: &Value, expected: &str) {
+    let error = run(sql, payload.to_string()).expect_err(sql);
+    assert!(error.contains(expected), "{sql}: {error}");
 }
 
 #[test]
