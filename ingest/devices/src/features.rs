@@ -13,7 +13,10 @@ use crate::sql::outline::{functions, syntax};
 const UNANNOUNCED: &str = "abs() cast() ceil() clientid() concat() decode() encode() endswith() floor() get() isnull() \
     isundefined() length() lower() newuuid() power() principal() regexp_matches() replace() round() sqrt() startswith() \
     substring() timestamp() topic() trim() upper() --delivery --republish --stream";
-const ADDED: &str = "nested-SELECT SELECT-VALUE";
+const ADDED: &str = "nested-SELECT SELECT-VALUE empty-concat acos() asin() atan() atan2() bitand() bitnot() \
+    bitor() bitxor() chr() cos() cosh() exp() indexof() ln() log() lpad() ltrim() md2() md5() mod() nanvl() \
+    numbytes() parse_time() rand() regexp_replace() regexp_substr() remainder() rpad() rtrim() sha1() sha224() \
+    sha256() sha384() sha512() sign() sin() sinh() sql_version() tan() tanh() time_to_epoch() transform() trunc()";
 
 pub type Features = BTreeSet<String>;
 
@@ -74,6 +77,8 @@ mod tests {
             ("SELECT value [0] AS a FROM 'x'", "t", ""),
             ("SELECT VALUE (a + 1) FROM 'x'", "t", "SELECT-VALUE"),
             ("SELECT ( select value (a) from (b)) AS c", "t", "nested-SELECT"),
+            ("SELECT concat( ) AS a", "t", "empty-concat"),
+            ("SELECT concat(a) AS a", "${MD5(a)}", "md5()"),
             ("SELECT *", "${(SELECT VALUE a FROM b)}", "nested-SELECT"),
         ] {
             let actions = vec![Target::Republish { topic: topic.into() }];

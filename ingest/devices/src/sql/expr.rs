@@ -6,7 +6,7 @@ use regex::Regex;
 use serde_json::{Number, Value};
 
 use super::arithmetic::Arithmetic;
-use super::functions::Function;
+use super::functions::{Function, RegexFunction};
 use super::scope::Scope;
 use super::select::Select;
 
@@ -33,7 +33,9 @@ pub enum Expr {
     },
     IsNull(Box<Expr>),
     IsUndefined(Box<Expr>),
-    Matches(Box<Expr>, Regex),
+    /// The second, if the first is null or Undefined.
+    OrElse(Box<Expr>, Box<Expr>),
+    RegexCall(RegexFunction, Regex, Vec<Expr>),
     Call(Function, Vec<Expr>),
     /// A nested SELECT, and its FROM.
     Select(Box<Select>, Box<Expr>),
@@ -92,13 +94,18 @@ impl Expr {
             }
             Expr::IsNull(inner) => Some((inner.evaluate(scope) == Some(Value::Null)).into()),
             Expr::IsUndefined(inner) => Some(inner.evaluate(scope).is_none().into()),
-            Expr::Matches(inner, pattern) => Some(pattern.is_match(&text(&inner.evaluate(scope)?)?).into()),
-            Expr::Select(select, source) => select.on_value(&source.evaluate(scope)?, scope),
-            Expr::Call(function, arguments) => {
-                function(scope, &arguments.iter().map(|argument| argument.evaluate(scope)).collect::<Option<Vec<_>>>()?)
+            Expr::OrElse(first, second) => {
+                first.evaluate(scope).filter(|value| !value.is_null()).or_else(|| second.evaluate(scope))
             }
+            Expr::Select(select, source) => select.on_value(&source.evaluate(scope)?, scope),
+            Expr::RegexCall(function, pattern, arguments) => function(scope, pattern, &values(arguments, scope)?),
+            Expr::Call(function, arguments) => function(scope, &values(arguments, scope)?),
         }
     }
+}
+
+fn values(arguments: &[Expr], scope: Scope) -> Option<Vec<Value>> {
+    arguments.iter().map(|argument| argument.evaluate(scope)).collect()
 }
 
 impl Operator {

@@ -42,7 +42,16 @@ pub(crate) fn syntax(sql: &str) -> Vec<&'static str> {
     let tokens = Tokenizer::new(&Iot, sql).tokenize_with_location().unwrap_or_default();
     let outer = fold_nested(&tokens);
     let is_nested = |token: &TokenWithSpan| matches!(&token.token, Token::Placeholder(text) if text == NESTED);
-    let features = [("nested-SELECT", outer.iter().any(is_nested)), ("SELECT-VALUE", selects_value(&outer))];
+    let is_empty_concat = |call: &[TokenWithSpan]| {
+        matches!(&call[0].token, Token::Word(name) if name.value.eq_ignore_ascii_case("concat"))
+            && call[1] == Token::LParen
+            && call[2] == Token::RParen
+    };
+    let features = [
+        ("empty-concat", outer.windows(3).any(is_empty_concat)),
+        ("nested-SELECT", outer.iter().any(is_nested)),
+        ("SELECT-VALUE", selects_value(&outer)),
+    ];
     features.into_iter().filter_map(|(name, is_used)| is_used.then_some(name)).collect()
 }
 

@@ -1,4 +1,6 @@
+mod functions;
 mod nested;
+mod time;
 
 use serde_json::json;
 
