@@ -5,7 +5,7 @@ use crate::convert::columns;
 use crate::split::trim;
 
 /// What spreadsheets and exports use.
-const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
+pub const DELIMITERS: [char; 4] = [',', ';', '\t', '|'];
 
 /// A title may push the header this many lines beyond `skipHeaderLines`.
 const TITLE_LINES_MAX: usize = 5;

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use twox_hash::XxHash64;
 
 use crate::Error;
-use crate::batch::{Batch, Header};
+use crate::batch::{Batch, Buffer, Header, Keys, Trailer, new_run};
 use crate::config::Flow;
 use crate::tail::modified_ns;
 
@@ -172,6 +172,23 @@ impl Journal {
         file.sync_data()?;
         fs::rename(temporary, self.path(batch.sequence, PENDING))?;
         sync_directory(&self.directory)
+    }
+
+    /// Appends a batch with the text that a removed flow held. Its conversions and key fields have left with it.
+    pub fn release_held(&self, recovered: &mut Recovered) -> Result<(), Error> {
+        let Some(newest) = recovered.newest.clone().filter(|newest| !newest.trailer.held.is_empty()) else {
+            return Ok(());
+        };
+        let mut buffer = Buffer::default();
+        for text in newest.trailer.held.iter().flat_map(|held| held.texts()) {
+            buffer.push(None, &[&text.bytes[..], b"\n"].concat(), 0);
+        }
+        let (count, trailer) = (buffer.count, Trailer::default());
+        let header = Header { run: new_run(), first_number: 1, count, keys: Keys::Random, trailer, ..newest };
+        let batch = Batch { sequence: self.next_sequence, header, records: buffer.bytes.into() };
+        self.append(&batch).map_err(Error::at(&self.directory))?;
+        recovered.pending.push_back(batch);
+        Ok(())
     }
 
     /// Records that the cluster has all of the oldest pending batch, and frees its space. Idempotent.

@@ -1,8 +1,8 @@
 //! The agent: tails files into streams, and stores each line exactly once (docs/use/agent.md, ADR 25).
 //!
 //! ```text
-//!  pattern ─▶ tracker ─▶ tail ─▶ split ─▶ convert ─▶ batch ─▶ journal ─▶ sender ─▶ stream
-//!  └──────────────── reader: one thread per flow ───────────────────┘   one task per flow
+//!  pattern ─▶ tracker ─▶ tail ─▶ split ─▶ assembler ─▶ batch ─▶ journal ─▶ sender ─▶ stream
+//!  └──────────────── reader: one thread per flow ─────────────────────┘   one task per flow
 //! ```
 //! Invariant: a batch is on the local disk, with its records' numbers and the file positions after it, before any of it is sent.
 //! So a restart repeats the same records under the same numbers, and the cluster drops those that it has.
@@ -10,17 +10,21 @@
 // The agent never runs in the simulator: it may use clocks, files and threads directly.
 #![allow(clippy::disallowed_methods)]
 
+mod assembler;
 mod batch;
 mod config;
+mod container;
 mod content;
 mod convert;
 mod csv_header;
+mod csv_layout;
 mod extension;
 mod gaps;
 mod java_regex;
 mod journal;
 mod metrics;
 mod naming;
+mod origin;
 mod pattern;
 mod reader;
 mod sender;
@@ -80,7 +84,8 @@ pub struct Connection {
 /// An unreachable cluster, a missing stream and an unreadable file are no errors: the agent logs them and retries.
 pub async fn run(config: Config, connection: Connection, stop: impl Future<Output = ()>) -> Result<(), Error> {
     let store = Store::lock(&config.checkpoint)?;
-    let (journals, retired) = store.journals(&config.flows)?;
+    let (journals, mut retired) = store.journals(&config.flows)?;
+    retired.iter_mut().try_for_each(|(journal, recovered)| journal.release_held(recovered))?;
     if let Some(address) = config.metrics_listen {
         metrics::serve(address).await?;
     }

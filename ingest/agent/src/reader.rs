@@ -9,13 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use braid_env::random;
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
-use crate::batch::{Batch, Buffer, Header};
+use crate::assembler::Assembler;
+use crate::batch::{Batch, Buffer, Header, Trailer, new_run};
 use crate::config::Flow;
-use crate::convert::Outcome;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
 use crate::tail::{FileState, Read};
@@ -26,9 +25,6 @@ const SCAN_SHARE: u32 = 20;
 
 /// No sleep is longer, so that a stop is noticed.
 const SLEEP_MAX: Duration = Duration::from_millis(100);
-
-/// A flow logs one warning about its records in this time.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The log names this many unreadable files per scan.
 const PROBLEMS_LOGGED_MAX: usize = 20;
@@ -41,14 +37,14 @@ pub struct Reader {
     run: u128,
     next_sequence: u64,
     next_number: u64,
-    buffer: Buffer,
+    assembler: Assembler,
     /// The files of the last batch. `None` before this run's first.
     journaled: Option<(Vec<FileState>, History)>,
     /// Since when there is something to write to the journal.
     dirty_since: Option<Instant>,
+    last_scan: Instant,
     next_scan: Instant,
     problems: Problems,
-    warned: Option<Instant>,
 }
 
 /// Unreadable files. Each is logged once for as long as it stays so.
@@ -66,21 +62,21 @@ impl Reader {
         newest: Option<(Header, u64)>,
         metrics: Metrics,
     ) -> Reader {
+        let held = newest.as_ref().map(|(header, _)| header.trailer.held.clone()).unwrap_or_default();
         Reader {
+            assembler: Assembler::new(&flow, held, metrics.clone()),
             tracker: Tracker::new(&flow, newest, checkpoint, metrics.clone()),
             flow,
             next_sequence: journal.next_sequence,
             journal,
             metrics,
-            // A name of its own for each run: a clone or a restored copy of the checkpoint can't reuse a number.
-            run: u128::from(random::u64()) << 64 | u128::from(random::u64()),
+            run: new_run(),
             next_number: 1,
-            buffer: Buffer::default(),
             journaled: None,
             dirty_since: None,
+            last_scan: Instant::now(),
             next_scan: Instant::now(),
             problems: Problems::default(),
-            warned: None,
         }
     }
 
@@ -95,7 +91,7 @@ impl Reader {
                 self.scan();
                 has_more = true;
             }
-            if has_more && !self.buffer.is_full() {
+            if has_more && !self.assembler.buffer().is_full() {
                 has_more = self.read();
                 if self.dirty_since.is_none() && self.is_dirty() {
                     self.dirty_since = Some(Instant::now());
@@ -115,7 +111,7 @@ impl Reader {
     }
 
     fn scan(&mut self) {
-        let started = Instant::now();
+        self.last_scan = Instant::now();
         self.metrics.unreadable_files.set(self.problems.current.len() as f64);
         self.problems.earlier = std::mem::take(&mut self.problems.current);
         self.tracker.scan(&self.flow).into_iter().for_each(|problem| self.problems.report(problem));
@@ -130,32 +126,25 @@ impl Reader {
         self.metrics.files.set(tails.len() as f64);
         self.metrics.unread_bytes.set(tails.iter().map(|tail| tail.state.unread_bytes()).sum::<u64>() as f64);
         // One slow scan, which has decompressed an archive, must not stop the polls for long.
-        let pause = (started.elapsed() * SCAN_SHARE).min(Duration::from_secs(1));
+        let pause = (self.last_scan.elapsed() * SCAN_SHARE).min(Duration::from_secs(1));
         self.next_scan = Instant::now() + self.flow.waits.poll.max(pause);
     }
 
     /// Fills the buffer. Returns whether there may be more to read.
     fn read(&mut self) -> bool {
-        let (mut data, held) = (Vec::new(), self.tracker.held_logs());
+        let held = self.tracker.held_logs();
         for index in 0..self.tracker.tails.len() {
             if held.contains(self.tracker.tails[index].state.log()) {
                 continue;
             }
             loop {
-                let (tail, mut notable) = (&mut self.tracker.tails[index], None);
-                let read = tail.read(&self.flow, &mut |text| {
-                    let outcome = self.flow.converter.convert(text, &mut data);
-                    if !data.is_empty() {
-                        self.buffer.push(&data, self.flow.aggregate_bytes);
-                    }
-                    if outcome.is_cut || outcome.unconverted.is_some() {
-                        self.metrics.cut_records.increment(outcome.is_cut.into());
-                        self.metrics.unconverted_records.increment(outcome.unconverted.is_some().into());
-                        notable = Some(outcome);
-                    }
-                    if self.buffer.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                let tail = &mut self.tracker.tails[index];
+                let read = tail.read(&self.flow, &mut |file, columns, text| {
+                    self.assembler.push(&self.flow, file, columns, text);
+                    if self.assembler.buffer().is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
                 });
-                notable.inspect(|outcome| self.warn(index, outcome));
+                self.assembler
+                    .warn(&self.flow, || format!("{:?}, before byte {},", tail.state.path, tail.state.position.offset));
                 match read {
                     // The scan finds the copy first, whose lines are older.
                     Ok(Read::Truncated) => {
@@ -163,7 +152,7 @@ impl Reader {
                         self.next_scan = Instant::now();
                         return true;
                     }
-                    Ok(_) if self.buffer.is_full() => return true,
+                    Ok(_) if self.assembler.buffer().is_full() => return true,
                     Ok(Read::More) if Instant::now() >= self.next_scan => return true,
                     Ok(Read::More) => {}
                     Ok(Read::End) => break,
@@ -174,40 +163,25 @@ impl Reader {
                 }
             }
         }
+        // Only now is a stream known to be quiet: after an outage, the rest of its line may wait in a file.
+        self.assembler.expire(&self.flow, self.last_scan, |log| !held.contains(log));
         false
     }
 
-    fn warn(&mut self, index: usize, outcome: &Outcome) {
-        if self.warned.is_some_and(|warned| warned.elapsed() < WARNING_INTERVAL) {
-            return;
-        }
-        self.warned = Some(Instant::now());
-        let state = &self.tracker.tails[index].state;
-        let what = match outcome.unconverted {
-            Some(why) if self.flow.converter.drops_unconverted => format!("is dropped, because {why}"),
-            Some(why) => format!("is stored unconverted, because {why}"),
-            None => "is too long, and was cut".into(),
-        };
-        warn!(
-            "a record of {:?}, before byte {}, {what}; the metrics count further ones",
-            state.path, state.position.offset
-        );
-    }
-
     fn is_dirty(&self) -> bool {
-        self.buffer.count > 0 || self.journaled.as_ref() != Some(&(self.tracker.states(), self.tracker.history()))
+        self.assembler.is_dirty() || self.journaled.as_ref() != Some(&(self.tracker.states(), self.tracker.history()))
     }
 
     fn is_due(&self) -> bool {
-        self.buffer.is_full()
-            || self.buffer.count >= self.flow.delivery.records_max as u64
-            || self.buffer.bytes.len() as u64 >= self.flow.delivery.bytes_max
+        self.assembler.buffer().is_full()
+            || self.assembler.buffer().count >= self.flow.delivery.records_max as u64
+            || self.assembler.buffer().bytes.len() as u64 >= self.flow.delivery.bytes_max
             || self.dirty_since.is_some_and(|since| since.elapsed() >= self.flow.waits.buffer_age)
     }
 
     /// The channel has room.
     fn commit(&mut self, batches: &mpsc::Sender<Batch>, stopping: &AtomicBool) {
-        let Buffer { bytes, count, .. } = std::mem::take(&mut self.buffer);
+        let (Buffer { bytes, count, keys, .. }, held) = self.assembler.take();
         let header = Header {
             pattern: self.flow.pattern.text.clone(),
             destination: self.flow.destination.clone(),
@@ -218,6 +192,7 @@ impl Reader {
             files: self.tracker.states(),
             scanned_ns: Some(self.tracker.scanned_ns),
             history: self.tracker.history(),
+            trailer: Trailer { keys, held },
         };
         let batch = Batch { sequence: self.next_sequence, header, records: bytes.into() };
         let mut has_failed = false;

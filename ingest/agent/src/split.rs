@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub const RECORD_BYTES_MAX: usize = 1_024_000;
 
 /// A line is cut once this much of it is there: enough to show that it is too long, and to end it at a character.
-const LINE_BYTES_MAX: usize = RECORD_BYTES_MAX + 8;
+pub const LINE_BYTES_MAX: usize = RECORD_BYTES_MAX + 8;
 
 pub struct Splitter {
     /// Matches the first line of a record. `None`: each line is a record.
@@ -48,15 +48,20 @@ pub enum Flush {
 
 impl Splitter {
     /// Passes each record to `emit`, without its last line ending, until that breaks. Returns the number of bytes consumed.
+    ///
+    /// With a `csv_delimiter` and no start pattern, a line break in a quoted column ends no record.
     pub fn split(
         &self,
         bytes: &[u8],
         progress: &mut Progress,
         flush: Flush,
+        csv_delimiter: Option<char>,
         emit: &mut impl FnMut(&[u8]) -> ControlFlow<()>,
     ) -> usize {
         // The open record is bytes[start..end].
         let (mut start, mut end) = (0, 0);
+        let csv_delimiter = csv_delimiter.filter(|_| self.start.is_none());
+        let is_multi_line = self.start.is_some() || csv_delimiter.is_some();
         loop {
             if start == end {
                 // A writer without O_APPEND leaves a hole after copytruncate.
@@ -73,37 +78,33 @@ impl Splitter {
             };
             // A record that grows too large ends early, so that no line is lost.
             if start < end && (self.starts_record(line) || end - start + line.len() > RECORD_BYTES_MAX) {
-                if emit(&self.text(&bytes[start..end])).is_break() {
+                if emit(&text(&bytes[start..end], is_multi_line)).is_break() {
                     return end;
                 }
                 start = end;
                 continue;
             }
+            let is_quoted = csv_delimiter.is_some_and(|delimiter| ends_in_quotes(trim(line), delimiter, start < end));
             end += line.len();
             if std::mem::replace(&mut progress.is_mid_line, !is_whole) || self.is_header(progress) {
                 start = end;
-            } else if self.start.is_none() || line.len() > RECORD_BYTES_MAX {
-                if emit(&self.text(&bytes[start..end])).is_break() {
+            } else if self.start.is_none() && !is_quoted || line.len() > RECORD_BYTES_MAX {
+                if emit(&text(&bytes[start..end], is_multi_line)).is_break() {
                     return end;
                 }
                 start = end;
             }
         }
-        if start < end && flush != Flush::Nothing {
-            let _ = emit(&self.text(&bytes[start..end])); // it is the last one anyway
+        // An unfinished line may close the quotes.
+        if start < end && flush != Flush::Nothing && (csv_delimiter.is_none() || end == bytes.len()) {
+            let _ = emit(&text(&bytes[start..end], is_multi_line)); // it is the last one anyway
             return end;
         }
         start
     }
 
     fn starts_record(&self, line: &[u8]) -> bool {
-        match &self.start {
-            None => true,
-            Some(StartPattern::Java(start)) => {
-                start.is_match(&String::from_utf8_lossy(line.strip_prefix(BOM).unwrap_or(line)))
-            }
-            Some(StartPattern::Rust(start)) => start.is_match(trim(line)),
-        }
+        self.start.as_ref().is_some_and(|start| start.matches(line))
     }
 
     /// Counts a line.
@@ -112,18 +113,47 @@ impl Splitter {
         progress.header_lines += u32::from(!progress.is_past_header);
         !progress.is_past_header
     }
+}
 
-    fn text<'a>(&self, record: &'a [u8]) -> Cow<'a, [u8]> {
-        let mut text = trim(record);
-        if text.len() > RECORD_BYTES_MAX {
-            let end = (RECORD_BYTES_MAX..text.len()).take(4).find(|&index| text[index] & 0xc0 != 0x80);
-            text = &text[..end.unwrap_or(RECORD_BYTES_MAX)];
+impl StartPattern {
+    /// `line` includes its ending.
+    pub fn matches(&self, line: &[u8]) -> bool {
+        match self {
+            StartPattern::Java(start) => {
+                start.is_match(&String::from_utf8_lossy(line.strip_prefix(BOM).unwrap_or(line)))
+            }
+            StartPattern::Rust(start) => start.is_match(trim(line)),
         }
-        if self.start.is_none() || memchr::memchr(b'\r', text).is_none() {
-            return text.into();
-        }
-        text.split(|byte| *byte == b'\n').map(trim).collect::<Vec<_>>().join(&b'\n').into()
     }
+}
+
+fn text(record: &[u8], is_multi_line: bool) -> Cow<'_, [u8]> {
+    let text = limit(trim(record));
+    if !is_multi_line || memchr::memchr(b'\r', text).is_none() {
+        return text.into();
+    }
+    text.split(|byte| *byte == b'\n').map(trim).collect::<Vec<_>>().join(&b'\n').into()
+}
+
+/// Ends a text that is too long at a character. It stays too long for a record, so that the converter marks it as cut.
+pub fn limit(text: &[u8]) -> &[u8] {
+    let is_boundary = |index: &usize| text.get(*index).is_none_or(|byte| byte & 0xc0 != 0x80);
+    let end = (RECORD_BYTES_MAX..).take(4).find(is_boundary).unwrap_or(RECORD_BYTES_MAX);
+    &text[..end.min(text.len())]
+}
+
+/// Whether a line of CSV ends inside a quoted column. `is_quoted`: it starts inside one. The quote in `5" disk` opens none.
+pub fn ends_in_quotes(line: &[u8], delimiter: char, mut is_quoted: bool) -> bool {
+    let (mut encoded, mut closed_at) = ([0; 4], 0);
+    let delimiter = delimiter.encode_utf8(&mut encoded).as_bytes();
+    for index in memchr::memchr_iter(b'"', line) {
+        if is_quoted {
+            (is_quoted, closed_at) = (false, index + 1);
+        } else {
+            is_quoted = index == closed_at || line[..index].ends_with(delimiter);
+        }
+    }
+    is_quoted
 }
 
 /// Removes a byte order mark and the line ending.
@@ -137,9 +167,10 @@ pub fn trim(line: &[u8]) -> &[u8] {
 mod tests {
     use super::*;
 
-    /// Offers `step` more bytes at a time, and flushes at the end.
+    /// Offers `step` more bytes at a time, and flushes at the end. A text with semicolons is CSV.
     fn records(start: Option<&str>, header_lines: u32, text: &str, step: usize, flush: Flush) -> Vec<String> {
         let start = start.map(|start| StartPattern::Java(regex::Regex::new(start).unwrap()));
+        let delimiter = text.contains(';').then_some(';');
         let splitter = Splitter { start, header_lines };
         let (mut records, mut progress, mut offset) = (Vec::new(), Progress::default(), 0);
         let mut emit = |text: &[u8]| {
@@ -147,9 +178,10 @@ mod tests {
             ControlFlow::Continue(())
         };
         for end in (0..text.len()).step_by(step) {
-            offset += splitter.split(&text.as_bytes()[offset..end], &mut progress, Flush::Nothing, &mut emit);
+            offset +=
+                splitter.split(&text.as_bytes()[offset..end], &mut progress, Flush::Nothing, delimiter, &mut emit);
         }
-        splitter.split(&text.as_bytes()[offset..], &mut progress, flush, &mut emit);
+        splitter.split(&text.as_bytes()[offset..], &mut progress, flush, delimiter, &mut emit);
         records
     }
 
@@ -161,6 +193,16 @@ mod tests {
             assert_eq!(records(Some("^[A-Z]"), 0, text, step, Flush::Nothing), ["header\n\0\0A é\n b\n"]);
             assert_eq!(records(Some("^[A-Z]"), 1, text, step, Flush::Lines), ["A é\n b\n", "B\n c"]);
             assert_eq!(records(Some("^[A-Z]"), 1, text, step, Flush::Everything), ["A é\n b\n", "B\n c", "C hal"]);
+        }
+    }
+
+    #[test]
+    fn a_line_break_in_quotes_ends_no_row() {
+        let text = "1;\"a\"\"\r\n\r\n\";x\r\n2;5\" disk\n\"\";3\n\"b\nc\";4";
+        let rows = ["1;\"a\"\"\n\n\";x", "2;5\" disk", "\"\";3", "\"b\nc\";4"];
+        for step in 1..=text.len() {
+            assert_eq!(records(None, 0, text, step, Flush::Lines), rows[..3]);
+            assert_eq!(records(None, 0, text, step, Flush::Everything), rows);
         }
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use crate::config::Flow;
+use crate::container::Held;
 use crate::content::Content;
 use crate::gaps::{Cause, Gap};
 use crate::journal::Journal;
@@ -94,7 +95,8 @@ pub fn acknowledge(config: &Config, paths: &[PathBuf]) -> Result<Vec<FileStatus>
 fn judge_flow(config: &Config, flow: &Flow, paths: &[PathBuf]) -> Result<Vec<(PathBuf, Verdict)>, Error> {
     let journal = Journal::new(&config.checkpoint, flow);
     let acknowledged = journal.acknowledged()?;
-    let (states, history) = journal.stored()?.map(|(_, header)| (header.files, header.history)).unwrap_or_default();
+    let (states, history, held) =
+        journal.stored()?.map(|(_, header)| (header.files, header.history, header.trailer.held)).unwrap_or_default();
     let (known, mut problems) = (states.iter().map(|state| state.identity).collect(), Vec::new());
     let mut listed = tracker::list(flow, &history.namings, &known, &config.checkpoint, &mut problems);
     // A file that has moved out of the pattern is the flow's until it has ended.
@@ -110,13 +112,18 @@ fn judge_flow(config: &Config, flow: &Flow, paths: &[PathBuf]) -> Result<Vec<(Pa
         let identity = Identity::new(&file.metadata);
         let state = states.iter().rfind(|state| state.identity == identity);
         if state.is_some() || ids.contains(&id(&file.metadata)) {
-            let verdict = judge(flow, &file.path, state).unwrap_or_else(|error| Verdict::Unreadable(error.to_string()));
+            let verdict =
+                judge(flow, &file.path, state, &held).unwrap_or_else(|error| Verdict::Unreadable(error.to_string()));
             verdicts.push((file.path.clone(), verdict));
         }
     }
     let present: BTreeMap<_, _> = listed.iter().map(|file| (Identity::new(&file.metadata), file)).collect();
     for state in open().filter(|state| !present.get(&state.identity).is_some_and(|file| state.is_in(file))) {
         verdicts.extend(asked_name(paths, state.path(), state.log()).map(|path| (path, Verdict::Moved)));
+    }
+    for held in held.iter().filter(|held| !Path::new(&held.log).exists()) {
+        let (log, bytes) = (Path::new(&held.log), held.bytes() as u64);
+        verdicts.extend(asked_name(paths, log, log).map(|path| (path, Verdict::Unsent { bytes })));
     }
     for gap in history.gaps.iter().filter(|gap| !acknowledged.contains(&gap.id)) {
         verdicts.extend(asked_name(paths, Path::new(&gap.path), Path::new(&gap.log)).map(|path| (path, gap.into())));
@@ -143,7 +150,7 @@ impl From<&Gap> for Verdict {
     }
 }
 
-fn judge(flow: &Flow, path: &Path, state: Option<&FileState>) -> io::Result<Verdict> {
+fn judge(flow: &Flow, path: &Path, state: Option<&FileState>, held: &[Held]) -> io::Result<Verdict> {
     /// How much of the unsent part is searched for a line feed.
     const SEARCH_BYTES: u64 = 64 << 10;
     let mut content = Content::open(path)?;
@@ -161,9 +168,11 @@ fn judge(flow: &Flow, path: &Path, state: Option<&FileState>) -> io::Result<Verd
     if let Ok(start) = Content::open_text(path)?.read(0, START_BYTES)
         && bytes > 0
     {
-        check_start(flow, &start)?;
+        check_start(flow, &start, is_gzip(path) || flow.waits.unfinished_line.is_some())?;
     }
+    let held: Vec<&Held> = held.iter().filter(|held| state.is_some_and(|state| held.may_be_from(state))).collect();
     Ok(match bytes {
+        0 if !held.is_empty() => Verdict::Unsent { bytes: held.iter().map(|held| held.bytes() as u64).sum() },
         0 if skipped_bytes > 0 => Verdict::Skipped { bytes: skipped_bytes },
         0 => Verdict::Sent,
         _ if bytes == rest.len() as u64 && !rest.contains(&b'\n') && !is_gzip(path) => {

@@ -14,7 +14,9 @@ use braid_env::text::{self, Encoding};
 use serde::{Deserialize, Serialize};
 
 use crate::config::{Flow, Waits};
-use crate::content::{Content, Position};
+use crate::content::{Chunk, Content, Position};
+use crate::convert::Columns;
+use crate::csv_layout::Layout;
 use crate::pattern::{Listed, is_gzip};
 use crate::split::{Flush, Progress};
 
@@ -87,12 +89,17 @@ pub struct Tail {
     pub is_refused: bool,
     /// Its header is complete, and fits the flow.
     is_checked: bool,
+    /// What its header says, if the flow has `useHeader`.
+    layout: Option<Layout>,
     /// The size, modification time and change time that were last verified.
     stamp: Option<(u64, u64, i64)>,
     changed: Instant,
     /// The last read reached the end with this flush, and the file has not changed since.
     drained: Option<Flush>,
 }
+
+/// Takes a record's file, the columns that its header names, and its text.
+pub type Emit<'a> = dyn FnMut(&FileState, Option<&Columns>, &[u8]) -> ControlFlow<()> + 'a;
 
 /// The result of a read.
 #[derive(PartialEq, Eq)]
@@ -116,6 +123,7 @@ impl Tail {
             is_deleted: false,
             is_refused: false,
             is_checked: false,
+            layout: None,
             stamp: None,
             changed: Instant::now(),
             drained: None,
@@ -165,8 +173,8 @@ impl Tail {
     }
 
     /// Passes records to `emit`, until that breaks or one read is used up.
-    pub fn read(&mut self, flow: &Flow, emit: &mut impl FnMut(&[u8]) -> ControlFlow<()>) -> io::Result<Read> {
-        let Flow { splitter, waits, .. } = flow;
+    pub fn read(&mut self, flow: &Flow, emit: &mut Emit) -> io::Result<Read> {
+        let waits = &flow.waits;
         if self.state.is_closed || self.drained == Some(self.flush(waits)) {
             return Ok(Read::End);
         }
@@ -178,23 +186,15 @@ impl Tail {
             let Some(chunk) = self.content.read_at(&self.state.position, available)? else {
                 return Ok(Read::Truncated);
             };
-            if !self.is_checked {
-                let checked = check_start(flow, &self.content.read(0, START_BYTES)?);
-                self.is_refused = checked.is_err();
-                checked?;
-                self.is_checked = self.state.progress.is_past_header && self.state.position.offset > 0;
-            }
             // The file may have grown since it was verified, and is then not quiet.
             let end = self.state.position.offset + chunk.bytes().len() as u64;
             let is_end = chunk.bytes().len() < length;
             let is_quiet = is_end && (end == self.state.size || self.content.is_gzip());
             let flush = if is_quiet { self.flush(waits) } else { Flush::Nothing };
-            let mut is_stopped = false;
-            let consumed = splitter.split(chunk.bytes(), &mut self.state.progress, flush, &mut |text| {
-                let flow = emit(text);
-                is_stopped = flow.is_break();
-                flow
-            });
+            if !self.is_checked && !self.check(flow, &chunk, size, flush)? {
+                return Ok(Read::More);
+            }
+            let (consumed, is_stopped) = self.split(flow, chunk.bytes(), flush, emit);
             self.state.position.advance(&chunk, consumed);
             if end > self.state.size {
                 self.state.resize(end);
@@ -213,6 +213,44 @@ impl Tail {
             }
             length *= 2;
         }
+    }
+
+    /// Checks the file's start, and reads its header. Returns false if the file was rewritten after `chunk` was read.
+    fn check(&mut self, flow: &Flow, chunk: &Chunk, size: u64, flush: Flush) -> io::Result<bool> {
+        let start = self.content.read(0, size.min(START_BYTES as u64) as usize)?;
+        let checked = check_start(flow, &start, flush == Flush::Everything);
+        self.is_refused = checked.is_err();
+        self.layout = checked?;
+        let FileState { position, progress, .. } = &self.state;
+        if flow.converter.header_options().is_none() {
+            self.is_checked = progress.is_past_header && position.offset > 0;
+            return Ok(true);
+        }
+        let is_same = self.content.is_gzip()
+            || self.content.read_at(position, chunk.bytes().len())?.is_some_and(|again| again.bytes() == chunk.bytes());
+        self.is_checked = is_same && self.layout.as_ref().is_some_and(|layout| position.offset > layout.rows_offset);
+        Ok(is_same)
+    }
+
+    /// Returns the number of bytes consumed, and whether `emit` has stopped it.
+    fn split(&mut self, flow: &Flow, bytes: &[u8], flush: Flush, emit: &mut Emit) -> (usize, bool) {
+        let (mut progress, mut header_bytes, mut is_stopped) = (self.state.progress, 0, false);
+        if let Some(layout) = &self.layout {
+            header_bytes = bytes.len().min(layout.rows_offset.saturating_sub(self.state.position.offset) as usize);
+            progress.is_past_header = true;
+            progress.is_mid_line &= header_bytes == 0;
+        } else if flow.converter.header_options().is_some() {
+            return (0, false);
+        }
+        let columns = self.layout.as_ref().map(|layout| &layout.columns);
+        let delimiter = columns.map(|columns| columns.delimiter);
+        let consumed = flow.splitter.split(&bytes[header_bytes..], &mut progress, flush, delimiter, &mut |text| {
+            let flow = emit(&self.state, columns, text);
+            is_stopped = flow.is_break();
+            flow
+        });
+        self.state.progress = progress;
+        (header_bytes + consumed, is_stopped)
     }
 
     /// Ends the reading of an archive. Its own bytes identify it from now on, so that a restart needn't decompress it.
@@ -242,10 +280,15 @@ impl Tail {
     }
 }
 
-/// Refuses a file that the flow would misread.
-pub fn check_start(flow: &Flow, start: &[u8]) -> io::Result<()> {
+/// Refuses a file that the flow would misread. With `useHeader`, it returns what [`Layout::read`] does.
+pub fn check_start(flow: &Flow, start: &[u8], has_ended: bool) -> io::Result<Option<Layout>> {
     check_encoding(start)?;
-    flow.converter.check_header(start, flow.splitter.header_lines).map_err(io::Error::other)
+    let checked = match flow.converter.header_options() {
+        Some(options) => Layout::read(start, has_ended, flow.splitter.header_lines, options),
+        None if flow.joining.is_some() => Ok(None),
+        None => flow.converter.check_header(start, flow.splitter.header_lines).map(|()| None),
+    };
+    checked.map_err(io::Error::other)
 }
 
 /// Records are split at the byte 0x0A, which would tear other encodings and formats apart.

@@ -1,6 +1,7 @@
 //! agent.json, in the Kinesis Agent's format. Every option is applied, or refused by name.
 
 mod object;
+mod origin;
 mod processing;
 mod syntax;
 #[cfg(test)]
@@ -18,10 +19,12 @@ use serde_json::Value;
 
 use crate::Error;
 use crate::batch::Keys;
-use crate::convert::Converter;
+use crate::container::Joining;
+use crate::convert::{Converter, Step};
 use crate::pattern::FilePattern;
 use crate::split::{RECORD_BYTES_MAX, Splitter};
 use object::{Mistakes, Object};
+use origin::Scope;
 use syntax::{Dialect, Syntax};
 
 /// Each flow has a thread.
@@ -58,8 +61,13 @@ pub(crate) struct Flow {
     /// Whether the files that exist at the flow's first start are read from their start.
     pub from_start: bool,
     pub splitter: Splitter,
+    /// `Some`: the files are container logs.
+    pub joining: Option<Joining>,
     pub converter: Converter,
+    pub host: Option<String>,
     pub keys: Keys,
+    /// For [`Keys::Origin`].
+    pub key_fields: Vec<&'static str>,
     /// Lines are joined into records of up to this size; 0 joins none.
     pub aggregate_bytes: usize,
     pub delivery: Delivery,
@@ -129,6 +137,8 @@ impl Config {
         let mut top = Object::new(String::new(), map, &mistakes);
         let days = top.number("checkpointTimeToLiveDays", 1..=3_650).unwrap_or(7);
         let checkpoint = top.text("checkpointFile").filter(|path| !path.is_empty());
+        let (has_host_name, host) = (top.has("hostName"), origin::host(&mut top));
+        let missing_file = Duration::from_secs(days * 86_400);
         let config = Config {
             kinesis_endpoints: top.parsed("kinesis.endpoint", endpoints).unwrap_or_default(),
             firehose_endpoints: top.parsed("firehose.endpoint", endpoints).unwrap_or_default(),
@@ -136,10 +146,13 @@ impl Config {
             checkpoint: checkpoint.map_or_else(|| default_checkpoint(file), |path| directory.join(path)),
             metrics_listen: metrics_listen(&mut top),
             shutdown_timeout: top.millis("shutdownTimeoutMillis", 0..=WAIT_MS_MAX).unwrap_or(Duration::from_secs(10)),
-            flows: top.objects("flows", |flow| Flow::read(flow, directory, Duration::from_secs(days * 86_400))),
+            flows: top.objects("flows", |flow| Flow::read(flow, directory, missing_file, host.clone())),
         };
         if mistakes.borrow().is_empty() && !(1..=FLOWS_MAX).contains(&config.flows.len()) {
             top.refuse("flows", format_args!("must have 1 to {FLOWS_MAX} flows"));
+        }
+        if mistakes.borrow().is_empty() && has_host_name && !config.flows.iter().any(Flow::uses_host) {
+            top.refuse("hostName", "no flow has \"host\" in its originFields or its partition key");
         }
         for (index, flow) in config.flows.iter().enumerate() {
             let is_same =
@@ -155,25 +168,30 @@ impl Config {
 }
 
 impl Flow {
-    fn read(flow: &mut Object, directory: &Path, missing_file: Duration) -> Option<Flow> {
+    fn read(flow: &mut Object, directory: &Path, missing_file: Duration, host: Option<String>) -> Option<Flow> {
         flow.require("filePattern");
         let pattern = flow.parsed("filePattern", |text| FilePattern::new(text, directory));
         let destination = Destination::read(flow);
         let from_start = flow.choice("initialPosition", &[("END_OF_FILE", false), ("START_OF_FILE", true)]);
-        let keys = flow.choice("partitionKeyOption", &[("RANDOM", Keys::Random), ("DETERMINISTIC", Keys::Md5)]);
+        let scope = Scope { has_host: host.is_some(), has_entries: flow.flag("containerLogs").unwrap_or(false) };
+        let (keys, key_fields) = origin::keys(flow, scope);
         let rotated_directories = rotated_directories(flow);
         let dialect = flow.choice("regexSyntax", &[("JAVA", Dialect::Java), ("RUST", Dialect::Rust)]);
         let syntax = Syntax { dialect, warnings: Default::default() };
-        let splitter = Splitter {
+        let mut splitter = Splitter {
             start: flow.parsed("multiLineStartPattern", |text| syntax.start_pattern(text)).flatten(),
             header_lines: flow.number("skipHeaderLines", 0..=1_000_000).unwrap_or(0) as u32,
         };
         let delivery = Delivery::read(flow);
         let converter = Converter {
-            steps: flow.objects("dataProcessingOptions", |option| processing::read(option, &syntax)),
+            steps: flow.objects("dataProcessingOptions", |option| processing::read(option, &syntax, scope)),
             drops_unconverted: flow.choice("unconvertedRecords", &[("KEEP", false), ("DROP", true)]).unwrap_or(false),
             terminator: delivery.terminator.clone(),
         };
+        let header_steps = converter.steps.iter().filter(|step| matches!(step, Step::CsvWithHeader(_))).count();
+        if header_steps > usize::from(converter.header_options().is_some()) {
+            flow.refuse("dataProcessingOptions", "only SINGLELINE may come before a CSVTOJSON with useHeader");
+        }
         let aggregate_bytes = flow.number("aggregatedRecordSizeBytes", 0..=RECORD_BYTES_MAX as u64).unwrap_or(0);
         let mut wait = |name, least| flow.millis(name, least..=WAIT_MS_MAX);
         let waits = Waits {
@@ -184,6 +202,7 @@ impl Flow {
             unfinished_line: wait("unfinishedLineWaitMillis", 1),
             missing_file,
         };
+        let joining = joining(flow, scope, &mut splitter, &waits);
         Some(Flow {
             pattern: pattern?,
             rotated_directories,
@@ -191,13 +210,34 @@ impl Flow {
             destination: destination?,
             from_start: from_start.unwrap_or(false),
             splitter,
+            joining,
             converter,
-            keys: keys.unwrap_or(Keys::Random),
+            host,
+            keys,
+            key_fields,
             aggregate_bytes: aggregate_bytes as usize,
             delivery,
             waits,
         })
     }
+
+    fn uses_host(&self) -> bool {
+        self.converter.steps.iter().flat_map(Step::origin_fields).chain(&self.key_fields).any(|field| *field == "host")
+    }
+}
+
+/// Takes the start pattern from `splitter`: in a container log, it applies to the container's lines and not to the file's.
+fn joining(flow: &mut Object, scope: Scope, splitter: &mut Splitter, waits: &Waits) -> Option<Joining> {
+    let partial_wait = flow.millis("partialLineWaitMillis", 1..=WAIT_MS_MAX);
+    if !scope.has_entries {
+        partial_wait.inspect(|_| flow.refuse("partialLineWaitMillis", "needs \"containerLogs\": true"));
+        return None;
+    }
+    if splitter.header_lines > 0 {
+        flow.refuse("skipHeaderLines", "can't be combined with containerLogs");
+    }
+    let partial_wait = partial_wait.unwrap_or(Duration::from_secs(10));
+    Some(Joining { start: splitter.start.take(), partial_wait, multi_line_wait: waits.multi_line })
 }
 
 impl Destination {

@@ -60,8 +60,13 @@ impl<'a> Object<'a> {
         self.mistakes.borrow_mut().push(format!("{}{name}: {why}", self.prefix));
     }
 
+    /// Whether the option is given, and not read yet.
+    pub fn has(&self, name: &str) -> bool {
+        self.unread.get(name).is_some_and(|value| !value.is_null())
+    }
+
     pub fn require(&self, name: &str) {
-        if self.unread.get(name).is_none_or(Value::is_null) {
+        if !self.has(name) {
             self.refuse(name, "is missing");
         }
     }

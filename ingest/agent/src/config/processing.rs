@@ -3,10 +3,13 @@
 use std::collections::BTreeSet;
 
 use regex::Regex;
+use serde_json::{Map, Value};
 
 use super::object::Object;
+use super::origin::{self, Scope};
 use super::syntax::Syntax;
-use crate::convert::{Fields, Step};
+use crate::convert::{Columns, Fields, Metadata, Step};
+use crate::csv_layout::HeaderOptions;
 
 #[derive(Copy, Clone)]
 struct LogFormat {
@@ -68,17 +71,17 @@ const LOG_FORMATS: &[(&str, LogFormat)] = &[
     ),
 ];
 
-type Read = fn(&mut Object, &Syntax) -> Option<Step>;
+type Read = fn(&mut Object, &Syntax, Scope) -> Option<Step>;
 
-pub fn read(option: &mut Object, syntax: &Syntax) -> Option<Step> {
+pub fn read(option: &mut Object, syntax: &Syntax, scope: Scope) -> Option<Step> {
     let readers: [(&str, Read); 4] =
         [("SINGLELINE", single_line), ("CSVTOJSON", csv), ("LOGTOJSON", log), ("ADDMETADATA", metadata)];
     option.require("optionName");
     option.choice("jsonFormat", &[("COMPACT", ())]);
-    option.choice("optionName", &readers)?(option, syntax)
+    option.choice("optionName", &readers)?(option, syntax, scope)
 }
 
-fn single_line(option: &mut Object, _: &Syntax) -> Option<Step> {
+fn single_line(option: &mut Object, _: &Syntax, _: Scope) -> Option<Step> {
     let (mut trims, mut separator) = (true, "");
     for word in option.texts("parseOptions").unwrap_or_default() {
         match word.as_str() {
@@ -90,8 +93,18 @@ fn single_line(option: &mut Object, _: &Syntax) -> Option<Step> {
     Some(Step::SingleLine { trims, separator })
 }
 
-fn csv(option: &mut Object, _: &Syntax) -> Option<Step> {
-    option.require("customFieldNames");
+fn csv(option: &mut Object, _: &Syntax, scope: Scope) -> Option<Step> {
+    let uses_header = option.flag("useHeader").unwrap_or(false);
+    match (uses_header, option.has("customFieldNames")) {
+        (false, false) => {
+            option.refuse("customFieldNames", "is missing: name the columns, or set \"useHeader\" to true")
+        }
+        (true, true) => option.refuse("useHeader", "can't be combined with customFieldNames"),
+        _ => {}
+    }
+    if scope.has_entries && (uses_header || option.has("checkHeader")) {
+        option.refuse(if uses_header { "useHeader" } else { "checkHeader" }, "can't be combined with containerLogs");
+    }
     // The Kinesis Agent takes a regular expression, so its users escape `|` and write `\t`.
     let delimiter = option.parsed("delimiter", |text| match text.chars().collect::<Vec<_>>()[..] {
         ['\\', 't'] => Ok('\t'),
@@ -100,11 +113,13 @@ fn csv(option: &mut Object, _: &Syntax) -> Option<Step> {
         _ => Err(format!("{text:?} is not one character: for a regular expression, use LOGTOJSON's matchPattern")),
     });
     let checks_header = option.flag("checkHeader").unwrap_or(true);
-    let names = field_names(option)?;
-    Some(Step::Csv { fields: Fields::new(&names), names, delimiter: delimiter.unwrap_or(','), checks_header })
+    match field_names(option) {
+        Some(names) => Some(Step::Csv { columns: Columns::new(names, delimiter.unwrap_or(',')), checks_header }),
+        None => uses_header.then_some(Step::CsvWithHeader(HeaderOptions { delimiter, checks: checks_header })),
+    }
 }
 
-fn log(option: &mut Object, syntax: &Syntax) -> Option<Step> {
+fn log(option: &mut Object, syntax: &Syntax, _: Scope) -> Option<Step> {
     let format = option.choice("logFormat", LOG_FORMATS);
     let custom = option.parsed("matchPattern", |text| syntax.match_pattern(text));
     let names = field_names(option);
@@ -130,9 +145,24 @@ fn log(option: &mut Object, syntax: &Syntax) -> Option<Step> {
     })
 }
 
-fn metadata(option: &mut Object, _: &Syntax) -> Option<Step> {
-    let metadata = option.value("metadata").unwrap_or_default().to_string();
-    Some(Step::Metadata { metadata, has_timestamp: option.flag("timestamp").unwrap_or(false) })
+fn metadata(option: &mut Object, _: &Syntax, scope: Scope) -> Option<Step> {
+    let (mut constant, origin_fields) = (option.value("metadata"), origin::fields(option, scope));
+    if !origin_fields.is_empty() {
+        match constant.get_or_insert_with(|| Map::new().into()) {
+            Value::Object(map) => {
+                for field in origin_fields.iter().filter(|field| map.contains_key(**field)) {
+                    option.refuse("originFields", format_args!("{field:?} is also in metadata"));
+                }
+            }
+            _ => option.refuse("metadata", "must be an object, to which originFields are added"),
+        }
+    }
+    Some(Step::Metadata(Metadata {
+        constant: constant.unwrap_or_default().to_string(),
+        origin_fields,
+        has_timestamp: option.flag("timestamp").unwrap_or(false),
+        embeds_json: option.flag("embedJson").unwrap_or(false),
+    }))
 }
 
 fn field_names(option: &mut Object) -> Option<Vec<String>> {

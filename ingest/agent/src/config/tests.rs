@@ -1,6 +1,8 @@
 use serde_json::json;
 
 use super::*;
+use crate::convert::Context;
+use crate::origin::Origin;
 
 fn parse(text: &str) -> Result<Config, Vec<String>> {
     Config::parse(text, Path::new("/etc/braid/agent.json"))
@@ -10,7 +12,9 @@ fn parse(text: &str) -> Result<Config, Vec<String>> {
 fn convert(options: Value, text: impl AsRef<[u8]>) -> (String, Option<&'static str>) {
     let flows = json!({"flows": [{"filePattern": "a", "kinesisStream": "s", "dataProcessingOptions": options}]});
     let mut data = Vec::new();
-    let outcome = parse(&flows.to_string()).unwrap().flows[0].converter.convert(text.as_ref(), &mut data);
+    let origin = Origin::new(Some("h"), Path::new("/a\"b"), Path::new("/t"));
+    let outcome =
+        parse(&flows.to_string()).unwrap().flows[0].converter.convert(text.as_ref(), &Context::new(&origin), &mut data);
     (String::from_utf8_lossy(&data).into(), outcome.unconverted)
 }
 
@@ -143,7 +147,7 @@ fn patterns_are_javas_unless_the_flow_or_their_syntax_says_otherwise() {
         let mut data = Vec::new();
         match parse(&json!({"flows": [flow]}).to_string()) {
             Ok(config) => {
-                config.flows[0].converter.convert(text.as_bytes(), &mut data);
+                config.flows[0].converter.convert(text.as_bytes(), &Context::new(&Origin::default()), &mut data);
                 data.extend(config.flows[0].warnings.concat().bytes());
             }
             Err(mistakes) => return mistakes[0].clone(),
@@ -164,7 +168,7 @@ fn a_java_start_pattern_sees_the_line_ending_and_bytes_that_are_not_utf_8() {
     let flow = json!({"filePattern": "a", "kinesisStream": "s", "multiLineStartPattern": r"\<e.\>$|-\s"});
     let (config, mut records) = (parse(&json!({"flows": [flow]}).to_string()).unwrap(), Vec::new());
     let text = b"<e1>\ne2\n<e\xe9>\r\n<e4> x\n-\n";
-    config.flows[0].splitter.split(text, &mut Default::default(), crate::split::Flush::Lines, &mut |record| {
+    config.flows[0].splitter.split(text, &mut Default::default(), crate::split::Flush::Lines, None, &mut |record| {
         records.push(record.to_vec());
         std::ops::ControlFlow::Continue(())
     });
@@ -188,4 +192,58 @@ fn a_record_that_grows_too_long_stays_valid_json() {
     let record: Value = serde_json::from_str(&data).unwrap();
     assert!((1_000_000..=RECORD_BYTES_MAX).contains(&data.len()), "{}", data.len());
     humantime::parse_rfc3339(record["ts"].as_str().unwrap()).unwrap();
+}
+
+#[test]
+fn the_origin_joins_the_metadata_also_of_an_unconverted_record() {
+    let options = json!([
+        {"optionName": "CSVTOJSON", "customFieldNames": ["a", "b"]},
+        {"optionName": "ADDMETADATA", "metadata": {"x": 1}, "originFields": ["path", "pod"], "embedJson": true},
+    ]);
+    for (text, data, is_converted) in [
+        ("1,2", r#"{"a":"1","b":"2"}"#, true),
+        ("{bad", r#""{bad""#, false),
+        ("{\n}", "{ }", false),
+        ("7", r#""7""#, false),
+    ] {
+        let (record, why) = convert(options.clone(), text);
+        assert_eq!(record.trim_end(), format!(r#"{{"metadata":{{"x":1,"path":"/a\"b","pod":null}},"data":{data}}}"#));
+        assert_eq!(why.is_none(), is_converted);
+    }
+}
+
+#[test]
+fn origin_and_format_options_that_would_have_no_effect_are_refused() {
+    let assert_refused = |host: Option<&str>, mut flow: Value, expected: &str| {
+        (flow["filePattern"], flow["kinesisStream"]) = ("a".into(), "s".into());
+        let mistakes = parse(&json!({"hostName": host, "flows": [flow]}).to_string()).err().expect(expected);
+        assert!(mistakes.len() == 1 && mistakes[0].contains(expected), "{mistakes:?}");
+    };
+    for (host, expected) in
+        [("h", "no flow has"), ("", "1 to 253"), ("$NO_SUCH_NAME", "can't read"), ("a-$B", "whole value")]
+    {
+        assert_refused(Some(host), json!({}), expected);
+    }
+    let steps = |steps: Value| json!({"dataProcessingOptions": steps});
+    let metadata = |fields: &[&str], constant: Value| {
+        steps(json!([{"optionName": "ADDMETADATA", "originFields": fields, "metadata": constant}]))
+    };
+    let csv = json!({"optionName": "CSVTOJSON", "useHeader": true});
+    for (flow, expected) in [
+        (json!({"partitionKeyFields": ["path"]}), "needs \"partitionKeyOption\""),
+        (json!({"partitionKeyOption": "ORIGIN", "partitionKeyFields": ["time"]}), "is not one of host, path"),
+        (json!({"partitionKeyOption": "ORIGIN", "partitionKeyFields": []}), "at least one"),
+        (json!({"partialLineWaitMillis": 1}), "needs \"containerLogs\""),
+        (json!({"containerLogs": true, "skipHeaderLines": 1}), "skipHeaderLines: can't"),
+        (json!({"containerLogs": true, "dataProcessingOptions": [csv]}), "useHeader: can't"),
+        (steps(json!([{"optionName": "ADDMETADATA"}, csv])), "only SINGLELINE"),
+        (steps(json!([{"optionName": "CSVTOJSON"}])), "customFieldNames: is missing"),
+        (steps(json!([{"optionName": "CSVTOJSON", "useHeader": true, "customFieldNames": ["a"]}])), "useHeader: can't"),
+        (metadata(&["stream"], Value::Null), "needs \"containerLogs\""),
+        (metadata(&["pod", "pod"], Value::Null), "twice"),
+        (metadata(&["pod"], json!({"pod": 1})), "also in metadata"),
+        (metadata(&["pod"], json!("text")), "must be an object"),
+    ] {
+        assert_refused(None, flow, expected);
+    }
 }
