@@ -16,7 +16,7 @@ fn batches(host: &Host, extension: &str) -> Vec<PathBuf> {
 }
 
 /// Leaves the agent dead, with `text` in its checkpoint and not in the stream.
-async fn kill_with_pending(host: &mut Host, text: &str) {
+pub async fn kill_with_pending(host: &mut Host, text: &str) {
     (0..3).for_each(|node| host.cluster.kill(node));
     host.start();
     host.append("app.log", text);

@@ -5,4 +5,5 @@ mod formats;
 mod gaps;
 mod generations;
 mod host;
+mod origin;
 mod rotation;
