@@ -1,7 +1,7 @@
 //! What gateways and the `braid` command share: the registry of things, and the rules, policies and shadows in it.
 //!
-//! `registry` is the entry. It stores documents through `table`, in one of the cluster's lease tables (ADR 24).
-//! `health` and `set_aside` use the table too. All other modules are pure.
+//! `registry` is the entry. It stores documents through `table`, in a lease table and the device store (ADR 24, ADR 36).
+//! `health`, `migration` and `set_aside` use the table too. All other modules are pure.
 
 // Nothing here runs in the simulator.
 #![allow(clippy::disallowed_methods)]
@@ -9,6 +9,7 @@
 pub mod authority;
 pub mod features;
 pub mod health;
+mod migration;
 pub mod policy;
 pub mod registry;
 pub mod retained;

@@ -68,6 +68,7 @@ pub fn owns(subject: &Subject, action: Action, resource: &str) -> bool {
         // No thing's name has a dot.
         Action::Connect => continues(resource, thing, '.'),
         Action::Publish | Action::RetainPublish | Action::Subscribe | Action::Receive => {
+            let resource = crate::topic::shared_filter(resource).unwrap_or(resource);
             if let Some(rest) = resource.strip_prefix("$aws/things/") {
                 return continues(rest, thing, '/');
             }

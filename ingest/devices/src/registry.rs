@@ -1,14 +1,13 @@
 //! The things, rules and policies of a cluster, and the operations that change them.
 //!
-//! Invariant: a change that gateways must obey is written in one transaction with a new revision. A gateway takes no
+//! Invariant: a change that gateways must obey is followed by a new revision. A gateway takes no
 //! message on a revision that it read more than [`LEASE`] ago, so the change is in force everywhere after that time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_client::{Client, LimitSettings, Reason, StreamSettings};
-use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_MS_MIN};
-use braid_tables::BATCH_MAX;
+use braid_stream::limits::{OWN_BYTES_PER_S_MAX, OWN_COUNT_PER_S_MAX, RETENTION_MS_MAX, RETENTION_MS_MIN};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use ts_rs::TS;
@@ -19,13 +18,16 @@ use crate::policy::{ALL_TOPICS, Policy, PolicyText};
 use crate::retained::{self, Usage};
 use crate::rule::{Rule, RuleSpec};
 use crate::shadow::Shadow;
-use crate::table::{Document, Listing, Revision, Stored, Table, TableError, Tag, Write};
+use crate::table::{Document, Layout, Listing, Revision, Stored, Table, TableError, Tag, Write};
 use crate::topic::check_name;
 
 /// The stream that carries messages between gateways, and queues them for persistent sessions.
 pub const BUS: &str = "braid-mqtt";
+/// In the partitioned layout. Its retention is as long as a session may last.
+pub const BUS_SHARDS: u32 = 128;
+pub const BUS_RETENTION: Duration = Duration::from_millis(RETENTION_MS_MAX);
 pub const LEASE: Duration = Duration::from_secs(1);
-/// Every message is matched against every rule.
+/// Every gateway reads all of them after each change.
 const RULES_MAX: usize = 1_000;
 const ATTRIBUTES_BYTES_MAX: usize = 2_048;
 
@@ -115,6 +117,9 @@ pub struct GatewayReport {
     pub features: Option<Features>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub checked: Option<Checked>,
+    /// Which of the bus's shards it reads. `None`: its version knows only [`Layout::Single`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lane: Option<usize>,
 }
 
 /// What a gateway has found wrong with the rules: some names, each with a reason.
@@ -207,6 +212,14 @@ impl Registry {
             found => return Ok(found?.document),
         }
         self.table.create().await?;
+        if self.table.has_store().await? {
+            match self.create_bus_for(Layout::Partitioned).await {
+                Ok(BUS_SHARDS) => self.set_layout(Layout::Partitioned).await?,
+                Err(error) if error.reason() != Some(Reason::LimitExceeded) => return Err(error.into()),
+                // An older version has made the bus, or the account may not have so many shards.
+                _ => {}
+            }
+        }
         self.create_bus().await?;
         let new = Authority::generate()?;
         let keep_first =
@@ -216,18 +229,30 @@ impl Registry {
 
     /// Does nothing if it exists.
     pub async fn create_bus(&self) -> Result<(), braid_client::Error> {
-        self.create_own_stream(BUS, Duration::from_millis(RETENTION_MS_MIN)).await
+        self.create_bus_for(Layout::Single).await.map(drop)
+    }
+
+    /// Does nothing if it exists. Returns its number of shards.
+    pub async fn create_bus_for(&self, layout: Layout) -> Result<u32, braid_client::Error> {
+        match layout {
+            Layout::Single => self.create_stream(BUS, 1, Duration::from_millis(RETENTION_MS_MIN)).await,
+            Layout::Migrating | Layout::Partitioned => self.create_stream(BUS, BUS_SHARDS, BUS_RETENTION).await,
+        }
     }
 
     /// One shard, with the highest limits. Does nothing if it exists.
     pub async fn create_own_stream(&self, name: &str, retention: Duration) -> Result<(), braid_client::Error> {
+        self.create_stream(name, 1, retention).await.map(drop)
+    }
+
+    async fn create_stream(&self, name: &str, shards: u32, retention: Duration) -> Result<u32, braid_client::Error> {
         let (bytes, count) = (Some(OWN_BYTES_PER_S_MAX), Some(OWN_COUNT_PER_S_MAX));
         let limits =
             LimitSettings::default().write_bytes_per_s(bytes).write_records_per_s(count).read_bytes_per_s(bytes);
         let settings = StreamSettings::of_limits(limits).retention(retention);
-        match self.client.create_stream(name, 1, settings).await {
+        match self.client.create_stream(name, shards, settings).await {
             Err(error) if error.reason() != Some(Reason::StreamExists) => Err(error),
-            _ => self.client.wait_active(name).await.map(drop),
+            _ => self.client.wait_active(name).await.map(|stream| stream.open_shards),
         }
     }
 
@@ -315,13 +340,15 @@ impl Registry {
         for (kind, item) in &owned.0 {
             self.table.write([Write::delete(kind, item)]).await?;
         }
-        let usage = self.table.get::<Usage>(name).await?.map(|stored| stored.document).unwrap_or_default();
-        for topics in Vec::from_iter(usage.topics.into_keys()).chunks(BATCH_MAX) {
-            let deletes =
-                Vec::from_iter(topics.iter().map(|topic| Write::delete(retained::KIND, &retained::name(topic))));
-            self.table.write(deletes).await?;
-        }
-        Ok(self.table.write([Thing::KIND, Owned::KIND, Usage::KIND].map(|kind| Write::delete(kind, name))).await?)
+        let usage = self.table.list::<Usage>(&format!("{name}/")).await?;
+        let topics = usage.iter().map(|usage| &usage.name[name.len() + 1..]).filter(|topic| !topic.is_empty());
+        let messages = Vec::from_iter(topics.map(|topic| Write::delete(retained::KIND, &retained::name(topic))));
+        let costs = Vec::from_iter(usage.iter().map(|usage| Write::delete(Usage::KIND, &usage.name)));
+        self.table.write_many(messages).await?;
+        self.table.write_many(costs).await?;
+        // An older version may have left a thing of this name in the lease table.
+        self.table.with_layout(Layout::Single).write([Write::delete(Thing::KIND, name)]).await?;
+        Ok(self.table.write([Owned::KIND, Thing::KIND].map(|kind| Write::delete(kind, name))).await?)
     }
 
     pub async fn put_rule(&self, name: &str, spec: &RuleSpec, replace: bool) -> Result<(), RegistryError> {
@@ -408,7 +435,7 @@ mod tests {
         golden::<Thing>(r#"{"cert":null,"created":1,"seen":null}"#);
         golden::<Watch>(r#"{"silent_after_s":60,"reported_s":null}"#);
         golden::<Owned>(r#"[["shadow","a/"]]"#);
-        golden::<Usage>(r#"{"topics":{"a/b":256},"recounted_s":1}"#);
+        golden::<Usage>(r#"{"bytes":256,"messages":1,"recounted_s":1}"#);
         golden::<GatewayReport>(r#"{"host":"h","mqtt_port":1,"connections":2,"fights":[],"expires_s":3}"#);
         golden::<GatewayReport>(concat!(
             r#"{"host":"h","mqtt_port":1,"connections":2,"fights":[],"expires_s":3,"features":["abs()"],"#,

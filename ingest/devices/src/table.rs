@@ -1,19 +1,32 @@
-//! JSON documents in one of the cluster's lease tables.
+//! JSON documents in one of the cluster's lease tables, and in its device store. `layout` says which goes where.
 //!
 //! Invariant: every write is a transaction with a token, so a retry after a lost response is applied once.
 //!
 //! Other versions of Braid share the table. So an item that this one can't read fails alone, and a change of an item keeps the
 //! fields and attributes that this one doesn't know.
 
+mod layout;
+mod list;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::now_s;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use braid_client::Client;
 use braid_env::random;
-use braid_tables::{CallError, Tables};
+use braid_tables::{BATCH_MAX, CallError, Tables};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
+
+use self::layout::Partition;
+pub use self::layout::{Layout, PARTITIONED_KINDS};
+use crate::now_s;
+
+const TRANSACTIONS_AT_ONCE: usize = 16;
 
 pub const TABLE: &str = braid_stream::tables::devices::TABLE;
 
@@ -49,6 +62,13 @@ pub struct Stored<D> {
     /// The document as it is stored.
     text: String,
     unknown_attributes: Map<String, Value>,
+}
+
+impl<D> Stored<D> {
+    /// See [`Write::with_attachment`].
+    pub fn attachment(&self) -> Option<Vec<u8>> {
+        BASE64_STANDARD.decode(self.unknown_attributes.get("b")?["B"].as_str()?).ok()
+    }
 }
 
 /// An item that a later version wrote, or that is corrupt.
@@ -119,7 +139,13 @@ pub enum TableError {
 }
 
 /// One write of a transaction.
-pub struct Write(Value);
+pub struct Write {
+    kind: String,
+    name: String,
+    /// Without the key. `None` deletes the item.
+    attributes: Option<Value>,
+    condition: Value,
+}
 
 impl Write {
     pub fn put<D: Document>(name: &str, document: &D) -> Write {
@@ -140,7 +166,7 @@ impl Write {
         }
         let mut put = Write::put_text(D::KIND, &old.name, text, new.expires_s());
         for (name, value) in &old.unknown_attributes {
-            put.0["Put"]["Item"][name] = value.clone();
+            put.set(name, value.clone());
         }
         put.if_still(Some(&old.tag))
     }
@@ -151,22 +177,53 @@ impl Write {
 
     fn put_text(kind: &str, name: &str, text: String, expires_s: Option<u64>) -> Write {
         // The attributes' names count against the tables' size.
-        let mut item = key(kind, name);
-        item["d"] = json!({ "S": text });
-        item["t"] = json!({ "S": format!("{:016x}", random::u64()) });
+        let mut item = json!({ "d": { "S": text }, "t": { "S": format!("{:016x}", random::u64()) } });
         if let Some(expires_s) = expires_s {
             item["x"] = json!({ "N": expires_s.to_string() });
         }
-        Write(json!({ "Put": { "TableName": TABLE, "Item": item } }))
+        Write { attributes: Some(item), ..Write::delete(kind, name) }
     }
 
     pub fn delete(kind: &str, name: &str) -> Write {
-        Write(json!({ "Delete": { "TableName": TABLE, "Key": key(kind, name) } }))
+        Write { kind: kind.to_owned(), name: name.to_owned(), attributes: None, condition: json!({}) }
+    }
+
+    /// The put of a lease table's item as it is, and its deletion.
+    pub(crate) fn moving(mut item: Value) -> (Write, Write) {
+        let tag = item["t"]["S"].as_str().map(|tag| Tag(tag.to_owned()));
+        let [kind, name] =
+            ["k", "n"].map(|key| item.as_object_mut().and_then(|item| item.remove(key)).unwrap_or_default());
+        let delete = || Write::delete(kind["S"].as_str().unwrap_or_default(), name["S"].as_str().unwrap_or_default());
+        (
+            Write { attributes: Some(item), ..delete() },
+            if tag.is_some() { delete().if_still(tag.as_ref()) } else { delete() },
+        )
+    }
+
+    /// Adds bytes to a put. In the document, they would take a third more.
+    pub fn with_attachment(mut self, bytes: &[u8]) -> Write {
+        self.set("b", json!({ "B": BASE64_STANDARD.encode(bytes) }));
+        self
+    }
+
+    fn set(&mut self, attribute: &str, value: Value) {
+        self.attributes.as_mut().expect("it is a put")[attribute] = value;
+    }
+
+    fn into_request(self, partition: &Partition) -> Value {
+        let (mut request, mut item) = (self.condition, partition.key(&self.name));
+        request["TableName"] = partition.table().into();
+        let (operation, field) = if self.attributes.is_some() { ("Put", "Item") } else { ("Delete", "Key") };
+        if let (Some(Value::Object(attributes)), Value::Object(item)) = (self.attributes, &mut item) {
+            item.extend(attributes);
+        }
+        request[field] = item;
+        Value::from_iter([(operation, request)])
     }
 
     /// Fails with `Conflict` unless the item still has this tag, or is still absent.
     pub fn if_still(mut self, tag: Option<&Tag>) -> Write {
-        let write = self.0.as_object_mut().and_then(|write| write.values_mut().next()).expect("a put or a delete");
+        let write = &mut self.condition;
         if let Some(Tag(tag)) = tag {
             write["ConditionExpression"] = json!("t = :t");
             write["ExpressionAttributeValues"] = json!({ ":t": { "S": tag } });
@@ -190,20 +247,58 @@ fn keep_unknown(new: &mut Value, known: &Value, stored: &Value) {
     }
 }
 
-fn key(kind: &str, name: &str) -> Value {
-    json!({ "k": { "S": kind }, "n": { "S": name } })
-}
-
 /// Cheap to clone.
 #[derive(Clone)]
 pub struct Table {
     tables: Tables,
     timeout: Duration,
+    /// Set once it is known to be final.
+    layout: Arc<OnceLock<Layout>>,
 }
 
 impl Table {
     pub fn new(client: &Client) -> Result<Table, braid_client::Error> {
-        Ok(Table { tables: Tables::new(client)?, timeout: client.options().call_timeout })
+        Ok(Table { tables: Tables::new(client)?, timeout: client.options().call_timeout, layout: Arc::default() })
+    }
+
+    /// A handle that assumes this layout.
+    pub fn with_layout(&self, layout: Layout) -> Table {
+        Table { layout: Arc::new(layout.into()), ..self.clone() }
+    }
+
+    /// Fails during a migration.
+    pub async fn layout(&self) -> Result<Layout, TableError> {
+        if let Some(layout) = self.layout.get() {
+            return Ok(*layout);
+        }
+        match self.stored_layout().await? {
+            Layout::Single => Ok(Layout::Single),
+            Layout::Partitioned => Ok(*self.layout.get_or_init(|| Layout::Partitioned)),
+            Layout::Migrating => Err(TableError::Refused(
+                "the devices are being migrated; if `braid thing migrate` was interrupted, run it again".into(),
+            )),
+        }
+    }
+
+    pub async fn stored_layout(&self) -> Result<Layout, TableError> {
+        let item = self.item_in(&Partition::Table(Layout::KIND.into()), Layout::NAME).await?;
+        Ok(decode(&item)?.map_or(Layout::Single, |stored| stored.document))
+    }
+
+    /// Whether the cluster's feature level has the device store.
+    pub async fn has_store(&self) -> Result<bool, TableError> {
+        match self.item_in(&Partition::new(true, Layout::KIND, Layout::NAME), Layout::NAME).await {
+            Err(TableError::Refused(_)) => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    async fn is_partitioned(&self, kind: &str) -> Result<bool, TableError> {
+        Ok(PARTITIONED_KINDS.contains(&kind) && self.layout().await? == Layout::Partitioned)
+    }
+
+    async fn partition(&self, kind: &str, name: &str) -> Result<Partition, TableError> {
+        Ok(Partition::new(self.is_partitioned(kind).await?, kind, name))
     }
 
     /// Does nothing if the table exists.
@@ -238,18 +333,24 @@ impl Table {
         Ok(decode(&self.item(kind, name).await?)?)
     }
 
-    async fn item(&self, kind: &str, name: &str) -> Result<Value, TableError> {
-        let request = json!({ "TableName": TABLE, "Key": key(kind, name), "ConsistentRead": true });
+    pub(crate) async fn item(&self, kind: &str, name: &str) -> Result<Value, TableError> {
+        self.item_in(&self.partition(kind, name).await?, name).await
+    }
+
+    async fn item_in(&self, partition: &Partition, name: &str) -> Result<Value, TableError> {
+        let request = json!({ "TableName": partition.table(), "Key": partition.key(name), "ConsistentRead": true });
         Ok(self.call("GetItem", request).await?["Item"].take())
     }
 
-    /// Returns those that exist, of at most [`braid_tables::BATCH_MAX`] distinct names.
+    /// Returns those that exist, of at most [`BATCH_MAX`] distinct names.
     pub async fn get_many<D: Document>(&self, names: &[String]) -> Result<Listing<D>, TableError> {
-        let keys = Vec::from_iter(names.iter().map(|name| key(D::KIND, name)));
-        let (mut wanted, mut found) = (json!({ TABLE: { "Keys": keys, "ConsistentRead": true } }), Listing::default());
-        while !wanted[TABLE].is_null() {
+        let is_partitioned = self.is_partitioned(D::KIND).await?;
+        let table = Partition::new(is_partitioned, D::KIND, "").table();
+        let keys = Vec::from_iter(names.iter().map(|name| Partition::new(is_partitioned, D::KIND, name).key(name)));
+        let (mut wanted, mut found) = (json!({ table: { "Keys": keys, "ConsistentRead": true } }), Listing::default());
+        while !wanted[table].is_null() {
             let mut response = self.call("BatchGetItem", json!({ "RequestItems": wanted })).await?;
-            found = found.with(&response["Responses"][TABLE]);
+            found = found.with(&response["Responses"][table]);
             wanted = response["UnprocessedKeys"].take();
         }
         Ok(found)
@@ -260,42 +361,35 @@ impl Table {
         Ok(is_live(&self.item(kind, name).await?))
     }
 
-    /// All documents whose names begin with `prefix`, sorted by name.
-    pub async fn list_each<D: Document>(&self, prefix: &str) -> Result<Listing<D>, TableError> {
-        Ok(Listing::default().with(&self.tables.items("Query", Table::query::<D>(prefix)).await?.into()))
-    }
-
-    /// The same, but it fails if one is unreadable.
-    pub async fn list<D: Document>(&self, prefix: &str) -> Result<Vec<Stored<D>>, TableError> {
-        let Listing { readable, unreadable } = self.list_each(prefix).await?;
-        unreadable.first().map_or(Ok(readable), |first| Err(TableError::Refused(first.to_string())))
-    }
-
-    /// The first `most` of those, or fewer if some have expired.
-    pub async fn list_first<D: Document>(&self, prefix: &str, most: usize) -> Result<Listing<D>, TableError> {
-        let mut request = Table::query::<D>(prefix);
-        request["Limit"] = json!(most);
-        Ok(Listing::default().with(&self.call("Query", request).await?["Items"]))
-    }
-
-    fn query<D: Document>(prefix: &str) -> Value {
-        let mut request = json!({
-            "TableName": TABLE,
-            "ConsistentRead": true,
-            "KeyConditionExpression": "k = :k",
-            "ExpressionAttributeValues": { ":k": { "S": D::KIND } },
-        });
-        if !prefix.is_empty() {
-            request["KeyConditionExpression"] = json!("k = :k AND begins_with(n, :n)");
-            request["ExpressionAttributeValues"][":n"] = json!({ "S": prefix });
-        }
-        request
-    }
-
-    /// Makes all writes or none.
+    /// Makes the writes in order, and stops at the first failure. Consecutive ones are made all or none if they are in the lease
+    /// table, or have one kind and the same name up to its first slash.
     pub async fn write(&self, writes: impl IntoIterator<Item = Write>) -> Result<(), TableError> {
-        let writes = Vec::from_iter(writes.into_iter().map(|write| write.0));
-        Ok(self.tables.transact(&writes).await?)
+        let mut transactions = Vec::<(Partition, Vec<Value>)>::new();
+        for write in Vec::from_iter(writes) {
+            let partition = self.partition(&write.kind, &write.name).await?;
+            let request = write.into_request(&partition);
+            match transactions.last_mut() {
+                Some((last, requests)) if last.shares_transaction(&partition) => requests.push(request),
+                _ => transactions.push((partition, vec![request])),
+            }
+        }
+        for (_, requests) in transactions {
+            Box::pin(self.tables.transact(&requests)).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes any number of small writes in few transactions, in no order. After a failure, any of them may have been made.
+    pub async fn write_many(&self, writes: Vec<Write>) -> Result<(), TableError> {
+        let (table, mut partitions) = (self.with_layout(self.layout().await?), BTreeMap::<_, Vec<Value>>::new());
+        for write in writes {
+            let partition = table.partition(&write.kind, &write.name).await?;
+            let request = write.into_request(&partition);
+            partitions.entry(partition).or_default().push(request);
+        }
+        let batches = partitions.values().flat_map(|requests| requests.chunks(BATCH_MAX));
+        let transactions = Vec::from_iter(batches.map(|batch| self.tables.transact(batch)));
+        Ok(stream::iter(transactions).buffer_unordered(TRANSACTIONS_AT_ONCE).try_collect().await?)
     }
 
     /// Replaces a document atomically. `change` runs again after a conflict; if it returns no document, nothing is
@@ -334,7 +428,7 @@ impl Table {
     }
 
     async fn call(&self, operation: &str, request: Value) -> Result<Value, TableError> {
-        Ok(self.tables.call(operation, &request).await?)
+        Ok(Box::pin(self.tables.call(operation, &request)).await?)
     }
 }
 
@@ -364,10 +458,13 @@ fn decode<D: DeserializeOwned>(item: &Value) -> Result<Option<Stored<D>>, Box<Un
     let (name, text) = (attribute("n"), attribute("d"));
     let document = match serde_json::from_str(&text) {
         Ok(document) => document,
-        Err(error) => return Err(Box::new(Unreadable { kind: attribute("k"), name, why: error.to_string(), text })),
+        Err(error) => {
+            let kind = attribute("p").split_once('/').map_or_else(|| attribute("k"), |(kind, _)| kind.to_owned());
+            return Err(Box::new(Unreadable { kind, name, why: error.to_string(), text }));
+        }
     };
     let attributes = item.as_object().into_iter().flatten();
-    let unknown = attributes.filter(|(name, _)| !matches!(name.as_str(), "k" | "n" | "d" | "t" | "x"));
+    let unknown = attributes.filter(|(name, _)| !matches!(name.as_str(), "k" | "p" | "n" | "d" | "t" | "x"));
     let unknown_attributes = unknown.map(|(name, value)| (name.clone(), value.clone())).collect();
     Ok(Some(Stored { name, document, tag: Tag(attribute("t")), text, unknown_attributes }))
 }

@@ -71,6 +71,12 @@ pub fn matches(filter: &str, topic: &str) -> bool {
     levels.next().is_none()
 }
 
+/// The FILTER of a shared subscription, `$share/GROUP/FILTER`. `None` if it is not one, or is malformed.
+pub fn shared_filter(subscription: &str) -> Option<&str> {
+    let (group, filter) = subscription.strip_prefix("$share/")?.split_once('/')?;
+    (!group.is_empty() && group != "+" && !filter.is_empty()).then_some(filter)
+}
+
 /// Splits `$aws/rules/RULE/TOPIC`, which reaches that rule alone.
 pub fn direct_to_rule(topic: &str) -> Option<(&str, &str)> {
     let rest = topic.strip_prefix("$aws/rules/")?;

@@ -18,8 +18,10 @@ use crate::tls::Identity;
 /// The list of a thing's items is one item itself, of at most 64 KiB.
 const STORED_ITEMS_MAX: u32 = 100;
 const STORED_ITEMS_DEFAULT: u32 = 32;
-/// Room for 32 of the largest retained messages, with their properties.
-const RETAINED_BYTES_DEFAULT: u32 = 1_280 << 10;
+/// Half of a partition of the device store, where all of them may lie.
+const RETAINED_BYTES_DEFAULT: u32 = 32 << 20;
+/// In the lease table: room for 32 of the largest retained messages, with their properties.
+const SINGLE_RETAINED_BYTES_DEFAULT: u32 = 1_280 << 10;
 
 #[derive(Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -111,10 +113,11 @@ impl Config {
     }
 
     /// `stored_items_per_thing` is the older setting. If only that is given, it limits retained messages by their number.
-    pub fn retained_quota(&self) -> Quota {
+    pub fn retained_quota(&self, is_partitioned: bool) -> Quota {
+        let default = if is_partitioned { RETAINED_BYTES_DEFAULT } else { SINGLE_RETAINED_BYTES_DEFAULT };
         match (self.retained_bytes_per_thing, self.stored_items_per_thing) {
             (None, Some(items)) => Quota { bytes: u64::MAX, messages: items as usize },
-            (bytes, _) => Quota { bytes: bytes.unwrap_or(RETAINED_BYTES_DEFAULT).into(), messages: usize::MAX },
+            (bytes, _) => Quota { bytes: bytes.unwrap_or(default).into(), messages: usize::MAX },
         }
     }
 
@@ -193,6 +196,6 @@ mod tests {
     #[test]
     fn sizes_may_have_units() {
         let config: Config = settings::from_toml("bytes_per_s = '64KiB'\nretained_bytes_per_thing = 300").unwrap();
-        assert_eq!((config.bytes_per_s, config.retained_quota().bytes), (64 << 10, 300));
+        assert_eq!((config.bytes_per_s, config.retained_quota(true).bytes), (64 << 10, 300));
     }
 }

@@ -3,22 +3,27 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_client::{Client, ErrorKind, Reason};
+use braid_client::{Client, ErrorKind};
 use braid_devices::authority::Authority;
-use braid_devices::registry::{BUS, Checked, GatewayReport, Registry, RegistryError};
+use braid_devices::registry::{Checked, GatewayReport, Registry, RegistryError};
 use braid_devices::table::{Document, Table, TableError, Write};
 use braid_env::random;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use crate::Fatal;
+use crate::bus::Bus;
+use crate::bus::dispatch::{self, Dispatcher};
+use crate::bus::pages::Pages;
 use crate::config::Config;
 use crate::hub::Hub;
 use crate::message::Frame;
 use crate::mqtt::End;
+use crate::once::Writers;
 use crate::presence::LastSeen;
 use crate::producers::Producers;
+use crate::session::reaper;
 use crate::set_aside::SetAside;
 use crate::snapshot::Snapshot;
 
@@ -34,7 +39,13 @@ pub struct Gateway {
     pub config: Config,
     pub registry: Registry,
     pub producers: Producers,
+    pub writers: Writers,
+    pub bus: Bus,
+    pub dispatcher: Dispatcher,
+    pub pages: Pages,
     pub hub: Hub,
+    /// `braid thing migrate` has begun.
+    pub layout_changed: Notify,
     pub snapshot: watch::Sender<Snapshot>,
     pub checked: watch::Sender<Checked>,
     pub set_aside: SetAside,
@@ -62,26 +73,33 @@ impl Gateway {
                 Err(error) => pause(error.to_string()).await,
             }
         };
-        let producers = Producers::new(registry.client.clone());
-        let (authority, hub) = loop {
-            match join(&registry, &producers).await {
+        let name = format!("gateway-{:08x}", random::below(1 << 32));
+        let (registry, authority, bus, hub) = loop {
+            match join(registry.clone(), &name).await {
                 Ok(joined) => break joined,
                 Err(error) => pause(error.to_string()).await,
             }
         };
-        let gateway = Gateway {
-            name: format!("gateway-{:08x}", random::below(1 << 32)),
+        let (dispatcher, jobs) = Dispatcher::new();
+        let gateway = Arc::new(Gateway {
+            name,
             slots: Arc::new(Semaphore::new(config.connections as usize)),
             config,
+            producers: Producers::new(registry.client.clone()),
+            writers: Writers::new(registry.client.clone()),
             registry,
-            producers,
+            bus,
+            dispatcher,
+            pages: Pages::default(),
+            layout_changed: Notify::new(),
             hub,
             snapshot: watch::Sender::new(Snapshot::expired()),
             checked: watch::Sender::default(),
             set_aside: SetAside::default(),
             last_seen: LastSeen::default(),
-        };
-        Ok((Arc::new(gateway), authority))
+        });
+        tokio::spawn(dispatch::run(gateway.clone(), jobs));
+        Ok((gateway, authority))
     }
 
     pub fn table(&self) -> &Table {
@@ -90,7 +108,6 @@ impl Gateway {
 
     pub async fn stop(&self) {
         let drain = async {
-            let _ = self.table().write([Write::delete(GatewayReport::KIND, &self.name)]).await;
             // Again and again, for connections that were still in their handshake.
             while let links @ [_, ..] = &self.hub.links()[..] {
                 links.iter().for_each(|link| link.end(End::Stopping));
@@ -98,28 +115,28 @@ impl Gateway {
             }
             self.set_aside.write_tallies(self.table()).await;
             self.last_seen.write(self.table()).await;
+            // Last: a migration waits for it.
+            let _ = self.table().write([Write::delete(GatewayReport::KIND, &self.name)]).await;
         };
         if timeout(STOP_TIMEOUT, drain).await.is_err() {
-            warn!("stopping before all sessions are saved: their devices may get messages twice");
+            warn!(
+                "stopping before all sessions are saved: another gateway will close them, and their devices may get messages twice"
+            );
         }
     }
 }
 
-async fn join(registry: &Registry, producers: &Producers) -> Result<(Authority, Hub), Fatal> {
+async fn join(mut registry: Registry, name: &str) -> Result<(Registry, Authority, Bus, Hub), Fatal> {
     let authority = match registry.get::<Authority>(Authority::NAME).await {
         Err(RegistryError::NotFound(..)) => return Err(TableError::NoTable.into()),
         found => found?.document,
     };
-    let shards = match registry.client.list_shards(BUS).await {
-        Err(error) if error.reason() == Some(Reason::StreamNotFound) => {
-            registry.create_bus().await?;
-            registry.client.list_shards(BUS).await?
-        }
-        listed => listed?,
-    };
-    let Ok([shard]) = <[_; 1]>::try_from(shards) else {
-        return Err(format!("the stream {BUS} must have one shard: delete it, and a gateway makes it again").into());
-    };
-    let start = producers.broadcast(&Frame::Start).await?.await?;
-    Ok((authority, Hub::new(shard, start.sequence_number)))
+    let layout = registry.table.layout().await?;
+    registry.table = registry.table.with_layout(layout);
+    let bus = Bus::open(&registry, layout, name).await?;
+    // A route is saved before it is announced. So each is in the table, or after this record.
+    let start = bus.broadcast(&Frame::Start).await?.await?.sequence_number;
+    let routes = reaper::load_routes(&registry.table, &bus).await?;
+    let tip = if bus.is_sharded() { bus.tip(bus.lane_start()).await? } else { start };
+    Ok((registry, authority, bus, Hub::new(start, tip, routes)))
 }

@@ -3,15 +3,16 @@
 //! ```text
 //! mqtt/, http/, funnel ─▶ router ─▶ rules ─▶ streams, or set_aside
 //!                            ├────▶ retained; stored: shadows
-//!                            └────▶ the bus, a stream ─▶ hub/ of every gateway ─▶ mqtt/ ─▶ subscribers
+//!                            └────▶ bus/ ─▶ hub/ of each subscriber's gateway ─▶ session/, mqtt/ ─▶ subscribers
 //! ```
-//! Start with `router.rs`, which decides when a message is acknowledged. ADR 24 has the design.
+//! Start with `router.rs`, which decides when a message is acknowledged. ADR 24 and ADR 36 have the design.
 
 // Nested futures exceed the default in optimized builds first, which the tests would not show.
 #![recursion_limit = "256"]
 // The gateway never runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
+mod bus;
 mod checks;
 mod config;
 mod funnel;
@@ -21,6 +22,7 @@ mod hub;
 mod listen;
 mod message;
 mod mqtt;
+mod once;
 mod presence;
 mod principal;
 mod producers;
@@ -28,20 +30,24 @@ mod quota;
 mod refusal;
 mod retained;
 mod router;
+mod session;
 mod set_aside;
 mod snapshot;
 mod stored;
 mod tls;
+mod trie;
 
 use std::error::Error;
+use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use braid_program::process;
 use clap::Parser;
 
 use crate::config::Config;
 use crate::gateway::Gateway;
+use crate::hub::follow::{Role, follow};
 
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
@@ -89,12 +95,15 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     if let Some(address) = config.metrics_listen {
         listen::metrics(address, &config.hosts).await?;
     }
+    // Before an upgrade replaces the file.
+    let program = std::env::current_exe()?;
     let mut stop = std::pin::pin!(process::termination(exit_with_stdin));
     let (gateway, authority) = tokio::select! {
         started = Gateway::start(config) => started?,
         () = &mut stop => return Ok(()),
     };
-    let bus = tokio::spawn(hub::bus::follow(gateway.clone()));
+    let [control, lane] = [Role::Control, Role::Lane].map(|role| tokio::spawn(follow(gateway.clone(), role)));
+    tokio::spawn(session::reaper::run(gateway.clone()));
     tokio::spawn(snapshot::refresh_forever(gateway.clone()));
     tokio::spawn(checks::check_forever(gateway.clone()));
     tokio::spawn(checks::drain_backlog_forever(gateway.clone()));
@@ -103,7 +112,13 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     tokio::spawn(presence::report_silence(gateway.clone()));
     let result = tokio::select! {
         Err(error) = listen::serve(&gateway, &authority) => Err(error),
-        error = bus => Err(error?),
+        error = control => Err(error?),
+        error = lane => Err(error?),
+        () = gateway.layout_changed.notified() => {
+            tracing::info!("restarting: the devices are being migrated");
+            gateway.stop().await;
+            return Err(Command::new(program).args(std::env::args_os().skip(1)).exec().into());
+        }
         () = stop => Ok(()),
     };
     gateway.stop().await;

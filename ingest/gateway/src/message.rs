@@ -3,9 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use braid_client::SequenceNumber;
 use braid_env::time::wall_ms;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+
+use crate::bus::queue::EVERYONE;
+use crate::bus::routes::Route;
 
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Message {
@@ -36,6 +40,21 @@ impl Message {
         Message { topic, payload: payload.into(), qos: 1, ..Message::default() }
     }
 
+    /// As it is stored outside of the bus.
+    pub fn encode(self: &Arc<Message>) -> Vec<u8> {
+        Frame::Message(self.clone()).encode()
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Arc<Message>> {
+        if let Frame::Message(message) = Frame::decode(bytes)? { Some(message) } else { None }
+    }
+
+    /// Of its topic and payload.
+    pub fn digest(&self) -> u32 {
+        let hash = braid_aws::sigv4::sha256(&[self.topic.as_bytes(), b"\0", &self.payload].concat());
+        u32::from_str_radix(&hash[..8], 16).expect("it is hexadecimal")
+    }
+
     /// About what it takes in memory.
     pub fn bytes(&self) -> usize {
         size_of::<Message>() + self.topic.len() + self.payload.len() + self.properties.bytes()
@@ -54,12 +73,32 @@ impl Properties {
     }
 }
 
+/// A message in a session's queue.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Parcel {
+    #[serde(with = "shared")]
+    pub message: Arc<Message>,
+    /// With QoS 2. It stays the same if the publisher sends the message again.
+    pub id: Option<u64>,
+    /// The shared subscription for which the session gets it.
+    pub group: Option<String>,
+    /// The addresses and positions of copies that were written while the session moved.
+    pub earlier: Vec<(u64, SequenceNumber)>,
+}
+
+impl Parcel {
+    pub fn new(message: Arc<Message>) -> Parcel {
+        Parcel { message, id: None, group: None, earlier: Vec::new() }
+    }
+}
+
 /// A record of the bus, in postcard's encoding. The first byte is the variant, and serves as the version: change no
 /// variant, and add new ones at the end. Readers skip those that they don't know.
 #[derive(PartialEq, Debug, Serialize, Deserialize)]
 pub enum Frame {
     /// Tells a starting gateway where the bus ends.
     Start,
+    /// On a bus with one shard.
     Message(#[serde(with = "shared")] Arc<Message>),
     /// A connection takes a client id. The last claim on the bus wins.
     Claim {
@@ -72,20 +111,19 @@ pub enum Frame {
         client_id: String,
         rivals: BTreeSet<String>,
     },
-    /// A thing has published straight to a rule, so it is not silent.
+    /// A thing has published a message that not every gateway reads, so it is not silent.
     Heard {
         thing: String,
     },
-    /// These links, with their client ids, have a will or a session to hand over.
-    Handovers(Vec<(String, u64)>),
-    /// A later connection with the link's client id waits for its handover.
-    Awaited {
-        link: u64,
-    },
-    /// The link has saved its session and is done with its will, or it is awaited no longer.
-    HandedOver {
-        client_id: String,
-        link: u64,
+    /// No release has written these.
+    Reserved5,
+    Reserved6,
+    Reserved7,
+    Routes(Vec<Route>),
+    /// A message for the queues with these addresses.
+    Parcel {
+        to: Vec<u64>,
+        parcel: Parcel,
     },
 }
 
@@ -96,6 +134,15 @@ impl Frame {
 
     pub fn decode(bytes: &[u8]) -> Option<Frame> {
         postcard::from_bytes(bytes).ok()
+    }
+
+    /// Its message, and the addresses.
+    pub fn into_parcel(self) -> Option<(Vec<u64>, Arc<Parcel>)> {
+        match self {
+            Frame::Message(message) => Some((vec![EVERYONE], Arc::new(Parcel::new(message)))),
+            Frame::Parcel { to, parcel } => Some((to, Arc::new(parcel))),
+            _ => None,
+        }
     }
 }
 
@@ -128,7 +175,21 @@ mod tests {
         };
         let (thing, client_id) = (Some("T".into()), Some("C".into()));
         let message = Message { thing, client_id, properties, ..Message::new("t".into(), "p") };
-        let golden: [(Frame, &[u8]); 8] = [
+        let (earlier, plain) = (vec![(3, SequenceNumber::beginning(4, 5))], Message::new("t".into(), "p").into());
+        let parcel = Parcel { message: plain, id: Some(2), group: Some("g".into()), earlier };
+        let route = Route {
+            session: 1,
+            version: 2,
+            name: "C".into(),
+            state: crate::bus::routes::State::Standby,
+            holder: Some(("G".into(), 3)),
+            shard: 4,
+            address: 5,
+            filters: vec!["#".into()],
+            ends_ms: 6,
+            will_due_ms: Some(7),
+        };
+        let golden: [(Frame, &[u8]); 7] = [
             (Frame::Start, b"\0"),
             (
                 Frame::Message(message.into()),
@@ -137,9 +198,11 @@ mod tests {
             (Frame::Claim { client_id: "C".into(), link: 7, rival: "R".into() }, b"\x02\x01C\x07\x01R"),
             (Frame::Takeover { client_id: "C".into(), rivals: ["R".into()].into() }, b"\x03\x01C\x01\x01R"),
             (Frame::Heard { thing: "T".into() }, b"\x04\x01T"),
-            (Frame::Handovers(vec![("C".into(), 7)]), b"\x05\x01\x01C\x07"),
-            (Frame::Awaited { link: 7 }, b"\x06\x07"),
-            (Frame::HandedOver { client_id: "C".into(), link: 7 }, b"\x07\x01C\x07"),
+            (Frame::Routes(vec![route]), b"\x08\x01\x01\x02\x01C\x02\x01\x01G\x03\x04\x05\x01\x01#\x06\x01\x07"),
+            (
+                Frame::Parcel { to: vec![7], parcel },
+                b"\x09\x01\x07\x01t\x01p\x01\0\0\0\0\0\0\0\0\0\x01\x02\x01\x01g\x01\x03\x04\x05\0\0",
+            ),
         ];
         for (frame, bytes) in golden {
             assert_eq!(frame.encode(), bytes);

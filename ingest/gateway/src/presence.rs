@@ -83,7 +83,16 @@ pub async fn report_self(gateway: &Gateway, mqtt_port: u16) -> std::convert::Inf
         let (host, fights) = (gateway.config.hosts[0].clone(), gateway.hub.fights());
         let (features, checked) = (Some(features::understood()), Some(checks.borrow_and_update().clone()));
         let expires_s = now_s() + REPORT_VALID_S;
-        let report = GatewayReport { host, mqtt_port, connections, fights, expires_s, features, checked };
+        let report = GatewayReport {
+            host,
+            mqtt_port,
+            connections,
+            fights,
+            expires_s,
+            features,
+            checked,
+            lane: Some(gateway.bus.lane),
+        };
         if let Err(error) = gateway.table().write([Write::put(&gateway.name, &report)]).await {
             debug!("the gateway's report is not stored: {error}");
         }
@@ -99,12 +108,12 @@ struct Watched {
     settled: Option<Option<u64>>,
 }
 
-/// Every gateway sees each thing's messages on the bus. A conditional write decides which gateway reports a silence.
+/// Every gateway hears of each watched thing's messages on the bus. A conditional write decides which gateway reports a silence.
 pub async fn report_silence(gateway: Arc<Gateway>) {
     let (mut watched, mut loaded) = (HashMap::new(), None);
     loop {
         sleep(ROUND).await;
-        if load_watches(gateway.table(), &mut watched, &mut loaded).await.is_err() {
+        if load_watches(&gateway, &mut watched, &mut loaded).await.is_err() {
             continue; // the refresh of the rules logs an outage
         }
         for (thing, watch) in &mut watched {
@@ -122,10 +131,11 @@ pub async fn report_silence(gateway: Arc<Gateway>) {
 }
 
 async fn load_watches(
-    table: &Table,
+    gateway: &Gateway,
     watched: &mut HashMap<String, Watched>,
     loaded: &mut Option<Option<Tag>>,
 ) -> Result<(), TableError> {
+    let table = gateway.table();
     let revision = Some(table.revision(Revision::WATCHES).await?);
     if revision != *loaded {
         let watches = table.list_each::<Watch>("").await?.readable.into_iter().map(|watch| {
@@ -134,6 +144,7 @@ async fn load_watches(
             (watch.name, known.unwrap_or(Watched { silent_after_s, known_since_s: now_s(), settled: None }))
         });
         (*watched, *loaded) = (watches.collect(), revision);
+        gateway.hub.watch(watched.keys().cloned().collect());
     }
     Ok(())
 }

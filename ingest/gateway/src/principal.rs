@@ -12,7 +12,8 @@ use crate::refusal::Refusal;
 use crate::snapshot::Rights;
 
 /// What a caller has proved.
-#[derive(Clone)]
+#[derive(Clone, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Credential {
     /// Signed by the devices' CA. Whether it is still valid is up to the registry.
     Certificate {
@@ -73,7 +74,7 @@ impl Principal {
     /// Looks its certificate up. Until then it may do nothing.
     pub async fn authenticate(&self, table: &Table) -> Result<(), Refusal> {
         let Some(name) = self.thing() else { return Ok(()) };
-        let found = self.entry_for(table.get::<Thing>(name).await?.as_ref().map(|stored| &stored.document));
+        let found = self.entry_for(table.thing(name).await?.as_ref().map(|stored| &stored.document));
         let mut entry = self.entry.write().unwrap();
         // `update` may have brought something newer meanwhile.
         if matches!(*entry, Entry::Unread) || matches!(found, Entry::Revoked) {

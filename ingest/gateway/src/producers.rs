@@ -5,15 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_client::{Ack, Client, Producer, ProducerOptions, PutRecord};
-use braid_devices::registry::BUS;
 use tokio::sync::OnceCell;
 
-use crate::message::Frame;
 use crate::refusal::Refusal;
 
 /// After this the connection is closed, and the device sends the message again.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-const BUFFERED_BYTES_MAX: usize = 16 << 20;
+pub const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
+pub const BUFFERED_BYTES_MAX: usize = 16 << 20;
 
 type Slot = Arc<OnceCell<Producer>>;
 
@@ -33,7 +31,9 @@ impl Producers {
         stream: &str,
         record: PutRecord,
     ) -> Result<impl Future<Output = Result<Ack, Refusal>> + use<>, Refusal> {
-        let slot = self.by_stream.lock().unwrap().entry(stream.to_owned()).or_default().clone();
+        let known = self.by_stream.lock().unwrap().get(stream).cloned();
+        let slot =
+            known.unwrap_or_else(|| self.by_stream.lock().unwrap().entry(stream.to_owned()).or_default().clone());
         // QoS 1 is at least once.
         let options = ProducerOptions::default().retry_unknown(true).delivery_timeout(DELIVERY_TIMEOUT);
         let open = || Box::pin(self.client.producer(stream, options.max_buffered_bytes(BUFFERED_BYTES_MAX)));
@@ -48,24 +48,5 @@ impl Producers {
             Ok(put) => Ok(async move { put.await.map_err(|failed| discard(failed.into())) }),
             Err(error) => Err(discard(error)),
         }
-    }
-
-    /// Appends to the bus.
-    pub async fn broadcast(
-        &self,
-        frame: &Frame,
-    ) -> Result<impl Future<Output = Result<Ack, Refusal>> + use<>, Refusal> {
-        let key = match frame {
-            Frame::Message(message) => message.topic.as_str(),
-            Frame::Claim { client_id, .. }
-            | Frame::Takeover { client_id, .. }
-            | Frame::HandedOver { client_id, .. } => client_id,
-            // The key keeps a link's announcement before its claim.
-            Frame::Handovers(links) => links.first().map_or("handovers", |(client_id, _)| client_id.as_str()),
-            Frame::Awaited { .. } => "awaited",
-            Frame::Heard { thing } => thing,
-            Frame::Start => "start",
-        };
-        self.append(BUS, PutRecord::new(key, frame.encode())).await
     }
 }

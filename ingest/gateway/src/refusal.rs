@@ -27,6 +27,11 @@ pub fn shortened(reason: &str) -> String {
 }
 
 impl Refusal {
+    /// The outcome that another task has sent, or has dropped.
+    pub fn unless_dropped<T, E>(received: Result<Result<T, Refusal>, E>) -> Result<T, Refusal> {
+        received.unwrap_or_else(|_| Err(Refusal::Unavailable("the write was abandoned".into())))
+    }
+
     /// What a device is told. It does not learn the cluster's addresses, users and streams.
     pub fn for_client(&self) -> String {
         match self {

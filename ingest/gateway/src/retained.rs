@@ -1,31 +1,37 @@
-//! Retained messages in the cluster's table, and the quota that keeps one thing from filling it with them.
+//! Retained messages in the cluster, and the quota that keeps one thing from filling it with them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_devices::now_s;
 use braid_devices::retained::{KIND, Usage, cost, name};
-use braid_devices::table::{Document, Write};
+use braid_devices::table::{Document, Stored, TableError, Write};
 use braid_devices::topic::matches;
 use braid_tables::BATCH_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::gateway::Gateway;
-use crate::message::{Frame, Message};
+use crate::message::Message;
 use crate::refusal::Refusal;
 
-/// With its properties and in base64, it must fit an item of 64 KiB.
-const RETAINED_BYTES_MAX: usize = 32 << 10;
+/// With its properties and in base64, it must fit a lease table's item of 64 KiB. The device store takes any payload.
+const SINGLE_BYTES_MAX: usize = 32 << 10;
+/// What a connection's new subscriptions may match. It waits in memory.
+const MATCHING_BYTES_MAX: usize = 128 << 20;
 /// A recount reads all of a thing's messages.
 const RECOUNT_EVERY_S: u64 = 10;
+/// A thing's connections conflict over its sum.
+const ATTEMPTS_MAX: usize = 200;
 
 #[derive(Serialize, Deserialize)]
 struct Retained {
-    /// In base64.
+    /// In base64. Empty if it is the item's attachment.
     frame: String,
     expires_s: Option<u64>,
+    #[serde(default)]
+    stored_ms: Option<u64>,
 }
 
 impl Document for Retained {
@@ -36,13 +42,8 @@ impl Document for Retained {
     }
 }
 
-impl Retained {
-    fn message(&self) -> Option<Arc<Message>> {
-        match Frame::decode(&BASE64_STANDARD.decode(&self.frame).ok()?)? {
-            Frame::Message(message) => Some(message),
-            _ => None,
-        }
-    }
+fn decode(stored: &Stored<Retained>) -> Option<Arc<Message>> {
+    Message::decode(&stored.attachment().or_else(|| BASE64_STANDARD.decode(&stored.document.frame).ok())?)
 }
 
 fn cost_of(message: &Message) -> u64 {
@@ -55,8 +56,8 @@ pub async fn store(gateway: &Gateway, message: &Arc<Message>, is_will: bool) -> 
     if bytes == 0 {
         return remove(gateway, message).await;
     }
-    if bytes > RETAINED_BYTES_MAX {
-        return Err(Refusal::Quota(format!("a retained payload has at most {RETAINED_BYTES_MAX} bytes, not {bytes}")));
+    if bytes > SINGLE_BYTES_MAX && !gateway.bus.is_sharded() {
+        return Err(Refusal::Quota(format!("a retained payload has at most {SINGLE_BYTES_MAX} bytes, not {bytes}")));
     }
     if let Some(thing) = &message.thing {
         match reserve(gateway, thing, message, is_will).await {
@@ -67,66 +68,101 @@ pub async fn store(gateway: &Gateway, message: &Arc<Message>, is_will: bool) -> 
             reserved => reserved?,
         }
     }
-    let frame = BASE64_STANDARD.encode(Frame::Message(message.clone()).encode());
     let expires_s = message.properties.expires_ms.map(|ms| ms.div_ceil(1000));
-    Ok(gateway.table().write([Write::put(&name(&message.topic), &Retained { frame, expires_s })]).await?)
+    let put = |frame| {
+        Write::put(&name(&message.topic), &Retained { frame, expires_s, stored_ms: Some(braid_env::time::wall_ms()) })
+    };
+    let frame = message.encode();
+    let put = if gateway.bus.is_sharded() {
+        put(String::new()).with_attachment(&frame)
+    } else {
+        put(BASE64_STANDARD.encode(frame))
+    };
+    Ok(gateway.table().write([put]).await?)
 }
 
 /// Removes the retained message of this message's topic.
 pub async fn remove(gateway: &Gateway, message: &Message) -> Result<(), Refusal> {
     gateway.table().write([Write::delete(KIND, &name(&message.topic))]).await?;
     let Some(thing) = &message.thing else { return Ok(()) };
-    let release =
-        |usage: Option<Usage>| (usage.and_then(|mut usage| usage.topics.remove(&message.topic).map(|_| usage)), ());
-    Ok(gateway.table().update(thing, release).await?)
+    set_cost(gateway, thing, &message.topic, |_, _| Ok(0)).await
 }
 
 /// Counts a message against a thing's quota, before the message is written.
 async fn reserve(gateway: &Gateway, thing: &str, message: &Message, is_will: bool) -> Result<(), Refusal> {
-    let (quota, cost) = (gateway.config.retained_quota(), cost_of(message));
-    let add = |usage: Option<Usage>| {
-        let mut usage = usage.unwrap_or_default();
-        if usage.topics.remove(&message.topic).is_some_and(|reserved| reserved >= cost) {
-            return (None, Ok(()));
+    let (quota, cost) = (gateway.config.retained_quota(gateway.bus.is_sharded()), cost_of(message));
+    let decide = |reserved, others: Usage| match others.plus(cost).check(quota) {
+        _ if reserved >= cost => Ok(reserved),
+        Err(limit) if !(is_will && others.check(quota).is_ok()) => {
+            Err(Refusal::Quota(format!("the retained messages of {thing} have reached their {limit}")))
         }
-        let is_exempt = is_will && usage.check(quota).is_ok();
-        usage.topics.insert(message.topic.clone(), cost);
-        match usage.check(quota) {
-            Err(limit) if !is_exempt => (None, Err(limit)),
-            _ => (Some(usage), Ok(())),
-        }
+        _ => Ok(cost),
     };
-    let reserved = gateway.table().update(thing, add).await?;
-    reserved.map_err(|limit| Refusal::Quota(format!("the retained messages of {thing} have reached their {limit}")))
+    set_cost(gateway, thing, &message.topic, decide).await
+}
+
+/// Changes a topic's cost and the thing's sum together. `decide` gets the old cost, and the usage of the other topics.
+async fn set_cost(
+    gateway: &Gateway,
+    thing: &str,
+    topic: &str,
+    decide: impl Fn(u64, Usage) -> Result<u64, Refusal>,
+) -> Result<(), Refusal> {
+    let names = [format!("{thing}/"), format!("{thing}/{topic}")];
+    for _ in 0..ATTEMPTS_MAX {
+        let found = gateway.table().get_many::<Usage>(&names).await?.readable;
+        let [sum, own] = names.each_ref().map(|name| found.iter().find(|stored| stored.name == *name));
+        let old = own.map_or(0, |own| own.document.bytes);
+        let others = sum.map(|sum| sum.document).unwrap_or_default().minus(old);
+        let new = decide(old, others)?;
+        if new == old {
+            return Ok(());
+        }
+        let cost = if new > 0 {
+            Write::put(&names[1], &Usage::default().plus(new))
+        } else {
+            Write::delete(Usage::KIND, &names[1])
+        };
+        let writes = [(Write::put(&names[0], &others.plus(new)), sum), (cost, own)];
+        match gateway.table().write(writes.map(|(write, old)| write.if_still(old.map(|old| &old.tag)))).await {
+            Err(TableError::Conflict) => tokio::time::sleep(Duration::from_millis(braid_env::random::below(50))).await,
+            written => return Ok(written?),
+        }
+    }
+    Err(TableError::Conflict.into())
 }
 
 /// Frees what has expired or shrunk, and what another client has replaced or removed.
 async fn recount(gateway: &Gateway, thing: &str) -> Result<(), Refusal> {
-    let table = gateway.table();
-    let Some(old) = table.get::<Usage>(thing).await?.map(|stored| stored.document) else { return Ok(()) };
-    if now_s() < old.recounted_s + RECOUNT_EVERY_S {
+    let (table, prefix) = (gateway.table(), format!("{thing}/"));
+    let begin = |sum: Option<Usage>| {
+        let due = sum.filter(|sum| sum.recounted_s + RECOUNT_EVERY_S <= now_s());
+        (due.map(|sum| Usage { recounted_s: now_s(), ..sum }), due.is_some())
+    };
+    if !table.update(&prefix, begin).await? {
         return Ok(());
     }
-    let mut costs = BTreeMap::new();
-    for names in Vec::from_iter(old.topics.keys().map(|topic| name(topic))).chunks(BATCH_MAX) {
-        for stored in table.get_many::<Retained>(names).await?.readable {
-            let own = stored.document.message().filter(|message| message.thing.as_deref() == Some(thing));
-            costs.extend(own.map(|message| (message.topic.clone(), cost_of(&message))));
+    let mut costs = table.list::<Usage>(&prefix).await?;
+    costs.retain(|cost| cost.name != prefix);
+    for costs in costs.chunks(BATCH_MAX) {
+        let names = Vec::from_iter(costs.iter().map(|cost| name(&cost.name[prefix.len()..])));
+        let messages = Vec::from_iter(table.get_many::<Retained>(&names).await?.readable.iter().filter_map(decode));
+        for cost in costs {
+            let (topic, counted) = (&cost.name[prefix.len()..], cost.document.bytes);
+            let own = messages.iter().find(|message| message.topic == topic && message.thing.as_deref() == Some(thing));
+            let actual = own.map_or(0, |message| cost_of(message));
+            if actual != counted {
+                // What has changed meanwhile stays as it is.
+                set_cost(gateway, thing, topic, |now, _| Ok(if now == counted { actual } else { now })).await?;
+            }
         }
     }
-    // What has changed meanwhile stays as it is.
-    let correct = |usage: Option<Usage>| {
-        let Some(mut usage) = usage else { return (None, ()) };
-        usage.recounted_s = now_s();
-        usage.topics.retain(|topic, cost| {
-            if old.topics.get(topic) == Some(&*cost) {
-                *cost = costs.get(topic).copied().unwrap_or(0);
-            }
-            *cost > 0
-        });
-        (Some(usage), ())
-    };
-    Ok(table.update(thing, correct).await?)
+    Ok(())
+}
+
+pub fn check_total(bytes: usize) -> Result<(), Refusal> {
+    let refusal = || Refusal::Quota(format!("it matches over {MATCHING_BYTES_MAX} bytes of retained messages"));
+    if bytes > MATCHING_BYTES_MAX { Err(refusal()) } else { Ok(()) }
 }
 
 /// In the order of their names in the table.
@@ -134,11 +170,23 @@ pub async fn matching(gateway: &Gateway, filter: &str) -> Result<Vec<Arc<Message
     if filter.starts_with("$aws/") {
         return Ok(Vec::new());
     }
-    let name = if filter == "#" { String::new() } else { name(filter) };
-    let prefix = name.split(['+', '#']).next().unwrap_or_default();
+    let pattern = if filter == "#" { String::new() } else { name(filter) };
+    if !filter.contains(['+', '#']) {
+        return Ok(gateway.table().get_many(&[pattern]).await?.readable.iter().filter_map(decode).collect());
+    }
+    let prefix = pattern.split(['+', '#']).next().unwrap_or_default();
     // `a/b/#` also matches `a/b`.
-    let prefix = if filter.ends_with("/#") { prefix.strip_suffix('/').unwrap_or(prefix) } else { prefix };
-    let stored = gateway.table().list_each::<Retained>(prefix).await?.readable;
-    let messages = stored.iter().filter_map(|stored| stored.document.message());
-    Ok(messages.filter(|message| matches(filter, &message.topic)).collect())
+    let is_parent = filter.ends_with("/#") && !filter.contains('+');
+    let prefix = if is_parent { prefix.strip_suffix('/').unwrap_or(prefix) } else { prefix };
+    let (mut messages, mut bytes) = (Vec::new(), 0);
+    let visit = gateway.table().visit(prefix, |page| {
+        for message in page.readable.iter().filter_map(decode).filter(|message| matches(filter, &message.topic)) {
+            bytes += message.bytes();
+            messages.push(message);
+        }
+        check_total(bytes)
+    });
+    visit.await?;
+    messages.sort_by_cached_key(|message| name(&message.topic));
+    Ok(messages)
 }

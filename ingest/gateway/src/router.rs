@@ -15,15 +15,17 @@ use braid_devices::rule::{ActionFailure, Effect, PAYLOAD_BYTES_MAX, Rule, error_
 use braid_devices::set_aside::{NO_SUCH_RULE, NOT_RETAINED};
 use braid_devices::shadow::{Request, Response};
 use braid_devices::sql::Input;
-use braid_devices::topic::{check_topic, direct_to_rule, matches};
+use braid_devices::topic::{check_topic, direct_to_rule};
 use braid_env::time::wall_ms;
-use futures_util::future::{self, BoxFuture};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use serde_json::json;
 use tokio::time::timeout;
 
+use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
-use crate::message::{Frame, Message};
+use crate::message::{Frame, Message, Parcel};
+use crate::once::Staged;
 use crate::principal::Principal;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
@@ -58,14 +60,24 @@ pub struct Route {
     sender: Sender,
     received_ms: u64,
     hops: u8,
+    /// With QoS 2: it holds the writes back.
+    staged: Option<Arc<Staged>>,
+    /// With QoS 2: the actions that have led to this message. They tell its records from those of the other hops.
+    path: String,
 }
 
 /// Publishes a client's message. A refusal comes through the receipt too.
-pub async fn publish(gateway: &Arc<Gateway>, principal: &Principal, mut message: Message, sender: Sender) -> Receipt {
+pub async fn publish(
+    gateway: &Arc<Gateway>,
+    principal: &Principal,
+    mut message: Message,
+    sender: Sender,
+    staged: Option<Arc<Staged>>,
+) -> Receipt {
     message.thing = principal.thing().map(str::to_owned);
     message.client_id = principal.client_id.clone();
     let submit = async {
-        let route = Route::new(gateway, principal.id(), sender).await?;
+        let route = Route { staged, ..Route::new(gateway, principal.id(), sender).await? };
         admit(&route.rights, principal, &message)?;
         route.submit(message).await
     };
@@ -94,7 +106,7 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
     }
     let is_request = direct_to_rule(topic).is_some() || Request::from_topic(topic).is_some();
     // Nobody may forge an event, a shadow's response or an envelope.
-    if topic.starts_with('$') && !is_request && !topic.starts_with("$SYS/") {
+    if matches!(topic.split('/').next(), Some("$aws" | "$braid" | "$share")) && !is_request {
         let is_job = topic.starts_with("$aws/things/") && topic.split('/').nth(3) == Some("jobs");
         let why = if is_job { "belongs to AWS IoT Jobs, which is not supported" } else { "is reserved" };
         return Err(Refusal::Denied(format!("the topic {topic:?} {why}")));
@@ -123,6 +135,8 @@ impl Route {
             sender,
             received_ms: wall_ms(),
             hops: 0,
+            staged: None,
+            path: String::new(),
         })
     }
 
@@ -134,17 +148,7 @@ impl Route {
             if message.retain {
                 receipts.extend(Box::pin(self.retain(&message)).await?);
             }
-            let frame = match (direct_to_rule(&message.topic), &message.thing) {
-                (None, _) => Some(Frame::Message(message.clone())),
-                (Some(_), Some(thing)) if self.gateway.hub.is_due(thing) => Some(Frame::Heard { thing: thing.clone() }),
-                (Some(_), _) => None,
-            };
-            if let Some(frame) = frame {
-                // No error action stands in for the bus.
-                let unavailable = |refusal: Refusal| Refusal::Unavailable(refusal.to_string());
-                let put = self.gateway.producers.broadcast(&frame).await.map_err(unavailable)?;
-                receipts.push(put.map_ok(drop).map_err(unavailable).boxed());
-            }
+            let on_bus = self.put_on_bus(&message).await?;
             let input = self.input(&message);
             for rule in self.rules(&message.topic) {
                 receipts.push(self.act(rule, &input, &message).await);
@@ -153,8 +157,33 @@ impl Route {
             if let Some(request) = Request::from_topic(&message.topic) {
                 receipts.push(Box::pin(self.shadow(&request, &message.payload)).await?.1);
             }
+            // Last, because they tend to be done first: the connection then wakes once.
+            receipts.extend(on_bus.into_iter().flatten());
             Ok(all(receipts))
         })
+    }
+
+    /// For its subscribers, and for the gateways that watch for its thing's silence.
+    async fn put_on_bus(&self, message: &Arc<Message>) -> Result<[Option<Receipt>; 2], Refusal> {
+        let (gateway, has_subscribers) = (&self.gateway, direct_to_rule(&message.topic).is_none());
+        let frame = match &message.thing {
+            _ if has_subscribers && !gateway.bus.is_sharded() => Some(Frame::Message(message.clone())),
+            Some(thing) if gateway.hub.is_due(thing) => Some(Frame::Heard { thing: thing.clone() }),
+            _ => None,
+        };
+        let broadcast = match frame {
+            Some(frame) => Some(Box::pin(gateway.bus.broadcast(&frame)).await?.map_ok(drop).boxed()),
+            None => None,
+        };
+        let dispatch = || match (&self.staged, Parcel::new(message.clone())) {
+            (Some(staged), parcel) => staged.dispatch(parcel),
+            (None, parcel) => {
+                let (job, receipt) = Job::new(parcel);
+                gateway.dispatcher.submit(job);
+                receipt
+            }
+        };
+        Ok([broadcast, (has_subscribers && gateway.bus.is_sharded()).then(dispatch)])
     }
 
     /// A message that can't be retained still goes everywhere else, unless its sender can be told. The receipt sets it aside.
@@ -178,21 +207,21 @@ impl Route {
 
     /// Runs a shadow's request. The receipt waits for the messages that announce the response.
     pub async fn shadow(&self, request: &Request, payload: &[u8]) -> Result<(Response, Receipt), Refusal> {
-        let next = self.next_hop()?;
+        let mut next = self.next_hop()?;
         let response = stored::shadow(&self.gateway, request, payload).await?;
         let mut receipts = Vec::new();
         for (topic, payload) in request.messages(&response) {
             check_topic(&topic).map_err(Refusal::Invalid)?;
+            next.path = self.path_to(topic.rsplit('/').next().unwrap_or_default(), 0);
             receipts.push(next.submit(Message::new(topic, payload)).await?);
         }
         Ok((response, all(receipts)))
     }
 
     fn rules(&self, topic: &str) -> Vec<&Arc<Rule>> {
-        let selects = |rule: &&Arc<Rule>| rule.query.filter.as_deref().is_some_and(|filter| matches(filter, topic));
         match direct_to_rule(topic) {
             Some((name, _)) => Vec::from_iter(self.rights.rules.get(name)),
-            None => self.rights.rules.values().filter(selects).collect(),
+            None => self.rights.rules_by_filter.find(topic).into_iter().map(|name| &self.rights.rules[name]).collect(),
         }
     }
 
@@ -223,13 +252,14 @@ impl Route {
         let (effects, mut failures) = rule.evaluate(input);
         let mut receipts = Vec::new();
         for (action, effect) in effects {
-            let submitted = self.write(effect).await;
-            receipts.push(async move { (action, async { submitted?.await }.await) });
+            let submitted = self.write(effect, self.path_to(&rule.name, action)).await;
+            receipts.push((action, submitted));
         }
-        let (route, rule, message) = (self.clone(), rule.clone(), message.clone());
+        // Error actions run after the commit, and so at least once.
+        let (route, rule, message) = (Route { staged: None, ..self.clone() }, rule.clone(), message.clone());
         Box::pin(async move {
-            for (action, result) in future::join_all(receipts).await {
-                match result {
+            for (action, submitted) in receipts {
+                match async { submitted?.await }.await {
                     Ok(()) => {}
                     Err(refusal) if route.is_retried(&refusal) => return Err(refusal),
                     Err(refusal) => failures.push(ActionFailure { action, message: refusal.to_string() }),
@@ -245,7 +275,7 @@ impl Route {
         let input = self.input(message);
         let mut report = rule.report(&input, failures);
         if let Some(effect) = rule.error_effect(&input, &report) {
-            match async { self.write(effect.map_err(Refusal::Invalid)?).await?.await }.await {
+            match async { self.write(effect.map_err(Refusal::Invalid)?, String::new()).await?.await }.await {
                 Err(refusal) if !self.is_retried(&refusal) => report["errorActionFailure"] = refusal.to_string().into(),
                 result => return result,
             }
@@ -260,12 +290,19 @@ impl Route {
         Box::pin(async move { set_aside::store(&gateway, &cause, &key, &report).await })
     }
 
-    async fn write(&self, effect: Effect) -> Result<Receipt, Refusal> {
+    fn path_to(&self, rule: &str, action: usize) -> String {
+        self.staged.as_ref().map(|_| format!("{}{rule}/{action}/", self.path)).unwrap_or_default()
+    }
+
+    async fn write(&self, effect: Effect, path: String) -> Result<Receipt, Refusal> {
         match effect {
-            Effect::Append { stream, key, data } => {
-                Ok(self.gateway.producers.append(&stream, PutRecord::new(key, data)).await?.map_ok(drop).boxed())
+            Effect::Append { stream, key, data } => match (&self.staged, PutRecord::new(key, data)) {
+                (Some(staged), record) => Box::pin(staged.append(&self.gateway.writers, path, &stream, record)).await,
+                (None, record) => Ok(self.gateway.producers.append(&stream, record).await?.map_ok(drop).boxed()),
+            },
+            Effect::Republish { topic, data } => {
+                Route { path, ..self.next_hop()? }.submit(Message::new(topic, data)).await
             }
-            Effect::Republish { topic, data } => self.next_hop()?.submit(Message::new(topic, data)).await,
         }
     }
 
@@ -281,7 +318,13 @@ impl Route {
 
 /// Waits for every receipt, also after a failure: the others may still have to run error actions.
 fn all(receipts: Vec<Receipt>) -> Receipt {
-    future::join_all(receipts).map(|results| results.into_iter().collect()).boxed()
+    Box::pin(async {
+        let mut result = Ok(());
+        for receipt in receipts {
+            result = result.and(receipt.await);
+        }
+        result
+    })
 }
 
 fn count_failure(rule: &str) {

@@ -24,6 +24,7 @@ use crate::Fatal;
 use crate::gateway::Gateway;
 use crate::mqtt::End;
 use crate::refusal::Refusal;
+use crate::trie::Trie;
 
 const POLL: Duration = Duration::from_millis(200);
 /// How long a message waits for the lease. An election takes less.
@@ -33,6 +34,7 @@ const BATCHES_AT_ONCE: usize = 8;
 #[derive(Default)]
 pub struct Rights {
     pub rules: BTreeMap<String, Arc<Rule>>,
+    pub rules_by_filter: Trie<String>,
     pub unparsable: BTreeMap<String, UnparsableRule>,
     pub policies: BTreeMap<String, Policy>,
     /// Those that the rules append to.
@@ -103,6 +105,9 @@ pub async fn refresh_forever(gateway: Arc<Gateway>) {
 async fn refresh(gateway: &Gateway, loaded: &mut Option<Option<Tag>>, started: Instant) -> Result<(), Fatal> {
     let revision = gateway.table().revision(Revision::RIGHTS).await?;
     if Some(&revision) != loaded.as_ref() {
+        if gateway.table().stored_layout().await? != gateway.table().layout().await? {
+            gateway.layout_changed.notify_one();
+        }
         let rights = Arc::new(Rights { revision: revision.clone(), ..load(gateway.table()).await? });
         gateway.snapshot.send_modify(|snapshot| snapshot.rights = rights.clone());
         recheck_connections(gateway, &rights).await?;
@@ -121,6 +126,11 @@ async fn load(table: &Table) -> Result<Rights, Fatal> {
         match Rule::compile(&rule.name, &rule.document) {
             Ok(compiled) => {
                 rights.streams.extend(rule.document.streams().into_iter().map(str::to_owned));
+                compiled
+                    .query
+                    .filter
+                    .iter()
+                    .for_each(|filter| rights.rules_by_filter.insert(filter, rule.name.clone()));
                 rights.rules.insert(rule.name, Arc::new(compiled));
             }
             Err(why) => unparsable.push((Some(rule.document.sql), rule.name, why)),

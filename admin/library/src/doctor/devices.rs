@@ -9,7 +9,7 @@ use braid_devices::policy::{Policy, PolicyText};
 use braid_devices::registry::{BUS, ClientIdConflict, GatewayReport, Registry};
 use braid_devices::set_aside::{BACKLOG_BYTES_MAX, Backlog, BacklogSize, ERRORS, NO_SUCH_RULE, NOT_RETAINED, Tally};
 use braid_devices::sql::warnings;
-use braid_devices::table::Stored;
+use braid_devices::table::{Layout, Stored};
 use tokio::time::timeout;
 
 use super::{Finding, Step, Urgency};
@@ -48,6 +48,7 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Error> {
     }
     findings.extend(health.tallies.iter().map(|(cause, tally)| set_aside(cause, tally)));
     findings.extend((backlog.messages > 0).then(|| waiting_backlog(backlog)));
+    findings.extend(unmigrated(&registry).await?);
     if health.gateways.is_empty() {
         findings.push(Finding {
             urgency: Urgency::Note,
@@ -62,6 +63,20 @@ async fn findings(client: &Client) -> Result<Vec<Finding>, Error> {
         BTreeMap::from_iter(conflicts.map(|conflict| (&conflict.client_id, conflict))).into_values().map(conflict),
     );
     Ok(findings)
+}
+
+async fn unmigrated(registry: &Registry) -> Result<Option<Finding>, Error> {
+    let (urgency, summary, impact) = match registry.table.stored_layout().await? {
+        Layout::Migrating => (Urgency::Now, "The migration of the devices is not finished.", "No device can connect."),
+        Layout::Single if registry.table.has_store().await? => (
+            Urgency::Note,
+            "The devices are not migrated to the partitioned store.",
+            "They have 32 MiB, sessions of an hour, and neither QoS 2 nor shared subscriptions.",
+        ),
+        Layout::Single | Layout::Partitioned => return Ok(None),
+    };
+    let steps = vec![Step::run("Migrate them. They are disconnected meanwhile:", "braid thing migrate")];
+    Ok(Some(Finding { urgency, summary: summary.into(), impact: impact.into(), steps }))
 }
 
 fn policy((name, why): (String, String)) -> Finding {

@@ -87,6 +87,15 @@ pub enum Command {
     ///
     /// Devices and gateways notice nothing. A new CA is encrypted from the start, if the nodes have a cluster key.
     EncryptCa,
+    /// Move the devices of an upgraded cluster to the partitioned store
+    ///
+    /// It enables QoS 2, shared subscriptions, sessions of seven days, and fleets beyond 32 MiB. The gateways disconnect their
+    /// devices until it is done. Gateways of the release 0c94f23 can't run afterwards. If it is interrupted, run it again.
+    Migrate {
+        /// Don't ask
+        #[arg(long, short)]
+        yes: bool,
+    },
     #[command(subcommand)]
     Policy(policy::Command),
 }
@@ -129,6 +138,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         }
         Command::Certify { name, dir } => certificates::replace(&registry, &name, &dir, format).await,
         Command::EncryptCa => certificates::encrypt_ca(&registry, format).await,
+        Command::Migrate { yes } => migrate(&registry, yes, format).await,
         Command::List => list(&registry, format).await,
         Command::Describe { name } => describe(&registry, &name, format).await,
         Command::Update { name, settings, own_topics, no_silence_event } => {
@@ -157,6 +167,17 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         }
         Command::Policy(command) => policy::run(command, &registry, format).await,
     }
+}
+
+async fn migrate(registry: &Registry, yes: bool, format: Format) -> Result<(), Failure> {
+    if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+        confirm("Disconnect all devices while their state moves? This can't be undone.").await?;
+    }
+    let moved = registry.migrate().await?;
+    Ok(match format {
+        Format::Json => print_json(&json!({ "migrated": true, "items_moved": moved })),
+        Format::Table => print_line(&format!("The devices are in the partitioned store. Items moved: {moved}.")),
+    }?)
 }
 
 pub async fn open_registry(endpoints: &Endpoints) -> Result<Registry, Failure> {

@@ -36,7 +36,7 @@ pub async fn call(
     let list_of = path.strip_prefix("/api/things/shadow/ListNamedShadowsForThing/");
     let (thing, operation, action) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
         ("POST", Some(topic), ..) => {
-            router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable).await.await?;
+            router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable, None).await.await?;
             return Ok(respond(200, &json!({ "message": "OK" })));
         }
         ("GET", _, _, Some(thing)) => return list_shadows(gateway, caller, thing, query(head)?).await,

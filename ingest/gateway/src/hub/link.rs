@@ -1,29 +1,21 @@
 //! What the hub knows of a connection: who it is, its queue of messages, and how to end it.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Mutex, OnceLock};
 
-use braid_client::SequenceNumber;
 use tokio::sync::Notify;
 
-use crate::message::Message;
+use crate::bus::queue::{Cursor, Entry};
 use crate::mqtt::End;
 use crate::principal::Principal;
 
 /// A subscriber that falls further behind reads the rest from the bus by itself.
 const QUEUE_BYTES_MAX: usize = 512 << 10;
 
-pub struct Entry {
-    /// The position of the bus's previous record.
-    pub before: SequenceNumber,
-    pub number: SequenceNumber,
-    pub message: Arc<Message>,
-}
-
 pub enum Item {
     Entry(Entry),
     /// The queue was full, and lacks the messages after this position. It takes new ones again.
-    Gap(SequenceNumber),
+    Gap(Cursor),
 }
 
 pub struct Link {
@@ -34,20 +26,19 @@ pub struct Link {
     filled: Notify,
     end: OnceLock<End>,
     ended: Notify,
-    awaited: Notify,
 }
 
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<Entry>,
     bytes: usize,
-    gap: Option<SequenceNumber>,
+    gap: Option<Cursor>,
 }
 
 impl Link {
     pub(super) fn new(principal: Principal) -> Link {
-        let (id, [filled, ended, awaited]) = (braid_env::random::u64(), <[Notify; 3]>::default());
-        Link { id, principal, queue: Mutex::default(), filled, end: OnceLock::new(), ended, awaited }
+        let (id, [filled, ended]) = (braid_env::random::u64(), <[Notify; 2]>::default());
+        Link { id, principal, queue: Mutex::default(), filled, end: OnceLock::new(), ended }
     }
 
     pub fn client_id(&self) -> &str {
@@ -74,13 +65,8 @@ impl Link {
         }
     }
 
-    /// Returns, once, when a later connection waits for this one's handover.
-    pub async fn awaited(&self) {
-        self.awaited.notified().await;
-    }
-
-    pub(super) fn set_awaited(&self) {
-        self.awaited.notify_one();
+    pub fn end_reason(&self) -> Option<End> {
+        self.end.get().cloned()
     }
 
     pub(super) fn push(&self, entry: Entry) {
@@ -89,7 +75,7 @@ impl Link {
             queue.gap.get_or_insert(entry.before);
             return;
         }
-        queue.bytes += entry.message.bytes();
+        queue.bytes += entry.parcel.message.bytes();
         queue.entries.push_back(entry);
         self.filled.notify_one();
     }
@@ -110,11 +96,11 @@ impl Link {
             queue.entries.shrink_to(4);
             return queue.gap.take().map(Item::Gap);
         };
-        queue.bytes -= entry.message.bytes();
+        queue.bytes -= entry.parcel.message.bytes();
         Some(Item::Entry(entry))
     }
 
-    pub(super) fn before_first(&self) -> Option<SequenceNumber> {
+    pub(super) fn before_first(&self) -> Option<Cursor> {
         let queue = self.queue.lock().unwrap();
         queue.entries.front().map(|entry| entry.before).or(queue.gap)
     }

@@ -1,59 +1,59 @@
 //! Hands the records of the bus to this gateway's connections.
 //!
-//! All gateways read the same records in the same order. So they agree on who holds a client id, and a position on the
-//! bus means the same on each of them. The hub's lock is taken before a link's.
+//! All gateways read the control shard in the same order, so they agree on who holds a client id. The hub's state is locked
+//! before its routes, and before a link.
 
-pub mod bus;
 pub mod feed;
 mod fights;
-mod handovers;
+pub mod follow;
 pub mod link;
-mod trie;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use braid_client::{Record, SequenceNumber, Shard};
+use braid_client::{Record, SequenceNumber};
 use braid_devices::now_s;
 use braid_devices::registry::ClientIdConflict;
 use braid_env::time::unix_ms;
-use tokio::sync::{Notify, Semaphore};
 
 use self::fights::Fights;
-use self::handovers::Handovers;
-use self::link::{Entry, Link};
-use self::trie::Trie;
-use crate::message::Frame;
+use self::follow::{Poller, Role};
+use self::link::Link;
+use crate::bus::is_same_shard;
+use crate::bus::queue::{Cursor, Entry, Segment};
+use crate::bus::routes::{self, Routes};
+use crate::message::{Frame, Parcel};
 use crate::mqtt::End;
 use crate::principal::Principal;
 use crate::refusal::Refusal;
+use crate::trie::Trie;
 
-/// Bounds the memory, and the load on the cluster, when many sessions resume at once.
-const REPLAYS_AT_ONCE: usize = 8;
 /// A longer gap between two reads of the bus is an outage, in which things could not be heard.
 const OUTAGE_S: u64 = 3;
 
 pub struct Hub {
-    shard: Shard,
-    replays: Semaphore,
-    dispatched: Notify,
+    is_sharded: bool,
+    control: Poller,
+    lane: Poller,
+    routes: Mutex<Routes>,
     state: Mutex<State>,
 }
 
 struct State {
-    /// The last record that was dispatched.
+    /// The lane's last record that was dispatched.
     tip: SequenceNumber,
     links: HashMap<u64, Arc<Link>>,
     /// The local connections whose claim is the last one for their client id.
     holders: HashMap<String, u64>,
     connections_by_thing: HashMap<String, u32>,
-    subscribers: Trie,
+    subscribers: Trie<u64>,
+    /// Each has the index of its segment.
+    addresses: HashMap<u64, (Arc<Link>, u64)>,
     fights: Fights,
-    handovers: Handovers,
-    /// Those of this gateway that a starting one has yet to be told of.
-    unannounced: Vec<(String, u64)>,
+    /// The things whose silence is reported.
+    watched: HashSet<String>,
     /// When each thing last published, on any gateway.
     heard_s: HashMap<String, u64>,
     /// The time in which it has followed the bus without an outage.
@@ -61,7 +61,8 @@ struct State {
 }
 
 impl Hub {
-    pub fn new(shard: Shard, tip: SequenceNumber) -> Hub {
+    /// It follows the control shard after `start`, and the lane after `tip`.
+    pub fn new(start: SequenceNumber, tip: SequenceNumber, routes: Routes) -> Hub {
         let state = State {
             tip,
             links: HashMap::new(),
@@ -69,12 +70,18 @@ impl Hub {
             connections_by_thing: HashMap::new(),
             subscribers: Trie::default(),
             fights: Fights::default(),
-            handovers: Handovers::default(),
-            unannounced: Vec::new(),
+            addresses: HashMap::new(),
+            watched: HashSet::new(),
             heard_s: HashMap::new(),
             listening_s: now_s()..=now_s(),
         };
-        Hub { shard, replays: Semaphore::new(REPLAYS_AT_ONCE), dispatched: Notify::new(), state: Mutex::new(state) }
+        Hub {
+            is_sharded: !is_same_shard(start, tip),
+            control: Poller::new(start),
+            lane: Poller::new(tip),
+            routes: Mutex::new(routes),
+            state: Mutex::new(state),
+        }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -124,45 +131,46 @@ impl Hub {
         }
     }
 
-    /// The link gets the matching messages after the returned position.
-    pub fn subscribe(&self, link: &Link, filter: &str) -> SequenceNumber {
-        let mut state = self.state();
-        state.subscribers.insert(filter, link.id);
-        state.tip
-    }
-
-    pub fn unsubscribe(&self, link: &Link, filter: &str) {
-        self.state().subscribers.remove(filter, link.id);
-    }
-
-    /// The link has taken all its messages up to this position.
-    fn position(&self, link: &Link) -> SequenceNumber {
-        let state = self.state();
-        link.before_first().unwrap_or(state.tip)
-    }
-
-    async fn until(&self, is_reached: impl Fn(&State) -> bool) {
-        loop {
-            let dispatched = self.dispatched.notified();
-            if is_reached(&self.state()) {
-                return;
-            }
-            dispatched.await;
+    /// The link gets the lane's later messages for this segment.
+    pub fn attach(&self, link: &Arc<Link>, segment: &Segment) {
+        if self.is_sharded {
+            self.state().addresses.insert(segment.address, (link.clone(), segment.index));
         }
     }
 
-    /// Waits until the hub has come to this claim. Returns the links whose handovers were expected before it, and still are.
-    pub async fn handovers_before(&self, client_id: &str, claim: SequenceNumber) -> Vec<u64> {
-        self.until(|state| state.tip >= claim).await;
-        self.state().handovers.before(client_id, claim)
+    pub fn detach(&self, segment: &Segment) {
+        self.state().addresses.remove(&segment.address);
     }
 
-    pub async fn handed_over(&self, client_id: &str, links: &[u64]) {
-        self.until(|state| !links.iter().any(|link| state.handovers.is_expected(client_id, *link))).await;
+    /// The link gets the matching messages of a bus with one shard.
+    pub fn subscribe(&self, link: &Link, filter: &str) {
+        if !self.is_sharded {
+            self.state().subscribers.insert(filter, link.id);
+        }
     }
 
-    pub fn expects_handover(&self, link: &Link) -> bool {
-        self.state().handovers.is_expected(link.client_id(), link.id)
+    pub fn unsubscribe(&self, link: &Link, filter: &str) {
+        self.state().subscribers.remove(filter, &link.id);
+    }
+
+    /// The link has taken all its messages up to this position.
+    fn position(&self, link: &Link, segment: &Segment) -> Cursor {
+        let state = self.state();
+        link.before_first().unwrap_or(segment.at(state.tip))
+    }
+
+    pub fn routes(&self) -> MutexGuard<'_, Routes> {
+        self.routes.lock().unwrap()
+    }
+
+    /// Returns when the routes have all that was announced before the call.
+    pub async fn catch_up(&self) -> Result<(), Refusal> {
+        self.control.catch_up().await
+    }
+
+    /// The lane may have new records.
+    pub fn poll_lane(&self) {
+        self.lane.wake();
     }
 
     /// How long a CONNECT with this client id has to wait.
@@ -180,46 +188,64 @@ impl Hub {
         (state.heard_s.get(thing).copied(), state.listening_s.clone())
     }
 
-    /// Whether the bus has yet to show that the thing published in this second.
-    pub fn is_due(&self, thing: &str) -> bool {
-        self.state().heard_s.insert(thing.to_owned(), now_s()) != Some(now_s())
+    pub fn watch(&self, things: HashSet<String>) {
+        self.state().watched = things;
     }
 
-    /// Returns the handovers to announce again.
-    fn dispatch(&self, records: &[Record], is_at_end: bool) -> Vec<(String, u64)> {
+    /// Whether the other gateways have yet to learn that the thing published in this second.
+    pub fn is_due(&self, thing: &str) -> bool {
+        let mut state = self.state();
+        (!self.is_sharded || state.watched.contains(thing))
+            && state.heard_s.insert(thing.to_owned(), now_s()) != Some(now_s())
+    }
+
+    fn dispatch(&self, role: Role, records: &[Record], is_at_end: bool) {
         let frames = Vec::from_iter(records.iter().map(|record| Frame::decode(&record.data)));
         let mut state = self.state();
         for (record, frame) in records.iter().zip(frames) {
             if let Some(frame) = frame {
-                state.apply(frame, record.sequence_number, unix_ms(record.arrival) / 1000);
+                state.apply(frame, record.sequence_number, unix_ms(record.arrival) / 1000, &self.routes);
             }
-            state.tip = record.sequence_number;
+            if role == Role::Lane || !self.is_sharded {
+                state.tip = record.sequence_number;
+            }
         }
-        if is_at_end {
+        if is_at_end && role == Role::Control {
             let (listening, now_s) = (&state.listening_s, now_s());
             state.listening_s = if now_s > listening.end() + OUTAGE_S { now_s } else { *listening.start() }..=now_s;
         }
-        self.dispatched.notify_waiters();
-        let mut unannounced = std::mem::take(&mut state.unannounced);
-        unannounced.retain(|(client_id, link)| state.handovers.is_expected(client_id, *link));
-        unannounced
     }
 }
 
 impl State {
-    fn apply(&mut self, frame: Frame, number: SequenceNumber, arrival_s: u64) {
+    fn apply(&mut self, frame: Frame, number: SequenceNumber, arrival_s: u64, routes: &Mutex<Routes>) {
+        let tip = self.tip;
+        let entry =
+            |segment, parcel| Entry { before: Cursor::new(segment, tip), number: Cursor::new(segment, number), parcel };
         match frame {
-            // Each gateway announces its links again. So the new one learns of them, and a dead one's are forgotten.
-            Frame::Start => self.unannounced = self.handovers.keep(|link| self.links.contains_key(&link)),
-            Frame::Handovers(links) => {
-                links.into_iter().for_each(|(client_id, link)| self.handovers.expect(client_id, link, number));
-            }
-            Frame::Awaited { link } => self.links.get(&link).into_iter().for_each(|link| link.set_awaited()),
-            Frame::HandedOver { client_id, link } => self.handovers.complete(&client_id, link),
+            Frame::Start | Frame::Reserved5 | Frame::Reserved6 | Frame::Reserved7 => {}
             Frame::Message(message) => {
                 message.thing.iter().for_each(|thing| self.hear(thing, arrival_s));
-                for link in self.subscribers.find(&message.topic).iter().filter_map(|id| self.links.get(id)) {
-                    link.push(Entry { before: self.tip, number, message: message.clone() });
+                let parcel = Arc::new(Parcel::new(message));
+                for link in self.subscribers.find(&parcel.message.topic).into_iter().filter_map(|id| self.links.get(id))
+                {
+                    link.push(entry(0, parcel.clone()));
+                }
+            }
+            Frame::Parcel { to, parcel } => {
+                let parcel = Arc::new(parcel);
+                for (link, segment) in to.iter().filter_map(|address| self.addresses.get(address)) {
+                    link.push(entry(*segment, parcel.clone()));
+                }
+            }
+            Frame::Routes(announced) => {
+                let mut routes = routes.lock().unwrap();
+                for route in announced {
+                    let holder = route.holder.clone();
+                    let ousted =
+                        routes.apply(route).filter(|old| old.state == routes::State::Online && old.holder != holder);
+                    // Another gateway has taken this one for dead.
+                    ousted.and_then(|old| self.links.get(&old.holder?.1)).inspect(|link| link.end(End::Superseded));
                 }
             }
             Frame::Claim { client_id, link, rival } => {

@@ -1,138 +1,179 @@
 //! An open connection. One task reads its packets, acknowledges them in order, and sends it its messages.
 
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use braid_devices::policy::Action;
-use braid_devices::topic::check_filter;
+use braid_devices::topic::{check_filter, shared_filter};
 use futures_util::FutureExt;
 use rmqtt_codec::v5::{
-    DisconnectReasonCode, LastWill, Packet, RetainHandling, Subscribe, SubscribeAck, SubscribeAckReason,
-    SubscriptionOptions, Unsubscribe, UnsubscribeAck, UnsubscribeAckReason,
+    Disconnect, DisconnectReasonCode, Packet, RetainHandling, Subscribe, SubscribeAck, SubscribeAckReason, Unsubscribe,
+    UnsubscribeAck, UnsubscribeAckReason,
 };
-use tokio::time::{Instant, sleep_until, timeout};
-use tracing::{debug, info};
+use tokio::time::{Instant, sleep_until};
+use tracing::info;
 
 use super::handshake::Accepted;
-use super::in_flight::{InFlight, Published};
+use super::in_flight::InFlight;
+use super::inbound::Inbound;
 use super::outbox::{Outbox, Outgoing};
-use super::sent::Sent;
-use super::session::{SAVE_EVERY_S, Session};
 use super::wire::Wire;
-use super::{End, Unsupported, handover, packets};
+use super::{End, packets};
 use crate::gateway::Gateway;
-use crate::hub::feed::Feed;
 use crate::quota::Quota;
 use crate::refusal::Refusal;
 use crate::retained;
-use crate::router::{self, Sender};
+use crate::session::sent::Sent;
+use crate::session::{Session, Subscription};
 
-/// Unacknowledged messages, each way. AWS's limit, as is the number of subscriptions.
+/// Unacknowledged messages, each way. AWS's limit.
 pub const IN_FLIGHT_MAX: usize = 100;
-pub const SUBSCRIPTIONS_MAX: usize = 50;
+/// In one SUBSCRIBE.
+pub const FILTERS_MAX: usize = 500;
 /// Messages are gathered up to this size for one write.
 const WRITE_BYTES: usize = 16 << 10;
 /// After a gateway's crash, a client gets again what it acknowledged within this time.
 const SAVE_AFTER_ACK: Duration = Duration::from_secs(1);
 
 pub struct Connection {
-    gateway: Arc<Gateway>,
-    session: Session,
-    outbox: Outbox,
-    in_flight: InFlight,
-    quota: Quota,
-    will: Option<Box<LastWill>>,
-    has_handover: bool,
+    pub(super) gateway: Arc<Gateway>,
+    pub(super) session: Session,
+    pub(super) outbox: Outbox,
+    pub(super) in_flight: InFlight,
+    pub(super) inbound: Inbound,
+    pub(super) quota: Quota,
     idle_timeout: Duration,
     save_at: Instant,
+    seen_s: u64,
 }
 
 impl Connection {
-    pub fn new(gateway: Arc<Gateway>, accepted: Accepted) -> Connection {
-        let Accepted { session, sent, will, has_handover, idle_timeout, window, .. } = accepted;
+    pub fn new(
+        gateway: Arc<Gateway>,
+        session: Session,
+        Accepted { sent, idle_timeout, window, .. }: Accepted,
+    ) -> Connection {
         Connection {
-            outbox: Outbox::new(Feed::new(gateway.clone(), session.link().clone(), session.start), window, sent),
+            outbox: Outbox::new(session.feed(), window, sent),
+            save_at: Instant::now() + session.save_interval(),
             gateway,
             session,
             in_flight: InFlight::default(),
+            inbound: Inbound::default(),
             quota: Quota::new(),
-            will,
-            has_handover,
             idle_timeout,
-            save_at: Instant::now() + Duration::from_secs(SAVE_EVERY_S),
+            seen_s: 0,
         }
     }
 
+    /// The hub ends it between two packets, so that no write is left half done.
     pub async fn run(&mut self, wire: &mut Wire) -> Result<Infallible, End> {
+        self.outbox.releases.send().try_for_each(|packet| wire.reply(packet))?;
         Box::pin(self.outbox.resume(&self.gateway, &self.session)).await?;
-        let mut heard = self.note_seen();
+        let (mut heard, link) = (self.note_seen(), self.session.link().clone());
+        let (mut ended, mut timer) = (pin!(link.ended()), pin!(sleep_until(self.save_at)));
         loop {
-            wire.flush().await?;
+            tokio::select! {
+                biased;
+                flushed = wire.flush() => flushed?,
+                end = &mut ended => return Err(end),
+            }
+            link.end_reason().map_or(Ok(()), Err)?;
             let paused_until = self.quota.paused_until();
             let reads = self.in_flight.has_room() && paused_until.is_none();
+            let wake_at = paused_until.unwrap_or(self.save_at).min(self.save_at);
+            if timer.deadline() != wake_at {
+                timer.as_mut().reset(wake_at);
+            }
             tokio::select! {
+                end = &mut ended => return Err(end),
                 Some(published) = self.in_flight.next() => {
-                    acknowledge(wire, published)?;
+                    self.acknowledge(wire, published)?;
                     while let Some(Some(published)) = self.in_flight.next().now_or_never() {
-                        acknowledge(wire, published)?;
+                        self.acknowledge(wire, published)?;
                     }
                 }
                 outgoing = self.outbox.next(&self.session) => self.send(wire, outgoing?)?,
                 received = wire.receive(heard + self.idle_timeout), if reads => {
-                    let (packet, bytes) = received?;
-                    Box::pin(self.handle(wire, packet, bytes)).await?;
+                    let handled = Box::pin(self.handle_together(wire, received?)).await;
+                    if self.needs_commit() {
+                        Box::pin(self.commit(wire)).await?;
+                    }
+                    handled?;
                     heard = self.note_seen();
                 }
-                () = sleep_until(paused_until.unwrap_or(self.save_at).min(self.save_at)) => {}
+                () = &mut timer => {
+                    if self.save_at <= Instant::now() {
+                        Box::pin(self.save()).await?;
+                    }
+                }
             }
             if !reads {
                 wire.restart_packet_timeout();
                 heard = Instant::now();
             }
-            if self.save_at <= Instant::now() {
-                Box::pin(self.save()).await?;
-            }
         }
     }
 
-    fn note_seen(&self) -> Instant {
-        self.session.link().principal.thing().inspect(|thing| self.gateway.last_seen.note(thing));
+    fn note_seen(&mut self) -> Instant {
+        if std::mem::replace(&mut self.seen_s, braid_devices::now_s()) != self.seen_s {
+            self.session.link().principal.thing().inspect(|thing| self.gateway.last_seen.note(thing));
+        }
         Instant::now()
     }
 
+    /// Handles a packet, and those that can share its commit.
+    async fn handle_together(&mut self, wire: &mut Wire, mut received: (Packet, usize)) -> Result<(), End> {
+        for count in 1.. {
+            self.handle(wire, received.0, received.1).await?;
+            if !self.needs_commit() || count == 2 * IN_FLIGHT_MAX || !self.in_flight.has_room() {
+                break;
+            }
+            let Some(next) = wire.receive(Instant::now() + self.idle_timeout).now_or_never() else { break };
+            received = next?;
+        }
+        Ok(())
+    }
+
     async fn handle(&mut self, wire: &mut Wire, packet: Packet, bytes: usize) -> Result<(), End> {
-        if let Packet::PublishAck(ack) = &packet
-            && self.outbox.acknowledge(ack.packet_id)
-        {
-            self.save_at = self.save_at.min(Instant::now() + SAVE_AFTER_ACK);
+        if self.outbox.acknowledge(&packet) {
+            if self.session.is_durable() {
+                self.save_at = self.save_at.min(Instant::now() + SAVE_AFTER_ACK);
+            } else {
+                self.outbox.releases.forget_complete();
+            }
             return Ok(());
         }
-        self.quota.charge(&self.gateway.config, bytes);
+        if !matches!(packet, Packet::PublishRelease(_)) {
+            self.quota.charge(&self.gateway.config, bytes);
+        }
         match packet {
-            Packet::Publish(publish) => {
-                let (packet_id, message) = (publish.packet_id, packets::to_message(*publish)?);
-                let sender = if wire.is_v5() && packet_id.is_some() { Sender::Refusable } else { Sender::Unrefusable };
-                let receipt = router::publish(&self.gateway, &self.session.link().principal, message, sender).await;
-                self.in_flight.push(packet_id, bytes, receipt);
-                Ok(())
-            }
-            // For a message of an earlier connection.
-            Packet::PublishAck(_) => Ok(()),
+            Packet::Publish(publish) => self.publish(wire, *publish, bytes).await,
+            Packet::PublishRelease(release) => Box::pin(self.release(wire, release.packet_id)).await,
+            // For a message of an earlier connection, which is sent again.
+            Packet::PublishAck(_) | Packet::PublishReceived(_) | Packet::PublishComplete(_) => Ok(()),
             Packet::Subscribe(subscribe) => Box::pin(self.subscribe(wire, subscribe)).await,
             Packet::Unsubscribe(unsubscribe) => Box::pin(self.unsubscribe(wire, unsubscribe)).await,
             Packet::PingRequest => wire.reply(Packet::PingResponse),
-            Packet::Disconnect(disconnect) => {
-                if disconnect.reason_code == DisconnectReasonCode::NormalDisconnection {
-                    self.will = None;
-                }
-                if let Some(expiry_s) = disconnect.session_expiry_interval_secs.filter(|_| self.session.expiry_s > 0) {
-                    self.session.set_expiry(expiry_s);
-                }
-                Err(End::Disconnected)
-            }
+            Packet::Disconnect(disconnect) => Err(self.disconnect(&disconnect)),
             _ => Err(packets::unexpected()),
         }
+    }
+
+    fn disconnect(&mut self, disconnect: &Disconnect) -> End {
+        match disconnect.session_expiry_interval_secs {
+            Some(1..) if self.session.expiry_s() == 0 => {
+                return End::Protocol("a DISCONNECT can't make a session persistent".into());
+            }
+            Some(expiry_s) => self.session.set_expiry(expiry_s),
+            None => {}
+        }
+        if disconnect.reason_code == DisconnectReasonCode::NormalDisconnection {
+            self.session.drop_will();
+        }
+        End::Disconnected
     }
 
     fn send(&mut self, wire: &mut Wire, first: Outgoing) -> Result<(), End> {
@@ -145,47 +186,76 @@ impl Connection {
         Ok(())
     }
 
+    /// Reads the retained messages once the subscriptions are in force, so that the client misses no change of them.
     async fn subscribe(&mut self, wire: &mut Wire, subscribe: Subscribe) -> Result<(), End> {
-        if subscribe.id.is_some() {
-            return Err(Unsupported::SubscriptionId.into());
+        if !(1..=FILTERS_MAX).contains(&subscribe.topic_filters.len()) {
+            return Err(End::Protocol(format!("SUBSCRIBE takes 1 to {FILTERS_MAX} filters")));
         }
-        if !(1..=SUBSCRIPTIONS_MAX).contains(&subscribe.topic_filters.len()) {
-            return Err(End::Protocol(format!("SUBSCRIBE takes 1 to {SUBSCRIPTIONS_MAX} filters")));
+        let (mut status, mut wants_retained) = (Vec::new(), Vec::new());
+        for (filter, options) in &subscribe.topic_filters {
+            let (is_new, is_shared) =
+                (!self.session.subscriptions().contains_key(&filter[..]), filter.starts_with("$share/"));
+            if is_shared && options.no_local {
+                return Err(End::Protocol("a shared subscription may not have No Local".into()));
+            }
+            let subscription = Subscription {
+                // With QoS 2, the standard would not let another member have what one has not acknowledged.
+                qos: options.qos.value().min(if self.gateway.bus.is_sharded() && !is_shared { 2 } else { 1 }),
+                no_local: options.no_local || wire.is_bridge,
+                retain_as_published: options.retain_as_published || wire.is_bridge,
+                id: subscribe.id,
+                ..Subscription::default()
+            };
+            let granted = packets::GRANTED[usize::from(subscription.qos)];
+            let refusal = self.subscribe_to(filter, subscription.clone()).await?;
+            let is_wanted = options.retain_handling == RetainHandling::AtSubscribe
+                || is_new && options.retain_handling == RetainHandling::AtSubscribeNew;
+            wants_retained.extend((is_wanted && !is_shared && refusal.is_none()).then_some((
+                status.len(),
+                filter,
+                subscription,
+            )));
+            status.push(refusal.unwrap_or(granted));
         }
-        let mut status = Vec::new();
-        for (filter, mut options) in subscribe.topic_filters {
-            options.no_local |= wire.is_bridge;
-            options.retain_as_published |= wire.is_bridge;
-            status.push(self.subscribe_to(&filter, options).await?);
+        self.save_subscriptions().await?;
+        for (index, filter, subscription) in wants_retained {
+            match retained::matching(&self.gateway, filter)
+                .await
+                .and_then(|found| self.outbox.queue_retained(filter, &subscription, found))
+            {
+                Err(Refusal::Quota(why)) => {
+                    info!("{} may not subscribe to {filter:?}: {why}", self.session.link().client_id());
+                    status[index] = SubscribeAckReason::QuotaExceeded;
+                    self.session.unsubscribe(filter);
+                    self.save_subscriptions().await?;
+                }
+                queued => queued?,
+            }
         }
-        self.save().await?;
+        if self.session.expiry_s() > 0 && self.outbox.has_retained() {
+            self.save().await?;
+        }
         let packet_id = subscribe.packet_id;
         wire.reply(SubscribeAck { packet_id, status, properties: Vec::new(), reason_string: None }.into())
     }
 
-    async fn subscribe_to(&mut self, filter: &str, options: SubscriptionOptions) -> Result<SubscribeAckReason, End> {
-        let rights = self.gateway.rights().await?;
-        let (link, subscriptions) = (self.session.link(), self.session.subscriptions());
-        let is_new = !subscriptions.contains_key(filter);
-        if check_filter(filter).is_err() {
-            return Ok(SubscribeAckReason::TopicFilterInvalid);
-        } else if filter.starts_with("$share/") {
-            return Ok(SubscribeAckReason::SharedSubscriptionNotSupported);
-        } else if let Err(refusal) = link.principal.authorize(&rights, Action::Subscribe, filter) {
+    /// Returns why it is refused.
+    async fn subscribe_to(
+        &mut self,
+        filter: &str,
+        subscription: Subscription,
+    ) -> Result<Option<SubscribeAckReason>, End> {
+        let (rights, is_shared) = (self.gateway.rights().await?, filter.starts_with("$share/"));
+        Ok(if check_filter(filter).is_err() || is_shared && shared_filter(filter).is_none() {
+            Some(SubscribeAckReason::TopicFilterInvalid)
+        } else if is_shared && !self.gateway.bus.is_sharded() {
+            Some(SubscribeAckReason::SharedSubscriptionNotSupported)
+        } else if let Err(refusal) = self.session.link().principal.authorize(&rights, Action::Subscribe, filter) {
             info!("{refusal}");
-            return Ok(SubscribeAckReason::NotAuthorized);
-        } else if is_new && subscriptions.len() == SUBSCRIPTIONS_MAX {
-            return Ok(SubscribeAckReason::QuotaExceeded);
-        }
-        let qos = options.qos.value().min(1);
-        self.session.subscribe(filter, qos, options.no_local, options.retain_as_published);
-        if options.retain_handling == RetainHandling::AtSubscribe
-            || is_new && options.retain_handling == RetainHandling::AtSubscribeNew
-        {
-            let messages = retained::matching(&self.gateway, filter).await?;
-            self.outbox.queue_retained(filter, qos, messages);
-        }
-        Ok(if qos == 0 { SubscribeAckReason::GrantedQos0 } else { SubscribeAckReason::GrantedQos1 })
+            Some(SubscribeAckReason::NotAuthorized)
+        } else {
+            (!self.session.subscribe(filter, subscription)).then_some(SubscribeAckReason::QuotaExceeded)
+        })
     }
 
     async fn unsubscribe(&mut self, wire: &mut Wire, unsubscribe: Unsubscribe) -> Result<(), End> {
@@ -196,76 +266,30 @@ impl Connection {
         let filters = unsubscribe.topic_filters.iter();
         let status =
             filters.map(|it| if self.session.unsubscribe(it) { Success } else { NoSubscriptionExisted }).collect();
-        self.save().await?;
+        self.save_subscriptions().await?;
         let packet_id = unsubscribe.packet_id;
         wire.reply(UnsubscribeAck { packet_id, status, properties: Vec::new(), reason_string: None }.into())
     }
 
-    async fn save(&mut self) -> Result<(), Refusal> {
-        self.save_at = Instant::now() + Duration::from_secs(SAVE_EVERY_S);
-        let (position, sent) = (self.outbox.position(), self.outbox.sent());
-        self.session.save(position, Sent { is_final: false, ..sent }).await
+    async fn save_subscriptions(&mut self) -> Result<(), End> {
+        self.save().await?;
+        Ok(self.session.announce().await?)
     }
 
-    /// Saves the session. The messages in flight must be drained, so that they reach their streams or error actions.
-    pub async fn finish(self) -> (Closed, InFlight) {
-        let Connection { gateway, session, outbox, in_flight, will, has_handover, .. } = self;
-        let (position, sent) = (outbox.position(), outbox.sent());
-        if let Err(refusal) = session.save(position, Sent { is_final: true, ..sent }).await {
-            debug!("the session of {} is not saved: {refusal}", session.link().client_id());
-        }
-        (Closed { gateway, session, will, has_handover }, in_flight)
-    }
-}
-
-/// Where a refusal has no packet, ending the connection is the only way to tell the client.
-fn acknowledge(wire: &mut Wire, (packet_id, result): Published) -> Result<(), End> {
-    match packet_id {
-        Some(packet_id) if result.is_ok() || wire.is_v5() => wire.reply(packets::puback(packet_id, result)?),
-        _ => Ok(result?),
-    }
-}
-
-pub struct Closed {
-    gateway: Arc<Gateway>,
-    session: Session,
-    will: Option<Box<LastWill>>,
-    has_handover: bool,
-}
-
-impl Closed {
-    /// Publishes the will, and lets the client's next connection go on. A revoked device's will is refused like its other
-    /// messages.
-    pub async fn hand_over(&self, end: &End) {
-        let link = self.session.link();
-        if let Some(will) = &self.will
-            && self.is_will_due(will, end).await
-        {
-            let message = packets::will_message(will).expect("the handshake has checked it");
-            if let Err(refusal) = router::publish(&self.gateway, &link.principal, message, Sender::Gone).await.await {
-                info!("the will of {} is not wholly published: {refusal}", link.client_id());
-            }
-        }
-        if self.has_handover {
-            handover::complete(&self.gateway, link.client_id(), link.id).await;
-        }
+    pub(super) async fn save(&mut self) -> Result<(), End> {
+        self.save_at = Instant::now() + self.session.save_interval();
+        self.session.set_progress(self.outbox.position(), Sent { is_final: false, ..self.outbox.sent() });
+        self.session.save().await?;
+        self.outbox.releases.forget_complete();
+        Ok(())
     }
 
-    /// Waits for the will's delay. A client that returns within it has no will.
-    async fn is_will_due(&self, will: &LastWill, end: &End) -> bool {
-        let (link, delay_s) =
-            (self.session.link(), will.will_delay_interval_sec.unwrap_or(0).min(self.session.expiry_s));
-        match (end, delay_s) {
-            (End::TakenOver(_), 0) => handover::is_awaited(&self.gateway, link).await,
-            (End::TakenOver(_), _) => false,
-            (_, 0) => true,
-            _ => tokio::select! {
-                () = link.awaited() => false,
-                // A stopping gateway can't wait any longer.
-                _ = timeout(Duration::from_secs(delay_s.into()), link.ended()) => {
-                    !self.session.is_superseded().await.unwrap_or(false)
-                }
-            },
+    /// Waits until the messages in flight have reached their streams or error actions, and closes the session.
+    pub async fn finish(mut self, end: End) {
+        for published in self.in_flight.drain().await {
+            self.note_outcome(&published);
         }
+        self.session.set_progress(self.outbox.position(), Sent { is_final: true, ..self.outbox.sent() });
+        self.session.close(Some(end)).await;
     }
 }

@@ -9,34 +9,32 @@ use braid_devices::policy::Action;
 use braid_devices::topic::check_client_id;
 use braid_env::random;
 use rmqtt_codec::types::QoS;
-use rmqtt_codec::v5::{Connect, ConnectAck, LastWill, Packet};
+use rmqtt_codec::v5::{Connect, ConnectAck, Packet};
 use tokio::time::{Instant, sleep};
 
+use super::aliases::ALIASES_MAX;
 use super::connection::IN_FLIGHT_MAX;
-use super::sent::Sent;
-use super::session::Session;
 use super::wire::{PACKET_BYTES_MAX, Wire};
-use super::{End, Unsupported, handover, packets};
+use super::{End, Unsupported, packets};
 use crate::gateway::Gateway;
 use crate::message::{Frame, Message};
 use crate::principal::{Credential, Principal};
 use crate::refusal::Refusal;
 use crate::router;
+use crate::session::Session;
+use crate::session::farewell::{Farewell, Will};
+use crate::session::sent::Sent;
 
 /// AWS's. It also replaces a keep-alive of 0, or a dead connection would stay for ever.
 const KEEP_ALIVE_MAX_S: u16 = 1_200;
 
 pub struct Accepted {
-    pub session: Session,
     /// By the session's earlier connections.
     pub sent: Sent,
-    pub will: Option<Box<LastWill>>,
-    pub has_handover: bool,
     pub idle_timeout: Duration,
     /// How many unacknowledged messages the client takes.
     pub window: usize,
-    /// Grows with each connection: the offset of its claim on the bus.
-    pub version: u64,
+    pub farewell: Farewell,
 }
 
 pub async fn accept(
@@ -44,14 +42,17 @@ pub async fn accept(
     wire: &mut Wire,
     credential: Credential,
     address: IpAddr,
-) -> Result<Accepted, End> {
+) -> Result<(Session, Accepted), End> {
     let deadline = Instant::now() + gateway.config.packet_timeout();
     let (Packet::Connect(connect), _) = wire.receive(deadline).await? else { return Err(packets::unexpected()) };
     if connect.auth_method.is_some() {
         return Err(Unsupported::Authentication.into());
     }
-    // MQTT 3.1.1 can't tell a client the highest QoS, so its will is lowered instead.
-    if wire.is_v5() && connect.last_will.as_ref().is_some_and(|will| will.qos == QoS::ExactlyOnce) {
+    // MQTT 3.1.1 can't tell a client the highest QoS, so its will is taken, and delivered with QoS 1.
+    if wire.is_v5()
+        && !gateway.bus.is_sharded()
+        && connect.last_will.as_ref().is_some_and(|will| will.qos == QoS::ExactlyOnce)
+    {
         return Err(Unsupported::Qos2.into());
     }
     let will = connect.last_will.as_ref().map(packets::will_message).transpose()?;
@@ -60,63 +61,62 @@ pub async fn accept(
     let client_id = assigned.clone().unwrap_or_else(|| connect.client_id.to_string());
     check_client_id(&client_id).map_err(Refusal::Invalid)?;
 
-    let session = Session::join(gateway, Principal::new(credential, address, Some(client_id.clone())))?;
+    let mut session = Session::join(gateway, Principal::new(credential.clone(), address, Some(client_id.clone())))?;
     let link = session.link().clone();
     authorize(gateway, &link.principal, &client_id, will.as_ref()).await?;
     sleep(gateway.hub.penalty(&client_id)).await;
-    let has_handover = has_handover(&connect);
-    if has_handover {
-        handover::announce(gateway, &link).await?;
+    let will = will.zip(connect.last_will.as_ref()).map(|(message, will)| {
+        Will::new(message, will.will_delay_interval_sec.unwrap_or(0), will.message_expiry_interval.map(Into::into))
+    });
+    // The reason stands if the gateway dies.
+    let reason = Some(End::Superseded.reason().into());
+    let farewell = Farewell { credential, address, link: link.id, version: 0, reason, will, will_due_ms: None };
+    match open(gateway, wire, &mut session, *connect, farewell, assigned).await {
+        Ok(accepted) => Ok((session, accepted)),
+        Err(end) => {
+            tokio::spawn(session.close(None));
+            Err(end)
+        }
     }
-    let accepted = open(gateway, wire, session, *connect, assigned).await;
-    if has_handover && accepted.is_err() {
-        handover::complete(gateway, &client_id, link.id).await;
-    }
-    accepted
-}
-
-fn has_handover(connect: &Connect) -> bool {
-    connect.last_will.is_some() || connect.session_expiry_interval_secs > 0
 }
 
 /// Takes the client id and its session. `assigned` is the client id, if the gateway has chosen it.
 async fn open(
     gateway: &Gateway,
     wire: &mut Wire,
-    mut session: Session,
+    session: &mut Session,
     connect: Connect,
+    mut farewell: Farewell,
     assigned: Option<String>,
 ) -> Result<Accepted, End> {
     let link = session.link().clone();
     let claim = Frame::Claim { client_id: link.client_id().to_owned(), link: link.id, rival: link.rival() };
-    let claim = gateway.producers.broadcast(&claim).await?.await?.sequence_number;
-    handover::await_predecessors(gateway, &link, claim).await?;
-    let resumed = session.open(connect.clean_start, connect.session_expiry_interval_secs).await?;
+    farewell.version = gateway.bus.broadcast(&claim).await?.await?.sequence_number.offset.0;
+    let resumed = session.open(connect.clean_start, connect.session_expiry_interval_secs, farewell.clone()).await?;
 
     let keep_alive_s = if connect.keep_alive == 0 { KEEP_ALIVE_MAX_S } else { connect.keep_alive };
     // Only MQTT 5 can tell a client to ping sooner.
     let keep_alive_s = if wire.is_v5() { keep_alive_s.min(KEEP_ALIVE_MAX_S) } else { keep_alive_s };
     connect.max_packet_size.inspect(|bytes| wire.limit_output(bytes.get()));
+    wire.aliases.outbound_max = connect.topic_alias_max;
     wire.reply(Packet::from(ConnectAck {
         session_present: resumed.is_some(),
-        session_expiry_interval_secs: Some(session.expiry_s).filter(|it| *it != connect.session_expiry_interval_secs),
+        session_expiry_interval_secs: Some(session.expiry_s()).filter(|it| *it != connect.session_expiry_interval_secs),
         server_keepalive_sec: Some(keep_alive_s).filter(|it| *it != connect.keep_alive),
         assigned_client_id: assigned.map(Into::into),
         receive_max: NonZeroU16::new(IN_FLIGHT_MAX as u16).expect("it is not zero"),
-        max_qos: QoS::AtLeastOnce,
+        max_qos: if gateway.bus.is_sharded() { QoS::ExactlyOnce } else { QoS::AtLeastOnce },
         max_packet_size: Some(PACKET_BYTES_MAX as u32),
-        subscription_identifiers_available: false,
-        shared_subscription_available: false,
+        topic_alias_max: ALIASES_MAX,
+        subscription_identifiers_available: true,
+        shared_subscription_available: gateway.bus.is_sharded(),
         ..ConnectAck::default()
     }))?;
     Ok(Accepted {
-        session,
         sent: resumed.unwrap_or_default(),
-        has_handover: has_handover(&connect),
-        will: connect.last_will.map(Box::new),
         idle_timeout: Duration::from_millis(u64::from(keep_alive_s) * 1_500),
         window: connect.receive_max.map_or(IN_FLIGHT_MAX, |max| IN_FLIGHT_MAX.min(max.get().into())),
-        version: claim.offset.0,
+        farewell,
     })
 }
 

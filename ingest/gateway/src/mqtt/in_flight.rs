@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 use std::num::NonZeroU16;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::connection::IN_FLIGHT_MAX;
@@ -42,7 +43,15 @@ impl InFlight {
         Some((packet_id, result))
     }
 
-    pub async fn drain(self) {
-        join_all(self.messages.into_iter().map(|(.., receipt)| receipt)).await;
+    pub fn has(&self, packet_id: NonZeroU16) -> bool {
+        self.messages.iter().any(|(id, ..)| *id == Some(packet_id))
+    }
+
+    pub async fn drain(&mut self) -> Vec<Published> {
+        self.bytes = 0;
+        join_all(Vec::from_iter(
+            self.messages.drain(..).map(|(id, _, receipt)| receipt.map(move |result| (id, result))),
+        ))
+        .await
     }
 }

@@ -1,32 +1,30 @@
 //! The life of an MQTT connection: `handshake`, `connection`, and what follows its end.
 
+mod aliases;
 mod conformance;
 mod connection;
-mod handover;
 mod handshake;
 mod in_flight;
+mod inbound;
 mod outbox;
 mod packets;
-mod sent;
-mod session;
+mod releases;
 pub mod wire;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use braid_env::time::wall_ms;
-use serde_json::{Value, json};
+use serde_json::json;
 use tracing::{debug, info, warn};
 
 use self::connection::Connection;
 use self::wire::{Transport, Wire};
 use crate::gateway::Gateway;
-use crate::hub::link::Link;
-use crate::message::{Frame, Message};
+use crate::message::Frame;
 use crate::principal::Credential;
 use crate::refusal::Refusal;
-use crate::router::{self, Sender};
+use crate::session::farewell::Farewell;
 
 /// Why a connection ends.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -43,6 +41,12 @@ pub enum End {
     Unsupported(#[from] Unsupported),
     #[error("a packet has {0} bytes; the limit is {max}", max = wire::PACKET_BYTES_MAX)]
     TooLarge(usize),
+    #[error("a topic alias is at most {}", aliases::ALIASES_MAX)]
+    TopicAlias,
+    #[error("too many messages with QoS 2 await their PUBREL")]
+    ReceiveMaximum,
+    #[error("its session was closed elsewhere")]
+    Superseded,
     /// With the names of both clients.
     #[error("another connection has taken its client id")]
     TakenOver(BTreeSet<String>),
@@ -59,28 +63,27 @@ pub enum Unsupported {
     Version(u8),
     #[error("enhanced authentication is not supported")]
     Authentication,
-    #[error("QoS 2 is not supported: use QoS 1")]
+    #[error("QoS 2 is not supported until an operator runs `braid thing migrate`: use QoS 1")]
     Qos2,
-    #[error("topic aliases are not supported")]
-    TopicAlias,
-    #[error("subscription identifiers are not supported")]
-    SubscriptionId,
 }
 
 impl End {
     /// AWS's `disconnectReason`.
-    fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> &'static str {
         match self {
             End::Disconnected => "CLIENT_INITIATED_DISCONNECT",
             End::Lost => "CONNECTION_LOST",
             End::KeepAlive => "MQTT_KEEP_ALIVE_TIMEOUT",
-            End::Protocol(_) | End::Unsupported(_) | End::TooLarge(_) | End::Refused(Refusal::Invalid(_)) => {
-                "CLIENT_ERROR"
-            }
+            End::Protocol(_)
+            | End::Unsupported(_)
+            | End::TopicAlias
+            | End::ReceiveMaximum
+            | End::TooLarge(_)
+            | End::Refused(Refusal::Invalid(_)) => "CLIENT_ERROR",
             End::TakenOver(_) => "DUPLICATE_CLIENTID",
             End::Refused(Refusal::Denied(_)) => "AUTH_ERROR",
             End::Refused(Refusal::Quota(_)) => "THROTTLED",
-            End::Refused(Refusal::Failed(_) | Refusal::Unavailable(_)) => "SERVER_ERROR",
+            End::Refused(Refusal::Failed(_) | Refusal::Unavailable(_)) | End::Superseded => "SERVER_ERROR",
             End::Stopping => "SERVER_INITIATED_DISCONNECT",
         }
     }
@@ -98,60 +101,38 @@ pub async fn serve(gateway: Arc<Gateway>, transport: Box<dyn Transport>, credent
     let mut wire = Wire::new(transport, gateway.config.packet_timeout());
     let who = format!("{} at {address}", credential.thing().unwrap_or("a client"));
     // Boxed, so that an open connection does not hold the memory of the steps before and after it.
-    let accepted = match Box::pin(handshake::accept(&gateway, &mut wire, credential, address)).await {
+    let (session, accepted) = match Box::pin(handshake::accept(&gateway, &mut wire, credential, address)).await {
         Ok(accepted) => accepted,
         Err(end) => {
             end.log(&who);
             return wire.close(packets::connack_refusing(&end)).await;
         }
     };
-    let (link, version) = (accepted.session.link().clone(), accepted.version);
-    let event = json!({ "eventType": "connected", "ipAddress": address.to_string() });
-    let connected = tokio::spawn(emit_presence(gateway.clone(), link.clone(), version, event));
-    let mut connection = Connection::new(gateway.clone(), accepted);
-    let end = tokio::select! {
-        biased;
-        end = link.ended() => end,
-        Err(end) = connection.run(&mut wire) => end,
-    };
+    let link = session.link().clone();
+    let connected =
+        tokio::spawn(emit_connected(gateway.clone(), link.client_id().to_owned(), accepted.farewell.clone()));
+    let mut connection = Connection::new(gateway.clone(), session, accepted);
+    let Err(end) = connection.run(&mut wire).await;
     gateway.hub.release(&link);
     end.log(&who);
     Box::pin(async {
         if let End::TakenOver(rivals) = &end {
             // It only feeds the count of takeovers, so nobody waits for it.
             let frame = Frame::Takeover { client_id: link.client_id().to_owned(), rivals: rivals.clone() };
-            drop(gateway.producers.broadcast(&frame).await);
+            drop(gateway.bus.broadcast(&frame).await);
         }
-        let event = json!({
-            "eventType": "disconnected",
-            "clientInitiatedDisconnect": matches!(end, End::Disconnected),
-            "disconnectReason": end.reason(),
-        });
         let finish = async {
-            let (closed, in_flight) = connection.finish().await;
-            let report = async {
-                in_flight.drain().await;
-                let _ = connected.await;
-                emit_presence(gateway.clone(), link.clone(), version, event).await;
-            };
-            tokio::join!(closed.hand_over(&end), report);
+            let _ = connected.await;
+            connection.finish(end.clone()).await;
         };
         tokio::join!(wire.close(packets::disconnect(&end)), finish);
     })
     .await;
 }
 
-async fn emit_presence(gateway: Arc<Gateway>, link: Arc<Link>, version: u64, mut event: Value) {
-    event["clientId"] = link.client_id().into();
-    event["thingName"] = link.principal.thing().into();
-    event["principalIdentifier"] = link.principal.id().into();
-    event["sessionIdentifier"] = format!("{:016x}", link.id).into();
-    event["versionNumber"] = version.into();
-    event["timestamp"] = wall_ms().into();
-    let topic =
-        format!("$aws/events/presence/{}/{}", event["eventType"].as_str().unwrap_or_default(), link.client_id());
-    let message = Message::new(topic.clone(), event.to_string());
-    if let Err(refusal) = router::emit(&gateway, link.principal.id(), message, Sender::Gone).await {
-        warn!("the event {topic:?} may be lost: {refusal}");
+async fn emit_connected(gateway: Arc<Gateway>, client_id: String, farewell: Farewell) {
+    let event = json!({ "eventType": "connected", "ipAddress": farewell.address.to_string() });
+    if let Err(refusal) = farewell.emit(&gateway, &client_id, event).await {
+        warn!("the connect event of {client_id} may be lost: {refusal}");
     }
 }

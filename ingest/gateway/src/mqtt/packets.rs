@@ -7,10 +7,16 @@ use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v3;
 use rmqtt_codec::v5::{self, ConnectAckReason, DisconnectReasonCode, Packet, PublishAckReason, SubscribeAckReason};
 
-use super::sent::Attempt;
 use super::{End, Unsupported};
 use crate::message::{Message, Properties};
 use crate::refusal::Refusal;
+use crate::session::Selection;
+use crate::session::sent::Attempt;
+
+/// By QoS.
+pub const GRANTED: [SubscribeAckReason; 3] =
+    [SubscribeAckReason::GrantedQos0, SubscribeAckReason::GrantedQos1, SubscribeAckReason::GrantedQos2];
+const QOS: [QoS; 3] = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce];
 
 pub fn from_v3(packet: v3::Packet) -> Result<Packet, End> {
     Ok(match packet {
@@ -36,6 +42,9 @@ pub fn from_v3(packet: v3::Packet) -> Result<Packet, End> {
         }),
         v3::Packet::Publish(publish) => Packet::Publish(publish),
         v3::Packet::PublishAck { packet_id } => Packet::PublishAck(v5::PublishAck { packet_id, ..Default::default() }),
+        v3::Packet::PublishReceived { packet_id } => Packet::PublishReceived(first_ack(packet_id, Ok(()))?),
+        v3::Packet::PublishRelease { packet_id } => Packet::PublishRelease(second_ack(packet_id, true)),
+        v3::Packet::PublishComplete { packet_id } => Packet::PublishComplete(second_ack(packet_id, true)),
         v3::Packet::Subscribe { packet_id, topic_filters } => {
             let options = |qos| v5::SubscriptionOptions { qos, ..Default::default() };
             let topic_filters = topic_filters.into_iter().map(|(filter, qos)| (filter, options(qos))).collect();
@@ -74,10 +83,14 @@ pub fn to_v3(packet: Packet) -> Option<v3::Packet> {
         Packet::PublishAck(v5::PublishAck { packet_id, reason_code: PublishAckReason::Success, .. }) => {
             v3::Packet::PublishAck { packet_id }
         }
+        Packet::PublishReceived(ack) if is_success(&ack) => v3::Packet::PublishReceived { packet_id: ack.packet_id },
+        Packet::PublishRelease(ack) => v3::Packet::PublishRelease { packet_id: ack.packet_id },
+        Packet::PublishComplete(ack) => v3::Packet::PublishComplete { packet_id: ack.packet_id },
         Packet::SubscribeAck(ack) => {
             let status = ack.status.iter().map(|status| match status {
                 SubscribeAckReason::GrantedQos0 => v3::SubscribeReturnCode::Success(QoS::AtMostOnce),
                 SubscribeAckReason::GrantedQos1 => v3::SubscribeReturnCode::Success(QoS::AtLeastOnce),
+                SubscribeAckReason::GrantedQos2 => v3::SubscribeReturnCode::Success(QoS::ExactlyOnce),
                 _ => v3::SubscribeReturnCode::Failure,
             });
             v3::Packet::SubscribeAck { packet_id: ack.packet_id, status: status.collect() }
@@ -94,11 +107,11 @@ pub fn connack_refusing(end: &End) -> Option<Packet> {
         End::Refused(Refusal::Denied(_)) => ConnectAckReason::NotAuthorized,
         End::Refused(Refusal::Invalid(_)) => ConnectAckReason::ClientIdentifierNotValid,
         End::Refused(Refusal::Quota(_)) => ConnectAckReason::QuotaExceeded,
-        End::Refused(_) | End::TakenOver(_) | End::Stopping => ConnectAckReason::ServerUnavailable,
+        End::Refused(_) | End::TakenOver(_) | End::Superseded | End::Stopping => ConnectAckReason::ServerUnavailable,
         End::Unsupported(Unsupported::Version(_)) => ConnectAckReason::UnsupportedProtocolVersion,
         End::Unsupported(Unsupported::Authentication) => ConnectAckReason::BadAuthenticationMethod,
         End::Unsupported(Unsupported::Qos2) => ConnectAckReason::QosNotSupported,
-        End::Protocol(_) | End::Unsupported(_) => ConnectAckReason::ProtocolError,
+        End::Protocol(_) | End::TopicAlias | End::ReceiveMaximum => ConnectAckReason::ProtocolError,
         End::TooLarge(_) => ConnectAckReason::PacketTooLarge,
     };
     Some(v5::ConnectAck { reason_code, reason_string: Some(reason(end).into()), ..Default::default() }.into())
@@ -109,15 +122,15 @@ pub fn disconnect(end: &End) -> Option<Packet> {
         End::Disconnected | End::Lost => return None,
         End::KeepAlive => DisconnectReasonCode::KeepAliveTimeout,
         End::Unsupported(Unsupported::Qos2) => DisconnectReasonCode::QosNotSupported,
-        End::Unsupported(Unsupported::TopicAlias) => DisconnectReasonCode::TopicAliasInvalid,
-        End::Unsupported(Unsupported::SubscriptionId) => DisconnectReasonCode::SubscriptionIdentifiersNotSupported,
+        End::TopicAlias => DisconnectReasonCode::TopicAliasInvalid,
+        End::ReceiveMaximum => DisconnectReasonCode::ReceiveMaximumExceeded,
         End::Protocol(_) | End::Unsupported(_) => DisconnectReasonCode::ProtocolError,
         End::TooLarge(_) => DisconnectReasonCode::PacketTooLarge,
         End::TakenOver(_) => DisconnectReasonCode::SessionTakenOver,
         End::Refused(Refusal::Denied(_)) => DisconnectReasonCode::NotAuthorized,
         End::Refused(Refusal::Quota(_)) => DisconnectReasonCode::QuotaExceeded,
         End::Refused(Refusal::Invalid(_) | Refusal::Failed(_)) => DisconnectReasonCode::ImplementationSpecificError,
-        End::Refused(Refusal::Unavailable(_)) => DisconnectReasonCode::ServerBusy,
+        End::Refused(Refusal::Unavailable(_)) | End::Superseded => DisconnectReasonCode::ServerBusy,
         End::Stopping => DisconnectReasonCode::ServerShuttingDown,
     };
     Some(v5::Disconnect { reason_code, reason_string: Some(reason(end).into()), ..Default::default() }.into())
@@ -130,8 +143,8 @@ fn reason(end: &End) -> String {
     }
 }
 
-/// `Err` if the client should keep the message: a PUBACK makes it forget the message, whatever its reason code.
-pub fn puback(packet_id: NonZeroU16, result: Result<(), Refusal>) -> Result<Packet, Refusal> {
+/// A PUBACK or PUBREC. `Err` if the client should keep the message: either makes it forget the message, whatever its reason code.
+pub fn first_ack(packet_id: NonZeroU16, result: Result<(), Refusal>) -> Result<v5::PublishAck, Refusal> {
     let reason_code = match &result {
         Ok(()) => PublishAckReason::Success,
         Err(Refusal::Denied(_)) => PublishAckReason::NotAuthorized,
@@ -140,17 +153,21 @@ pub fn puback(packet_id: NonZeroU16, result: Result<(), Refusal>) -> Result<Pack
         Err(refusal) => return Err(refusal.clone()),
     };
     let reason_string = result.err().map(|refusal| refusal.for_client().into());
-    Ok(v5::PublishAck { packet_id, reason_code, reason_string, properties: Vec::new() }.into())
+    Ok(v5::PublishAck { packet_id, reason_code, reason_string, properties: Vec::new() })
+}
+
+pub fn is_success(ack: &v5::PublishAck) -> bool {
+    matches!(ack.reason_code, PublishAckReason::Success | PublishAckReason::NoMatchingSubscribers)
+}
+
+/// A PUBREL or PUBCOMP.
+pub fn second_ack(packet_id: NonZeroU16, is_known: bool) -> v5::PublishAck2 {
+    let reason_code = if is_known { v5::PublishAck2Reason::Success } else { v5::PublishAck2Reason::PacketIdNotFound };
+    v5::PublishAck2 { packet_id, reason_code, reason_string: None, properties: Vec::new() }
 }
 
 pub fn to_message(publish: Publish) -> Result<Message, End> {
     let properties = publish.properties.unwrap_or_default();
-    if publish.qos == QoS::ExactlyOnce {
-        return Err(Unsupported::Qos2.into());
-    }
-    if properties.topic_alias.is_some() {
-        return Err(Unsupported::TopicAlias.into());
-    }
     if !properties.subscription_ids.is_empty() {
         return Err(End::Protocol("a client's PUBLISH may not have a subscription identifier".into()));
     }
@@ -169,7 +186,6 @@ pub fn to_message(publish: Publish) -> Result<Message, End> {
     Ok(Message { qos: publish.qos.value(), retain: publish.retain, properties, ..message })
 }
 
-/// Its expiry counts from now.
 pub fn will_message(will: &v5::LastWill) -> Result<Message, End> {
     let will = will.clone();
     let properties = Some(v5::PublishProperties {
@@ -181,21 +197,29 @@ pub fn will_message(will: &v5::LastWill) -> Result<Message, End> {
         response_topic: will.response_topic,
         ..Default::default()
     });
-    let (qos, retain, topic) = (will.qos.min(QoS::AtLeastOnce), will.retain, will.topic);
+    let (qos, retain, topic) = (will.qos, will.retain, will.topic);
     let publish = Publish { dup: false, retain, qos, topic, packet_id: None, payload: will.message, properties };
     to_message(publish)
 }
 
-/// With a packet id it has QoS 1. `None` if the message has expired before its delivery began.
-pub fn to_publish(message: &Message, packet_id: Option<NonZeroU16>, retain: bool, attempt: Attempt) -> Option<Packet> {
+/// `None` if the message has expired before its delivery began.
+pub fn to_publish(
+    message: &Message,
+    packet_id: Option<NonZeroU16>,
+    selection: Selection,
+    attempt: Attempt,
+) -> Option<Packet> {
     let from = &message.properties;
     let left_s = from.expires_ms.map(|expires_ms| expires_ms.saturating_sub(wall_ms()).div_ceil(1000) as u32);
-    if left_s == Some(0) && attempt != Attempt::Repeated {
+    // A client that has the message with QoS 2 keeps its packet id until the PUBREL.
+    let has_begun = attempt == Attempt::Repeated || attempt == Attempt::Unknown && selection.qos == 2;
+    if left_s == Some(0) && !has_begun {
         return None;
     }
     let message_expiry_interval = left_s.map(|left_s| NonZeroU32::new(left_s).unwrap_or(NonZeroU32::MIN));
     let properties = Some(v5::PublishProperties {
         message_expiry_interval,
+        subscription_ids: selection.subscription_ids,
         is_utf8_payload: from.is_utf8,
         content_type: from.content_type.as_deref().map(Into::into),
         response_topic: from.response_topic.as_deref().map(Into::into),
@@ -203,7 +227,7 @@ pub fn to_publish(message: &Message, packet_id: Option<NonZeroU16>, retain: bool
         user_properties: from.user.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into())).collect(),
         ..Default::default()
     });
-    let qos = if packet_id.is_some() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
+    let (qos, retain) = (QOS[usize::from(selection.qos.min(2))], selection.retain);
     let (topic, payload) = (message.topic.as_str().into(), message.payload.clone());
     let dup = packet_id.is_some() && attempt != Attempt::First;
     Some(Publish { dup, retain, qos, topic, packet_id, payload, properties }.into())

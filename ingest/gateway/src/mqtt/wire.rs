@@ -12,6 +12,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::codec::{Decoder, Encoder};
 
+use super::aliases::Aliases;
 use super::{End, conformance, packets};
 use crate::refusal::Refusal;
 
@@ -42,6 +43,7 @@ pub struct Wire {
     packet_deadline: Option<Instant>,
     /// A mosquitto bridge, which must not get its own messages back.
     pub is_bridge: bool,
+    pub aliases: Aliases,
 }
 
 impl Wire {
@@ -55,6 +57,7 @@ impl Wire {
             packet_timeout,
             packet_deadline: None,
             is_bridge: false,
+            aliases: Aliases::default(),
         }
     }
 
@@ -123,7 +126,11 @@ impl Wire {
             Codec::V5(codec) => codec.decode(&mut frame).map_err(malformed)?.map(|(packet, _)| Ok(packet)),
             Codec::Unknown => None,
         };
-        packet.unwrap_or_else(|| Err(malformed(DecodeError::InvalidLength)))
+        let mut packet = packet.unwrap_or_else(|| Err(malformed(DecodeError::InvalidLength)))?;
+        if let Packet::Publish(publish) = &mut packet {
+            self.aliases.resolve(publish)?;
+        }
+        Ok(packet)
     }
 
     /// The largest packet that the client takes.
@@ -134,14 +141,15 @@ impl Wire {
     }
 
     /// Buffers a packet. Fails if it is larger than the client takes.
-    pub fn send(&mut self, packet: Packet) -> Result<(), EncodeError> {
+    pub fn send(&mut self, mut packet: Packet) -> Result<(), EncodeError> {
         let before = self.output.len();
+        let alias = if let Packet::Publish(publish) = &mut packet { self.aliases.abbreviate(publish) } else { None };
         let encoded = match &mut self.codec {
             Codec::V3(codec) => packets::to_v3(packet).map_or(Ok(()), |packet| codec.encode(packet, &mut self.output)),
             Codec::V5(codec) => codec.encode(packet, &mut self.output),
             Codec::Unknown => Ok(()),
         };
-        encoded.inspect_err(|_| self.output.truncate(before))
+        encoded.inspect_err(|_| self.output.truncate(before)).map(|()| self.aliases.add(alias))
     }
 
     pub fn reply(&mut self, packet: Packet) -> Result<(), End> {

@@ -1,0 +1,255 @@
+//! Writes each message to the shards where its subscribers' queues continue, and nowhere if it has none.
+//!
+//! ```text
+//!  take the waiting messages ─▶ read the control shard to its end ─▶ look up routes ─▶ append ─┐
+//!             ▲                                                                                │
+//!             └─────────── the next round checks that their routes have not changed ◀──────────┘
+//! ```
+//! Invariant: when a receipt succeeds, the message is inside a segment of each session that had subscribed before it arrived.
+//! 1. The read is linearizable, so it finds every subscription that was acknowledged.
+//! 2. A segment ends only after the next one's route is announced. So if a route is unchanged after the append, the record is
+//!    before that end.
+//! 3. Otherwise the message is written again, before later ones. It names the first copy, so that the session can skip one.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_client::SequenceNumber;
+use braid_env::time::wall_ms;
+use futures_util::FutureExt;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep_until};
+
+use super::routes::{Route, Routes, State};
+use crate::gateway::Gateway;
+use crate::message::{Frame, Parcel};
+use crate::refusal::Refusal;
+use crate::router::Receipt;
+
+const ROUND_MESSAGES_MAX: usize = 10_000;
+/// Under load, rounds keep this distance, so that more messages share a read. Their rules' appends take as long anyway.
+const BUSY_ROUND: Duration = Duration::from_millis(3);
+const BUSY_MESSAGES: usize = 8;
+/// They take 200 kB of a record.
+const ADDRESSES_MAX: usize = 20_000;
+
+pub struct Job {
+    /// With a group, it goes only there.
+    parcel: Parcel,
+    /// What the last round has written. `None` before the first one.
+    written: Option<Vec<(Posting, SequenceNumber)>>,
+    done: oneshot::Sender<Result<(), Refusal>>,
+}
+
+/// One record.
+#[derive(PartialEq, Debug)]
+struct Posting {
+    shard: u32,
+    /// Sessions, and their addresses.
+    to: Vec<(u64, u64)>,
+    parcel: Parcel,
+}
+
+/// The queue has no bound of its own: a connection has few messages in flight.
+pub struct Dispatcher(mpsc::UnboundedSender<Job>);
+
+impl Dispatcher {
+    pub fn new() -> (Dispatcher, mpsc::UnboundedReceiver<Job>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Dispatcher(sender), receiver)
+    }
+
+    /// Keeps the order of calls.
+    pub fn submit(&self, job: Job) {
+        let _ = self.0.send(job); // its receipt fails
+    }
+}
+
+pub async fn run(gateway: Arc<Gateway>, mut queue: mpsc::UnboundedReceiver<Job>) {
+    let mut jobs = Vec::new();
+    while !jobs.is_empty() || queue.recv_many(&mut jobs, ROUND_MESSAGES_MAX).await > 0 {
+        let started = Instant::now();
+        jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(ROUND_MESSAGES_MAX));
+        let is_busy = jobs.len() >= BUSY_MESSAGES;
+        match gateway.hub.catch_up().await {
+            Ok(()) => jobs = round(&gateway, jobs).await,
+            Err(refusal) => jobs.drain(..).for_each(|job| job.finish(Err(refusal.clone()))),
+        }
+        if is_busy {
+            sleep_until(started + BUSY_ROUND).await;
+        }
+    }
+}
+
+/// Returns the jobs for which it has written records.
+async fn round(gateway: &Gateway, jobs: Vec<Job>) -> Vec<Job> {
+    let (mut appending, now_ms) = (Vec::new(), wall_ms());
+    // With one state of the routes. Otherwise a later message could reach a session's new segment first.
+    let plans = {
+        let mut routes = gateway.hub.routes();
+        Vec::from_iter(jobs.iter().map(|job| job.plan(&mut routes, now_ms)))
+    };
+    for (job, postings) in jobs.into_iter().zip(plans) {
+        let mut appends = Vec::new();
+        for posting in postings {
+            let to = posting.to.iter().map(|(_, address)| *address).collect();
+            let append = gateway.bus.append(posting.shard, &Frame::Parcel { to, parcel: posting.parcel.clone() }).await;
+            appends.push(async { Ok((posting, append?.await?.sequence_number)) });
+        }
+        if appends.is_empty() { job.finish(Ok(())) } else { appending.push((job, appends)) }
+    }
+    let mut written = Vec::new();
+    for (job, appends) in appending {
+        match futures_util::future::try_join_all(appends).await {
+            Ok(records) => written.push(Job { written: Some(records), ..job }),
+            Err(refusal) => job.finish(Err(refusal)),
+        }
+    }
+    if !written.is_empty() {
+        gateway.hub.poll_lane();
+    }
+    written
+}
+
+impl Job {
+    pub fn new(parcel: Parcel) -> (Job, Receipt) {
+        let (done, outcome) = oneshot::channel();
+        (Job { parcel, written: None, done }, outcome.map(Refusal::unless_dropped).boxed())
+    }
+
+    fn finish(self, result: Result<(), Refusal>) {
+        let _ = self.done.send(result);
+    }
+
+    /// The records that are still to be written.
+    fn plan(&self, routes: &mut Routes, now_ms: u64) -> Vec<Posting> {
+        let message = &self.parcel.message;
+        let takes = |route: &&Route| route.takes(message.qos, now_ms);
+        let (mut postings, groups) = match (&self.written, &self.parcel.group) {
+            (None, Some(group)) => (Vec::new(), vec![group.clone()]),
+            (None, None) => {
+                (self.by_shard(routes.subscribers(&message.topic).filter(takes)), routes.groups(&message.topic))
+            }
+            (Some(written), _) => {
+                let (mut postings, mut groups) = (Vec::new(), Vec::new());
+                for (Posting { to, parcel, .. }, number) in written {
+                    for (session, address) in to {
+                        let route = routes.get(*session);
+                        if route.is_none_or(|route| route.address != *address || route.state == State::Offline) {
+                            groups.extend(parcel.group.clone());
+                        }
+                        let moved = route.filter(|route| route.address != *address && parcel.group.is_none());
+                        postings.extend(moved.filter(takes).map(|route| {
+                            let earlier = [&parcel.earlier[..], &[(*address, *number)]].concat();
+                            Posting::new(route, Parcel { earlier, ..parcel.clone() })
+                        }));
+                    }
+                }
+                (postings, groups)
+            }
+        };
+        for group in groups {
+            let member = routes.choose(&group).filter(takes);
+            postings
+                .extend(member.map(|route| Posting::new(route, Parcel { group: Some(group), ..self.parcel.clone() })));
+        }
+        postings
+    }
+
+    fn by_shard<'a>(&self, routes: impl Iterator<Item = &'a Route>) -> Vec<Posting> {
+        let mut shards = BTreeMap::<u32, Vec<_>>::new();
+        routes.for_each(|route| shards.entry(route.shard).or_default().push((route.session, route.address)));
+        let chunks = shards.iter().flat_map(|(shard, to)| to.chunks(ADDRESSES_MAX).map(|to| (*shard, to.to_vec())));
+        chunks.map(|(shard, to)| Posting { shard, to, parcel: self.parcel.clone() }).collect()
+    }
+}
+
+impl Posting {
+    fn new(route: &Route, parcel: Parcel) -> Posting {
+        Posting { shard: route.shard, to: vec![(route.session, route.address)], parcel }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_client::Offset;
+    use rand::{Rng, SeedableRng};
+
+    use super::*;
+    use crate::bus::queue::{Entry, Segment};
+    use crate::message::Message;
+
+    fn number(offset: usize) -> SequenceNumber {
+        SequenceNumber { offset: Offset(offset as u64), ..SequenceNumber::beginning(1, 0) }
+    }
+
+    fn route(address: u64) -> Route {
+        Route { version: address, state: State::Online, address, filters: vec!["t".into()], ..Route::default() }
+    }
+
+    #[test]
+    fn subscribers_in_one_shard_share_a_record_and_nobody_gets_none() {
+        let mut routes = Routes::default();
+        for (session, shard) in [(1, 5), (2, 5), (3, 6)] {
+            routes.apply(Route { session, shard, ..route(session) });
+        }
+        let mut plan =
+            |topic: &str| Job::new(Parcel::new(Message::new(topic.into(), "").into())).0.plan(&mut routes, 0);
+        assert_eq!(Vec::from_iter(plan("t").into_iter().map(|posting| posting.to.len())), [2, 1]);
+        assert_eq!(plan("other"), []);
+    }
+
+    /// Interleaves the dispatcher's steps with those of a session that keeps moving.
+    #[test]
+    fn a_session_that_moves_gets_each_message_once_and_in_order() {
+        let (mut rng, mut skipped, mut late) = (rand_chacha::ChaCha8Rng::seed_from_u64(1), 0, 0);
+        for _ in 0..200 {
+            let (mut routes, mut log, mut segments, mut jobs) =
+                (Routes::default(), Vec::new(), Vec::<Segment>::new(), Vec::new());
+            let mut step = |routes: &mut Routes, length: usize| match (rng.random_range(0..12), segments.len()) {
+                (_, count @ 0) | (0, count) => {
+                    segments.push(Segment {
+                        index: count as u64,
+                        address: count as u64,
+                        after: number(length),
+                        until: None,
+                    });
+                    routes.apply(route(count as u64));
+                }
+                (1..6, count) => {
+                    segments[..count - 1].iter_mut().for_each(|old| old.until = old.until.or(Some(number(length))))
+                }
+                _ => {}
+            };
+            step(&mut routes, 0);
+            let mut ids = 0..8;
+            while !ids.is_empty() || !jobs.is_empty() {
+                let parcel = |id| Parcel { id: Some(id), ..Parcel::new(Message::new("t".into(), "").into()) };
+                jobs.extend(ids.by_ref().take(2).map(|id| Job::new(parcel(id)).0));
+                let planned =
+                    Vec::from_iter(jobs.drain(..).filter_map(|job| Some((job.plan(&mut routes, 0).pop()?, job))));
+                for (posting, job) in planned {
+                    step(&mut routes, log.len());
+                    log.push((posting.to[0].1, posting.parcel.clone()));
+                    jobs.push(Job { written: Some(vec![(posting, number(log.len()))]), ..job });
+                }
+            }
+            segments.iter_mut().for_each(|segment| segment.until = segment.until.or(Some(number(log.len()))));
+            let mut received = Vec::new();
+            for segment in &segments {
+                for (offset, (_, parcel)) in (1..).zip(&log).filter(|(_, (address, _))| *address == segment.address) {
+                    let entry =
+                        Entry { before: segment.start(), number: segment.start(), parcel: parcel.clone().into() };
+                    match (Some(number(offset)) > segment.until, entry.is_repeated_from(&segments)) {
+                        (true, _) => late += 1,
+                        (_, true) => skipped += 1,
+                        _ => received.extend(parcel.id),
+                    }
+                }
+            }
+            assert_eq!(received, Vec::from_iter(0..8));
+        }
+        assert!(skipped > 0 && late > 0, "{skipped} {late}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Keeps a shared subscription's messages when a member leaves.
+//!
+//! A standby is a session without a client. It inherits the member's unacknowledged part of the queue, and gets the group's new
+//! messages while no member is online. Once one is, a `reaper` dispatches all of them again, and deletes the standby.
+
+use std::sync::Arc;
+
+use braid_devices::table::Write;
+use braid_env::random;
+use braid_env::time::wall_ms;
+use futures_util::future::try_join_all;
+
+use super::held::{Held, announce};
+use super::saved::{Saved, Subscription};
+use crate::bus::dispatch::Job;
+use crate::bus::queue::Segment;
+use crate::bus::routes::{Route, State};
+use crate::message::Parcel;
+use crate::mqtt::End;
+use crate::refusal::Refusal;
+
+/// No client id has a `$`.
+const PREFIX: &str = "$standby-";
+/// For a member without a persistent session to return.
+const GRACE_MS: u64 = 300_000;
+
+pub fn is_standby(name: &str) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// One for each group that outlives this member's connection. The caller announces and releases them.
+pub async fn create(member: &Held) -> Result<Vec<Held>, Refusal> {
+    let (Held { gateway, saved, .. }, mut standbys) = (member, Vec::new());
+    gateway.hub.catch_up().await?;
+    for group in &saved.shares {
+        let ends_ms = group_ends_ms(member, group);
+        if ends_ms <= wall_ms() {
+            continue;
+        }
+        let mut standby = Saved {
+            id: random::u64(),
+            link: saved.link,
+            holder: Some(gateway.name.clone()),
+            state: State::Standby,
+            subscriptions: [(group.clone(), Subscription { qos: 1, ..Subscription::default() })].into(),
+            position: saved.position,
+            segments: saved.segments.iter().filter(|segment| segment.index >= saved.shared_from).copied().collect(),
+            ends_ms: Some(ends_ms),
+            ..Saved::default()
+        };
+        standby.continue_after(gateway.bus.tip(gateway.bus.backlog_start(standby.id, [group].into_iter())).await?);
+        standby.stamp(&gateway.bus);
+        let name = format!("{PREFIX}{:016x}", standby.id);
+        gateway.table().write([Write::put(&name, &standby)]).await?;
+        standbys.push(Held::new(gateway, &name, standby));
+    }
+    Ok(standbys)
+}
+
+/// A group lasts as long as any member's session, and a little longer for a member that has not said goodbye.
+fn group_ends_ms(Held { gateway, saved, .. }: &Held, group: &str) -> u64 {
+    let grace_ms = wall_ms() + GRACE_MS;
+    let has_left =
+        saved.farewell.as_ref().and_then(|farewell| farewell.reason.as_deref()) == Some(End::Disconnected.reason());
+    let own = saved.subscriptions.get(group).filter(|subscription| subscription.qos > 0);
+    let own = own.map(|_| if has_left { saved.ends_ms() } else { saved.ends_ms().max(grace_ms) });
+    let ends_ms = |route: &Route| if route.state == State::Online { grace_ms } else { route.ends_ms };
+    gateway
+        .hub
+        .routes()
+        .members(group)
+        .filter(|route| route.session != saved.id)
+        .map(ends_ms)
+        .chain(own)
+        .max()
+        .unwrap_or(0)
+}
+
+/// Dispatches the standby's messages to its group. Without an online member, it goes on waiting.
+pub async fn hand_back(standby: &mut Held) -> Result<(), End> {
+    let (gateway, group) =
+        (standby.gateway.clone(), standby.saved.subscriptions.keys().next().cloned().unwrap_or_default());
+    gateway.hub.catch_up().await?;
+    if !gateway.hub.routes().members(&group).any(|route| route.state == State::Online) {
+        standby.saved.state = State::Standby;
+        standby.saved.segments.last_mut().into_iter().for_each(|last| last.until = None);
+        return standby.release().await;
+    }
+    standby.saved.state = State::Offline;
+    standby.save().await?;
+    announce(&gateway, vec![standby.route()]).await?;
+    standby.end_segments(u64::MAX).await?;
+    if wall_ms() < standby.saved.ends_ms() {
+        for segment in standby.saved.segments.clone() {
+            dispatch(standby, segment, &group).await?;
+        }
+    }
+    standby.delete().await
+}
+
+async fn dispatch(standby: &mut Held, segment: Segment, group: &str) -> Result<(), End> {
+    let (gateway, until) = (standby.gateway.clone(), segment.until.expect("it has ended"));
+    standby.saved.position = standby.saved.position.max(segment.start());
+    while standby.saved.position < segment.at(until) {
+        let (entries, reached) =
+            gateway.pages.read(&gateway.bus, segment, standby.saved.position.number(), until).await?;
+        let is_owed = |parcel: &Parcel| parcel.group.as_deref() == Some(group) && parcel.message.qos > 0;
+        let parcels = entries.into_iter().map(|entry| Arc::unwrap_or_clone(entry.parcel)).filter(is_owed);
+        let (jobs, receipts): (Vec<_>, Vec<_>) = parcels.map(Job::new).unzip();
+        jobs.into_iter().for_each(|job| gateway.dispatcher.submit(job));
+        let dispatched = try_join_all(receipts).await?;
+        standby.saved.position = segment.at(reached);
+        if !dispatched.is_empty() {
+            standby.save().await?;
+        }
+    }
+    Ok(())
+}
