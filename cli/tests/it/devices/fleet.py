@@ -11,6 +11,7 @@ import ssl
 import subprocess
 import tempfile
 import time
+import urllib.request
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -90,6 +91,10 @@ class Gateway(Program):
     def ready(self):
         self.wait_for("is ready")
         return self
+
+    def bus_bytes(self, direction):
+        metrics = urllib.request.urlopen(f"http://127.0.0.1:{self.metrics}/metrics").read().decode()
+        return int(re.search(rf'bus_bytes_total{{direction="{direction}"}} (\d+)', metrics)[1])
 
 
 class Fleet:
@@ -199,9 +204,9 @@ class Device:
         eventually("an acknowledgment", lambda: packet_id in self.acks or not self.ends.empty())
         return self.acks.pop(packet_id, None)
 
-    def publish(self, topic, payload="", **more):
+    def publish(self, topic, payload="", qos=1, **more):
         payload = json.dumps(payload) if isinstance(payload, dict) else payload
-        return self.wait(self.client.publish(topic, payload, qos=1, **more).mid)
+        return self.wait(self.client.publish(topic, payload, qos=qos, **more).mid)
 
     def subscribe(self, topic_filter, **options):
         return self.wait(self.client.subscribe(topic_filter, **(options or {"qos": 1}))[1])[0]

@@ -40,6 +40,17 @@ fn no_acknowledged_mqtt_message_is_lost_in_kills() {
 }
 
 #[test]
+fn mqtt_devices_keep_all_their_state_in_a_migration() {
+    run("test_migration.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn mqtt_qos_2_wills_and_shared_subscriptions_hold_in_kills() {
+    run("test_exactly_once.py");
+}
+
+#[test]
 fn mqtt_works_on_a_secured_cluster() {
     run("test_secured.py");
 }

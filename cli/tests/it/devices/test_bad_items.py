@@ -6,11 +6,12 @@ import json
 import time
 import unittest
 import uuid
+import zlib
 
 import boto3
 from fleet import ROOT, Device, Fleet, Gateway, Program, eventually, free_ports
 
-TABLE = "braid-devices"
+TABLE, STORE = "braid-devices", "braid-devices/store"
 fleet = Fleet()
 run = fleet.run
 
@@ -46,17 +47,23 @@ def setUpModule():
     )
 
 
+def home(kind):
+    return STORE if kind in ("thing", "shadow", "session", "retained-cost") else TABLE
+
+
 def key(kind, name):
+    if home(kind) == STORE:
+        return {"p": {"S": f"{kind}/{zlib.crc32(name.split('/')[0].encode()) % 256}"}, "n": {"S": name}}
     return {"k": {"S": kind}, "n": {"S": name}}
 
 
 def put(kind, name, document, **attributes):
     item = {**key(kind, name), "d": {"S": json.dumps(document)}, "t": {"S": uuid.uuid4().hex}, **attributes}
-    table.put_item(TableName=TABLE, Item=item)
+    table.put_item(TableName=home(kind), Item=item)
 
 
 def get(kind, name):
-    item = table.get_item(TableName=TABLE, Key=key(kind, name))["Item"]
+    item = table.get_item(TableName=home(kind), Key=key(kind, name))["Item"]
     return json.loads(item["d"]["S"]), item
 
 
@@ -177,9 +184,9 @@ class BadItems(unittest.TestCase):
         app = self.device("app", "homeassistant/#")
         self.assertEqual([app.next().topic for _ in topics], topics)
 
-        usage, _ = get("retained-usage", "hub")
-        usage["topics"]["filler"] = (1_280 << 10) - sum(usage["topics"].values())
-        put("retained-usage", "hub", {**usage, "recounted_s": int(time.time()) + 3_600})
+        usage, _ = get("retained-cost", "hub/")
+        put("retained-cost", "hub/filler", {**usage, "bytes": (32 << 20) - usage["bytes"], "messages": 1})
+        put("retained-cost", "hub/", {"bytes": 32 << 20, "messages": 301, "recounted_s": int(time.time()) + 3_600})
         told = self.device("hub", "$aws/things/hub/shadow/update/+", client_id="hub.5")
         self.assertEqual(told.publish("more/hub", "x", retain=True), "Quota exceeded")
         self.assertEqual(told.publish("$aws/things/hub/shadow/update", {"state": {}}), "Success")
@@ -196,11 +203,11 @@ class BadItems(unittest.TestCase):
         self.assertTrue(heir.next().retain)
 
         # A recount finds that the filler is no message.
-        put("retained-usage", "hub", {**get("retained-usage", "hub")[0], "recounted_s": 0})
+        put("retained-cost", "hub/", {**get("retained-cost", "hub/")[0], "recounted_s": 0})
         self.assertEqual(told.publish("more/hub", "x", retain=True), "Success")
         run("braid thing delete hub")
         run("braid thing create hub --dir again --policy all-topics")
-        self.assertNotIn("homeassistant/", json.dumps(table.scan(TableName=TABLE)["Items"]))
+        self.assertNotIn("homeassistant/", str(table.scan(TableName=STORE)["Items"]))
         for suffix in "pem", "key":
             (fleet.home / f"again/hub.{suffix}").replace(fleet.home / f"hub.{suffix}")
 

@@ -200,7 +200,6 @@ def retained_messages_are_kept_within_a_quota():
     for topic in "room/lamp", "room/lamp/a", "room/lamp/b":
         equal(lamp.publish(topic, topic, retain=True), "Success")
     equal(lamp.publish("room/lamp/c", "x", retain=True), "Quota exceeded")
-    equal(lamp.publish("room/lamp/a", "x" * 40_000, retain=True), "Quota exceeded")
     equal(
         [lamp.publish("room/lamp/b", "", retain=True), lamp.publish("room/lamp/c", "c", retain=True)], ["Success"] * 2
     )
@@ -276,7 +275,6 @@ def bad_packets_end_the_connection():
         (connect + b"\x30\xff\xff\xff\xff\xff", b"over four bytes"),
         (connect + b"\x30\x04\0\x09ab", b"malformed packet"),
         (connect + b"\x30\x64\0\x08a/broken", b"stalled"),
-        (connect + b"\x34\x0d\0\x08a/broken\0\x01\0", b"QoS 2 is not supported"),
         (connect + connect, b"may not send this packet"),
         (connect.replace(b"\x3c", b"\x01"), b"keep-alive"),
         (b"GET / HTTP/1.1\r\n", b""),
@@ -494,11 +492,11 @@ remote_clientid barn
 bridge_cafile devices-ca.pem
 bridge_certfile barn.pem
 bridge_keyfile barn.key
-topic up/barn/# both 1
+topic up/barn/# both 2
 """)
     Program(fleet, "bridge", "mosquitto", "-c", "bridge.conf")
     equal(cloud.next().payload, b"1")
-    run(f"mosquitto_pub -h 127.0.0.1 -p {port} -q 1 -t up/barn/hay -m local")
+    run(f"mosquitto_pub -h 127.0.0.1 -p {port} -q 2 -t up/barn/hay -m local")
     equal(cloud.next().payload, b"local")
     equal(cloud.publish("up/barn/door", "remote", retain=True), "Success")
     equal(run(f"mosquitto_sub -h 127.0.0.1 -p {port} -t up/barn/door -C 1"), "remote\n")

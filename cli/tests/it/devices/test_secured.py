@@ -161,6 +161,8 @@ class Secured(unittest.TestCase):
         fleet = OneNode()
         self.addCleanup(fleet.cleanup.close)
         fleet.secure()
+        # With an older version's bus, all items stay in the table.
+        fleet.run("braid stream create braid-mqtt --shards 1")
         fleet.run("braid thing create pump")
         tables = fleet.aws("dynamodb")
         for count, size in (25, 60_000), (1, 60_000), (1, 1_000), (1, 0):

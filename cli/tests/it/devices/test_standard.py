@@ -1,13 +1,10 @@
 """The MUSTs of MQTT, packet by packet: resends, wills, and what ends a connection."""
 
-import socket
 import unittest
-from typing import NamedTuple
 
-from fleet import BOUND_S, Device, Fleet, Gateway
+from fleet import Device, Fleet, Gateway
+from raw import CLEAN, CONNACK, DISCONNECT, PASSWORD, PUBCOMP, PUBREC, PUBREL, SUBACK, UNSUBACK, WILL, WILL_QOS_1, WILL_QOS_2, WILL_RETAIN, Raw, again, text
 
-CLEAN, WILL, WILL_QOS_1, WILL_QOS_2, WILL_RETAIN, PASSWORD = 0x02, 0x04, 0x08, 0x10, 0x20, 0x40
-CONNACK, PUBACK, SUBACK, UNSUBACK, PINGRESP, DISCONNECT = 0x20, 0x40, 0x90, 0xB0, 0xD0, 0xE0
 EXPIRY_0 = b"\x26\0\x01k\0\x01v\x02\0\0\0\0"
 
 fleet = Fleet()
@@ -23,88 +20,9 @@ def setUpModule():
         gateway.ready()
 
 
-def text(value):
-    return len(value).to_bytes(2) + value.encode()
-
-
-class Received(NamedTuple):
-    payload: str
-    packet_id: int
-    dup: bool
-    retain: bool
-
-
-class Raw:
-    """A connection that has sent its CONNECT. Its packets are shorter than 128 bytes."""
-
-    def __init__(self, client_id, level=4, flags=CLEAN, tail=b"", gateway=None):
-        plain = socket.create_connection(("127.0.0.1", (gateway or gateways[0]).mqtt), BOUND_S)
-        self.socket, self.level = fleet.tls("raw").wrap_socket(plain, server_hostname="localhost"), level
-        session = self.properties(b"" if flags & CLEAN else b"\x11\0\0\0\x3c")
-        self.send(0x10, text("MQTT") + bytes([level, flags, 0, 60]) + session + text(client_id) + tail)
-
-    def properties(self, encoded=b""):
-        return bytes([len(encoded)]) + encoded if self.level == 5 else b""
-
-    def send(self, first, body=b""):
-        self.socket.sendall(bytes([first, len(body)]) + body)
-
-    def read(self, count):
-        data = b""
-        while len(data) < count and (more := self.socket.recv(count - len(data))):
-            data += more
-        return data
-
-    def next(self):
-        """A packet's first byte and its body, or None at the end."""
-        header = self.read(2)
-        return (header[0], self.read(header[1])) if header else None
-
-    def expect(self, first):
-        packet = self.next()
-        assert packet and packet[0] == first, packet
-        return packet[1]
-
-    def accepted(self, session_present=False):
-        assert self.expect(CONNACK)[:2] == bytes([session_present, 0])
-        return self
-
-    def last_code(self):
-        """The type and the reason code of the packet before the end. None if there is none."""
-        with self.socket:
-            packet = self.next()
-            assert packet is None or self.next() is None
-        return packet and (packet[0], packet[1][packet[0] == CONNACK])
-
-    def subscribe(self, topic_filter):
-        self.send(0x82, b"\0\x01" + self.properties() + text(topic_filter) + b"\x01")
-        assert self.expect(SUBACK)[-1] == 1
-        return self
-
-    def publish(self, topic, payload, retain=False, properties=b""):
-        self.send(0x32 | retain, text(topic) + b"\0\x01" + self.properties(properties) + payload.encode())
-        assert self.expect(PUBACK)[2:3] in (b"", b"\0")
-
-    def receive(self):
-        first, body = self.next()
-        assert first & 0xF6 == 0x32, (first, body)
-        rest = body[2 + body[1] :]
-        payload = rest[3 + rest[2] :] if self.level == 5 else rest[2:]
-        return Received(payload.decode(), int.from_bytes(rest[:2]), bool(first & 0x08), bool(first & 0x01))
-
-    def acknowledge(self, message):
-        self.send(PUBACK, message.packet_id.to_bytes(2))
-        self.send(0xC0)
-        self.expect(PINGRESP)
-
-
-def again(*messages):
-    return [message._replace(dup=True) for message in messages]
-
-
 class Standard(unittest.TestCase):
-    def connect(self, client_id, *arguments, resumes=False, **options):
-        client = Raw(client_id, *arguments, **options)
+    def connect(self, client_id, *arguments, resumes=False, gateway=None, **options):
+        client = Raw(gateway or gateways[0], client_id, *arguments, **options)
         self.addCleanup(client.socket.close)
         return client.accepted(resumes)
 
@@ -165,11 +83,119 @@ class Standard(unittest.TestCase):
         self.connect("plug", **will)
         take_over(gateways[0])
         take_over(gateways[1])
-        # This one has not seen the connection begin. The other has told it by the time that it stores a later message.
+        # This one has not seen the connection begin.
         late = Gateway(fleet).ready()
-        self.connect("witness", gateway=gateways[1]).publish("witness", "")
         take_over(late)
         self.assertEqual(self.connect("latecomer").subscribe("status/plug").receive().payload, "Online")
+
+    def test_qos_2_is_once_each_way_across_a_killed_gateway(self):
+        fleet.run("braid stream create once")
+        fleet.run("""braid rule create once "SELECT * FROM 'once/#'" --stream once""")
+        doomed = Gateway(fleet).ready()
+        reader = self.connect("once-reader", 5, 0, gateway=doomed).subscribe("once/#", 2)
+        meter = self.connect("meter", 4, 0, gateway=doomed)
+        meter.offer(7, "once/a", "1").offer(7, "once/a", "1").expect_id(PUBREC, 7).expect_id(PUBREC, 7)
+        # The session names this one's record, but does not say that it is stored.
+        meter.offer(8, "once/a", "2").expect_id(PUBREC, 8)
+        released, unacknowledged = reader.receive(2), reader.receive(2)
+        reader.send(PUBREC, released.packet_id.to_bytes(2))
+        reader.expect_id(PUBREL, released.packet_id)
+        doomed.kill()
+
+        meter = self.connect("meter", 4, 0, resumes=True)
+        meter.release(7).offer(8, "once/a", "2").expect_id(PUBREC, 8).release(8)
+        meter.offer(7, "once/a", "1").expect_id(PUBREC, 7)
+        # A client that has lost its state.
+        meter.offer(7, "once/a", "3").expect_id(PUBREC, 7)
+        self.assertEqual(fleet.records("once"), [1, 2, 1, 3])
+        reader = self.connect("once-reader", 5, 0, resumes=True).expect_id(PUBREL, released.packet_id)
+        reader.send(PUBCOMP, released.packet_id.to_bytes(2))
+        self.assertEqual([reader.receive(2)], again(unacknowledged))
+        self.assertEqual([reader.receive(2).payload for _ in range(2)], ["1", "3"])
+
+    def test_the_receive_maximum_counts_messages_until_their_pubrel(self):
+        client = self.connect("hoarder", 5)
+        for packet_id in range(1, 101):
+            client.offer(packet_id, "hoard", "").expect_id(PUBREC, packet_id)
+        client.release(1).offer(101, "hoard", "").expect_id(PUBREC, 101)
+        self.assertEqual(client.offer(102, "hoard", "").last_code(), (DISCONNECT, 0x93))
+
+    def test_aliases_and_subscription_identifiers(self):
+        client, alias = self.connect("terse", 5, properties=b"\x22\0\x01"), b"\x23\0\x01"
+        client.subscribe("$app/#", 0, b"\x0b\x05").subscribe("$app/a", 0, b"\x0b\x06")
+        writer = self.connect("terser", 5)
+        for topic in "$app/a", "", "$app/b":
+            writer.publish(topic, "x", properties=alias)
+        both = client.properties(alias + b"\x0b\x05\x0b\x06") + b"x"
+        self.assertEqual(
+            [client.expect(0x30) for _ in range(3)],
+            [text("$app/a") + both, text("") + both, text("$app/b") + b"\x02\x0b\x05x"],
+        )
+
+    def test_a_shared_subscription_gives_the_others_what_a_member_has_not_acknowledged(self):
+        boss, group = self.connect("dealer"), "$share/crew/tasks/+"
+        boss.publish("tasks/old", "retained", retain=True)
+        quitter = self.connect("quitter").subscribe(group)
+        stayer = self.connect("stayer", 5, 0, gateway=gateways[1]).subscribe(group)
+        for number in range(4):
+            boss.publish("tasks/new", str(number))
+        done, undone, *own = (member.receive() for member in (quitter, quitter, stayer, stayer))
+        self.assertEqual(sorted(message.payload for message in (done, undone, *own)), list("0123"))
+        quitter.acknowledge(done)
+        quitter.socket.close()
+        self.assertEqual(stayer.receive().payload, undone.payload)
+        for message in own:
+            stayer.acknowledge(message)
+
+        # Nobody is online, and a persistent session keeps the group alive.
+        stayer.send(DISCONNECT)
+        self.assertIsNone(stayer.next())
+        boss.publish("tasks/new", "waited")
+        heir, owed = self.connect("crew-heir").subscribe(group), {undone.payload, "waited"}
+        self.assertEqual({heir.receive().payload for _ in owed}, owed)
+        stayer = self.connect("stayer", 5, 0, resumes=True).subscribe("stayer")
+        boss.publish("stayer", "nothing before")
+        self.assertEqual(stayer.receive().payload, "nothing before")
+        stayer.send(0x82, b"\0\x01\0" + text("$share/crew") + b"\x01")
+        self.assertEqual(stayer.expect(SUBACK)[-1], 0x8F)
+
+    def test_a_client_that_reconnects_without_acknowledging_loses_nothing(self):
+        boss, client = self.connect("nag"), self.connect("flapper", 4, 0).subscribe("flap")
+        # Beyond the number of segments that a queue may have.
+        for count in range(1, 13):
+            boss.publish("flap", str(count))
+            self.assertEqual([int(client.receive().payload) for _ in range(count)], list(range(1, count + 1)))
+            client.send(DISCONNECT)
+            self.assertIsNone(client.next())
+            client = self.connect("flapper", 4, 0, resumes=True, gateway=gateways[count % 2])
+
+    def test_wills_and_disconnect_events_outlive_a_killed_gateway(self):
+        doomed, heir = Gateway(fleet).ready(), Device(fleet, "raw", gateways[0].mqtt, "executor")
+        self.addCleanup(heir.close)
+        for topic_filter in "last/#", "$aws/events/presence/disconnected/vanished":
+            heir.subscribe(topic_filter)
+        for name in "returning", "vanished":
+            self.connect(name, 4, CLEAN | WILL, text("last/words") + text(name), gateway=doomed)
+        doomed.kill()
+        self.connect("returning").publish("last/words", "online")
+        *words, event = sorted((heir.next() for _ in range(4)), key=lambda message: b"vanished" in message.payload)
+        self.assertEqual([message.payload for message in words], [b"returning", b"online", b"vanished"])
+        self.assertIn(b'"disconnectReason":"SERVER_ERROR"', event.payload)
+
+    def test_the_bus_carries_a_message_only_to_the_gateways_of_its_subscribers(self):
+        writer, reader = (Device(fleet, "raw", gateways[n].mqtt, f"bulky-{n}") for n in (0, 1))
+        reader.subscribe("bulk/wanted")
+
+        def messages_on_the_bus(topic):
+            counters = [(gateways[0], "written"), (gateways[0], "read"), (gateways[1], "read")]
+            before = [gateway.bus_bytes(direction) for gateway, direction in counters]
+            self.assertEqual([writer.publish(topic, "x" * 100_000), writer.publish("bulk/wanted")], ["Success"] * 2)
+            while reader.next().payload:
+                pass
+            return [(gateway.bus_bytes(way) - then) // 100_000 for (gateway, way), then in zip(counters, before)]
+
+        self.assertEqual(messages_on_the_bus("bulk/unwanted"), [0, 0, 0])
+        self.assertEqual(messages_on_the_bus("bulk/wanted"), [1, 0, 1])
 
     def test_a_message_expiry_interval_of_0_is_accepted(self):
         will = bytes([len(EXPIRY_0)]) + EXPIRY_0 + text("brief/will") + text("gone")
@@ -188,7 +214,6 @@ class Standard(unittest.TestCase):
         for arguments, code in (
             (("c", 6), 0x01),
             (("", 4, 0), 0x02),
-            (("c", 5, CLEAN | WILL | WILL_QOS_2, will), 0x9B),
             (("c", 5, CLEAN | WILL, wild), 0x82),
             (("c", 4, CLEAN | WILL_QOS_1), None),
             (("c", 4, CLEAN | WILL_RETAIN), None),
@@ -197,22 +222,23 @@ class Standard(unittest.TestCase):
             (("c", 4, CLEAN | PASSWORD, text("secret")), None),
         ):
             with self.subTest(arguments):
-                self.assertEqual(Raw(*arguments).last_code(), code and (CONNACK, code))
+                self.assertEqual(Raw(gateways[0], *arguments).last_code(), code and (CONNACK, code))
         self.connect("password", 5, CLEAN | PASSWORD, text("secret"))
-        self.connect("lowered", 4, CLEAN | WILL | WILL_QOS_2, will[1:])
+        self.connect("exact", 5, CLEAN | WILL | WILL_QOS_2, will)
 
     def test_a_wrong_packet_ends_the_connection(self):
         publish = text("a") + b"\0\x01"
         cases = (
             (4, 0x82, b"\0\x01" + text("a") + b"\x01" + text("b") + b"\x05", None),
             (5, 0x82, b"\0\x01\0" + text("a") + b"\x41", 0x82),
-            (5, 0x82, b"\0\x01\x02\x0b\x01" + text("a") + b"\x01", 0xA1),
+            (5, 0x82, b"\0\x01\0" + text("$share/g/a") + b"\x05", 0x82),
             (4, 0xA2, b"\0\x01", None),
             (5, 0xA2, b"\0\x01\0", 0x82),
             (5, 0x32, publish + b"\x06\x08" + text("a/#"), 0x82),
             (5, 0x32, publish + b"\x02\x0b\x01", 0x82),
-            (5, 0x32, publish + b"\x03\x23\0\x01", 0x94),
-            (5, 0x34, publish + b"\0", 0x9B),
+            (5, 0x32, publish + b"\x03\x23\0\x21", 0x94),
+            (5, 0x32, text("") + b"\0\x01\x03\x23\0\x01", 0x82),
+            (5, DISCONNECT, b"\0\x05\x11\0\0\0\x09", 0x82),
         )
         for number, (level, first, body, code) in enumerate(cases):
             with self.subTest((level, first, body)):
