@@ -1,21 +1,26 @@
 //! Measures a gateway on a cluster of its own: what the registry costs the streams, the memory of connections, and the
-//! rate of durable messages beside mosquitto's in-memory rate. `run` builds and starts it.
+//! rate of durable messages beside mosquitto's in-memory rate. `bus` measures sessions and several gateways. `run` builds and starts it.
 
 // It runs real programs.
 #![allow(clippy::disallowed_methods)]
 
+mod bus;
 mod mqtt;
 
 use std::error::Error;
 use std::fs;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
-use braid_devices::authority::{Authority, Credentials};
-use braid_devices::registry::{Registry, ThingChange};
+use braid_devices::authority::{Authority, Credentials, fingerprint};
+use braid_devices::policy::ALL_TOPICS;
+use braid_devices::registry::{Registry, Thing};
 use braid_devices::rule::{RuleSpec, Target};
+use braid_devices::shadow::{Operation, Request};
+use braid_devices::table::Write;
 use braid_jepsen::cluster::{Cluster, NODES, command, cpu_time, reserve_address};
 use clap::Parser;
 use futures_util::future::try_join_all;
@@ -25,21 +30,22 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::mqtt::Device;
+use crate::mqtt::{Device, Session};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 const AT_ONCE: usize = 64;
+const THINGS_PER_BATCH: usize = 20_000;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Parser)]
 struct Arguments {
     /// The directory with braid and braid-gateway
     programs: PathBuf,
-    /// How many things to register
-    #[arg(long, default_value_t = 100_000)]
+    /// How many things to register, each with a shadow
+    #[arg(long, default_value_t = 1_000_000)]
     things: usize,
-    /// How many of them connect, for the gateway's memory
+    /// How many of them connect, for the gateway's memory and for resuming
     #[arg(long, default_value_t = 10_000)]
     connections: usize,
     /// How many of them publish
@@ -55,11 +61,13 @@ struct Arguments {
 
 struct Fleet {
     authority: Authority,
+    /// Those that have a key. They may use all topics.
     things: Vec<(String, Credentials)>,
 }
 
 struct Broker {
     address: String,
+    metrics_address: String,
     process: Child,
 }
 
@@ -75,8 +83,8 @@ struct Site {
 #[tokio::main]
 async fn main() -> Result<()> {
     let arguments = Arguments::parse();
-    if arguments.things < arguments.connections.max(arguments.publishers) {
-        return Err("--things must be at least --connections and --publishers".into());
+    if arguments.things < arguments.connections.max(arguments.publishers) + bus::SENDERS {
+        return Err(format!("--things must exceed --connections and --publishers by {}", bus::SENDERS).into());
     }
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
@@ -86,13 +94,17 @@ async fn main() -> Result<()> {
         full
     };
 
+    let nodes_mib = (0..NODES).map(|node| peak_mib(cluster.process(node))).collect::<Result<Vec<_>>>()?;
+    println!("{} things with shadows: the nodes have had {nodes_mib:?} MiB", arguments.things);
+
     let mosquitto = start_mosquitto(&fleet.authority, home.path()).await?;
     let mut promised = 0;
     for &window in &arguments.windows {
         let nodes_cpu = || (0..NODES).map(|node| cluster.cpu(node)).sum::<Duration>();
-        let devices = connect(&mosquitto, &fleet, arguments.publishers).await?;
+        let devices = connect(&mosquitto, &fleet, 0..arguments.publishers, Session::Clean).await?;
         let (_, theirs, their_cpu) = publish(&mosquitto, devices, &arguments, window).await?;
-        let (devices, nodes_before) = (connect(&gateway, &fleet, arguments.publishers).await?, nodes_cpu());
+        let (devices, nodes_before) =
+            (connect(&gateway, &fleet, 0..arguments.publishers, Session::Clean).await?, nodes_cpu());
         let (messages, ours, our_cpu) = publish(&gateway, devices, &arguments, window).await?;
         let nodes = (nodes_cpu() - nodes_before) / messages as u32;
         println!(
@@ -102,6 +114,7 @@ async fn main() -> Result<()> {
             100.0 * ours / theirs
         );
         promised += messages;
+        bus::wait_until_disconnected(&gateway).await?;
     }
     let stored: u64 = client.stream_contents("farm", None).await?.shards.iter().map(|shard| shard.records).sum();
     if stored < promised {
@@ -110,13 +123,20 @@ async fn main() -> Result<()> {
 
     drop(gateway);
     let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
-    let started = Instant::now();
-    let devices = connect(&gateway, &fleet, arguments.connections).await?;
-    let status = fs::read_to_string(format!("/proc/{}/status", gateway.id()))?;
-    let peak_kib: u64 =
-        status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).ok_or("no VmHWM")?.parse()?;
-    println!("{} connections in {:.1?}: the gateway has {} MiB", devices.len(), started.elapsed(), peak_kib >> 10);
+    bus::resume(&gateway, &fleet, arguments.connections).await?;
+    let mut gateways = vec![gateway];
+    while gateways.len() < 4 {
+        gateways.push(start_gateway(&arguments.programs, &cluster, home.path()).await?);
+    }
+    bus::spread(&gateways, &fleet, arguments.publishers).await?;
+    let nodes_mib = (0..NODES).map(|node| peak_mib(cluster.process(node))).collect::<Result<Vec<_>>>()?;
+    println!("in the whole run, the nodes have had {nodes_mib:?} MiB");
     Ok(())
+}
+
+fn peak_mib(process: u32) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
+    Ok(status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1).ok_or("no VmHWM")?.parse::<u64>()? >> 10)
 }
 
 impl Site {
@@ -126,7 +146,7 @@ impl Site {
         for stream in ["probes", "farm"] {
             client.create_and_wait_active(stream, 4, StreamSettings::default()).await?;
         }
-        let fleet = register(&client, things).await?;
+        let fleet = register(&client, things, arguments.connections.max(arguments.publishers) + bus::SENDERS).await?;
         let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
         Ok(Site { cluster, client, fleet, gateway, home })
     }
@@ -153,17 +173,29 @@ async fn compare_puts(bare: &Client, full: &Client, arguments: &Arguments) -> Re
     Ok(())
 }
 
-async fn register(client: &Client, count: usize) -> Result<Fleet> {
+async fn register(client: &Client, count: usize, with_keys: usize) -> Result<Fleet> {
     let registry = &Registry::new(client.clone())?;
     let (authority, started) = (registry.prepare().await?, Instant::now());
-    let create = async |name: String| -> Result<_> {
-        let credentials = authority.certify_thing(&name)?;
-        let certificate = Some(Some(credentials.fingerprint.clone()));
-        registry.create_thing(&name, &ThingChange { certificate, ..ThingChange::default() }).await?;
-        Ok((name, credentials))
-    };
-    let things =
-        stream::iter(0..count).map(|n| create(format!("sensor-{n:06}"))).buffered(AT_ONCE).try_collect().await?;
+    let mut things = Vec::new();
+    for first in (0..count).step_by(THINGS_PER_BATCH) {
+        let mut writes = Vec::new();
+        for number in first..count.min(first + THINGS_PER_BATCH) {
+            let name = format!("sensor-{number:06}");
+            let credentials = (number < with_keys).then(|| authority.certify_thing(&name)).transpose()?;
+            let certificate =
+                Some(credentials.as_ref().map_or_else(|| fingerprint(name.as_bytes()), |it| it.fingerprint.clone()));
+            let update = Request::new(&name, None, Operation::Update)?;
+            let state = format!(
+                r#"{{"state":{{"desired":{{"on":true}},"reported":{{"on":false,"firmware":"1.4.2","hours":{number}}}}}}}"#
+            );
+            let shadow =
+                update.apply(None, state.as_bytes(), braid_devices::now_s()).0.ok_or("the shadow is refused")?;
+            let thing = Thing { certificate, policy: Some(ALL_TOPICS.into()), ..Thing::default() };
+            writes.extend([Write::put(&name, &thing), Write::put(&update.key(), &shadow)]);
+            things.extend(credentials.map(|credentials| (name, credentials)));
+        }
+        registry.table.write_many(writes).await?;
+    }
     println!("{count} things registered in {:.1?}", started.elapsed());
     let sql = "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30".into();
     let actions = vec![Target::Stream { stream: "farm".into(), key: "${topic()}".into() }];
@@ -172,11 +204,16 @@ async fn register(client: &Client, count: usize) -> Result<Fleet> {
 }
 
 async fn start_gateway(programs: &Path, cluster: &Cluster, home: &Path) -> Result<Broker> {
-    let (address, config) = (reserve_address()?, home.join("gateway.toml"));
-    fs::write(&config, format!("mqtt_listen = {address:?}\npublishes_per_s = 1000000\nbytes_per_s = 1000000000"))?;
+    let (address, metrics_address, config) = (reserve_address()?, reserve_address()?, home.join("gateway.toml"));
+    fs::write(
+        &config,
+        format!(
+            "mqtt_listen = {address:?}\nmetrics_listen = {metrics_address:?}\npublishes_per_s = 1000000\nbytes_per_s = 1000000000"
+        ),
+    )?;
     let mut gateway = Command::from(command(programs.join("braid-gateway")));
     gateway.arg("--config").arg(config).env("BRAID_ENDPOINT", cluster.endpoints().join(",")).env("RUST_LOG", "warn");
-    Broker::start(&mut gateway, address).await
+    Ok(Broker { metrics_address, ..Broker::start(&mut gateway, address).await? })
 }
 
 /// With the same certificates, and without persistence.
@@ -204,7 +241,7 @@ impl Broker {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Ok(Broker { address, process })
+        Ok(Broker { address, metrics_address: String::new(), process })
     }
 
     fn id(&self) -> u32 {
@@ -212,10 +249,11 @@ impl Broker {
     }
 }
 
-async fn connect(broker: &Broker, fleet: &Fleet, count: usize) -> Result<Vec<Device>> {
+async fn connect(broker: &Broker, fleet: &Fleet, range: Range<usize>, session: Session) -> Result<Vec<Device>> {
     let ca = &fleet.authority.certificate;
-    let devices =
-        fleet.things[..count].iter().map(|(name, credentials)| Device::connect(&broker.address, ca, name, credentials));
+    let devices = fleet.things[range]
+        .iter()
+        .map(|(name, credentials)| Device::connect(&broker.address, ca, name, credentials, session));
     Ok(stream::iter(devices).buffer_unordered(AT_ONCE).try_collect().await?)
 }
 
@@ -228,7 +266,12 @@ async fn publish(
 ) -> Result<(u64, f64, Duration)> {
     let (started, cpu_before) = (Instant::now(), cpu_time(broker.id()));
     let deadline = started + Duration::from_secs(arguments.seconds);
-    let counts = try_join_all(devices.into_iter().map(|device| tokio::spawn(device.publish(window, deadline)))).await?;
+    let publish = |device: Device| {
+        let topics =
+            std::iter::repeat(format!("farm/{}/temp", device.name)).take_while(move |_| Instant::now() < deadline);
+        tokio::spawn(device.publish(window, topics))
+    };
+    let counts = try_join_all(devices.into_iter().map(publish)).await?;
     let messages = counts.into_iter().sum::<std::io::Result<u64>>()?;
     let cpu = (cpu_time(broker.id()) - cpu_before) / messages as u32;
     Ok((messages, messages as f64 / started.elapsed().as_secs_f64(), cpu))

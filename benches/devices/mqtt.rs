@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use braid_devices::authority::Credentials;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,14 +18,27 @@ const PAYLOAD_BYTES: usize = 100;
 const PUBACK_BYTES: usize = 4;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
+#[derive(Copy, Clone, PartialEq)]
+pub enum Session {
+    Clean,
+    Persistent,
+    Resumed,
+}
+
 pub struct Device {
-    name: String,
+    pub name: String,
     stream: TlsStream<TcpStream>,
 }
 
 impl Device {
-    /// Connects, and subscribes to its commands.
-    pub async fn connect(address: &str, ca: &str, name: &str, credentials: &Credentials) -> io::Result<Device> {
+    /// Connects, and subscribes to its commands unless it resumes.
+    pub async fn connect(
+        address: &str,
+        ca: &str,
+        name: &str,
+        credentials: &Credentials,
+        session: Session,
+    ) -> io::Result<Device> {
         let certificate = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).expect("a certificate");
         let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes()).expect("a key");
         let mut roots = RootCertStore::empty();
@@ -43,10 +56,33 @@ impl Device {
         let stream =
             within("the TLS handshake", connector.connect("localhost".try_into().expect("a name"), socket)).await?;
         let mut device = Device { name: name.to_owned(), stream };
-        device.call(packet(0x10, &[b"\0\x04MQTT\x04\x02\x04\xb0", &text(name)]), b"\x20\x02\0\0").await?;
-        let filter = text(&format!("command/{name}/#"));
-        device.call(packet(0x82, &[b"\0\x01", &filter, b"\x01"]), b"\x90\x03\0\x01\x01").await?;
+        let flags = [if session == Session::Clean { 0x02 } else { 0 }];
+        let connect = packet(0x10, &[b"\0\x04MQTT\x04", &flags, b"\x04\xb0", &text(name)]);
+        device.call(connect, &[0x20, 2, (session == Session::Resumed).into(), 0]).await?;
+        if session != Session::Resumed {
+            device.subscribe(&format!("command/{name}/#")).await?;
+        }
         Ok(device)
+    }
+
+    pub async fn subscribe(&mut self, filter: &str) -> io::Result<()> {
+        self.call(packet(0x82, &[b"\0\x01", &text(filter), b"\x01"]), b"\x90\x03\0\x01\x01").await
+    }
+
+    /// Receives and acknowledges so many of its commands.
+    pub async fn receive(mut self, count: usize) -> io::Result<Device> {
+        let (topic, mut acks) = (text(&format!("command/{}", self.name)), Vec::new());
+        let mut message = packet(0x32, &[&topic, &[0; 2 + PAYLOAD_BYTES]]);
+        for _ in 0..count {
+            within("a command", self.stream.read_exact(&mut message)).await?;
+            let (head, id) = message.split_at(message.len() - PAYLOAD_BYTES - 2);
+            if !head.ends_with(&topic) {
+                return Err(io::Error::other(format!("{}: got {message:?}", self.name)));
+            }
+            acks.extend(packet(0x40, &[&id[..2]]));
+        }
+        self.stream.write_all(&acks).await?;
+        self.stream.flush().await.map(|()| self)
     }
 
     async fn call(&mut self, request: Vec<u8>, expected: &[u8]) -> io::Result<()> {
@@ -58,16 +94,17 @@ impl Device {
         if response == expected { Ok(()) } else { Err(io::Error::other(format!("{}: got {response:?}", self.name))) }
     }
 
-    /// Keeps `window` messages with QoS 1 in flight until the deadline. Returns when all are acknowledged, with their number.
-    pub async fn publish(mut self, window: u64, deadline: Instant) -> io::Result<u64> {
-        let topic = text(&format!("farm/{}/temp", self.name));
+    /// Keeps `window` messages with QoS 1 in flight, one for each topic. Returns when all are acknowledged, with their number.
+    pub async fn publish(mut self, window: u64, mut topics: impl Iterator<Item = String>) -> io::Result<u64> {
         let payload = format!("{:<PAYLOAD_BYTES$}", r#"{"temp": 31}"#);
         let (mut sent, mut received_bytes, mut buffer) = (0, 0, [0; 512]);
         loop {
             let (acknowledged, mut packets) = ((received_bytes / PUBACK_BYTES) as u64, Vec::new());
-            while sent < acknowledged + window && Instant::now() < deadline {
+            while sent < acknowledged + window
+                && let Some(topic) = topics.next()
+            {
                 let id = (sent % 65_535 + 1) as u16;
-                packets.extend(packet(0x32, &[&topic, &id.to_be_bytes(), payload.as_bytes()]));
+                packets.extend(packet(0x32, &[&text(&topic), &id.to_be_bytes(), payload.as_bytes()]));
                 sent += 1;
             }
             if sent == acknowledged {
