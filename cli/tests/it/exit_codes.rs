@@ -147,6 +147,7 @@ const ASKING: &[&[&str]] = &[
     &["thing", "encrypt-ca"],
     &["thing", "revoke", "t"],
     &["thing", "list"],
+    &["thing", "migrate"],
     &["thing", "update", "t", "--own-topics"],
     &["thing", "policy", "delete", "p"],
     &["thing", "policy", "describe", "p"],

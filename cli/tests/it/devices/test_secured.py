@@ -157,6 +157,26 @@ class Secured(unittest.TestCase):
         fleet.node.start()
         fleet.run("braid thing create valve")
 
+    def test_a_restored_session_has_its_queue_and_later_messages(self):
+        fleet = OneNode()
+        self.addCleanup(fleet.cleanup.close)
+        gateway = Gateway(fleet)
+        fleet.run("braid thing create pump")
+        pump = Device(fleet, "pump", gateway.ready().mqtt, v5=False, clean=False)
+        self.assertEqual(pump.subscribe("do/pump"), "Granted QoS 1")
+        pump.close()
+        self.assertEqual(Device(fleet, "pump", gateway.mqtt, "pump.app").publish("do/pump", "before"), "Success")
+        gateway.stop()
+        fleet.run("braid backup create backup")
+        fleet.node.stop()
+        shutil.rmtree(next(fleet.home.glob("cluster/node-1/**/groups")).parent)
+        fleet.run(f"braid restore backup --config {fleet.config}")
+        fleet.node.start()
+        gateway.start()
+        self.assertEqual(Device(fleet, "pump", gateway.ready().mqtt, "pump.app").publish("do/pump", "after"), "Success")
+        pump = Device(fleet, "pump", gateway.mqtt, v5=False, clean=False)
+        self.assertEqual([pump.next().payload, pump.next().payload], [b"before", b"after"])
+
     def test_rules_keep_to_their_authors_rights_and_fit_into_a_full_table(self):
         fleet = OneNode()
         self.addCleanup(fleet.cleanup.close)

@@ -15,7 +15,7 @@ pub mod routes;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
-use braid_client::{Ack, Client, Error, Fetched, Position, PutRecord, Reason, SequenceNumber, Shard};
+use braid_client::{Ack, Client, Error, ErrorKind, Fetched, Position, PutRecord, Reason, SequenceNumber, Shard};
 use braid_devices::now_s;
 use braid_devices::registry::{BUS, BUS_SHARDS, GatewayReport, Registry};
 use braid_devices::table::{Document, Layout, TableError, Write};
@@ -68,6 +68,11 @@ impl Bus {
             Layout::Partitioned if open.len() == BUS_SHARDS as usize => {
                 (choose_lane(registry).await?, stream.retention.as_secs() as u32)
             }
+            Layout::Single => {
+                return Err(
+                    format!("the stream {BUS} must have one shard: delete it, and a gateway makes it again").into()
+                );
+            }
             _ => return Err(format!("the shards of the stream {BUS} were changed: run `braid thing migrate`").into()),
         };
         let shards = shards.into_iter().map(|shard| (shard.starting_number.shard_index, shard)).collect();
@@ -84,6 +89,14 @@ impl Bus {
 
     pub fn is_sharded(&self) -> bool {
         self.open.len() > 1
+    }
+
+    pub fn is_open(&self, in_shard: SequenceNumber) -> bool {
+        self.shard(in_shard).is_some_and(Shard::is_open)
+    }
+
+    fn shard(&self, number: SequenceNumber) -> Option<&Shard> {
+        self.shards.get(&number.shard_index).filter(|shard| is_same_shard(shard.starting_number, number))
     }
 
     /// Where this gateway's lane begins.
@@ -114,9 +127,11 @@ impl Bus {
     }
 
     async fn fetch(&self, in_shard: SequenceNumber, from: Position, bytes: u64) -> Result<Fetched, Error> {
-        match self.shards.get(&in_shard.shard_index).filter(|shard| is_same_shard(shard.starting_number, in_shard)) {
-            Some(shard) => Box::pin(self.client.fetch(BUS, shard, from, bytes, &self.reader)).await,
-            None => Ok(Fetched::default()),
+        let Some(shard) = self.shard(in_shard) else { return Ok(Fetched::default()) };
+        match Box::pin(self.client.fetch(BUS, shard, from, bytes, &self.reader)).await {
+            // In a backup, a shard may end before a session's position.
+            Err(error) if error.kind() == ErrorKind::InvalidArgument && !shard.is_open() => Ok(Fetched::default()),
+            fetched => fetched,
         }
     }
 

@@ -272,6 +272,7 @@ impl Connection {
     }
 
     async fn save_subscriptions(&mut self) -> Result<(), End> {
+        self.session.apply_locally();
         self.save().await?;
         Ok(self.session.announce().await?)
     }

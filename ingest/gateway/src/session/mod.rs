@@ -173,7 +173,9 @@ impl Session {
             farewell: Some(farewell.clone()),
             ..resumed.unwrap_or_else(|| Saved { id: random::u64(), ..Saved::default() })
         };
+        let mut parked_at = None;
         if gateway.bus.is_sharded() && saved.segments.len() < SEGMENTS_MAX {
+            parked_at = saved.segments.last().map(Segment::start);
             saved.continue_after(tip);
         }
         self.opened_at = match saved.segments.last() {
@@ -182,7 +184,7 @@ impl Session {
         };
         let mut sent = saved.outbox.take().unwrap_or(Sent { is_final: true, ..Sent::default() });
         if !sent.is_final {
-            sent.maybe_to = Some(self.opened_at);
+            sent.maybe_to = parked_at.or(Some(self.opened_at));
         }
         if saved.subscriptions.values().all(|subscription| subscription.qos == 0) && sent.unacknowledged.is_empty() {
             saved.position = self.opened_at;
@@ -237,6 +239,15 @@ impl Session {
 
     pub async fn save(&mut self) -> Result<(), End> {
         self.held.save().await
+    }
+
+    /// Routes this gateway's messages by the subscriptions before they are saved. Programs that are used to a single broker
+    /// don't always wait for the SUBACK.
+    pub fn apply_locally(&self) {
+        let Held { gateway, saved, .. } = &*self.held;
+        if gateway.bus.is_sharded() && saved.shares.is_empty() {
+            gateway.hub.routes().apply(Route { version: saved.version + 1, ..self.held.route() });
+        }
     }
 
     /// Puts the saved subscriptions into force.

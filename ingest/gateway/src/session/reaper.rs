@@ -84,18 +84,19 @@ async fn find_dead(gateway: &Gateway, silences: &mut HashMap<String, (Option<Tag
 }
 
 async fn reap(gateway: &Arc<Gateway>, session: u64, dead: &BTreeSet<String>) -> Result<(), Refusal> {
-    let known = gateway.hub.routes().get(session).map(|route| route.name.clone());
-    let Some(name) = known.filter(|name| !name.is_empty()) else { return Ok(()) };
+    let known = gateway.hub.routes().get(session).cloned();
+    let Some(known) = known.filter(|known| !known.name.is_empty()) else { return Ok(()) };
+    let name = known.name.clone();
     let stored = gateway.table().get::<Saved>(&name).await?.map(|stored| stored.document.upgraded(&name, &gateway.bus));
     let Some(saved) = stored.filter(|saved| saved.id == session) else {
         return announce(gateway, vec![Route::tombstone(session, wall_ms())]).await;
     };
     let has_work = saved.will_due_ms().is_some_and(|due_ms| due_ms <= wall_ms()) || super::standby::is_standby(&name);
     if !saved.holder.as_ref().map_or(has_work, |holder| dead.contains(holder)) {
-        // Whoever holds it announces it when that is done, or dies.
-        if saved.holder.is_none() {
-            gateway.hub.routes().apply(saved.route(&name));
-        }
+        // If the new holder dies before it announces the route, this gateway must know whose it was.
+        let route = saved.route(&name);
+        let route = if route.holder.is_some() { Route { holder: route.holder, ..known } } else { route };
+        gateway.hub.routes().apply(route);
     } else {
         Held::take_and_settle(gateway.clone(), name, saved.link).await?;
     }

@@ -82,18 +82,23 @@ impl Document for Saved {
 }
 
 impl Saved {
-    /// Adds what a session lacks that is older than the sharded bus. Every gateway derives the same.
+    /// Lets the queue continue if a migration or a restore has closed its shard. Every gateway derives the same.
     pub fn upgraded(mut self, name: &str, bus: &Bus) -> Saved {
         if self.id == 0 {
             let hash = sha256(format!("{name}/{}", self.link).as_bytes());
             self.id = u64::from_str_radix(&hash[..16], 16).expect("it is hexadecimal");
         }
         if self.segments.is_empty() && bus.is_sharded() {
-            let backlog = bus.backlog_start(self.id, self.subscriptions.keys());
-            self.segments = vec![
-                Segment { index: 0, address: EVERYONE, after: self.position.number(), until: None },
-                Segment { index: 1, address: self.id, after: backlog, until: None },
-            ];
+            self.segments.push(Segment { index: 0, address: EVERYONE, after: self.position.number(), until: None });
+        }
+        if let Some(&Segment { index, address, .. }) = self.segments.last().filter(|last| !bus.is_open(last.after)) {
+            let after = bus.backlog_start(self.id, self.subscriptions.keys());
+            self.segments.push(Segment {
+                index: index + 1,
+                address: address.wrapping_add(self.id),
+                after,
+                until: None,
+            });
         }
         self
     }
