@@ -101,6 +101,20 @@ class Site:
         before = counts()
         wait_for("progress", lambda: all(now > then + TICK_RECORDS for now, then in zip(counts(), before)))
 
+    def migrate_devices(self):
+        """An old gateway has saved the session last, and has queued a message for it."""
+        old, new = self.ports["b"], self.ports["a"]
+        self.shell(subscribe("pump", "farm/pump/commands", f"{SESSION} -E", old))
+        self.shell(publish("app", "farm/pump/commands", "-m queued", old))
+        assert "runs an old version" in self.shell("braid thing migrate 2>&1 || true")[0]
+        self.run_slot("b", NEW)
+        wait_for("the migration", lambda: self.shell("braid thing migrate || true"))
+        # The old command writes to the lease table.
+        self.cluster.shell(OLD, "braid thing create late")
+        wait_for("the thing", lambda: self.shell(f"if {publish('late', 'a/late', '-n', new)}; then echo ready; fi"))
+        assert self.shell(subscribe("pump", "farm/pump/other", f"{SESSION} -C 1", new)) == ["queued"]
+        assert self.shell(subscribe("pump", "farm/pump/settings", "-C 1", new)) == [self.messages[-MESSAGES]]
+
     def check_gateways(self):
         """What one gateway stores, the other one serves: queued messages, a retained message and a shadow."""
         for port in self.ports.values():
@@ -192,6 +206,7 @@ def test_workers_gateways_and_agents_of_two_versions(site):
         [lambda: site.run_slot("b", OLD), lambda: site.run_agent(OLD, kill=True)],
         [lambda: site.shell("braid cluster upgrade --finalize"), lambda: site.run_slot("a", NEW)],
         [lambda: site.shell(REWRITES), lambda: site.run_slot("b", OLD)],
+        [site.migrate_devices],
     ]
     with closing(Writer(cluster)) as writer:
         for changes in phases:
