@@ -1,24 +1,30 @@
 //! What gateways and the `braid` command share: the registry of things, and the rules, policies and shadows in it.
 //!
 //! `registry` is the entry. It stores documents through `table`, in a lease table and the device store (ADR 24, ADR 36).
-//! `health`, `migration` and `set_aside` use the table too. All other modules are pure.
+//! `authority`, `certificate`, `own_ca`, `health`, `migration` and `set_aside` use the table too. All other modules are pure.
 
 // Nothing here runs in the simulator.
 #![allow(clippy::disallowed_methods)]
 
 pub mod authority;
+pub mod certificate;
+pub mod credentials;
 pub mod features;
 pub mod health;
 mod migration;
+pub mod own_ca;
+pub mod password;
 pub mod policy;
 pub mod registry;
 pub mod retained;
+mod rsa;
 pub mod rule;
 pub mod set_aside;
 pub mod shadow;
 pub mod sql;
 pub mod table;
 pub mod topic;
+pub mod x509;
 
 /// Unix time in seconds.
 pub fn now_s() -> u64 {

@@ -18,6 +18,15 @@ const POLICY_BYTES_MAX: usize = 8 << 10;
 #[derive(Serialize, Deserialize)]
 pub struct PolicyText {
     pub text: String,
+    /// `None`: the first.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<u64>,
+}
+
+impl PolicyText {
+    pub fn version(&self) -> u64 {
+        self.version.unwrap_or(1)
+    }
 }
 
 impl Document for PolicyText {
@@ -35,10 +44,12 @@ pub enum Action {
     UpdateThingShadow,
     DeleteThingShadow,
     ListNamedShadowsForThing,
+    GetRetainedMessage,
+    ListRetainedMessages,
 }
 
 /// Each action, with its name and the kind of its resources.
-const ACTIONS: [(Action, &str, &str); 9] = [
+const ACTIONS: [(Action, &str, &str); 11] = [
     (Action::Connect, "iot:Connect", "client"),
     (Action::Publish, "iot:Publish", "topic"),
     (Action::RetainPublish, "iot:RetainPublish", "topic"),
@@ -48,11 +59,17 @@ const ACTIONS: [(Action, &str, &str); 9] = [
     (Action::UpdateThingShadow, "iot:UpdateThingShadow", "thing"),
     (Action::DeleteThingShadow, "iot:DeleteThingShadow", "thing"),
     (Action::ListNamedShadowsForThing, "iot:ListNamedShadowsForThing", "thing"),
+    (Action::GetRetainedMessage, "iot:GetRetainedMessage", "topic"),
+    (Action::ListRetainedMessages, "iot:ListRetainedMessages", ""),
 ];
+/// Gateways of the release 0c94f23 don't know these.
+const LATER_ACTIONS: [Action; 2] = [Action::GetRetainedMessage, Action::ListRetainedMessages];
 
 /// Who asks.
 pub struct Subject<'a> {
     pub thing: Option<&'a str>,
+    /// Of its certificate.
+    pub common_name: Option<&'a str>,
     pub attributes: &'a BTreeMap<String, String>,
     pub client_id: Option<&'a str>,
     pub address: IpAddr,
@@ -67,7 +84,7 @@ pub fn owns(subject: &Subject, action: Action, resource: &str) -> bool {
     match action {
         // No thing's name has a dot.
         Action::Connect => continues(resource, thing, '.'),
-        Action::Publish | Action::RetainPublish | Action::Subscribe | Action::Receive => {
+        Action::Publish | Action::RetainPublish | Action::Subscribe | Action::Receive | Action::GetRetainedMessage => {
             let resource = crate::topic::shared_filter(resource).unwrap_or(resource);
             if let Some(rest) = resource.strip_prefix("$aws/things/") {
                 return continues(rest, thing, '/');
@@ -93,6 +110,8 @@ struct Statement {
     resources: Vec<Vec<Piece>>,
     /// The condition `iot:Connection.Thing.IsAttached`.
     is_attached: Option<bool>,
+    /// One of its patterns names only [`LATER_ACTIONS`].
+    has_later_actions: bool,
 }
 
 /// A part of a resource's pattern.
@@ -101,6 +120,7 @@ enum Piece {
     Glob(Token),
     ClientId,
     ThingName,
+    CommonName,
     SourceIp,
     Attribute(String),
 }
@@ -114,23 +134,32 @@ impl Policy {
         map_statements(document.statements, Statement::new).map(Policy)
     }
 
-    /// A Deny wins.
+    pub fn has_later_actions(&self) -> bool {
+        self.0.iter().any(|statement| statement.has_later_actions)
+    }
+
     pub fn allows(&self, subject: &Subject, action: Action, resource: &str) -> bool {
+        self.verdict(subject, action, resource) == Some(true)
+    }
+
+    /// A Deny wins. `None`: no statement applies.
+    pub fn verdict(&self, subject: &Subject, action: Action, resource: &str) -> Option<bool> {
         let (_, _, kind) = ACTIONS.iter().find(|row| row.0 == action).expect("the table is complete");
         let resource = format!("{kind}/{resource}");
-        let mut verdicts = self.0.iter().filter(|statement| statement.covers(subject, action, &resource)).peekable();
-        verdicts.peek().is_some() && verdicts.all(|statement| statement.allows)
+        let covering = self.0.iter().filter(|statement| statement.covers(subject, action, &resource));
+        covering.map(|statement| statement.allows).min()
     }
 }
 
 impl Statement {
     fn new(statement: iam::Statement) -> Result<Statement, String> {
         let (allows, arns) = (!statement.deny, statement.resources.patterns);
-        let mut actions = Vec::new();
+        let (mut actions, mut has_later_actions) = (Vec::new(), false);
         for pattern in &statement.actions.patterns {
             let named = ACTIONS.iter().filter(|row| matches_action(pattern, row.1));
             let before = actions.len();
             actions.extend(named.map(|row| row.0));
+            has_later_actions |= actions[before..].iter().all(|action| LATER_ACTIONS.contains(action));
             if actions.len() == before {
                 return Err(format!("{pattern:?} names none of the actions {}", ACTIONS.map(|row| row.1).join(", ")));
             }
@@ -140,7 +169,7 @@ impl Statement {
         }
         let resources = arns.iter().map(|arn| parse_resource(arn)).collect::<Result<_, _>>()?;
         let is_attached = statement.conditions.map(parse_condition).transpose()?;
-        Ok(Statement { allows, actions, resources, is_attached })
+        Ok(Statement { allows, actions, resources, is_attached, has_later_actions })
     }
 
     fn covers(&self, subject: &Subject, action: Action, resource: &str) -> bool {
@@ -164,6 +193,7 @@ impl Statement {
                 }
                 Piece::ClientId => subject.client_id?.to_owned(),
                 Piece::ThingName => subject.thing?.to_owned(),
+                Piece::CommonName => subject.common_name?.to_owned(),
                 Piece::SourceIp => subject.address.to_string(),
                 Piece::Attribute(name) => subject.attributes.get(name)?.clone(),
             };
@@ -192,7 +222,8 @@ fn parse_resource(arn: &str) -> Result<Vec<Piece>, String> {
         pieces.push(match (variable, attribute) {
             (_, Some(name)) => Piece::Attribute(name.into()),
             ("iot:ClientId", _) => Piece::ClientId,
-            ("iot:Connection.Thing.ThingName" | "iot:Certificate.Subject.CommonName", _) => Piece::ThingName,
+            ("iot:Connection.Thing.ThingName", _) => Piece::ThingName,
+            ("iot:Certificate.Subject.CommonName", _) => Piece::CommonName,
             ("aws:SourceIp", _) => Piece::SourceIp,
             ("*" | "?" | "$", _) => Piece::Glob(Token::Char(char::from(variable.as_bytes()[0]))),
             _ => return Err(format!("the variable ${{{variable}}} is not supported")),
@@ -246,7 +277,13 @@ mod tests {
     use super::*;
 
     fn subject<'a>(attributes: &'a BTreeMap<String, String>, client_id: &'a str) -> Subject<'a> {
-        Subject { thing: Some("pump"), attributes, client_id: Some(client_id), address: [10, 0, 0, 1].into() }
+        Subject {
+            thing: Some("pump"),
+            common_name: None,
+            attributes,
+            client_id: Some(client_id),
+            address: [10, 0, 0, 1].into(),
+        }
     }
 
     fn policy(statements: Value) -> Result<Policy, String> {

@@ -13,10 +13,12 @@ use serde_json::{Value, json};
 use ts_rs::TS;
 
 use crate::authority::Authority;
+use crate::certificate::Certificate;
+use crate::credentials::CredentialChange;
 use crate::features::{self, Features};
 use crate::policy::{ALL_TOPICS, Policy, PolicyText};
 use crate::retained::{self, Usage};
-use crate::rule::{Rule, RuleSpec};
+use crate::rule::{Rule, RulePayload, RuleSpec};
 use crate::shadow::Shadow;
 use crate::table::{Document, Layout, Listing, Revision, Stored, Table, TableError, Tag, Write};
 use crate::topic::check_name;
@@ -28,13 +30,13 @@ pub const BUS_SHARDS: u32 = 128;
 pub const BUS_RETENTION: Duration = Duration::from_millis(RETENTION_MS_MAX);
 pub const LEASE: Duration = Duration::from_secs(1);
 /// Every gateway reads all of them after each change.
-const RULES_MAX: usize = 1_000;
+pub const RULES_MAX: usize = 1_000;
 const ATTRIBUTES_BYTES_MAX: usize = 2_048;
 
 /// Its JSON is short, because 100,000 of them must fit into an account's tables.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Thing {
-    /// The certificate's fingerprint. `None`: revoked.
+    /// Its [credentials](crate::credentials); most often one fingerprint. `None`: revoked.
     #[serde(rename = "cert")]
     pub certificate: Option<String>,
     #[serde(rename = "created")]
@@ -66,7 +68,7 @@ impl Thing {
         ThingSummary {
             name: name.to_owned(),
             revoked: self.certificate.is_none(),
-            certificate_id: self.certificate.clone(),
+            certificate_id: self.certificates().pop().map(str::to_owned),
             policy: self.policy.clone(),
             attributes: self.attributes.clone(),
             created_ms: self.created_s * 1000,
@@ -75,7 +77,25 @@ impl Thing {
     }
 
     pub fn to_json(&self, name: &str) -> Value {
-        json!(self.summary(name))
+        let mut json = json!(self.summary(name));
+        json["certificate_ids"] = json!(self.certificates());
+        json["has_password"] = json!(self.password().is_some());
+        json
+    }
+
+    /// Does not check that the policy exists.
+    pub fn changed(mut self, change: &ThingChange) -> Result<Thing, RegistryError> {
+        self.policy = change.policy.clone().unwrap_or(self.policy);
+        self.certificate = change.certificate.clone().unwrap_or(self.certificate);
+        change.credentials.iter().try_for_each(|change| self.change_credentials(change))?;
+        self.attributes.extend(change.attributes.iter().cloned());
+        self.attributes.retain(|_, value| !value.is_empty());
+        let bytes: usize = self.attributes.iter().map(|(key, value)| key.len() + value.len()).sum();
+        if bytes > ATTRIBUTES_BYTES_MAX {
+            let why = format!("the attributes have {bytes} bytes; the limit is {ATTRIBUTES_BYTES_MAX}");
+            return Err(RegistryError::Invalid(why));
+        }
+        Ok(self)
     }
 }
 
@@ -175,7 +195,9 @@ pub struct ThingChange {
     pub attributes: Vec<(String, String)>,
     pub policy: Option<Option<String>>,
     pub silent_after_s: Option<Option<u64>>,
+    /// Replaces all credentials.
     pub certificate: Option<Option<String>>,
+    pub credentials: Vec<CredentialChange>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -310,24 +332,34 @@ impl Registry {
         }
     }
 
-    async fn changed(&self, mut thing: Thing, change: &ThingChange) -> Result<Thing, RegistryError> {
-        if let Some(Some(policy)) = change.policy.as_ref().filter(|policy| policy.as_deref() != Some(ALL_TOPICS)) {
-            self.require::<PolicyText>(policy).await?;
+    async fn changed(&self, thing: Thing, change: &ThingChange) -> Result<Thing, RegistryError> {
+        if let Some(Some(policy)) = &change.policy {
+            self.require_policy(policy).await?;
         }
-        thing.policy = change.policy.clone().unwrap_or(thing.policy);
-        thing.certificate = change.certificate.clone().unwrap_or(thing.certificate);
-        thing.attributes.extend(change.attributes.iter().cloned());
-        thing.attributes.retain(|_, value| !value.is_empty());
-        let bytes: usize = thing.attributes.iter().map(|(key, value)| key.len() + value.len()).sum();
-        if bytes > ATTRIBUTES_BYTES_MAX {
-            let why = format!("the attributes have {bytes} bytes; the limit is {ATTRIBUTES_BYTES_MAX}");
-            return Err(RegistryError::Invalid(why));
+        let before = thing.credentials().count();
+        let thing = thing.changed(change)?;
+        if thing.credentials().count() > before.max(1) {
+            self.refuse_old_gateways("would lock out a thing with two credentials").await?;
         }
         Ok(thing)
     }
 
+    pub async fn require_policy(&self, name: &str) -> Result<(), RegistryError> {
+        if name == ALL_TOPICS { Ok(()) } else { self.require::<PolicyText>(name).await }
+    }
+
+    /// Fails while a gateway of the release 0c94f23 runs.
+    async fn refuse_old_gateways(&self, harm: &str) -> Result<(), RegistryError> {
+        match self.list::<GatewayReport>().await?.iter().find(|gateway| gateway.document.features.is_none()) {
+            Some(old) => Err(RegistryError::Refused(format!("{} {harm}; upgrade or stop it first", old.title()))),
+            None => Ok(()),
+        }
+    }
+
     /// Deletes its shadows, sessions and retained messages too. It is revoked first, so that it stores no new ones.
     pub async fn delete_thing(&self, name: &str) -> Result<(), RegistryError> {
+        self.require::<Thing>(name).await?;
+        self.retire_name(name).await?;
         let revoke = ThingChange { certificate: Some(None), silent_after_s: Some(None), ..ThingChange::default() };
         match self.update_thing(name, &revoke).await {
             // It is unreadable, or the table has no room.
@@ -371,14 +403,23 @@ impl Registry {
         self.announce([put]).await.map_err(|error| exists(error, RuleSpec::KIND, name))
     }
 
-    pub async fn put_policy(&self, name: &str, text: &str) -> Result<(), RegistryError> {
+    /// Returns its version.
+    pub async fn put_policy(&self, name: &str, text: &str) -> Result<u64, RegistryError> {
         check_name(name).map_err(RegistryError::Invalid)?;
         if name == ALL_TOPICS {
             return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in: choose another name")));
         }
-        Policy::parse(text).map_err(RegistryError::Invalid)?;
+        if Policy::parse(text).map_err(RegistryError::Invalid)?.has_later_actions() {
+            self.refuse_old_gateways("can't parse the policy").await?;
+        }
         self.prepare().await?;
-        Ok(self.announce([Write::put(name, &PolicyText { text: text.into() })]).await?)
+        let version = match self.table.get::<PolicyText>(name).await {
+            Ok(None) | Err(TableError::Refused(_)) => None, // an unreadable one is replaced
+            old => old?.map(|old| old.document.version() + 1),
+        };
+        let new = PolicyText { text: text.into(), version };
+        self.announce([Write::put(name, &new)]).await?;
+        Ok(new.version())
     }
 
     pub async fn delete_policy(&self, name: &str) -> Result<(), RegistryError> {
@@ -386,11 +427,19 @@ impl Registry {
         if let Some(user) = things.iter().find(|thing| thing.document.policy.as_deref() == Some(name)) {
             return Err(RegistryError::Refused(format!("the thing {} still has the policy {name}", user.name)));
         }
+        let has_it = |certificate: &Certificate| certificate.policies.as_ref().is_some_and(|all| all.contains(name));
+        if let Some(user) = self.list::<Certificate>().await?.iter().find(|stored| has_it(&stored.document)) {
+            return Err(RegistryError::Refused(format!("the certificate {} still has the policy {name}", user.name)));
+        }
+        if let Some((user, _)) = self.own_cas().await?.iter().find(|(_, ca)| ca.policy.as_deref() == Some(name)) {
+            return Err(RegistryError::Refused(format!("the CA {user} still has the policy {name}")));
+        }
         self.delete::<PolicyText>(name).await
     }
 
     pub async fn delete_rule(&self, name: &str) -> Result<(), RegistryError> {
-        self.delete::<RuleSpec>(name).await
+        self.delete::<RuleSpec>(name).await?;
+        Ok(self.table.write([Write::delete(RulePayload::KIND, name)]).await?)
     }
 
     async fn delete<D: Document>(&self, name: &str) -> Result<(), RegistryError> {
@@ -399,7 +448,7 @@ impl Registry {
     }
 
     /// Returns when every gateway obeys the writes.
-    async fn announce(&self, writes: impl IntoIterator<Item = Write>) -> Result<(), TableError> {
+    pub async fn announce(&self, writes: impl IntoIterator<Item = Write>) -> Result<(), TableError> {
         self.table.write(writes.into_iter().chain([Write::announce(Revision::RIGHTS)])).await?;
         tokio::time::sleep(LEASE).await;
         Ok(())
@@ -445,6 +494,14 @@ mod tests {
         golden::<crate::set_aside::BacklogSize>(r#"{"messages":1,"bytes":2}"#);
         golden::<crate::set_aside::Part>(r#"{"key":"k","parts":2,"text":"{"}"#);
         golden::<Authority>(r#"{"certificate":"c","key":"k"}"#);
+        golden::<Authority>(r#"{"certificate":"c","key":"k","rsa_certificate":"r"}"#);
+        golden::<Certificate>(
+            r#"{"pem":"c","common_name":"n","status":"ACTIVE","created_s":1,"thing":"t","policies":["p"]}"#,
+        );
+        golden::<crate::own_ca::OwnCas>(r#"{"factory":{"pem":"c","policy":null}}"#);
+        golden::<crate::own_ca::UsedName>("{}");
+        golden::<RulePayload>(r#"{"payload":{"sql":"s"},"spec":{"sql":"s","actions":[],"error_action":null}}"#);
+        golden::<PolicyText>(r#"{"text":"{}","version":2}"#);
         golden::<PolicyText>(r#"{"text":"{}"}"#);
         golden::<crate::shadow::Shadow>(r#"{"state":{},"metadata":{},"version":3,"deleted_s":9}"#);
         golden::<RuleSpec>(concat!(

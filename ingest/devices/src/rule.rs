@@ -32,6 +32,19 @@ impl Document for RuleSpec {
     const KIND: &'static str = "rule";
 }
 
+/// What AWS's `iot` API was given for the rule of the same name. A disabled rule has only this item.
+#[derive(Serialize, Deserialize)]
+pub struct RulePayload {
+    /// AWS's `TopicRulePayload`.
+    pub payload: Value,
+    /// Tells whether the rule was replaced in another way since.
+    pub spec: RuleSpec,
+}
+
+impl Document for RulePayload {
+    const KIND: &'static str = "rule-payload";
+}
+
 impl RuleSpec {
     /// The streams that its actions and its error action append to.
     pub fn streams(&self) -> BTreeSet<&str> {

@@ -27,8 +27,13 @@ const SINGLE_RETAINED_BYTES_DEFAULT: u32 = 1_280 << 10;
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
     pub mqtt_listen: SocketAddr,
+    pub plain_mqtt_listen: Option<SocketAddr>,
+    /// Whether `anonymous_policy` applies there too.
+    pub plain_mqtt_anonymous: bool,
     pub https_listen: Option<SocketAddr>,
     pub http_listen: Option<SocketAddr>,
+    /// Whether anybody may call AWS's `iot` API there.
+    pub http_manages_registry: bool,
     pub tcp_listen: Option<SocketAddr>,
     pub udp_listen: Option<SocketAddr>,
     pub metrics_listen: Option<SocketAddr>,
@@ -40,6 +45,8 @@ pub struct Config {
     keys: Vec<KeyEntry>,
     pub connections: u32,
     pub connections_per_thing: u32,
+    /// The same for a thing that logs in with a password, which many devices may share.
+    pub connections_per_password: u32,
     pub publishes_per_s: u32,
     #[serde(deserialize_with = "settings::size")]
     pub bytes_per_s: u32,
@@ -50,24 +57,30 @@ pub struct Config {
     /// From `tls_certificate` and `tls_key`.
     #[serde(skip)]
     pub identity: Option<Identity>,
-    /// From `keys`, each with its policy.
+    /// From `keys`.
     #[serde(skip)]
-    pub access_keys: Vec<(AccessKey, String)>,
+    pub access_keys: Vec<(AccessKey, KeyEntry)>,
 }
 
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct KeyEntry {
+pub struct KeyEntry {
     key_file: PathBuf,
-    policy: String,
+    pub policy: String,
+    /// Whether it may call AWS's `iot` API.
+    #[serde(default)]
+    pub manages_registry: bool,
 }
 
 impl Default for Config {
     fn default() -> Config {
         Config {
             mqtt_listen: ([127, 0, 0, 1], 8883).into(),
+            plain_mqtt_listen: None,
+            plain_mqtt_anonymous: false,
             https_listen: None,
             http_listen: None,
+            http_manages_registry: false,
             tcp_listen: None,
             udp_listen: None,
             metrics_listen: None,
@@ -78,6 +91,7 @@ impl Default for Config {
             keys: Vec::new(),
             connections: 20_000,
             connections_per_thing: 16,
+            connections_per_password: 1_000,
             // AWS's quotas.
             publishes_per_s: 100,
             bytes_per_s: 512 << 10,
@@ -125,6 +139,7 @@ impl Config {
         for (name, value, max) in [
             ("connections", self.connections, 1_000_000),
             ("connections_per_thing", self.connections_per_thing, 1_000_000),
+            ("connections_per_password", self.connections_per_password, 1_000_000),
             ("publishes_per_s", self.publishes_per_s, u32::MAX),
             ("bytes_per_s", self.bytes_per_s, u32::MAX),
             ("stored_items_per_thing", self.stored_items_per_thing(), STORED_ITEMS_MAX),
@@ -139,8 +154,14 @@ impl Config {
         if self.hosts.is_empty() || self.hosts.iter().any(|host| ServerName::try_from(host.as_str()).is_err()) {
             return Err("hosts must list names or addresses, without ports".into());
         }
-        if self.anonymous_policy.is_some() && self.http_listen.is_none() {
-            return Err("anonymous_policy needs http_listen".into());
+        if self.anonymous_policy.is_some() && self.http_listen.is_none() && !self.plain_mqtt_anonymous {
+            return Err("anonymous_policy needs http_listen or plain_mqtt_anonymous".into());
+        }
+        if self.plain_mqtt_anonymous && (self.plain_mqtt_listen.is_none() || self.anonymous_policy.is_none()) {
+            return Err("plain_mqtt_anonymous needs plain_mqtt_listen and anonymous_policy".into());
+        }
+        if self.http_manages_registry && self.http_listen.is_none() {
+            return Err("http_manages_registry needs http_listen".into());
         }
         if !self.keys.is_empty() && self.https_listen.is_none() {
             return Err("keys need https_listen".into());
@@ -152,6 +173,7 @@ impl Config {
     fn check_ports(&self) -> Result<(), Fatal> {
         let tcp = [
             ("mqtt_listen", Some(self.mqtt_listen)),
+            ("plain_mqtt_listen", self.plain_mqtt_listen),
             ("https_listen", self.https_listen),
             ("http_listen", self.http_listen),
             ("tcp_listen", self.tcp_listen),
@@ -181,9 +203,9 @@ impl Config {
             (None, None) => None,
             _ => return Err("set both tls_certificate and tls_key, or neither".into()),
         };
-        for KeyEntry { key_file, policy } in &self.keys {
+        for entry @ KeyEntry { key_file, .. } in &self.keys {
             let key = read(key_file)?.parse().map_err(|error| format!("{}: {error}", key_file.display()))?;
-            self.access_keys.push((key, policy.clone()));
+            self.access_keys.push((key, entry.clone()));
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ use crate::bus::dispatch::{self, Dispatcher};
 use crate::bus::pages::Pages;
 use crate::config::Config;
 use crate::hub::Hub;
+use crate::login::Logins;
 use crate::message::Frame;
 use crate::mqtt::End;
 use crate::once::Writers;
@@ -50,6 +51,7 @@ pub struct Gateway {
     pub checked: watch::Sender<Checked>,
     pub set_aside: SetAside,
     pub last_seen: LastSeen,
+    pub logins: Logins,
     /// Permits: one per connection.
     pub slots: Arc<Semaphore>,
 }
@@ -97,6 +99,7 @@ impl Gateway {
             checked: watch::Sender::default(),
             set_aside: SetAside::default(),
             last_seen: LastSeen::default(),
+            logins: Logins::default(),
         });
         tokio::spawn(dispatch::run(gateway.clone(), jobs));
         Ok((gateway, authority))

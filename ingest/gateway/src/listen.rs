@@ -12,42 +12,48 @@ use futures_util::future::select_all;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
 use crate::gateway::Gateway;
 use crate::principal::Credential;
-use crate::tls::{self, Identity};
+use crate::tls::{Acceptor, Identity};
 use crate::{Fatal, funnel, http, mqtt, presence};
 
 /// A fleet reconnects at once when a gateway dies.
 const BACKLOG: u32 = 4_096;
 
-pub async fn serve(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Infallible, Fatal> {
+/// `early` is `http_listen`, if that is open already.
+pub async fn serve(
+    gateway: &Arc<Gateway>,
+    authority: &Authority,
+    early: Option<TcpListener>,
+) -> Result<Infallible, Fatal> {
     let config = &gateway.config;
     raise_file_limit(config.connections);
-    let identity = match &config.identity {
-        Some(identity) => identity.clone(),
-        None => {
-            authority.certify_gateway(config.hosts.clone()).map(|it| Identity::parse(&it.certificate, &it.key))??
-        }
-    };
-    let (listener, acceptor) = (bind("mqtt_listen", config.mqtt_listen)?, identity.acceptor(authority, true)?);
+    let with_rsa = gateway.registry.add_rsa_root(authority.clone()).await;
+    let with_rsa = with_rsa.inspect_err(|error| warn!("devices with only RSA can't connect until a restart: {error}"));
+    let authority = with_rsa.as_ref().unwrap_or(authority);
+    let identity = config.identity.clone().map_or_else(|| Identity::issue(authority, &config.hosts), Ok)?;
+    let (listener, acceptor) = (bind("mqtt_listen", config.mqtt_listen)?, identity.acceptor(authority, false)?);
     let mqtt_port = listener.local_addr()?.port();
     let slots = || gateway.slots.clone();
     let mqtt = move |socket, address| serve_mqtt(gateway.clone(), acceptor.clone(), socket, address);
     let mut loops = vec![accept(listener, slots(), mqtt).boxed()];
+    let anonymous = || Some(Credential::Anonymous { policy: config.anonymous_policy.clone() });
+    if let Some(address) = config.plain_mqtt_listen {
+        let credential = anonymous().filter(|_| config.plain_mqtt_anonymous);
+        let plain = move |socket, address| mqtt::serve(gateway.clone(), Box::new(socket), credential.clone(), address);
+        loops.push(accept(bind("plain_mqtt_listen", address)?, slots(), plain).boxed());
+    }
     if let Some(address) = config.https_listen {
-        let acceptor = identity.acceptor(authority, false)?;
+        let acceptor = identity.acceptor(authority, true)?;
         let https = move |socket, address| serve_https(gateway.clone(), acceptor.clone(), socket, address);
         loops.push(accept(bind("https_listen", address)?, slots(), https).boxed());
     }
     if let Some(address) = config.http_listen {
-        let anonymous = || Some(Credential::Anonymous { policy: config.anonymous_policy.clone() });
         let http = move |socket, address| http::serve(gateway.clone(), socket, anonymous(), address);
-        loops.push(accept(bind("http_listen", address)?, slots(), http).boxed());
+        loops.push(accept(early.map_or_else(|| bind("http_listen", address), Ok)?, slots(), http).boxed());
     }
     if let Some(address) = config.tcp_listen {
         let lines = |socket, address| funnel::serve_lines(gateway.clone(), socket, address);
@@ -63,32 +69,17 @@ pub async fn serve(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Infa
     Ok(select_all(loops).await.0)
 }
 
-async fn serve_mqtt(gateway: Arc<Gateway>, acceptor: TlsAcceptor, socket: TcpStream, address: IpAddr) {
-    let Some(stream) = Box::pin(handshake(&gateway, acceptor, socket, address)).await else { return };
-    if let Some(credential) = tls::credential(stream.get_ref().1) {
-        mqtt::serve(gateway, stream, credential, address).await;
-    }
+async fn serve_mqtt(gateway: Arc<Gateway>, acceptor: Acceptor, socket: TcpStream, address: IpAddr) {
+    let Some((stream, credential)) = Box::pin(acceptor.accept(&gateway, socket, address)).await else { return };
+    mqtt::serve(gateway, stream, credential, address).await;
 }
 
-async fn serve_https(gateway: Arc<Gateway>, acceptor: TlsAcceptor, socket: TcpStream, address: IpAddr) {
-    let Some(stream) = Box::pin(handshake(&gateway, acceptor, socket, address)).await else { return };
-    let credential = tls::credential(stream.get_ref().1);
+async fn serve_https(gateway: Arc<Gateway>, acceptor: Acceptor, socket: TcpStream, address: IpAddr) {
+    let Some((stream, credential)) = Box::pin(acceptor.accept(&gateway, socket, address)).await else { return };
     http::serve(gateway, stream, credential, address).await;
 }
 
-async fn handshake(
-    gateway: &Gateway,
-    acceptor: TlsAcceptor,
-    socket: TcpStream,
-    address: IpAddr,
-) -> Option<Box<TlsStream<TcpStream>>> {
-    let accepted = timeout(gateway.config.packet_timeout(), acceptor.accept(socket)).await.ok()?;
-    // Health checks of load balancers end without a word, and are not worth a line.
-    let is_news = |error: &std::io::Error| error.kind() == std::io::ErrorKind::InvalidData;
-    accepted.map_err(|error| is_news(&error).then(|| info!("no TLS with {address}: {error}"))).ok().map(Box::new)
-}
-
-fn bind(setting: &str, address: SocketAddr) -> Result<TcpListener, Fatal> {
+pub fn bind(setting: &str, address: SocketAddr) -> Result<TcpListener, Fatal> {
     let listen = || {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;

@@ -15,11 +15,13 @@
 mod bus;
 mod checks;
 mod config;
+mod first_call;
 mod funnel;
 mod gateway;
 mod http;
 mod hub;
 mod listen;
+mod login;
 mod message;
 mod mqtt;
 mod once;
@@ -98,8 +100,10 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     // Before an upgrade replaces the file.
     let program = std::env::current_exe()?;
     let mut stop = std::pin::pin!(process::termination(exit_with_stdin));
+    let early = first_call::open(&config);
     let (gateway, authority) = tokio::select! {
         started = Gateway::start(config) => started?,
+        never = first_call::create_registry(early.as_ref()) => match never {},
         () = &mut stop => return Ok(()),
     };
     let [control, lane] = [Role::Control, Role::Lane].map(|role| tokio::spawn(follow(gateway.clone(), role)));
@@ -111,7 +115,7 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     tokio::spawn(presence::record_last_seen(gateway.clone()));
     tokio::spawn(presence::report_silence(gateway.clone()));
     let result = tokio::select! {
-        Err(error) = listen::serve(&gateway, &authority) => Err(error),
+        Err(error) = listen::serve(&gateway, &authority, early) => Err(error),
         error = control => Err(error?),
         error = lane => Err(error?),
         () = gateway.layout_changed.notified() => {

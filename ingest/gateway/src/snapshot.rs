@@ -162,6 +162,7 @@ async fn recheck_connections(gateway: &Gateway, rights: &Rights) -> Result<(), F
     found.iter().flat_map(|batch| &batch.unreadable).for_each(|thing| warn!("{thing}"));
     let things = found.into_iter().flat_map(|batch| batch.readable);
     let things = BTreeMap::from_iter(things.map(|stored| (stored.name, stored.document)));
+    crate::principal::recheck_certificates(gateway.table(), links.iter().map(|link| &link.principal).collect()).await?;
     for link in links {
         link.principal.update(link.principal.thing().and_then(|name| things.get(name)));
         if !link.principal.allows(rights, Action::Connect, link.client_id()) {

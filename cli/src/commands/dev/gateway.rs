@@ -46,6 +46,7 @@ fn write_config(layout: &Layout) -> Result<PathBuf, Failure> {
          mqtt_listen = \"127.0.0.1:{port}\"\n\
          https_listen = \"127.0.0.1:{}\"\n\
          http_listen = \"127.0.0.1:{}\"\n\
+         http_manages_registry = true\n\
          anonymous_policy = \"all-topics\"\n",
         port + 1,
         port + 2

@@ -1,23 +1,28 @@
 //! `braid thing`: the registry of devices. `certificates` writes their files, and `policy` has their rights.
 
+mod ca;
 mod certificates;
+mod identity;
+mod import;
 mod policy;
 
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use braid_devices::credentials::CredentialChange;
 use braid_devices::registry::{Registry, RegistryError, Thing, ThingChange, Watch};
 use braid_devices::shadow::Shadow;
 use braid_devices::table::{Listing, TableError};
 use clap::Subcommand;
 use serde_json::json;
 
+use self::identity::{CertificateArgs, Identity, read_password};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::confirm::confirm;
 use crate::output::terminal::escaped;
-use crate::output::{Format, print_json, print_line, print_table, print_warning, table};
+use crate::output::{Format, print_json, print_line, print_result, print_table, print_warning, table};
 use crate::units::time::{duration_text, parse_duration, utc};
 
 /// Register devices, and give them certificates
@@ -31,6 +36,7 @@ pub enum Command {
     ///   braid thing create pump-1 --attribute site=north --silent-after 10m
     ///   braid thing create dashboard --policy all-topics
     ///   braid thing create sensor-{1..500} --dir fleet
+    ///   braid thing create plugs --password-file plugs.txt --policy all-topics
     #[command(verbatim_doc_comment)]
     Create {
         /// The things' names
@@ -41,7 +47,17 @@ pub enum Command {
         dir: PathBuf,
         #[command(flatten)]
         settings: Settings,
+        #[command(flatten)]
+        certificate: CertificateArgs,
+        /// Log in with the password in this file, not with a certificate; - is standard input
+        #[arg(long, value_name = "FILE", conflicts_with = "identity")]
+        password_file: Option<PathBuf>,
     },
+    /// Register a thing for each row of a CSV file
+    ///
+    /// The columns are name; policy and silent_after; and password, csr or certificate, without which a thing gets a new key.
+    /// Other columns are attributes. You can run it again: things that exist keep their credentials.
+    Import(import::Args),
     /// List the things
     List,
     /// Show a thing, with its shadow
@@ -49,7 +65,7 @@ pub enum Command {
         /// The thing's name
         name: String,
     },
-    /// Change a thing's attributes, policy or watch; its connections follow
+    /// Change a thing's attributes, policy, watch or password; its connections follow
     Update {
         /// The thing's name
         name: String,
@@ -61,11 +77,20 @@ pub enum Command {
         /// Send no event when it is silent
         #[arg(long, conflicts_with = "silent_after")]
         no_silence_event: bool,
+        /// Set the password in this file; - is standard input
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
     },
-    /// Disconnect a thing, and refuse its certificate from now on
+    /// Disconnect a thing, and refuse its credentials from now on
     Revoke {
         /// The thing's name
         name: String,
+        /// Only the certificate with this id, which `describe` shows
+        #[arg(long, value_name = "ID")]
+        certificate_id: Option<String>,
+        /// Only its password
+        #[arg(long, conflicts_with = "certificate_id")]
+        only_password: bool,
     },
     /// Give a thing a new certificate, which revokes the old one
     Certify {
@@ -74,6 +99,11 @@ pub enum Command {
         /// Where to write NAME.pem, NAME.key and devices-ca.pem
         #[arg(long, default_value = ".")]
         dir: PathBuf,
+        #[command(flatten)]
+        certificate: CertificateArgs,
+        /// Keep the old certificate valid, until you revoke it
+        #[arg(long)]
+        keep_old: bool,
     },
     /// Revoke a thing, and delete it with its shadows, sessions and retained messages
     Delete {
@@ -97,10 +127,12 @@ pub enum Command {
         yes: bool,
     },
     #[command(subcommand)]
+    Ca(ca::Command),
+    #[command(subcommand)]
     Policy(policy::Command),
 }
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub struct Settings {
     /// An attribute; repeat it for several. An empty value removes it
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_attribute)]
@@ -126,29 +158,43 @@ fn parse_silence(text: &str) -> Result<u64, String> {
 impl From<Settings> for ThingChange {
     fn from(Settings { attribute, policy, silent_after }: Settings) -> ThingChange {
         let (policy, silent_after_s) = (policy.map(Some), silent_after.map(Some));
-        ThingChange { attributes: attribute, policy, silent_after_s, certificate: None }
+        ThingChange { attributes: attribute, policy, silent_after_s, ..ThingChange::default() }
     }
 }
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+    if let Command::Import(args) = command {
+        return import::run(args, endpoints, format).await;
+    }
     let registry = open_registry(endpoints).await?;
     match command {
-        Command::Create { names, dir, settings } => {
-            certificates::create(&registry, &names, &dir, &settings.into(), format).await
+        Command::Import(_) => unreachable!("it may run without a cluster"),
+        Command::Create { names, dir, settings, certificate, password_file } => {
+            let identity = match password_file {
+                Some(file) => Identity::Password(read_password(&file)?),
+                None => certificate.read()?,
+            };
+            certificates::create(&registry, &names, &dir, &identity, &settings.into(), format).await
         }
-        Command::Certify { name, dir } => certificates::replace(&registry, &name, &dir, format).await,
+        Command::Certify { name, dir, certificate, keep_old } => {
+            certificates::certify(&registry, &name, &dir, &certificate.read()?, keep_old, format).await
+        }
+        Command::Ca(command) => ca::run(command, &registry, format).await,
         Command::EncryptCa => certificates::encrypt_ca(&registry, format).await,
         Command::Migrate { yes } => migrate(&registry, yes, format).await,
         Command::List => list(&registry, format).await,
         Command::Describe { name } => describe(&registry, &name, format).await,
-        Command::Update { name, settings, own_topics, no_silence_event } => {
+        Command::Update { name, settings, own_topics, no_silence_event, password_file } => {
             let mut change = ThingChange::from(settings);
             change.policy = change.policy.or(own_topics.then_some(None));
             change.silent_after_s = change.silent_after_s.or(no_silence_event.then_some(None));
+            if let Some(file) = password_file {
+                change.credentials.push(certificates::set_password(read_password(&file)?).await?);
+            }
             registry.update_thing(&name, &change).await?;
             describe(&registry, &name, format).await
         }
-        Command::Revoke { name } => {
+        Command::Revoke { name, certificate_id: None, only_password: false } => {
             registry.update_thing(&name, &ThingChange { certificate: Some(None), ..ThingChange::default() }).await?;
             Ok(match format {
                 Format::Json => print_json(&json!({ "thing": name, "revoked": true })),
@@ -157,6 +203,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 }
             }?)
         }
+        Command::Revoke { name, certificate_id, .. } => revoke_one(&registry, &name, certificate_id, format).await,
         Command::Delete { name, yes } => {
             registry.require::<Thing>(&name).await?;
             if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
@@ -178,6 +225,22 @@ async fn migrate(registry: &Registry, yes: bool, format: Format) -> Result<(), F
         Format::Json => print_json(&json!({ "migrated": true, "items_moved": moved })),
         Format::Table => print_line(&format!("The devices are in the partitioned store. Items moved: {moved}.")),
     }?)
+}
+
+/// Without a certificate's id, it revokes the password.
+async fn revoke_one(registry: &Registry, name: &str, id: Option<String>, format: Format) -> Result<(), Failure> {
+    let thing = registry.get::<Thing>(name).await?.document;
+    let (what, has_it) = match &id {
+        Some(id) => (format!("certificate {id}"), thing.certificates().contains(&id.as_str())),
+        None => ("password".into(), thing.password().is_some()),
+    };
+    // Also if it is gone: an earlier run may have stopped before it told the gateways.
+    let credentials = vec![id.map_or(CredentialChange::RemovePassword, CredentialChange::RemoveCertificate)];
+    registry.update_thing(name, &ThingChange { credentials, ..ThingChange::default() }).await?;
+    if !has_it {
+        return Err(Failure::new(Exit::NotFound, format!("{name} has no {what}")));
+    }
+    Ok(print_result(format, &format!("Revoked the {what} of {name}."), json!({ "thing": name, "revoked": true }))?)
 }
 
 pub async fn open_registry(endpoints: &Endpoints) -> Result<Registry, Failure> {
@@ -226,7 +289,9 @@ async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(),
     let [state, seen, policy, attributes] = cells(&thing);
     let lines = [
         ("Thing", Some(format!("{name} ({state})"))),
-        ("Certificate", thing.certificate),
+        ("Certificate", thing.certificates().pop().map(str::to_owned)),
+        ("Also valid", thing.certificates().into_iter().nth_back(1).map(str::to_owned)),
+        ("Password", thing.password().map(|_| "set".into())),
         ("Created", Some(utc(thing.created_s * 1000))),
         ("Last seen", Some(seen)),
         ("Silent after", silent_after_s.map(|seconds| duration_text(Duration::from_secs(seconds)))),
@@ -258,7 +323,11 @@ impl From<RegistryError> for Failure {
         match error {
             RegistryError::Invalid(_) => Failure::usage(message),
             RegistryError::NotFound(kind, _) => {
-                let command = if kind == "policy" { "thing policy" } else { kind };
+                let command = match kind {
+                    "policy" => "thing policy",
+                    "CA" => "thing ca",
+                    kind => kind,
+                };
                 Failure::new(Exit::NotFound, message).hint(format!("`braid {command} list` shows those that exist."))
             }
             RegistryError::Refused(_) => Failure::new(Exit::Refused, message),

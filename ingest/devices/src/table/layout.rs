@@ -15,7 +15,8 @@ const STORE: &str = braid_stream::device_store::TABLE;
 /// A partition holds 64 MiB, so a kind has up to 16 GiB.
 const BUCKETS: u32 = 256;
 /// The kinds that grow with the fleet.
-pub const PARTITIONED_KINDS: [&str; 6] = ["thing", "owned", "shadow", "session", "retained", "retained-cost"];
+pub const PARTITIONED_KINDS: [&str; 8] =
+    ["thing", "owned", "shadow", "session", "retained", "retained-cost", "certificate", "used-name"];
 
 /// How a cluster stores its devices' state (ADR 36).
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! The calls of AWS's `iot-data`: Publish, and the shadows.
+//! The calls of AWS's `iot-data`: Publish, the shadows, and the way to `retained`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,9 @@ use bytes::Bytes;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::{HttpError, Response, header, respond};
+use super::{HttpError, Response, header, invalid, query, respond, retained};
 use crate::gateway::Gateway;
 use crate::message::{Message, Properties};
 use crate::principal::Principal;
@@ -24,6 +23,8 @@ use crate::router::{self, Route, Sender};
 
 /// AWS's default.
 const PAGE_SIZE: usize = 25;
+const NOT_SERVED: &str = "this call is not supported: the gateway serves POST /, POST /topics/TOPIC, \
+                          /things/THING/shadow, /retainedMessage, /mqtt and a part of AWS's iot API";
 
 pub async fn call(
     gateway: &Arc<Gateway>,
@@ -32,6 +33,9 @@ pub async fn call(
     body: Bytes,
 ) -> Result<Response, HttpError> {
     let path = percent_decode_str(head.uri.path()).decode_utf8().map_err(|_| invalid("the path is not UTF-8"))?;
+    if let Some(topic) = path.strip_prefix("/retainedMessage/").filter(|_| head.method == "GET") {
+        return retained::get(gateway, caller, topic).await;
+    }
     let shadow_of = path.strip_prefix("/things/").and_then(|rest| rest.strip_suffix("/shadow"));
     let list_of = path.strip_prefix("/api/things/shadow/ListNamedShadowsForThing/");
     let (thing, operation, action) = match (head.method.as_str(), path.strip_prefix("/topics/"), shadow_of, list_of) {
@@ -39,11 +43,12 @@ pub async fn call(
             router::publish(gateway, caller, message(topic, head, body)?, Sender::Refusable, None).await.await?;
             return Ok(respond(200, &json!({ "message": "OK" })));
         }
+        ("GET", ..) if path == "/retainedMessage" => return retained::list(gateway, caller, query(head)?).await,
         ("GET", _, _, Some(thing)) => return list_shadows(gateway, caller, thing, query(head)?).await,
         ("GET", _, Some(thing), _) => (thing, Operation::Get, Action::GetThingShadow),
         ("POST", _, Some(thing), _) => (thing, Operation::Update, Action::UpdateThingShadow),
         ("DELETE", _, Some(thing), _) => (thing, Operation::Delete, Action::DeleteThingShadow),
-        _ => return Err(invalid("the gateway serves POST /, POST /topics/TOPIC, /things/THING/shadow and /mqtt")),
+        _ => return Err(invalid(NOT_SERVED)),
     };
     let request = Request::new(thing, query::<ShadowQuery>(head)?.name.as_deref(), operation).map_err(invalid)?;
     caller.authorize(&*gateway.rights().await?, action, thing)?;
@@ -60,15 +65,6 @@ pub async fn call(
         Some(message) => Err(HttpError::new(response.code, message)),
         None => Ok(respond(200, &response.body)),
     }
-}
-
-fn invalid(message: impl Into<String>) -> HttpError {
-    HttpError::new(400, message)
-}
-
-fn query<T: DeserializeOwned>(head: &Parts) -> Result<T, HttpError> {
-    serde_urlencoded::from_str(head.uri.query().unwrap_or_default())
-        .map_err(|error| invalid(format!("the query: {error}")))
 }
 
 #[derive(Deserialize)]

@@ -1,6 +1,8 @@
-//! The HTTP ports: AWS's `iot-data` API, the funnel, and the way to MQTT over WebSocket.
+//! The HTTP ports: AWS's `iot-data` and `iot` APIs, the funnel, and the way to MQTT over WebSocket.
 
+mod iot;
 mod iot_data;
+mod retained;
 mod signature;
 mod websocket;
 
@@ -20,6 +22,7 @@ use hyper::service::service_fn;
 use hyper::upgrade::OnUpgrade;
 use hyper::{Method, Request, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::info;
@@ -40,6 +43,8 @@ type Response = hyper::Response<String>;
 struct HttpError {
     status: u16,
     message: String,
+    /// AWS's name for it, unless that follows from the status.
+    kind: Option<&'static str>,
 }
 
 impl From<Refusal> for HttpError {
@@ -47,13 +52,17 @@ impl From<Refusal> for HttpError {
         if refusal.http_status() >= 500 {
             info!("an HTTP request failed: {refusal}");
         }
-        HttpError { status: refusal.http_status(), message: refusal.for_client() }
+        HttpError::new(refusal.http_status(), refusal.for_client())
     }
 }
 
 impl HttpError {
     fn new(status: u16, message: impl Into<String>) -> HttpError {
-        HttpError { status, message: message.into() }
+        HttpError { status, message: message.into(), kind: None }
+    }
+
+    fn named(self, kind: &'static str) -> HttpError {
+        HttpError { kind: Some(kind), ..self }
     }
 
     fn into_response(self) -> Response {
@@ -69,9 +78,18 @@ impl HttpError {
             _ => "InvalidRequestException",
         };
         let mut response = respond(self.status, &json!({ "message": self.message }));
-        response.headers_mut().insert("x-amzn-errortype", kind.parse().expect("letters"));
+        response.headers_mut().insert("x-amzn-errortype", self.kind.unwrap_or(kind).parse().expect("letters"));
         response
     }
+}
+
+fn invalid(message: impl Into<String>) -> HttpError {
+    HttpError::new(400, message)
+}
+
+fn query<T: DeserializeOwned>(head: &Parts) -> Result<T, HttpError> {
+    serde_urlencoded::from_str(head.uri.query().unwrap_or_default())
+        .map_err(|error| invalid(format!("the query: {error}")))
 }
 
 fn respond(status: u16, body: &Value) -> Response {
@@ -89,7 +107,7 @@ struct HttpConnection {
     credential: Option<Credential>,
     address: IpAddr,
     quota: tokio::sync::Mutex<Quota>,
-    upgrade: Mutex<Option<(OnUpgrade, Credential)>>,
+    upgrade: Mutex<Option<(OnUpgrade, Option<Credential>)>>,
 }
 
 pub async fn serve(
@@ -128,17 +146,21 @@ impl HttpConnection {
     async fn handle(&self, request: Request<Incoming>) -> Result<Response, HttpError> {
         let (mut head, body) = request.into_parts();
         let body = self.read(body).await?;
-        let credential = match &self.credential {
-            Some(credential) => credential.clone(),
-            None => signature::verify(&self.gateway.config.access_keys, &head, &body)?,
+        let (config, is_mqtt) = (&self.gateway.config, head.uri.path() == "/mqtt");
+        let (credential, manages_registry) = match &self.credential {
+            Some(anonymous @ Credential::Anonymous { .. }) => {
+                self.refuse_web_pages(&head)?;
+                (anonymous.clone(), config.http_manages_registry)
+            }
+            Some(device) => (device.clone(), false),
+            // Its CONNECT must have a password.
+            None if is_mqtt && head.headers.contains_key("upgrade") && signature::is_missing(&head) => {
+                return self.upgrade(&mut head, None);
+            }
+            None => signature::verify(&config.access_keys, &head, &body)?,
         };
-        if matches!(credential, Credential::Anonymous { .. }) {
-            self.refuse_web_pages(&head)?;
-        }
-        if head.uri.path() == "/mqtt" {
-            let response = websocket::accept(&head)?;
-            *self.upgrade.lock().unwrap() = head.extensions.remove::<OnUpgrade>().map(|upgrade| (upgrade, credential));
-            return Ok(response);
+        if is_mqtt {
+            return self.upgrade(&mut head, Some(credential));
         }
         let principal = Principal::new(credential, self.address, None);
         principal.authenticate(self.gateway.table()).await?;
@@ -147,7 +169,21 @@ impl HttpConnection {
             funnel::submit(&self.gateway, &principal, "http", &body).await?;
             return Ok(hyper::Response::builder().status(StatusCode::NO_CONTENT).body(String::new()).expect("valid"));
         }
-        iot_data::call(&self.gateway, &principal, &head, body).await
+        match iot::find(&head) {
+            None => iot_data::call(&self.gateway, &principal, &head, body).await,
+            Some((operation, name)) if manages_registry => {
+                operation.call(&self.gateway, &principal, name, &head, &body).await
+            }
+            Some(_) => {
+                Err(HttpError::new(403, "this call needs a key with manages_registry, or http_manages_registry"))
+            }
+        }
+    }
+
+    fn upgrade(&self, head: &mut Parts, credential: Option<Credential>) -> Result<Response, HttpError> {
+        let response = websocket::accept(head)?;
+        *self.upgrade.lock().unwrap() = head.extensions.remove::<OnUpgrade>().map(|upgrade| (upgrade, credential));
+        Ok(response)
     }
 
     async fn read(&self, body: Incoming) -> Result<Bytes, HttpError> {

@@ -40,7 +40,7 @@ pub fn accept(head: &Parts) -> Result<Response, HttpError> {
     Ok(response.body(String::new()).expect("the values come from headers"))
 }
 
-pub async fn serve(gateway: Arc<Gateway>, upgrade: OnUpgrade, credential: Credential, address: IpAddr) {
+pub async fn serve(gateway: Arc<Gateway>, upgrade: OnUpgrade, credential: Option<Credential>, address: IpAddr) {
     let Ok(socket) = upgrade.await else { return };
     // A frame may hold several packets.
     let frame_max = Some(2 * PACKET_BYTES_MAX);

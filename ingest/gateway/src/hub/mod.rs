@@ -100,7 +100,7 @@ impl Hub {
         let mut state = self.state();
         if let Some(thing) = principal.thing() {
             let count = state.connections_by_thing.entry(thing.to_owned()).or_default();
-            if *count == per_thing_max {
+            if *count >= per_thing_max {
                 return Err(Refusal::Quota(format!("{thing} has {per_thing_max} connections, which is the limit")));
             }
             *count += 1;

@@ -40,7 +40,7 @@ pub struct Accepted {
 pub async fn accept(
     gateway: &Arc<Gateway>,
     wire: &mut Wire,
-    credential: Credential,
+    credential: Option<Credential>,
     address: IpAddr,
 ) -> Result<(Session, Accepted), End> {
     let deadline = Instant::now() + gateway.config.packet_timeout();
@@ -56,6 +56,8 @@ pub async fn accept(
         return Err(Unsupported::Qos2.into());
     }
     let will = connect.last_will.as_ref().map(packets::will_message).transpose()?;
+    let (user_name, password) = (connect.username.as_deref(), connect.password.as_deref());
+    let credential = crate::login::credential(gateway, credential, user_name, password, address).await?;
     let assign = || format!("{}.{:012x}", credential.thing().unwrap_or("client"), random::below(1 << 48));
     let assigned = connect.client_id.is_empty().then(assign);
     let client_id = assigned.clone().unwrap_or_else(|| connect.client_id.to_string());

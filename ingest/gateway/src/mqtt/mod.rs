@@ -97,9 +97,14 @@ impl End {
     }
 }
 
-pub async fn serve(gateway: Arc<Gateway>, transport: Box<dyn Transport>, credential: Credential, address: IpAddr) {
+pub async fn serve(
+    gateway: Arc<Gateway>,
+    transport: Box<dyn Transport>,
+    credential: Option<Credential>,
+    address: IpAddr,
+) {
     let mut wire = Wire::new(transport, gateway.config.packet_timeout());
-    let who = format!("{} at {address}", credential.thing().unwrap_or("a client"));
+    let who = format!("{} at {address}", credential.as_ref().and_then(Credential::thing).unwrap_or("a client"));
     // Boxed, so that an open connection does not hold the memory of the steps before and after it.
     let (session, accepted) = match Box::pin(handshake::accept(&gateway, &mut wire, credential, address)).await {
         Ok(accepted) => accepted,

@@ -25,6 +25,8 @@ pub fn from_v3(packet: v3::Packet) -> Result<Packet, End> {
             session_expiry_interval_secs: if connect.clean_session { 0 } else { u32::MAX },
             keep_alive: connect.keep_alive,
             client_id: connect.client_id,
+            username: connect.username,
+            password: connect.password,
             last_will: connect.last_will.map(|will| v5::LastWill {
                 qos: will.qos,
                 retain: will.retain,

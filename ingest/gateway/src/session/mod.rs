@@ -80,7 +80,8 @@ pub struct Session {
 
 impl Session {
     pub fn join(gateway: &Arc<Gateway>, principal: Principal) -> Result<Session, Refusal> {
-        let link = gateway.hub.join(principal, gateway.config.connections_per_thing)?;
+        let connections_max = principal.connections_max(&gateway.config);
+        let link = gateway.hub.join(principal, connections_max)?;
         let mut held = Box::new(Held::new(gateway, link.client_id(), Saved::default()));
         held.is_stored = false;
         Ok(Session { membership: Membership(gateway.clone(), link), held, opened_at: Cursor::default() })
