@@ -45,9 +45,24 @@ fn mqtt_devices_keep_all_their_state_in_a_migration() {
 }
 
 #[test]
+fn mqtt_devices_keep_their_passwords_keys_and_certificates() {
+    run("test_identities.py");
+}
+
+#[test]
+fn boto3_manages_the_registry_of_mqtt_devices() {
+    run("test_iot_api.py");
+}
+
+#[test]
 #[ignore = "slow: scripts/test-devices"]
 fn mqtt_qos_2_wills_and_shared_subscriptions_hold_in_kills() {
     run("test_exactly_once.py");
+}
+
+#[test]
+fn opentofu_manages_the_registry_of_mqtt_devices() {
+    run("test_opentofu.py");
 }
 
 #[test]
