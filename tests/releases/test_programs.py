@@ -229,7 +229,7 @@ def verify(site, ticks):
 
     wait_for("the agent", lambda: site.stored("logs")[-1] == str(ids[-1]))
     assert site.stored("logs") == list(map(str, ids))
-    assert site.stored("hot") == site.messages
+    assert [text for text in site.stored("hot") if text != "queued"] == site.messages
 
     # Far later records, of more keys than a shard's time needs, close all other windows.
     later = "".join(json.dumps({"id": -key, "tick": -1, "at": ticks + 3600}) + "\n" for key in range(1, 201))

@@ -423,18 +423,24 @@ impl Registry {
     }
 
     pub async fn delete_policy(&self, name: &str) -> Result<(), RegistryError> {
-        let things = self.list::<Thing>().await?;
-        if let Some(user) = things.iter().find(|thing| thing.document.policy.as_deref() == Some(name)) {
-            return Err(RegistryError::Refused(format!("the thing {} still has the policy {name}", user.name)));
-        }
+        self.require::<PolicyText>(name).await?;
+        self.check_unused(name, |thing: &Thing| thing.policy.as_deref() == Some(name)).await?;
         let has_it = |certificate: &Certificate| certificate.policies.as_ref().is_some_and(|all| all.contains(name));
-        if let Some(user) = self.list::<Certificate>().await?.iter().find(|stored| has_it(&stored.document)) {
-            return Err(RegistryError::Refused(format!("the certificate {} still has the policy {name}", user.name)));
-        }
+        self.check_unused(name, has_it).await?;
         if let Some((user, _)) = self.own_cas().await?.iter().find(|(_, ca)| ca.policy.as_deref() == Some(name)) {
             return Err(RegistryError::Refused(format!("the CA {user} still has the policy {name}")));
         }
         self.delete::<PolicyText>(name).await
+    }
+
+    async fn check_unused<D: Document>(&self, policy: &str, has_it: impl Fn(&D) -> bool) -> Result<(), RegistryError> {
+        let check = |page: Listing<D>| match page.readable.iter().find(|user| has_it(&user.document)) {
+            Some(user) => {
+                Err(RegistryError::Refused(format!("the {} {} still has the policy {policy}", D::KIND, user.name)))
+            }
+            None => Ok(()),
+        };
+        self.table.visit("", check).await
     }
 
     pub async fn delete_rule(&self, name: &str) -> Result<(), RegistryError> {

@@ -17,6 +17,8 @@ use crate::refusal::Refusal;
 use crate::snapshot::Rights;
 
 const BATCHES_AT_ONCE: usize = 8;
+/// Their client ids are listed in one item.
+const PASSWORD_SESSIONS_MAX: u32 = 800;
 
 /// What a caller has proved. It holds no secret, so it may be stored.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -76,6 +78,14 @@ impl<T> Entry<T> {
 impl Principal {
     pub fn new(credential: Credential, address: IpAddr, client_id: Option<String>) -> Principal {
         Principal { credential, address, client_id, entry: Entry::Unread.into(), certificate: Entry::Unread.into() }
+    }
+
+    /// For its thing, in the cluster.
+    pub fn sessions_max(&self, config: &Config) -> u32 {
+        match self.credential {
+            Credential::Password { .. } => config.connections_per_password.min(PASSWORD_SESSIONS_MAX),
+            _ => config.stored_items_per_thing(),
+        }
     }
 
     /// For its thing, on this gateway.

@@ -165,6 +165,27 @@ pub fn check_total(bytes: usize) -> Result<(), Refusal> {
     if bytes > MATCHING_BYTES_MAX { Err(refusal()) } else { Ok(()) }
 }
 
+/// A message, and when it was retained. Gateways of the release 0c94f23 don't note that.
+pub type Dated = (Arc<Message>, Option<u64>);
+
+fn dated(stored: &Stored<Retained>) -> Option<Dated> {
+    Some((decode(stored)?, stored.document.stored_ms))
+}
+
+pub async fn get(gateway: &Gateway, topic: &str) -> Result<Option<Dated>, Refusal> {
+    Ok(gateway.table().get_many(&[name(topic)]).await?.readable.first().and_then(dated))
+}
+
+/// Also returns what the next page follows.
+pub async fn page(
+    gateway: &Gateway,
+    after: Option<&str>,
+    most: usize,
+) -> Result<(Vec<Dated>, Option<String>), Refusal> {
+    let page = gateway.table().page::<Retained>(after, most).await?;
+    Ok((page.readable.iter().filter_map(dated).collect(), page.continues_after(most)))
+}
+
 /// In the order of their names in the table.
 pub async fn matching(gateway: &Gateway, filter: &str) -> Result<Vec<Arc<Message>>, Refusal> {
     if filter.starts_with("$aws/") {
@@ -172,7 +193,7 @@ pub async fn matching(gateway: &Gateway, filter: &str) -> Result<Vec<Arc<Message
     }
     let pattern = if filter == "#" { String::new() } else { name(filter) };
     if !filter.contains(['+', '#']) {
-        return Ok(gateway.table().get_many(&[pattern]).await?.readable.iter().filter_map(decode).collect());
+        return Ok(Vec::from_iter(get(gateway, filter).await?.map(|(message, _)| message)));
     }
     let prefix = pattern.split(['+', '#']).next().unwrap_or_default();
     // `a/b/#` also matches `a/b`.

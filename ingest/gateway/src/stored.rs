@@ -11,7 +11,7 @@ use crate::refusal::Refusal;
 pub async fn shadow(gateway: &Gateway, request: &Request, payload: &[u8]) -> Result<Response, Refusal> {
     let key = request.key();
     if request.operation == Operation::Update {
-        match reserve::<Shadow>(gateway, &request.thing, &key).await {
+        match reserve::<Shadow>(gateway, &request.thing, &key, gateway.config.stored_items_per_thing()).await {
             Err(Refusal::Invalid(why)) => return Ok(Response::rejected(404, &why, payload, now_s())),
             Err(Refusal::Quota(why)) => return Ok(Response::rejected(429, &why, payload, now_s())),
             reserved => reserved?,
@@ -21,9 +21,9 @@ pub async fn shadow(gateway: &Gateway, request: &Request, payload: &[u8]) -> Res
 }
 
 /// Counts an item against a thing's quota, before the item is written.
-pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str) -> Result<(), Refusal> {
+pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str, max: u32) -> Result<(), Refusal> {
     let (table, item) = (gateway.table(), (D::KIND.to_owned(), name.to_owned()));
-    let max = gateway.config.stored_items_per_thing() as usize;
+    let max = max as usize;
     let count = |owned: &Owned| owned.0.iter().filter(|(kind, _)| kind != retained::KIND).count();
     let owned = table.get::<Owned>(thing).await?.map(|stored| stored.document).unwrap_or_default();
     if owned.0.contains(&item) {

@@ -61,6 +61,7 @@ fn mqtt_qos_2_wills_and_shared_subscriptions_hold_in_kills() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
 fn opentofu_manages_the_registry_of_mqtt_devices() {
     run("test_opentofu.py");
 }

@@ -6,12 +6,11 @@ import json
 import time
 import unittest
 import uuid
-import zlib
 
 import boto3
 from fleet import ROOT, Device, Fleet, Gateway, Program, eventually, free_ports
+from items import STORE, TABLE, home, key
 
-TABLE, STORE = "braid-devices", "braid-devices/store"
 fleet = Fleet()
 run = fleet.run
 
@@ -45,16 +44,6 @@ def setUpModule():
         endpoint_url=fleet.environment["BRAID_ENDPOINT"].split(",")[0],
         verify=f"{fleet.home}/cluster/ca.pem",
     )
-
-
-def home(kind):
-    return STORE if kind in ("thing", "shadow", "session", "retained-cost") else TABLE
-
-
-def key(kind, name):
-    if home(kind) == STORE:
-        return {"p": {"S": f"{kind}/{zlib.crc32(name.split('/')[0].encode()) % 256}"}, "n": {"S": name}}
-    return {"k": {"S": kind}, "n": {"S": name}}
 
 
 def put(kind, name, document, **attributes):

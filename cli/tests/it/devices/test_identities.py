@@ -4,6 +4,7 @@ import json
 from unittest import TestCase
 
 from fleet import Device, Fleet, Gateway, free_ports
+from items import home, key
 from logins import aws, connects, request, run_together
 
 fleet = Fleet()
@@ -48,7 +49,7 @@ def check_rsa_chain(port, roots):
 
 def many_devices_share_a_password():
     set_password("create", "plugs", "sésame", "--policy all-topics")
-    plugs = [log_in("plugs", "sésame", f"DVES_{n}", v5=False) for n in range(18)]
+    plugs = [log_in("plugs", "sésame", f"DVES_{n}", v5=False, clean=False) for n in range(34)]
     plugs.append(log_in("plugs", "sésame", port=gateway.https, options={"transport": "websockets"}))
     equal({str(plug.publish("tele/plug/STATE")) for plug in plugs}, {"Success"})
     for name, password in ("plugs", "wrong"), ("plugs", None), ("nobody", "sésame"), ("a/b", "x"), (None, None):
@@ -58,6 +59,45 @@ def many_devices_share_a_password():
     set_password("update", "plugs", "new")
     plugs[0].ended()
     equal([log_in("plugs", word).connack for word in ("sésame", "new")], ["Not authorized", "Success"])
+
+
+def tasmota_and_zigbee2mqtt_work_with_their_defaults():
+    """Their packets as their manuals describe them: MQTT 3.1.1, mostly QoS 0, and retained wills."""
+    set_password("create", "mqtt_home_example", "word", "--policy all-topics")
+
+    def connect(client_id, *will):
+        def prepare(client):
+            client.username_pw_set("mqtt@home.example", "word")
+            if will:
+                client.will_set(*will, qos=1, retain=True)
+
+        return Device(fleet, None, gateway.mqtt, client_id, v5=False, prepare=prepare, keepalive=30)
+
+    plug = connect("DVES_A1B2C3", "tele/tasmota_A1B2C3/LWT", "Offline")
+    plug.publish("tele/tasmota_A1B2C3/LWT", "Online", qos=0, retain=True)
+    plug.publish("cmnd/tasmota_A1B2C3/POWER", "", qos=0)
+    plug.publish("tasmota/discovery/AABBCCA1B2C3/config", {"t": "tasmota_A1B2C3"}, retain=True)
+    for name in "tasmota_A1B2C3", "tasmotas", "DVES_A1B2C3_fb":
+        equal(plug.subscribe(f"cmnd/{name}/#", qos=0), "Granted QoS 0")
+
+    hub = connect("mqttjs_0a1b2c3d", "zigbee2mqtt/bridge/state", '{"state":"offline"}')
+    retained = {"zigbee2mqtt/bridge/state": '{"state":"online"}', "zigbee2mqtt/bridge/devices": "[]".ljust(131_072)}
+    retained |= {f"zigbee2mqtt/Küche Lampe {n}/availability": "online" for n in range(50)}
+    retained |= {f"homeassistant/sensor/0x00158d00{n:08x}/linkquality/config": "{}".ljust(900) for n in range(1_200)}
+    for topic, payload in retained.items():
+        equal(hub.publish(topic, payload, retain=True), "Success")
+    equal(hub.subscribe("zigbee2mqtt/#", qos=0), "Granted QoS 0")
+
+    assistant = connect("assistant")
+    for topic_filter in "homeassistant/+/+/+/config", "zigbee2mqtt/#", "tele/+/LWT":
+        assistant.subscribe(topic_filter)
+    retained["tele/tasmota_A1B2C3/LWT"] = "Online"
+    assert {message.topic: message.payload.decode() for message in (assistant.next() for _ in retained)} == retained
+    assistant.publish("cmnd/tasmotas/POWER", "ON", qos=0)
+    equal(plug.next().payload, b"ON")
+    for device, last in (plug, b"Offline"), (hub, b'{"state":"offline"}'):
+        device.drop()
+        equal(assistant.next().payload, last)
 
 
 def guesses_are_limited_but_a_stale_password_locks_nobody_out():
@@ -182,9 +222,9 @@ def first_block(pem):
 
 def edit(kind, name, change):
     tables = aws("dynamodb", f"http://127.0.0.1:{fleet.port}")
-    item = tables.get_item(TableName="braid-devices", Key={"k": {"S": kind}, "n": {"S": name}})["Item"]
+    item = tables.get_item(TableName=home(kind), Key=key(kind, name))["Item"]
     item.update(d={"S": json.dumps(change(json.loads(item["d"]["S"])))}, t={"S": "edited"})
-    tables.put_item(TableName="braid-devices", Item=item)
+    tables.put_item(TableName=home(kind), Item=item)
 
 
 def settings(plain_port):
@@ -192,6 +232,7 @@ def settings(plain_port):
 
 
 TOGETHER = [
+    tasmota_and_zigbee2mqtt_work_with_their_defaults,
     a_device_of_an_own_ca_registers_once,
     a_rotation_has_two_certificates_and_a_revocation_ends_all,
     an_import_can_be_repeated,

@@ -145,6 +145,7 @@ def retained_messages_are_read():
     star = signed("iot-data", "star")
     equal(star.get_retained_message(topic="a/b c")["payload"], b"\xffa/b c")
     equal([each["topic"] for each in pages(star, "list_retained_messages", "retainedTopics")], ["a/b c", "a/b c/d"])
+    assert star.get_retained_message(topic="a/b c")["lastModifiedTime"] > 10**12
     for error, topic in ("Forbidden", "secret"), ("ResourceNotFound", "a"), ("wildcard", "a/#"):
         refused(error, star.get_retained_message, topic=topic)
 

@@ -5,14 +5,13 @@ import getpass
 import json
 import queue
 import socket
-import ssl
 import sys
 import time
 import traceback
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 from awscrt import auth, mqtt5, mqtt_request_response
 from awscrt import mqtt as crt
@@ -285,9 +284,7 @@ def bad_packets_end_the_connection():
             assert reason in (answer := connection.makefile("rb").read()), answer
     with socket.create_connection(("127.0.0.1", second.mqtt), BOUND_S) as silent:
         equal(silent.recv(1), b"")
-    raw = socket.create_connection(("127.0.0.1", second.mqtt), BOUND_S)
-    with fleet.tls().wrap_socket(raw, server_hostname="localhost") as nameless, suppress(ssl.SSLError):
-        raise AssertionError(f"no alert without a certificate: {nameless.recv(1)}")
+    equal(Device(fleet, None, second.mqtt, "nameless").connack, "Not authorized")
     many = [Device(fleet, "broken", second.mqtt, f"broken.{n}") for n in range(5)]
     equal(many[4].connack, "Quota exceeded")
     equal(

@@ -104,6 +104,14 @@ impl Table {
     }
 }
 
+impl<D> Listing<D> {
+    /// For a [page](Table::page) of this size: its last name, if more may follow.
+    pub fn continues_after(&self, most: usize) -> Option<String> {
+        let last = self.readable.last().map(|item| &item.name).max(self.unreadable.last().map(|item| &item.name));
+        last.filter(|_| self.readable.len() + self.unreadable.len() >= most).cloned()
+    }
+}
+
 fn name(item: &Value) -> Option<&str> {
     item["n"]["S"].as_str()
 }

@@ -5,7 +5,7 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_devices::policy::Action;
-use braid_devices::topic::check_topic;
+use braid_devices::topic::{TOPIC_BYTES_MAX, check_topic};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -32,9 +32,10 @@ pub async fn get(gateway: &Gateway, caller: &Principal, topic: &str) -> Result<R
     if caller.is_denied(&rights, Action::Receive, topic) {
         return Err(HttpError::new(403, format!("{} is denied iot:Receive on {topic:?}", caller.name())));
     }
-    let found = retained::matching(gateway, topic).await?.pop();
-    let message = found.ok_or_else(|| HttpError::new(404, format!("{topic:?} has no retained message")))?;
-    let mut body = summary(&message);
+    let found = retained::get(gateway, topic).await?;
+    let (message, stored_ms) =
+        found.ok_or_else(|| HttpError::new(404, format!("{topic:?} has no retained message")))?;
+    let mut body = summary(&message, stored_ms);
     body["payload"] = BASE64_STANDARD.encode(&message.payload).into();
     if !message.properties.user.is_empty() {
         let user = Value::from_iter(message.properties.user.iter().map(|(name, value)| json!({ name: value })));
@@ -50,14 +51,24 @@ pub async fn list(gateway: &Gateway, caller: &Principal, query: ListQuery) -> Re
     if !(1..=PAGE_SIZE_MAX).contains(&size) {
         return Err(invalid(format!("maxResults must be 1 to {PAGE_SIZE_MAX}")));
     }
-    let (mut messages, after) = (retained::matching(gateway, "#").await?, query.next_token.unwrap_or_default());
-    messages.retain(|message| message.topic > after && !caller.is_denied(&rights, Action::Receive, &message.topic));
-    messages.sort_by(|one, other| one.topic.cmp(&other.topic));
-    let next = (messages.len() > size).then(|| &messages[size - 1].topic);
-    let page = Vec::from_iter(messages.iter().take(size).map(|message| summary(message)));
+    let is_token = |token: &String| token.len() <= 2 * TOPIC_BYTES_MAX;
+    if !query.next_token.iter().all(is_token) {
+        return Err(invalid("nextToken is not valid"));
+    }
+    let (mut page, mut next) = (Vec::new(), query.next_token);
+    // The token names the last topic that was read, so a page must not end at a hidden one.
+    loop {
+        let messages;
+        (messages, next) = retained::page(gateway, next.as_deref(), size - page.len()).await?;
+        let shown = messages.iter().filter(|(message, _)| !caller.is_denied(&rights, Action::Receive, &message.topic));
+        page.extend(shown.map(|(message, stored_ms)| summary(message, *stored_ms)));
+        if page.len() == size || next.is_none() {
+            break;
+        }
+    }
     Ok(respond(200, &json!({ "retainedTopics": page, "nextToken": next })))
 }
 
-fn summary(message: &Message) -> Value {
-    json!({ "topic": message.topic, "payloadSize": message.payload.len(), "qos": message.qos })
+fn summary(message: &Message, stored_ms: Option<u64>) -> Value {
+    json!({ "topic": message.topic, "payloadSize": message.payload.len(), "qos": message.qos, "lastModifiedTime": stored_ms })
 }

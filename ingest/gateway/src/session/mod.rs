@@ -101,7 +101,7 @@ impl Session {
         let (gateway, link, deadline) = (self.held.gateway.clone(), self.link().clone(), Instant::now() + OPEN_TIMEOUT);
         let (name, is_sharded) = (link.client_id(), gateway.bus.is_sharded());
         if let Some(thing) = link.principal.thing().filter(|_| expiry_s > 0) {
-            stored::reserve::<Saved>(&gateway, thing, name).await?;
+            stored::reserve::<Saved>(&gateway, thing, name, link.principal.sessions_max(&gateway.config)).await?;
         }
         self.held.unsaved_will =
             farewell.will.take_if(|will| !is_sharded && will.message.len() > SINGLE_WILL_BYTES_MAX);

@@ -2,7 +2,7 @@
 
 use braid_aws::sigv4::Signature;
 use braid_devices::registry::Registry;
-use braid_devices::table::{Document, Listing, Stored};
+use braid_devices::table::{Document, Stored};
 use braid_devices::topic::check_name;
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -75,10 +75,9 @@ impl<'a> Call<'a> {
     /// The page that the call asks for, and the token of the next one.
     pub async fn page<D: Document>(&self) -> Result<(Vec<Stored<D>>, Option<String>), HttpError> {
         let (after, size) = self.paging()?;
-        let Listing { readable, unreadable } = self.registry.table.page::<D>(after.as_deref(), size).await?;
-        let last = readable.last().map(|item| &item.name).max(unreadable.last().map(|item| &item.name));
-        let next = last.filter(|_| readable.len() + unreadable.len() >= size).cloned();
-        Ok((readable, next))
+        let page = self.registry.table.page::<D>(after.as_deref(), size).await?;
+        let next = page.continues_after(size);
+        Ok((page.readable, next))
     }
 
     /// The same for a few names.
