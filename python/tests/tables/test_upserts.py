@@ -21,8 +21,14 @@ def documents(address, index):
     def call(action):
         return json.load(urllib.request.urlopen(f"http://{address}/{index}*/{action}"))
 
-    call("_refresh")
-    hits = call("_search?size=1000&_source_excludes=braid_version")["hits"]["hits"]
+    try:
+        call("_refresh")
+        hits = call("_search?size=1000&_source_excludes=braid_version")["hits"]["hits"]
+    except urllib.request.HTTPError as error:
+        # A new index has no started shard yet.
+        if error.code != 503:
+            raise
+        return None
     return {hit["_id"]: hit["_source"] for hit in hits}
 
 
