@@ -120,6 +120,9 @@ enum Command {
     },
     /// Run every scenario of the corpus, and fail if one no longer finds its planted bug.
     Corpus {
+        /// Run only a quarter of them, which this number or text chooses.
+        #[arg(long, value_name = "SEED")]
+        quarter: Option<String>,
         #[arg(long, default_value_t = std::thread::available_parallelism().map_or(1, usize::from))]
         jobs: usize,
     },
@@ -189,7 +192,9 @@ fn run(cli: Cli) -> Result<bool, String> {
         Some(Command::Mutants(MutantsArgs { list: true, .. })) => command::mutants::list(),
         Some(Command::Mutants(args)) => command::mutants::run(&args)?,
         Some(Command::Shrink { seed, subject }) => command::shrink::run(Options { seed, ..subject.options()? }),
-        Some(Command::Corpus { jobs }) => command::corpus::run(jobs)?,
+        Some(Command::Corpus { quarter, jobs }) => {
+            command::corpus::run(quarter.as_deref().map(command::run::number), jobs)?
+        }
         Some(Command::Determinism { seeds, from }) => command::determinism::run(command::run::number(&from), seeds),
         Some(Command::Week { seed, tiered }) => command::week::run(seed, tiered),
         Some(Command::Scale { nodes, shards }) => command::scale::run(&nodes, shards)?,

@@ -92,9 +92,10 @@ fn all() -> Result<Vec<(Bug, Plan)>, String> {
 }
 
 /// Runs each scenario without its bug, which must pass, and with it, which must fail with some seed.
-pub fn run(jobs: usize) -> Result<bool, String> {
+pub fn run(quarter: Option<u64>, jobs: usize) -> Result<bool, String> {
     super::mutants::need_probe()?;
-    let scenarios = all()?;
+    let (first, step) = quarter.map_or((0, 1), |seed| (seed % 4, 4));
+    let scenarios = Vec::from_iter(all()?.into_iter().skip(first as usize).step_by(step));
     let mut failed = 0;
     let clean_run = |nth: u64| scenarios.get(nth as usize).map(|(bug, plan)| clean(*bug, plan));
     many(jobs, clean_run, |report| {
