@@ -88,6 +88,13 @@ class Standard(unittest.TestCase):
         take_over(late)
         self.assertEqual(self.connect("latecomer").subscribe("status/plug").receive().payload, "Online")
 
+    def test_only_resuming_the_session_cancels_a_delayed_will(self):
+        heir, a_minute = self.connect("patient-heir").subscribe("status/lamp"), b"\x05\x18\0\0\0\x3c"
+        for words, resumes in ("cancelled", False), ("sent", True):
+            self.connect("lamp", 5, WILL | WILL_QOS_1, a_minute + text("status/lamp") + text(words), resumes=resumes)
+        self.connect("lamp", 5, gateway=gateways[1]).publish("status/lamp", "clean start")
+        self.assertEqual([heir.receive().payload for _ in range(2)], ["sent", "clean start"])
+
     def test_qos_2_is_once_each_way_across_a_killed_gateway(self):
         fleet.run("braid stream create once")
         fleet.run("""braid rule create once "SELECT * FROM 'once/#'" --stream once""")

@@ -119,7 +119,11 @@ pub async fn serve(
     let mut connection = Connection::new(gateway.clone(), session, accepted);
     let Err(end) = connection.run(&mut wire).await;
     gateway.hub.release(&link);
-    end.log(&who);
+    end.log(&format!(
+        "{} at {address} with the client id {:?}",
+        link.principal.thing().unwrap_or("a client"),
+        link.client_id()
+    ));
     Box::pin(async {
         if let End::TakenOver(rivals) = &end {
             // It only feeds the count of takeovers, so nobody waits for it.

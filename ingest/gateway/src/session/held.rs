@@ -53,11 +53,15 @@ impl Held {
     }
 
     /// Takes the session from this link, and settles it. Does nothing if it has another link by now.
-    pub async fn take_and_settle(gateway: Arc<Gateway>, name: String, from: u64) -> Result<(), Refusal> {
+    /// If the session `ends`, its will waits no longer.
+    pub async fn take_and_settle(gateway: Arc<Gateway>, name: String, from: u64, ends: bool) -> Result<(), Refusal> {
         let link = random::u64();
         let take = |old: Option<Saved>| {
             let Some(old) = old.filter(|old| old.link == from || old.link == link) else { return (None, None) };
             let mut taken = Saved { link, holder: Some(gateway.name.clone()), ..old.upgraded(&name, &gateway.bus) };
+            if let Some(farewell) = taken.farewell.as_mut().filter(|_| ends) {
+                farewell.will_due_ms = farewell.will_due_ms.min(Some(wall_ms()));
+            }
             taken.stamp(&gateway.bus);
             (Some(taken.clone()), Some(taken))
         };

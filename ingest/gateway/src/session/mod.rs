@@ -105,12 +105,12 @@ impl Session {
         }
         self.held.unsaved_will =
             farewell.will.take_if(|will| !is_sharded && will.message.len() > SINGLE_WILL_BYTES_MAX);
+        let resumes = |old: &Saved| !clean_start && old.principal == link.principal.name() && wall_ms() < old.ends_ms();
         let (replaced, sent) = loop {
             let late = |_| Refusal::Unavailable("the client's last connection is not closed yet".into());
-            let old = timeout_at(deadline, self.released()).await.map_err(late)??;
+            let old = timeout_at(deadline, self.released(resumes)).await.map_err(late)??;
             let mut replaced = old.as_ref().map(|old| old.document.clone().upgraded(name, &gateway.bus));
-            let resumed = replaced
-                .take_if(|old| !clean_start && old.principal == link.principal.name() && wall_ms() < old.ends_ms());
+            let resumed = replaced.take_if(|old| resumes(old));
             let (is_new, sent) = (resumed.is_none(), self.begin(resumed, expiry_s, &farewell).await?);
             let must_be_stored = is_sharded || expiry_s > 0 || old.is_some();
             if !must_be_stored && farewell.will.is_none() {
@@ -139,14 +139,15 @@ impl Session {
         Ok(sent)
     }
 
-    /// Waits until nobody holds the saved session, and no will of it is due.
-    async fn released(&self) -> Result<Option<Stored<Saved>>, End> {
+    /// Waits until nobody holds the saved session, and no will of it is due. Only resuming it cancels a delayed will.
+    async fn released(&self, resumes: impl Fn(&Saved) -> bool) -> Result<Option<Stored<Saved>>, End> {
         let (Held { gateway, name, .. }, mut awaited) = (&*self.held, (0, Instant::now()));
         loop {
             let old = gateway.table().get::<Saved>(name).await.map_err(Refusal::from)?;
             self.link().end_reason().map_or(Ok(()), Err)?;
-            let is_busy =
-                |old: &&Saved| old.holder.is_some() || old.will_due_ms().is_some_and(|due_ms| due_ms <= wall_ms());
+            let is_busy = |old: &&Saved| {
+                old.holder.is_some() || old.will_due_ms().is_some_and(|due_ms| due_ms <= wall_ms() || !resumes(old))
+            };
             let Some(busy) = old.as_ref().map(|old| &old.document).filter(is_busy) else { return Ok(old) };
             if awaited.0 != busy.link {
                 awaited = (busy.link, Instant::now());
@@ -155,7 +156,7 @@ impl Session {
                 sleep(HANDOVER_POLL + awaited.1.elapsed() / 2).await;
             } else {
                 Refusal::unless_dropped(
-                    tokio::spawn(Held::take_and_settle(gateway.clone(), name.clone(), busy.link)).await,
+                    tokio::spawn(Held::take_and_settle(gateway.clone(), name.clone(), busy.link, !resumes(busy))).await,
                 )?;
             }
         }

@@ -98,7 +98,7 @@ async fn reap(gateway: &Arc<Gateway>, session: u64, dead: &BTreeSet<String>) -> 
         let route = if route.holder.is_some() { Route { holder: route.holder, ..known } } else { route };
         gateway.hub.routes().apply(route);
     } else {
-        Held::take_and_settle(gateway.clone(), name, saved.link).await?;
+        Held::take_and_settle(gateway.clone(), name, saved.link, false).await?;
     }
     Ok(())
 }
