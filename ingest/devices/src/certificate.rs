@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::own_ca::UsedName;
 use crate::registry::{Registry, RegistryError, Thing};
 use crate::table::{Document, TableError, Write};
-use crate::topic::check_name;
+use crate::topic::{check_name, thing_name};
 use crate::x509::X509;
 
 /// Its name is its fingerprint.
@@ -55,8 +55,8 @@ impl Certificate {
 impl Registry {
     /// Fails with `Conflict` if it exists.
     pub async fn create_certificate(&self, id: &str, certificate: &Certificate) -> Result<(), TableError> {
-        let name = certificate.common_name.as_ref().filter(|name| check_name(name).is_ok());
-        let mut writes = Vec::from_iter(name.map(|name| Write::put(name, &UsedName {})));
+        let name = certificate.common_name.as_deref().map(thing_name).filter(|name| check_name(name).is_ok());
+        let mut writes = Vec::from_iter(name.map(|name| Write::put(&name, &UsedName {})));
         writes.push(Write::put(id, certificate).if_still(None));
         self.table.write(writes).await
     }

@@ -11,7 +11,7 @@ use crate::certificate::Certificate;
 use crate::credentials::CredentialChange;
 use crate::registry::{Registry, RegistryError, Thing, ThingChange};
 use crate::table::{Document, TableError, Write};
-use crate::topic::check_name;
+use crate::topic::{check_name, thing_name};
 use crate::x509::X509;
 
 /// They share an item of at most 64 KiB, so that a connect needs one read.
@@ -102,7 +102,7 @@ impl Registry {
             let why = "it is not registered, and no valid CA in `braid thing ca list` has signed it for a client";
             return Err(RegistryError::Refused(why.into()));
         };
-        let (name, id) = (x509.common_name().unwrap_or_default(), x509.fingerprint());
+        let (name, id) = (thing_name(&x509.common_name().unwrap_or_default()), x509.fingerprint());
         check_name(&name).map_err(RegistryError::Invalid)?;
         // In this order, because a deletion retires the name before it removes the thing.
         if !self.table.exists(Thing::KIND, &name).await? && !self.table.exists(UsedName::KIND, &name).await? {

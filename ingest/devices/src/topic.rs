@@ -16,6 +16,11 @@ pub fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The thing that a user name or a certificate's common name stands for. These are often host names or mail addresses.
+pub fn thing_name(identity: &str) -> String {
+    identity.replace(['.', '@'], "_")
+}
+
 /// Policies put client ids into topics, where `+` or `a/b` would reach other devices' topics.
 pub fn check_client_id(id: &str) -> Result<(), String> {
     if id.is_empty() || id.len() > CLIENT_ID_BYTES_MAX || id.contains(|c: char| c.is_control() || "+#/*?$".contains(c))

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use braid_devices::authority::KeyType;
 use braid_devices::password::check_password;
 use braid_devices::registry::{Thing, ThingChange, Watch};
-use braid_devices::topic::check_name;
+use braid_devices::topic::{check_name, thing_name};
 use braid_devices::x509::{SigningRequest, X509};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
@@ -159,7 +159,8 @@ impl Args {
         for (column, cell) in cells {
             let (word, value) = (column.to_lowercase().replace(|c: char| !c.is_alphanumeric(), ""), cell.trim());
             match word.as_str() {
-                "name" | "thing" | "thingname" | "username" => names.push(value.to_owned()),
+                "name" | "thing" | "thingname" => names.push(value.to_owned()),
+                "username" => names.push(thing_name(value)),
                 // A column without a name is a data frame's index.
                 _ if value.is_empty() || column.is_empty() => {}
                 "policy" => change.policy = Some(Some(check_name(value).map(|()| value.into())?)),

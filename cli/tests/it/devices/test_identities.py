@@ -167,6 +167,8 @@ def a_device_of_an_own_ca_registers_once():
     run("braid thing ca set factory factory.pem --policy all-topics")
     assert "CN=Factory" in run("braid thing ca list")
     assert admits("meter", "meter") and describe("meter")["policy"] == "all-topics"
+    issue("factory", "host", "d.example.com")
+    assert admits("host", "d.example.com") and describe("d_example_com")["policy"] == "all-topics"
     assert not any(admits(files, "x") for files in ("renewed", "expired", "stranger"))
     assert not admits("rival", "first") and admits("first", "first")
     assert "belongs to the thing meter" in run("braid thing create other --certificate meter.pem", 4)
@@ -202,6 +204,9 @@ def an_import_can_be_repeated():
     sheet.write_text(rows.replace("007", "008"), encoding="utf-16")
     assert "0 created, 1 updated, 3 unchanged" in run("braid thing import things.csv")
     assert describe("i-1")["revoked"] and describe("i-2")["attributes"] == {"Site": "008"}
+    sheet.write_text("User name,Password\nme@x.org,abc\n")
+    run("braid thing import things.csv --policy all-topics")
+    assert log_in("me@x.org", "abc").connack == "Success"
 
 
 def an_older_ca_gains_an_rsa_root():

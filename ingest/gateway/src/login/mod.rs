@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use braid_devices::now_s;
 use braid_devices::password::{PASSWORD_BYTES_MAX, PasswordHash};
 use braid_devices::registry::Thing;
-use braid_devices::topic::check_name;
+use braid_devices::topic::{check_name, thing_name};
 use braid_env::random;
 use ring::hmac;
 use tokio::sync::Semaphore;
@@ -52,8 +52,7 @@ pub async fn credential(
         return transport.ok_or_else(|| Refusal::Denied("it needs a certificate, or a user name and password".into()));
     };
     let wrong = || Refusal::Denied(format!("the user name {user:.130?} or its password is wrong"));
-    // No thing's name has these.
-    let user = &user.replace(['.', '@'], "_");
+    let user = &thing_name(user);
     let thing = if check_name(user).is_ok() { gateway.table().get::<Thing>(user).await? } else { None };
     let Some(hash) = thing.and_then(|thing| thing.document.password()) else { return transport.ok_or_else(wrong) };
     let password = password.filter(|password| password.len() <= PASSWORD_BYTES_MAX).ok_or_else(wrong)?;
