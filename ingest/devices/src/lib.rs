@@ -1,7 +1,7 @@
 //! What gateways and the `braid` command share: the registry of things, and the rules, policies and shadows in it.
 //!
 //! `registry` is the entry. It stores documents through `table`, in a lease table and the device store (ADR 24, ADR 36).
-//! `authority`, `certificate`, `own_ca`, `health`, `migration` and `set_aside` use the table too. All other modules are pure.
+//! `authority`, `certificate`, `own_ca`, `health`, `jobs`, `migration` and `set_aside` use the table too. All other modules are pure.
 
 // Nothing here runs in the simulator.
 #![allow(clippy::disallowed_methods)]
@@ -11,6 +11,7 @@ pub mod certificate;
 pub mod credentials;
 pub mod features;
 pub mod health;
+pub mod jobs;
 mod migration;
 pub mod own_ca;
 pub mod password;

@@ -140,6 +140,9 @@ pub struct GatewayReport {
     /// Which of the bus's shards it reads. `None`: its version knows only [`Layout::Single`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lane: Option<usize>,
+    /// Where it reads the files of jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub files: Option<String>,
 }
 
 /// What a gateway has found wrong with the rules: some names, each with a reason.
@@ -378,6 +381,7 @@ impl Registry {
         let costs = Vec::from_iter(usage.iter().map(|usage| Write::delete(Usage::KIND, &usage.name)));
         self.table.write_many(messages).await?;
         self.table.write_many(costs).await?;
+        self.table.delete_executions(name).await?;
         // An older version may have left a thing of this name in the lease table.
         self.table.with_layout(Layout::Single).write([Write::delete(Thing::KIND, name)]).await?;
         Ok(self.table.write([Owned::KIND, Thing::KIND].map(|kind| Write::delete(kind, name))).await?)

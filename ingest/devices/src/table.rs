@@ -38,6 +38,7 @@ impl Revision {
     /// Of rules, policies and things.
     pub const RIGHTS: Revision = Revision("rights");
     pub const WATCHES: Revision = Revision("watches");
+    pub const JOBS: Revision = Revision("jobs");
     const KIND: &str = "revision";
 }
 

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use crate::Fatal;
+use crate::jobs::files::Files;
 use crate::tls::Identity;
 
 /// The list of a thing's items is one item itself, of at most 64 KiB.
@@ -54,6 +55,7 @@ pub struct Config {
     #[serde(deserialize_with = "settings::some_size")]
     retained_bytes_per_thing: Option<u32>,
     packet_timeout_s: u32,
+    pub files: Option<Files>,
     /// From `tls_certificate` and `tls_key`.
     #[serde(skip)]
     pub identity: Option<Identity>,
@@ -98,6 +100,7 @@ impl Default for Config {
             stored_items_per_thing: None,
             retained_bytes_per_thing: None,
             packet_timeout_s: 10,
+            files: None,
             identity: None,
             access_keys: Vec::new(),
         }
@@ -203,6 +206,9 @@ impl Config {
             (None, None) => None,
             _ => return Err("set both tls_certificate and tls_key, or neither".into()),
         };
+        if let Some(files) = &mut self.files {
+            files.open(directory, &self.hosts[0], self.https_listen.map(|address| address.port()))?;
+        }
         for entry @ KeyEntry { key_file, .. } in &self.keys {
             let key = read(key_file)?.parse().map_err(|error| format!("{}: {error}", key_file.display()))?;
             self.access_keys.push((key, entry.clone()));

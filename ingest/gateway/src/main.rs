@@ -20,6 +20,7 @@ mod funnel;
 mod gateway;
 mod http;
 mod hub;
+mod jobs;
 mod listen;
 mod login;
 mod message;
@@ -108,6 +109,7 @@ async fn run(config: Config, exit_with_stdin: bool) -> Result<(), Fatal> {
     };
     let [control, lane] = [Role::Control, Role::Lane].map(|role| tokio::spawn(follow(gateway.clone(), role)));
     tokio::spawn(session::reaper::run(gateway.clone()));
+    tokio::spawn(jobs::scheduler::run(gateway.clone()));
     tokio::spawn(snapshot::refresh_forever(gateway.clone()));
     tokio::spawn(checks::check_forever(gateway.clone()));
     tokio::spawn(checks::drain_backlog_forever(gateway.clone()));

@@ -92,6 +92,7 @@ pub async fn report_self(gateway: &Gateway, mqtt_port: u16) -> std::convert::Inf
             features,
             checked,
             lane: Some(gateway.bus.lane),
+            files: gateway.config.files.as_ref().map(|files| files.location.clone()),
         };
         if let Err(error) = gateway.table().write([Write::put(&gateway.name, &report)]).await {
             debug!("the gateway's report is not stored: {error}");

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::RwLock;
 
 use braid_devices::certificate::{Certificate, Status};
+use braid_devices::jobs;
 use braid_devices::policy::{ALL_TOPICS, Action, Subject, owns};
 use braid_devices::registry::Thing;
 use braid_devices::table::{Table, TableError};
@@ -171,6 +172,12 @@ impl Principal {
 
     /// A Deny in any policy wins. So does a policy that the gateway can't read, because it may have one.
     fn verdict(&self, rights: &Rights, action: Action, resource: &str) -> Option<bool> {
+        // No policy opens a thing's jobs to another client.
+        if matches!(action, Action::Publish | Action::Receive)
+            && jobs::split_topic(resource).is_some_and(|(thing, _)| Some(thing) != self.thing())
+        {
+            return Some(false);
+        }
         let (entry, certificate, none) =
             (self.entry.read().unwrap(), self.certificate.read().unwrap(), BTreeMap::new());
         let (policy, attributes) = match (&self.credential, &*entry) {

@@ -29,7 +29,7 @@ use crate::once::Staged;
 use crate::principal::Principal;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
-use crate::{retained, set_aside, stored};
+use crate::{jobs, retained, set_aside, stored};
 
 pub type Receipt = BoxFuture<'static, Result<(), Refusal>>;
 
@@ -79,6 +79,9 @@ pub async fn publish(
     let submit = async {
         let route = Route { staged, ..Route::new(gateway, principal.id(), sender).await? };
         admit(&route.rights, principal, &message)?;
+        if let Some(request) = jobs::topics::request(&message.topic) {
+            return Box::pin(jobs::topics::respond(gateway, request, &message)).await;
+        }
         route.submit(message).await
     };
     let late = || Refusal::Unavailable("the cluster takes records too slowly".into());
@@ -104,12 +107,12 @@ pub fn admit(rights: &Rights, principal: &Principal, message: &Message) -> Resul
     if message.retain {
         principal.authorize(rights, Action::RetainPublish, topic)?;
     }
-    let is_request = direct_to_rule(topic).is_some() || Request::from_topic(topic).is_some();
+    let is_request = direct_to_rule(topic).is_some()
+        || Request::from_topic(topic).is_some()
+        || jobs::topics::request(topic).is_some();
     // Nobody may forge an event, a shadow's response or an envelope.
     if matches!(topic.split('/').next(), Some("$aws" | "$braid" | "$share")) && !is_request {
-        let is_job = topic.starts_with("$aws/things/") && topic.split('/').nth(3) == Some("jobs");
-        let why = if is_job { "belongs to AWS IoT Jobs, which is not supported" } else { "is reserved" };
-        return Err(Refusal::Denied(format!("the topic {topic:?} {why}")));
+        return Err(Refusal::Denied(format!("the topic {topic:?} is reserved")));
     }
     if message.retain && is_request {
         return Err(Refusal::Invalid(format!("a message to {topic:?} can't be retained")));

@@ -15,8 +15,18 @@ const STORE: &str = braid_stream::device_store::TABLE;
 /// A partition holds 64 MiB, so a kind has up to 16 GiB.
 const BUCKETS: u32 = 256;
 /// The kinds that grow with the fleet.
-pub const PARTITIONED_KINDS: [&str; 8] =
-    ["thing", "owned", "shadow", "session", "retained", "retained-cost", "certificate", "used-name"];
+pub const PARTITIONED_KINDS: [&str; 10] = [
+    "thing",
+    "owned",
+    "shadow",
+    "session",
+    "retained",
+    "retained-cost",
+    "certificate",
+    "used-name",
+    "execution",
+    "job-targets",
+];
 
 /// How a cluster stores its devices' state (ADR 36).
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! The HTTP ports: AWS's `iot-data` and `iot` APIs, the funnel, and the way to MQTT over WebSocket.
 
+mod download;
 mod iot;
 mod iot_data;
 mod retained;
@@ -107,6 +108,8 @@ struct HttpConnection {
     credential: Option<Credential>,
     address: IpAddr,
     quota: tokio::sync::Mutex<Quota>,
+    /// Of downloads.
+    frames_sent: tokio::sync::watch::Sender<u64>,
     upgrade: Mutex<Option<(OnUpgrade, Option<Credential>)>>,
 }
 
@@ -122,18 +125,26 @@ pub async fn serve(
         credential,
         address,
         quota: Quota::new().into(),
+        frames_sent: Default::default(),
         upgrade: Mutex::default(),
     });
     let service = service_fn(|request| {
         let connection = connection.clone();
-        async move { Ok::<_, Infallible>(connection.handle(request).await.unwrap_or_else(HttpError::into_response)) }
+        async move { Ok::<_, Infallible>(connection.route(request).await) }
     });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(packet_timeout).max_buf_size(HEAD_BYTES_MAX);
     let mut served = Box::pin(server.serve_connection(TokioIo::new(socket), service).with_upgrades());
-    if timeout(LIFETIME, &mut served).await.is_err() {
-        served.as_mut().graceful_shutdown();
-        let _ = timeout(LIFETIME, &mut served).await;
+    let lifetime = async {
+        if timeout(LIFETIME, &mut served).await.is_err() {
+            served.as_mut().graceful_shutdown();
+            // A download may take as long as it keeps moving.
+            while timeout(LIFETIME, &mut served).await.is_err() && *connection.frames_sent.borrow() > 0 {}
+        }
+    };
+    tokio::select! {
+        () = lifetime => {}
+        () = connection.download_stalled() => {}
     }
     drop(served);
     let upgrade = connection.upgrade.lock().unwrap().take();

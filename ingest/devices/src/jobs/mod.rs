@@ -1,0 +1,276 @@
+//! Jobs: what an operator asks of many things, and the operations that create, cancel and delete one (ADR 37).
+//!
+//! Creating a job stores only its targets' names. A gateway's scheduler then makes an `execution` for each of them.
+
+pub mod execution;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use ts_rs::TS;
+
+use self::execution::{Execution, Status};
+use crate::registry::{Registry, RegistryError, Thing};
+use crate::table::{Document, Layout, Revision, TableError, Write};
+
+/// AWS's limits.
+pub const DOCUMENT_BYTES_MAX: usize = 32 << 10;
+pub const TIMEOUT_MINUTES_MAX: u64 = 7 * 24 * 60;
+const NAME_BYTES_MAX: usize = 64;
+/// Gateways read all jobs after each change of one.
+const JOBS_MAX: usize = 500;
+/// One batch reads the jobs of a thing's pending executions.
+const ACTIVE_JOBS_MAX: usize = braid_tables::BATCH_MAX;
+/// A job's targets share a partition.
+const TARGETS_BYTES_MAX: usize = 32 << 20;
+const TARGETS_PER_ITEM: usize = 400;
+const WRITES_AT_ONCE: usize = 4;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Job {
+    /// Tells it from an earlier job of the same name.
+    pub id: String,
+    pub created_ms: u64,
+    pub document: Map<String, Value>,
+    pub file: Option<JobFile>,
+    /// For a continuous job: the attributes of its things.
+    pub follows: Option<Selector>,
+    pub rate_per_hour: u64,
+    pub timeout_ms: Option<u64>,
+    pub retries: u64,
+    pub abort: Option<Threshold>,
+    pub status: JobStatus,
+    /// Whether its cancellation also ends the executions that are in progress.
+    pub is_forced: bool,
+    pub report: Report,
+}
+
+/// The part of a job that the scheduler writes.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct Report {
+    pub progress: Progress,
+    /// Why the rollout is held up.
+    pub problem: Option<String>,
+    /// The status of the job's last event.
+    pub announced: Option<JobStatus>,
+    /// Nothing of the job will change, and all its events are sent.
+    pub is_settled: bool,
+}
+
+#[derive(Copy, Clone, Default, PartialEq, Debug, Serialize, Deserialize, TS)]
+#[serde(rename_all = "snake_case")]
+pub enum JobStatus {
+    #[default]
+    InProgress,
+    Completed,
+    Canceled,
+    Aborted,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct JobFile {
+    pub name: String,
+    pub size: u64,
+    pub sha256: String,
+    /// Its path below the gateways' location.
+    pub key: String,
+    /// Signs its URLs.
+    pub secret: String,
+    pub url_valid_s: u64,
+}
+
+/// Attributes that a thing must all have.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Selector(pub BTreeMap<String, String>);
+
+#[derive(Copy, Clone, Serialize, Deserialize)]
+pub struct Threshold {
+    pub percent: f64,
+    pub things_min: u64,
+}
+
+/// How many of a job's things are in each state.
+#[derive(Copy, Clone, Default, PartialEq, Debug, Serialize, Deserialize, TS)]
+#[ts(rename = "JobProgress")]
+pub struct Progress {
+    pub waiting: u64,
+    pub queued: u64,
+    pub in_progress: u64,
+    pub succeeded: u64,
+    pub failed: u64,
+    pub rejected: u64,
+    pub timed_out: u64,
+    pub canceled: u64,
+    pub removed: u64,
+}
+
+/// What the `braid` command and the console show of a job.
+#[derive(Serialize, TS)]
+pub struct JobSummary {
+    name: String,
+    status: JobStatus,
+    continuous: bool,
+    created_ms: u64,
+    progress: Progress,
+    problem: Option<String>,
+}
+
+/// Some of a job's things, under `JOB/ID/INDEX`.
+#[derive(Serialize, Deserialize)]
+pub struct Targets(pub Vec<String>);
+
+impl Document for Job {
+    const KIND: &'static str = "job";
+}
+
+impl Document for Targets {
+    const KIND: &'static str = "job-targets";
+}
+
+impl Job {
+    /// Whether an execution with this status may go on. So a cancellation holds before the scheduler has recorded it.
+    pub fn admits(&self, status: Status) -> bool {
+        match status {
+            Status::Queued => self.status == JobStatus::InProgress,
+            Status::InProgress => !self.is_forced,
+            _ => false,
+        }
+    }
+
+    pub fn summary(&self, name: &str) -> JobSummary {
+        let Report { progress, problem, .. } = self.report.clone();
+        let (status, continuous, created_ms) = (self.status, self.follows.is_some(), self.created_ms);
+        JobSummary { name: name.to_owned(), status, continuous, created_ms, progress, problem }
+    }
+}
+
+impl Selector {
+    pub fn matches(&self, thing: &Thing) -> bool {
+        thing.certificate.is_some() && self.0.iter().all(|(key, value)| thing.attributes.get(key) == Some(value))
+    }
+}
+
+impl Threshold {
+    pub fn is_exceeded(&self, progress: &Progress) -> bool {
+        let reached = progress.pending() + progress.succeeded + progress.failures();
+        (reached >= self.things_min || progress.waiting == 0)
+            && progress.failures() as f64 * 100.0 > self.percent * reached as f64
+    }
+}
+
+impl Progress {
+    pub fn add(&mut self, status: Status) {
+        *match status {
+            Status::Queued => &mut self.queued,
+            Status::InProgress => &mut self.in_progress,
+            Status::Succeeded => &mut self.succeeded,
+            Status::Failed => &mut self.failed,
+            Status::Rejected => &mut self.rejected,
+            Status::TimedOut => &mut self.timed_out,
+            Status::Canceled => &mut self.canceled,
+            Status::Removed => &mut self.removed,
+        } += 1;
+    }
+
+    pub fn pending(&self) -> u64 {
+        self.queued + self.in_progress
+    }
+
+    pub fn failures(&self) -> u64 {
+        self.failed + self.rejected + self.timed_out
+    }
+}
+
+/// How JSON spells a status.
+pub fn label(status: impl Serialize) -> String {
+    serde_json::json!(status).as_str().unwrap_or_default().to_owned()
+}
+
+pub fn check_job_name(name: &str) -> Result<(), String> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(format!("a job's name has at most {NAME_BYTES_MAX} bytes"));
+    }
+    crate::topic::check_name(name)
+}
+
+/// Splits `$aws/things/THING/jobs/REST`.
+pub fn split_topic(topic: &str) -> Option<(&str, &str)> {
+    let (thing, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
+    Some((thing, rest.strip_prefix("jobs/")?))
+}
+
+impl Registry {
+    /// Call it before [`Registry::create_job`], and before the upload of a file.
+    pub async fn check_new_job(&self, name: &str) -> Result<(), RegistryError> {
+        check_job_name(name).map_err(RegistryError::Invalid)?;
+        let jobs = self.list::<Job>().await?;
+        Err(RegistryError::Refused(if self.table.layout().await? == Layout::Single {
+            "jobs need the partitioned store: run `braid thing migrate`".into()
+        } else if jobs.iter().any(|job| job.name == name) {
+            format!("the job {name} exists already")
+        } else if jobs.len() >= JOBS_MAX {
+            format!("the cluster has {JOBS_MAX} jobs, which is the limit: delete one")
+        } else if jobs.iter().filter(|job| !job.document.report.is_settled).count() >= ACTIVE_JOBS_MAX {
+            format!("{ACTIVE_JOBS_MAX} jobs are running, which is the limit: cancel one")
+        } else {
+            return Ok(());
+        }))
+    }
+
+    pub async fn select_things(&self, selector: &Selector) -> Result<BTreeSet<String>, TableError> {
+        let mut names = BTreeSet::new();
+        let visit = self.table.visit::<Thing, TableError>("", |page| {
+            let matching = page.readable.into_iter().filter(|thing| selector.matches(&thing.document));
+            names.extend(matching.map(|thing| thing.name));
+            Ok(())
+        });
+        visit.await.map(|()| names)
+    }
+
+    /// The job comes last, so an interrupted call starts nothing.
+    pub async fn create_job(&self, name: &str, job: &Job, things: &[String]) -> Result<(), RegistryError> {
+        if things.iter().map(String::len).sum::<usize>() > TARGETS_BYTES_MAX {
+            return Err(RegistryError::Refused(format!("the things' names exceed {TARGETS_BYTES_MAX} bytes")));
+        }
+        if job.follows.is_none() {
+            let writes = things.chunks(TARGETS_PER_ITEM).enumerate().map(|(index, names)| {
+                self.table.write([Write::put(&format!("{name}/{}/{index}", job.id), &Targets(names.to_vec()))])
+            });
+            stream::iter(Vec::from_iter(writes)).buffer_unordered(WRITES_AT_ONCE).try_collect::<()>().await?;
+        }
+        Ok(self.table.write([Write::put(name, job).if_still(None), Write::announce(Revision::JOBS)]).await?)
+    }
+
+    /// When it returns, no device can start the job.
+    pub async fn cancel_job(&self, name: &str, force: bool) -> Result<(), RegistryError> {
+        self.require::<Job>(name).await?;
+        let cancel = |job: Option<Job>| match job.filter(|job| job.status != JobStatus::Completed) {
+            Some(job) => {
+                let status = if job.status == JobStatus::Aborted { job.status } else { JobStatus::Canceled };
+                let canceled = Job { status, is_forced: job.is_forced || force, ..job };
+                (Some((canceled, vec![Write::announce(Revision::JOBS)])), Ok(()))
+            }
+            None => (None, Err(RegistryError::Refused(format!("the job {name} has completed")))),
+        };
+        self.table.update_with(name, cancel).await?
+    }
+
+    pub async fn delete_job(&self, name: &str) -> Result<(), RegistryError> {
+        if !self.get::<Job>(name).await?.document.report.is_settled {
+            let remedy = format!("run `braid job cancel {name} --force`, and let a gateway end its executions");
+            return Err(RegistryError::Refused(format!("the job {name} has not ended: {remedy}")));
+        }
+        let targets = self.table.list::<Targets>(&format!("{name}/")).await?;
+        let mut deletes = Vec::from_iter(targets.iter().map(|targets| Write::delete(Targets::KIND, &targets.name)));
+        let delete = |found: Execution| {
+            deletes.extend((found.job == name).then(|| Write::delete(Execution::KIND, &found.name())))
+        };
+        self.table.visit_executions(delete).await?;
+        self.table.write_many(deletes).await?;
+        Ok(self.table.write([Write::delete(Job::KIND, name), Write::announce(Revision::JOBS)]).await?)
+    }
+}
