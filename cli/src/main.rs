@@ -25,7 +25,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
-    doctor, gateway, generate, get, group, kcl, man, members, node, put, query, reference, resource, rule, scale,
+    doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource, rule, scale,
     schema, shard, source, sql, stream, tail, thing, trigger, worker,
 };
 use connect::Endpoints;
@@ -123,6 +123,8 @@ enum Command {
     Thing(thing::Command),
     #[command(subcommand)]
     Rule(rule::Command),
+    #[command(subcommand)]
+    Job(job::Command),
     Gateway(gateway::Args),
     #[command(subcommand)]
     Access(access::Command),
@@ -262,6 +264,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Worker(args) => worker::run(args, &endpoints, output),
         Command::Thing(command) => thing::run(command, &endpoints, output).await,
         Command::Rule(command) => rule::run(command, &endpoints, output).await,
+        Command::Job(command) => job::run(command, &endpoints, output).await,
         Command::Gateway(args) => gateway::run(args, &endpoints, output),
         Command::Access(command) => access::run(command, &endpoints, output).await,
         Command::Audit(command) => audit::run(command, &endpoints, output).await,

@@ -23,6 +23,7 @@ pub mod generate;
 pub mod get;
 pub mod group;
 pub mod health;
+pub mod job;
 pub mod join;
 pub mod kcl;
 pub mod keyed;

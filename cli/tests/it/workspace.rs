@@ -41,7 +41,16 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     ("braid-devices", &["braid-aws", "braid-client", "braid-tables", "braid-stream", "braid-env"], &[]),
     (
         "braid-gateway",
-        &["braid-aws", "braid-client", "braid-tables", "braid-devices", "braid-env", "braid-program", "braid-s3", "braid-version"],
+        &[
+            "braid-aws",
+            "braid-client",
+            "braid-tables",
+            "braid-devices",
+            "braid-env",
+            "braid-program",
+            "braid-s3",
+            "braid-version",
+        ],
         &[],
     ),
     ("braid-log", &["braid-env", "braid-probe"], &[]),

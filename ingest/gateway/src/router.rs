@@ -303,6 +303,9 @@ impl Route {
                 (Some(staged), record) => Box::pin(staged.append(&self.gateway.writers, path, &stream, record)).await,
                 (None, record) => Ok(self.gateway.producers.append(&stream, record).await?.map_ok(drop).boxed()),
             },
+            Effect::Republish { topic, .. } if braid_devices::jobs::split_topic(&topic).is_some() => {
+                Err(Refusal::Denied(format!("the topic {topic:?} is reserved for jobs")))
+            }
             Effect::Republish { topic, data } => {
                 Route { path, ..self.next_hop()? }.submit(Message::new(topic, data)).await
             }

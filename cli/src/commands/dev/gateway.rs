@@ -41,15 +41,20 @@ pub fn prepare(args: &GatewayArgs, layout: &Layout) -> Result<Option<Service>, F
 
 fn write_config(layout: &Layout) -> Result<PathBuf, Failure> {
     let (file, port) = (layout.dir.join("gateway.toml"), layout.gateway_port());
+    let files = std::path::absolute(layout.dir.join("files"))?;
+    std::fs::create_dir_all(&files)
+        .map_err(|error| Failure::failed(format!("can't create {}: {error}", files.display())))?;
     let text = format!(
         "# `braid dev` writes this at each start. To change it, pass a copy as --gateway-config.\n\
          mqtt_listen = \"127.0.0.1:{port}\"\n\
          https_listen = \"127.0.0.1:{}\"\n\
          http_listen = \"127.0.0.1:{}\"\n\
          http_manages_registry = true\n\
-         anonymous_policy = \"all-topics\"\n",
+         anonymous_policy = \"all-topics\"\n\
+         files.location = {}\n",
         port + 1,
-        port + 2
+        port + 2,
+        serde_json::json!(files.to_string_lossy())
     );
     std::fs::write(&file, text).map_err(|error| Failure::failed(format!("can't write {}: {error}", file.display())))?;
     Ok(file)

@@ -132,6 +132,9 @@ async fn authorize(
     let rights = gateway.rights().await?;
     principal.authorize(&rights, Action::Connect, client_id)?;
     let Some(will) = will else { return Ok(()) };
-    let admitted = router::admit(&rights, principal, will);
+    let admitted = match crate::jobs::topics::request(&will.topic) {
+        Some(_) => Err(Refusal::Denied("a will can't be a job's request".into())),
+        None => router::admit(&rights, principal, will),
+    };
     admitted.map_err(|refusal| Refusal::Denied(format!("its will: {refusal}")))
 }
