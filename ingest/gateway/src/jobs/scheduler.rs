@@ -226,9 +226,11 @@ impl Scheduler<'_> {
         let (term, mut groups) = (self.term, Vec::from_iter(0..GROUPS));
         for _ in 0..PAGES_MAX {
             let mut pages = Vec::new();
-            for group in std::mem::take(&mut groups) {
-                let page =
-                    term.gateway.table().list_first::<Change>(&format!("{group}/c/"), WRITES_MAX).await?.readable;
+            let read = |group: u8| async move {
+                let page = term.gateway.table().list_first::<Change>(&format!("{group}/c/"), WRITES_MAX).await;
+                page.map(|page| (group, page.readable))
+            };
+            for (group, page) in try_join_all(std::mem::take(&mut groups).into_iter().map(read)).await? {
                 for Change { execution, is_retried, .. } in page.iter().map(|change| &change.document) {
                     if let Some(rollout) = self.rollouts.get_mut(&execution.job).filter(|_| !is_retried) {
                         rollout.note(execution);

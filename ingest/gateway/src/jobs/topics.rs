@@ -190,6 +190,8 @@ pub(super) async fn notify(gateway: &Gateway, changed: &Execution) -> Result<(),
 fn changes_next(changed: &Execution, next: Option<&Execution>) -> bool {
     match next {
         None => changed.status != Status::Queued,
+        // A retry goes to the end of the queue.
+        Some(next) if changed.status == Status::Queued && changed.number > 1 => next.status == Status::Queued,
         Some(next) if changed.status == Status::Queued => next.job == changed.job && next.version == changed.version,
         Some(next) => {
             next.status == Status::Queued && (changed.started_ms.is_some() || changed.queued_ms <= next.queued_ms)
