@@ -1,5 +1,6 @@
-//! Things, their shadows, rules and gateways; revoking a thing.
+//! Things, their shadows, rules, jobs and gateways; revoking a thing.
 
+use braid_devices::jobs::{Job, JobSummary};
 use braid_devices::registry::{
     ClientIdConflict, GatewayReport, Registry, RegistryError, Thing, ThingChange, ThingSummary,
 };
@@ -39,6 +40,7 @@ pub struct Devices {
     has_more: bool,
     rules: Vec<Rule>,
     gateways: Vec<Gateway>,
+    jobs: Vec<JobSummary>,
 }
 
 #[derive(Serialize, TS)]
@@ -93,6 +95,7 @@ pub async fn list(User(client): User, Query(Search { prefix }): Query<Search>) -
         has_more: things.len() > THINGS_MAX,
         rules: rules.readable.iter().map(rule).chain(rules.unreadable.iter().map(unreadable)).collect(),
         gateways: gateways.into_iter().map(gateway).collect(),
+        jobs: registry.list::<Job>().await?.iter().map(|job| job.document.summary(&job.name)).collect(),
     }))
 }
 

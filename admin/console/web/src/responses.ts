@@ -87,7 +87,7 @@ braid_dashboard: number,
  */
 range_s: number, charts: Array<SavedChart>, };
 
-export type Devices = { things: Array<Thing>, has_more: boolean, rules: Array<Rule>, gateways: Array<Gateway>, };
+export type Devices = { things: Array<Thing>, has_more: boolean, rules: Array<Rule>, gateways: Array<Gateway>, jobs: Array<JobSummary>, };
 
 /**
  * The doctor's result. It serializes as `braid doctor -o json` prints it.
@@ -162,6 +162,18 @@ mend: Array<Step>, };
 export type Gateway = { host: string, mqtt_port: number, connections: number, fights: Array<ClientIdConflict>, expires_s: number, };
 
 export type HotKey = { key: string, percent: number, error_percent: number, };
+
+/**
+ * How many of a job's things are in each state.
+ */
+export type JobProgress = { waiting: number, queued: number, in_progress: number, succeeded: number, failed: number, rejected: number, timed_out: number, canceled: number, removed: number, };
+
+export type JobStatus = "in_progress" | "completed" | "canceled" | "aborted";
+
+/**
+ * What the `braid` command and the console show of a job.
+ */
+export type JobSummary = { name: string, status: JobStatus, continuous: boolean, created_ms: number, progress: JobProgress, problem: string | null, };
 
 /**
  * What the `braid` command and the console show.

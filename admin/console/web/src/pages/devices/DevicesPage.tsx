@@ -9,6 +9,7 @@ import { braid } from "../../shell";
 import { Empty, Loaded } from "../../ui/Loaded";
 import { Badge, Notice, Page, Panel } from "../../ui/Page";
 import { FilterBox, Table } from "../../ui/Table";
+import { Jobs } from "./Jobs";
 import { FilesDialog, ThingDialog, type Files } from "./ThingDialog";
 
 export const lastSeen = ({ last_seen_ms: ms }: Thing) => (ms === null ? "Never" : dateTime(ms));
@@ -49,13 +50,14 @@ export function DevicesPage() {
     >
       <Loaded from={devices}>
         {(found) =>
-          !prefix && found.things.length + found.rules.length === 0 ? (
+          !prefix && found.things.length + found.rules.length + found.jobs.length === 0 ? (
             <Empty title="No devices yet" command={braid("thing create", ["pump"])}>
               A thing is a device with a certificate. It publishes over MQTT, and rules put its messages into streams.
             </Empty>
           ) : (
             <>
               <Gateways gateways={found.gateways} />
+              {found.jobs.length > 0 && <Jobs jobs={found.jobs} />}
               <Things {...found} />
               <Rules rules={found.rules} />
             </>
