@@ -5,6 +5,7 @@
 #![allow(clippy::disallowed_methods)]
 
 mod bus;
+mod jobs;
 mod mqtt;
 
 use std::error::Error;
@@ -57,6 +58,9 @@ struct Arguments {
     /// The length of each run
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// Measure only a job for all the things; its target is for --things 100000
+    #[arg(long)]
+    jobs: bool,
 }
 
 struct Fleet {
@@ -88,6 +92,9 @@ async fn main() -> Result<()> {
     }
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    if arguments.jobs {
+        return jobs::measure(&arguments).await;
+    }
     let Site { cluster, client, fleet, gateway, home } = {
         let (bare, full) = (Site::start(&arguments, 1).await?, Site::start(&arguments, arguments.things).await?);
         compare_puts(&bare.client, &full.client, &arguments).await?;

@@ -67,6 +67,17 @@ fn opentofu_manages_the_registry_of_mqtt_devices() {
 }
 
 #[test]
+fn mqtt_devices_get_only_their_own_jobs_and_files() {
+    run("test_jobs.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn a_large_file_reaches_every_mqtt_device_in_kills() {
+    run("test_job_kills.py");
+}
+
+#[test]
 fn mqtt_works_on_a_secured_cluster() {
     run("test_secured.py");
 }
@@ -80,5 +91,6 @@ fn the_farm_waters_only_its_dry_bed_with_mqtt_python_and_duckdb() {
     assert!(output.status.success(), "{printed}");
     let (north, south) = printed.split_once("south-sprinkler (active)").expect(&printed);
     assert!(north.contains(r#""reported":{"on":true}"#) && !south.contains("Shadow"), "{printed}");
-    assert!(south.ends_with("bed,moisture\nnorth,12.0\nsouth,40.0\n"), "{printed}");
+    assert!(south.ends_with("The job model-7 is completed: 1 succeeded.\n"), "{printed}");
+    assert!(south.contains("bed,moisture\nnorth,12.0\nsouth,40.0\n"), "{printed}");
 }

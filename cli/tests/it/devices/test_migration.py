@@ -19,6 +19,7 @@ class Migration(unittest.TestCase):
         gateway = Gateway(fleet, "", "--key-file", "gateway.key")
         fleet.run(f"braid thing create raw app stolen {' '.join(f't{n}' for n in range(50))} --policy all-topics")
         fleet.run("braid thing revoke stolen")
+        self.assertIn("braid thing migrate", fleet.execute("braid job create j --thing app --operation o", None).stderr)
 
         def connect(*arguments):
             client = Raw(gateway, *arguments)
