@@ -25,8 +25,8 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 use commands::{
     access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
-    doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource, rule, scale,
-    schema, shard, source, sql, stream, tail, thing, trigger, worker,
+    device, doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource, rule,
+    scale, schema, shard, source, sql, stream, tail, thing, trigger, tunnel, worker,
 };
 use connect::Endpoints;
 use exit::{EXIT_CODES, Exit, Failure};
@@ -127,6 +127,9 @@ enum Command {
     Job(job::Command),
     Gateway(gateway::Args),
     #[command(subcommand)]
+    Tunnel(tunnel::Command),
+    Device(device::Args),
+    #[command(subcommand)]
     Access(access::Command),
     #[command(subcommand)]
     Audit(audit::Command),
@@ -225,7 +228,7 @@ impl Command {
             Command::Node(args) => args.command.is_none(),
             Command::Agent(args) => args.command.is_none(),
             Command::Tail(args) => args.is_member(),
-            Command::Sql(_) => true,
+            Command::Sql(_) | Command::Tunnel(tunnel::Command::Open(_)) => true,
             Command::Dev(_) | Command::Console(_) | Command::Put(_) | Command::Generate(_) | Command::Bench(_) => true,
             _ => false,
         }
@@ -266,6 +269,8 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::Rule(command) => rule::run(command, &endpoints, output).await,
         Command::Job(command) => job::run(command, &endpoints, output).await,
         Command::Gateway(args) => gateway::run(args, &endpoints, output),
+        Command::Tunnel(command) => tunnel::run(command, &endpoints, output).await,
+        Command::Device(args) => device::run(args, &endpoints, output),
         Command::Access(command) => access::run(command, &endpoints, output).await,
         Command::Audit(command) => audit::run(command, &endpoints, output).await,
         Command::Cluster(command) => cluster::run(command, &endpoints, output).await,

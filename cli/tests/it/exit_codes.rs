@@ -174,6 +174,9 @@ const ASKING: &[&[&str]] = &[
     &["trigger", "resume", "r"],
     &["trigger", "tag", "r", "a=b"],
     &["trigger", "update", "t", "--bisect"],
+    &["tunnel", "close", "t"],
+    &["tunnel", "list"],
+    &["tunnel", "open", "t", "--service", "ssh"],
 ];
 
 /// Mistakes, and what works without a cluster: arguments, exit code, and a word that the error has.
@@ -215,6 +218,8 @@ const CASES: &[(&[&str], i32, &str)] = &[
     (&["node", "--check", "--node-id", "x"], 2, "flag --node-id"),
     (&["node", "--check", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
     (&["worker", "--check", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
+    (&["device", "--check", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
+    (&["tunnel", "open", "t", "--service", "ssh", "--expires", "13h"], 2, "12h"),
     (&["gateway", "--check", "--config", "/nowhere.toml"], 2, "/nowhere.toml"),
     (&["thing", "import", "/nowhere.csv"], 2, "/nowhere.csv"),
     (&["thing", "create", "t", "--csr", "a", "--password-file", "b"], 2, "cannot be used with"),

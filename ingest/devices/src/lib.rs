@@ -25,6 +25,7 @@ pub mod shadow;
 pub mod sql;
 pub mod table;
 pub mod topic;
+pub mod tunnel;
 pub mod x509;
 
 /// Unix time in seconds.

@@ -22,6 +22,7 @@ use crate::rule::{Rule, RulePayload, RuleSpec};
 use crate::shadow::Shadow;
 use crate::table::{Document, Layout, Listing, Revision, Stored, Table, TableError, Tag, Write};
 use crate::topic::check_name;
+use crate::tunnel::LineLocation;
 
 /// The stream that carries messages between gateways, and queues them for persistent sessions.
 pub const BUS: &str = "braid-mqtt";
@@ -384,7 +385,10 @@ impl Registry {
         self.table.delete_executions(name).await?;
         // An older version may have left a thing of this name in the lease table.
         self.table.with_layout(Layout::Single).write([Write::delete(Thing::KIND, name)]).await?;
-        Ok(self.table.write([Owned::KIND, Thing::KIND].map(|kind| Write::delete(kind, name))).await?)
+        Ok(self
+            .table
+            .write([LineLocation::KIND, Owned::KIND, Thing::KIND].map(|kind| Write::delete(kind, name)))
+            .await?)
     }
 
     pub async fn put_rule(&self, name: &str, spec: &RuleSpec, replace: bool) -> Result<(), RegistryError> {
@@ -493,6 +497,8 @@ mod tests {
         golden::<Thing>(r#"{"cert":"ab","created":1,"seen":2,"policy":"p","attributes":{"a":"b"}}"#);
         golden::<Thing>(r#"{"cert":null,"created":1,"seen":null}"#);
         golden::<Watch>(r#"{"silent_after_s":60,"reported_s":null}"#);
+        golden::<crate::tunnel::Tunnel>(r#"{"thing":"t","service":"ssh","ends_s":2,"renewed_s":1}"#);
+        golden::<LineLocation>(r#"{"gateway":"g","address":"h:1","fingerprint":"f"}"#);
         golden::<Owned>(r#"[["shadow","a/"]]"#);
         golden::<Usage>(r#"{"bytes":256,"messages":1,"recounted_s":1}"#);
         golden::<GatewayReport>(r#"{"host":"h","mqtt_port":1,"connections":2,"fights":[],"expires_s":3}"#);

@@ -9,6 +9,7 @@ use braid_devices::retained::Quota;
 use braid_devices::topic::check_name;
 use braid_env::text;
 use braid_program::settings;
+use braid_remote::dial::Address;
 use serde::Deserialize;
 use tokio_rustls::rustls::pki_types::ServerName;
 
@@ -40,6 +41,8 @@ pub struct Config {
     pub metrics_listen: Option<SocketAddr>,
     /// The names and addresses under which devices reach it.
     pub hosts: Vec<String>,
+    /// Where other gateways reach `mqtt_listen`, for tunnels.
+    pub peer_address: Option<Address>,
     tls_certificate: Option<PathBuf>,
     tls_key: Option<PathBuf>,
     pub anonymous_policy: Option<String>,
@@ -87,6 +90,7 @@ impl Default for Config {
             udp_listen: None,
             metrics_listen: None,
             hosts: vec!["localhost".into(), "127.0.0.1".into()],
+            peer_address: None,
             tls_certificate: None,
             tls_key: None,
             anonymous_policy: None,

@@ -27,6 +27,7 @@ use crate::producers::Producers;
 use crate::session::reaper;
 use crate::set_aside::SetAside;
 use crate::snapshot::Snapshot;
+use crate::tunnel::Lines;
 
 /// Longer than an election, and shorter than devices wait for a CONNACK.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -45,6 +46,7 @@ pub struct Gateway {
     pub dispatcher: Dispatcher,
     pub pages: Pages,
     pub hub: Hub,
+    pub lines: Lines,
     /// `braid thing migrate` has begun.
     pub layout_changed: Notify,
     pub snapshot: watch::Sender<Snapshot>,
@@ -95,6 +97,7 @@ impl Gateway {
             pages: Pages::default(),
             layout_changed: Notify::new(),
             hub,
+            lines: Lines::default(),
             snapshot: watch::Sender::new(Snapshot::expired()),
             checked: watch::Sender::default(),
             set_aside: SetAside::default(),

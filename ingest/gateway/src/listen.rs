@@ -18,7 +18,7 @@ use tracing::{info, warn};
 use crate::gateway::Gateway;
 use crate::principal::Credential;
 use crate::tls::{Acceptor, Identity};
-use crate::{Fatal, funnel, http, mqtt, presence};
+use crate::{Fatal, funnel, http, mqtt, presence, tunnel};
 
 /// A fleet reconnects at once when a gateway dies.
 const BACKLOG: u32 = 4_096;
@@ -35,6 +35,7 @@ pub async fn serve(
     let with_rsa = with_rsa.inspect_err(|error| warn!("devices with only RSA can't connect until a restart: {error}"));
     let authority = with_rsa.as_ref().unwrap_or(authority);
     let identity = config.identity.clone().map_or_else(|| Identity::issue(authority, &config.hosts), Ok)?;
+    gateway.lines.fingerprint.get_or_init(|| identity.fingerprint());
     let (listener, acceptor) = (bind("mqtt_listen", config.mqtt_listen)?, identity.acceptor(authority, false)?);
     let mqtt_port = listener.local_addr()?.port();
     let slots = || gateway.slots.clone();
@@ -70,8 +71,12 @@ pub async fn serve(
 }
 
 async fn serve_mqtt(gateway: Arc<Gateway>, acceptor: Acceptor, socket: TcpStream, address: IpAddr) {
-    let Some((stream, credential)) = Box::pin(acceptor.accept(&gateway, socket, address)).await else { return };
-    mqtt::serve(gateway, stream, credential, address).await;
+    let Some((mut stream, credential)) = Box::pin(acceptor.accept(&gateway, socket, address)).await else { return };
+    match tunnel::is_next(&gateway, &mut stream).await {
+        Some(true) => Box::pin(tunnel::serve(gateway, stream, credential, address)).await,
+        Some(false) => mqtt::serve(gateway, stream, credential, address).await,
+        None => {}
+    }
 }
 
 async fn serve_https(gateway: Arc<Gateway>, acceptor: Acceptor, socket: TcpStream, address: IpAddr) {

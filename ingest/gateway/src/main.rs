@@ -39,6 +39,7 @@ mod snapshot;
 mod stored;
 mod tls;
 mod trie;
+mod tunnel;
 
 use std::error::Error;
 use std::os::unix::process::CommandExt;

@@ -57,6 +57,11 @@ impl Identity {
         Ok(identity)
     }
 
+    /// Of the certificate that another gateway gets.
+    pub fn fingerprint(&self) -> String {
+        braid_devices::authority::fingerprint(&self.0[0].cert[0])
+    }
+
     /// With `for_browsers`, it asks for certificates of the devices' CA; otherwise a browser would offer its user's own.
     pub fn acceptor(&self, authority: &Authority, for_browsers: bool) -> Result<Acceptor, Fatal> {
         let (provider, roots, mut hinted) = (Arc::new(default_provider()), authority.roots(), RootCertStore::empty());

@@ -15,7 +15,7 @@ const STORE: &str = braid_stream::device_store::TABLE;
 /// A partition holds 64 MiB, so a kind has up to 16 GiB.
 const BUCKETS: u32 = 256;
 /// The kinds that grow with the fleet.
-pub const PARTITIONED_KINDS: [&str; 10] = [
+pub const PARTITIONED_KINDS: [&str; 11] = [
     "thing",
     "owned",
     "shadow",
@@ -26,6 +26,7 @@ pub const PARTITIONED_KINDS: [&str; 10] = [
     "used-name",
     "execution",
     "job-targets",
+    "line",
 ];
 
 /// How a cluster stores its devices' state (ADR 36).
