@@ -50,6 +50,23 @@ fn mqtt_devices_keep_their_passwords_keys_and_certificates() {
 }
 
 #[test]
+fn tunnels_through_mqtt_gateways_keep_to_their_terms() {
+    run("test_tunnels.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn ssh_reaches_an_mqtt_device_that_accepts_no_connections() {
+    run("test_ssh.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn mqtt_jobs_of_braid_device_survive_restarts() {
+    run("test_handlers.py");
+}
+
+#[test]
 fn boto3_manages_the_registry_of_mqtt_devices() {
     run("test_iot_api.py");
 }
