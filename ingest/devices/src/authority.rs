@@ -181,6 +181,12 @@ impl Authority {
         Ok(KeyPair::try_from(block.ok_or(rcgen::Error::CouldNotParseKeyPair)?.into_contents())?)
     }
 
+    /// The ECDSA root's key, which never changes. Other keys are derived from it.
+    pub(crate) fn secret(&self) -> Result<Vec<u8>, RegistryError> {
+        self.check_decrypted()?;
+        Ok(KeyPair::from_pem(&self.key)?.serialize_der())
+    }
+
     fn check_decrypted(&self) -> Result<(), RegistryError> {
         let why = "the key of the devices' CA is encrypted: to use it, a user needs dynamodb:PutItem on the table \
                    braid-devices, and the nodes need the cluster key that encrypted it";

@@ -5,10 +5,12 @@
 //! | `FINGERPRINT` | a certificate that the devices' CA has issued in the thing's name |
 //! | `registered:FINGERPRINT` | any other certificate, while [its item](crate::certificate) is active |
 //! | `pbkdf2-sha256:…` | a password |
+//! | `lwm2m:…` | [an LwM2M device](crate::lwm2m::credential) |
 //!
 //! Invariant: no credential is valid without its word. The release 0c94f23 keeps this field when it changes a thing, and clears
 //! it to revoke. So one write of one item, by any version, ends all credentials.
 
+use crate::lwm2m::credential as lwm2m;
 use crate::password::{self, PasswordHash};
 use crate::registry::{RegistryError, Thing};
 
@@ -25,6 +27,7 @@ pub enum CredentialChange {
     RemoveCertificates,
     SetPassword(PasswordHash),
     RemovePassword,
+    SetLwm2m(lwm2m::Credential),
 }
 
 impl Thing {
@@ -59,9 +62,10 @@ impl Thing {
             AddIssued(id) | AddRegistered(id) | RemoveCertificate(id) => fingerprint(word) != Some(id),
             RemoveCertificates => fingerprint(word).is_none(),
             SetPassword(_) | RemovePassword => !word.starts_with(password::SCHEME),
+            SetLwm2m(_) => !word.starts_with(lwm2m::SCHEME),
         };
         let added = match change {
-            AddIssued(word) | SetPassword(PasswordHash(word)) => Some(word.clone()),
+            AddIssued(word) | SetPassword(PasswordHash(word)) | SetLwm2m(lwm2m::Credential(word)) => Some(word.clone()),
             AddRegistered(id) => Some(format!("{REGISTERED}{id}")),
             RemoveCertificate(_) | RemoveCertificates | RemovePassword => None,
         };

@@ -12,6 +12,7 @@ pub mod credentials;
 pub mod features;
 pub mod health;
 pub mod jobs;
+pub mod lwm2m;
 mod migration;
 pub mod own_ca;
 pub mod password;

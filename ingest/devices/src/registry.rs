@@ -376,6 +376,7 @@ impl Registry {
         for (kind, item) in &owned.0 {
             self.table.write([Write::delete(kind, item)]).await?;
         }
+        self.delete_lwm2m_items(name).await?;
         let usage = self.table.list::<Usage>(&format!("{name}/")).await?;
         let topics = usage.iter().map(|usage| &usage.name[name.len() + 1..]).filter(|topic| !topic.is_empty());
         let messages = Vec::from_iter(topics.map(|topic| Write::delete(retained::KIND, &retained::name(topic))));

@@ -15,7 +15,7 @@ const STORE: &str = braid_stream::device_store::TABLE;
 /// A partition holds 64 MiB, so a kind has up to 16 GiB.
 const BUCKETS: u32 = 256;
 /// The kinds that grow with the fleet.
-pub const PARTITIONED_KINDS: [&str; 11] = [
+pub const PARTITIONED_KINDS: [&str; 13] = [
     "thing",
     "owned",
     "shadow",
@@ -27,6 +27,8 @@ pub const PARTITIONED_KINDS: [&str; 11] = [
     "execution",
     "job-targets",
     "line",
+    "lwm2m",
+    "lwm2m-wakeup",
 ];
 
 /// How a cluster stores its devices' state (ADR 36).
