@@ -38,6 +38,8 @@ pub struct Config {
     pub http_manages_registry: bool,
     pub tcp_listen: Option<SocketAddr>,
     pub udp_listen: Option<SocketAddr>,
+    pub lwm2m_listen: Option<SocketAddr>,
+    pub plain_lwm2m_listen: Option<SocketAddr>,
     pub metrics_listen: Option<SocketAddr>,
     /// The names and addresses under which devices reach it.
     pub hosts: Vec<String>,
@@ -88,6 +90,8 @@ impl Default for Config {
             http_manages_registry: false,
             tcp_listen: None,
             udp_listen: None,
+            lwm2m_listen: None,
+            plain_lwm2m_listen: None,
             metrics_listen: None,
             hosts: vec!["localhost".into(), "127.0.0.1".into()],
             peer_address: None,

@@ -65,6 +65,7 @@ pub async fn serve(
         info!("udp_listen: {}", socket.local_addr()?);
         loops.push(funnel::serve_datagrams(gateway.clone(), socket).boxed());
     }
+    loops.append(&mut crate::lwm2m::open(gateway, authority).await?);
     loops.push(presence::report_self(gateway, mqtt_port).boxed());
     info!("{} is ready", gateway.name);
     Ok(select_all(loops).await.0)

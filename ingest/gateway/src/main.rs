@@ -23,6 +23,7 @@ mod hub;
 mod jobs;
 mod listen;
 mod login;
+mod lwm2m;
 mod message;
 mod mqtt;
 mod once;

@@ -1,0 +1,205 @@
+//! One address's session: it authenticates as a thing, and then runs the uplink and the downlink side by side.
+//!
+//! Invariant: [`Peer::authorize`] comes before each message is stored and each operation begins, so `revoke` ends both.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use braid_devices::lwm2m::credential::Credential;
+use braid_devices::lwm2m::{Device, Registration};
+use braid_devices::table::Tag;
+use braid_devices::topic::check_name;
+use braid_env::random;
+use braid_env::time::wall_ms;
+use coap_lite::{Packet, ResponseType};
+use serde_json::{Value, json};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, timeout};
+use tracing::info;
+
+use super::coap::{self, Link};
+use super::dtls::{self, Event};
+use super::{QUEUED_DATAGRAMS_MAX, Server, Stranger, downlink, uplink};
+use crate::gateway::Gateway;
+use crate::message::Message;
+use crate::refusal::Refusal;
+use crate::router::{self, Sender};
+
+/// A round trip over NB-IoT can take ten seconds.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Datagrams = mpsc::Receiver<Vec<u8>>;
+
+pub struct Peer {
+    pub gateway: Arc<Gateway>,
+    pub link: Link,
+    pub thing: String,
+    pub session: u64,
+    credential: Credential,
+    /// The revision of the rights at which the credential was last found valid.
+    authorized_at: Mutex<Option<Option<Tag>>>,
+    pub last_heard: Mutex<Instant>,
+    /// The device may have forgotten its observations.
+    pub must_observe: AtomicBool,
+    /// Wakes the downlink.
+    pub work: Notify,
+    pub end: Notify,
+}
+
+pub async fn run(server: Arc<Server>, link: Link, mut datagrams: Datagrams, stranger: Stranger) {
+    let (packets, received) = mpsc::channel(QUEUED_DATAGRAMS_MAX);
+    let authenticated = timeout(HANDSHAKE_TIMEOUT, authenticate(&server, &link, &mut datagrams, &packets)).await;
+    let Ok(Some((thing, credential))) = authenticated else { return };
+    let peer = Arc::new(Peer {
+        gateway: server.gateway.clone(),
+        link,
+        thing,
+        session: random::u64(),
+        credential,
+        authorized_at: None.into(),
+        last_heard: Instant::now().into(),
+        must_observe: true.into(),
+        work: Notify::new(),
+        end: Notify::new(),
+    });
+    if let Some(older) = server.peers.lock().unwrap().insert(peer.thing.clone(), peer.clone()) {
+        older.end.notify_one();
+    }
+    drop(stranger);
+    if let Ok(_slot) = server.gateway.slots.try_acquire() {
+        // Boxed, so that a stranger's task is small.
+        tokio::select! {
+            () = peer.read(datagrams, packets) => {}
+            () = Box::pin(uplink::run(&peer, received)) => {}
+            () = Box::pin(downlink::run(&peer)) => {}
+            () = peer.end.notified() => {}
+        }
+    }
+    peer.link.send_datagram(peer.link.dtls.as_ref().and_then(|session| session.lock().unwrap().close())).await;
+    let mut peers = server.peers.lock().unwrap();
+    if peers.get(&peer.thing).is_some_and(|newest| newest.session == peer.session) {
+        peers.remove(&peer.thing);
+    }
+}
+
+async fn authenticate(
+    server: &Server,
+    link: &Link,
+    datagrams: &mut Datagrams,
+    packets: &mpsc::Sender<Packet>,
+) -> Option<(String, Credential)> {
+    let Some(session) = &link.dtls else {
+        let datagram = datagrams.recv().await?;
+        let (thing, packet) = (uplink::claim(&datagram)?, link.receive(&datagram)?);
+        if look_up(&server.gateway, &thing).await.ok()? != Some(Credential::plain()) {
+            link.send(&coap::response(&packet, ResponseType::Forbidden)).await;
+            return None;
+        }
+        return packets.try_send(packet).ok().map(|()| (thing, Credential::plain()));
+    };
+    let mut claimed = None;
+    loop {
+        for record in dtls::records(&datagrams.recv().await?) {
+            let event = session.lock().unwrap().receive(&record);
+            match event {
+                Some(Event::Send(flight)) => link.send_datagram(Some(flight)).await,
+                Some(Event::Identity(identity)) => {
+                    let thing = String::from_utf8(identity).unwrap_or_default();
+                    let credential = look_up(&server.gateway, &thing).await.ok()?;
+                    let key = credential.as_ref().and_then(|credential| server.cipher.decrypt(&thing, credential));
+                    // An unknown identity fails as a wrong key does.
+                    session.lock().unwrap().set_key(key.as_deref().unwrap_or(&dtls::random_bytes()));
+                    if key.is_none() {
+                        info!(
+                            "{} names {:?}, which has no pre-shared key",
+                            link.address,
+                            crate::refusal::shortened(&thing)
+                        );
+                    }
+                    claimed = key.and(credential).map(|credential| (thing, credential));
+                }
+                Some(Event::Finished(flight)) => {
+                    link.send_datagram(Some(flight)).await;
+                    return claimed;
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+async fn look_up(gateway: &Gateway, thing: &str) -> Result<Option<Credential>, Refusal> {
+    if check_name(thing).is_err() {
+        return Ok(None);
+    }
+    Ok(gateway.table().thing(thing).await?.and_then(|stored| stored.document.lwm2m_credential()))
+}
+
+impl Peer {
+    async fn read(&self, mut datagrams: Datagrams, packets: mpsc::Sender<Packet>) {
+        let deliver = |bytes: &[u8]| {
+            *self.last_heard.lock().unwrap() = Instant::now();
+            let _ = self.link.receive(bytes).map(|packet| packets.try_send(packet).is_ok());
+        };
+        while let Some(datagram) = datagrams.recv().await {
+            let Some(session) = &self.link.dtls else {
+                // Another device has this address now. Its retransmission begins a new session.
+                if uplink::claim(&datagram).is_some_and(|thing| thing != self.thing) {
+                    return;
+                }
+                deliver(&datagram);
+                continue;
+            };
+            for record in dtls::records(&datagram) {
+                let event = session.lock().unwrap().receive(&record);
+                match event {
+                    Some(Event::Data(bytes)) => deliver(&bytes),
+                    Some(Event::Finished(flight)) => self.link.send_datagram(Some(flight)).await,
+                    Some(Event::Closed) => return,
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Waits for the lease on the rights. A revoked credential ends the session.
+    pub async fn authorize(&self) -> Result<(), Refusal> {
+        let revision = Some(self.gateway.rights().await?.revision.clone());
+        if *self.authorized_at.lock().unwrap() != revision {
+            if look_up(&self.gateway, &self.thing).await?.as_ref() != Some(&self.credential) {
+                self.end.notify_one();
+                return Err(Refusal::Denied("its credential is revoked".into()));
+            }
+            *self.authorized_at.lock().unwrap() = revision;
+        }
+        Ok(())
+    }
+
+    pub async fn device(&self) -> Result<Device, Refusal> {
+        Ok(self.gateway.registry.lwm2m_device(&self.thing).await?)
+    }
+
+    pub async fn change<T>(&self, change: impl FnMut(&mut Device) -> Option<T>) -> Result<Option<T>, Refusal> {
+        Ok(self.gateway.registry.change_lwm2m_device(&self.thing, change).await?)
+    }
+
+    /// `None` if the device has moved to another session.
+    pub fn registration<'a>(&self, device: &'a Device) -> Option<&'a Registration> {
+        device.registered().filter(|registration| registration.session == self.session)
+    }
+
+    /// Adds the sender to the document, and returns when the rules have stored it.
+    pub async fn publish(&self, event: &str, mut document: Value) -> Result<(), Refusal> {
+        self.authorize().await?;
+        document["thingName"] = json!(self.thing);
+        document["sourceProtocol"] = json!(if self.link.dtls.is_some() { "coaps" } else { "coap" });
+        document["sourceIp"] = json!(self.link.address.ip().to_canonical());
+        document["timestamp"] = json!(wall_ms());
+        let message = Message::new(format!("$braid/lwm2m/{}/{event}", self.thing), document.to_string());
+        let message = Message { thing: Some(self.thing.clone()), ..message };
+        let result = Box::pin(router::emit(&self.gateway, &self.thing, message, Sender::Unrefusable)).await;
+        router::count(&result);
+        result
+    }
+}
