@@ -4,6 +4,7 @@ mod ca;
 mod certificates;
 mod identity;
 mod import;
+mod lwm2m;
 mod policy;
 
 use std::io::{self, IsTerminal};
@@ -38,6 +39,7 @@ pub enum Command {
     ///   braid thing create sensor-{1..500} --dir fleet
     ///   braid thing create plugs --password-file plugs.txt --policy all-topics
     #[command(verbatim_doc_comment)]
+    #[command(mut_group("lwm2m", |group| group.conflicts_with_all(["identity", "password_file", "dir"])))]
     Create {
         /// The things' names
         #[arg(required = true, value_name = "NAME")]
@@ -52,6 +54,8 @@ pub enum Command {
         /// Log in with the password in this file, not with a certificate; - is standard input
         #[arg(long, value_name = "FILE", conflicts_with = "identity")]
         password_file: Option<PathBuf>,
+        #[command(flatten)]
+        lwm2m: lwm2m::CredentialArgs,
     },
     /// Register a thing for each row of a CSV file
     ///
@@ -80,6 +84,8 @@ pub enum Command {
         /// Set the password in this file; - is standard input
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
+        #[command(flatten)]
+        lwm2m: lwm2m::CredentialArgs,
     },
     /// Disconnect a thing, and refuse its credentials from now on
     Revoke {
@@ -126,6 +132,8 @@ pub enum Command {
         #[arg(long, short)]
         yes: bool,
     },
+    #[command(flatten)]
+    Lwm2m(lwm2m::Command),
     #[command(subcommand)]
     Ca(ca::Command),
     #[command(subcommand)]
@@ -169,7 +177,11 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
     let registry = open_registry(endpoints).await?;
     match command {
         Command::Import(_) => unreachable!("it may run without a cluster"),
-        Command::Create { names, dir, settings, certificate, password_file } => {
+        Command::Lwm2m(command) => lwm2m::run(command, &registry, format).await,
+        Command::Create { names, settings, lwm2m, .. } if lwm2m.is_given() => {
+            lwm2m.create(&registry, &names, settings.into(), format).await
+        }
+        Command::Create { names, dir, settings, certificate, password_file, .. } => {
             let identity = match password_file {
                 Some(file) => Identity::Password(read_password(&file)?),
                 None => certificate.read()?,
@@ -184,13 +196,14 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Migrate { yes } => migrate(&registry, yes, format).await,
         Command::List => list(&registry, format).await,
         Command::Describe { name } => describe(&registry, &name, format).await,
-        Command::Update { name, settings, own_topics, no_silence_event, password_file } => {
+        Command::Update { name, settings, own_topics, no_silence_event, password_file, lwm2m } => {
             let mut change = ThingChange::from(settings);
             change.policy = change.policy.or(own_topics.then_some(None));
             change.silent_after_s = change.silent_after_s.or(no_silence_event.then_some(None));
             if let Some(file) = password_file {
                 change.credentials.push(certificates::set_password(read_password(&file)?).await?);
             }
+            change.credentials.extend(lwm2m.change(&registry, &name).await?);
             registry.update_thing(&name, &change).await?;
             describe(&registry, &name, format).await
         }
@@ -280,10 +293,12 @@ async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(),
     let thing = registry.get::<Thing>(name).await?.document;
     let silent_after_s = registry.table.get::<Watch>(name).await?.map(|watch| watch.document.silent_after_s);
     let shadow = registry.shadow(name).await?.as_ref().map(Shadow::with_delta);
+    let (lwm2m_line, lwm2m_json) = lwm2m::describe(registry, name, &thing).await?.unzip();
     if format == Format::Json {
         let mut json = thing.to_json(name);
         json["silent_after_ms"] = json!(silent_after_s.map(|seconds| seconds.saturating_mul(1000)));
         json["shadow"] = json!(shadow);
+        json["lwm2m"] = json!(lwm2m_json);
         return Ok(print_json(&json)?);
     }
     let [state, seen, policy, attributes] = cells(&thing);
@@ -292,6 +307,7 @@ async fn describe(registry: &Registry, name: &str, format: Format) -> Result<(),
         ("Certificate", thing.certificates().pop().map(str::to_owned)),
         ("Also valid", thing.certificates().into_iter().nth_back(1).map(str::to_owned)),
         ("Password", thing.password().map(|_| "set".into())),
+        ("LwM2M", lwm2m_line),
         ("Created", Some(utc(thing.created_s * 1000))),
         ("Last seen", Some(seen)),
         ("Silent after", silent_after_s.map(|seconds| duration_text(Duration::from_secs(seconds)))),
