@@ -55,6 +55,11 @@ fn tunnels_through_mqtt_gateways_keep_to_their_terms() {
 }
 
 #[test]
+fn lwm2m_devices_are_managed_through_any_mqtt_gateway() {
+    run("test_lwm2m.py");
+}
+
+#[test]
 #[ignore = "slow: scripts/test-devices"]
 fn ssh_reaches_an_mqtt_device_that_accepts_no_connections() {
     run("test_ssh.py");
@@ -64,6 +69,12 @@ fn ssh_reaches_an_mqtt_device_that_accepts_no_connections() {
 #[ignore = "slow: scripts/test-devices"]
 fn mqtt_jobs_of_braid_device_survive_restarts() {
     run("test_handlers.py");
+}
+
+#[test]
+#[ignore = "slow: scripts/test-devices"]
+fn lwm2m_clients_work_and_get_no_acknowledgment_in_an_outage() {
+    run("test_lwm2m_clients.py");
 }
 
 #[test]

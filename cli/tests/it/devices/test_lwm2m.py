@@ -1,0 +1,124 @@
+"""LwM2M on two gateways: the commands of the docs, queue mode, firmware, strangers and revocation."""
+
+import json
+import os
+import select
+import shlex
+
+import lwm2m as coap
+from fleet import BOUND_S, ROOT, Fleet, eventually
+from lwm2m import Meter, start_gateway, udp
+
+TEMPERATURE = "/3303/0/5700"
+fleet = Fleet()
+run = fleet.run
+
+
+def run_docs(index):
+    pages = "".join("\n" + page.read_text() for page in (ROOT / "docs/use").glob("remote-devices*.md"))
+    block = pages.split("\n## LwM2M\n")[1].split("```sh")[1 + index].split("```")[0]
+    return run(f"bash -ec {shlex.quote(block)}")
+
+
+def operations():
+    assert "not registered" in run("braid thing read meter /3/0/9", 4)
+    assert meter.connect(first).register() == coap.CREATED
+    assert run_docs(1).startswith("87\n")
+    assert meter.written["/3/0/14"].endswith(b"+02:00") and meter.executed == ["/3/0/4"]
+    assert run("braid thing read meter /3/0/0") == "long " * 300 + "\n"
+    run("braid thing read meter /9", 3)
+    run("braid thing write meter /1/0/1 soon", 2)
+    notification = meter.notification(TEMPERATURE, 22)
+    for packet in notification, notification, meter.notification(TEMPERATURE, 0)._replace(payload=b"["):
+        assert meter.call(packet).kind == coap.ACK
+    assert meter.request("dp", b'[{"n": "/3/0/9", "v": 5, "t": 1e9}]', [coap.SENML]) == coap.CHANGED
+    *observed, unreadable, sent = fleet.records("readings")
+    assert [record["values"][TEMPERATURE] for record in observed] == [21.5, 22]
+    assert unreadable["payload"] == {"base64": "Ww=="} and (sent["thingName"], sent["measuredAt"]) == ("meter", 10**12)
+    codes = [meter.request("dp", bytes(1024), [(coap.BLOCK1, index * 16 + 14)]) for index in range(17)]
+    assert codes == [coap.CONTINUE] * 16 + [coap.TOO_LARGE]
+
+
+def queue_mode():
+    meter.ignores, meter.tokens = (coap.GET, coap.POST, coap.PUT), {}
+    run("braid thing execute meter /3/0/5 --wait 0s", 6)
+    run("braid thing execute meter /3/0/12 --queue")
+    run("braid thing write meter /3/0/15 UTC --queue")
+    assert meter.connect(second).update() == coap.CHANGED
+    eventually("the queued requests", lambda: "/3/0/15" in meter.written)
+    assert meter.executed == ["/3/0/4", "/3/0/12"]
+    run(f"braid thing observe meter {TEMPERATURE} --cancel")
+    assert meter.call(meter.notification(TEMPERATURE, 23)).kind == coap.RST
+
+
+def firmware():
+    image = os.urandom(70_001)
+    (fleet.home / "firmware.bin").write_bytes(image)
+
+    def install(job, result, count):
+        eventually("the first block", lambda: "/5/0/0" in meter.written or not meter.update())
+        eventually("the update", lambda: meter.values["/5/0/3"] == 3)
+        assert meter.written.pop("/5/0/0") == image
+        meter.connect(first).values.update({"/5/0/3": 0, "/5/0/5": result})
+        meter.register()
+        eventually("the job's end", lambda: json.loads(run(f"braid job describe {job} -o json"))["progress"][count])
+
+    run_docs(2)
+    install("v2", 1, "succeeded")
+    run("braid job create v3 --thing meter --file firmware.bin --operation firmware")
+    install("v3", 8, "failed")
+
+
+def hello(link, cookie=b""):
+    body = b"\xfe\xfd" + bytes(33) + bytes([len(cookie)]) + cookie + b"\0\2\xc0\xa8\1\0"
+    size = len(body).to_bytes(3, "big")
+    link.settimeout(BOUND_S)
+    return link.send(b"\x16\xfe\xfd" + bytes(9) + bytes([len(body) + 12, 1]) + size + bytes(5) + size + body)
+
+
+def strangers():
+    links = [udp(second.coaps, "127.0.0.2") for _ in range(100)]
+    for link in links:
+        link.send(os.urandom(100))
+        sent, reply = hello(link), link.recv(2048)
+        assert len(reply) < sent
+        hello(link, reply[28:])
+    assert meter.connect(second).update() == coap.CHANGED
+    eventually("64 handshakes, and no more", lambda: len(select.select(links, [], [], 0)[0]) == 64)
+
+    impostor = Meter(fleet, "impostor").connect(first)
+    impostor.name = "meter"
+    assert impostor.register() == coap.FORBIDDEN
+    run("braid thing create lamp --plain-lwm2m")
+    run(f"braid thing write lamp /3/0/15 {'x' * 1000} --queue")
+    lamp = Meter(fleet, "lamp").connect(first)
+    lamp.ignores = (coap.GET, coap.PUT)
+    assert lamp.register() == coap.CREATED
+    eventually("a probe", lambda: lamp.received_bytes > 20)
+    assert meter.request("rd/lamp", method=coap.DELETE) == coap.NOT_FOUND
+    assert lamp.received_bytes <= lamp.sent_bytes
+    lamp.connect(second).register()
+    eventually("the long value", lambda: lamp.written.get("/3/0/15", b"").endswith(b"x" * 1000))
+
+
+def revocation():
+    run(f"braid thing observe meter {TEMPERATURE}")
+    run("braid thing revoke meter")
+    meter.send(notification := meter.notification(TEMPERATURE, 99))
+    meter.openssl.wait(BOUND_S)
+    assert notification.id not in meter.replies
+    assert {TEMPERATURE: 99} not in [record.get("values") for record in fleet.records("readings")]
+    meter.connect(first)
+    first.wait_for('"meter", which has no pre-shared key')
+    run("braid thing delete meter --yes")
+    run("braid thing create meter --psk-file meter.psk")
+    assert "not registered; observing nothing" in run("braid thing describe meter")
+
+
+with fleet.cleanup:
+    fleet.start_dev("--no-gateway")
+    run_docs(0)
+    first, second, meter = start_gateway(fleet), start_gateway(fleet), Meter(fleet, "meter")
+    for scenario in operations, queue_mode, strangers, firmware, revocation:
+        print(scenario.__name__, flush=True)
+        scenario()
