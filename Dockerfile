@@ -1,4 +1,4 @@
-# An image with the programs braid, braid-worker, braid-gateway, DuckDB and libjq, on Debian. There are two ways to build it:
+# An image with the programs braid, braid-worker, braid-gateway, braid-device, DuckDB and libjq, on Debian. There are two ways to build it:
 #
 #   ./scripts/package                 uses the program that this script has just compiled for the other packages
 #   docker build -t braid .           compiles braid in a container: about 20 minutes on two cores
@@ -11,8 +11,8 @@ FROM rust:1-bookworm AS compiled
 ARG BUILD_COMMIT
 WORKDIR /src
 COPY . .
-RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker --bin braid-gateway' && \
-    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker target/dist/braid-gateway && \
+RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker --bin braid-gateway --bin braid-device' && \
+    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker target/dist/braid-gateway target/dist/braid-device && \
     install -D -t /program/usr/lib/braid "$(scripts/duckdb)" "$(scripts/libjq)" && \
     install -Dm644 -t /program/usr/share/doc/braid packaging/duckdb-LICENSE packaging/jq-LICENSE
 

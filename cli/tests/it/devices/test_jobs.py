@@ -50,8 +50,8 @@ def sdk_options(thing):
 def run_the_manual():
     (fleet.home / "model.onnx").write_bytes(MODEL)
     (fleet.home / "job.json").write_text('{"operation": "reboot"}')
-    pages = "\n".join(page.read_text() for page in ROOT.glob("docs/use/remote-devices*.md"))
-    section = pages.split("## Jobs\n")[1].split("\n## ")[0]
+    page = (ROOT / "docs/use/remote-devices.md").read_text()
+    section = page.split("## Jobs\n")[1].split("\n## ")[0]
     for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL):
         run(f"bash -ec {shlex.quote(block)}")
 

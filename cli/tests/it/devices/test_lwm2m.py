@@ -15,8 +15,8 @@ run = fleet.run
 
 
 def run_docs(index):
-    pages = "".join("\n" + page.read_text() for page in (ROOT / "docs/use").glob("remote-devices*.md"))
-    block = pages.split("\n## LwM2M\n")[1].split("```sh")[1 + index].split("```")[0]
+    page = (ROOT / "docs/use/remote-devices.md").read_text()
+    block = page.split("\n## LwM2M\n")[1].split("```sh")[1 + index].split("```")[0]
     return run(f"bash -ec {shlex.quote(block)}")
 
 

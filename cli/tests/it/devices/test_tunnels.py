@@ -82,7 +82,7 @@ class Tunnels(unittest.TestCase):
 
     def test_the_manual(self):
         fleet, port = self.fleet, free_ports(1)
-        page = "\n".join(file.read_text() for file in ROOT.glob("docs/use/remote-devices*.md"))
+        page = (ROOT / "docs/use/remote-devices.md").read_text()
         section = page.split("## Tunnels and `braid device`")[1].split("\n## ")[0].replace(":2222", f":{port}")
         config, commands = re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
         config = config.replace(':22"', f':{greeter("SSH")}"').replace(':4575"', f':{self.near.mqtt}"')
