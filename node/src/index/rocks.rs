@@ -20,8 +20,8 @@ use braid_stream::device_store::{IndexUpdate, Visit};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use bytes::Bytes;
 use rocksdb::{
-    BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, ErrorKind, LogLevel, Options,
-    ReadOptions, WriteBatch, WriteOptions,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, ErrorKind,
+    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
 };
 use rustc_hash::FxHashMap;
 
@@ -304,6 +304,8 @@ fn options(create: bool) -> Options {
     table.set_block_cache(&Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     table.set_cache_index_and_filter_blocks(true);
     table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // The cache has 64 shards. A large file's index would not fit into one as a single block, and every lookup would read it again.
+    table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
     let mut options = Options::default();
     options.create_if_missing(create);
     options.set_block_based_table_factory(&table);
