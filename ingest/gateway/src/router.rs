@@ -6,7 +6,7 @@
 //! Publishing has two steps, so that a connection can have many messages in flight and still keep their order. The first
 //! hands the writes to the producers. The receipt waits for them.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use braid_client::PutRecord;
@@ -95,8 +95,12 @@ pub async fn emit(gateway: &Arc<Gateway>, principal: &str, message: Message, sen
 }
 
 pub fn count(result: &Result<(), Refusal>) {
-    let outcome = result.as_ref().map_or_else(Refusal::label, |()| "stored");
-    metrics::counter!("braid_gateway_messages_total", "outcome" => outcome).increment(1);
+    static STORED: OnceLock<metrics::Counter> = OnceLock::new();
+    let counter = |outcome: &'static str| metrics::counter!("braid_gateway_messages_total", "outcome" => outcome);
+    match result {
+        Ok(()) => STORED.get_or_init(|| counter("stored")).increment(1),
+        Err(refusal) => counter(refusal.label()).increment(1),
+    }
 }
 
 /// Whether this client may publish this message.

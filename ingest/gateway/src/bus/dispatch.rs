@@ -28,9 +28,10 @@ use crate::refusal::Refusal;
 use crate::router::Receipt;
 
 const ROUND_MESSAGES_MAX: usize = 10_000;
-/// Under load, rounds keep this distance, so that more messages share a read. Their rules' appends take as long anyway.
-const BUSY_ROUND: Duration = Duration::from_millis(3);
-const BUSY_MESSAGES: usize = 8;
+/// Under load, rounds keep this distance for each message, so that more messages share a read. Their rules' appends take as long anyway.
+const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(80);
+const PAUSE_MAX: Duration = Duration::from_millis(7);
+const BUSY_MESSAGES: u32 = 8;
 /// They take 200 kB of a record.
 const ADDRESSES_MAX: usize = 20_000;
 
@@ -71,13 +72,13 @@ pub async fn run(gateway: Arc<Gateway>, mut queue: mpsc::UnboundedReceiver<Job>)
     while !jobs.is_empty() || queue.recv_many(&mut jobs, ROUND_MESSAGES_MAX).await > 0 {
         let started = Instant::now();
         jobs.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(ROUND_MESSAGES_MAX));
-        let is_busy = jobs.len() >= BUSY_MESSAGES;
+        let count = jobs.len() as u32;
         match gateway.hub.catch_up().await {
             Ok(()) => jobs = round(&gateway, jobs).await,
             Err(refusal) => jobs.drain(..).for_each(|job| job.finish(Err(refusal.clone()))),
         }
-        if is_busy {
-            sleep_until(started + BUSY_ROUND).await;
+        if count >= BUSY_MESSAGES {
+            sleep_until(started + PAUSE_MAX.min(PAUSE_PER_MESSAGE * count)).await;
         }
     }
 }

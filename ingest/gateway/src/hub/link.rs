@@ -1,9 +1,11 @@
 //! What the hub knows of a connection: who it is, its queue of messages, and how to end it.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::sync::{Mutex, OnceLock};
+use std::task::Poll;
 
-use tokio::sync::Notify;
+use futures_util::task::AtomicWaker;
 
 use crate::bus::queue::{Cursor, Entry};
 use crate::mqtt::End;
@@ -23,9 +25,10 @@ pub struct Link {
     pub id: u64,
     pub principal: Principal,
     queue: Mutex<Queue>,
-    filled: Notify,
+    /// Only the connection's task waits, twice for each packet. `Notify` would take a lock each time.
+    filled: AtomicWaker,
     end: OnceLock<End>,
-    ended: Notify,
+    ended: AtomicWaker,
 }
 
 #[derive(Default)]
@@ -37,7 +40,7 @@ struct Queue {
 
 impl Link {
     pub(super) fn new(principal: Principal) -> Link {
-        let (id, [filled, ended]) = (braid_env::random::u64(), <[Notify; 2]>::default());
+        let (id, [filled, ended]) = (braid_env::random::u64(), <[AtomicWaker; 2]>::default());
         Link { id, principal, queue: Mutex::default(), filled, end: OnceLock::new(), ended }
     }
 
@@ -53,16 +56,11 @@ impl Link {
     /// The first reason stands.
     pub fn end(&self, reason: End) {
         let _ = self.end.set(reason);
-        self.ended.notify_one();
+        self.ended.wake();
     }
 
     pub async fn ended(&self) -> End {
-        loop {
-            match self.end.get() {
-                Some(reason) => return reason.clone(),
-                None => self.ended.notified().await,
-            }
-        }
+        wait(&self.ended, || self.end_reason()).await
     }
 
     pub fn end_reason(&self) -> Option<End> {
@@ -77,17 +75,12 @@ impl Link {
         }
         queue.bytes += entry.parcel.message.bytes();
         queue.entries.push_back(entry);
-        self.filled.notify_one();
+        self.filled.wake();
     }
 
     /// Cancel-safe.
     pub(super) async fn pop(&self) -> Item {
-        loop {
-            if let Some(item) = self.try_pop() {
-                return item;
-            }
-            self.filled.notified().await;
-        }
+        wait(&self.filled, || self.try_pop()).await
     }
 
     fn try_pop(&self) -> Option<Item> {
@@ -104,4 +97,11 @@ impl Link {
         let queue = self.queue.lock().unwrap();
         queue.entries.front().map(|entry| entry.before).or(queue.gap)
     }
+}
+
+fn wait<T>(waker: &AtomicWaker, take: impl Fn() -> Option<T>) -> impl Future<Output = T> {
+    poll_fn(move |context| {
+        waker.register(context.waker());
+        take().map_or(Poll::Pending, Poll::Ready)
+    })
 }

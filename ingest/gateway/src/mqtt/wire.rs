@@ -1,5 +1,6 @@
 //! Reads and writes packets, in bounded memory and time. Callers see MQTT 5; `packets` translates 3.1.1.
 
+use std::pin::Pin;
 use std::time::Duration;
 
 use braid_devices::rule::PAYLOAD_BYTES_MAX;
@@ -9,7 +10,7 @@ use rmqtt_codec::v5::Packet;
 use rmqtt_codec::version::{ProtocolVersion, VersionCodec};
 use rmqtt_codec::{v3, v5};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 use tokio_util::codec::{Decoder, Encoder};
 
 use super::aliases::Aliases;
@@ -41,6 +42,8 @@ pub struct Wire {
     packet_timeout: Duration,
     /// When the unfinished packet in `input` must be complete.
     packet_deadline: Option<Instant>,
+    /// For reads. Putting a timer off is much cheaper than making a new one.
+    timer: Pin<Box<Sleep>>,
     /// A mosquitto bridge, which must not get its own messages back.
     pub is_bridge: bool,
     pub aliases: Aliases,
@@ -56,6 +59,7 @@ impl Wire {
             output,
             packet_timeout,
             packet_deadline: None,
+            timer: Box::pin(sleep(packet_timeout)),
             is_bridge: false,
             aliases: Aliases::default(),
         }
@@ -85,11 +89,19 @@ impl Wire {
             };
             // It grows with what has come, not with what the header announces.
             self.input.reserve(BUFFER_BYTES / 2);
-            match timeout_at(deadline, self.transport.read_buf(&mut self.input)).await {
-                Ok(Ok(1..)) => {}
-                Ok(_) => return Err(End::Lost),
-                Err(_) if self.input.is_empty() => return Err(End::KeepAlive),
-                Err(_) => return Err(End::Protocol(format!("a packet stalled for {:?}", self.packet_timeout))),
+            if self.timer.deadline() != deadline {
+                self.timer.as_mut().reset(deadline);
+            }
+            let read = tokio::select! {
+                biased;
+                read = self.transport.read_buf(&mut self.input) => Some(read),
+                () = &mut self.timer => None,
+            };
+            match read {
+                Some(Ok(1..)) => {}
+                Some(_) => return Err(End::Lost),
+                None if self.input.is_empty() => return Err(End::KeepAlive),
+                None => return Err(End::Protocol(format!("a packet stalled for {:?}", self.packet_timeout))),
             }
         }
     }
