@@ -85,7 +85,9 @@ def the_first_steps_work_as_printed():
     equal(json.loads(run("braid thing list -o json")), {"things": []})
     printed = run("braid thing create pump --attribute site=north")
     rule("hot", "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30")
-    run(printed.splitlines()[-1])
+    # If no gateway has started yet, the command has the default port.
+    eventually("the gateway", lambda: "is ready" in (fleet.home / "braid-data/gateway.log").read_text())
+    run(printed.splitlines()[-1].replace("-p 8883", f"-p {first}"))
     for version, temp in ("mqttv31", 32), ("mqttv311", 20), ("mqttv5", 33):
         flags = fleet.mosquitto_flags("pump", first)
         run(f"""mosquitto_pub {flags} -V {version} -i pump -q 1 -t farm/pump/temp -m '{{"temp": {temp}}}'""")
@@ -218,7 +220,7 @@ def a_will_is_sent_unless_the_device_says_goodbye_or_returns():
     heir, lasting = watcher("heir", "will/buoy"), properties(PacketTypes.CONNECT, SessionExpiryInterval=60)
     thing("buoy", prepare=will("closed")).close()
     Device(fleet, "buoy", first, prepare=will("returned", WillDelayInterval=4), properties=lasting).drop()
-    Device(fleet, "buoy", first, prepare=will("delayed", WillDelayInterval=5), properties=lasting).drop()
+    Device(fleet, "buoy", first, clean=False, prepare=will("delayed", WillDelayInterval=5), properties=lasting).drop()
     Device(fleet, "buoy", first, "buoy.2", prepare=will("dropped")).drop()
     equal([heir.next().payload, heir.next().payload], [b"dropped", b"delayed"])
 

@@ -3,7 +3,24 @@
 import unittest
 
 from fleet import Device, Fleet, Gateway
-from raw import CLEAN, CONNACK, DISCONNECT, PASSWORD, PUBCOMP, PUBREC, PUBREL, SUBACK, UNSUBACK, WILL, WILL_QOS_1, WILL_QOS_2, WILL_RETAIN, Raw, again, text
+from raw import (
+    CLEAN,
+    CONNACK,
+    DISCONNECT,
+    PASSWORD,
+    PUBCOMP,
+    PUBREC,
+    PUBREL,
+    SUBACK,
+    UNSUBACK,
+    WILL,
+    WILL_QOS_1,
+    WILL_QOS_2,
+    WILL_RETAIN,
+    Raw,
+    again,
+    text,
+)
 
 EXPIRY_0 = b"\x26\0\x01k\0\x01v\x02\0\0\0\0"
 
