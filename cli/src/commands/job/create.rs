@@ -31,7 +31,7 @@ const SELECTOR_BYTES_MAX: usize = 4 << 10;
 ///   braid job create model-7 --things site=north --file model.onnx \
 ///     --rate 10/min --abort-above 5%
 #[derive(clap::Args)]
-#[command(verbatim_doc_comment)]
+#[command(verbatim_doc_comment, override_usage = "braid job create [OPTIONS] <NAME>")]
 #[command(group(ArgGroup::new("targets").required(true).args(["thing", "things"])))]
 #[command(group(ArgGroup::new("content").required(true).multiple(true).args(["document", "operation", "file"])))]
 pub struct Args {

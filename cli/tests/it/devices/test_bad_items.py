@@ -196,7 +196,9 @@ class BadItems(unittest.TestCase):
         self.assertEqual(told.publish("more/hub", "x", retain=True), "Success")
         run("braid thing delete hub")
         run("braid thing create hub --dir again --policy all-topics")
-        self.assertNotIn("homeassistant/", str(table.scan(TableName=STORE)["Items"]))
+        # The session of app still has its filter.
+        items = [item for item in table.scan(TableName=STORE)["Items"] if not item["p"]["S"].startswith("session/")]
+        self.assertNotIn("homeassistant/", str(items))
         for suffix in "pem", "key":
             (fleet.home / f"again/hub.{suffix}").replace(fleet.home / f"hub.{suffix}")
 

@@ -224,8 +224,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn no_damaged_packet_panics() {
+    #[tokio::test]
+    async fn no_damaged_packet_panics() {
         let samples: [&[u8]; 6] = [
             b"\x10\x00\0\x04MQTT\x04\xce\0\x3c\0\x01c\0\x01t\0\x01w\0\x01u\0\x01p",
             b"\x10\x00\0\x04MQTT\x05\x06\0\x3c\x08\x11\0\0\0\x09\x21\0\x05\0\x01c\x05\x18\0\0\0\x01\0\x01t\0\x01w",
