@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-const FIRST_MS: u64 = 200;
-const LONGEST_MS: u64 = 30_000;
+use braid_env::backoff;
+
+const DELAYS: backoff::Backoff = backoff::Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
 
 #[derive(Default)]
 pub struct Backoff {
@@ -12,8 +13,7 @@ pub struct Backoff {
 
 impl Backoff {
     pub async fn pause(&mut self) {
-        let half_ms = (FIRST_MS << self.failures.min(16)).min(LONGEST_MS) / 2;
         self.failures += 1;
-        tokio::time::sleep(Duration::from_millis(half_ms + braid_env::random::below(half_ms))).await;
+        tokio::time::sleep(DELAYS.delay(self.failures)).await;
     }
 }
