@@ -69,7 +69,7 @@ impl Device {
         self.call(packet(0x82, &[b"\0\x01", &text(filter), b"\x01"]), b"\x90\x03\0\x01\x01").await
     }
 
-    /// Receives and acknowledges so many of its commands.
+    /// Receives and acknowledges this many of its commands.
     pub async fn receive(mut self, count: usize) -> io::Result<Device> {
         let (topic, mut acks) = (text(&format!("command/{}", self.name)), Vec::new());
         let mut message = packet(0x32, &[&topic, &[0; 2 + PAYLOAD_BYTES]]);

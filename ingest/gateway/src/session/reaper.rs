@@ -22,7 +22,7 @@ use crate::gateway::Gateway;
 use crate::refusal::Refusal;
 
 const ROUND: Duration = Duration::from_secs(1);
-/// A gateway is dead if its report stays the same for so many rounds in a row. Rounds count only while this gateway can write
+/// A gateway is dead if its report stays the same for this many rounds in a row. Rounds count only while this gateway can write
 /// its own, so an outage of the cluster kills nobody.
 const SILENT_ROUNDS: u32 = 12;
 const OWN_SILENT_ROUNDS: u32 = 5;
