@@ -169,7 +169,16 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
     (
         "braid-features",
         &[],
-        &["braid-agent", "braid-benches", "braid-client", "braid-console", "braid-node", "braid-sim", "braid-version"],
+        &[
+            "braid-agent",
+            "braid-benches",
+            "braid-client",
+            "braid-console",
+            "braid-node",
+            "braid-remote",
+            "braid-sim",
+            "braid-version",
+        ],
     ),
 ];
 
