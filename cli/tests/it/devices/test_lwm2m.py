@@ -70,10 +70,13 @@ def firmware():
 
 
 def hello(link, cookie=b""):
-    body = b"\xfe\xfd" + bytes(33) + bytes([len(cookie)]) + cookie + b"\0\2\xc0\xa8\1\0"
+    """With the id of a session to resume, as devices send it after a gateway's restart."""
+    suites, extensions, number = b"\0\2\xc0\xa8", b"\0\4\0\x17\0\0", bytes([bool(cookie)])
+    body = b"\xfe\xfd" + bytes(32) + b"\2id" + bytes([len(cookie)]) + cookie + suites + b"\1\0" + extensions
     size = len(body).to_bytes(3, "big")
+    message = b"\1" + size + b"\0" + number + bytes(3) + size + body
     link.settimeout(BOUND_S)
-    return link.send(b"\x16\xfe\xfd" + bytes(9) + bytes([len(body) + 12, 1]) + size + bytes(5) + size + body)
+    return link.send(b"\x16\xfe\xfd" + bytes(7) + number + bytes([0, len(message)]) + message)
 
 
 def strangers():

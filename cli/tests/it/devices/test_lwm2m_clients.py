@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import lwm2m as coap
-from fleet import ROOT, Fleet, Program, eventually
+from fleet import BOUND_S, ROOT, Fleet, Program, eventually
 from lwm2m import Meter, start_gateway
 
 TEMPERATURE, KEY = "/3303/0/5700", "sixteen-byte-key"
@@ -44,6 +44,7 @@ def libcoap():
         )
 
     post("openssl", KEY.upper(), "rd?ep=meter", "-B 3 -e </3/0>")
+    gateway.wait_for('names "meter", but its handshake fails')
     assert not events("meter", "objects")
     for library in "openssl", "gnutls":
         post(library, KEY, "rd?ep=meter&lwm2m=1.1", "-b 16 -e </1/0>,</3/0>,</3303/0>")
@@ -52,11 +53,15 @@ def libcoap():
     assert events("meter", "values") == [{"/3/0/0": "openssl"}, {"/3/0/0": "gnutls"}]
 
 
-def lost_execute():
-    # As older devices do.
+def old_dtls():
     settings = fleet.home / "openssl.cnf"
     settings.write_text("openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nOptions=-ExtendedMasterSecret\n")
-    meter.connect(gateway, OPENSSL_CONF=str(settings)).register()
+    assert meter.connect(gateway, OPENSSL_CONF=str(settings)).openssl.wait(BOUND_S)
+    gateway.wait_for("lacks the extended master secret")
+
+
+def lost_execute():
+    meter.connect(gateway).register()
     meter.ignores, before = (coap.POST,), meter.received_bytes
     run(f"braid thing execute meter /3/0/4 {'0' * 400} --queue")
     run(f"braid thing observe meter {TEMPERATURE} --queue")
@@ -94,6 +99,6 @@ with fleet.cleanup:
     (fleet.home / "meter.psk").write_text(KEY.encode().hex())
     run("braid thing create meter --psk-file meter.psk")
     gateway, meter = start_gateway(fleet, "--key-file", "gateway.key"), Meter(fleet, "meter")
-    for scenario in libcoap, lost_execute, coap_node, outage:
+    for scenario in libcoap, old_dtls, lost_execute, coap_node, outage:
         print(scenario.__name__, flush=True)
         scenario()

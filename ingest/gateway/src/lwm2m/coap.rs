@@ -54,7 +54,7 @@ pub fn status(code: u8) -> ResponseType {
 pub struct Link {
     socket: Arc<UdpSocket>,
     pub address: SocketAddr,
-    pub dtls: Option<Mutex<Box<Session>>>,
+    pub dtls: Option<Mutex<Session>>,
     /// The bytes that it may still be sent. `None`: the address is not forged.
     pub allowance: Mutex<Option<usize>>,
     /// The device listens now, so a request need not wait for its next retransmission.
@@ -65,7 +65,7 @@ pub struct Link {
 }
 
 impl Link {
-    pub fn new(socket: Arc<UdpSocket>, address: SocketAddr, dtls: Option<Box<Session>>) -> Link {
+    pub fn new(socket: Arc<UdpSocket>, address: SocketAddr, dtls: Option<Session>) -> Link {
         let (allowance, message_id) = (dtls.is_none().then_some(0).into(), (random::u64() as u16).into());
         Link {
             socket,
@@ -78,21 +78,22 @@ impl Link {
         }
     }
 
-    pub async fn send_datagram(&self, datagram: Option<Vec<u8>>) {
-        let Some(datagram) = datagram else { return };
-        if let Some(allowance) = &mut *self.allowance.lock().unwrap() {
-            let Some(rest) = allowance.checked_sub(datagram.len()) else { return };
-            *allowance = rest;
+    pub async fn send_datagrams(&self, datagrams: impl IntoIterator<Item = Vec<u8>>) {
+        for datagram in datagrams {
+            if let Some(allowance) = &mut *self.allowance.lock().unwrap() {
+                let Some(rest) = allowance.checked_sub(datagram.len()) else { return };
+                *allowance = rest;
+            }
+            let _ = self.socket.send_to(&datagram, self.address).await;
         }
-        let _ = self.socket.send_to(&datagram, self.address).await;
     }
 
     pub async fn send(&self, packet: &Packet) {
         let datagram = packet.to_bytes().ok().and_then(|bytes| match &self.dtls {
-            Some(session) => session.lock().unwrap().encrypt(bytes),
+            Some(session) => session.lock().unwrap().encrypt(&bytes),
             None => Some(bytes),
         });
-        self.send_datagram(datagram).await;
+        self.send_datagrams(datagram).await;
     }
 
     /// Passes a response to its request. Returns what the uplink must store or acknowledge.

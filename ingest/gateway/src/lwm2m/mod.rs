@@ -17,12 +17,11 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use braid_devices::authority::Authority;
 use braid_devices::lwm2m::Wakeup;
 use braid_devices::lwm2m::credential::PskCipher;
-use braid_devices::now_s;
 use braid_devices::table::{Document, TableError, Write};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -31,7 +30,7 @@ use tokio::sync::mpsc;
 use tracing::{debug, info};
 
 use self::coap::Link;
-use self::dtls::Greeting;
+use self::dtls::{ClientRandom, Greeting, Listener};
 use self::peer::Peer;
 use crate::Fatal;
 use crate::gateway::Gateway;
@@ -66,7 +65,7 @@ pub async fn open(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Vec<B
         let Some(address) = address else { continue };
         let socket = UdpSocket::bind(address).await.map_err(|error| format!("{setting} {address}: {error}"))?;
         info!("{setting}: {}", socket.local_addr()?);
-        loops.push(serve(server.clone(), Arc::new(socket), has_dtls).boxed());
+        loops.push(serve(server.clone(), Arc::new(socket), has_dtls.then(Listener::new).transpose()?).boxed());
     }
     Ok(loops)
 }
@@ -74,40 +73,44 @@ pub async fn open(gateway: &Arc<Gateway>, authority: &Authority) -> Result<Vec<B
 /// Where an address's datagrams go. Dropping it ends the task.
 struct Route {
     datagrams: mpsc::Sender<Vec<u8>>,
-    /// Tells a repeated ClientHello from a device that has restarted.
-    client_random: Option<[u8; 32]>,
+    client_random: Option<ClientRandom>,
 }
 
-async fn serve(server: Arc<Server>, socket: Arc<UdpSocket>, has_dtls: bool) -> Infallible {
+/// `dtls` is `None` on the unencrypted port.
+async fn serve(server: Arc<Server>, socket: Arc<UdpSocket>, mut dtls: Option<Listener>) -> Infallible {
     let (mut routes, mut sweep_at) = (HashMap::<SocketAddr, Route>::new(), STRANGERS_MAX);
-    let (cookie_secret, strangers, mut buffer) = (dtls::random_bytes(), Arc::default(), [0; DATAGRAM_BYTES_MAX + 1]);
+    let (strangers, mut buffer) = (Arc::default(), [0; DATAGRAM_BYTES_MAX + 1]);
     loop {
         let Ok((bytes @ ..=DATAGRAM_BYTES_MAX, address)) = socket.recv_from(&mut buffer).await else { continue };
         let datagram = &buffer[..bytes];
-        let session = match has_dtls.then(|| dtls::greet(&cookie_secret, address, now_s(), datagram)).flatten() {
-            Some(Greeting::Reply(reply)) => {
-                let _ = socket.send_to(&reply, address).await;
-                continue;
-            }
-            Some(Greeting::Verified(session)) => Some(session),
-            None => None,
-        };
-        let client_random = session.as_ref().map(|session| session.client_random);
+        let client_random = dtls.as_ref().and_then(|_| dtls::client_random(datagram));
         let route = routes.get(&address).filter(|route| !route.datagrams.is_closed());
         if let Some(route) = route.filter(|route| client_random.is_none() || client_random == route.client_random) {
             let _ = route.datagrams.try_send(datagram.to_vec());
             continue;
         }
-        let may_begin = if has_dtls { session.is_some() } else { uplink::claim(datagram).is_some() };
-        let Some(stranger) = may_begin.then(|| Stranger::admit(&strangers, address.ip())).flatten() else { continue };
+        let (session, flight) = match dtls.as_mut().map(|dtls| dtls.greet(address, datagram, Instant::now())) {
+            Some(Some(Greeting::Reply(reply))) => {
+                let _ = socket.send_to(&reply, address).await;
+                continue;
+            }
+            Some(Some(Greeting::Verified(session, flight))) => (Some(session), flight),
+            None if uplink::claim(datagram).is_some() => (None, Vec::new()),
+            _ => continue,
+        };
+        let Some(stranger) = Stranger::admit(&strangers, address.ip()) else { continue };
         if routes.len() >= sweep_at {
             routes.retain(|_, route| !route.datagrams.is_closed());
             sweep_at = routes.len() + STRANGERS_MAX;
         }
         let (datagrams, received) = mpsc::channel(QUEUED_DATAGRAMS_MAX);
-        let _ = datagrams.try_send(datagram.to_vec());
+        if session.is_none() {
+            let _ = datagrams.try_send(datagram.to_vec());
+        }
         routes.insert(address, Route { datagrams, client_random });
-        tokio::spawn(peer::run(server.clone(), Link::new(socket.clone(), address, session), received, stranger));
+        let link = Link::new(socket.clone(), address, session);
+        link.send_datagrams(flight).await;
+        tokio::spawn(peer::run(server.clone(), link, received, stranger));
     }
 }
 

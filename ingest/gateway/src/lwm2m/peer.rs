@@ -4,7 +4,6 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use braid_devices::lwm2m::credential::Credential;
 use braid_devices::lwm2m::{Device, Registration};
@@ -15,21 +14,20 @@ use braid_env::time::wall_ms;
 use coap_lite::{Packet, ResponseType};
 use serde_json::{Value, json};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::info;
 
 use super::coap::{self, Link};
-use super::dtls::{self, Event};
+use super::dtls::{self, HANDSHAKE_TIMEOUT, Psk};
 use super::{QUEUED_DATAGRAMS_MAX, Server, Stranger, downlink, uplink};
 use crate::gateway::Gateway;
 use crate::message::Message;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, shortened};
 use crate::router::{self, Sender};
 
-/// A round trip over NB-IoT can take ten seconds.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-
 type Datagrams = mpsc::Receiver<Vec<u8>>;
+/// A thing, and its credential.
+type Claim = (String, Credential);
 
 pub struct Peer {
     pub gateway: Arc<Gateway>,
@@ -76,7 +74,7 @@ pub async fn run(server: Arc<Server>, link: Link, mut datagrams: Datagrams, stra
             () = peer.end.notified() => {}
         }
     }
-    peer.link.send_datagram(peer.link.dtls.as_ref().and_then(|session| session.lock().unwrap().close())).await;
+    peer.link.send_datagrams(peer.link.dtls.as_ref().and_then(|session| session.lock().unwrap().close())).await;
     let mut peers = server.peers.lock().unwrap();
     if peers.get(&peer.thing).is_some_and(|newest| newest.session == peer.session) {
         peers.remove(&peer.thing);
@@ -88,7 +86,7 @@ async fn authenticate(
     link: &Link,
     datagrams: &mut Datagrams,
     packets: &mpsc::Sender<Packet>,
-) -> Option<(String, Credential)> {
+) -> Option<Claim> {
     let Some(session) = &link.dtls else {
         let datagram = datagrams.recv().await?;
         let (thing, packet) = (uplink::claim(&datagram)?, link.receive(&datagram)?);
@@ -98,35 +96,46 @@ async fn authenticate(
         }
         return packets.try_send(packet).ok().map(|()| (thing, Credential::plain()));
     };
-    let mut claimed = None;
+    let mut claim = None;
     loop {
-        for record in dtls::records(&datagrams.recv().await?) {
-            let event = session.lock().unwrap().receive(&record);
-            match event {
-                Some(Event::Send(flight)) => link.send_datagram(Some(flight)).await,
-                Some(Event::Identity(identity)) => {
-                    let thing = String::from_utf8(identity).unwrap_or_default();
-                    let credential = look_up(&server.gateway, &thing).await.ok()?;
-                    let key = credential.as_ref().and_then(|credential| server.cipher.decrypt(&thing, credential));
-                    // An unknown identity fails as a wrong key does.
-                    session.lock().unwrap().set_key(key.as_deref().unwrap_or(&dtls::random_bytes()));
-                    if key.is_none() {
-                        info!(
-                            "{} names {:?}, which has no pre-shared key",
-                            link.address,
-                            crate::refusal::shortened(&thing)
-                        );
-                    }
-                    claimed = key.and(credential).map(|credential| (thing, credential));
+        let deadline = session.lock().unwrap().deadline;
+        let events = match timeout_at(deadline.into(), datagrams.recv()).await {
+            Ok(datagram) => {
+                let datagram = datagram?;
+                if let Some(identity) = dtls::identity(&datagram).filter(|_| claim.is_none()) {
+                    let (psk, claimed) = look_up_psk(server, link, identity).await.ok()?.unzip();
+                    (session.lock().unwrap().psk, claim) = (psk, Some(claimed));
                 }
-                Some(Event::Finished(flight)) => {
-                    link.send_datagram(Some(flight)).await;
-                    return claimed;
-                }
-                _ => {}
+                session.lock().unwrap().receive(&datagram, Instant::now().into_std())
             }
+            Err(_) => session.lock().unwrap().tick(Instant::now().into_std()),
+        };
+        let log = |error: &dimpl::Error| {
+            if let Some(Some((thing, _))) = &claim {
+                info!("{} names {thing:?}, but its handshake fails. Has it another key? ({error})", link.address);
+            }
+        };
+        let events = events.inspect_err(log).ok()?;
+        link.send_datagrams(events.datagrams).await;
+        // A device that uses False Start sends its first request with its last flight.
+        for packet in events.data.iter().filter_map(|bytes| link.receive(bytes)) {
+            packets.try_send(packet).ok()?;
+        }
+        if session.lock().unwrap().is_established() {
+            return claim?;
         }
     }
+}
+
+/// The key of the thing that a handshake names, and whom that key authenticates.
+async fn look_up_psk(server: &Server, link: &Link, identity: &[u8]) -> Result<Option<(Psk, Claim)>, Refusal> {
+    let thing = String::from_utf8_lossy(identity).into_owned();
+    let credential = look_up(&server.gateway, &thing).await?;
+    let key = credential.as_ref().and_then(|credential| server.cipher.decrypt(&thing, credential));
+    if key.is_none() {
+        info!("{} names {:?}, which has no pre-shared key", link.address, shortened(&thing));
+    }
+    Ok(key.map(|key| Psk { identity: identity.to_vec(), key }).zip(credential.map(|credential| (thing, credential))))
 }
 
 async fn look_up(gateway: &Gateway, thing: &str) -> Result<Option<Credential>, Refusal> {
@@ -151,14 +160,11 @@ impl Peer {
                 deliver(&datagram);
                 continue;
             };
-            for record in dtls::records(&datagram) {
-                let event = session.lock().unwrap().receive(&record);
-                match event {
-                    Some(Event::Data(bytes)) => deliver(&bytes),
-                    Some(Event::Finished(flight)) => self.link.send_datagram(Some(flight)).await,
-                    Some(Event::Closed) => return,
-                    _ => {}
-                }
+            let Ok(events) = session.lock().unwrap().receive(&datagram, Instant::now().into_std()) else { return };
+            events.data.iter().for_each(|bytes| deliver(bytes));
+            self.link.send_datagrams(events.datagrams).await;
+            if events.is_closed {
+                return;
             }
         }
     }
