@@ -7,6 +7,7 @@ import re
 import shlex
 import signal
 import socket
+import ssl
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
@@ -168,6 +169,50 @@ class Tunnels(unittest.TestCase):
         tunnel.process.send_signal(signal.SIGINT)
         self.assertEqual(tunnel.process.wait(BOUND_S), 0)
         self.assertNotIn(tunnel.id, self.fleet.run("braid stream describe braid-mqtt -o json"))
+
+    def test_gateways_with_their_own_certificate_and_a_peer_address(self):
+        fleet, forwarded = self.fleet, []
+        for line in (
+            "-subj /CN=own-ca -keyout own-ca.key -out own-ca.pem",
+            "-subj /CN=localhost -keyout own.key -out own.pem -CA own-ca.pem -CAkey own-ca.key"
+            " -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE",
+        ):
+            fleet.run(f"openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 {line}")
+        behind_nat = proxy(lambda: forwarded.append(1) or own.mqtt)
+        settings = f'tls_certificate = "own.pem"\ntls_key = "own.key"\npeer_address = "127.0.0.1:{behind_nat}"\n'
+        own = Gateway(fleet, settings + self.settings[0], self.settings[1]).ready()
+        self.addCleanup(own.stop)
+        fleet.run("braid thing create hidden")
+        services = f'ca = "own-ca.pem"\nservices.echo = "127.0.0.1:{greeter("hidden")}"'
+        self.addCleanup(start_device(fleet, "hidden", f"localhost:{own.mqtt}", services).stop)
+        refused = fleet.execute(f"braid tunnel open hidden --service echo --gateway localhost:{own.mqtt}", None)
+        self.assertNotEqual(refused.returncode, 0)
+        self.assertIn("--gateway-ca", refused.stderr)
+        self.assertEqual(exchange(self.open("hidden", "--gateway-ca=own-ca.pem", port=own.mqtt).port), b"hidden")
+        self.assertFalse(forwarded)
+        self.assertEqual(exchange(self.open("hidden").port), b"hidden")
+        self.assertTrue(forwarded)
+
+    def test_in_an_outage_a_connection_lasts_as_long_as_its_lease(self):
+        # On a slow machine, the shortest lease is over before the node stops.
+        for left_s in 5, 15, 25:
+            client, reply = self.by_hand(f"outage {left_s}", renewed_ago_s=30 - left_s)
+            if reply != "ok":
+                continue
+            self.assertEqual(client.recv(100), b"one")
+            self.fleet.node.process.send_signal(signal.SIGSTOP)
+            try:
+                echoed = b""
+                with suppress(ConnectionError, ssl.SSLEOFError):
+                    client.sendall(b"still there")
+                    echoed = client.recv(100)
+                    self.assertEqual(client.recv(100), b"")
+            finally:
+                self.fleet.node.process.send_signal(signal.SIGCONT)
+            if echoed:
+                break
+        self.assertEqual(echoed, b"still there")
+        self.assertEqual(exchange(self.open("one").port), b"one")
 
     def test_bad_input_is_refused(self):
         clients = [self.raw(data) for data in (b"\1\xff\xff", b"\1\0\x09{", b"\1\0\1[", frame({"other": 1}))]
