@@ -24,6 +24,12 @@ pub struct PolicyText {
 }
 
 impl PolicyText {
+    /// What [`ALL_TOPICS`] grants.
+    pub fn all_topics() -> PolicyText {
+        let text = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
+        PolicyText { text: text.into(), version: None }
+    }
+
     pub fn version(&self) -> u64 {
         self.version.unwrap_or(1)
     }

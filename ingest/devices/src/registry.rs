@@ -348,6 +348,11 @@ impl Registry {
         Ok(thing)
     }
 
+    /// A stored policy, or the built-in one.
+    pub async fn policy(&self, name: &str) -> Result<PolicyText, RegistryError> {
+        if name == ALL_TOPICS { Ok(PolicyText::all_topics()) } else { Ok(self.get(name).await?.document) }
+    }
+
     pub async fn require_policy(&self, name: &str) -> Result<(), RegistryError> {
         if name == ALL_TOPICS { Ok(()) } else { self.require::<PolicyText>(name).await }
     }
@@ -432,6 +437,9 @@ impl Registry {
     }
 
     pub async fn delete_policy(&self, name: &str) -> Result<(), RegistryError> {
+        if name == ALL_TOPICS {
+            return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in")));
+        }
         self.require::<PolicyText>(name).await?;
         self.check_unused(name, |thing: &Thing| thing.policy.as_deref() == Some(name)).await?;
         let has_it = |certificate: &Certificate| certificate.policies.as_ref().is_some_and(|all| all.contains(name));

@@ -51,7 +51,7 @@ pub async fn run(command: Command, registry: &Registry, format: Format) -> Resul
             (json!({ "policies": names }), names.join("\n"))
         }
         Command::Describe { name } => {
-            let text = registry.get::<PolicyText>(&name).await?.document.text;
+            let text = registry.policy(&name).await?.text;
             (json!({ "policy": name, "document": serde_json::from_str::<Value>(&text).ok() }), text)
         }
         Command::Delete { name } => {

@@ -98,6 +98,10 @@ def policies_of_a_certificate_apply_together():
     equal(iot.get_policy(policyName="p")["defaultVersionId"], "2")
     equal([valve.publish("serial-7"), valve.publish("valve")], ["Not authorized", "Success"])
     refused("DeleteConflict", iot.delete_policy, policyName="p")
+    built_in = json.loads(iot.get_policy(policyName="all-topics")["policyDocument"])
+    equal(built_in["Statement"], [{"Effect": "Allow", "Action": "iot:*", "Resource": "*"}])
+    equal(len(iot.list_policy_versions(policyName="all-topics")["policyVersions"]), 1)
+    refused("built in", iot.delete_policy, policyName="all-topics")
     run("braid thing revoke valve")
     valve.ended()
     iot.detach_policy(policyName="p", target=arn)
@@ -128,6 +132,16 @@ def rules_are_applied_or_refused():
     equal(iot.get_topic_rule(ruleName="hot")["rule"]["actions"][0]["republish"]["topic"], "b")
     iot.delete_topic_rule(ruleName="hot")
     refused("ResourceNotFound", iot.replace_topic_rule, ruleName="hot", topicRulePayload=rule)
+
+
+def a_firehose_action_appends_to_the_deliverys_stream():
+    run("braid stream create clicks")
+    run("braid delivery create lake --stream clicks --to http://127.0.0.1:1/lake")
+    action = {"firehose": {"roleArn": ROLE, "deliveryStreamName": "lake"}}
+    iot.create_topic_rule(ruleName="lake", topicRulePayload={"sql": "SELECT n FROM 'lake'", "actions": [action]})
+    data.publish(topic="lake", qos=1, payload='{"n": 7}')
+    equal(fleet.records("clicks"), [{"n": 7}])
+    equal(iot.get_topic_rule(ruleName="lake")["rule"]["actions"], [action])
 
 
 def no_policy_grants_the_registry():
@@ -173,3 +187,5 @@ with fleet.cleanup:
     hidden = ("Deny", "iot:Receive", "arn:aws:iot:*:*:topic/secret")
     iot.create_policy(policyName="star", policyDocument=policy(("Allow", "iot:*", "*"), hidden))
     run_together(fleet, TOGETHER)
+    # Alone, because another scenario lists the rules.
+    a_firehose_action_appends_to_the_deliverys_stream()

@@ -38,7 +38,7 @@ async fn put(call: &Call<'_>) -> Reply {
 }
 
 pub async fn describe(call: &Call<'_>) -> Reply {
-    let policy = call.registry.get::<PolicyText>(&call.name).await?.document;
+    let policy = call.registry.policy(&call.name).await?;
     let mut reply = to_json(call, &call.name);
     reply["defaultVersionId"] = policy.version().to_string().into();
     reply["policyDocument"] = policy.text.into();
@@ -46,7 +46,7 @@ pub async fn describe(call: &Call<'_>) -> Reply {
 }
 
 pub async fn versions(call: &Call<'_>) -> Reply {
-    let version = call.registry.get::<PolicyText>(&call.name).await?.document.version();
+    let version = call.registry.policy(&call.name).await?.version();
     Ok(json!({ "policyVersions": [{ "versionId": version.to_string(), "isDefaultVersion": true }] }))
 }
 
