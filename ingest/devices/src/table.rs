@@ -7,10 +7,11 @@
 
 mod layout;
 mod list;
+mod update;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -199,6 +200,15 @@ impl Write {
             Write { attributes: Some(item), ..delete() },
             if tag.is_some() { delete().if_still(tag.as_ref()) } else { delete() },
         )
+    }
+
+    /// The tag that a put gives its item, if the item then holds only this document. A later put with this condition needs no read,
+    /// because it has no unknown fields to keep.
+    pub fn tag_if_only<D: Document>(&self, document: &D) -> Option<Tag> {
+        let attributes = self.attributes.as_ref()?.as_object()?;
+        let is_only = attributes.keys().all(|name| is_own_attribute(name))
+            && attributes["d"]["S"] == serde_json::to_string(document).expect("it is JSON");
+        attributes["t"]["S"].as_str().filter(|_| is_only).map(|tag| Tag(tag.to_owned()))
     }
 
     /// Adds bytes to a put. In the document, they would take a third more.
@@ -393,41 +403,6 @@ impl Table {
         Ok(stream::iter(transactions).buffer_unordered(TRANSACTIONS_AT_ONCE).try_collect().await?)
     }
 
-    /// Replaces a document atomically. `change` runs again after a conflict; if it returns no document, nothing is
-    /// written. Returns the other half of its last result.
-    pub async fn update<D: Document, T>(
-        &self,
-        name: &str,
-        mut change: impl FnMut(Option<D>) -> (Option<D>, T),
-    ) -> Result<T, TableError> {
-        let alone = |old| {
-            let (new, result) = change(old);
-            (new.map(|new| (new, Vec::new())), result)
-        };
-        self.update_with(name, alone).await
-    }
-
-    /// The same, with more writes in the transaction.
-    pub async fn update_with<D: Document, T>(
-        &self,
-        name: &str,
-        mut change: impl FnMut(Option<D>) -> (Option<(D, Vec<Write>)>, T),
-    ) -> Result<T, TableError> {
-        let started = Instant::now();
-        loop {
-            let old = self.get::<D>(name).await?;
-            let (new, result) = change(old.as_ref().map(|old| serde_json::from_str(&old.text).expect("it was read")));
-            let Some((new, mut writes)) = new else { return Ok(result) };
-            writes.push(old.map_or_else(|| Write::put(name, &new).if_still(None), |old| Write::replace(&old, &new)));
-            match self.write(writes).await {
-                Err(TableError::Conflict) if started.elapsed() < self.timeout => {
-                    tokio::time::sleep(Duration::from_millis(random::below(20))).await;
-                }
-                written => return written.map(|()| result),
-            }
-        }
-    }
-
     async fn call(&self, operation: &str, request: Value) -> Result<Value, TableError> {
         Ok(Box::pin(self.tables.call(operation, &request)).await?)
     }
@@ -451,6 +426,10 @@ fn is_live(item: &Value) -> bool {
     !item.is_null() && expires_s.is_none_or(|expires_s| expires_s > now_s())
 }
 
+fn is_own_attribute(name: &str) -> bool {
+    matches!(name, "k" | "p" | "n" | "d" | "t" | "x")
+}
+
 fn decode<D: DeserializeOwned>(item: &Value) -> Result<Option<Stored<D>>, Box<Unreadable>> {
     if !is_live(item) {
         return Ok(None);
@@ -465,7 +444,7 @@ fn decode<D: DeserializeOwned>(item: &Value) -> Result<Option<Stored<D>>, Box<Un
         }
     };
     let attributes = item.as_object().into_iter().flatten();
-    let unknown = attributes.filter(|(name, _)| !matches!(name.as_str(), "k" | "p" | "n" | "d" | "t" | "x"));
+    let unknown = attributes.filter(|(name, _)| !is_own_attribute(name));
     let unknown_attributes = unknown.map(|(name, value)| (name.clone(), value.clone())).collect();
     Ok(Some(Stored { name, document, tag: Tag(attribute("t")), text, unknown_attributes }))
 }

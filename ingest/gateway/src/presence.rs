@@ -8,7 +8,6 @@ use braid_devices::registry::{GatewayReport, Thing, Watch};
 use braid_devices::table::{Revision, Table, TableError, Tag, Write};
 use braid_devices::{features, now_s};
 use braid_env::time::wall_ms;
-use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, warn};
@@ -21,8 +20,6 @@ use crate::router::{self, Sender};
 const ROUND: Duration = Duration::from_secs(1);
 /// A thing's last seen costs a write, so it may be this much behind.
 const SEEN_PRECISION_S: u64 = 60;
-/// Leaves the cluster to the messages when thousands of things connect at once.
-const WRITES_AT_ONCE: usize = 2;
 const REPORT_EVERY: Duration = Duration::from_secs(3);
 const REPORT_VALID_S: u64 = 15;
 
@@ -41,25 +38,25 @@ impl LastSeen {
 
     /// Writes what has changed, if its last write was before this time.
     async fn write_older(&self, table: &Table, before_s: u64) {
-        let mut due = Vec::new();
+        let mut due = HashMap::new();
         self.0.lock().unwrap().retain(|thing, (seen_s, written_s)| {
             let (is_recent, has_changed) = (*written_s >= before_s, seen_s != written_s);
             if !is_recent && has_changed {
-                due.push((thing.clone(), *seen_s));
+                due.insert(thing.clone(), *seen_s);
                 *written_s = *seen_s;
             }
             is_recent || has_changed
         });
-        let write = |(name, seen_s): (String, u64)| async move {
-            let newer = |thing: Option<Thing>| {
-                let thing = thing.filter(|thing| thing.seen_s < Some(seen_s));
-                (thing.map(|thing| Thing { seen_s: Some(seen_s), ..thing }), ())
-            };
-            if let Err(error) = table.update(&name, newer).await {
-                debug!("the last seen of {name} is not stored: {error}");
-            }
+        if due.is_empty() {
+            return;
+        }
+        let newer = |name: &str, thing: &Thing| {
+            let seen_s = due.get(name).copied();
+            (thing.seen_s < seen_s).then(|| Thing { seen_s, ..thing.clone() })
         };
-        stream::iter(due).for_each_concurrent(WRITES_AT_ONCE, write).await;
+        if let Err(error) = table.update_many(&Vec::from_iter(due.keys().cloned()), newer).await {
+            debug!("the last seen of up to {} things is not stored: {error}", due.len());
+        }
     }
 
     pub async fn write(&self, table: &Table) {

@@ -25,7 +25,8 @@ pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str, ma
     let (table, item) = (gateway.table(), (D::KIND.to_owned(), name.to_owned()));
     let max = max as usize;
     let count = |owned: &Owned| owned.0.iter().filter(|(kind, _)| kind != retained::KIND).count();
-    let owned = table.get::<Owned>(thing).await?.map(|stored| stored.document).unwrap_or_default();
+    let (stored, none) = (table.get::<Owned>(thing).await?, Owned::default());
+    let owned = stored.as_ref().map_or(&none, |stored| &stored.document);
     if owned.0.contains(&item) {
         return Ok(());
     }
@@ -33,18 +34,18 @@ pub async fn reserve<D: Document>(gateway: &Gateway, thing: &str, name: &str, ma
         return Err(Refusal::Invalid(format!("there is no thing {thing:?}")));
     }
     let mut gone = Vec::new();
-    if count(&owned) >= max {
+    if count(owned) >= max {
         for other in &owned.0 {
-            gone.extend((!table.exists(&other.0, &other.1).await?).then_some(other));
+            gone.extend((!table.exists(&other.0, &other.1).await?).then(|| other.clone()));
         }
     }
     let add = |owned: Option<Owned>| {
         let mut owned = owned.unwrap_or_default();
-        owned.0.retain(|other| !gone.contains(&other));
+        owned.0.retain(|other| !gone.contains(other));
         owned.0.insert(item.clone());
         if count(&owned) <= max { (Some(owned), true) } else { (None, false) }
     };
-    if table.update(thing, add).await? {
+    if table.update_from(thing, stored, add).await? {
         return Ok(());
     }
     Err(Refusal::Quota(format!("{thing} has {max} shadows and sessions, which is the limit")))

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_devices::table::{Document, TableError, Write};
+use braid_devices::table::{Document, Stored, TableError, Tag, Write};
 use braid_env::random;
 use braid_env::time::wall_ms;
 use tracing::{debug, warn};
@@ -35,6 +35,8 @@ pub struct Held {
     pub saved: Saved,
     /// The lease table has room only for sessions that have something to keep.
     pub is_stored: bool,
+    /// Of this link's last write. While the item has it, a save needs no read.
+    pub tag: Option<Tag>,
     /// Too large for the lease table. It has no delay, and dies with the gateway.
     pub unsaved_will: Option<Will>,
     standbys: Vec<Held>,
@@ -47,6 +49,7 @@ impl Held {
             name: name.to_owned(),
             saved,
             is_stored: true,
+            tag: None,
             unsaved_will: None,
             standbys: Vec::new(),
         }
@@ -79,22 +82,34 @@ impl Held {
 
     pub async fn save(&mut self) -> Result<(), End> {
         self.saved.stamp(&self.gateway.bus);
-        self.write(Some(&self.saved)).await
+        let put = |held: &Held, tag: &Tag, old: Option<&Stored<Saved>>| match old {
+            Some(old) => Write::replace(old, &held.saved),
+            None => Write::put(&held.name, &held.saved).if_still(Some(tag)),
+        };
+        self.write(put).await
     }
 
-    /// `None` deletes it.
-    async fn write(&self, new: Option<&Saved>) -> Result<(), End> {
+    /// `make` gets the item's tag, and the item if it had to be read.
+    async fn write(&mut self, make: impl Fn(&Held, &Tag, Option<&Stored<Saved>>) -> Write) -> Result<(), End> {
         if !self.is_stored {
             return Ok(());
         }
-        let table = self.gateway.table();
         loop {
-            let old = table.get::<Saved>(&self.name).await.map_err(Refusal::from)?;
-            let old = old.filter(|old| old.document.link == self.saved.link).ok_or(End::Superseded)?;
-            let delete = || Write::delete(Saved::KIND, &self.name).if_still(Some(&old.tag));
-            match table.write([new.map_or_else(delete, |new| Write::replace(&old, new))]).await {
+            let write = if let Some(tag) = self.tag.take() {
+                make(self, &tag, None)
+            } else {
+                let old = self.gateway.table().get::<Saved>(&self.name).await.map_err(Refusal::from)?;
+                let old = old.filter(|old| old.document.link == self.saved.link).ok_or(End::Superseded)?;
+                make(self, &old.tag, Some(&old))
+            };
+            let tag = write.tag_if_only(&self.saved);
+            match self.gateway.table().write([write]).await {
+                Ok(()) => {
+                    self.tag = tag;
+                    return Ok(());
+                }
                 Err(TableError::Conflict) => {}
-                written => return Ok(written.map_err(Refusal::from)?),
+                Err(error) => return Err(Refusal::from(error).into()),
             }
         }
     }
@@ -197,11 +212,11 @@ impl Held {
         self.save().await
     }
 
-    pub async fn delete(&self) -> Result<(), End> {
+    pub async fn delete(&mut self) -> Result<(), End> {
         if self.is_stored {
             announce(&self.gateway, vec![Route::tombstone(self.saved.id, wall_ms())]).await?;
         }
-        self.write(None).await
+        self.write(|held, tag, _| Write::delete(Saved::KIND, &held.name).if_still(Some(tag))).await
     }
 
     /// Does what it can for a session that it can't write: another link has it, it was deleted, or there is no room.

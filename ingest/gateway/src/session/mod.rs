@@ -118,7 +118,9 @@ impl Session {
             }
             let new = Saved { is_new, ..self.held.saved.clone() };
             let write = old.map_or_else(|| Write::put(name, &new).if_still(None), |old| Write::replace(&old, &new));
+            let tag = write.tag_if_only(&new);
             let written = gateway.table().write([write]).await;
+            self.held.tag = tag.filter(|_| written.is_ok());
             self.held.is_stored = matches!(written, Ok(()) | Err(TableError::Unavailable(_)));
             match written {
                 Ok(()) => break (replaced, (!is_new).then_some(sent)),
