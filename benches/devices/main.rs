@@ -1,5 +1,5 @@
-//! Measures a gateway on a cluster of its own: what the registry costs the streams, the memory of connections, and the
-//! rate of durable messages beside mosquitto's in-memory rate. `bus` measures sessions and several gateways. `run` builds and starts it.
+//! Measures a gateway on a cluster of its own. This file sets that up, and measures what the registry costs the streams.
+//! `rate` measures messages, and `bus` sessions and several gateways. `run` builds and starts it.
 
 // It runs real programs.
 #![allow(clippy::disallowed_methods)]
@@ -7,12 +7,12 @@
 mod bus;
 mod jobs;
 mod mqtt;
+mod rate;
 
 use std::error::Error;
 use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
@@ -22,9 +22,8 @@ use braid_devices::registry::{Registry, Thing};
 use braid_devices::rule::{RuleSpec, Target};
 use braid_devices::shadow::{Operation, Request};
 use braid_devices::table::Write;
-use braid_jepsen::cluster::{Cluster, NODES, command, cpu_time, reserve_address};
-use clap::Parser;
-use futures_util::future::try_join_all;
+use braid_jepsen::cluster::{Cluster, NODES, command, reserve_address};
+use clap::{Parser, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
@@ -58,9 +57,25 @@ struct Arguments {
     /// The length of each run
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// How often the gateway and mosquitto take turns
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// What to measure
+    #[arg(long, value_delimiter = ',', default_value = "puts,rate,sessions")]
+    parts: Vec<Part>,
     /// Measure only a job for all the things; its target is for --things 100000
     #[arg(long)]
     jobs: bool,
+}
+
+#[derive(Copy, Clone, PartialEq, ValueEnum)]
+enum Part {
+    /// What the registry costs a put
+    Puts,
+    /// Messages per second, beside mosquitto
+    Rate,
+    /// Connecting, resuming, and the bus of four gateways
+    Sessions,
 }
 
 struct Fleet {
@@ -95,50 +110,31 @@ async fn main() -> Result<()> {
     if arguments.jobs {
         return jobs::measure(&arguments).await;
     }
-    let Site { cluster, client, fleet, gateway, home } = {
-        let (bare, full) = (Site::start(&arguments, 1).await?, Site::start(&arguments, arguments.things).await?);
-        compare_puts(&bare.client, &full.client, &arguments).await?;
-        full
-    };
-
-    let nodes_mib = (0..NODES).map(|node| peak_mib(cluster.process(node))).collect::<Result<Vec<_>>>()?;
-    println!("{} things with shadows: the nodes have had {nodes_mib:?} MiB", arguments.things);
-
-    let mosquitto = start_mosquitto(&fleet.authority, home.path()).await?;
-    let mut promised = 0;
-    for &window in &arguments.windows {
-        let nodes_cpu = || (0..NODES).map(|node| cluster.cpu(node)).sum::<Duration>();
-        let devices = connect(&mosquitto, &fleet, 0..arguments.publishers, Session::Clean).await?;
-        let (_, theirs, their_cpu) = publish(&mosquitto, devices, &arguments, window).await?;
-        let (devices, nodes_before) =
-            (connect(&gateway, &fleet, 0..arguments.publishers, Session::Clean).await?, nodes_cpu());
-        let (messages, ours, our_cpu) = publish(&gateway, devices, &arguments, window).await?;
-        let nodes = (nodes_cpu() - nodes_before) / messages as u32;
-        println!(
-            "{} publishers, {window} in flight: {ours:.0} messages/s, mosquitto {theirs:.0}: {:.0} %; \
-             CPU time per message: gateway {our_cpu:.1?}, nodes {nodes:.1?}, mosquitto {their_cpu:.1?}",
-            arguments.publishers,
-            100.0 * ours / theirs
-        );
-        promised += messages;
-        bus::wait_until_disconnected(&gateway).await?;
+    let site = Site::start(&arguments, arguments.things).await?;
+    if arguments.parts.contains(&Part::Puts) {
+        compare_puts(&Site::start(&arguments, 1).await?.client, &site.client, &arguments).await?;
     }
-    let stored: u64 = client.stream_contents("farm", None).await?.shards.iter().map(|shard| shard.records).sum();
-    if stored < promised {
-        return Err(format!("{promised} messages were acknowledged, and the stream has {stored}").into());
+    println!("{} things with shadows: the nodes have had {:?} MiB", arguments.things, nodes_mib(&site.cluster)?);
+    if arguments.parts.contains(&Part::Rate) {
+        rate::compare(&site, &arguments).await?;
     }
-
+    let Site { cluster, fleet, gateway, home, .. } = site;
     drop(gateway);
-    let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
-    bus::resume(&gateway, &fleet, arguments.connections).await?;
-    let mut gateways = vec![gateway];
-    while gateways.len() < 4 {
-        gateways.push(start_gateway(&arguments.programs, &cluster, home.path()).await?);
+    if arguments.parts.contains(&Part::Sessions) {
+        let gateway = start_gateway(&arguments.programs, &cluster, home.path()).await?;
+        bus::resume(&gateway, &fleet, arguments.connections).await?;
+        let mut gateways = vec![gateway];
+        while gateways.len() < 4 {
+            gateways.push(start_gateway(&arguments.programs, &cluster, home.path()).await?);
+        }
+        bus::spread(&gateways, &fleet, arguments.publishers).await?;
     }
-    bus::spread(&gateways, &fleet, arguments.publishers).await?;
-    let nodes_mib = (0..NODES).map(|node| peak_mib(cluster.process(node))).collect::<Result<Vec<_>>>()?;
-    println!("in the whole run, the nodes have had {nodes_mib:?} MiB");
+    println!("in the whole run, the nodes have had {:?} MiB", nodes_mib(&cluster)?);
     Ok(())
+}
+
+fn nodes_mib(cluster: &Cluster) -> Result<Vec<u64>> {
+    (0..NODES).map(|node| peak_mib(cluster.process(node))).collect()
 }
 
 fn peak_mib(process: u32) -> Result<u64> {
@@ -223,22 +219,6 @@ async fn start_gateway(programs: &Path, cluster: &Cluster, home: &Path) -> Resul
     Ok(Broker { metrics_address, ..Broker::start(&mut gateway, address).await? })
 }
 
-/// With the same certificates, and without persistence.
-async fn start_mosquitto(authority: &Authority, home: &Path) -> Result<Broker> {
-    let (address, own) = (reserve_address()?, authority.certify_gateway(vec!["localhost".into()])?);
-    let (host, port) = address.rsplit_once(':').expect("a port");
-    // `user root` keeps it from becoming a user who can't read these files. It has no effect for others.
-    let config = format!(
-        "user root\nlog_type error\nset_tcp_nodelay true\nlistener {port} {host}\ncafile ca.pem\ncertfile own.pem\n\
-         keyfile own.key\nrequire_certificate true\nuse_identity_as_username true\n"
-    );
-    let files =
-        [("ca.pem", &authority.certificate), ("own.pem", &own.certificate), ("own.key", &own.key), ("m.conf", &config)];
-    files.iter().try_for_each(|(name, text)| fs::write(home.join(name), text))?;
-    Broker::start(Command::new("mosquitto").args(["-c", "m.conf"]).current_dir(home).stderr(Stdio::null()), address)
-        .await
-}
-
 impl Broker {
     async fn start(command: &mut Command, address: String) -> Result<Broker> {
         let (mut process, started) = (command.kill_on_drop(true).spawn()?, Instant::now());
@@ -262,24 +242,4 @@ async fn connect(broker: &Broker, fleet: &Fleet, range: Range<usize>, session: S
         .iter()
         .map(|(name, credentials)| Device::connect(&broker.address, ca, name, credentials, session));
     Ok(stream::iter(devices).buffer_unordered(AT_ONCE).try_collect().await?)
-}
-
-/// The acknowledged messages, their rate, and the broker's CPU time for each.
-async fn publish(
-    broker: &Broker,
-    devices: Vec<Device>,
-    arguments: &Arguments,
-    window: u64,
-) -> Result<(u64, f64, Duration)> {
-    let (started, cpu_before) = (Instant::now(), cpu_time(broker.id()));
-    let deadline = started + Duration::from_secs(arguments.seconds);
-    let publish = |device: Device| {
-        let topics =
-            std::iter::repeat(format!("farm/{}/temp", device.name)).take_while(move |_| Instant::now() < deadline);
-        tokio::spawn(device.publish(window, topics))
-    };
-    let counts = try_join_all(devices.into_iter().map(publish)).await?;
-    let messages = counts.into_iter().sum::<std::io::Result<u64>>()?;
-    let cpu = (cpu_time(broker.id()) - cpu_before) / messages as u32;
-    Ok((messages, messages as f64 / started.elapsed().as_secs_f64(), cpu))
 }
