@@ -31,8 +31,10 @@ const SERVICE_BYTES_MAX: usize = 64;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Hello {
-    /// The device's certificate says whose line it is.
-    Offer {},
+    /// The device's certificate says whose line it is. If `thing` names another, the device has the wrong files.
+    Offer {
+        thing: Option<String>,
+    },
     Open(Open),
 }
 

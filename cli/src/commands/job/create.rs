@@ -100,8 +100,7 @@ pub async fn run(args: Args, registry: &Registry, format: Format) -> Result<(), 
 impl Args {
     fn read_document(&self) -> Result<Map<String, Value>, Failure> {
         let text = self.document.as_deref().map_or(Ok("{}".into()), read_text)?;
-        let mut document: Map<String, Value> = serde_json::from_str(&text)
-            .map_err(|error| Failure::usage(format!("the document is not a JSON object: {error}")))?;
+        let mut document = super::document::parse(&text).map_err(Failure::usage)?;
         if let Some(operation) = &self.operation
             && document.entry("operation").or_insert(json!(operation)).as_str() != Some(operation)
         {

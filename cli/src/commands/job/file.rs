@@ -56,7 +56,8 @@ impl FileArgs {
             return Err(Failure::usage(format!("the gateways serve only files in {location}")));
         }
         if !is_object && !path.is_file() {
-            return Err(Failure::usage(format!("--file: there is no file {shown}")));
+            let why = if path.exists() { "is not a regular file" } else { "does not exist" };
+            return Err(Failure::usage(format!("--file: {shown} {why}")));
         }
         let bucket = self.bucket(&location).await?;
         let store = async {

@@ -1,6 +1,7 @@
 //! `braid job`: shows, cancels and deletes the jobs of devices. `create` makes one, and `file` stores its file.
 
 mod create;
+mod document;
 mod file;
 
 use std::time::Duration;

@@ -33,7 +33,7 @@ pub enum Command {
         #[command(flatten)]
         target: TypedTarget,
         /// The value; in base64 for the type opaque
-        #[arg(allow_negative_numbers = true, value_parser = parse_value)]
+        #[arg(allow_hyphen_values = true, value_parser = parse_value)]
         value: String,
     },
     /// Execute a resource of an LwM2M device, at most once

@@ -13,7 +13,8 @@ from fleet import Gateway, eventually
 
 CON, NON, ACK, RST = range(4)
 GET, POST, PUT, DELETE = range(1, 5)
-CREATED, DELETED, CHANGED, CONTENT, CONTINUE, FORBIDDEN, NOT_FOUND, TOO_LARGE = 65, 66, 68, 69, 95, 131, 132, 141
+CREATED, DELETED, CHANGED, CONTENT, CONTINUE = 65, 66, 68, 69, 95
+BAD_REQUEST, FORBIDDEN, NOT_FOUND, TOO_LARGE = 128, 131, 132, 141
 OBSERVE, PATH, FORMAT, QUERY, BLOCK2, BLOCK1 = 6, 11, 12, 15, 23, 27
 SENML = (FORMAT, 110)
 Packet = namedtuple("Packet", "kind code id token options payload", defaults=(b"", (), b""))

@@ -227,6 +227,7 @@ def bad_input_is_refused():
     device = worker("clumsy")
     for request in {"status": "CANCELED"}, {"statusDetails": {"a": "b" * 5000}}, {"stepTimeoutInMinutes": 2**62}:
         equal(device.ask("j/update", **{"status": "FAILED", **request})["code"], "InvalidRequest")
+    assert "statusDetails" in device.ask("j/update", status="FAILED", statusDetails={"percent": 50})["message"]
     device.publish(device.prefix + "get", "[" * 100_000, qos=2)
     equal(device.next_json()["code"], "InvalidJson")
     (fleet.home / "large.json").write_text(json.dumps({"a": "b" * 40_000}))

@@ -26,6 +26,10 @@ def operations():
     assert run_docs(1).startswith("87\n")
     assert meter.written["/3/0/14"].endswith(b"+02:00") and meter.executed == ["/3/0/4"]
     assert run("braid thing read meter /3/0/0") == "long " * 300 + "\n"
+    run("braid thing write meter /3/0/14 -05:00 --wait 60s")
+    assert meter.written["/3/0/14"].endswith(b"-05:00")
+    assert meter.request("rd/meter", options=[(coap.QUERY, "lt=0")]) == coap.BAD_REQUEST
+    first.wait_for("from meter over LwM2M is refused: .lt must be")
     run("braid thing read meter /9", 3)
     run("braid thing write meter /1/0/1 soon", 2)
     notification = meter.notification(TEMPERATURE, 22)

@@ -58,6 +58,9 @@ def old_dtls():
     settings.write_text("openssl_conf=a\n[a]\nssl_conf=b\n[b]\nsystem_default=c\n[c]\nOptions=-ExtendedMasterSecret\n")
     assert meter.connect(gateway, OPENSSL_CONF=str(settings)).openssl.wait(BOUND_S)
     gateway.wait_for("lacks the extended master secret")
+    line = f"openssl s_client -dtls1_2 -connect 127.0.0.1:{gateway.coaps} -psk 00 -cipher PSK-AES128-CBC-SHA256"
+    # The gateway logs one refusal a second.
+    eventually("a refusal", lambda: "alert" in run(line, 1) and "CCM_8" in gateway.log_file.read_text())
 
 
 def lost_execute():

@@ -104,7 +104,9 @@ class Tunnels(unittest.TestCase):
         for topics in "#", "$aws/things/one/#", "$braid/#":
             watcher.subscribe(topics)
         self.device("two", self.balancer)
-        line = self.raw(frame({"offer": {"thing": "one"}}), "watcher")
+        impostor = self.raw(frame({"offer": {"thing": "one"}}), "watcher")
+        self.assertIn(b"belongs to watcher", impostor.recv(100))
+        line = self.raw(frame({"offer": {}}), "watcher")
         self.assertEqual(line.recv(100), frame("ok"))
         ports = [self.open(thing, port=self.balancer).port for thing in ("one", "two")]
         data = b"through the tunnel" * 2000
@@ -181,10 +183,9 @@ class Tunnels(unittest.TestCase):
         behind_nat = proxy(lambda: forwarded.append(1) or own.mqtt)
         settings = f'tls_certificate = "own.pem"\ntls_key = "own.key"\npeer_address = "127.0.0.1:{behind_nat}"\n'
         own = Gateway(fleet, settings + self.settings[0], self.settings[1]).ready()
-        self.addCleanup(own.stop)
         fleet.run("braid thing create hidden")
         services = f'ca = "own-ca.pem"\nservices.echo = "127.0.0.1:{greeter("hidden")}"'
-        self.addCleanup(start_device(fleet, "hidden", f"localhost:{own.mqtt}", services).stop)
+        device = start_device(fleet, "hidden", f"localhost:{own.mqtt}", services)
         refused = fleet.execute(f"braid tunnel open hidden --service echo --gateway localhost:{own.mqtt}", None)
         self.assertNotEqual(refused.returncode, 0)
         self.assertIn("--gateway-ca", refused.stderr)
@@ -192,6 +193,9 @@ class Tunnels(unittest.TestCase):
         self.assertFalse(forwarded)
         self.assertEqual(exchange(self.open("hidden").port), b"hidden")
         self.assertTrue(forwarded)
+        device.stop()
+        own.stop()
+        self.assertIn("hidden is offline", fleet.execute("braid tunnel open hidden --service echo", None).stderr)
 
     def test_in_an_outage_a_connection_lasts_as_long_as_its_lease(self):
         # On a slow machine, the shortest lease is over before the node stops.

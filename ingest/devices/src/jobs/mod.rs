@@ -191,10 +191,10 @@ pub fn label(status: impl Serialize) -> String {
 }
 
 pub fn check_job_name(name: &str) -> Result<(), String> {
-    if name.len() > NAME_BYTES_MAX {
-        return Err(format!("a job's name has at most {NAME_BYTES_MAX} bytes"));
+    if name.len() > NAME_BYTES_MAX || crate::topic::check_name(name).is_err() {
+        return Err(format!("a job's name must have 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, `:`, `_` and `-`"));
     }
-    crate::topic::check_name(name)
+    Ok(())
 }
 
 /// Splits `$aws/things/THING/jobs/REST`.

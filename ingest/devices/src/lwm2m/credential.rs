@@ -32,9 +32,16 @@ impl Thing {
 
 /// An eavesdropper can try keys offline, so short ones are refused.
 pub fn parse_psk(text: &str) -> Result<Vec<u8>, String> {
-    let key = data_encoding::HEXLOWER_PERMISSIVE.decode(text.trim().as_bytes()).ok();
-    let why = "a pre-shared key is 16 to 64 bytes in hexadecimal, as from `openssl rand -hex 16`";
-    key.filter(|key| (16..=64).contains(&key.len())).ok_or_else(|| why.into())
+    let text = text.trim();
+    let fault = match data_encoding::HEXLOWER_PERMISSIVE.decode(text.as_bytes()) {
+        Ok(key) if (16..=64).contains(&key.len()) => return Ok(key),
+        Ok(key) => format!("this one has {} bytes", key.len()),
+        Err(_) => match text.chars().position(|c| !c.is_ascii_hexdigit()) {
+            Some(index) => format!("character {} is no hexadecimal digit", index + 1),
+            None => "this one has an odd number of digits".into(),
+        },
+    };
+    Err(format!("a pre-shared key is 16 to 64 bytes in hexadecimal, as from `openssl rand -hex 16`; {fault}"))
 }
 
 pub struct PskCipher(LessSafeKey);

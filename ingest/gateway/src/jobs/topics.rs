@@ -93,7 +93,9 @@ fn parse(payload: &[u8]) -> (Option<String>, Result<Body, Rejection>) {
         json["expectedVersion"] = version.into();
     }
     let is_step = |minutes| minutes == -1 || (1..=TIMEOUT_MINUTES_MAX as i64).contains(&minutes);
+    let has_other_details = json["statusDetails"].as_object().is_some_and(|all| !all.values().all(Value::is_string));
     let body = match Body::deserialize(&json) {
+        Err(_) if has_other_details => Err("the values of statusDetails must be strings".into()),
         Ok(_) if json["statusDetails"].to_string().len() > DETAILS_BYTES_MAX => {
             Err(format!("statusDetails has at most {DETAILS_BYTES_MAX} bytes"))
         }

@@ -21,7 +21,7 @@ use tracing::info;
 use super::coap::{self, Block, CallError, MAX_TRANSMIT_WAIT};
 use super::peer::Peer;
 use crate::quota::Quota;
-use crate::refusal::Refusal;
+use crate::refusal::{Refusal, shortened};
 
 /// Replies that are kept for retransmissions. A device has one confirmable message in flight, or a few.
 const REPLIES_MAX: usize = 32;
@@ -111,7 +111,7 @@ async fn serve(peer: &Peer, method: RequestType, packet: &Packet, payload: &[u8]
             peer.link.abandon_call();
             let version = parameter(packet, "lwm2m").unwrap_or("1.0").split('.').take(2).collect::<Vec<_>>().join(".");
             if version != "1.0" && version != "1.1" {
-                return Ok(ResponseType::PreconditionFailed);
+                return Ok(refuse(peer, ResponseType::PreconditionFailed, "its version is neither 1.0 nor 1.1"));
             }
             let new = Registration { version, lifetime_s: LIFETIME_DEFAULT_S, ..Registration::default() };
             ("registered", ResponseType::Created, new)
@@ -123,17 +123,22 @@ async fn serve(peer: &Peer, method: RequestType, packet: &Packet, payload: &[u8]
             return Ok(ResponseType::Deleted);
         }
         (Post, ["dp"], Some(_)) if coap::format(packet) != SENML_JSON => {
-            return Ok(ResponseType::UnsupportedContentFormat);
+            return Ok(refuse(peer, ResponseType::UnsupportedContentFormat, "a Send must be SenML JSON"));
         }
         (Post, ["dp"], Some(old)) => {
-            let Ok(readings) = content::decode_senml(payload) else { return Ok(ResponseType::BadRequest) };
+            let readings = match content::decode_senml(payload) {
+                Ok(readings) => readings,
+                Err(why) => return Ok(refuse(peer, ResponseType::BadRequest, &why)),
+            };
             take_over(peer, &old).await?;
             return publish_values(peer, None, readings).await.map(|()| ResponseType::Changed);
         }
         _ => return Ok(ResponseType::NotFound),
     };
-    let Some(new) = renew(old, packet, payload) else { return Ok(ResponseType::BadRequest) };
-    let new = Registration { gateway: peer.gateway.name.clone(), session: peer.session, ..new };
+    let new = match renew(old, packet, payload) {
+        Ok(new) => Registration { gateway: peer.gateway.name.clone(), session: peer.session, ..new },
+        Err(why) => return Ok(refuse(peer, ResponseType::BadRequest, &why)),
+    };
     let document = json!({ "version": new.version, "lifetime": new.lifetime_s, "queueMode": new.queue_mode, "objects": new.objects });
     peer.publish(event, document).await?;
     peer.change(|device| Some(device.registration.replace(new.clone()))).await?;
@@ -141,10 +146,16 @@ async fn serve(peer: &Peer, method: RequestType, packet: &Packet, payload: &[u8]
     Ok(status)
 }
 
-/// Applies the parameters and the links of a Register or an Update. `None`: they are malformed.
-fn renew(mut registration: Registration, packet: &Packet, links: &[u8]) -> Option<Registration> {
+fn refuse(peer: &Peer, status: ResponseType, why: &str) -> ResponseType {
+    info!("a request from {} over LwM2M is refused: {:?}", peer.thing, shortened(why));
+    status
+}
+
+/// Applies the parameters and the links of a Register or an Update.
+fn renew(mut registration: Registration, packet: &Packet, links: &[u8]) -> Result<Registration, String> {
     if let Some(lifetime) = parameter(packet, "lt") {
-        registration.lifetime_s = lifetime.parse().ok().filter(|seconds| *seconds > 0)?;
+        registration.lifetime_s =
+            lifetime.parse().ok().filter(|seconds| *seconds > 0).ok_or("lt must be 1 second or more")?;
     }
     if let Some(binding) =
         parameter(packet, "b").filter(|binding| registration.version == "1.0" || binding.contains('Q'))
@@ -153,13 +164,16 @@ fn renew(mut registration: Registration, packet: &Packet, links: &[u8]) -> Optio
     }
     registration.queue_mode |= parameter(packet, "Q").is_some();
     if !links.is_empty() {
-        let targets =
-            str::from_utf8(links).ok()?.split(',').filter_map(|link| link.trim().strip_prefix('<')?.split_once('>'));
+        let links = str::from_utf8(links).map_err(|_| "its links are not UTF-8")?;
+        let targets = links.split(',').filter_map(|link| link.trim().strip_prefix('<')?.split_once('>'));
         registration.objects = targets.filter_map(|(target, _)| target.parse().ok()).collect();
     }
     // An Update that was sent in time may need all its retransmissions.
     registration.expires_s = now_s() + u64::from(registration.lifetime_s) + MAX_TRANSMIT_WAIT.as_secs();
-    (1..=VALUES_MAX).contains(&registration.objects.len()).then_some(registration)
+    if !(1..=VALUES_MAX).contains(&registration.objects.len()) {
+        return Err(format!("it must have 1 to {VALUES_MAX} links such as </3/0>, without an alternate path"));
+    }
+    Ok(registration)
 }
 
 /// After a new handshake, a device may go on without an Update. Requests must follow it.
@@ -225,7 +239,7 @@ mod tests {
         let read = |datagram: &[u8]| {
             let packet = coap::parse(datagram)?;
             Block::from_option(&packet, CoapOption::Block1);
-            let new = renew(Registration::default(), &packet, &packet.payload)?;
+            let new = renew(Registration::default(), &packet, &packet.payload).ok()?;
             Some(json!([claim(datagram), new.lifetime_s, new.queue_mode, new.objects]))
         };
         assert_eq!(read(sample), Some(json!(["a", 9, true, ["/3/0", "/5"]])));

@@ -10,6 +10,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use braid_devices::registry::GatewayReport;
+use braid_devices::table::Document;
 use braid_devices::tunnel::{self, LineLocation, Tunnel};
 use braid_remote::dial::keep_alive;
 use braid_remote::relay::{self, Tls};
@@ -53,10 +55,14 @@ pub async fn serve(gateway: Arc<Gateway>, mut stream: Stream, credential: Option
         keep_alive(stream.get_ref().0)?;
         match (wire::receive(&mut stream, gateway.config.packet_timeout()).await?, credential) {
             (Hello::Open(open), _) => Box::pin(connect(&gateway, stream, &open, address)).await,
-            (Hello::Offer {}, Some(device)) => {
+            (Hello::Offer { thing: Some(thing) }, Some(device)) if device.thing() != Some(&thing) => {
+                let (owner, thing) = (device.thing().unwrap_or_default(), shortened(&thing));
+                refuse(stream, Refusal::Denied(format!("the certificate belongs to {owner}, not to {thing:?}"))).await
+            }
+            (Hello::Offer { .. }, Some(device)) => {
                 lines::hold(&gateway, stream, Principal::new(device, address, None)).await
             }
-            (Hello::Offer {}, None) => refuse(stream, Refusal::Denied("a device needs a certificate".into())).await,
+            (Hello::Offer { .. }, None) => refuse(stream, Refusal::Denied("a device needs a certificate".into())).await,
         }
     };
     if let Err(error) = served.await {
@@ -131,10 +137,15 @@ async fn reach(gateway: &Gateway, id: &str, tunnel: &Tunnel, open: &Open) -> Res
     } else if open.is_forwarded {
         return Err(offline());
     } else {
-        let mut stream = Box::new(peer::connect(&location).await.map(Tls::from).map_err(|error| {
-            let (from, to) = (&gateway.name, &location.address);
-            Reply::Unavailable(format!("{thing} was last at the gateway {to}, which {from} can't reach: {error}"))
-        })?);
+        let mut stream = match peer::connect(&location).await {
+            Ok(stream) => Box::new(Tls::from(stream)),
+            Err(_) if has_ended(gateway, &location).await => return Err(offline()),
+            Err(error) => {
+                let (from, to) = (&gateway.name, &location.address);
+                let why = format!("{thing} was last at the gateway {to}, which {from} can't reach: {error}");
+                return Err(Reply::Unavailable(why));
+            }
+        };
         let hello = Hello::Open(Open { is_forwarded: true, ..open.clone() });
         (wire::request(&mut stream, &hello, CALL_TIMEOUT).await, Leg { stream, device: None, _slot: None })
     };
@@ -143,6 +154,11 @@ async fn reach(gateway: &Gateway, id: &str, tunnel: &Tunnel, open: &Open) -> Res
         Reply::Refused(why) => Err(Reply::Refused(shortened(&why))),
         Reply::Unavailable(why) => Err(Reply::Unavailable(shortened(&why))),
     }
+}
+
+/// Whether the gateway that held the line no longer runs.
+async fn has_ended(gateway: &Gateway, location: &LineLocation) -> bool {
+    gateway.table().exists(GatewayReport::KIND, &location.gateway).await.is_ok_and(|exists| !exists)
 }
 
 /// Returns when the connection must end. While the cluster is unavailable, the last lease holds.

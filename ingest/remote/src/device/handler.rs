@@ -8,6 +8,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
+use tracing::info;
 
 use crate::config::{Config, Handler};
 use crate::jobs::Execution;
@@ -51,6 +52,9 @@ pub async fn run(
 /// A handler may outlive the process that started it. It then still holds the lock on its standard input.
 pub async fn wait_for_orphan(handler: &Handler, journal: &Journal) -> io::Result<()> {
     let Ok(document) = File::open(journal.directory.join(DOCUMENT)) else { return Ok(()) };
+    if document.try_lock().is_err() {
+        info!("waiting for the handler from before a restart");
+    }
     let unlocked = async {
         while document.try_lock().is_err() {
             sleep(Duration::from_millis(100)).await;

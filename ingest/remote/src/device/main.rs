@@ -62,7 +62,8 @@ async fn run(config: &Config, dialer: &Dialer) -> Result<(), String> {
     process::start_logging("info");
     let _lock = (!config.handlers.is_empty()).then(|| journal::lock(&config.state_dir)).transpose()?;
     if !config.services.is_empty() {
-        tokio::spawn(services::offer_forever(dialer.clone(), config.gateway.clone(), config.services.clone()));
+        let (gateway, thing) = (config.gateway.clone(), config.thing.clone());
+        tokio::spawn(services::offer_forever(dialer.clone(), gateway, thing, config.services.clone()));
     }
     tokio::select! {
         biased;

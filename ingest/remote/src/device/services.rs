@@ -15,12 +15,13 @@ use crate::backoff::Backoff;
 /// Each takes up to a quarter of a MiB.
 const CONNECTIONS_MAX: usize = 32;
 
-pub async fn offer_forever(dialer: Dialer, gateway: Address, services: BTreeMap<String, Address>) {
+pub async fn offer_forever(dialer: Dialer, gateway: Address, thing: String, services: BTreeMap<String, Address>) {
+    let hello = Hello::Offer { thing: Some(thing) };
     let (permits, mut backoff) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Backoff { failures: 1 });
     loop {
         let offer = async {
             let mut line = dialer.connect(&gateway).await?;
-            match wire::request(&mut line, &Hello::Offer {}, HELLO_TIMEOUT).await? {
+            match wire::request(&mut line, &hello, HELLO_TIMEOUT).await? {
                 Reply::Refused(why) | Reply::Unavailable(why) => return Err(io::Error::other(why)),
                 Reply::Ok if backoff.failures > 0 => info!("ready for tunnels"),
                 Reply::Ok => {}

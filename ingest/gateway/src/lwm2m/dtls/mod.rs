@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use braid_devices::lwm2m::content::big_endian;
 use dimpl::{Config, Dtls, Error, Output, PskResolver, SecurityError};
-use tracing::{debug, info};
+use tracing::info;
 
 use super::DATAGRAM_BYTES_MAX;
 
@@ -21,6 +21,10 @@ const UNVERIFIED_MAX: usize = 8_192;
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Enough that only the timeout ends a handshake.
 const FLIGHT_RETRIES: usize = 16;
+
+/// Between two lines about refused hellos, whose addresses may be forged.
+const LOG_PAUSE: Duration = Duration::from_secs(1);
+const LACKS_SUITE: &str = "it lacks DTLS 1.2 with TLS_PSK_WITH_AES_128_CCM_8";
 
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
@@ -44,11 +48,17 @@ pub fn identity(datagram: &[u8]) -> Option<&[u8]> {
 
 /// The body of the datagram's first message, if that is of this kind, unencrypted and not a fragment.
 fn message(datagram: &[u8], kind: u8) -> Option<&[u8]> {
+    let (header, rest) = first_fragment(datagram, kind)?;
+    let (length, fragment_length) = (&header[1..4], &header[9..]);
+    rest.get(..big_endian(length) as usize).filter(|_| length == fragment_length)
+}
+
+/// The header of the datagram's first message and all that follows it, if an unencrypted message of this kind begins there.
+fn first_fragment(datagram: &[u8], kind: u8) -> Option<(&[u8; MESSAGE_HEADER_BYTES], &[u8])> {
     let (record, rest) = datagram.split_first_chunk::<RECORD_HEADER_BYTES>()?;
     let (header, rest) = rest.split_first_chunk::<MESSAGE_HEADER_BYTES>()?;
-    let (epoch, length, fragment_length) = (&record[3..5], &header[1..4], &header[9..]);
-    let is_wanted = record[0] == HANDSHAKE && epoch == [0, 0] && header[0] == kind && length == fragment_length;
-    rest.get(..big_endian(length) as usize).filter(|_| is_wanted)
+    let (epoch, offset) = (&record[3..5], &header[6..9]);
+    (record[0] == HANDSHAKE && epoch == [0; 2] && header[0] == kind && offset == [0; 3]).then_some((header, rest))
 }
 
 /// The handshakes of one port, until their cookies return.
@@ -56,6 +66,7 @@ pub struct Listener {
     config: Arc<Config>,
     newer: HashMap<(SocketAddr, ClientRandom), Session>,
     older: HashMap<(SocketAddr, ClientRandom), Session>,
+    next_log: Option<Instant>,
 }
 
 pub enum Greeting {
@@ -69,30 +80,48 @@ impl Listener {
     pub fn new() -> Result<Listener, Error> {
         let config = Config::builder().with_psk_server(None, Arc::new(OfferedKey)).require_client_certificate(false);
         let config = config.handshake_timeout(HANDSHAKE_TIMEOUT).flight_retries(FLIGHT_RETRIES).build()?;
-        Ok(Listener { config: Arc::new(config), newer: HashMap::new(), older: HashMap::new() })
+        Ok(Listener { config: Arc::new(config), newer: HashMap::new(), older: HashMap::new(), next_log: None })
     }
 
     /// `None` if the datagram is no ClientHello, or gets no reply.
     pub fn greet(&mut self, address: SocketAddr, datagram: &[u8], now: Instant) -> Option<Greeting> {
-        let id = (address, client_random(datagram)?);
+        let (header, _) = first_fragment(datagram, CLIENT_HELLO)?;
+        self.answer(address, datagram, header[4..6] == [0; 2], now).unwrap_or_else(|why| {
+            if self.next_log.is_none_or(|next_log| next_log <= now) {
+                self.next_log = Some(now + LOG_PAUSE);
+                info!("{address} is refused: {why}");
+            }
+            // A fatal `handshake_failure`, with the version and the sequence number of the hello's record.
+            Some(Greeting::Reply([&[ALERT], &datagram[1..11], &[0, 2, 2, 40]].concat()))
+        })
+    }
+
+    /// The error says why the client is refused.
+    fn answer(
+        &mut self,
+        address: SocketAddr,
+        hello: &[u8],
+        is_first: bool,
+        now: Instant,
+    ) -> Result<Option<Greeting>, String> {
+        let id = (address, client_random(hello).ok_or("its ClientHello is fragmented or cut off")?);
         let known = self.newer.remove(&id).or_else(|| self.older.remove(&id));
+        if known.is_none() && !is_first {
+            return Err("its cookie has expired".into());
+        }
+        let is_new = known.is_none();
         let mut session = known.unwrap_or_else(|| Session::new(self.config.clone(), now));
         // No timer runs for an unverified address. What has become due is sent only in reply to a repeated hello.
-        let repeated = session.tick(now).ok()?.datagrams;
-        let datagrams = match session.handle(datagram) {
-            Ok(events) => events.datagrams,
-            Err(error) => return Some(Greeting::Reply(refuse(address, datagram, &error))),
-        };
-        if datagrams.first().is_some_and(|first| message(first, SERVER_HELLO).is_some()) {
-            return Some(Greeting::Verified(session, datagrams));
+        let datagrams = session.receive(hello, now).map_err(|error| explain(&error))?.datagrams;
+        match datagrams.first() {
+            Some(first) if message(first, SERVER_HELLO).is_some() => {
+                return Ok(Some(Greeting::Verified(session, datagrams)));
+            }
+            // `dimpl` drops a hello in which it knows no cipher suite.
+            None if is_new => return Err(format!("{LACKS_SUITE}, or its ClientHello is malformed")),
+            _ => self.remember(id, session),
         }
-        // What made no sense to a new session leaves no state.
-        let reply = datagrams.into_iter().chain(repeated).next();
-        session.has_replied |= reply.is_some();
-        if session.has_replied {
-            self.remember(id, session);
-        }
-        reply.filter(|reply| reply.len() <= datagram.len()).map(Greeting::Reply)
+        Ok(datagrams.into_iter().next().filter(|reply| reply.len() <= hello.len()).map(Greeting::Reply))
     }
 
     fn remember(&mut self, id: (SocketAddr, ClientRandom), session: Session) {
@@ -103,19 +132,14 @@ impl Listener {
     }
 }
 
-/// A fatal `handshake_failure` alert, with the version and the sequence number of the hello's record.
-fn refuse(address: SocketAddr, hello: &[u8], error: &Error) -> Vec<u8> {
-    // These two come after the cookie, so a forged address can't fill the log.
+fn explain(error: &Error) -> String {
     match error {
         Error::SecurityError(SecurityError::ExtendedMasterSecretNotNegotiated) => {
-            info!("{address} is refused: its DTLS lacks the extended master secret (RFC 7627)");
+            "its DTLS lacks the extended master secret (RFC 7627)".into()
         }
-        Error::SecurityError(SecurityError::NoMutuallyAcceptableCipherSuite) => {
-            info!("{address} is refused: its DTLS lacks TLS_PSK_WITH_AES_128_CCM_8");
-        }
-        _ => debug!("{address} is refused: {error}"),
+        Error::SecurityError(SecurityError::NoMutuallyAcceptableCipherSuite) => LACKS_SUITE.into(),
+        _ => error.to_string(),
     }
-    [&[ALERT], &hello[1..11], &[0, 2, 2, 40]].concat()
 }
 
 #[derive(Clone)]
@@ -145,7 +169,6 @@ pub struct Session {
     pub psk: Option<Psk>,
     /// When to call [`Session::tick`], during the handshake.
     pub deadline: Instant,
-    has_replied: bool,
     is_established: bool,
     /// The client has sent data, so it has our last flight.
     is_confirmed: bool,
@@ -161,7 +184,7 @@ pub struct Events {
 impl Session {
     fn new(config: Arc<Config>, now: Instant) -> Session {
         let dtls = Box::new(Dtls::new_12_psk(config, now));
-        Session { dtls, psk: None, deadline: now, has_replied: false, is_established: false, is_confirmed: false }
+        Session { dtls, psk: None, deadline: now, is_established: false, is_confirmed: false }
     }
 
     /// Whether the client has shown that it has the key.

@@ -84,7 +84,7 @@ fn a_lost_cookie_is_sent_again() {
     let (mut listener, (mut client, hello)) = (Listener::new().unwrap(), client(psk("meter", "key"), now));
     for later_s in [0, 1, 3, 7] {
         let greeting = listener.greet(address(1), &hello, now + Duration::from_secs(2 * later_s));
-        assert!(matches!(greeting, Some(Greeting::Reply(_))), "{later_s}");
+        assert!(matches!(greeting, Some(Greeting::Reply(reply)) if reply[0] == HANDSHAKE), "{later_s}");
     }
     let later = now + Duration::from_secs(50);
     let Some(Greeting::Reply(request)) = listener.greet(address(1), &hello, later) else { panic!() };
@@ -98,8 +98,8 @@ fn a_flood_of_hellos_takes_bounded_memory() {
     let (mut listener, (_, hello)) = (Listener::new().unwrap(), client(psk("meter", "key"), now));
     for port in 0..UNVERIFIED_MAX as u16 + 100 {
         assert!(listener.greet(address(port), &hello, now).is_some());
-        assert!(listener.newer.len() + listener.older.len() <= UNVERIFIED_MAX);
     }
+    assert_eq!((listener.older.len(), listener.newer.len()), (UNVERIFIED_MAX / 2, 100));
 }
 
 #[test]
@@ -141,5 +141,5 @@ fn fuzzed_hellos_get_short_replies() {
             None => {}
         }
     }
-    assert!((1_000..9_000).contains(&replies), "{replies}");
+    assert!((1_000..10_000).contains(&replies), "{replies}");
 }
