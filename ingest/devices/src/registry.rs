@@ -3,6 +3,8 @@
 //! Invariant: a change that gateways must obey is followed by a new revision. A gateway takes no
 //! message on a revision that it read more than [`LEASE`] ago, so the change is in force everywhere after that time.
 
+mod policies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,10 +15,8 @@ use serde_json::{Value, json};
 use ts_rs::TS;
 
 use crate::authority::Authority;
-use crate::certificate::Certificate;
 use crate::credentials::CredentialChange;
 use crate::features::{self, Features};
-use crate::policy::{ALL_TOPICS, Policy, PolicyText};
 use crate::retained::{self, Usage};
 use crate::rule::{Rule, RulePayload, RuleSpec};
 use crate::shadow::Shadow;
@@ -348,15 +348,6 @@ impl Registry {
         Ok(thing)
     }
 
-    /// A stored policy, or the built-in one.
-    pub async fn policy(&self, name: &str) -> Result<PolicyText, RegistryError> {
-        if name == ALL_TOPICS { Ok(PolicyText::all_topics()) } else { Ok(self.get(name).await?.document) }
-    }
-
-    pub async fn require_policy(&self, name: &str) -> Result<(), RegistryError> {
-        if name == ALL_TOPICS { Ok(()) } else { self.require::<PolicyText>(name).await }
-    }
-
     /// Fails while a gateway of the release 0c94f23 runs.
     async fn refuse_old_gateways(&self, harm: &str) -> Result<(), RegistryError> {
         match self.list::<GatewayReport>().await?.iter().find(|gateway| gateway.document.features.is_none()) {
@@ -417,49 +408,6 @@ impl Registry {
         self.announce([put]).await.map_err(|error| exists(error, RuleSpec::KIND, name))
     }
 
-    /// Returns its version.
-    pub async fn put_policy(&self, name: &str, text: &str) -> Result<u64, RegistryError> {
-        check_name(name).map_err(RegistryError::Invalid)?;
-        if name == ALL_TOPICS {
-            return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in: choose another name")));
-        }
-        if Policy::parse(text).map_err(RegistryError::Invalid)?.has_later_actions() {
-            self.refuse_old_gateways("can't parse the policy").await?;
-        }
-        self.prepare().await?;
-        let version = match self.table.get::<PolicyText>(name).await {
-            Ok(None) | Err(TableError::Refused(_)) => None, // an unreadable one is replaced
-            old => old?.map(|old| old.document.version() + 1),
-        };
-        let new = PolicyText { text: text.into(), version };
-        self.announce([Write::put(name, &new)]).await?;
-        Ok(new.version())
-    }
-
-    pub async fn delete_policy(&self, name: &str) -> Result<(), RegistryError> {
-        if name == ALL_TOPICS {
-            return Err(RegistryError::Invalid(format!("the policy {ALL_TOPICS} is built in")));
-        }
-        self.require::<PolicyText>(name).await?;
-        self.check_unused(name, |thing: &Thing| thing.policy.as_deref() == Some(name)).await?;
-        let has_it = |certificate: &Certificate| certificate.policies.as_ref().is_some_and(|all| all.contains(name));
-        self.check_unused(name, has_it).await?;
-        if let Some((user, _)) = self.own_cas().await?.iter().find(|(_, ca)| ca.policy.as_deref() == Some(name)) {
-            return Err(RegistryError::Refused(format!("the CA {user} still has the policy {name}")));
-        }
-        self.delete::<PolicyText>(name).await
-    }
-
-    async fn check_unused<D: Document>(&self, policy: &str, has_it: impl Fn(&D) -> bool) -> Result<(), RegistryError> {
-        let check = |page: Listing<D>| match page.readable.iter().find(|user| has_it(&user.document)) {
-            Some(user) => {
-                Err(RegistryError::Refused(format!("the {} {} still has the policy {policy}", D::KIND, user.name)))
-            }
-            None => Ok(()),
-        };
-        self.table.visit("", check).await
-    }
-
     pub async fn delete_rule(&self, name: &str) -> Result<(), RegistryError> {
         self.delete::<RuleSpec>(name).await?;
         Ok(self.table.write([Write::delete(RulePayload::KIND, name)]).await?)
@@ -497,6 +445,8 @@ fn exists(error: TableError, kind: &str, name: &str) -> RegistryError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::certificate::Certificate;
+    use crate::policy::PolicyText;
 
     #[test]
     fn stored_documents_keep_their_form() {
