@@ -20,6 +20,9 @@ use crate::router::{self, Sender};
 const ROUND: Duration = Duration::from_secs(1);
 /// A thing's last seen costs a write, so it may be this much behind.
 const SEEN_PRECISION_S: u64 = 60;
+/// When a fleet connects, the writes wait longer, so that more things share a partition's transaction.
+const SEEN_PAUSE_PER_THING: Duration = Duration::from_millis(50);
+const SEEN_PAUSE_MAX: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_secs(3);
 const REPORT_VALID_S: u64 = 15;
 
@@ -36,8 +39,8 @@ impl LastSeen {
         }
     }
 
-    /// Writes what has changed, if its last write was before this time.
-    async fn write_older(&self, table: &Table, before_s: u64) {
+    /// Writes what has changed, if its last write was before this time. Returns the number of these things.
+    async fn write_older(&self, table: &Table, before_s: u64) -> usize {
         let mut due = HashMap::new();
         self.0.lock().unwrap().retain(|thing, (seen_s, written_s)| {
             let (is_recent, has_changed) = (*written_s >= before_s, seen_s != written_s);
@@ -48,7 +51,7 @@ impl LastSeen {
             is_recent || has_changed
         });
         if due.is_empty() {
-            return;
+            return 0;
         }
         let newer = |name: &str, thing: &Thing| {
             let seen_s = due.get(name).copied();
@@ -57,6 +60,7 @@ impl LastSeen {
         if let Err(error) = table.update_many(&Vec::from_iter(due.keys().cloned()), newer).await {
             debug!("the last seen of up to {} things is not stored: {error}", due.len());
         }
+        due.len()
     }
 
     pub async fn write(&self, table: &Table) {
@@ -66,8 +70,8 @@ impl LastSeen {
 
 pub async fn record_last_seen(gateway: Arc<Gateway>) {
     loop {
-        sleep(ROUND).await;
-        gateway.last_seen.write_older(gateway.table(), now_s() - SEEN_PRECISION_S).await;
+        let things = gateway.last_seen.write_older(gateway.table(), now_s() - SEEN_PRECISION_S).await;
+        sleep((SEEN_PAUSE_PER_THING * things as u32).clamp(ROUND, SEEN_PAUSE_MAX)).await;
     }
 }
 

@@ -36,7 +36,9 @@ impl Producers {
             known.unwrap_or_else(|| self.by_stream.lock().unwrap().entry(stream.to_owned()).or_default().clone());
         // QoS 1 is at least once.
         let options = ProducerOptions::default().retry_unknown(true).delivery_timeout(DELIVERY_TIMEOUT);
-        let open = || Box::pin(self.client.producer(stream, options.max_buffered_bytes(BUFFERED_BYTES_MAX)));
+        // A leader proposes one entry at a time, so more calls would only make its entries smaller.
+        let options = options.max_in_flight_per_group(1).max_buffered_bytes(BUFFERED_BYTES_MAX);
+        let open = || Box::pin(self.client.producer(stream, options));
         let put = slot.get_or_try_init(open).await?.reserve(&record).await.map(|permit| permit.put(record));
         // A stream that is deleted and made again needs a new producer.
         let by_stream = self.by_stream.clone();

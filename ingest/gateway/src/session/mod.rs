@@ -100,15 +100,17 @@ impl Session {
     ) -> Result<Option<Sent>, End> {
         let (gateway, link, deadline) = (self.held.gateway.clone(), self.link().clone(), Instant::now() + OPEN_TIMEOUT);
         let (name, is_sharded) = (link.client_id(), gateway.bus.is_sharded());
-        if let Some(thing) = link.principal.thing().filter(|_| expiry_s > 0) {
-            stored::reserve::<Saved>(&gateway, thing, name, link.principal.sessions_max(&gateway.config)).await?;
-        }
         self.held.unsaved_will =
             farewell.will.take_if(|will| !is_sharded && will.message.len() > SINGLE_WILL_BYTES_MAX);
         let resumes = |old: &Saved| !clean_start && old.principal == link.principal.name() && wall_ms() < old.ends_ms();
         let (replaced, sent) = loop {
             let late = |_| Refusal::Unavailable("the client's last connection is not closed yet".into());
             let old = timeout_at(deadline, self.released(resumes)).await.map_err(late)??;
+            // A session that resumes counts against the quota already.
+            let needs_room = expiry_s > 0 && !old.as_ref().is_some_and(|old| resumes(&old.document));
+            if let Some(thing) = link.principal.thing().filter(|_| needs_room) {
+                stored::reserve::<Saved>(&gateway, thing, name, link.principal.sessions_max(&gateway.config)).await?;
+            }
             let mut replaced = old.as_ref().map(|old| old.document.clone().upgraded(name, &gateway.bus));
             let resumed = replaced.take_if(|old| resumes(old));
             let (is_new, sent) = (resumed.is_none(), self.begin(resumed, expiry_s, &farewell).await?);
