@@ -174,12 +174,10 @@ class Tunnels(unittest.TestCase):
 
     def test_gateways_with_their_own_certificate_and_a_peer_address(self):
         fleet, forwarded = self.fleet, []
-        for line in (
-            "-subj /CN=own-ca -keyout own-ca.key -out own-ca.pem",
-            "-subj /CN=localhost -keyout own.key -out own.pem -CA own-ca.pem -CAkey own-ca.key"
-            " -addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE",
-        ):
-            fleet.run(f"openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 {line}")
+        certify = "openssl req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256"
+        leaf = "-addext subjectAltName=DNS:localhost -addext basicConstraints=CA:FALSE"
+        fleet.run(f"{certify} -subj /CN=own-ca -keyout own-ca.key -out own-ca.pem")
+        fleet.run(f"{certify} -subj /CN=localhost -keyout own.key -out own.pem -CA own-ca.pem -CAkey own-ca.key {leaf}")
         behind_nat = proxy(lambda: forwarded.append(1) or own.mqtt)
         settings = f'tls_certificate = "own.pem"\ntls_key = "own.key"\npeer_address = "127.0.0.1:{behind_nat}"\n'
         own = Gateway(fleet, settings + self.settings[0], self.settings[1]).ready()
