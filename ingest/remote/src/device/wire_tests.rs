@@ -22,7 +22,7 @@ async fn round_trip<T: Serialize + DeserializeOwned>(json: &str) {
 
 #[tokio::test]
 async fn frames_keep_their_form_and_corruption_causes_no_panic() {
-    round_trip::<Hello>(r#"{"offer":{}}"#).await;
+    round_trip::<Hello>(r#"{"offer":{"thing":"t"}}"#).await;
     round_trip::<Hello>(r#"{"open":{"secret":"s","is_probe":false,"is_forwarded":true}}"#).await;
     round_trip::<Vec<Call>>(r#"["ping",{"connect":{"tunnel":"t","service":"ssh","is_probe":true}}]"#).await;
     round_trip::<Vec<Reply>>(r#"["ok",{"refused":"why"},{"unavailable":"why"}]"#).await;
