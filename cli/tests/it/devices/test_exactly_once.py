@@ -32,8 +32,15 @@ class Roamer(threading.Thread):
             self.client.on_connect = lambda client, *_: client.subscribe(topic_filter, 2)
         self.start()
 
+    def keep_releases(self):
+        """After a failed attempt to connect, paho 2.1 would publish a released message again, which MQTT forbids."""
+        for message in self.client._out_messages.values():
+            if message.state == mqtt.mqtt_ms_resend_pubrel:
+                message.state = mqtt.mqtt_ms_wait_for_pubcomp
+
     def run(self):
         for gateway in self.gateways:
+            self.keep_releases()
             with suppress(OSError):
                 self.client.connect("localhost", gateway.mqtt, keepalive=4)
                 while self.client.loop(0.02) == mqtt.MQTT_ERR_SUCCESS:
