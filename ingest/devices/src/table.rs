@@ -18,7 +18,7 @@ use base64::prelude::BASE64_STANDARD;
 use braid_client::Client;
 use braid_env::random;
 use braid_tables::{BATCH_MAX, CallError, Tables};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -391,6 +391,7 @@ impl Table {
     }
 
     /// Makes any number of small writes in few transactions, in no order. After a failure, any of them may have been made.
+    /// A partition that refuses its writes, such as a full one, stops no other.
     pub async fn write_many(&self, writes: Vec<Write>) -> Result<(), TableError> {
         let (table, mut partitions) = (self.with_layout(self.layout().await?), BTreeMap::<_, Vec<Value>>::new());
         for write in writes {
@@ -400,7 +401,14 @@ impl Table {
         }
         let batches = partitions.values().flat_map(|requests| requests.chunks(BATCH_MAX));
         let transactions = Vec::from_iter(batches.map(|batch| self.tables.transact(batch)));
-        Ok(stream::iter(transactions).buffer_unordered(TRANSACTIONS_AT_ONCE).try_collect().await?)
+        let (mut outcomes, mut result) = (stream::iter(transactions).buffer_unordered(TRANSACTIONS_AT_ONCE), Ok(()));
+        while let Some(outcome) = outcomes.next().await {
+            match outcome.map_err(TableError::from) {
+                refused @ Err(TableError::Refused(_)) => result = refused,
+                outcome => outcome?,
+            }
+        }
+        result
     }
 
     async fn call(&self, operation: &str, request: Value) -> Result<Value, TableError> {

@@ -40,6 +40,12 @@ fn no_acknowledged_mqtt_message_is_lost_in_kills() {
 }
 
 #[test]
+#[ignore = "slow: scripts/test-devices"]
+fn a_full_partition_holds_up_no_other_mqtt_device() {
+    run("test_full_partition.py");
+}
+
+#[test]
 fn mqtt_devices_keep_all_their_state_in_a_migration() {
     run("test_migration.py");
 }
