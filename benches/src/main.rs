@@ -37,6 +37,9 @@ struct Cli {
 enum Command {
     /// Compare with a release and with NATS JetStream: throughput, latency, CPU time, failover, overload
     Compare(comparison::Args),
+    /// One of the bare servers that `compare` starts
+    #[command(hide = true)]
+    BareServer(comparison::bare::server::Args),
     /// Compare `braid agent` with `braid put --file`: lines per second, CPU time and memory
     Agent(agent::Args),
     /// Compare PutRecords by gRPC and by the Kinesis API, in JSON and in CBOR
@@ -95,7 +98,7 @@ async fn main() -> ExitCode {
     let sibling = || std::env::current_exe().ok().map(|path| path.with_file_name("braid"));
     let given = cli.braid.map(|path| if path.is_dir() { path.join("braid") } else { path });
     let binary = given.or_else(sibling).unwrap_or_default();
-    if !binary.is_file() {
+    if !binary.is_file() && !matches!(cli.command, Command::BareServer(_)) {
         eprintln!(
             "error: there is no program {}: cargo build --release --bin braid, or --braid PATH",
             binary.display()
@@ -108,6 +111,11 @@ async fn main() -> ExitCode {
                 eprintln!("error: {error}");
                 return ExitCode::FAILURE;
             }
+        }
+        Command::BareServer(args) => {
+            let Err(error) = comparison::bare::server::run(args).await;
+            eprintln!("error: {error}");
+            return ExitCode::FAILURE;
         }
         Command::Agent(args) => {
             if !agent::run(&binary, &args).await {

@@ -1,8 +1,10 @@
 //! The disk's floor: what it takes from writers that do nothing else.
 
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use braid_env::disk::{File, Open};
+use bytes::Bytes;
 use tokio::task::JoinSet;
 
 use super::load::{Latencies, Noise};
@@ -26,20 +28,45 @@ pub async fn measure(duration: Duration, column: &mut Column<'_>) {
     column.add("batched, 1 KiB: records/s", records as f64 / began.elapsed().as_secs_f64());
 }
 
-/// Fills one preallocated file after the other, with direct I/O and an fdatasync for each write.
-async fn append(prefix: std::path::PathBuf, write_bytes: usize, duration: Duration) -> Latencies {
+async fn append(prefix: PathBuf, write_bytes: usize, duration: Duration) -> Latencies {
     let (until, data) = (Instant::now() + duration, Noise::new(write_bytes).next());
-    let mut latencies = Latencies::default();
-    for nth in (0..).take_while(|_| Instant::now() < until) {
-        let path = prefix.with_extension(nth.to_string());
-        let file = File::open(&path, Open::CreateNew).await.expect("a new file");
-        file.allocate(FILE_BYTES).await.expect("room on the disk");
-        let file = file.with_direct_writes(&path).await.expect("a second handle");
-        for offset in (0..FILE_BYTES).step_by(write_bytes).take_while(|_| Instant::now() < until) {
-            let began = Instant::now();
-            file.write_at_sync(offset, vec![data.clone()]).await.expect("a working disk");
-            latencies.record(began.elapsed());
-        }
+    let (mut segments, mut latencies) = (Segments::new(prefix), Latencies::default());
+    while Instant::now() < until {
+        let began = Instant::now();
+        segments.append(vec![data.clone()]).await;
+        latencies.record(began.elapsed());
     }
     latencies
+}
+
+/// Fills one preallocated file after the other, with direct I/O and an fdatasync for each write.
+pub struct Segments {
+    prefix: PathBuf,
+    count: u32,
+    /// The last file, and where it ends.
+    open: Option<(File, u64)>,
+}
+
+impl Segments {
+    pub fn new(prefix: PathBuf) -> Segments {
+        Segments { prefix, count: 0, open: None }
+    }
+
+    pub async fn append(&mut self, pieces: Vec<Bytes>) {
+        let bytes: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
+        let (file, end) = match self.open.take().filter(|(_, end)| end + bytes <= FILE_BYTES) {
+            Some(open) => open,
+            None => (self.create().await, 0),
+        };
+        file.write_at_sync(end, pieces).await.expect("a working disk");
+        self.open = Some((file, end + bytes));
+    }
+
+    async fn create(&mut self) -> File {
+        self.count += 1;
+        let path = self.prefix.with_extension(self.count.to_string());
+        let file = File::open(&path, Open::CreateNew).await.expect("a new file");
+        file.allocate(FILE_BYTES).await.expect("room on the disk");
+        file.with_direct_writes(&path).await.expect("a second handle")
+    }
 }

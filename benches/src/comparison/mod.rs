@@ -1,8 +1,9 @@
-//! Compares this checkout with a release and with NATS JetStream, in turns within one run, beside the disk's floor.
+//! Compares this checkout with a release and with NATS JetStream, in turns within one run, beside the floors of the disk and of bare servers.
 //!
 //! Invariant: every system gets a new cluster of three servers in each round, and the same load generator.
 //! `benches/compare` builds and installs the programs.
 
+pub mod bare;
 mod braid;
 mod disk;
 mod load;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 use braid_jepsen::cluster::NODES;
 
+use self::bare::Bare;
 use self::braid::{Braid, SHARDS};
 use self::machine::CpuTime;
 use self::nats::{Nats, STREAMS};
@@ -48,6 +50,9 @@ pub struct Args {
     /// A line for the configuration of this checkout's nodes, such as 'batch_delay_ms = 10'; not with the part overload
     #[arg(long, value_name = "LINE")]
     setting: Vec<String>,
+    /// Leave out the bare servers and the disk alone
+    #[arg(long)]
+    no_floors: bool,
     /// Where to write comparison.json, comparison.md and, with the part rates, latency.svg
     #[arg(long, value_name = "DIRECTORY", default_value = "target/comparison")]
     out: PathBuf,
@@ -101,6 +106,7 @@ impl Plan {
 enum Contender<'a> {
     Braid { program: &'a Path, settings: String },
     Nats { program: &'a Path, sync_interval: &'static str },
+    Bare,
     Disk,
 }
 
@@ -151,7 +157,12 @@ fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String
         all.push(("NATS, no fsync".into(), Contender::Nats { program, sync_interval: "2m" }));
         all.push(("NATS, fsync always".into(), Contender::Nats { program, sync_interval: "always" }));
     }
-    if plan.has(Part::Batched) {
+    if !args.no_floors
+        && [Part::Lone, Part::Rates, Part::Batched, Part::SingleCalls].into_iter().any(|part| plan.has(part))
+    {
+        all.push(("bare servers".into(), Contender::Bare));
+    }
+    if !args.no_floors && plan.has(Part::Batched) {
         all.push(("disk alone".into(), Contender::Disk));
     }
     all
@@ -175,6 +186,7 @@ impl Contender<'_> {
                 }
                 format!("{version}; {STREAMS} file streams with 3 replicas; sync_interval = {sync_interval}")
             }
+            Contender::Bare => "three processes that only pass bytes on, and acknowledge after two fdatasyncs".into(),
             Contender::Disk => "direct writes with fdatasync; one copy of a lone put, three of batched records".into(),
         })
     }
@@ -194,6 +206,13 @@ impl Contender<'_> {
             }
             Contender::Nats { program, sync_interval } => {
                 writes::measure(&Nats::start(program, sync_interval).await, plan, column).await;
+            }
+            Contender::Bare => {
+                let bare = Bare::start().await;
+                writes::measure(&bare, plan, column).await;
+                if plan.has(Part::SingleCalls) {
+                    single_calls::measure_bare(&bare, plan.duration, column).await;
+                }
             }
             Contender::Disk => disk::measure(plan.duration, column).await,
         }

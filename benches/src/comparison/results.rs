@@ -66,8 +66,13 @@ impl Results {
 
     /// Draws latency against throughput, as SVG. Returns false if no rates were measured.
     pub fn draw(&self, path: &Path) -> Result<bool, Box<dyn std::error::Error>> {
-        const COLORS: [RGBColor; 4] =
-            [RGBColor(0, 114, 178), RGBColor(213, 94, 0), RGBColor(0, 158, 115), RGBColor(120, 120, 120)];
+        const COLORS: [RGBColor; 5] = [
+            RGBColor(0, 114, 178),
+            RGBColor(213, 94, 0),
+            RGBColor(0, 158, 115),
+            RGBColor(204, 121, 167),
+            RGBColor(120, 120, 120),
+        ];
         let medians = |point: &Point| (median(&point.records_per_s), median(&point.p99_ms));
         let curves: Vec<(&String, Vec<_>)> =
             self.curves.iter().map(|(system, points)| (system, points.values().map(medians).collect())).collect();

@@ -4,14 +4,18 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use braid_jepsen::cluster::BOUND;
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
+use braid_transport::{Channel, ChannelOptions};
 use tokio::task::JoinSet;
+use tokio_rustls::TlsConnector;
 
+use super::bare::Bare;
 use super::braid::{Braid, SHARDS};
 use super::load::Noise;
 use super::results::Column;
-use super::writes::{Cpu, RECORD_BYTES, WARM_UP};
+use super::writes::{Cpu, RECORD_BYTES, System, WARM_UP};
 use crate::kinesis::{Connection, JSON};
 
 const STREAM: &str = "single-calls";
@@ -22,30 +26,50 @@ const CALLERS: usize = 256;
 /// Each caller cycles through this many keys, so that its calls go to many shards.
 const KEYS: usize = 32;
 
-#[derive(Clone, Copy)]
+/// How callers reach a node.
+#[derive(Clone)]
 enum Api {
-    Kinesis,
-    Grpc,
+    Kinesis { address: String, tls: Option<TlsConnector> },
+    Grpc(Channel),
 }
 
 pub async fn measure(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
     braid.create(STREAM, SHARDS).await;
     let all = braid.cluster.endpoints();
-    let mut rows = match braid.tls {
-        Some(_) => vec![("Kinesis, signed, TLS", Api::Kinesis, all)],
-        None => vec![("Kinesis", Api::Kinesis, all.clone()), ("gRPC", Api::Grpc, all)],
-    };
+    let kinesis = |address: &String| Api::Kinesis { address: address.clone(), tls: braid.tls.clone() };
+    if braid.tls.is_some() {
+        return add_row(braid, "Kinesis, signed, TLS", all.iter().map(kinesis), duration, column).await;
+    }
+    add_row(braid, "Kinesis", all.iter().map(kinesis), duration, column).await;
     // The difference to the first row is what forwarding costs.
-    if let Some(leader) = only_leader(braid).await.filter(|_| braid.tls.is_none()) {
-        rows.insert(1, ("Kinesis, at the leader", Api::Kinesis, vec![leader]));
+    if let Some(leader) = only_leader(braid).await {
+        add_row(braid, "Kinesis, at the leader", [kinesis(&leader)], duration, column).await;
     }
-    for (name, api, nodes) in rows {
-        call(braid, api, &nodes, WARM_UP).await;
-        let (began, before) = (Instant::now(), Cpu::now(braid));
-        let calls = call(braid, api, &nodes, duration).await;
-        column.add(&format!("one record a call, {name}: calls/s"), calls as f64 / began.elapsed().as_secs_f64());
-        Cpu::now(braid).per_record(&before, calls as u64).add_to(column, &format!("one record a call, {name}"));
-    }
+    let grpc = |address: &String| Api::Grpc(braid.client.channel(address).expect("an address"));
+    add_row(braid, "gRPC", all.iter().map(grpc), duration, column).await;
+}
+
+pub async fn measure_bare(bare: &Bare, duration: Duration, column: &mut Column<'_>) {
+    let kinesis = |address: &String| Api::Kinesis { address: address.clone(), tls: None };
+    add_row(bare, "Kinesis", bare.endpoints.iter().map(kinesis), duration, column).await;
+    let options = ChannelOptions { connect_timeout: BOUND, stream_window: 1 << 20, connection_window: 64 << 20 };
+    let grpc = |address: &String| Api::Grpc(Channel::lazy(address, options, None).expect("an address"));
+    add_row(bare, "gRPC", bare.endpoints.iter().map(grpc), duration, column).await;
+}
+
+async fn add_row(
+    system: &impl System,
+    name: &str,
+    nodes: impl IntoIterator<Item = Api>,
+    duration: Duration,
+    column: &mut Column<'_>,
+) {
+    let nodes = Vec::from_iter(nodes);
+    call(&nodes, WARM_UP).await;
+    let (began, before) = (Instant::now(), Cpu::now(system));
+    let calls = call(&nodes, duration).await;
+    column.add(&format!("one record a call, {name}: calls/s"), calls as f64 / began.elapsed().as_secs_f64());
+    Cpu::now(system).per_record(&before, calls as u64).add_to(column, &format!("one record a call, {name}"));
 }
 
 /// The node that leads all of the stream's shards, if one does.
@@ -58,18 +82,16 @@ async fn only_leader(braid: &Braid) -> Option<String> {
 }
 
 /// Returns the number of calls, which all succeeded.
-async fn call(braid: &Braid, api: Api, nodes: &[String], duration: Duration) -> usize {
+async fn call(nodes: &[Api], duration: Duration) -> usize {
     let until = Instant::now() + duration;
-    let connect = |address: String| (braid.client.channel(&address).expect("an address"), address);
-    let nodes: Vec<_> = nodes.iter().cloned().map(connect).collect();
     let mut callers = JoinSet::new();
-    for (caller, (channel, address)) in nodes.into_iter().cycle().take(CALLERS).enumerate() {
+    for (caller, api) in nodes.iter().cloned().cycle().take(CALLERS).enumerate() {
         let keys = (0..KEYS).map(move |nth| format!("{caller}-{nth}"));
-        let (data, tls) = (Noise::new(RECORD_BYTES).next(), braid.tls.clone());
+        let data = Noise::new(RECORD_BYTES).next();
         let turns = (0..).take_while(move |_| Instant::now() < until);
         let mut calls = 0;
         match api {
-            Api::Kinesis => callers.spawn(async move {
+            Api::Kinesis { address, tls } => callers.spawn(async move {
                 let data = STANDARD.encode(data);
                 let body = |key| serde_json::json!({"StreamName": STREAM, "PartitionKey": key, "Data": data});
                 let mut node = Connection::open(&address, tls.as_ref()).await;
@@ -81,7 +103,7 @@ async fn call(braid: &Braid, api: Api, nodes: &[String], duration: Duration) -> 
                 }
                 calls
             }),
-            Api::Grpc => callers.spawn(async move {
+            Api::Grpc(channel) => callers.spawn(async move {
                 let mut node = BraidClient::new(channel);
                 for (_, partition_key) in turns.zip(keys.cycle()) {
                     let (stream_name, data) = (STREAM.to_owned(), data.clone());

@@ -161,6 +161,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-log",
             "braid-stream",
             "braid-tables",
+            "braid-transport",
             "braid-env",
             "braid-proto",
         ],
