@@ -7,7 +7,7 @@
 
 use std::iter;
 
-use bytes::{BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 
 use crate::batch::{BatchError, array_at, u32_at};
 use crate::hash::HashKey;
@@ -79,14 +79,31 @@ pub struct EncodedRecords {
 impl EncodedRecords {
     /// Checks every record, and allocates nothing.
     pub fn parse(bytes: Bytes) -> Result<EncodedRecords, BatchError> {
+        let end = bytes.len();
+        EncodedRecords::parse_while(bytes, |at, _| at < end)
+    }
+
+    /// The same for the first `count` records of `bytes`, which keeps the rest.
+    pub fn split_off(bytes: &mut Bytes, count: u32) -> Result<EncodedRecords, BatchError> {
+        if count == 0 {
+            return Err(BatchError::WrongCount { at: 0, records: 0, bytes: 0 });
+        }
+        let records = EncodedRecords::parse_while(bytes.clone(), |_, parsed| parsed < count)?;
+        bytes.advance(records.bytes.len());
+        Ok(records)
+    }
+
+    /// `has_more` gets the number of bytes and of records so far.
+    fn parse_while(mut bytes: Bytes, has_more: impl Fn(usize, u32) -> bool) -> Result<EncodedRecords, BatchError> {
         if u32::try_from(bytes.len()).is_err() {
             return Err(BatchError::TooLong { bytes: bytes.len() });
         }
         let (mut at, mut count, mut size, mut largest) = (0, 0, 0, 0);
-        while count == 0 || at < bytes.len() {
+        while count == 0 || has_more(at, count) {
             let record = Spans::checked(&bytes, at)?;
             (at, count, size, largest) = (record.end, count + 1, size + record.size(), largest.max(record.size()));
         }
+        bytes.truncate(at);
         Ok(EncodedRecords { bytes, count, size, largest })
     }
 

@@ -48,7 +48,7 @@ pub struct Run {
 enum Content {
     /// Part of a slice.
     Encoded(EncodedRecords),
-    /// This node has decrypted it, or another node has sent it.
+    /// This node has decrypted it, or another node has sent it as a message of its own.
     Single(Record),
 }
 
@@ -120,7 +120,7 @@ impl StoredRecords {
         self.runs.push(Run { first: sequence_number, arrival_ms, content: Content::Single(record) });
     }
 
-    pub(super) fn push_encoded(&mut self, first: SequenceNumber, arrival_ms: u64, records: EncodedRecords) {
+    pub(crate) fn push_encoded(&mut self, first: SequenceNumber, arrival_ms: u64, records: EncodedRecords) {
         (self.count, self.size) = (self.count + records.count() as usize, self.size + records.size());
         self.runs.push(Run { first, arrival_ms, content: Content::Encoded(records) });
     }

@@ -224,7 +224,7 @@ impl Remote {
             starting_position: Some(records::to_start(it.from)),
             consumer: it.consumer.clone(),
             reader: it.reader.clone(),
-            accept_encoded: false,
+            accept_encoded: true,
         };
         let events = self.call(message, None, rpc!(subscribe_to_shard)).await?;
         Ok(Box::pin(events.map(|event| match event {

@@ -18,7 +18,7 @@ pub fn to_fetch(fetch: &Fetch) -> v1::FetchRecordsRequest {
         starting_position: Some(to_start(fetch.from)),
         max_bytes: fetch.bytes_max,
         reader: fetch.reader.to_string(),
-        accept_encoded: false,
+        accept_encoded: true,
     }
 }
 

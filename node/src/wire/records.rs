@@ -4,13 +4,14 @@ use std::fmt::Display;
 
 use braid_proto::v1::{self, ErrorDetail, ErrorReason, ShardIteratorType};
 use braid_stream::hash::{HashKey, HashRange};
-use braid_stream::ids::{ShardId, StreamId};
+use braid_stream::ids::{Offset, ShardId, StreamId};
 use braid_stream::iterator::IteratorKind;
 use braid_stream::limits::PUT_RECORDS_MAX;
 use braid_stream::name::{PartitionKey, ProducerName, StreamName};
 use braid_stream::producer::{Bookmark, Epoch, NUMBER_MAX, Receipt};
 use braid_stream::record::Record;
-use braid_stream::sequence::SequenceNumber;
+use braid_stream::sequence::{SECOND_MAX, SequenceNumber};
+use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 use tonic::Code;
 
@@ -366,6 +367,20 @@ fn to_encoded(records: &StoredRecords) -> Option<v1::EncodedRecords> {
     Some(v1::EncodedRecords { records: records.encode(), first, run_lengths, run_arrival_ms })
 }
 
+fn from_encoded(message: v1::EncodedRecords) -> Result<StoredRecords, Error> {
+    let v1::EncodedRecords { mut records, first, run_lengths, run_arrival_ms } = message;
+    let first = first.ok_or_else(|| unreadable("records without a position"))?;
+    let (mut runs, mut offset) = (StoredRecords::default(), first.offset);
+    for (count, arrival_ms) in run_lengths.into_iter().zip(run_arrival_ms) {
+        let (created_s, arrival_s) = (first.shard_created_s, arrival_ms / 1000);
+        let number = SequenceNumber { created_s, shard_index: first.shard_index, offset: Offset(offset), arrival_s };
+        let next = offset.checked_add(count.into()).filter(|_| created_s.max(arrival_s) <= SECOND_MAX);
+        offset = next.ok_or_else(|| unreadable(format!("{number:?} is no position of {count} records")))?;
+        runs.push_encoded(number, arrival_ms, EncodedRecords::split_off(&mut records, count).map_err(unreadable)?);
+    }
+    if records.is_empty() { Ok(runs) } else { Err(unreadable("records without an arrival time")) }
+}
+
 pub fn to_position(number: SequenceNumber) -> v1::RecordPosition {
     let SequenceNumber { created_s, shard_index, offset, arrival_s } = number;
     v1::RecordPosition { shard_index, shard_created_s: created_s, offset: offset.0, arrival_s }
@@ -374,5 +389,56 @@ pub fn to_position(number: SequenceNumber) -> v1::RecordPosition {
 pub fn from_event(it: v1::SubscribeToShardEvent) -> Result<Event, Error> {
     let ended = it.end_of_shard.then(|| from_children(it.child_shards)).transpose()?;
     let continuation = optional(&it.continuation_sequence_number)?;
-    Ok(Event { records: from_all_stored(it.records)?, continuation, behind_ms: it.millis_behind_latest, ended })
+    let records = it.encoded.map_or_else(|| from_all_stored(it.records), from_encoded)?;
+    Ok(Event { records, continuation, behind_ms: it.millis_behind_latest, ended })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three records, of which two arrived together.
+    fn event() -> Event {
+        let stored = |(offset, arrival_ms): (u64, u64)| StoredRecord {
+            sequence_number: SequenceNumber {
+                created_s: 1,
+                shard_index: 3,
+                offset: Offset(offset),
+                arrival_s: arrival_ms / 1000,
+            },
+            arrival_ms,
+            record: from_record("", offset.to_string().into(), "key".into(), "").unwrap(),
+        };
+        let records = [(7, 1_999), (8, 1_999), (9, 2_000)].into_iter().map(stored).collect();
+        Event { records, continuation: None, behind_ms: 0, ended: None }
+    }
+
+    /// An older leader ignores `accept_encoded`.
+    #[test]
+    fn a_leaders_event_has_the_same_records_in_both_forms() {
+        for (encoded, runs) in [(false, 3), (true, 2)] {
+            let records = from_event(to_event(event(), encoded)).unwrap().records;
+            assert_eq!(Vec::from_iter(records.iter()), Vec::from_iter(event().records.iter()));
+            assert_eq!(records.runs().len(), runs);
+        }
+    }
+
+    #[test]
+    fn encoded_records_that_do_not_match_their_runs_are_refused() {
+        let changes: [fn(&mut v1::EncodedRecords); 8] = [
+            |message| message.first = None,
+            |message| message.first.as_mut().unwrap().offset = u64::MAX - 2,
+            |message| message.run_lengths = vec![2, 0],
+            |message| message.run_lengths = vec![1, 1],
+            |message| message.run_lengths = vec![2, u32::MAX],
+            |message| message.run_arrival_ms.truncate(1),
+            |message| message.run_arrival_ms[1] = u64::MAX,
+            |message| message.records.truncate(30),
+        ];
+        for change in changes {
+            let mut message = to_encoded(&event().records).unwrap();
+            change(&mut message);
+            assert!(from_encoded(message.clone()).is_err(), "{message:?}");
+        }
+    }
 }

@@ -146,6 +146,36 @@ async fn no_higher_number_of_a_batch_passes_over_a_record_that_is_too_large() {
     cluster.stop_all().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_forwarded_fetch_returns_what_the_leader_does_in_both_forms() {
+    let mut cluster = TestCluster::start_with(|config| (config.data_groups, config.throttle) = (1, false)).await;
+    let mut first = client(&cluster, 0).await;
+    create(&mut first, "s", 1).await;
+    for records in [&[(LOW, "a"), (HIGH, "")][..], &[(LOW, "c")], &[(HIGH, "d"), (LOW, "e")]] {
+        first.append_slices(request(vec![slice(0, records)])).await.unwrap();
+    }
+    let start = v1::StartingPosition { r#type: v1::ShardIteratorType::TrimHorizon.into(), ..Default::default() };
+    for accept_encoded in [false, true] {
+        let fetch = v1::FetchRecordsRequest {
+            stream_name: "s".into(),
+            shard_id: "shardId-000000000000".into(),
+            starting_position: Some(start.clone()),
+            max_bytes: 1 << 20,
+            reader: "test".into(),
+            accept_encoded,
+        };
+        let mut events = Vec::new();
+        for node in 0..3 {
+            let response = client(&cluster, node).await.fetch_records(fetch.clone()).await.unwrap();
+            events.push(response.into_inner().event.unwrap());
+        }
+        assert_eq!((&events[0], &events[0]), (&events[1], &events[2]));
+        let encoded: u32 = events[0].encoded.iter().flat_map(|encoded| &encoded.run_lengths).sum();
+        assert_eq!((events[0].records.len(), encoded), if accept_encoded { (0, 5) } else { (5, 0) });
+    }
+    cluster.stop_all().await;
+}
+
 /// The client's `put_all`, subscriptions and fetches use the encoded forms; GetRecords does not.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn encoded_and_single_records_are_the_same_and_an_encrypted_stream_stays_encrypted() {
