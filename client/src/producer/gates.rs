@@ -166,6 +166,40 @@ impl Places {
     }
 }
 
+/// Records that get their outcomes together. Consecutive ones of a shard leave with one lock; the last ones when this is dropped.
+pub(super) struct Departures {
+    /// With whether the shard has taken them.
+    last: Option<(Place, bool)>,
+    now: Instant,
+}
+
+impl Departures {
+    pub fn new(now: Instant) -> Departures {
+        Departures { last: None, now }
+    }
+
+    pub fn push(&mut self, place: Place, taken: bool) {
+        match &mut self.last {
+            Some((last, was_taken)) if Arc::ptr_eq(&last.gate, &place.gate) && *was_taken == taken => {
+                last.bytes.merge(place.bytes);
+            }
+            _ => self.replace_last(Some((place, taken))),
+        }
+    }
+
+    fn replace_last(&mut self, next: Option<(Place, bool)>) {
+        if let Some((last, taken)) = std::mem::replace(&mut self.last, next) {
+            last.leave(taken, self.now);
+        }
+    }
+}
+
+impl Drop for Departures {
+    fn drop(&mut self) {
+        self.replace_last(None);
+    }
+}
+
 impl Sizes {
     /// What a record counts. One that is larger than the start fills it: otherwise it could never enter.
     fn of_record(&self, bytes: usize) -> u32 {
@@ -277,6 +311,19 @@ mod tests {
         assert_eq!((places.records(), enter_all(&gates, 100).len()), (10, 5), "half of each gate");
         (1..10).step_by(2).for_each(|nth| places.leave(nth, true, Instant::now()));
         assert_eq!(enter_all(&gates, 100).len(), 10);
+    }
+
+    #[test]
+    fn of_records_that_leave_together_only_a_shards_own_taken_ones_widen_its_gate() {
+        let (gates, now) = (gates(), Instant::now());
+        gates.install(Routes::of(&even(2, 1)).unwrap());
+        for _ in 0..3 {
+            let mut departures = Departures::new(now);
+            for (hash, taken) in [(0, true), (0, true), (u128::MAX, true), (0, false), (0, true)] {
+                departures.push(gates.enter(HashKey(hash), 200).now_or_never().unwrap(), taken);
+            }
+        }
+        assert_eq!(enter_all(&gates, 200).len(), 9);
     }
 
     #[test]

@@ -421,7 +421,7 @@ impl Permit<'_> {
             let why = "the room was reserved for another record";
             Some((record, reply, Error::new(ErrorKind::InvalidArgument, why)))
         } else {
-            let claim = Claim { reply, _share: self.share, place: self.place };
+            let claim = Claim { reply, share: self.share, place: self.place };
             match self.inbox.send(Message::Put(Put { record, put_at: Instant::now(), claim })) {
                 Err(mpsc::error::SendError(Message::Put(back))) => Some((back.record, back.claim.reply, closed())),
                 _ => None,

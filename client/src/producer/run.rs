@@ -20,7 +20,7 @@ use tracing::debug;
 
 use super::bulk::{Chunk, Tally};
 use super::calls::{self, FALLBACK, is_unsupported};
-use super::gates::{Gates, Place};
+use super::gates::{Departures, Gates, Place};
 use super::numbering::Numbering;
 use super::pack::{Pack, packs};
 use super::queue::{Batch, BatchId, Queues};
@@ -76,8 +76,8 @@ pub(super) struct Put {
 /// Its claim to an outcome, and its share of the memory limit.
 pub(super) struct Claim {
     pub reply: oneshot::Sender<Outcome>,
-    /// Returned when the claim is resolved and dropped.
-    pub _share: OwnedSemaphorePermit,
+    /// Returned before the reply is sent.
+    pub share: OwnedSemaphorePermit,
     pub place: Place,
 }
 
@@ -298,12 +298,17 @@ impl Worker {
         }
         self.summary.send_modify(|summary| outcomes.iter().for_each(|(_, outcome)| summary.count(outcome)));
         let now = Instant::now();
+        let (mut departures, mut shares, mut replies) = (Departures::new(now), None, Vec::new());
         for (ticket, outcome) in outcomes {
             self.failed |= outcome.as_ref().is_err_and(PutFailed::is_numbered);
             let epoch = match ticket {
                 Ticket::Single { claim, epoch } => {
-                    claim.place.leave(outcome.is_ok(), now);
-                    let _ = claim.reply.send(outcome); // the caller of put may have dropped the future
+                    departures.push(claim.place, outcome.is_ok());
+                    match &mut shares {
+                        Some(shares) => OwnedSemaphorePermit::merge(shares, claim.share),
+                        None => shares = Some(claim.share),
+                    }
+                    replies.push((claim.reply, outcome));
                     epoch
                 }
                 Ticket::InChunk { chunk, nth } => {
@@ -316,6 +321,10 @@ impl Worker {
                 }
             };
             self.epochs[(epoch - self.first_epoch) as usize].unresolved -= 1;
+        }
+        drop((departures, shares));
+        for (reply, outcome) in replies {
+            let _ = reply.send(outcome); // the caller of put may have dropped the future
         }
         self.end_epochs();
     }
