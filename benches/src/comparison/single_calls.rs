@@ -1,5 +1,8 @@
 //! One record per call, as devices and most SDK programs send them: to any node, with many calls at once.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
@@ -8,7 +11,9 @@ use braid_jepsen::cluster::BOUND;
 use braid_proto::v1;
 use braid_proto::v1::braid_client::BraidClient;
 use braid_transport::{Channel, ChannelOptions};
+use futures_util::future::BoxFuture;
 use tokio::task::JoinSet;
+use tokio::time::sleep;
 use tokio_rustls::TlsConnector;
 
 use super::bare::Bare;
@@ -64,12 +69,25 @@ async fn add_row(
     duration: Duration,
     column: &mut Column<'_>,
 ) {
-    let nodes = Vec::from_iter(nodes);
-    call(&nodes, WARM_UP).await;
-    let (began, before) = (Instant::now(), Cpu::now(system));
-    let calls = call(&nodes, duration).await;
+    let (calls, is_over) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+    let mut callers = Vec::new();
+    for (caller, api) in Vec::from_iter(nodes).into_iter().cycle().take(CALLERS).enumerate() {
+        let (calls, is_over) = (calls.clone(), is_over.clone());
+        let goes_on = move || {
+            calls.fetch_add(1, Relaxed);
+            !is_over.load(Relaxed)
+        };
+        callers.push(prepare(caller, api, goes_on).await);
+    }
+    let callers = JoinSet::from_iter(callers);
+    sleep(WARM_UP).await;
+    let (began, before, earlier) = (Instant::now(), Cpu::now(system), calls.load(Relaxed));
+    sleep(duration).await;
+    let calls = calls.load(Relaxed) - earlier;
     column.add(&format!("one record a call, {name}: calls/s"), calls as f64 / began.elapsed().as_secs_f64());
-    Cpu::now(system).per_record(&before, calls as u64).add_to(column, &format!("one record a call, {name}"));
+    Cpu::now(system).per_record(&before, calls).add_to(column, &format!("one record a call, {name}"));
+    is_over.store(true, Relaxed);
+    callers.join_all().await;
 }
 
 /// The node that leads all of the stream's shards, if one does.
@@ -81,39 +99,31 @@ async fn only_leader(braid: &Braid) -> Option<String> {
     Some(braid.cluster.endpoints().swap_remove(leader.0 as usize - 1))
 }
 
-/// Returns the number of calls, which all succeeded.
-async fn call(nodes: &[Api], duration: Duration) -> usize {
-    let until = Instant::now() + duration;
-    let mut callers = JoinSet::new();
-    for (caller, api) in nodes.iter().cloned().cycle().take(CALLERS).enumerate() {
-        let keys = (0..KEYS).map(move |nth| format!("{caller}-{nth}"));
-        let data = Noise::new(RECORD_BYTES).next();
-        let turns = (0..).take_while(move |_| Instant::now() < until);
-        let mut calls = 0;
-        match api {
-            Api::Kinesis { address, tls } => callers.spawn(async move {
-                let data = STANDARD.encode(data);
-                let body = |key| serde_json::json!({"StreamName": STREAM, "PartitionKey": key, "Data": data});
-                let mut node = Connection::open(&address, tls.as_ref()).await;
-                let sign = |key| node.sign("Kinesis_20131202.PutRecord", JSON, body(key).to_string().into());
-                let requests: Vec<_> = keys.map(sign).collect();
+/// Connects and signs, which must not count. The result makes calls for as long as it `goes_on`, and panics if one fails.
+async fn prepare(caller: usize, api: Api, goes_on: impl Fn() -> bool + Send + 'static) -> BoxFuture<'static, ()> {
+    let (keys, data) =
+        (Vec::from_iter((0..KEYS).map(|nth| format!("{caller}-{nth}"))), Noise::new(RECORD_BYTES).next());
+    let mut turns = (0..KEYS).cycle();
+    let turns = std::iter::from_fn(move || if goes_on() { turns.next() } else { None });
+    match api {
+        Api::Kinesis { address, tls } => {
+            let (mut node, data) = (Connection::open(&address, tls.as_ref()).await, STANDARD.encode(data));
+            let body = |key| serde_json::json!({"StreamName": STREAM, "PartitionKey": key, "Data": data});
+            let sign = |key| node.sign("Kinesis_20131202.PutRecord", JSON, body(key).to_string().into());
+            let requests = Vec::from_iter(keys.into_iter().map(sign));
+            Box::pin(async move {
                 for turn in turns {
-                    node.call(requests[turn % KEYS].clone()).await;
-                    calls += 1;
+                    node.call(requests[turn].clone()).await;
                 }
-                calls
-            }),
-            Api::Grpc(channel) => callers.spawn(async move {
-                let mut node = BraidClient::new(channel);
-                for (_, partition_key) in turns.zip(keys.cycle()) {
-                    let (stream_name, data) = (STREAM.to_owned(), data.clone());
-                    let request = v1::PutRecordRequest { stream_name, partition_key, data, ..Default::default() };
-                    node.put_record(request).await.expect("a node at rest takes a record");
-                    calls += 1;
-                }
-                calls
-            }),
-        };
+            })
+        }
+        Api::Grpc(channel) => Box::pin(async move {
+            let mut node = BraidClient::new(channel);
+            for turn in turns {
+                let (stream_name, partition_key, data) = (STREAM.to_owned(), keys[turn].clone(), data.clone());
+                let request = v1::PutRecordRequest { stream_name, partition_key, data, ..Default::default() };
+                node.put_record(request).await.expect("a node at rest takes a record");
+            }
+        }),
     }
-    callers.join_all().await.into_iter().sum()
 }
