@@ -370,6 +370,9 @@ fn to_encoded(records: &StoredRecords) -> Option<v1::EncodedRecords> {
 fn from_encoded(message: v1::EncodedRecords) -> Result<StoredRecords, Error> {
     let v1::EncodedRecords { mut records, first, run_lengths, run_arrival_ms } = message;
     let first = first.ok_or_else(|| unreadable("records without a position"))?;
+    if run_lengths.len() != run_arrival_ms.len() {
+        return Err(unreadable(format!("{} runs with {} arrival times", run_lengths.len(), run_arrival_ms.len())));
+    }
     let (mut runs, mut offset) = (StoredRecords::default(), first.offset);
     for (count, arrival_ms) in run_lengths.into_iter().zip(run_arrival_ms) {
         let (created_s, arrival_s) = (first.shard_created_s, arrival_ms / 1000);
@@ -425,7 +428,9 @@ mod tests {
 
     #[test]
     fn encoded_records_that_do_not_match_their_runs_are_refused() {
-        let changes: [fn(&mut v1::EncodedRecords); 8] = [
+        let changes: [fn(&mut v1::EncodedRecords); 10] = [
+            |message| message.run_lengths.push(1),
+            |message| message.run_arrival_ms.push(2_001),
             |message| message.first = None,
             |message| message.first.as_mut().unwrap().offset = u64::MAX - 2,
             |message| message.run_lengths = vec![2, 0],
