@@ -117,7 +117,7 @@ impl Received {
     }
 
     /// The body again, for a service that reads it itself.
-    pub fn body(&self) -> impl Body<Data = Bytes, Error = std::convert::Infallible> + Send + 'static {
+    pub fn body(&self) -> impl Body<Data = Bytes, Error = std::convert::Infallible> + Send + Unpin + 'static {
         let frames = self.frames.clone().into_iter().map(|frame| Ok(Frame::data(frame)));
         StreamBody::new(futures_util::stream::iter(frames))
     }

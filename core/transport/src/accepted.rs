@@ -1,8 +1,8 @@
-//! Accepted connections, in the form that tonic serves.
+//! Accepted connections, in the form that hyper serves.
 //!
 //! Invariant: a listener has at most `CONNECTIONS_MAX` open connections, and at most half of them from one address. If all
 //! places are taken, a new connection gets that of the one that has been silent for the longest time. One that
-//! says nothing at first is closed soon. Sockets come from `env`; tonic opens none.
+//! says nothing at first is closed soon. Sockets come from `env`; hyper opens none.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -20,7 +20,6 @@ use braid_env::{net, time};
 use futures_util::task::AtomicWaker;
 use futures_util::{Stream, stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tonic::transport::server::Connected;
 
 use crate::node_tls::OtherEnd;
 use crate::tls::{ServerTls, Wire};
@@ -175,15 +174,11 @@ impl Drop for Caller {
     }
 }
 
-impl Connected for Connection {
-    type ConnectInfo = OtherEnd;
-
-    fn connect_info(&self) -> OtherEnd {
+impl Connection {
+    pub fn other_end(&self) -> OtherEnd {
         self.other_end.clone()
     }
-}
 
-impl Connection {
     /// Whoever waits for the handshake looks at the time, too: an HTTP/2 server first writes, and reads only afterwards.
     fn poll_shaken(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Poll::Ready(shaken) = self.stream.poll_shaken(cx, &self.other_end) {
@@ -258,10 +253,7 @@ impl AsyncWrite for Connection {
 
 /// A listener's connections, in the order in which they are accepted. If `accept` fails (for example, because of too
 /// many open files), this logs the error and continues after a pause; the service does not stop.
-pub(crate) fn accepted(
-    listener: net::Listener,
-    tls: Option<ServerTls>,
-) -> impl Stream<Item = io::Result<Connection>> + Send {
+pub(crate) fn accepted(listener: net::Listener, tls: Option<ServerTls>) -> impl Stream<Item = Connection> + Send {
     let (places, callers) = (Places::new(CONNECTIONS_MAX), Callers::default());
     stream::unfold((listener, places, callers, tls), |(listener, places, callers, tls)| async move {
         loop {
@@ -281,7 +273,7 @@ pub(crate) fn accepted(
                         place: places.take(),
                         _caller: caller,
                     };
-                    return Some((Ok(connection), (listener, places, callers, tls)));
+                    return Some((connection, (listener, places, callers, tls)));
                 }
                 Err(e) => {
                     tracing::warn!("accept failed: {e}");
@@ -307,7 +299,7 @@ mod tests {
         let mut connections = Box::pin(accepted(listener, None));
         for (says, least) in [(&b""[..], FIRST_WORD), (b"x", IDLE)] {
             let mut client = net::connect(&address.to_string()).await.unwrap();
-            let mut connection = connections.next().await.unwrap().unwrap();
+            let mut connection = connections.next().await.unwrap();
             client.write_all(says).await.unwrap();
             let mut heard = vec![0; says.len()];
             connection.read_exact(&mut heard).await.unwrap();
@@ -327,7 +319,7 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let mut connections = Box::pin(accepted(listener, Some(tls)));
         let _silent = net::connect(&address).await.unwrap();
-        let mut connection = connections.next().await.unwrap().unwrap();
+        let mut connection = connections.next().await.unwrap();
         let ended = connection.write_all(b"x").await.unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
     }

@@ -17,6 +17,7 @@ use tonic::body::Body;
 use tonic::transport::Endpoint;
 use tower::Service;
 
+use crate::prefix::PrefixFirst;
 use crate::serve::frame_bytes;
 use crate::simulated::Caller;
 use crate::tls::{ClientTls, Wire};
@@ -165,7 +166,7 @@ impl Service<http::Request<Body>> for Channel {
         match &mut self.way {
             Way::Http2(channel) => {
                 let call = channel.call(request);
-                Box::pin(async move { call.await.map_err(Into::into) })
+                Box::pin(async move { Ok(call.await?.map(|body| Body::new(PrefixFirst::new(body)))) })
             }
             Way::Simulated(caller) => {
                 let call = caller.clone().call(request);

@@ -19,6 +19,7 @@ mod fingerprint;
 mod metrics;
 mod node_name;
 mod node_tls;
+mod prefix;
 mod serve;
 mod simulated;
 mod tls;
@@ -28,6 +29,7 @@ pub use fingerprint::Fingerprint;
 pub use metrics::{MetricsPage, MetricsServer};
 pub use node_name::{NoNodeName, NodeCertificate, NodeName};
 pub use node_tls::{NodeTls, OtherEnd};
+pub use prefix::{PREFIX_BYTES, PrefixFirst};
 pub use serve::{ServeError, ServeOptions, serve};
 pub use tls::{ClientTls, ServerTls, TlsError};
 

@@ -1,15 +1,22 @@
 //! The server side.
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, ready};
+use std::pin::pin;
 use std::time::Duration;
 
-use braid_env::net;
+use braid_env::{net, task};
+use futures_util::StreamExt;
+use futures_util::future::{Either, select};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::sync::watch;
 use tonic::body::Body;
-use tonic::transport::Server;
-use tower::Service;
+use tower::{Service, ServiceExt};
 
-use crate::accepted::accepted;
+use crate::accepted::{Connection, accepted};
 use crate::simulated;
 use crate::tls::ServerTls;
 
@@ -59,16 +66,63 @@ where
         }
         Err(socket) => socket,
     };
-    let (every, answer) = options.keepalive.unzip();
-    Server::builder()
-        .accept_http1(options.http1)
+    let server = server(options);
+    let (end, ending) = watch::channel(());
+    let spawn = move |connection| {
+        task::spawn(serve_connection(server.clone(), connection, service.clone(), ending.clone()));
+        ready(())
+    };
+    // This also closes the listener, so that new clients go to another node at once.
+    accepted(listener, tls).take_until(stop).for_each(spawn).await;
+    end.send_replace(());
+    end.closed().await;
+    Ok(())
+}
+
+/// tonic's own server would put each request through several boxed layers, none of which Braid uses.
+fn server(options: ServeOptions) -> Builder<TokioExecutor> {
+    let mut server = Builder::new(TokioExecutor::new());
+    // With a timer, hyper limits the wait for a request's head.
+    server.http1().timer(TokioTimer::new());
+    server
+        .http2()
+        .timer(TokioTimer::new())
         .max_concurrent_streams(options.streams_per_connection)
-        .http2_keepalive_interval(every)
-        .http2_keepalive_timeout(answer)
+        // It would count over a connection's whole life, which may be months.
+        .max_local_error_reset_streams(None)
         .max_frame_size(frame_bytes(options.stream_window))
         .initial_stream_window_size(options.stream_window)
-        .initial_connection_window_size(options.connection_window)
-        .serve_with_incoming_shutdown(service, accepted(listener, tls), stop)
-        .await
-        .map_err(|e| ServeError(e.to_string()))
+        .initial_connection_window_size(options.connection_window);
+    if let Some((every, answer)) = options.keepalive {
+        server.http2().keep_alive_interval(every).keep_alive_timeout(answer);
+    }
+    if options.http1 { server } else { server.http2_only() }
+}
+
+/// Holds `ending` until the connection is closed.
+async fn serve_connection<S>(
+    server: Builder<TokioExecutor>,
+    connection: Connection,
+    service: S,
+    mut ending: watch::Receiver<()>,
+) where
+    S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible> + Clone + Send + 'static,
+    S::Future: Send,
+{
+    let other_end = connection.other_end();
+    let service = service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(other_end.clone());
+        service.clone().oneshot(request.map(Body::new))
+    });
+    let served = pin!(server.serve_connection(TokioIo::new(connection), service));
+    let result = match select(served, pin!(ending.changed())).await {
+        Either::Left((result, _)) => result,
+        Either::Right((_, mut served)) => {
+            served.as_mut().graceful_shutdown();
+            served.await
+        }
+    };
+    if let Err(error) = result {
+        tracing::debug!("a connection has failed: {error}");
+    }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_probe::{Bug, Mark, planted, reachable};
-use braid_transport::OtherEnd;
+use braid_transport::{OtherEnd, PREFIX_BYTES, PrefixFirst};
 use http::{HeaderMap, Request, Response};
 use tonic::body::Body;
 use tonic::{Code, Status};
@@ -38,10 +38,7 @@ use crate::metrics::requests::{code, method};
 use crate::wire::error::to_status;
 
 /// Calls with this prefix are admitted, timed and counted.
-const OURS: &str = "/braid.v1.Braid/";
-
-/// Length in bytes of gRPC's frame around a message.
-const PREFIX: usize = 5;
+pub const OURS: &str = "/braid.v1.Braid/";
 
 /// Subtracted from a caller's deadline, so that the answer "deadline exceeded" still arrives in time.
 const ANSWER_TIME: Duration = Duration::from_millis(20);
@@ -88,7 +85,7 @@ impl EdgeLayer {
     {
         let started = Instant::now();
         let (head, body) = request.into_parts();
-        let received = match time::timeout(allowed, intake.receive(body, self.bytes_max + PREFIX)).await {
+        let received = match time::timeout(allowed, intake.receive(body, self.bytes_max + PREFIX_BYTES)).await {
             Ok(Ok(received)) => received,
             Ok(Err(why @ Refusal::NoRoom)) => return to_status(full(why.to_string())).into_http(),
             Ok(Err(Refusal::TooLong(_))) => {
@@ -102,7 +99,7 @@ impl EdgeLayer {
         let Some(_place) = intake.place() else {
             return to_status(full("the node serves as many requests as it may; try again")).into_http();
         };
-        let served = inner.call(Request::from_parts(head, Body::new(received.body())));
+        let served = inner.call(Request::from_parts(head, Body::new(PrefixFirst::new(received.body()))));
         match time::timeout_at(started + allowed, served).await {
             Ok(Ok(response)) => explained(response),
             Err(_) => to_status(late(allowed)).into_http(),

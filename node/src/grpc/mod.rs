@@ -40,6 +40,7 @@ use crate::wire::error::{to_detail, to_status};
 
 use edge::Deadline;
 pub use edge::EdgeLayer;
+pub(crate) use edge::OURS;
 pub use identity::Callers;
 pub use records::Told;
 use requests::ApiRequest;

@@ -21,11 +21,10 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::{Layer, service_fn};
 
-use super::REQUEST_BYTES_MAX;
 use super::health::HealthPaths;
+use super::routes::ApiFirst;
 use crate::aws::{AwsApi, HttpLayer};
 use crate::grpc::{Api, EdgeLayer};
-use crate::remote::MESSAGE_BYTES_MAX;
 use crate::service::Service;
 
 /// The windows let a client send a full PutRecords without waiting for this node. A connection that stays silent for
@@ -74,9 +73,7 @@ pub async fn serve(
         health.set_service_status(BraidServer::<Api>::NAME, status).await;
     };
     says(health.clone(), ServingStatus::NotServing).await;
-    let braid = BraidServer::new(Api::for_clients(service.clone()))
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let api = Api::for_clients(service.clone());
     let (here, serving) = (service.clone(), health.clone());
     let health_follows = async move {
         loop {
@@ -93,12 +90,10 @@ pub async fn serve(
         says(health, ServingStatus::NotServing).await;
         service.end_subscriptions();
     };
-    let routes = Routes::new(braid)
-        .add_service(health_service)
+    let others = Routes::new(health_service)
         .add_service(reflection().build_v1().expect(described))
-        .add_service(reflection().build_v1alpha().expect(described))
-        .prepare();
-    let handler = HealthPaths::new(checked, HttpLayer(aws).layer(edge.layer(routes)));
+        .add_service(reflection().build_v1alpha().expect(described));
+    let handler = HealthPaths::new(checked, HttpLayer(aws).layer(edge.layer(ApiFirst::new(api, others))));
     let server = braid_transport::serve(listener, OPTIONS, tls, handler, stopping);
     match select(std::pin::pin!(server), std::pin::pin!(health_follows)).await {
         Either::Left((served, _)) => served,

@@ -3,6 +3,7 @@
 mod clients;
 mod health;
 mod peers;
+mod routes;
 
 use braid_stream::limits::PUT_BYTES_MAX_LARGE;
 

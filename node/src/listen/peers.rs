@@ -16,7 +16,6 @@ use braid_proto::peer::{
     FoundReply, FoundRequest, HelloReply, HelloRequest, JoinReply, JoinRequest, Kind, PeerFrame, SnapshotChunk,
     SnapshotReply,
 };
-use braid_proto::v1::braid_server::BraidServer;
 use braid_stream::ids::{GroupId, NodeId};
 use braid_transport::{OtherEnd, ServeError, ServeOptions, ServerTls};
 use bytes::Bytes;
@@ -30,13 +29,12 @@ use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use tower::{BoxError, Layer, ServiceExt};
 
-use super::REQUEST_BYTES_MAX;
+use super::routes::ApiFirst;
 use crate::call::Error;
 use crate::clock::{self, NodeClock};
 use crate::control::{Membership, Past, on_propose};
 use crate::grpc::{Api, EdgeLayer};
 use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, answer_probe, check_size, error, reply};
-use crate::remote;
 use crate::replication::{GroupReplica, Groups, receive, suspect_leader};
 use crate::service::Service;
 use crate::wire::contents::from_places;
@@ -67,13 +65,11 @@ pub async fn serve_peers(
     listener: net::Listener,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), ServeError> {
-    let forwarded = BraidServer::new(Api::for_peers(peers.service.clone()))
-        .max_decoding_message_size(REQUEST_BYTES_MAX)
-        .max_encoding_message_size(remote::MESSAGE_BYTES_MAX);
+    let forwarded = Api::for_peers(peers.service.clone());
     let peers = PeerServer::new(peers)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let routes = Routes::new(peers).add_service(forwarded).prepare();
+    let routes = ApiFirst::new(forwarded, Routes::new(peers));
     let bounded = ServiceExt::<http::Request<Body>>::map_request(edge.layer(routes), limit_handshake);
     braid_transport::serve(listener, OPTIONS, tls, bounded, stop).await
 }
