@@ -5,50 +5,54 @@ use std::fmt;
 
 use braid_log::Entry;
 use braid_proto::peer::{Kind, PeerFrame};
-use bytes::{Buf, BufMut, Bytes};
-use prost::encoding::{DecodeContext, WireType, encode_key, encode_varint, encoded_len_varint, key_len};
-use prost::{DecodeError, Message};
+use braid_transport::PREFIX_BYTES;
+use bytes::{BufMut, Bytes, BytesMut};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
 /// The number of the field `PeerFrame.entries`.
 const ENTRIES: u32 = 9;
 
-/// Encodes as a [`PeerFrame`] with these entries. That type needs each entry's header and payload in one buffer, which would
-/// copy every record once more for each follower.
+/// A smaller payload is cheaper to copy than to send as an HTTP/2 frame of its own.
+const SHARED_BYTES_MIN: usize = 8 << 10;
+
+/// Travels as a [`PeerFrame`] with these entries. That type and tonic's encoder would each copy every record for each follower.
 pub(super) struct RequestFrame {
     pub frame: PeerFrame,
     pub entries: Vec<Entry>,
 }
 
-impl Message for RequestFrame {
-    fn encode_raw(&self, buf: &mut impl BufMut) {
-        self.frame.encode_raw(buf);
-        for entry in &self.entries {
-            encode_key(ENTRIES, WireType::LengthDelimited, buf);
-            encode_varint(entry.wire_len() as u64, buf);
-            buf.put_slice(&entry.wire_header());
-            buf.put_slice(entry.payload());
-        }
-    }
-
+impl RequestFrame {
     fn encoded_len(&self) -> usize {
         let field = |entry: &Entry| key_len(ENTRIES) + encoded_len_varint(entry.wire_len() as u64) + entry.wire_len();
         self.frame.encoded_len() + self.entries.iter().map(field).sum::<usize>()
     }
+}
 
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        kind: WireType,
-        buf: &mut impl Buf,
-        context: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        self.frame.merge_field(tag, kind, buf, context)
+/// The requests as gRPC messages, in pieces. A large payload is a piece of its own, and shares the log's buffer.
+pub(super) fn encode(requests: &[RequestFrame]) -> Vec<Bytes> {
+    let is_shared = |payload: &Bytes| payload.len() >= SHARED_BYTES_MIN;
+    let payloads = requests.iter().flat_map(|request| &request.entries).map(Entry::payload);
+    let shared: usize = payloads.filter(|payload| is_shared(payload)).map(Bytes::len).sum();
+    let total: usize = requests.iter().map(|request| PREFIX_BYTES + request.encoded_len()).sum();
+    let (mut pieces, mut copied) = (Vec::new(), BytesMut::with_capacity(total - shared));
+    for request in requests {
+        copied.put_u8(0);
+        copied.put_u32(request.encoded_len().try_into().expect("a request has less than 4 GiB"));
+        request.frame.encode(&mut copied).expect("the buffer has room");
+        for entry in &request.entries {
+            encode_key(ENTRIES, WireType::LengthDelimited, &mut copied);
+            encode_varint(entry.wire_len() as u64, &mut copied);
+            copied.put_slice(&entry.wire_header());
+            if is_shared(entry.payload()) {
+                pieces.extend([copied.split().freeze(), entry.payload().clone()]);
+            } else {
+                copied.put_slice(entry.payload());
+            }
+        }
     }
-
-    fn clear(&mut self) {
-        self.frame.clear();
-        self.entries.clear();
-    }
+    pieces.extend((!copied.is_empty()).then(|| copied.freeze()));
+    pieces
 }
 
 /// Why this node does not do what a peer asks for. Any error will do: the peer gets only its text.
@@ -71,20 +75,28 @@ fn answer_frame(to: &PeerFrame, kind: Kind, body: Bytes) -> PeerFrame {
 #[cfg(test)]
 mod tests {
     use braid_log::{EntryKind, LogId, LogIndex, Term};
+    use braid_proto::codec::Counted;
+    use futures_util::TryStreamExt;
+    use http_body_util::Full;
+    use tonic::Streaming;
+    use tonic::codec::Codec;
 
     use super::*;
 
-    #[test]
-    fn a_request_decodes_as_the_generated_frame() {
+    #[tokio::test]
+    async fn tonic_decodes_requests_as_the_generated_frames_and_large_payloads_are_not_copied() {
         let entry = |(index, bytes)| {
             Entry::new(LogId { term: Term(1), index: LogIndex(index) }, EntryKind::Normal, vec![7; bytes].into())
         };
-        let entries = [(1, 0), (2, 20_000)].map(entry).to_vec();
+        let entries = [(1, 0), (2, 20_000), (3, 100)].map(entry).to_vec();
         let frame = PeerFrame { request_id: 3, to_incarnation: 4, body: "body".into(), ..PeerFrame::default() };
         let whole = entries.chunks(1).map(Entry::encode_wire).collect();
-        let expected = PeerFrame { entries: whole, ..frame.clone() };
-        let request = RequestFrame { frame, entries };
-        assert_eq!(request.encoded_len(), expected.encoded_len());
-        assert_eq!(PeerFrame::decode(&request.encode_to_vec()[..]), Ok(expected));
+        let expected = [PeerFrame { entries: whole, ..frame.clone() }, frame.clone()];
+        let requests = [entries, Vec::new()].map(|entries| RequestFrame { frame: frame.clone(), entries });
+        let pieces = encode(&requests);
+        assert_eq!((pieces.len(), pieces[1].as_ptr()), (3, requests[0].entries[1].payload().as_ptr()));
+        let decoder = Counted::<PeerFrame, PeerFrame>::default().decoder();
+        let decoded = Streaming::new_request(decoder, Full::<Bytes>::from(pieces.concat()), None, None);
+        assert_eq!(decoded.try_collect::<Vec<_>>().await.unwrap(), expected);
     }
 }

@@ -20,21 +20,27 @@ use braid_probe::{Bug, Mark, planted, reachable};
 use braid_proto::codec::Counted;
 use braid_proto::peer::{Kind, PeerFrame};
 use braid_stream::ids::NodeId;
+use braid_transport::{Body, Channel};
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::{Either, select};
-use http::uri::PathAndQuery;
+use futures_util::{StreamExt, stream};
+use http::header::{CONTENT_TYPE, TE};
+use http::{Request, Version};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::client::Grpc;
-use tonic::{Request, Status};
+use tonic::codec::Codec;
+use tonic::metadata::GRPC_CONTENT_TYPE;
+use tonic::{Status, Streaming};
+use tower::{Service, ServiceExt};
 
 use super::dial::Dialer;
 use super::directory::Directory;
-use super::frame::RequestFrame;
+use super::frame::{RequestFrame, encode};
 
-/// The generated client takes only [`PeerFrame`]s.
-const CONNECT: PathAndQuery = PathAndQuery::from_static("/braid.peer.v1.Peer/Connect");
+/// Waiting requests that are encoded into one buffer.
+const TOGETHER_MAX: usize = 16;
 
 /// Requests that may wait for one stream; openraft's own pipelining stays far below this.
 const QUEUE: usize = 256;
@@ -327,11 +333,8 @@ async fn open_and_pump(
 ) -> Result<(), Ended> {
     let channel =
         dialer.dial(&address, Some(node)).await.map_err(|e| Ended { why: e.to_string(), connected: false })?;
-    let mut client =
-        Grpc::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    client.ready().await.map_err(|error| Ended { why: error.to_string(), connected: false })?;
-    let codec = Counted::<RequestFrame, PeerFrame>::default();
-    let mut answers = client.streaming(Request::new(ReceiverStream::new(rx)), CONNECT, codec).await?.into_inner();
+    let channel = channel.ready_oneshot().await.map_err(|error| Ended { why: error.to_string(), connected: false })?;
+    let mut answers = connect(channel, rx).await?;
     // One line in the log is enough for all lanes.
     if lane == Lane::Control {
         tracing::info!("connected to node {node} at {address}");
@@ -353,4 +356,20 @@ async fn open_and_pump(
         });
     }
     Ok(())
+}
+
+/// The call `Peer.Connect`. tonic's client can't send messages that are encoded already.
+async fn connect(mut channel: Channel, requests: mpsc::Receiver<RequestFrame>) -> Result<Streaming<PeerFrame>, Status> {
+    let pieces =
+        ReceiverStream::new(requests).ready_chunks(TOGETHER_MAX).flat_map(|ready| stream::iter(encode(&ready)));
+    let body = Body::new(StreamBody::new(pieces.map(|piece| Ok::<_, Status>(Frame::data(piece)))));
+    let request = Request::post("/braid.peer.v1.Peer/Connect").version(Version::HTTP_2);
+    let request = request.header(TE, "trailers").header(CONTENT_TYPE, GRPC_CONTENT_TYPE);
+    let response = channel.call(request.body(body).expect("constant headers are valid"));
+    let (head, body) = response.await.map_err(Status::from_error)?.into_parts();
+    if let Some(refusal) = Status::from_header_map(&head.headers) {
+        return Err(refusal);
+    }
+    let decoder = Counted::<PeerFrame, PeerFrame>::default().decoder();
+    Ok(Streaming::new_response(decoder, body, head.status, None, Some(MESSAGE_BYTES_MAX)))
 }
