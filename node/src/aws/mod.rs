@@ -93,7 +93,9 @@ struct Shared {
 
 impl Shared {
     async fn wait_until_open(&self, until: Instant) {
-        let _ = time::timeout_at(until.min(Instant::now() + OPENING_WAIT), self.service.opened()).await;
+        if self.service.opened().now_or_never().is_none() {
+            let _ = time::timeout_at(until.min(Instant::now() + OPENING_WAIT), self.service.opened()).await;
+        }
     }
 }
 

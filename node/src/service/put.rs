@@ -14,6 +14,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -436,7 +437,7 @@ impl Service {
         let nth: Vec<usize> = items.iter().map(|item| item.nth).collect();
         let node = self.nodes.at(leader, address);
         let answer =
-            node.put_coalesced(group, &put.routes.stream.name, &records, &nth, &put.options, put.call.deadline);
+            pin!(node.put_coalesced(group, &put.routes.stream.name, &records, &nth, &put.options, put.call.deadline));
         match self.unless_replaced(group, leader, answer).await {
             Ok(verdicts) => items.iter().map(|item| item.nth).zip(verdicts).collect(),
             Err(CallError::NotSent) => all_failed(items, &not_reached(items)),

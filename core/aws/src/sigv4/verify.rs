@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use http::header::AUTHORIZATION;
 use http::request::Parts;
 
 use super::{ALGORITHM, Request, parameters};
@@ -48,8 +49,8 @@ pub struct Signature {
 impl Signature {
     /// Reads the parameters. The refusal names every missing one, as Kinesis does.
     pub fn parse(head: &Parts) -> Result<Signature, SignatureError> {
-        let query = parameters(head.uri.query().unwrap_or_default());
-        let header = head.headers.get("authorization").and_then(|value| value.to_str().ok());
+        let query = head.uri.query().map(parameters).unwrap_or_default();
+        let header = head.headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         match (header, query.contains_key("X-Amz-Algorithm")) {
             (Some(_), true) => {
                 let text = "Found both 'X-Amz-Algorithm' as a query-string param and 'Authorization' as HTTP header.";
@@ -63,12 +64,18 @@ impl Signature {
 
     fn from_header(header: &str, head: &Parts) -> Result<Signature, SignatureError> {
         let (algorithm, parameters) = header.split_once(' ').unwrap_or((header, ""));
-        let pairs = parameters.split([',', ' ']).filter_map(|it| it.split_once('='));
-        let given: BTreeMap<&str, &str> = pairs.collect();
+        const NAMES: [&str; 3] = ["Credential", "Signature", "SignedHeaders"];
+        let mut given = [""; 3];
+        let words = parameters.split(',').flat_map(|part| part.split(' '));
+        for (name, value) in words.filter_map(|word| word.split_once('=')) {
+            if let Some(nth) = NAMES.iter().position(|known| *known == name) {
+                given[nth] = value;
+            }
+        }
         let text = |name: &str| head.headers.get(name).and_then(|value| value.to_str().ok());
         let mut missing = String::new();
-        for name in ["Credential", "Signature", "SignedHeaders"] {
-            if given.get(name).is_none_or(|it| it.is_empty()) {
+        for (name, value) in NAMES.into_iter().zip(given) {
+            if value.is_empty() {
                 missing += &format!("Authorization header requires '{name}' parameter. ");
             }
         }
@@ -80,8 +87,8 @@ impl Signature {
             let shown: String = header.chars().take(1024).collect();
             return Err(SignatureError::Incomplete(format!("{missing}Authorization={shown}")));
         }
-        let parts = [given["Credential"], given["SignedHeaders"], given["Signature"]];
-        Signature::new(algorithm, parts, date.unwrap_or_default(), None)
+        let [credential, value, signed_headers] = given;
+        Signature::new(algorithm, [credential, signed_headers, value], date.unwrap_or_default(), None)
     }
 
     fn from_query(query: &BTreeMap<String, String>) -> Result<Signature, SignatureError> {
@@ -103,8 +110,10 @@ impl Signature {
 
     fn new(algorithm: &str, parts: [&str; 3], date: &str, expires_s: Option<u64>) -> Result<Signature, SignatureError> {
         let [credential, signed_headers, value] = parts;
-        let scope: Vec<&str> = credential.split('/').collect();
-        let &[key, day, region, service, "aws4_request"] = &scope[..] else {
+        let mut scope = credential.split('/');
+        let [Some(key), Some(day), Some(region), Some(service), Some("aws4_request"), None] =
+            [(); 6].map(|()| scope.next())
+        else {
             let text = "Credential must have exactly 5 slash-delimited elements, e.g. \
                         keyid/date/region/service/term.";
             return Err(SignatureError::Incomplete(text.into()));

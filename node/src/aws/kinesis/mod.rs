@@ -34,6 +34,7 @@ use std::future::Future;
 use std::pin::Pin;
 
 use braid_env::time::Instant;
+use futures_util::TryFutureExt;
 
 use super::Shared;
 use super::http::Frames;
@@ -76,11 +77,11 @@ enum Answer {
 type Answering<'a> = Pin<Box<dyn Future<Output = Result<Answer, Fault>> + Send + 'a>>;
 
 fn output<'a>(it: impl Future<Output = Result<Structure, Fault>> + Send + 'a) -> Answering<'a> {
-    Box::pin(async move { it.await.map(Answer::Output) })
+    Box::pin(it.map_ok(Answer::Output))
 }
 
 fn nothing<'a>(it: impl Future<Output = Result<(), Fault>> + Send + 'a) -> Answering<'a> {
-    Box::pin(async move { it.await.map(|()| Answer::Nothing) })
+    Box::pin(it.map_ok(|()| Answer::Nothing))
 }
 
 impl Shared {

@@ -6,11 +6,11 @@
 use std::fmt;
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use braid_stream::limits::PUT_RECORDS_MAX;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 
+use super::BASE64;
 use super::table::{Kind, Operation, table};
 use super::value::{Structure, Value};
 
@@ -57,7 +57,7 @@ impl<'de> Visitor<'de> for Shaped {
     fn visit_str<E: Error>(self, text: &str) -> Result<Value, E> {
         match self.0 {
             Kind::Text { .. } => Ok(Value::Text(text.to_owned())),
-            Kind::Blob(_) => STANDARD.decode(text).map(|bytes| Value::Blob(bytes.into())).map_err(|_| irregular()),
+            Kind::Blob(_) => BASE64.decode(text).map(|bytes| Value::Blob(bytes.into())).map_err(|_| irregular()),
             _ => Err(irregular()),
         }
     }
@@ -92,6 +92,23 @@ impl<'de> Visitor<'de> for Shaped {
 mod tests {
     use super::super::{Form, by_tree};
     use super::*;
+
+    /// Only long data reaches the vector instructions.
+    #[test]
+    fn data_of_any_length_and_with_any_wrong_byte_decodes_as_it_does_by_tree() {
+        let operation = table().operation("PutRecord").unwrap();
+        let compare = |data: &[u8]| {
+            let body = [br#"{"Data":""#, data, br#""}"#].concat();
+            assert_eq!(put(operation, &body), by_tree(Form::Json, operation, &body).ok(), "{}", data.escape_ascii());
+        };
+        let bytes = Vec::from_iter(0..=u8::MAX);
+        (0..bytes.len()).for_each(|length| compare(BASE64.encode(&bytes[..length]).as_bytes()));
+        for (at, byte) in bytes.iter().enumerate() {
+            let mut data = BASE64.encode(&bytes).into_bytes();
+            data[at] = *byte;
+            compare(&data);
+        }
+    }
 
     #[test]
     fn ordinary_puts_decode_as_they_do_by_tree_and_all_others_are_left_to_that() {

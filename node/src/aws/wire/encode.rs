@@ -2,17 +2,17 @@
 //!
 //! Invariant: times are seconds in JSON. In CBOR they are tag 1 with whole milliseconds: SDKs accept nothing else.
 
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use ciborium::tag::Required;
 use serde::ser::{Serialize, SerializeMap, SerializeSeq, Serializer};
 
-use super::Form;
 use super::value::{Structure, Value};
+use super::{BASE64, Form};
 
 /// Encodes a structure.
 pub fn structure(form: Form, it: &Structure) -> Bytes {
-    let mut out = Vec::new();
+    // Enough for the response to a PutRecord.
+    let mut out = Vec::with_capacity(160);
     match form {
         Form::Json => serde_json::to_writer(&mut out, &Members(form, it)).expect("a tree of values can be written"),
         Form::Cbor => {
@@ -45,7 +45,7 @@ impl Serialize for Written<'_> {
             (Value::Timestamp(ms), Form::Json) => to.serialize_f64(*ms as f64 / 1000.0),
             (Value::Timestamp(ms), Form::Cbor) => Required::<i64, 1>(*ms).serialize(to),
             (Value::Text(text), _) => to.serialize_str(text),
-            (Value::Blob(bytes), Form::Json) => to.collect_str(&base64::display::Base64Display::new(bytes, &STANDARD)),
+            (Value::Blob(bytes), Form::Json) => to.collect_str(&base64::display::Base64Display::new(bytes, &*BASE64)),
             (Value::Blob(bytes), Form::Cbor) => to.serialize_bytes(bytes),
             (Value::List(list), _) => {
                 let mut sequence = to.serialize_seq(Some(list.len()))?;

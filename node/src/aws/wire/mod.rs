@@ -24,11 +24,20 @@ mod tests;
 pub mod validate;
 pub mod value;
 
+use std::sync::LazyLock;
+
+use base64::engine::{self, general_purpose};
 use bytes::Bytes;
 
 use fault::Fault;
 use table::Operation;
 use value::Structure;
+
+/// Standard base64, with the vector instructions that this CPU has.
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+static BASE64: LazyLock<engine::Simd> = LazyLock::new(|| engine::Simd::standard(general_purpose::PAD));
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+static BASE64: LazyLock<engine::GeneralPurpose> = LazyLock::new(|| general_purpose::STANDARD);
 
 /// A body's encoding. An answer uses the same one as its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,13 +111,11 @@ pub fn write(form: Form, output: &Structure) -> Bytes {
 
 /// Formats random bytes as a version 4 UUID.
 pub(super) fn uuid(bytes: [u8; 16]) -> String {
-    let mut digits = bytes.into_iter().flat_map(|byte| [byte >> 4, byte & 0xf]);
-    let fill = |place: u8| {
-        if place == b'-' {
-            return place;
-        }
-        let digit = b"0123456789abcdef"[usize::from(digits.next().expect("32 digits"))];
-        if place == b'x' { digit } else { place }
-    };
-    String::from_utf8(b"xxxxxxxx-xxxx-4xxx-axxx-xxxxxxxxxxxx".map(fill).into()).expect("ASCII")
+    const PLACES: [usize; 16] = [0, 2, 4, 6, 9, 11, 14, 16, 19, 21, 24, 26, 28, 30, 32, 34];
+    let (mut text, digit) = (vec![b'-'; 36], |value: u8| b"0123456789abcdef"[usize::from(value)]);
+    for (byte, at) in bytes.into_iter().zip(PLACES) {
+        (text[at], text[at + 1]) = (digit(byte >> 4), digit(byte & 0xf));
+    }
+    (text[14], text[19]) = (b'4', b'a');
+    String::from_utf8(text).expect("ASCII")
 }
