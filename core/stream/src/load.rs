@@ -19,7 +19,7 @@ use crate::limits::Limits;
 /// Number of keys to track. Every key with more than 1/32 of the demand is certainly among them.
 pub const KEYS: usize = 32;
 
-/// Number of equal parts of the shard's hash range for which the demand is counted.
+/// Number of equal parts of the shard's hash range for which the demand is counted. A power of two.
 pub const BINS: usize = 64;
 
 /// Rates are sums over this number of five-second slots.
@@ -280,9 +280,14 @@ impl ShardLoad {
         whole + below + even
     }
 
+    /// Long division: the quotient has six bits, and dividing 128-bit numbers takes several times as long.
     fn bin_of(&self, hash: HashKey) -> usize {
-        let offset = hash.0.saturating_sub(self.range.start().0);
-        ((offset / self.bin_width()) as usize).min(BINS - 1)
+        let (mut bin, mut rest) = (0, hash.0.saturating_sub(self.range.start().0));
+        for bit in (0..BINS.ilog2()).rev() {
+            let (less, is_below) = rest.overflowing_sub(self.bin_width() << bit);
+            (bin, rest) = (bin | usize::from(!is_below) << bit, select_unpredictable(is_below, rest, less));
+        }
+        bin
     }
 
     fn bin_start(&self, bin: usize) -> HashKey {
@@ -360,4 +365,22 @@ fn halvings(now: Duration) -> u64 {
 fn demand(limits: &Limits, bytes: u64) -> u64 {
     let by_bytes = bytes.saturating_mul(1_000_000) / limits.write_bytes_per_s;
     by_bytes.max(1_000_000 / limits.write_records_per_s).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_bin_begins_at_its_start_and_the_last_takes_the_rest() {
+        let narrow = HashRange::new(HashKey(7), HashKey(107)).unwrap();
+        for range in [HashRange::FULL, HashRange::split_even(7)[3], narrow] {
+            let load = ShardLoad::new(range, Duration::ZERO);
+            for bin in 1..BINS {
+                let start = load.bin_start(bin);
+                assert_eq!([HashKey(start.0 - 1), start].map(|key| load.bin_of(key)), [bin - 1, bin]);
+            }
+            assert_eq!([range.start(), range.end()].map(|key| load.bin_of(key)), [0, BINS - 1]);
+        }
+    }
 }
