@@ -149,6 +149,14 @@ impl File {
         Ok(read)
     }
 
+    /// Brings these bytes into the page cache later, in small steps, so that no fsync waits long behind them. Only a hint: it is
+    /// dropped if many others wait.
+    pub fn prefetch(&self, range: Range<u64>) {
+        if let Backend::Real(file) = &self.0 {
+            file.prefetch(range);
+        }
+    }
+
     /// Makes every write, `allocate` and `set_len` that returned before this call durable (fdatasync: data and length).
     ///
     /// # Errors

@@ -22,6 +22,7 @@ mod log;
 mod open;
 mod pack;
 mod part;
+mod read_ahead;
 mod reader;
 mod recovery;
 mod repair;

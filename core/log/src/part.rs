@@ -1,19 +1,15 @@
 //! Reads parts of large entries from their file, without the rest.
 //!
 //! An entry holds the records of many shards, and a consumer needs those of one. If many catch up at the same time, the kernel
-//! is asked to read ahead: its page cache then serves them all, however far they drift apart. Only small entries are cheaper to
+//! is asked to read ahead (`read_ahead.rs`): its page cache then serves them all, however far they drift apart. Only small entries are cheaper to
 //! read whole, and to share (`cache.rs`).
 //!
 //! Invariant: nothing here is checked: an entry's checksum covers all of it. The caller needs a checksum of the part. If the
 //! part is not what it should be, reading the whole entry says why.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
-use std::time::Duration;
 
 use braid_env::disk::File;
-use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
 use bytes::Bytes;
 
@@ -21,57 +17,19 @@ use crate::core::Core;
 use crate::frame::{FrameHeader, HEADER, salt_at};
 use crate::id::{LogIndex, SegmentSeq};
 use crate::ledger::{POINT_BYTES, Point, Segment};
+use crate::read_ahead;
 use crate::reader::Points;
 use crate::segment::SegmentHeader;
 
-/// How long after its last read a reader still counts, and how long the kernel is trusted to keep what it has read ahead.
-const RECENT: Duration = Duration::from_secs(2);
 /// If readers want more than this fraction (1/N) of an entry, it is cheaper to read all of it.
 const PART: u64 = 2;
 /// Jobs for the disk that one log has at the same time. Other logs need the disk, too.
 pub(crate) const AT_ONCE: usize = 4;
-/// The unit of reading ahead.
-const WINDOW_BYTES: u64 = 1 << 20;
+/// What a job counts whose bytes were read ahead. It needs only CPU time, and appends wait behind the results of all jobs.
+const CACHED_WEIGHT: u32 = 2;
 
 /// An entry, and some bytes of its payload.
 pub type EntryPart = (LogIndex, Range<u32>);
-
-/// Whose parts were wanted lately, and which windows were read ahead for them.
-#[derive(Default)]
-pub(crate) struct CatchingUp(Mutex<Wanted>);
-
-#[derive(Default)]
-struct Wanted {
-    last: BTreeMap<u64, Instant>,
-    windows: BTreeMap<(SegmentSeq, u64), Instant>,
-    cleaned: Option<Instant>,
-}
-
-impl CatchingUp {
-    /// Notes one of them. Returns how many there are.
-    fn note(&self, whose: u64) -> u64 {
-        let (now, mut wanted) = (Instant::now(), self.lock());
-        wanted.last.insert(whose, now);
-        if wanted.cleaned.is_none_or(|at| now - at >= RECENT / 4) {
-            wanted.cleaned = Some(now);
-            wanted.last.retain(|_, at| now - *at < RECENT);
-            wanted.windows.retain(|_, at| now - *at < RECENT);
-        }
-        wanted.last.len() as u64
-    }
-
-    /// The windows with these bytes of a segment that nobody has asked for lately.
-    fn new_windows(&self, segment: &SegmentHeader, ranges: &[Range<u64>]) -> Vec<Range<u64>> {
-        let (now, mut wanted) = (Instant::now(), self.lock());
-        let windows = ranges.iter().flat_map(|range| range.start / WINDOW_BYTES..range.end.div_ceil(WINDOW_BYTES));
-        let new = windows.filter(|window| wanted.windows.insert((segment.seq, *window), now).is_none());
-        new.map(|window| window * WINDOW_BYTES..(window + 1) * WINDOW_BYTES).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Wanted> {
-        self.0.lock().expect("no panic while locked")
-    }
-}
 
 /// Where an entry begins that has no point of its own: then it begins less than [`POINT_BYTES`] after the one before.
 async fn find(file: &File, segment: &SegmentHeader, point: Point, index: LogIndex) -> Option<u64> {
@@ -146,7 +104,10 @@ fn plan(
         })
         .collect();
     let is_crowded = !parts.first()?.is_sparse(readers);
-    Some(Ok(Plan { segment: segment.header, parts, is_crowded }))
+    let onward = [Some(segment), log.ledger.segment_of(segment.next_index)].into_iter().flatten();
+    let full = onward.filter(|segment| segment.seal_len > 0 && segment.next_index <= in_memory);
+    let full = full.map(|segment| (segment.header.seq, segment.used - segment.gap)).collect();
+    Some(Ok(Plan { segment: segment.header, parts, is_crowded, full }))
 }
 
 struct Plan {
@@ -154,6 +115,8 @@ struct Plan {
     parts: Vec<Located>,
     /// Other readers want most of the rest of the entries.
     is_crowded: bool,
+    /// This segment and the next, with their lengths, unless some of their entries are still in memory.
+    full: Vec<(SegmentSeq, u64)>,
 }
 
 /// See [`Log::read_parts`](crate::Log::read_parts).
@@ -165,14 +128,14 @@ pub(crate) async fn read<T: Sync>(
     bytes_max: usize,
 ) -> Option<Vec<Bytes>> {
     let planned = || plan(core, whose, wanted.iter().map_while(locate), bytes_max);
-    let Plan { segment, parts, is_crowded } = match planned()? {
+    let Plan { segment, parts, is_crowded, full } = match planned()? {
         Ok(plan) => plan,
         Err((points, cuts)) => {
             points.load(core, Some(cuts)).await.ok()?;
             planned()?.ok()?
         }
     };
-    let _one_of_few = core.parts.acquire().await.ok()?;
+    let _one_of_few = core.parts.acquire_many(if is_crowded { CACHED_WEIGHT } else { 1 }).await.ok()?;
     let file = core.files.get(segment.seq).await.ok()?;
     let mut ranges = Vec::with_capacity(parts.len());
     for located in parts {
@@ -180,8 +143,14 @@ pub(crate) async fn read<T: Sync>(
         let entry = if located.has_own_point() { point.offset } else { find(&file, &segment, point, index).await? };
         ranges.push(located.bytes(entry));
     }
+    if is_crowded {
+        for (seq, window) in core.catching_up.claim(read_ahead::windows(segment.seq, &ranges, &full)) {
+            let Ok(file) = core.files.get(seq).await else { break };
+            file.prefetch(window);
+        }
+    }
     // A lone reader announces its own parts, so that the disk fetches them at the same time.
-    let ahead = if is_crowded { core.catching_up.new_windows(&segment, &ranges) } else { ranges.clone() };
+    let ahead = if is_crowded { Vec::new() } else { ranges.clone() };
     let read = file.read_in_background(ranges, ahead).await.ok()?;
     reachable!(Mark::ReadPart);
     Some(read)

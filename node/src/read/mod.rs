@@ -38,8 +38,8 @@ use crate::tier::leader::Tiering;
 use records::cost;
 pub use records::{Run, StoredRecord, StoredRecords};
 
-/// Index entries per lookup: 512 records if each batch has one, and far more than a full answer if batches are large.
-const SCAN: usize = 512;
+/// Index entries per lookup: at first, and later. A few dozen large slices fill an answer, but each may also have only one record.
+const SCAN: (usize, usize) = (64, 512);
 
 /// The most bytes of log entries per read.
 const FETCH_BYTES: u64 = 4 << 20;
@@ -340,7 +340,8 @@ impl GroupReader {
             Box::pin(self.take_evicted(extent, &mut gathered)).await?;
         }
         while gathered.next < extent.shard.next && !gathered.full() {
-            let entries = self.index.scan(self.group.id(), shard, gathered.next, gathered.missing().min(SCAN))?;
+            let most = if gathered.records.is_empty() { SCAN.0 } else { SCAN.1 };
+            let entries = self.index.scan(self.group.id(), shard, gathered.next, gathered.missing().min(most))?;
             let needed = gathered.needed(&entries, extent.shard.next);
             if needed.is_empty() {
                 return Err(self.gap(extent, gathered.next));

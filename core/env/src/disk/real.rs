@@ -22,6 +22,9 @@ use super::{Open, Space};
 /// POSIX guarantees 16 buffers per call; Linux accepts 1024.
 const BUFS_PER_CALL: usize = 1024;
 
+/// The most that prefetching puts into the disk's queue, ahead of the next write.
+const PREFETCH_BYTES: u64 = 512 << 10;
+
 #[derive(Clone)]
 pub(super) struct RealFile {
     file: Arc<fs::File>,
@@ -93,6 +96,18 @@ impl RealFile {
             ranges.into_iter().map(|range| read_at(&file, range.start, (range.end - range.start) as usize)).collect()
         })
         .await
+    }
+
+    pub(super) fn prefetch(&self, range: Range<u64>) {
+        let file = self.file.clone();
+        threads::prefetch(move || {
+            for start in range.clone().step_by(PREFETCH_BYTES as usize) {
+                let end = range.end.min(start + PREFETCH_BYTES);
+                will_need(&file, start..end);
+                // Waits for the step. The reader that needs these bytes reports any error.
+                let _ = file.read_at(&mut [0], end - 1);
+            }
+        });
     }
 
     pub(super) async fn fsync(&self) -> io::Result<()> {

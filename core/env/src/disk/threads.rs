@@ -1,4 +1,5 @@
-//! The threads that do blocking disk work: up to eight that write and sync, eight that read, and four that read backlogs.
+//! The threads that do blocking disk work: up to eight that write and sync, eight that read, four that read backlogs, and one that
+//! prefetches.
 //!
 //! Invariant: the jobs of one [`Lane`] run one at a time, in order. A file has one lane, so its writes and fsyncs never
 //! overtake each other. A slow fsync of one file delays no other file and no read:
@@ -11,7 +12,7 @@
 //!    backlogs         r r r ──▶ queue                    ─▶ braid-backlog-0..3
 //! ```
 //!
-//! The queues have no limit of their own: a caller waits for its job, so there are at most as many jobs as waiting
+//! These queues have no limit of their own: a caller waits for its job, so there are at most as many jobs as waiting
 //! callers. If a caller stops waiting, its job still runs.
 
 use std::collections::VecDeque;
@@ -34,6 +35,12 @@ static READERS: Pool = Pool::new("braid-read", 8);
 /// down, and appends don't. With even less, a consumer of a busy node might never catch up.
 static BACKGROUND_READERS: Pool = Pool::new("braid-backlog", 4).with_niceness(10);
 
+/// One, so that all logs together keep the disk's queue short.
+static PREFETCHER: Pool = Pool::new("braid-prefetch", 1).with_niceness(10);
+
+/// Nobody waits for a prefetch, so its queue needs a limit. Behind this many, it would come too late anyway.
+const PREFETCHES_MAX: usize = 512;
+
 /// Jobs of one lane that a thread runs before other lanes get their turn.
 const JOBS_PER_TURN: usize = 16;
 
@@ -47,6 +54,13 @@ pub(super) async fn read_in_background<T: Send + 'static>(
     job: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     BACKGROUND_READERS.submit(job).await
+}
+
+/// Runs `job` after the earlier prefetches, or never.
+pub(super) fn prefetch(job: impl FnOnce() + Send + 'static) {
+    if locked(&PREFETCHER.state).jobs.len() < PREFETCHES_MAX {
+        let _ = PREFETCHER.push(Box::new(job));
+    }
 }
 
 /// Runs `job` on a write thread, in no particular order.
@@ -285,5 +299,19 @@ mod tests {
             assert!(panics.unwrap_err().to_string().contains("unknown"));
         }
         assert_eq!(lane.write(|| Ok(5)).await.unwrap(), 5);
+    }
+
+    #[test]
+    fn prefetches_run_in_order_and_those_behind_a_full_queue_are_dropped() {
+        let barrier = Arc::new(std::sync::Barrier::new(2));
+        let slow = barrier.clone();
+        prefetch(move || (0..2).for_each(|_| _ = slow.wait()));
+        barrier.wait();
+        let (ran, order) = std::sync::mpsc::channel();
+        for (nth, ran) in vec![ran; PREFETCHES_MAX + 10].into_iter().enumerate() {
+            prefetch(move || ran.send(nth).unwrap());
+        }
+        barrier.wait();
+        assert_eq!(Vec::from_iter(order), Vec::from_iter(0..PREFETCHES_MAX));
     }
 }
