@@ -12,13 +12,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio_rustls::TlsConnector;
 
-use super::load::{Noise, Publisher};
-use super::writes::System;
+use super::load::Publisher;
+use super::writes::{BATCH_RECORDS, System, WholeBatches};
 
 pub const SHARDS: u32 = 100;
-
-/// The records of one `put_all`.
-pub const BATCH_RECORDS: u64 = 2_000;
 
 pub const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -94,10 +91,7 @@ impl System for Braid {
     }
 }
 
-/// Publishes [`BATCH_RECORDS`] records for each that the load generator asks for.
-pub struct WholeBatches(pub Producer, pub Noise);
-
-impl Publisher for WholeBatches {
+impl Publisher for WholeBatches<Producer> {
     async fn publish(&self, nth: u64, _: Bytes) -> BoxFuture<'static, bool> {
         let numbers = nth * BATCH_RECORDS..(nth + 1) * BATCH_RECORDS;
         let records = numbers.map(|number| PutRecord::new(number.to_string(), self.1.next()));

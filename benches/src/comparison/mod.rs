@@ -11,6 +11,7 @@ mod machine;
 mod nats;
 mod reads;
 mod results;
+mod retry;
 mod secured;
 mod single_calls;
 mod stress;
@@ -158,7 +159,9 @@ fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String
         all.push(("NATS, fsync always".into(), Contender::Nats { program, sync_interval: "always" }));
     }
     if !args.no_floors
-        && [Part::Lone, Part::Rates, Part::Batched, Part::SingleCalls].into_iter().any(|part| plan.has(part))
+        && [Part::Lone, Part::Rates, Part::Batched, Part::WholeBatches, Part::SingleCalls]
+            .into_iter()
+            .any(|part| plan.has(part))
     {
         all.push(("bare servers".into(), Contender::Bare));
     }
@@ -210,6 +213,9 @@ impl Contender<'_> {
             Contender::Bare => {
                 let bare = Bare::start().await;
                 writes::measure(&bare, plan, column).await;
+                if plan.has(Part::WholeBatches) {
+                    writes::whole_batches(&bare, plan.duration, column).await;
+                }
                 if plan.has(Part::SingleCalls) {
                     single_calls::measure_bare(&bare, plan.duration, column).await;
                 }

@@ -2,16 +2,17 @@
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_nats::jetstream::{self, Context, ContextBuilder, stream};
 use async_nats::{ConnectOptions, Subject};
-use braid_jepsen::cluster::{BOUND, NODES, cpu_time, reserve_address};
+use braid_jepsen::cluster::{NODES, cpu_time, reserve_address};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::load::Publisher;
+use super::retry::retry;
 use super::writes::System;
 
 /// A stream is one Raft group, so this is about as many as a Braid cluster has.
@@ -94,18 +95,6 @@ impl Publisher for NatsPublisher {
             Ok(acknowledgement) => acknowledgement.into_future().map(|outcome| outcome.is_ok()).boxed(),
             Err(_) => std::future::ready(false).boxed(),
         }
-    }
-}
-
-/// Servers that have just started refuse requests until they have elected a leader.
-async fn retry<T, E: std::fmt::Display, F: Future<Output = Result<T, E>>>(what: &str, attempt: impl Fn() -> F) -> T {
-    let began = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(done) => return done,
-            Err(error) => assert!(began.elapsed() < BOUND, "NATS: can't {what}: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use braid_jepsen::cluster::cpu_time;
 
-use super::braid::{BATCH_RECORDS, Braid, WholeBatches};
 use super::load::{Noise, Outcome, Pace, Publisher, drive, noise};
 use super::results::Column;
 use super::{Part, Plan};
@@ -14,6 +13,9 @@ pub const SMALL_RECORD_BYTES: usize = 100;
 
 /// Enough to keep every Raft group of either system busy.
 pub const FULL_SPEED: Pace = Pace::Window(16_384);
+
+/// The records of one `put_all`.
+pub const BATCH_RECORDS: u64 = 2_000;
 
 /// Calls in progress. A call ends with its slowest shard, so it takes more records to keep the nodes busy.
 const WHOLE_BATCHES: Pace = Pace::Window(32);
@@ -40,6 +42,9 @@ pub trait System {
     /// The CPU time of all servers so far.
     fn cpu(&self) -> Duration;
 }
+
+/// Publishes [`BATCH_RECORDS`] records for each that the load generator asks for.
+pub struct WholeBatches<P>(pub P, pub Noise);
 
 /// CPU time, in microseconds.
 pub struct Cpu {
@@ -73,9 +78,12 @@ pub async fn batched(system: &impl System, measure: &str, bytes: usize, duration
 }
 
 /// Full speed, with one outcome for many records.
-pub async fn whole_batches(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
-    let publisher = WholeBatches(braid.publisher("whole-batches").await, Noise::new(SMALL_RECORD_BYTES));
-    let (outcome, cpu) = run(braid, &publisher, WHOLE_BATCHES, 0, duration).await;
+pub async fn whole_batches<S: System>(system: &S, duration: Duration, column: &mut Column<'_>)
+where
+    WholeBatches<S::Publisher>: Publisher,
+{
+    let publisher = WholeBatches(system.publisher("whole-batches").await, Noise::new(SMALL_RECORD_BYTES));
+    let (outcome, cpu) = run(system, &publisher, WHOLE_BATCHES, 0, duration).await;
     column.add("whole batches, 100 B: records/s", outcome.per_second() * BATCH_RECORDS as f64);
     cpu.per_record(&Cpu { servers: 0.0, client: 0.0 }, BATCH_RECORDS).add_to(column, "whole batches, 100 B");
 }

@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use braid_env::pause;
 use braid_env::time::Instant;
 use braid_probe::{Mark, sometimes};
 use braid_stream::{GroupId, HashRange};
@@ -43,14 +44,6 @@ const BUSY_LINGERS: u32 = 4;
 
 /// The same wait without a linger.
 const BUSY_WAIT: Duration = Duration::from_millis(8);
-
-/// Without a linger, each record of a batch after the first puts the next partial batch off by this much, up to [`PAUSE_MAX`].
-/// Otherwise a steady producer would make the nodes spend all free CPU time on more and smaller log entries.
-const PAUSE_PER_RECORD: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(2);
-
-/// Each of a stream's groups makes its own log entries, so the pause is multiplied by their number, up to this.
-const PAUSE_GROUPS_MAX: usize = 4;
 
 /// The result of settling a batch.
 #[derive(Debug)]
@@ -126,7 +119,7 @@ struct Lane {
     bytes: u64,
     /// When the lane's oldest record has lingered long enough. `Some` if and only if `ready` is not empty.
     due: Option<Instant>,
-    /// The end of the pause after the last batch.
+    /// The end of the pause after the last batch. It applies only without a linger.
     rested: Option<Instant>,
     in_flight: usize,
 }
@@ -208,10 +201,10 @@ impl<T> Queues<T> {
             if batch.records.is_empty() {
                 continue; // all ready records had expired
             }
-            let groups = self.lanes.len().min(PAUSE_GROUPS_MAX) as u32;
+            let groups = self.lanes.len();
             let lane = self.lanes.get_mut(&group).expect("it was found");
             lane.in_flight += 1;
-            lane.rested = Some(now + (PAUSE_PER_RECORD * (batch.records.len() as u32 - 1)).min(PAUSE_MAX) * groups);
+            lane.rested = Some(now + pause::after(batch.records.len(), groups));
             self.batches += 1;
             let id = BatchId(self.batches);
             return Some((id, self.in_flight.entry(id).or_insert(batch)));

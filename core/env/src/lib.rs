@@ -43,6 +43,7 @@ pub mod bucket;
 pub mod disk;
 pub mod host;
 pub mod net;
+pub mod pause;
 pub mod random;
 pub mod seam;
 pub mod task;

@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
+use braid_env::pause;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Shared};
 use futures_util::stream::FuturesUnordered;
@@ -14,10 +14,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::replica::{Quorum, Replica};
 use crate::comparison::load::Publisher;
+use crate::comparison::writes::{BATCH_RECORDS, WholeBatches};
 
 const BATCH_BYTES: usize = 1 << 20;
-const PAUSE_PER_RECORD: Duration = Duration::from_micros(100);
-const PAUSE_MAX: Duration = Duration::from_millis(2);
 
 #[derive(Clone)]
 pub struct Batcher {
@@ -28,7 +27,7 @@ pub struct Batcher {
 
 struct Batch {
     bytes: Vec<u8>,
-    records: u32,
+    records: usize,
     acknowledge: oneshot::Sender<()>,
     outcome: Shared<oneshot::Receiver<()>>,
 }
@@ -40,24 +39,32 @@ impl Batcher {
         Batcher { batches, begun }
     }
 
-    /// The result resolves to whether the record was acknowledged.
-    pub fn append(&self, data: &[u8]) -> impl Future<Output = bool> + use<> {
+    /// Takes at least one record. The result is `Ok` once all are acknowledged.
+    pub fn append(&self, records: impl IntoIterator<Item = Bytes>) -> Shared<oneshot::Receiver<()>> {
         let mut batches = self.batches.lock().expect("no panic while locked");
-        if batches.back().is_none_or(|batch| batch.bytes.len() + data.len() > BATCH_BYTES) {
-            let (bytes, (acknowledge, outcome)) = (Vec::with_capacity(BATCH_BYTES), oneshot::channel());
-            batches.push_back(Batch { bytes, records: 0, acknowledge, outcome: outcome.shared() });
-            self.begun.send(()).expect("the task ends last");
+        for data in records {
+            if batches.back().is_none_or(|batch| batch.bytes.len() + data.len() > BATCH_BYTES) {
+                let (bytes, (acknowledge, outcome)) = (Vec::with_capacity(BATCH_BYTES), oneshot::channel());
+                batches.push_back(Batch { bytes, records: 0, acknowledge, outcome: outcome.shared() });
+                self.begun.send(()).expect("the task ends last");
+            }
+            let batch = batches.back_mut().expect("there is one");
+            batch.bytes.extend_from_slice(&data);
+            batch.records += 1;
         }
-        let batch = batches.back_mut().expect("there is one");
-        batch.bytes.extend_from_slice(data);
-        batch.records += 1;
-        batch.outcome.clone().map(|outcome| outcome.is_ok())
+        batches.back().expect("there is one").outcome.clone()
     }
 }
 
 impl Publisher for Batcher {
     async fn publish(&self, _: u64, data: Bytes) -> BoxFuture<'static, bool> {
-        self.append(&data).boxed()
+        self.append([data]).map(|outcome| outcome.is_ok()).boxed()
+    }
+}
+
+impl Publisher for WholeBatches<Batcher> {
+    async fn publish(&self, _: u64, _: Bytes) -> BoxFuture<'static, bool> {
+        self.0.append((0..BATCH_RECORDS).map(|_| self.1.next())).map(|outcome| outcome.is_ok()).boxed()
     }
 }
 
@@ -68,7 +75,7 @@ async fn send(leader: [Replica; 1], batches: Arc<Mutex<VecDeque<Batch>>>, mut be
         if waiting > 1 || is_next && rested <= Instant::now() {
             let batch = batches.lock().expect("no panic while locked").pop_front().expect("it was announced");
             waiting -= 1;
-            rested = Instant::now() + (PAUSE_PER_RECORD * (batch.records - 1)).min(PAUSE_MAX);
+            rested = Instant::now() + pause::after(batch.records, 1);
             let append = Quorum::append(&leader, batch.bytes.into()).await;
             in_flight.push(append.durable().map(move |durable| durable.map(|()| batch.acknowledge.send(()))));
             continue;

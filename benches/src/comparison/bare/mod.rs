@@ -36,7 +36,7 @@ impl Bare {
             // Each has less than a core's work, and further threads would only wake each other.
             command.env("TOKIO_WORKER_THREADS", "1");
             command.arg("bare-server").arg(nth.to_string()).arg(dir.path()).arg(&endpoints[nth]).args(&peers);
-            command.stdin(Stdio::null()).kill_on_drop(true).spawn().expect("this program runs")
+            command.stdin(Stdio::piped()).kill_on_drop(true).spawn().expect("this program runs")
         };
         let servers = (0..NODES).map(start).collect();
         for endpoint in &endpoints {

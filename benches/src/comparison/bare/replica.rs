@@ -4,15 +4,14 @@
 
 use std::io;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
-use braid_jepsen::cluster::BOUND;
 use bytes::{Buf, BufMut, Bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 
 use crate::comparison::disk::Segments;
+use crate::comparison::retry::retry;
 
 /// The appends that wait for a replica. So the slowest one can't fall far behind.
 const QUEUE: usize = 8;
@@ -110,14 +109,9 @@ pub async fn serve(stream: TcpStream, replicas: Vec<Replica>) -> io::Result<()> 
 
 /// Waits until the server listens.
 pub async fn connect(address: &str) -> TcpStream {
-    let began = Instant::now();
-    loop {
-        match TcpStream::connect(address).await.and_then(|stream| stream.set_nodelay(true).map(|()| stream)) {
-            Ok(stream) => return stream,
-            Err(error) => assert!(began.elapsed() < BOUND, "{address}: {error}"),
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let stream = retry(&format!("connect to {address}"), || TcpStream::connect(address)).await;
+    stream.set_nodelay(true).expect("a TCP connection");
+    stream
 }
 
 #[cfg(test)]

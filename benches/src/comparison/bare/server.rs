@@ -31,6 +31,11 @@ pub struct Args {
 }
 
 pub async fn run(Args { nth, directory, endpoint, peers }: Args) -> io::Result<Infallible> {
+    // The benchmark holds the other end, so no server outlives it.
+    std::thread::spawn(|| {
+        _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(0)
+    });
     let log = TcpListener::bind(&peers[nth]).await?;
     let mut replicas = vec![Replica::local(directory.join(nth.to_string()))];
     for follower in peers.iter().skip(1).filter(|_| nth == 0) {
@@ -56,7 +61,7 @@ async fn serve_calls(stream: TcpStream, batcher: Batcher) -> io::Result<()> {
 async fn put(request: Request<Incoming>, batcher: Batcher) -> io::Result<Response<Body>> {
     let is_grpc = request.version() == Version::HTTP_2;
     let record = request.into_body().collect().await.map_err(io::Error::other)?.to_bytes();
-    if !batcher.append(&record).await {
+    if batcher.append([record]).await.is_err() {
         return Err(io::Error::other("the leader has failed"));
     }
     let message = Full::new(Bytes::from_static(&[0; 5]));

@@ -262,7 +262,7 @@ fn without_a_linger_only_a_busy_producer_waits() {
     }
     queues.push(pending("a", now, 0));
     assert!(queues.cut(now, false, &mut Vec::new()).is_none());
-    assert_eq!(queues.next_wake(), Some(now + 5 * super::PAUSE_PER_RECORD));
+    assert_eq!(queues.next_wake(), Some(now + Duration::from_micros(500)));
 }
 
 #[test]
