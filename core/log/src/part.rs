@@ -25,7 +25,7 @@ use crate::segment::SegmentHeader;
 const PART: u64 = 2;
 /// Jobs for the disk that one log has at the same time. Other logs need the disk, too.
 pub(crate) const AT_ONCE: usize = 4;
-/// What a job counts whose bytes were read ahead. It needs only CPU time, and appends wait behind the results of all jobs.
+/// The permits that a read of prefetched bytes takes. It needs only CPU time, and appends wait behind the results of all jobs.
 const CACHED_WEIGHT: u32 = 2;
 
 /// An entry, and some bytes of its payload.

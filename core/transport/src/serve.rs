@@ -79,7 +79,7 @@ where
     Ok(())
 }
 
-/// tonic's own server would put each request through several boxed layers, none of which Braid uses.
+/// tonic's own server would put each request through several boxed layers. Here, the service must enforce `grpc-timeout` itself.
 fn server(options: ServeOptions) -> Builder<TokioExecutor> {
     let mut server = Builder::new(TokioExecutor::new());
     // With a timer, hyper limits the wait for a request's head.

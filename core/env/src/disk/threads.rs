@@ -38,7 +38,7 @@ static BACKGROUND_READERS: Pool = Pool::new("braid-backlog", 4).with_niceness(10
 /// One, so that all logs together keep the disk's queue short.
 static PREFETCHER: Pool = Pool::new("braid-prefetch", 1).with_niceness(10);
 
-/// Nobody waits for a prefetch, so its queue needs a limit. Behind this many, it would come too late anyway.
+/// No caller waits for a prefetch, so the queue needs its own limit. In a longer queue, a prefetch would finish too late to help.
 const PREFETCHES_MAX: usize = 512;
 
 /// Jobs of one lane that a thread runs before other lanes get their turn.
