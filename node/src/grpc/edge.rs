@@ -138,7 +138,9 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let Some(name) = request.uri().path().strip_prefix(OURS).map(method) else {
-            return Box::pin(self.inner.call(request));
+            let Some(asked) = asked(request.headers()) else { return Box::pin(self.inner.call(request)) };
+            let served = time::timeout(asked, self.inner.call(request));
+            return Box::pin(async move { served.await.unwrap_or_else(|_| Ok(to_status(late(asked)).into_http())) });
         };
         let started = Instant::now();
         let allowed = allowed(request.headers(), self.layer.deadline);
@@ -183,8 +185,11 @@ impl Drop for Leaving<'_> {
 
 /// How long the call may take: as long as its caller allows, but no longer than this node allows.
 fn allowed(headers: &HeaderMap, most: Duration) -> Duration {
-    let asked = headers.get("grpc-timeout").and_then(|value| value.to_str().ok()).and_then(grpc_timeout);
-    asked.map_or(most, |asked| asked.saturating_sub(ANSWER_TIME.min(asked / 10)).min(most))
+    asked(headers).map_or(most, |asked| asked.saturating_sub(ANSWER_TIME.min(asked / 10)).min(most))
+}
+
+fn asked(headers: &HeaderMap) -> Option<Duration> {
+    grpc_timeout(headers.get("grpc-timeout")?.to_str().ok()?)
 }
 
 /// Parses gRPC's format: at most eight digits and a unit.
@@ -299,10 +304,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_call_that_takes_too_long_ends_as_unknown() {
         let stuck = service_fn(|_: Request<Body>| std::future::pending::<Result<Response<Body>, Infallible>>());
-        let response = layer(1).layer(stuck).oneshot(request("/braid.v1.Braid/PutRecord", Some("1S"))).await.unwrap();
-        let status = Status::from_header_map(response.headers()).unwrap();
-        assert_eq!(status.code(), Code::DeadlineExceeded);
-        assert_eq!(detail_of(&status).unwrap().outcome(), Outcome::Unknown);
+        for path in ["/braid.v1.Braid/PutRecord", "/grpc.health.v1.Health/Check"] {
+            let call = layer(1).layer(stuck).oneshot(request(path, Some("1S")));
+            let response = time::timeout(Duration::from_secs(2), call).await.unwrap().unwrap();
+            let status = Status::from_header_map(response.headers()).unwrap();
+            assert_eq!(status.code(), Code::DeadlineExceeded);
+            assert_eq!(detail_of(&status).unwrap().outcome(), Outcome::Unknown);
+        }
     }
 
     #[tokio::test]

@@ -10,6 +10,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
+use super::link::MESSAGE_BYTES_MAX;
+
 /// The number of the field `PeerFrame.entries`.
 const ENTRIES: u32 = 9;
 
@@ -18,14 +20,20 @@ const SHARED_BYTES_MIN: usize = 8 << 10;
 
 /// Travels as a [`PeerFrame`] with these entries. That type and tonic's encoder would each copy every record for each follower.
 pub(super) struct RequestFrame {
-    pub frame: PeerFrame,
-    pub entries: Vec<Entry>,
+    frame: PeerFrame,
+    entries: Vec<Entry>,
+    encoded_len: usize,
 }
 
 impl RequestFrame {
-    fn encoded_len(&self) -> usize {
+    /// Refuses a request that is too long: the peer would end the stream, and with it the requests of all other Raft groups.
+    pub fn new(frame: PeerFrame, entries: Vec<Entry>) -> Result<RequestFrame, String> {
         let field = |entry: &Entry| key_len(ENTRIES) + encoded_len_varint(entry.wire_len() as u64) + entry.wire_len();
-        self.frame.encoded_len() + self.entries.iter().map(field).sum::<usize>()
+        let encoded_len = frame.encoded_len() + entries.iter().map(field).sum::<usize>();
+        if encoded_len > MESSAGE_BYTES_MAX {
+            return Err(format!("a request of {encoded_len} bytes exceeds the limit of {MESSAGE_BYTES_MAX}"));
+        }
+        Ok(RequestFrame { frame, entries, encoded_len })
     }
 }
 
@@ -34,11 +42,11 @@ pub(super) fn encode(requests: &[RequestFrame]) -> Vec<Bytes> {
     let is_shared = |payload: &Bytes| payload.len() >= SHARED_BYTES_MIN;
     let payloads = requests.iter().flat_map(|request| &request.entries).map(Entry::payload);
     let shared: usize = payloads.filter(|payload| is_shared(payload)).map(Bytes::len).sum();
-    let total: usize = requests.iter().map(|request| PREFIX_BYTES + request.encoded_len()).sum();
+    let total: usize = requests.iter().map(|request| PREFIX_BYTES + request.encoded_len).sum();
     let (mut pieces, mut copied) = (Vec::new(), BytesMut::with_capacity(total - shared));
     for request in requests {
         copied.put_u8(0);
-        copied.put_u32(request.encoded_len().try_into().expect("a request has less than 4 GiB"));
+        copied.put_u32(request.encoded_len.try_into().expect("a request has less than 4 GiB"));
         request.frame.encode(&mut copied).expect("the buffer has room");
         for entry in &request.entries {
             encode_key(ENTRIES, WireType::LengthDelimited, &mut copied);
@@ -83,6 +91,17 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn a_request_above_the_limit_is_refused() {
+        let request =
+            |bytes| RequestFrame::new(PeerFrame { body: vec![0; bytes].into(), ..PeerFrame::default() }, Vec::new());
+        assert_eq!(request(MESSAGE_BYTES_MAX - 5).unwrap().encoded_len, MESSAGE_BYTES_MAX);
+        assert_eq!(
+            request(MESSAGE_BYTES_MAX - 4).err().unwrap(),
+            "a request of 67108865 bytes exceeds the limit of 67108864"
+        );
+    }
+
     #[tokio::test]
     async fn tonic_decodes_requests_as_the_generated_frames_and_large_payloads_are_not_copied() {
         let entry = |(index, bytes)| {
@@ -92,7 +111,7 @@ mod tests {
         let frame = PeerFrame { request_id: 3, to_incarnation: 4, body: "body".into(), ..PeerFrame::default() };
         let whole = entries.chunks(1).map(Entry::encode_wire).collect();
         let expected = [PeerFrame { entries: whole, ..frame.clone() }, frame.clone()];
-        let requests = [entries, Vec::new()].map(|entries| RequestFrame { frame: frame.clone(), entries });
+        let requests = [entries, Vec::new()].map(|entries| RequestFrame::new(frame.clone(), entries).unwrap());
         let pieces = encode(&requests);
         assert_eq!((pieces.len(), pieces[1].as_ptr()), (3, requests[0].entries[1].payload().as_ptr()));
         let decoder = Counted::<PeerFrame, PeerFrame>::default().decoder();

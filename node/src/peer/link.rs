@@ -232,12 +232,13 @@ impl Links {
             body,
             entries: Vec::new(),
         };
+        let request = RequestFrame::new(frame, entries).map_err(LinkError::Unreachable)?;
         let (tx, rx) = oneshot::channel();
         stream.replies.lock().expect("no panic while locked").insert(request_id, tx);
         stream.silent_since.lock().expect("no panic while locked").get_or_insert_with(time::Instant::now);
         let out = stream.out.clone();
         let pending = PendingReply { rx, request_id, stream };
-        match out.send(RequestFrame { frame, entries }).await {
+        match out.send(request).await {
             Ok(()) => Ok(pending),
             Err(_) => Err(LinkError::Unreachable("stream closed".into())),
         }
