@@ -132,11 +132,11 @@ impl File {
         Ok(bytes)
     }
 
-    /// [`File::read_at`] for each of `ranges`, in one job that gets the CPU only after other work. First tells the kernel that
-    /// the bytes `ahead` will be needed, so that it fetches them all at once.
-    pub async fn read_in_background(&self, ranges: Vec<Range<u64>>, ahead: Vec<Range<u64>>) -> io::Result<Vec<Bytes>> {
+    /// [`File::read_at`] for each of `ranges`, in one job that gets the CPU only after other work. With `are_cold`, it first
+    /// announces them to the kernel, which then fetches them all at once.
+    pub async fn read_in_background(&self, ranges: Vec<Range<u64>>, are_cold: bool) -> io::Result<Vec<Bytes>> {
         let read = match &self.0 {
-            Backend::Real(file) => file.read_in_background(ranges, ahead).await?,
+            Backend::Real(file) => file.read_in_background(ranges, are_cold).await?,
             Backend::Sim(file) => {
                 let mut read = Vec::new();
                 for range in ranges {

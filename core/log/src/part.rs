@@ -103,20 +103,21 @@ fn plan(
             has_room && located.is_sparse(if located.has_own_point() { 1 } else { readers })
         })
         .collect();
-    let is_crowded = !parts.first()?.is_sparse(readers);
+    if parts.first()?.is_sparse(readers) {
+        return Some(Ok(Plan { segment: segment.header, parts, read_ahead: None }));
+    }
     let onward = [Some(segment), log.ledger.segment_of(segment.next_index)].into_iter().flatten();
     let full = onward.filter(|segment| segment.seal_len > 0 && segment.next_index <= in_memory);
     let full = full.map(|segment| (segment.header.seq, segment.used - segment.gap)).collect();
-    Some(Ok(Plan { segment: segment.header, parts, is_crowded, full }))
+    Some(Ok(Plan { segment: segment.header, parts, read_ahead: Some(full) }))
 }
 
 struct Plan {
     segment: SegmentHeader,
     parts: Vec<Located>,
-    /// Other readers want most of the rest of the entries.
-    is_crowded: bool,
-    /// This segment and the next, with their lengths, unless some of their entries are still in memory.
-    full: Vec<(SegmentSeq, u64)>,
+    /// Set if other readers want most of the rest of the entries: this segment and the next, with their lengths, unless some of their
+    /// entries are still in memory.
+    read_ahead: Option<Vec<(SegmentSeq, u64)>>,
 }
 
 /// See [`Log::read_parts`](crate::Log::read_parts).
@@ -128,13 +129,14 @@ pub(crate) async fn read<T: Sync>(
     bytes_max: usize,
 ) -> Option<Vec<Bytes>> {
     let planned = || plan(core, whose, wanted.iter().map_while(locate), bytes_max);
-    let Plan { segment, parts, is_crowded, full } = match planned()? {
+    let Plan { segment, parts, read_ahead } = match planned()? {
         Ok(plan) => plan,
         Err((points, cuts)) => {
             points.load(core, Some(cuts)).await.ok()?;
             planned()?.ok()?
         }
     };
+    let is_crowded = read_ahead.is_some();
     let _one_of_few = core.parts.acquire_many(if is_crowded { CACHED_WEIGHT } else { 1 }).await.ok()?;
     let file = core.files.get(segment.seq).await.ok()?;
     let mut ranges = Vec::with_capacity(parts.len());
@@ -143,15 +145,13 @@ pub(crate) async fn read<T: Sync>(
         let entry = if located.has_own_point() { point.offset } else { find(&file, &segment, point, index).await? };
         ranges.push(located.bytes(entry));
     }
-    if is_crowded {
+    if let Some(full) = read_ahead {
         for (seq, window) in core.catching_up.claim(read_ahead::windows(segment.seq, &ranges, &full)) {
             let Ok(file) = core.files.get(seq).await else { break };
             file.prefetch(window);
         }
     }
-    // A lone reader announces its own parts, so that the disk fetches them at the same time.
-    let ahead = if is_crowded { Vec::new() } else { ranges.clone() };
-    let read = file.read_in_background(ranges, ahead).await.ok()?;
+    let read = file.read_in_background(ranges, !is_crowded).await.ok()?;
     reachable!(Mark::ReadPart);
     Some(read)
 }

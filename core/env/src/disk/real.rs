@@ -85,14 +85,12 @@ impl RealFile {
         threads::read(move || read_at(&file, offset, len)).await
     }
 
-    pub(super) async fn read_in_background(
-        &self,
-        ranges: Vec<Range<u64>>,
-        ahead: Vec<Range<u64>>,
-    ) -> io::Result<Vec<Bytes>> {
+    pub(super) async fn read_in_background(&self, ranges: Vec<Range<u64>>, are_cold: bool) -> io::Result<Vec<Bytes>> {
         let file = self.file.clone();
         threads::read_in_background(move || {
-            ahead.into_iter().for_each(|range| will_need(&file, range));
+            if are_cold {
+                ranges.iter().for_each(|range| will_need(&file, range.clone()));
+            }
             ranges.into_iter().map(|range| read_at(&file, range.start, (range.end - range.start) as usize)).collect()
         })
         .await

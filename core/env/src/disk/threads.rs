@@ -303,15 +303,14 @@ mod tests {
 
     #[test]
     fn prefetches_run_in_order_and_those_behind_a_full_queue_are_dropped() {
-        let barrier = Arc::new(std::sync::Barrier::new(2));
-        let slow = barrier.clone();
-        prefetch(move || (0..2).for_each(|_| _ = slow.wait()));
-        barrier.wait();
-        let (ran, order) = std::sync::mpsc::channel();
+        let ((ran, order), (resume, paused)) = (std::sync::mpsc::channel(), std::sync::mpsc::channel::<()>());
+        let (began, next) = (ran.clone(), || order.recv_timeout(std::time::Duration::from_secs(60)).ok());
+        prefetch(move || _ = (began.send(usize::MAX), paused.recv()));
+        assert_eq!(next(), Some(usize::MAX));
         for (nth, ran) in vec![ran; PREFETCHES_MAX + 10].into_iter().enumerate() {
             prefetch(move || ran.send(nth).unwrap());
         }
-        barrier.wait();
-        assert_eq!(Vec::from_iter(order), Vec::from_iter(0..PREFETCHES_MAX));
+        drop(resume);
+        assert_eq!(Vec::from_iter(std::iter::from_fn(next)), Vec::from_iter(0..PREFETCHES_MAX));
     }
 }
