@@ -22,6 +22,7 @@ mod golden;
 pub mod group;
 pub mod hash;
 pub mod healing;
+mod hot_keys;
 pub mod ids;
 pub mod iterator;
 pub mod level;

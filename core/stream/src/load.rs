@@ -2,8 +2,7 @@
 //! help. The shard's leader keeps it next to the shard's throttle, and drops it when its term ends.
 //!
 //! Invariant: the size is bounded, whatever is written: [`KEYS`] keys, [`BINS`] bins and [`SLOTS`] slots. The state is
-//! a pure function of what was reported when, so a simulated run is reproducible. A key's demand is never
-//! underestimated, and overestimated by at most its `error`.
+//! a pure function of what was reported when, so a simulated run is reproducible.
 //!
 //! Demand is counted in millionths of what the shard's write limits allow per second, by bytes or by records, whichever
 //! is higher. Refused records count too, because a split should make room for them.
@@ -14,6 +13,7 @@ use std::hint::select_unpredictable;
 use std::time::Duration;
 
 use crate::hash::{HashKey, HashRange};
+use crate::hot_keys::{HotKeys, Key};
 use crate::limits::Limits;
 
 /// Number of keys to track. Every key with more than 1/32 of the demand is certainly among them.
@@ -49,9 +49,7 @@ pub struct ShardLoad {
     slots: [Slot; SLOTS],
     /// The number of the newest slot.
     slot: u64,
-    keys: Vec<Key>,
-    /// One for each of `keys`. Every record searches them, so they lie close together.
-    counters: Vec<Counter>,
+    keys: HotKeys,
     bins: [u64; BINS],
     /// How often keys and bins have been halved.
     halved: u64,
@@ -67,22 +65,6 @@ struct Slot {
     records_out: u64,
     bytes_out: u64,
     reads_refused: u64,
-}
-
-#[derive(Clone, Debug)]
-struct Key {
-    hash: HashKey,
-    /// The first [`KEY_BYTES`] of its UTF-8, which may end within a character.
-    text: Vec<u8>,
-    /// At most this part of its demand may belong to other keys.
-    error: u64,
-}
-
-#[derive(Copy, Clone, Debug)]
-struct Counter {
-    /// The low half of the key's hash.
-    tag: u64,
-    demand: u64,
 }
 
 /// Rates per second, over `window`.
@@ -134,8 +116,7 @@ impl ShardLoad {
             since: now,
             slots: [Slot::default(); SLOTS],
             slot: slot_of(now),
-            keys: Vec::new(),
-            counters: Vec::new(),
+            keys: HotKeys::default(),
             bins: [0; BINS],
             halved: halvings(now),
         }
@@ -156,11 +137,12 @@ impl ShardLoad {
     ) {
         self.halve(now);
         let (mut count, mut all_bytes, mut all_demand) = (0, 0, 0);
+        let demand_of = demand_by_size(limits);
         for (hash, text, bytes) in records {
-            let demand = demand(limits, bytes);
+            let demand = demand_of(bytes);
             (count, all_bytes, all_demand) = (count + 1, all_bytes + bytes, all_demand + demand);
             self.bins[self.bin_of(hash)] += demand;
-            self.see(hash, &text[..text.len().min(KEY_BYTES)], demand);
+            self.keys.add(hash, text, demand);
         }
         let slot = self.slot_at(now);
         slot.demand += all_demand;
@@ -210,7 +192,7 @@ impl ShardLoad {
     pub fn hottest(&mut self, now: Duration, most: usize) -> Vec<HotKey> {
         self.halve(now);
         let total = self.total().max(1) as f64;
-        let mut keys: Vec<_> = self.demands().filter(|(key, demand)| *demand > key.error).collect();
+        let mut keys: Vec<_> = self.keys.iter().filter(|(key, demand)| *demand > key.error).collect();
         keys.sort_by_key(|(key, demand)| (std::cmp::Reverse(demand - key.error), key.hash));
         let percent = |demand: u64| demand as f64 * 100.0 / total;
         let hot = |(key, demand): &(&Key, u64)| HotKey {
@@ -243,7 +225,7 @@ impl ShardLoad {
         self.halve(now);
         let total = self.total();
         let starts = (1..BINS).map(|bin| self.bin_start(bin));
-        let hot = self.keys.iter().flat_map(|it| [Some(it.hash), it.hash.0.checked_add(1).map(HashKey)]);
+        let hot = self.keys.iter().flat_map(|(key, _)| [Some(key.hash), key.hash.0.checked_add(1).map(HashKey)]);
         let mut cuts: Vec<HashKey> = starts.chain(hot.flatten()).collect();
         cuts.retain(|at| self.range.contains(*at) && *at > self.range.start());
         cuts.sort_unstable();
@@ -253,10 +235,6 @@ impl ShardLoad {
         };
         let best = cuts.into_iter().map(|at| (larger(at), at)).min()?;
         (total > 0).then(|| (best.1, best.0 as f64 * 100.0 / total as f64))
-    }
-
-    fn demands(&self) -> impl Iterator<Item = (&Key, u64)> {
-        self.keys.iter().zip(self.counters.iter().map(|counter| counter.demand))
     }
 
     fn total(&self) -> u64 {
@@ -269,7 +247,7 @@ impl ShardLoad {
         let whole: u64 = self.bins[..bin].iter().sum();
         let (start, end) = (self.bin_start(bin), self.bin_start(bin + 1));
         let (mut rest, mut below) = (self.bins[bin], 0);
-        for (key, demand) in self.demands().filter(|(key, _)| self.bin_of(key.hash) == bin) {
+        for (key, demand) in self.keys.iter().filter(|(key, _)| self.bin_of(key.hash) == bin) {
             let certain = (demand - key.error).min(rest);
             rest -= certain;
             below += if key.hash < at { certain } else { 0 };
@@ -301,30 +279,6 @@ impl ShardLoad {
         ((self.range.end().0 - self.range.start().0) / BINS as u128).max(1)
     }
 
-    /// Space-Saving (Metwally, Agrawal, El Abbadi, "Efficient Computation of Frequent and Top-k Elements in Data
-    /// Streams", 2005): a new key replaces the one with the least demand, and inherits that demand.
-    fn see(&mut self, hash: HashKey, text: &[u8], demand: u64) {
-        let (tag, mut least, mut least_demand) = (hash.0 as u64, 0, u64::MAX);
-        for (nth, counter) in self.counters.iter_mut().enumerate() {
-            if counter.tag == tag && self.keys[nth].hash == hash {
-                counter.demand += demand;
-                return;
-            }
-            (least, least_demand) =
-                select_unpredictable(counter.demand < least_demand, (nth, counter.demand), (least, least_demand));
-        }
-        if self.keys.len() < KEYS {
-            self.keys.push(Key { hash, text: text.to_vec(), error: 0 });
-            self.counters.push(Counter { tag, demand });
-            return;
-        }
-        let key = &mut self.keys[least];
-        key.text.clear();
-        key.text.extend_from_slice(text);
-        (key.hash, key.error) = (hash, least_demand);
-        self.counters[least] = Counter { tag, demand: least_demand + demand };
-    }
-
     fn halve(&mut self, now: Duration) {
         let times = halvings(now).saturating_sub(self.halved).min(63) as u32;
         if times == 0 {
@@ -332,13 +286,7 @@ impl ShardLoad {
         }
         self.halved = halvings(now);
         self.bins.iter_mut().for_each(|it| *it >>= times);
-        let halved = self.keys.drain(..).zip(self.counters.drain(..)).filter_map(|(key, counter)| {
-            let demand = counter.demand >> times;
-            // Round errors up, because they are upper bounds.
-            let error = key.error.div_ceil(1 << times).min(demand);
-            (demand > 0).then_some((Key { error, ..key }, Counter { demand, ..counter }))
-        });
-        (self.keys, self.counters) = halved.unzip();
+        self.keys.halve(times);
     }
 
     /// The slot of `now`. Clears slots that are older than a minute. If time seems to go back, returns the newest slot.
@@ -361,10 +309,13 @@ fn halvings(now: Duration) -> u64 {
     now.as_secs() / HALF_LIFE.as_secs()
 }
 
-/// A record's demand, in millionths of what the limits allow per second.
-fn demand(limits: &Limits, bytes: u64) -> u64 {
-    let by_bytes = bytes.saturating_mul(1_000_000) / limits.write_bytes_per_s;
-    by_bytes.max(1_000_000 / limits.write_records_per_s).max(1)
+/// From a record's bytes to its demand, in millionths of what the limits allow per second. A small record needs no division.
+fn demand_by_size(limits: &Limits) -> impl Fn(u64) -> u64 {
+    let (by_records, bytes_per_s) = ((1_000_000 / limits.write_records_per_s).max(1), limits.write_bytes_per_s);
+    move |bytes| {
+        let scaled = bytes.saturating_mul(1_000_000);
+        if scaled <= by_records.saturating_mul(bytes_per_s) { by_records } else { scaled / bytes_per_s }
+    }
 }
 
 #[cfg(test)]

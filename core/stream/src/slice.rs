@@ -218,7 +218,7 @@ impl Spans {
     }
 
     /// The same for a record that must be in clear text, with a valid key.
-    #[inline]
+    #[inline(always)]
     fn checked(region: &[u8], at: usize) -> Result<Spans, BatchError> {
         let spans = Spans::at(region, at)?;
         if spans.flags == RECORD_FLAG_SEALED {
