@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 use braid_client::{Client, StreamSettings};
 use braid_proto::v1;
 use bytes::Bytes;
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
 use crate::cluster::{Cluster, NODES};
@@ -97,7 +98,7 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
     let cluster = Cluster::start(binary, "throttle = \"off\"").await;
     let client = cluster.client().await;
     client.create_and_wait_active(STREAM, 3, StreamSettings::default()).await.expect("a stream");
-    let load = Load::start(&client, STREAM, "w", WRITERS, PACE).await;
+    let load = start_writers(&client, &cluster);
     let calm = Instant::now();
     tokio::time::sleep(BEFORE).await;
     let full = Instant::now();
@@ -118,7 +119,7 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
     }
     let ended = Instant::now();
     others.shutdown().await;
-    let writes = load.stop().await;
+    let writes = load.await;
     let reads = read_all(&client, STREAM).await;
     let per_second = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64 / (ended - flooded).as_secs_f64();
     Report {
@@ -134,6 +135,26 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
             Part::between("twice that, and hostile clients", &writes, began, ended),
         ],
         violations: violations(&writes, &reads),
+    }
+}
+
+/// Starts the well-behaved writers, which write until the result is awaited. They stand for another program: on the flood's threads and
+/// connections, they would wait behind it before they reach a node.
+fn start_writers(client: &Client, cluster: &Cluster) -> impl Future<Output = Vec<Write>> + use<> {
+    let (endpoints, options) = (cluster.endpoints(), client.options().clone());
+    let (stop, stopped) = oneshot::channel::<()>();
+    let write = async move {
+        let client = Client::connect(endpoints, options).await.expect("a client");
+        let load = Load::start(&client, STREAM, "w", WRITERS, PACE).await;
+        let _ = stopped.await;
+        load.stop().await
+    };
+    let writers = tokio::task::spawn_blocking(|| {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(write)
+    });
+    async move {
+        drop(stop);
+        writers.await.expect("the writers do not panic")
     }
 }
 
