@@ -6,16 +6,16 @@
 
 use std::collections::VecDeque;
 use std::error::Error as StdError;
-use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::{fmt, mem, vec};
 
 use braid_env::time::Instant;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::gates::Places;
+use super::pending::{FOLLOWER_BYTES_MAX, Pending, RunLimits, Token};
 use super::record::{PutFailed, PutRecord};
-use super::run::Message;
 use super::{Outcome, Producer, closed, cost, task_ended};
 use crate::error::Error;
 
@@ -29,9 +29,60 @@ type Failures = Vec<(usize, PutFailed)>;
 
 /// Consecutive records of one call, on their way to the producer's task.
 pub(super) struct Chunk {
-    pub records: Vec<PutRecord>,
-    pub put_at: Instant,
+    pub runs: Vec<Pending<Span>>,
     pub tally: Tally,
+}
+
+/// Consecutive records of one shard in a chunk.
+#[derive(Copy, Clone, Debug)]
+pub(super) struct Span {
+    /// The index of a record in the chunk.
+    from: usize,
+    /// The span begins this many records of the shard after that one.
+    skip: usize,
+    pub count: usize,
+}
+
+impl Token for Span {
+    fn split_off(&mut self, followers: &[PutRecord]) -> Vec<Span> {
+        self.count = 1;
+        (1..=followers.len()).map(|skip| Span { skip, ..*self }).collect()
+    }
+}
+
+impl Chunk {
+    /// Takes the records that have places in `tally`.
+    fn new(records: &mut vec::IntoIter<PutRecord>, tally: Tally, limits: &RunLimits) -> Chunk {
+        let (now, count, shards) = (Instant::now(), tally.places.records(), tally.places.shards());
+        let (mut runs, mut last_runs) = (Vec::<Pending<Span>>::with_capacity(shards), vec![None::<usize>; shards]);
+        let mut unreserved = vec![0; shards];
+        for (nth, record) in records.as_slice()[..count].iter().enumerate() {
+            unreserved[tally.places.shard_of(nth).1] += usize::from(record.size() <= FOLLOWER_BYTES_MAX);
+        }
+        for (nth, record) in records.take(count).enumerate() {
+            let (shard, index) = tally.places.shard_of(nth);
+            if let Some(last) = last_runs[index]
+                && runs[last].try_extend(shard, &record, now, limits)
+            {
+                runs[last].token.count += 1;
+                // Once for each shard, so that the memory limit covers it.
+                if unreserved[index] > 0 {
+                    runs[last].reserve(mem::take(&mut unreserved[index]) - 1, limits);
+                }
+            } else {
+                last_runs[index] = Some(runs.len());
+                runs.push(Pending::new(record, now, Span { from: nth, skip: 0, count: 1 }));
+            }
+        }
+        Chunk { runs, tally }
+    }
+
+    fn refuse(mut self, error: &Error) {
+        for single in self.runs.into_iter().flat_map(Pending::split) {
+            self.tally.count(single.token, Err(PutFailed::new(single.record, error.clone())), single.put_at);
+        }
+        self.tally.finish();
+    }
 }
 
 /// Collects the outcomes of a chunk.
@@ -46,13 +97,15 @@ pub(super) struct Tally {
 }
 
 impl Tally {
-    /// Notes the outcome of the chunk's `nth` record. Returns whether it was the last one.
-    pub fn count(&mut self, nth: u32, outcome: Outcome, now: Instant) -> bool {
-        self.places.leave(nth as usize, outcome.is_ok(), now);
+    /// Notes the outcome of some of the chunk's records. Returns whether they were the last ones.
+    pub fn count(&mut self, span: Span, outcome: Outcome, now: Instant) -> bool {
+        self.places.leave(span.from, span.count, outcome.is_ok(), now);
         if let Err(failed) = outcome {
-            self.failures.push((self.first + nth as usize, failed));
+            assert_eq!(span.count, 1, "a run is split before it fails");
+            let nth = self.places.same_shard_from(span.from).nth(span.skip).expect("the span is in the chunk");
+            self.failures.push((self.first + nth, failed));
         }
-        self.unresolved -= 1;
+        self.unresolved -= span.count;
         self.unresolved == 0
     }
 
@@ -106,7 +159,7 @@ impl Producer {
                 future.failures.extend(rest.next().map(|record| (first, PutFailed::new(record, error))));
                 if is_numbered {
                     // A higher number would pass this record over for good.
-                    let _ = self.inbox.send(Message::Close); // an error means that it is closed already
+                    self.inbox.close();
                     future
                         .failures
                         .extend((first + 1..).zip(rest.by_ref().map(|record| PutFailed::new(record, closed()))));
@@ -115,17 +168,14 @@ impl Producer {
             }
             let places = self.gates.enter_all(self.next_chunk(rest.as_slice())).await;
             let count = places.records();
-            let records: Vec<PutRecord> = rest.by_ref().take(count).collect();
-            let share = self.share_of_budget(records.iter().map(cost).sum()).await;
+            let share = self.share_of_budget(rest.as_slice()[..count].iter().map(cost).sum()).await;
             let (reply, outcome) = oneshot::channel();
             let tally = Tally { first, unresolved: count, failures: Vec::new(), places, _share: share, reply };
-            match self.inbox.send(Message::PutAll(Box::new(Chunk { records, put_at: Instant::now(), tally }))) {
-                Err(mpsc::error::SendError(Message::PutAll(back))) => {
-                    let refused = back.records.into_iter().map(|record| PutFailed::new(record, closed()));
-                    future.failures.extend((first..).zip(refused));
-                }
-                _ => future.chunks.push_back(Waiting { first, count, outcome }),
+            let chunk = Chunk::new(&mut rest, tally, &self.inbox.limits());
+            if let Err(chunk) = self.inbox.put_all(Box::new(chunk)) {
+                chunk.refuse(&closed());
             }
+            future.chunks.push_back(Waiting { first, count, outcome });
         }
         future
     }

@@ -39,6 +39,8 @@ struct Open {
     routes: Routes,
     /// In the order of the routes.
     gates: Vec<Arc<Gate>>,
+    /// Counts the installed routes.
+    generation: u64,
 }
 
 /// What all gates have in common.
@@ -53,6 +55,7 @@ struct Sizes {
 }
 
 struct Gate {
+    shard: ShardId,
     sizes: Sizes,
     room: Arc<Semaphore>,
     level: Mutex<Level>,
@@ -70,6 +73,7 @@ struct Level {
 pub(super) struct Place {
     gate: Arc<Gate>,
     bytes: OwnedSemaphorePermit,
+    generation: u64,
 }
 
 impl Gates {
@@ -81,7 +85,8 @@ impl Gates {
         let start = u32::try_from(start).unwrap_or(u32::MAX).max(1);
         let record_min = u32::try_from(bytes_per_s / limits.write_records_per_s.max(1)).unwrap_or(u32::MAX).max(1);
         let sizes = Sizes { start, record_min, span: delivery_timeout / QUEUE_PART };
-        let gates = Gates { sizes, open: RwLock::new(Open { routes: routes.clone(), gates: Vec::new() }) };
+        let open = Open { routes: routes.clone(), gates: Vec::new(), generation: 0 };
+        let gates = Gates { sizes, open: RwLock::new(open) };
         gates.install(routes);
         gates
     }
@@ -92,24 +97,25 @@ impl Gates {
         let mut open = self.open.write().expect("no panic while locked");
         let old = std::mem::take(&mut open.gates);
         let mut old: BTreeMap<ShardId, Arc<Gate>> = open.routes.shards().zip(old).collect();
-        let gate = |shard| old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(self.sizes)));
+        let gate = |shard| old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(shard, self.sizes)));
         open.gates = routes.shards().map(gate).collect();
         open.routes = routes;
+        open.generation += 1;
     }
 
     /// Waits for a place for a record of `bytes` of data and key.
     pub async fn enter(&self, hash: HashKey, bytes: usize) -> Place {
-        let gate = {
+        let (gate, generation) = {
             let open = self.open.read().expect("no panic while locked");
-            Arc::clone(&open.gates[open.routes.position(hash)])
+            (Arc::clone(&open.gates[open.routes.position(hash)]), open.generation)
         };
-        gate.enter(self.sizes.of_record(bytes)).await
+        gate.enter(self.sizes.of_record(bytes), generation).await
     }
 
     /// Waits for places for the first of `records`: for as many as take half of what a gate always admits, and at least one.
     pub async fn enter_all(&self, records: &[PutRecord]) -> Places {
         let (mut place_of, mut wanted) = (Vec::with_capacity(records.len()), Vec::new());
-        {
+        let generation = {
             let open = self.open.read().expect("no panic while locked");
             // For each gate: bytes, records, and the index in `wanted`.
             let mut shares = vec![(0u32, 0, 0); open.gates.len()];
@@ -127,11 +133,17 @@ impl Gates {
                 wanted.push((Arc::clone(gate), *bytes, *count));
             }
             place_of.iter_mut().for_each(|position| *position = shares[*position].2);
-        }
+            open.generation
+        };
         // In the order of the ranges, so that no two callers wait for each other's places.
         let mut shared = Vec::with_capacity(wanted.len());
         for (gate, bytes, unresolved) in wanted {
-            shared.push(SharedPlace { place: Some(gate.enter(bytes).await), unresolved, taken: true });
+            shared.push(SharedPlace {
+                shard: gate.shard,
+                place: Some(gate.enter(bytes, generation).await),
+                unresolved,
+                taken: true,
+            });
         }
         Places { place_of, shared }
     }
@@ -145,6 +157,7 @@ pub(super) struct Places {
 }
 
 struct SharedPlace {
+    shard: ShardId,
     place: Option<Place>,
     unresolved: usize,
     /// The shard has taken all of the resolved records.
@@ -156,10 +169,26 @@ impl Places {
         self.place_of.len()
     }
 
-    /// [`Place::leave`] for the `nth` record. A shard's place is free with its last record, so a slow shard blocks no other.
-    pub fn leave(&mut self, nth: usize, taken: bool, now: Instant) {
+    /// The number of the records' shards.
+    pub fn shards(&self) -> usize {
+        self.shared.len()
+    }
+
+    /// The `nth` record's shard, and the index of that among the records' shards.
+    pub fn shard_of(&self, nth: usize) -> (ShardId, usize) {
+        (self.shared[self.place_of[nth]].shard, self.place_of[nth])
+    }
+
+    /// The `nth` record, and the later ones of its shard.
+    pub fn same_shard_from(&self, nth: usize) -> impl Iterator<Item = usize> {
+        (nth..self.records()).filter(move |later| self.place_of[*later] == self.place_of[nth])
+    }
+
+    /// [`Place::leave`] for `count` records of the `nth` one's shard. A shard's place is free with its last record, so a slow shard
+    /// blocks no other.
+    pub fn leave(&mut self, nth: usize, count: usize, taken: bool, now: Instant) {
         let shared = &mut self.shared[self.place_of[nth]];
-        (shared.unresolved, shared.taken) = (shared.unresolved - 1, shared.taken && taken);
+        (shared.unresolved, shared.taken) = (shared.unresolved - count, shared.taken && taken);
         if shared.unresolved == 0 {
             shared.place.take().expect("each record leaves once").leave(shared.taken, now);
         }
@@ -181,7 +210,7 @@ impl Departures {
     pub fn push(&mut self, place: Place, taken: bool) {
         match &mut self.last {
             Some((last, was_taken)) if Arc::ptr_eq(&last.gate, &place.gate) && *was_taken == taken => {
-                last.bytes.merge(place.bytes);
+                last.merge(place);
             }
             _ => self.replace_last(Some((place, taken))),
         }
@@ -208,22 +237,42 @@ impl Sizes {
 }
 
 impl Gate {
-    async fn enter(self: Arc<Gate>, bytes: u32) -> Place {
+    async fn enter(self: Arc<Gate>, bytes: u32, generation: u64) -> Place {
         let bytes = Arc::clone(&self.room).acquire_many_owned(bytes).await.expect("never closed");
-        Place { gate: self, bytes }
+        Place { gate: self, bytes, generation }
     }
 
-    fn new(sizes: Sizes) -> Gate {
+    fn new(shard: ShardId, sizes: Sizes) -> Gate {
         let admits = sizes.start as usize;
         let level = Level { admits, taken: 0.0, at: Instant::now() };
-        Gate { sizes, room: Arc::new(Semaphore::new(admits)), level: Mutex::new(level) }
+        Gate { shard, sizes, room: Arc::new(Semaphore::new(admits)), level: Mutex::new(level) }
     }
 }
 
 impl Place {
+    pub fn shard(&self) -> ShardId {
+        self.gate.shard
+    }
+
+    /// Identifies the routes that chose its shard.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Adds another place in the same gate.
+    pub fn merge(&mut self, other: Place) {
+        self.bytes.merge(other.bytes);
+    }
+
+    /// Takes out the place of a record of `bytes` that was merged into this one.
+    pub fn split_off(&mut self, bytes: usize) -> Place {
+        let bytes = self.bytes.split(self.gate.sizes.of_record(bytes) as usize).expect("the record has brought them");
+        Place { gate: Arc::clone(&self.gate), bytes, generation: self.generation }
+    }
+
     /// The record has its outcome. If it was `taken` by the shard, that counts as the shard's speed.
     pub fn leave(self, taken: bool, now: Instant) {
-        let Place { gate, bytes } = self;
+        let Place { gate, bytes, .. } = self;
         let size = bytes.num_permits();
         bytes.forget();
         let mut level = gate.level.lock().expect("no panic while locked");
@@ -309,7 +358,7 @@ mod tests {
         let records = Vec::from_iter([u128::MAX, 0].repeat(10).into_iter().map(record));
         let mut places = gates.enter_all(&records).now_or_never().unwrap();
         assert_eq!((places.records(), enter_all(&gates, 100).len()), (10, 5), "half of each gate");
-        (1..10).step_by(2).for_each(|nth| places.leave(nth, true, Instant::now()));
+        (1..10).step_by(2).for_each(|nth| places.leave(nth, 1, true, Instant::now()));
         assert_eq!(enter_all(&gates, 100).len(), 10);
     }
 

@@ -1,7 +1,7 @@
 //! The producer: takes records and returns the outcome of each one.
 //!
 //! Owns the public API and the memory limit. `record` has what is put and what comes back.
-//! `gates` limits what waits for each shard, `queue` decides what to send
+//! `gates` limits what waits for each shard, `inbox` joins puts into runs, `queue` decides what to send
 //! when, `verdict` decides what may be sent again, and `run` does the I/O. Its invariants:
 //!
 //! - every put resolves, to an [`Ack`] or a [`PutFailed`], within the delivery timeout plus one request timeout, or when
@@ -15,10 +15,13 @@
 mod append;
 mod bulk;
 mod calls;
+mod claim;
 mod gates;
 mod import;
+mod inbox;
 mod numbering;
 mod pack;
+mod pending;
 mod queue;
 mod record;
 mod routes;
@@ -27,30 +30,29 @@ mod slices;
 mod verdict;
 
 use std::fmt;
-use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use braid_env::task;
 use braid_env::time::Instant;
 use braid_stream::name::PartitionKey;
 use braid_stream::{HashKey, limits};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 
 use crate::aggregate::OVERHEAD_BYTES;
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 use crate::options::{refused, setters, some_time, within};
 pub use bulk::{PutAllFailed, PutAllFuture};
+pub use claim::PutFuture;
 use gates::{Gates, Place};
 pub use import::Import;
 use numbering::Numbering;
+use pending::RunLimits;
 use queue::Queues;
 pub use record::{Ack, PutFailed, PutRecord};
 use routes::Routes;
-use run::{Claim, Message, Orders, Packing, Put, Worker};
+use run::{Orders, Packing, Worker};
 use verdict::Rules;
 
 /// Memory that a waiting record uses besides its bytes: entries in maps and queues, and the channel for its outcome. It
@@ -92,7 +94,7 @@ pub struct ProducerOptions {
     /// Maximum size of all unresolved records, including a few hundred bytes of bookkeeping per record: 1 byte to 4 GiB.
     /// `put` and `reserve` wait for room. A single record above the limit is accepted once nothing else is buffered.
     pub max_buffered_bytes: usize,
-    /// How long the producer retries a refused record, counted from the moment when it has room for it. While a shard
+    /// How long the producer retries a refused record, counted from the moment when it has room for it, to within 0.1 %. While a shard
     /// has more to do than it manages in a tenth of this time, there is no room for further records.
     pub delivery_timeout: Duration,
     /// Pack small records of a shard into aggregated records of up to this size in bytes, as the Kinesis Producer
@@ -181,11 +183,11 @@ pub struct Summary {
 }
 
 impl Summary {
-    fn count(&mut self, outcome: &Outcome) {
+    fn count(&mut self, outcome: &Outcome, records: u64) {
         match outcome {
-            Ok(_) => self.acked += 1,
-            Err(failed) if failed.certainly_not_done() => self.refused += 1,
-            Err(_) => self.unknown += 1,
+            Ok(_) => self.acked += records,
+            Err(failed) if failed.certainly_not_done() => self.refused += records,
+            Err(_) => self.unknown += records,
         }
     }
 }
@@ -215,7 +217,7 @@ impl Summary {
 /// ```
 #[derive(Clone)]
 pub struct Producer {
-    inbox: mpsc::UnboundedSender<Message>,
+    inbox: Arc<inbox::Sender>,
     /// When to give up all records that are left.
     stop_at: watch::Sender<Option<Instant>>,
     /// Closed by the worker after the last outcome.
@@ -269,8 +271,7 @@ impl Producer {
             encoded: aggregate.is_none() && numbering.is_none(),
         };
         let budget_bytes = options.max_buffered_bytes;
-        // The channel is unbounded, but its memory is not: every put in it holds a share of the budget.
-        let (inbox, received) = mpsc::unbounded_channel();
+        let (inbox, received) = inbox::channel(RunLimits::new(&rules));
         let (stop_at, stop) = watch::channel(None);
         let (counted, summary) = watch::channel(Summary::default());
         let orders = Orders { inbox: received, stop_at: stop };
@@ -279,7 +280,7 @@ impl Producer {
         let packing = Packing { aggregate, numbering: numbering.clone() };
         let worker = Worker::new(client, stream, queues, Arc::clone(&gates), packing, orders, counted);
         drop(task::spawn(worker.run()));
-        let budget = Arc::new(Semaphore::new(budget_bytes));
+        let (inbox, budget) = (Arc::new(inbox), Arc::new(Semaphore::new(budget_bytes)));
         Ok(Producer { inbox, stop_at, summary, gates, numbering, budget, budget_bytes, record_bytes_max })
     }
 
@@ -352,17 +353,16 @@ impl Producer {
     /// Waits until every earlier put has its outcome. Meanwhile batches are sent without lingering. Cancel-safe.
     pub async fn flush(&self) {
         let (done, wait) = oneshot::channel();
-        if self.inbox.send(Message::Flush(done)).is_ok() {
-            // An error means that the worker has ended, and all its records with it.
-            let _ = wait.await;
-        }
+        self.inbox.flush(done);
+        // An error means that the worker has ended, and all its records with it.
+        let _ = wait.await;
     }
 
     /// Accepts no more puts, on any clone, and waits until every put has its outcome. Returns the number of each
     /// outcome, for all records of this producer. With a full buffer this can take as long as the delivery timeout.
     /// Cancel-safe: if it is dropped, the producer closes all the same, and another call returns the numbers.
     pub async fn close(&self) -> Summary {
-        let _ = self.inbox.send(Message::Close); // an error means that it is closed already
+        self.inbox.close();
         let mut summary = self.summary.clone();
         while summary.changed().await.is_ok() {}
         *summary.borrow()
@@ -403,7 +403,7 @@ impl fmt::Debug for Producer {
 /// Room for one record, from [`Producer::reserve`]. Dropping it gives the room back.
 #[must_use = "the room is for a record: call `put`"]
 pub struct Permit<'a> {
-    inbox: &'a mpsc::UnboundedSender<Message>,
+    inbox: &'a inbox::Sender,
     hash: HashKey,
     bytes: usize,
     place: Place,
@@ -416,21 +416,12 @@ impl Permit<'_> {
     ///
     /// A record with another key, or a larger one, is refused as `InvalidArgument`.
     pub fn put(self, record: PutRecord) -> PutFuture {
-        let (reply, outcome) = oneshot::channel();
-        let refusal = if record.hash != self.hash || record.size() > self.bytes {
+        // With an explicit hash key, equal hashes say nothing about the partition key.
+        if record.hash != self.hash || record.size() > self.bytes || PartitionKey::check_text(&record.key).is_err() {
             let why = "the room was reserved for another record";
-            Some((record, reply, Error::new(ErrorKind::InvalidArgument, why)))
-        } else {
-            let claim = Claim { reply, share: self.share, place: self.place };
-            match self.inbox.send(Message::Put(Put { record, put_at: Instant::now(), claim })) {
-                Err(mpsc::error::SendError(Message::Put(back))) => Some((back.record, back.claim.reply, closed())),
-                _ => None,
-            }
-        };
-        if let Some((record, reply, error)) = refusal {
-            let _ = reply.send(Err(PutFailed::new(record, error))); // the receiver is here
+            return PutFuture::failed(PutFailed::new(record, Error::new(ErrorKind::InvalidArgument, why)));
         }
-        PutFuture(outcome)
+        self.inbox.put(record, self.share, self.place)
     }
 }
 
@@ -452,17 +443,4 @@ fn closed() -> Error {
 fn task_ended() -> PutFailed {
     let why = "the producer's task ended before the outcome was known";
     PutFailed::lost(Error::new(ErrorKind::Internal, why).not_done(false))
-}
-
-/// Resolves to a record's outcome. Dropping it does not cancel the record.
-#[derive(Debug)]
-#[must_use = "the outcome of a put is only known from here"]
-pub struct PutFuture(oneshot::Receiver<Outcome>);
-
-impl Future for PutFuture {
-    type Output = Result<Ack, PutFailed>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Poll::Ready(ready!(Pin::new(&mut self.0).poll(cx)).unwrap_or_else(|_| Err(task_ended())))
-    }
 }

@@ -10,8 +10,9 @@ use std::iter;
 
 use braid_proto::v1;
 
+use super::pending::Pending;
 use super::queue::Batch;
-use super::verdict::{Pending, Verdict};
+use super::verdict::Verdict;
 use crate::admin::shards::ShardId;
 use crate::aggregate::{OVERHEAD_BYTES, Part, pack, unpack};
 
@@ -95,13 +96,7 @@ mod tests {
     use crate::producer::record::{Ack, PutRecord};
 
     fn pending(key: &str) -> Pending<()> {
-        Pending {
-            record: PutRecord::new(key, "data"),
-            put_at: Instant::now(),
-            in_doubt: false,
-            alone: false,
-            token: (),
-        }
+        Pending::new(PutRecord::new(key, "data"), Instant::now(), ())
     }
 
     #[test]

@@ -20,6 +20,7 @@
 //! shards, and the leader needs one proposal per batch.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem;
 use std::time::Duration;
 
 use braid_env::pause;
@@ -30,20 +31,24 @@ use indexmap::IndexMap;
 use rustc_hash::FxBuildHasher;
 
 use super::Outcome;
+use super::pending::{Pending, RunLimits, Token};
 use super::routes::{Route, Routes};
-use super::verdict::{After, Pending, Rules, Verdict, expired_outcome, given_up_outcome};
+use super::verdict::{After, Rules, Verdict, expired_outcome, given_up_outcome};
 use crate::admin::shards::ShardId;
 use crate::caller::{Reason, backoff};
 use crate::error::Error;
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;
 
 /// A batch that is not full waits at most this many further lingers for the one in flight.
 const BUSY_LINGERS: u32 = 4;
 
 /// The same wait without a linger.
 const BUSY_WAIT: Duration = Duration::from_millis(8);
+
+/// The most entries that a batch reserves: more records than these are mostly in runs.
+const BATCH_CAPACITY: usize = 1_024;
 
 /// The result of settling a batch.
 #[derive(Debug)]
@@ -53,6 +58,14 @@ pub(super) struct Settled<T> {
     pub relist: bool,
 }
 
+/// Before `until`, fewer further records and bytes than these make no batch due.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) struct Slack {
+    pub until: Instant,
+    pub records: usize,
+    pub bytes: u64,
+}
+
 #[derive(Copy, Clone, Ord, PartialOrd, Eq, PartialEq, Debug)]
 pub(super) struct BatchId(u64);
 
@@ -60,8 +73,9 @@ pub(super) struct BatchId(u64);
 #[derive(Debug)]
 pub(super) struct Batch<T> {
     pub group: GroupId,
+    /// Single records and runs.
     pub records: Vec<Pending<T>>,
-    /// The shards, each with its number of consecutive `records`.
+    /// The shards, each with its number of consecutive entries of `records`.
     slices: Vec<(ShardId, usize)>,
     /// These shards' hash keys. No other batch in flight has records with them.
     pub ranges: Vec<HashRange>,
@@ -86,6 +100,7 @@ struct ShardQueue<T> {
     group: GroupId,
     range: HashRange,
     waiting: VecDeque<Pending<T>>,
+    records: usize,
     bytes: u64,
     state: State,
     /// Number of attempts in a row that appended nothing.
@@ -128,13 +143,16 @@ impl Lane {
     /// When to send a batch that is not full. As in Nagle's algorithm, it waits for the answer to the batch in flight: the
     /// leader would not write it any sooner, and every call costs CPU time at both ends.
     fn send_at(&self, rules: &Rules) -> Option<Instant> {
-        let due = self.due?;
-        Some(match (self.in_flight, rules.linger.is_zero()) {
+        self.due.map(|due| self.delayed(due, rules))
+    }
+
+    fn delayed(&self, due: Instant, rules: &Rules) -> Instant {
+        match (self.in_flight, rules.linger.is_zero()) {
             (0, true) => due.max(self.rested.unwrap_or(due)),
             (0, false) => due,
             (_, true) => due + BUSY_WAIT,
             (_, false) => due + rules.linger * BUSY_LINGERS,
-        })
+        }
     }
 }
 
@@ -150,7 +168,7 @@ impl<T> Batch<T> {
     }
 }
 
-impl<T> Queues<T> {
+impl<T: Token> Queues<T> {
     pub fn new(rules: Rules, routes: Routes) -> Queues<T> {
         Queues {
             rules,
@@ -164,22 +182,26 @@ impl<T> Queues<T> {
         }
     }
 
-    /// Adds a record to a queue, behind all earlier records of its key.
+    /// Adds a record or a run to a queue, behind all earlier records of its keys.
     pub fn push(&mut self, record: Pending<T>) {
         let route = self.routes.lookup(record.record.hash);
+        if record.run_shard().is_some_and(|shard| shard != route.shard || !self.rules.encoded) {
+            return record.split().for_each(|single| self.push(single));
+        }
         let next = &self.next_routes;
         let queue = self.shards.entry(route.shard).or_insert_with(|| {
             let retiring = next.as_ref().is_some_and(|next| next.group_of(route.shard) != Some(route.group));
             ShardQueue::new(route, retiring, self.rules.slice_records_max())
         });
-        let (size, ready_at) = (record.size(), record.put_at + self.rules.linger);
+        let (count, size, ready_at) = (record.count(), record.size(), record.put_at + self.rules.linger);
+        queue.records += count;
         queue.bytes += size;
         queue.waiting.push_back(record);
         match queue.state {
             State::Empty => make_ready(&mut self.lanes, route.shard, queue, ready_at),
             State::Ready => {
                 let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
-                lane.records += 1;
+                lane.records += count;
                 lane.bytes += size;
             }
             State::Paused(_) | State::InFlight | State::Held => {}
@@ -204,7 +226,7 @@ impl<T> Queues<T> {
             let groups = self.lanes.len();
             let lane = self.lanes.get_mut(&group).expect("it was found");
             lane.in_flight += 1;
-            lane.rested = Some(now + pause::after(batch.records.len(), groups));
+            lane.rested = Some(now + pause::after(batch.records.iter().map(Pending::count).sum(), groups));
             self.batches += 1;
             let id = BatchId(self.batches);
             return Some((id, self.in_flight.entry(id).or_insert(batch)));
@@ -223,7 +245,31 @@ impl<T> Queues<T> {
         due.into_iter().chain(pause).min()
     }
 
-    /// Settles an answered batch. There is one verdict per record, in order.
+    /// What may be put from `now` on without a look at it. `None`: the next record may be due at once.
+    pub fn slack(&self, now: Instant) -> Option<Slack> {
+        let ((records_max, bytes_max), idle) = (self.rules.full_batch(), Lane::default());
+        let lanes = || self.routes.groups().iter().map(|group| self.lanes.get(group).unwrap_or(&idle));
+        let due = lanes().map(|lane| lane.delayed(now + self.rules.linger, &self.rules));
+        let sending = || lanes().filter(|lane| lane.in_flight < self.rules.in_flight_max);
+        Some(Slack {
+            until: due.chain(self.next_wake()).min().filter(|until| *until > now)?,
+            records: records_max.saturating_sub(sending().map(|lane| lane.records).max().unwrap_or(0)),
+            bytes: bytes_max.saturating_sub(sending().map(|lane| lane.bytes).max().unwrap_or(0)),
+        })
+    }
+
+    /// Splits the runs of a batch in flight, so that each record can have its own verdict.
+    pub fn split_runs(&mut self, id: BatchId) -> &Batch<T> {
+        let batch = self.in_flight.get_mut(&id).expect("it is in flight");
+        if batch.records.iter().any(|run| run.count() > 1) {
+            batch.slices =
+                batch.by_shard().map(|(shard, runs)| (shard, runs.iter().map(Pending::count).sum())).collect();
+            batch.records = batch.records.drain(..).flat_map(Pending::split).collect();
+        }
+        batch
+    }
+
+    /// Settles an answered batch. There is one verdict per record or run, in order.
     pub fn settle(
         &mut self,
         id: BatchId,
@@ -259,8 +305,14 @@ impl<T> Queues<T> {
         self.rules.encoded
     }
 
-    pub fn set_encoded(&mut self, encoded: bool) {
-        self.rules.encoded = encoded;
+    /// Returns the limits of later runs. PutRecords takes none.
+    pub fn set_encoded(&mut self, encoded: bool) -> RunLimits {
+        if mem::replace(&mut self.rules.encoded, encoded) && !encoded {
+            for queue in self.shards.values_mut() {
+                queue.waiting = queue.waiting.drain(..).flat_map(Pending::split).collect();
+            }
+        }
+        RunLimits::new(&self.rules)
     }
 
     /// Time from a record's put until it is given up.
@@ -287,10 +339,11 @@ impl<T> Queues<T> {
 
     /// Empties the queues: nothing is sent any more, and answers to batches in flight do not matter.
     pub fn give_up(&mut self) -> Vec<(T, Outcome)> {
-        let in_flight = std::mem::take(&mut self.in_flight).into_values().flat_map(|batch| batch.records);
-        let sent = in_flight.map(|record| given_up_outcome(record, true));
-        let waiting = std::mem::take(&mut self.shards).into_values().flat_map(|queue| queue.waiting);
-        let outcomes = sent.chain(waiting.map(|record| given_up_outcome(record, false))).collect();
+        let in_flight = mem::take(&mut self.in_flight).into_values().flat_map(|batch| batch.records);
+        let sent = in_flight.flat_map(Pending::split).map(|record| given_up_outcome(record, true));
+        let waiting = mem::take(&mut self.shards).into_values().flat_map(|queue| queue.waiting);
+        let outcomes =
+            sent.chain(waiting.flat_map(Pending::split).map(|record| given_up_outcome(record, false))).collect();
         self.lanes.clear();
         self.paused.clear();
         outcomes
@@ -309,30 +362,31 @@ impl<T> Queues<T> {
 
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
-        let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0));
+        let records = Vec::with_capacity(lane.records.min(BATCH_CAPACITY));
         let mut batch = Batch { group, records, slices: Vec::new(), ranges: Vec::new() };
-        let mut bytes = 0;
+        let (mut count, mut bytes) = (0, 0);
         while let Some(shard) = lane.ready.front() {
             let queue = self.shards.get_mut(shard).expect("ready shards have one");
             assert_eq!(queue.state, State::Ready);
-            let before = batch.records.len();
+            let (before, count_max) = (batch.records.len(), count + queue.most);
             let mut full = false;
             while let Some(head) = queue.waiting.front()
-                && batch.records.len() - before < queue.most
+                && count + head.count() <= count_max
             {
                 let expired = self.rules.is_expired(head, now);
-                full = !expired && !self.rules.fits(&batch.records, bytes, head);
+                full = !expired && !self.rules.fits(&batch.records, count, bytes, head);
                 if full {
                     break;
                 }
                 let head = queue.waiting.pop_front().expect("it was looked at");
+                queue.records -= head.count();
                 queue.bytes -= head.size();
-                lane.records -= 1;
+                lane.records -= head.count();
                 lane.bytes -= head.size();
                 if expired {
-                    given_up.push(expired_outcome(head, queue.cause.as_ref()));
+                    given_up.extend(head.split().map(|single| expired_outcome(single, queue.cause.as_ref())));
                 } else {
-                    bytes += head.size();
+                    (count, bytes) = (count + head.count(), bytes + head.size());
                     batch.records.push(head);
                 }
             }
@@ -340,7 +394,7 @@ impl<T> Queues<T> {
             if taken == 0 && full {
                 break; // the batch was full before this shard's turn: the shard stays first in line
             }
-            lane.records -= queue.waiting.len();
+            lane.records -= queue.records;
             lane.bytes -= queue.bytes;
             let shard = lane.ready.pop_front().expect("it was looked at");
             queue.state = match taken {
@@ -370,6 +424,7 @@ impl<T> Queues<T> {
             true => (queue.most * 2).min(self.rules.slice_records_max()),
         };
         for record in after.again.into_iter().rev() {
+            queue.records += record.count();
             queue.bytes += record.size();
             queue.waiting.push_front(record);
         }
@@ -405,7 +460,7 @@ impl<T> Queues<T> {
                 (State::Ready, true) => {
                     let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
                     lane.ready.retain(|ready| *ready != shard);
-                    lane.records -= queue.waiting.len();
+                    lane.records -= queue.records;
                     lane.bytes -= queue.bytes;
                     if lane.ready.is_empty() {
                         lane.due = None;
@@ -464,6 +519,7 @@ impl<T> ShardQueue<T> {
             group: route.group,
             range: route.range,
             waiting: VecDeque::new(),
+            records: 0,
             bytes: 0,
             state: match retiring {
                 true => State::Held,
@@ -480,7 +536,7 @@ fn make_ready<T>(lanes: &mut BTreeMap<GroupId, Lane>, shard: ShardId, queue: &mu
     assert!(queue.state != State::Ready && !queue.waiting.is_empty());
     let lane = lanes.entry(queue.group).or_default();
     lane.ready.push_back(shard);
-    lane.records += queue.waiting.len();
+    lane.records += queue.records;
     lane.bytes += queue.bytes;
     lane.due = Some(lane.due.map_or(ready_at, |due| due.min(ready_at)));
     queue.state = State::Ready;

@@ -109,6 +109,14 @@ pub struct Ack {
     pub sequence_number: SequenceNumber,
 }
 
+impl Ack {
+    /// That of a later record in the same slice.
+    pub(super) fn advance(mut self, records: usize) -> Ack {
+        self.sequence_number.offset = self.sequence_number.offset.advance(records as u64);
+        self
+    }
+}
+
 /// A put without an acknowledgement: why, and the record itself.
 ///
 /// If it is [`certainly_not_done`](PutFailed::certainly_not_done), the record was *refused*: it is not in the stream and

@@ -4,7 +4,7 @@
 //! shard. A listing whose ranges do not is refused. Deliberately not here: whether the snapshot is still current (a
 //! node refuses records if not), and who leads (see `nodes`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::fmt;
 
@@ -28,6 +28,7 @@ pub(crate) struct Routes {
     /// The start of each range, in a separate array so that the binary search touches few cache lines.
     starts: Vec<HashKey>,
     shards: BTreeMap<ShardId, GroupId>,
+    groups: BTreeSet<GroupId>,
 }
 
 impl Routes {
@@ -49,7 +50,8 @@ impl Routes {
             (None, false) => {
                 let shards = routes.iter().map(|route| (route.shard, route.group)).collect();
                 let starts = routes.iter().map(|route| route.range.start()).collect();
-                Ok(Routes { routes, starts, shards })
+                let groups = routes.iter().map(|route| route.group).collect();
+                Ok(Routes { routes, starts, shards, groups })
             }
             (end, _) => Err(NotTiled { at: HashKey(end.unwrap_or(0)) }),
         }
@@ -70,6 +72,11 @@ impl Routes {
     /// The open shards, in order of their ranges.
     pub fn shards(&self) -> impl Iterator<Item = ShardId> {
         self.routes.iter().map(|route| route.shard)
+    }
+
+    /// The Raft groups of the open shards.
+    pub fn groups(&self) -> &BTreeSet<GroupId> {
+        &self.groups
     }
 
     /// The shard's Raft group, if the shard is open in this snapshot.

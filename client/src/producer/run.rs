@@ -15,18 +15,21 @@ use braid_probe::{Bug, planted};
 use braid_proto::v1;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, oneshot, watch};
 use tracing::debug;
 
-use super::bulk::{Chunk, Tally};
+use super::bulk::{Chunk, Span, Tally};
 use super::calls::{self, FALLBACK, is_unsupported};
-use super::gates::{Departures, Gates, Place};
+use super::claim::Claim;
+use super::gates::{Departures, Gates};
+use super::inbox::{self, Message};
 use super::numbering::Numbering;
 use super::pack::{Pack, packs};
+use super::pending::{Pending, Token};
 use super::queue::{Batch, BatchId, Queues};
 use super::record::{Ack, PutFailed, PutRecord};
 use super::routes::Routes;
-use super::verdict::{Pending, Verdict};
+use super::verdict::Verdict;
 use super::{Outcome, Summary, slices};
 use crate::admin::shards::Shard;
 use crate::caller::{Effect, Failure, Reason};
@@ -34,26 +37,15 @@ use crate::client::Client;
 use crate::error::Error;
 use crate::wire;
 
-/// Number of puts to accept before looking at batches again: enough to fill a batch or two, but few enough that answers
-/// do not wait.
-const INTAKE_MAX: usize = 1_024;
-
 /// Minimum time between two listings of the shards. After a failover every batch reports outdated routes.
 const RELIST_PAUSE: Duration = Duration::from_millis(100);
 
 /// Minimum time between two listings because a node has forwarded records. Behind a load balancer, that may never end.
 const FORWARDED_PAUSE: Duration = Duration::from_secs(5);
 
-pub(super) enum Message {
-    Put(Put),
-    PutAll(Box<Chunk>),
-    Flush(oneshot::Sender<()>),
-    Close,
-}
-
 /// What the worker receives from all clones of the producer.
 pub(super) struct Orders {
-    pub inbox: mpsc::UnboundedReceiver<Message>,
+    pub inbox: inbox::Receiver,
     /// When to give up all records that are left, once that is decided.
     pub stop_at: watch::Receiver<Option<Instant>>,
 }
@@ -66,27 +58,34 @@ pub(super) struct Packing {
     pub numbering: Option<Arc<Numbering>>,
 }
 
-/// A record that was put alone.
-pub(super) struct Put {
-    pub record: PutRecord,
-    pub put_at: Instant,
-    pub claim: Claim,
-}
-
-/// Its claim to an outcome, and its share of the memory limit.
-pub(super) struct Claim {
-    pub reply: oneshot::Sender<Outcome>,
-    /// Returned before the reply is sent.
-    pub share: OwnedSemaphorePermit,
-    pub place: Place,
-}
-
-/// Where a record's outcome goes.
+/// Where the outcome of a record or a run goes.
 pub(super) enum Ticket {
     /// `epoch`: the entry of `Worker::epochs` that counts it.
     Single { claim: Claim, epoch: u64 },
     /// To an entry of `Worker::chunks`.
-    InChunk { chunk: u64, nth: u32 },
+    InChunk { chunk: u64, span: Span },
+}
+
+impl Ticket {
+    fn records(&self) -> usize {
+        match self {
+            Ticket::Single { claim, .. } => claim.records(),
+            Ticket::InChunk { span, .. } => span.count,
+        }
+    }
+}
+
+impl Token for Ticket {
+    fn split_off(&mut self, followers: &[PutRecord]) -> Vec<Ticket> {
+        match *self {
+            Ticket::Single { ref mut claim, epoch } => {
+                claim.split_off(followers).into_iter().map(|claim| Ticket::Single { claim, epoch }).collect()
+            }
+            Ticket::InChunk { chunk, ref mut span } => {
+                span.split_off(followers).into_iter().map(|span| Ticket::InChunk { chunk, span }).collect()
+            }
+        }
+    }
 }
 
 enum Answer {
@@ -126,7 +125,7 @@ pub(super) struct Worker {
 
 #[derive(Default)]
 struct Epoch {
-    unresolved: u64,
+    unresolved: usize,
     waiters: Vec<oneshot::Sender<()>>,
 }
 
@@ -134,7 +133,6 @@ struct Epoch {
 enum Event {
     Answered(BatchId, Answer),
     Listed(Result<Vec<Shard>, Error>),
-    Received(Option<Message>),
     Woken,
 }
 
@@ -174,8 +172,9 @@ impl Worker {
     pub async fn run(mut self) {
         loop {
             if self.failed || self.stop_at().is_some_and(|at| at <= Instant::now()) {
-                return self.give_up().await;
+                return self.give_up();
             }
+            let has_received = self.receive();
             self.send_what_is_due();
             if self.failed {
                 continue;
@@ -184,10 +183,9 @@ impl Worker {
             if self.closed && self.queues.is_empty() {
                 return;
             }
-            match self.next_event().await {
+            match self.next_event(has_received).await {
                 Event::Answered(id, answer) => self.settle(id, answer),
                 Event::Listed(shards) => self.listed(shards),
-                Event::Received(message) => self.receive(message),
                 Event::Woken => {}
             }
         }
@@ -198,17 +196,18 @@ impl Worker {
     }
 
     /// Resolves every record without waiting for nodes any longer.
-    async fn give_up(&mut self) {
+    fn give_up(&mut self) {
         self.orders.inbox.close();
-        while let Some(message) = self.orders.inbox.recv().await {
-            self.accept(message);
-        }
+        self.receive();
         let left = self.queues.give_up();
         self.resolve(left);
     }
 
-    async fn next_event(&mut self) -> Event {
-        let wake = self.queues.next_wake();
+    async fn next_event(&mut self, has_received: bool) -> Event {
+        // Slack needs a timer, which would save an idle producer or a lone writer nothing.
+        let is_busy = has_received && !self.is_in_hurry() && self.epochs[0].unresolved > 1;
+        let slack = if is_busy { self.queues.slack(Instant::now()) } else { None };
+        let wake = slack.map(|slack| slack.until).or_else(|| self.queues.next_wake());
         // While a listing is in progress, its answer wakes the worker. A timer that is already due would wake it again
         // and again.
         let relist = (self.relist_wanted && (self.listing.is_none() || planted(Bug::ProducerSpins)))
@@ -225,54 +224,45 @@ impl Worker {
                 Event::Listed(shards)
             }
             Ok(()) = self.orders.stop_at.changed() => Event::Woken,
-            message = self.orders.inbox.recv(), if !self.closed => Event::Received(message),
+            () = self.orders.inbox.wait(slack) => Event::Woken,
             () = sleep_until(wake) => Event::Woken,
         }
     }
 
-    fn receive(&mut self, first: Option<Message>) {
-        let Some(first) = first else {
-            // The producer is closed and drained, or every clone is dropped.
-            self.closed = true;
-            return;
-        };
-        self.accept(first);
-        for _ in 1..INTAKE_MAX {
-            match self.orders.inbox.try_recv() {
-                Ok(message) => self.accept(message),
-                Err(_) => return,
-            }
-        }
+    /// Whether batches are sent without waiting for more records.
+    fn is_in_hurry(&self) -> bool {
+        self.closed || self.epochs.len() > 1
     }
 
-    fn accept(&mut self, message: Message) {
-        match message {
-            Message::Put(Put { record, put_at, claim }) => {
-                let epoch = self.count_put();
-                self.take(record, put_at, Ticket::Single { claim, epoch });
+    /// Empties the inbox. Returns whether anything was in it.
+    fn receive(&mut self) -> bool {
+        let (messages, closed) = self.orders.inbox.take();
+        self.closed = closed;
+        let has_received = !messages.is_empty();
+        for message in messages {
+            match message {
+                Message::Put(run) => {
+                    let epoch = self.count_puts(run.count());
+                    self.queues.push(run.map_token(|claim| Ticket::Single { claim, epoch }));
+                }
+                Message::PutAll(chunk) => self.take_chunk(*chunk),
+                Message::Flush(done) => self.flush(done),
             }
-            Message::PutAll(chunk) => self.take_chunk(*chunk),
-            Message::Flush(done) => self.flush(done),
-            // Puts already in the inbox are still accepted; later ones fail in `put`.
-            Message::Close => self.orders.inbox.close(),
         }
+        has_received
     }
 
-    /// Counts an unresolved put in the current epoch, and returns that.
-    fn count_put(&mut self) -> u64 {
-        self.epochs.back_mut().expect("never empty").unresolved += 1;
+    /// Counts unresolved puts in the current epoch, and returns that.
+    fn count_puts(&mut self, puts: usize) -> u64 {
+        self.epochs.back_mut().expect("never empty").unresolved += puts;
         self.first_epoch + self.epochs.len() as u64 - 1
     }
 
-    fn take(&mut self, record: PutRecord, put_at: Instant, token: Ticket) {
-        self.queues.push(Pending { record, put_at, in_doubt: false, alone: false, token });
-    }
-
-    fn take_chunk(&mut self, Chunk { records, put_at, tally }: Chunk) {
-        let (chunk, epoch) = (self.next_chunk, self.count_put());
+    fn take_chunk(&mut self, Chunk { runs, tally }: Chunk) {
+        let (chunk, epoch) = (self.next_chunk, self.count_puts(1));
         self.next_chunk += 1;
         self.chunks.insert(chunk, (tally, epoch));
-        (0..).zip(records).for_each(|(nth, record)| self.take(record, put_at, Ticket::InChunk { chunk, nth }));
+        runs.into_iter().for_each(|run| self.queues.push(run.map_token(|span| Ticket::InChunk { chunk, span })));
     }
 
     fn flush(&mut self, done: oneshot::Sender<()>) {
@@ -296,12 +286,15 @@ impl Worker {
         if outcomes.is_empty() {
             return;
         }
-        self.summary.send_modify(|summary| outcomes.iter().for_each(|(_, outcome)| summary.count(outcome)));
+        self.summary.send_modify(|summary| {
+            outcomes.iter().for_each(|(ticket, outcome)| summary.count(outcome, ticket.records() as u64))
+        });
         let now = Instant::now();
         let (mut departures, mut shares, mut replies) = (Departures::new(now), None, Vec::new());
         for (ticket, outcome) in outcomes {
             self.failed |= outcome.as_ref().is_err_and(PutFailed::is_numbered);
-            let epoch = match ticket {
+            let records = ticket.records();
+            let (epoch, puts) = match ticket {
                 Ticket::Single { claim, epoch } => {
                     departures.push(claim.place, outcome.is_ok());
                     match &mut shares {
@@ -309,33 +302,31 @@ impl Worker {
                         None => shares = Some(claim.share),
                     }
                     replies.push((claim.reply, outcome));
-                    epoch
+                    (epoch, records)
                 }
-                Ticket::InChunk { chunk, nth } => {
-                    if !self.chunks.get_mut(&chunk).expect("it has this record").0.count(nth, outcome, now) {
+                Ticket::InChunk { chunk, span } => {
+                    if !self.chunks.get_mut(&chunk).expect("it has this record").0.count(span, outcome, now) {
                         continue;
                     }
                     let (tally, epoch) = self.chunks.remove(&chunk).expect("it was looked at");
                     tally.finish();
-                    epoch
+                    (epoch, 1)
                 }
             };
-            self.epochs[(epoch - self.first_epoch) as usize].unresolved -= 1;
+            self.epochs[(epoch - self.first_epoch) as usize].unresolved -= puts;
         }
         drop((departures, shares));
-        for (reply, outcome) in replies {
-            let _ = reply.send(outcome); // the caller of put may have dropped the future
-        }
+        replies.into_iter().for_each(|(reply, outcome)| reply.send(outcome));
         self.end_epochs();
     }
 
     fn send_what_is_due(&mut self) {
-        let hurry = self.closed || self.epochs.len() > 1;
+        let hurry = self.is_in_hurry();
         let now = Instant::now();
         let mut given_up = Vec::new();
         let patience = self.queues.delivery_timeout();
         if self.fallback_until.take_if(|until| *until <= now).is_some() {
-            self.queues.set_encoded(true);
+            self.orders.inbox.set_limits(self.queues.set_encoded(true));
         }
         let is_encoded = self.queues.is_encoded();
         while let Some((id, batch)) = self.queues.cut(now, hurry, &mut given_up) {
@@ -365,26 +356,36 @@ impl Worker {
     }
 
     fn settle(&mut self, id: BatchId, answer: Answer) {
-        let batch = self.queues.in_flight(id).expect("answers are to batches");
-        let count = batch.records.len();
         // A shard that has moved takes its records all the same, but by a detour.
         if matches!(&answer, Answer::Slices(Ok(answer)) if !answer.leader_address.is_empty()) {
             self.relist_wanted |= Instant::now() >= self.relist_not_before + FORWARDED_PAUSE;
         }
-        let verdicts = match answer {
+        let verdicts = self.verdicts(id, answer);
+        let settled = self.queues.settle(id, verdicts, Instant::now(), &mut random::below);
+        self.relist_wanted |= settled.relist;
+        self.resolve(settled.resolved);
+    }
+
+    fn verdicts(&mut self, id: BatchId, answer: Answer) -> Vec<Verdict> {
+        let runs = &self.queues.in_flight(id).expect("answers are to batches").records;
+        if let Answer::Slices(Ok(answer)) = &answer
+            && let Some(acks) = slices::acks(&answer.runs, runs.iter().map(Pending::count))
+        {
+            return acks;
+        }
+        let batch = self.queues.split_runs(id);
+        let count = batch.records.len();
+        match answer {
             Answer::Records(Ok(answer)) => verdicts_on(batch, answer, self.packing.aggregate),
             Answer::Slices(Ok(answer)) => slices::verdicts(answer.runs, count),
             // `Numbering` falls back by itself: a batch in doubt must keep its numbers.
             Answer::Slices(Err(failure)) if is_unsupported(&failure) && self.packing.numbering.is_none() => {
                 self.fallback_until = Some(Instant::now() + FALLBACK);
-                self.queues.set_encoded(false);
+                self.orders.inbox.set_limits(self.queues.set_encoded(false));
                 vec![Verdict::Unsupported; count]
             }
             Answer::Records(Err(failure)) | Answer::Slices(Err(failure)) => vec![verdict_on_all(failure, count); count],
-        };
-        let settled = self.queues.settle(id, verdicts, Instant::now(), &mut random::below);
-        self.relist_wanted |= settled.relist;
-        self.resolve(settled.resolved);
+        }
     }
 
     fn relist_if_wanted(&mut self) {

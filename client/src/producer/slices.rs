@@ -9,6 +9,7 @@ use braid_stream::SequenceNumber;
 use braid_stream::slice::EncodedRecords;
 use bytes::{Bytes, BytesMut};
 
+use super::pending::Pending;
 use super::queue::Batch;
 use super::record::{Ack, PutRecord};
 use super::run::verdict_on;
@@ -16,12 +17,11 @@ use super::verdict::Verdict;
 use crate::admin::shards::ShardId;
 use crate::wire;
 
-/// Copies the records once, into one buffer.
+/// Copies the records into one buffer.
 pub(super) fn request<T>(stream: &str, batch: &Batch<T>) -> v1::AppendSlicesRequest {
-    let mut buffer =
-        BytesMut::with_capacity(batch.records.iter().map(|pending| pending.record.view().encoded_len()).sum());
+    let mut buffer = BytesMut::with_capacity(batch.records.iter().map(Pending::encoded_len).sum());
     let slices = batch.by_shard().map(|(shard, records)| {
-        records.iter().for_each(|pending| pending.record.view().encode(&mut buffer));
+        records.iter().for_each(|pending| pending.encode(&mut buffer));
         v1::Slice { shard_index: shard.0, records: buffer.split().freeze() }
     });
     v1::AppendSlicesRequest { stream_name: stream.to_owned(), slices: slices.collect(), ..Default::default() }
@@ -76,6 +76,23 @@ pub(super) fn failures(response: &v1::AppendSlicesResponse) -> impl Iterator<Ite
     response.runs.iter().filter_map(|run| run.failure.as_deref())
 }
 
+/// One acknowledgement for each of a batch's runs, which have `counts` records, if all were appended in one piece each.
+pub(super) fn acks(
+    appended: &[v1::AppendRun],
+    mut counts: impl ExactSizeIterator<Item = usize>,
+) -> Option<Vec<Verdict>> {
+    let mut acks = Vec::with_capacity(counts.len());
+    for result in appended {
+        let (length, mut used) = (result.count as usize, 0);
+        let first = wire::sequence_at(result.first.filter(|_| result.failure.is_none())?, length).ok()?;
+        while used < length {
+            acks.push(Verdict::Acked(Ack { shard: ShardId(first.shard_index), sequence_number: first }.advance(used)));
+            used += counts.next().filter(|count| used + count <= length)?;
+        }
+    }
+    counts.next().is_none().then_some(acks)
+}
+
 /// One verdict for each of `count` records.
 pub(super) fn verdicts(runs: Vec<v1::AppendRun>, count: usize) -> Vec<Verdict> {
     let answered: u64 = runs.iter().map(|run| u64::from(run.count)).sum();
@@ -87,10 +104,8 @@ pub(super) fn verdicts(runs: Vec<v1::AppendRun>, count: usize) -> Vec<Verdict> {
         let length = run.count as usize;
         let failure = match (run.first.map(|first| wire::sequence_at(first, length)), run.failure) {
             (Some(Ok(first)), None) => {
-                verdicts.extend((0..length as u64).map(|nth| {
-                    let sequence_number = SequenceNumber { offset: first.offset.advance(nth), ..first };
-                    Verdict::Acked(Ack { shard: ShardId(first.shard_index), sequence_number })
-                }));
+                let first = Ack { shard: ShardId(first.shard_index), sequence_number: first };
+                verdicts.extend((0..length).map(|nth| Verdict::Acked(first.advance(nth))));
                 continue;
             }
             (None, Some(failure)) if failure.outcome() != v1::Outcome::Appended => verdict_on(*failure),
@@ -127,6 +142,21 @@ mod tests {
         let failure = v1::PutRecordsResultEntry { outcome: v1::Outcome::Refused.into(), ..Default::default() };
         let refused = v1::AppendRun { count: 2, first: None, failure: Some(Box::new(failure)) };
         assert_eq!(outcomes(vec![appended(2, 7), refused], 4), ["3@7", "3@8", "refused", "refused"]);
+    }
+
+    #[test]
+    fn runs_are_acknowledged_whole_only_if_each_lies_within_one_result() {
+        let offsets = |results: &[v1::AppendRun], counts: &[usize]| {
+            let offset =
+                |verdict| if let Verdict::Acked(ack) = verdict { Some(ack.sequence_number.offset.0) } else { None };
+            acks(results, counts.iter().copied()).map(|acks| Vec::from_iter(acks.into_iter().filter_map(offset)))
+        };
+        let results = [appended(3, 7), appended(2, 20)];
+        assert_eq!(offsets(&results, &[2, 1, 2]), Some(vec![7, 9, 20]));
+        for counts in [&[2, 2, 1][..], &[3, 1], &[3, 2, 1]] {
+            assert_eq!(offsets(&results, counts), None, "{counts:?}");
+        }
+        assert_eq!(offsets(&[v1::AppendRun { failure: Some(Box::default()), ..appended(1, 0) }], &[1]), None);
     }
 
     #[test]

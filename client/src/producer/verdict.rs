@@ -12,7 +12,8 @@ use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::limits::PUT_RECORDS_MAX;
 
 use super::Outcome;
-use super::record::{Ack, PutFailed, PutRecord};
+use super::pending::Pending;
+use super::record::{Ack, PutFailed};
 use crate::admin::shards::ShardId;
 use crate::caller::Reason;
 use crate::error::{Error, ErrorKind};
@@ -38,25 +39,7 @@ pub(super) struct Rules {
     pub encoded: bool,
 }
 
-/// An unresolved record. `token` is what the caller wants back with the outcome.
-#[derive(Debug)]
-pub(super) struct Pending<T> {
-    pub record: PutRecord,
-    pub put_at: Instant,
-    /// An earlier attempt may have appended it, so its outcome can no longer be `Refused`.
-    pub in_doubt: bool,
-    /// Send it in a batch of its own: its last batch was refused as a whole, and this record may be the reason.
-    pub alone: bool,
-    pub token: T,
-}
-
-impl<T> Pending<T> {
-    pub fn size(&self) -> u64 {
-        self.record.size() as u64
-    }
-}
-
-/// What a node's answer says about one record.
+/// What a node's answer says about one record. An acknowledgement may be for a run, and has its first record's position.
 #[derive(Clone, Debug)]
 pub(super) enum Verdict {
     Acked(Ack),
@@ -107,11 +90,14 @@ impl Rules {
         self.records_max.min(PUT_RECORDS_MAX)
     }
 
-    /// Whether `next` may join a batch of `records` with `bytes` of data and keys.
-    pub fn fits<T>(&self, records: &[Pending<T>], bytes: u64, next: &Pending<T>) -> bool {
+    /// Whether `next` may join a batch of `runs` with `count` records, and `bytes` of data and keys.
+    pub fn fits<T>(&self, runs: &[Pending<T>], count: usize, bytes: u64, next: &Pending<T>) -> bool {
         let (records_max, bytes_max) = self.full_batch();
-        records.is_empty()
-            || (records.len() < records_max && bytes + next.size() <= bytes_max && !next.alone && !records[0].alone)
+        runs.is_empty()
+            || (count + next.count() <= records_max
+                && bytes + next.size() <= bytes_max
+                && !next.alone
+                && !runs[0].alone)
     }
 
     pub fn is_expired<T>(&self, record: &Pending<T>, now: Instant) -> bool {
@@ -125,6 +111,7 @@ impl Rules {
         now: Instant,
         resolved: &mut Vec<(T, Outcome)>,
     ) -> After<T> {
+        assert!(slice.iter().all(|(record, _)| record.count() == 1), "a run is split before it is judged");
         let cause = name_causes(&mut slice);
         let mut after = After { again: Vec::new(), acked: false, pause: None, cause };
         // Go backwards, so that each record knows whether a later one of its key is, or may be, in the stream already.

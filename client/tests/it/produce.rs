@@ -425,3 +425,14 @@ async fn an_option_out_of_bounds_is_named() {
         assert!(error.kind() == ErrorKind::InvalidArgument && error.to_string().starts_with(field), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_permit_takes_no_invalid_key_behind_an_explicit_hash_key() {
+    let cluster = Cluster::start(1, 1, 1).await;
+    let producer = producer(&cluster, ProducerOptions::default()).await;
+    let record = |key| PutRecord::new(key, "data").explicit_hash_key(braid_stream::HashKey(1));
+    let valid = send(&producer, "k", "data").await;
+    let invalid = producer.reserve(&record("k")).await.unwrap().put(record(""));
+    assert_eq!(soon(invalid).await.unwrap_err().error().kind(), ErrorKind::InvalidArgument);
+    soon(valid).await.unwrap();
+}

@@ -63,3 +63,15 @@ async fn no_records_succeed_and_a_closed_producer_refuses_all() {
     let error = Error::from(failed);
     assert!(error.kind() == ErrorKind::Closed && error.certainly_not_done(), "{error}");
 }
+
+#[tokio::test]
+async fn records_that_shared_runs_come_back_with_their_own_indexes() {
+    let cluster = Cluster::start(1, 3, 1).await;
+    cluster.shared.gate.send_replace(false);
+    let producer = producer(&cluster, ProducerOptions::default()).await;
+    let outcome = soon(producer.enqueue_all((0..500).map(record))).await;
+    let summary = soon(producer.close_within(std::time::Duration::ZERO)).await;
+    assert_eq!((summary.refused + summary.unknown, producer.buffered_bytes()), (500, 0));
+    let failures = soon(outcome).await.unwrap_err().into_failures();
+    assert!(failures.into_iter().map(|(nth, why)| (nth, why.into_record())).eq((0..500).map(|n| (n, Some(record(n))))));
+}

@@ -310,6 +310,7 @@ marks! {
     // client
     CallRetried "client.call_retried" Reachable "an admin call is tried at another node";
     ProducerRetries "client.producer_retries" Reachable "a refused record is put back into the queue";
+    ProducerSplitsRun "client.producer_splits_run" Reachable "a run of records is split into single ones";
     ProducerUnknown "client.producer_unknown" Reachable "a record's outcome is unknown";
     ProducerOvertaken "client.producer_overtaken" Sometimes
         "a record is given up because a later record with its key was appended";

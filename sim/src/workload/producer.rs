@@ -63,7 +63,9 @@ async fn produce(
     pipeline: u32,
 ) -> Vec<JoinHandle<()>> {
     let mut waiting = Vec::new();
-    for _ in 0..spec.renew_after.max(1) {
+    // Only records that are put together join into runs.
+    let burst = if (pipeline + actor.spec.id).is_multiple_of(2) { 6 } else { 1 };
+    for nth in 1..=u64::from(spec.renew_after.max(1)) {
         if actor.is_over() {
             break;
         }
@@ -81,7 +83,9 @@ async fn produce(
         let call = PutCall { stream: actor.stream(), records: vec![sent], order, delivery };
         waiting.push(put(&actor.scene.recorder, actor.calls.client, producer, call, record).await);
         let rate = writer::records_per_s(&spec.pace, actor.scene.started);
-        actor.rest_us(1_000_000 / rate).await;
+        if nth.is_multiple_of(burst) {
+            actor.rest_us(burst * 1_000_000 / rate).await;
+        }
         actor.maybe_pause().await;
     }
     waiting

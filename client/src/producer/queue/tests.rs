@@ -10,9 +10,10 @@ use braid_env::time::Instant;
 use braid_stream::{HashKey, HashRange, Offset, SequenceNumber};
 
 use super::super::Outcome;
+use super::super::pending::{Pending, RunLimits, Token};
 use super::super::record::{Ack, PutFailed, PutRecord};
-use super::super::verdict::{Pending, Rules, Verdict};
-use super::{BatchId, Queues};
+use super::super::verdict::{Rules, Verdict};
+use super::{BUSY_WAIT, BatchId, Queues, Slack};
 use crate::admin::shards::tests::shard;
 use crate::admin::shards::{Shard, ShardId};
 use crate::caller::Reason;
@@ -20,7 +21,14 @@ use crate::error::{Error, ErrorKind};
 use crate::producer::routes::Routes;
 use crate::producer::routes::tests::even;
 
-fn rules() -> Rules {
+/// The records of a run have consecutive tokens.
+impl Token for usize {
+    fn split_off(&mut self, followers: &[PutRecord]) -> Vec<usize> {
+        (*self + 1..=*self + followers.len()).collect()
+    }
+}
+
+pub(in crate::producer) fn rules() -> Rules {
     Rules {
         records_max: 8,
         bytes_max: 200,
@@ -33,8 +41,8 @@ fn rules() -> Rules {
     }
 }
 
-fn pending<T>(key: &str, put_at: Instant, token: T) -> Pending<T> {
-    Pending { record: PutRecord::new(key, "data"), put_at, in_doubt: false, alone: false, token }
+fn pending(key: &str, put_at: Instant, token: usize) -> Pending<usize> {
+    Pending::new(PutRecord::new(key, "data"), put_at, token)
 }
 
 fn acked(shard: ShardId, offset: usize) -> Verdict {
@@ -104,6 +112,17 @@ impl World {
             self.shards.push(shard(self.next_shard, range, self.next_shard % 3 + 1));
             self.next_shard += 1;
         }
+    }
+
+    /// A record, or a run for one of today's shards, which the queues may not know yet.
+    fn next_put(&self, token: usize, records_max: usize, now: Instant, dice: &mut Dice) -> Pending<usize> {
+        let [first, second] = [(); 2].map(|()| PutRecord::new(format!("key-{}", dice.below(12)), "data"));
+        let shard = self.shards.iter().find(|shard| shard.keys.contains(first.hash)).unwrap();
+        let mut run = Pending::new(first, now, token);
+        if records_max > 1 && shard.keys.contains(second.hash) {
+            assert!(run.try_extend(shard.id, &second, now, &RunLimits::new(&Rules { encoded: true, ..rules() })));
+        }
+        run
     }
 
     /// Answers a batch as a node might.
@@ -176,15 +195,22 @@ fn run(seed: u64, keep_order: bool) {
     while world.outcomes.len() < records {
         now += Duration::from_micros(dice.below(3_000));
         if put < records && dice.below(3) > 0 {
-            let key = format!("key-{}", dice.below(12));
-            queues.push(pending(&key, now, put));
-            put += 1;
+            let next = world.next_put(put, records - put, now, &mut dice);
+            put += next.count();
+            queues.push(next);
         }
         if dice.below(40) == 0 {
             world.split_or_merge(&mut dice);
         }
         let mut given_up = Vec::new();
+        let encoded = dice.below(20) > 0;
+        queues.set_encoded(encoded);
         while let Some((id, batch)) = queues.cut(now, false, &mut given_up) {
+            assert!(encoded || batch.records.iter().all(|run| run.count() == 1), "PutRecords takes no runs");
+            let batch = queues.split_runs(id);
+            for ((_, records), range) in batch.by_shard().zip(&batch.ranges) {
+                assert!(records.iter().all(|single| range.contains(single.record.hash)));
+            }
             assert!(batch.records.len() <= 8);
             let sent: Vec<_> = batch.records.iter().map(|r| (r.record.key.clone(), r.token)).collect();
             let sent_to: Vec<ShardId> =
@@ -222,12 +248,12 @@ fn order_and_outcomes_hold_for_many_seeds() {
     }
 }
 
-fn one_shard() -> Queues<u32> {
+fn one_shard() -> Queues<usize> {
     Queues::new(rules(), Routes::of(&even(1, 1)).unwrap())
 }
 
 /// Cuts a batch, which must be due, and returns its tokens.
-fn cut(queues: &mut Queues<u32>, now: Instant) -> (BatchId, Vec<u32>) {
+fn cut(queues: &mut Queues<usize>, now: Instant) -> (BatchId, Vec<usize>) {
     let mut given_up = Vec::new();
     let (id, batch) = queues.cut(now, false, &mut given_up).expect("one is due");
     (id, batch.records.iter().map(|r| r.token).collect())
@@ -243,7 +269,7 @@ fn a_batch_waits_for_its_linger_or_until_it_is_full() {
         queues.push(pending("a", now, token));
     }
     let (id, tokens) = cut(&mut queues, now);
-    assert_eq!(tokens, (0..8).collect::<Vec<u32>>());
+    assert_eq!(tokens, (0..8).collect::<Vec<usize>>());
     let later = now + Duration::from_secs(1);
     assert!(queues.cut(later, true, &mut Vec::new()).is_none(), "the shard has a batch in flight");
     let acks = (0..8).map(|nth| acked(ShardId(0), nth));
@@ -258,7 +284,7 @@ fn without_a_linger_only_a_busy_producer_waits() {
     for count in [1, 1, 6] {
         (0..count).for_each(|token| queues.push(pending("a", now, token)));
         let (id, _) = cut(&mut queues, now);
-        queues.settle(id, (0..count).map(|nth| acked(ShardId(0), nth as usize)).collect(), now, &mut |_| 0);
+        queues.settle(id, (0..count).map(|nth| acked(ShardId(0), nth)).collect(), now, &mut |_| 0);
     }
     queues.push(pending("a", now, 0));
     assert!(queues.cut(now, false, &mut Vec::new()).is_none());
@@ -290,10 +316,7 @@ fn a_batch_has_as_many_records_as_its_call_allows() {
 #[test]
 fn a_partial_batch_waits_for_the_one_in_flight_but_not_for_ever() {
     let (mut queues, now) = (Queues::new(rules(), Routes::of(&even(2, 1)).unwrap()), Instant::now());
-    let at = |hash, token| Pending {
-        record: PutRecord::new("key", "data").explicit_hash_key(HashKey(hash)),
-        ..pending("", now, token)
-    };
+    let at = |hash, token| Pending::new(PutRecord::new("key", "data").explicit_hash_key(HashKey(hash)), now, token);
     let lingered = now + rules().linger;
     queues.push(at(0, 0));
     let (id, _) = cut(&mut queues, lingered);
@@ -354,7 +377,7 @@ fn a_slice_that_is_throttled_as_a_whole_gets_smaller() {
         sizes.push(batch.len());
         let verdicts = match throttled {
             true => vec![refused(Reason::Throttled); batch.len()],
-            false => batch.iter().map(|token| acked(ShardId(0), *token as usize)).collect(),
+            false => batch.iter().map(|token| acked(ShardId(0), *token)).collect(),
         };
         queues.settle(id, verdicts, now, &mut |_| 0);
     }
@@ -407,12 +430,49 @@ fn a_merged_shard_sends_the_records_of_both_queues_in_the_order_of_their_numbers
     let halves = HashRange::split_even(2);
     for number in 1..=6 {
         let mut record = pending("k", now, number);
-        let hash = halves[number as usize % 2].start();
-        record.record = PutRecord::new("k", "data").explicit_hash_key(hash).number(number);
+        let hash = halves[number % 2].start();
+        record.record = PutRecord::new("k", "data").explicit_hash_key(hash).number(number as u64);
         queues.push(record);
     }
     queues.install(Routes::of(&[shard(2, HashRange::FULL, 1)]).unwrap(), now);
     let (_, batch) = queues.cut(now, true, &mut Vec::new()).unwrap();
-    assert_eq!(batch.records.iter().map(|it| it.token).collect::<Vec<u64>>(), [1, 2, 3, 4, 5, 6]);
+    assert_eq!(batch.records.iter().map(|it| it.token).collect::<Vec<usize>>(), [1, 2, 3, 4, 5, 6]);
     assert_eq!(batch.ranges, [HashRange::FULL]);
+}
+
+#[test]
+fn slack_ends_when_a_further_record_could_be_sent() {
+    let (rules, now) = (Rules { linger: Duration::ZERO, ..rules() }, Instant::now());
+    let busy = Slack { until: now + BUSY_WAIT, records: 7, bytes: 195 };
+    // "a" and "b" belong to different shards.
+    for (groups, expected) in [(1, Some(busy)), (2, None)] {
+        let mut queues = Queues::new(rules.clone(), Routes::of(&even(2, groups)).unwrap());
+        assert_eq!(queues.slack(now), None);
+        queues.push(pending("a", now, 0));
+        cut(&mut queues, now);
+        queues.push(pending("b", now, 1));
+        assert_eq!(queues.slack(now + BUSY_WAIT / 2), expected);
+    }
+}
+
+#[test]
+fn each_record_of_a_run_expires_or_is_given_up() {
+    let (rules, now) = (Rules { encoded: true, ..rules() }, Instant::now());
+    let (limits, mut outcomes) = (RunLimits::new(&rules), Vec::new());
+    let run = |token| {
+        let mut run = pending("a", now, token);
+        let mut extend =
+            |ms| run.try_extend(ShardId(0), &PutRecord::new("b", ""), now + Duration::from_millis(ms), &limits);
+        assert!(!extend(61) && extend(60), "a thousandth of the delivery timeout");
+        run
+    };
+    let mut queues = Queues::new(rules.clone(), Routes::of(&even(1, 1)).unwrap());
+    queues.push(run(0));
+    assert!(queues.cut(now + rules.delivery_timeout, false, &mut outcomes).is_none());
+    queues.push(run(2));
+    cut(&mut queues, now + rules.linger);
+    queues.push(run(4));
+    outcomes.extend(queues.give_up());
+    let refused = outcomes.into_iter().map(|(token, outcome)| (token, outcome.unwrap_err().certainly_not_done()));
+    assert_eq!(Vec::from_iter(refused), [(0, true), (1, true), (2, false), (3, false), (4, true), (5, true)]);
 }

@@ -8,7 +8,7 @@ use braid_stream::HashKey;
 use braid_stream::slice::RecordView;
 
 use crate::support::calls::{Client, client, create, detail, shards, texts, whole};
-use crate::support::{TestCluster, sentinel};
+use crate::support::{BOUND, TestCluster, sentinel};
 
 /// Records for the lower and the upper of two shards.
 const LOW: u128 = 0;
@@ -143,6 +143,35 @@ async fn no_higher_number_of_a_batch_passes_over_a_record_that_is_too_large() {
     assert!(producer.is_closed());
     let producer = open().await;
     assert_eq!(records.map(|record| producer.has_stored(&record)), [true, false, false]);
+    cluster.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipelined_puts_get_their_own_positions_through_throttling_and_a_split() {
+    const RECORDS: usize = 5_000;
+    let mut cluster = TestCluster::start_nodes(1, |config| (config.data_groups, config.throttle) = (1, true)).await;
+    let (mut reader, library) = (client(&cluster, 0).await, library(&cluster).await);
+    create(&mut reader, "s", 1).await;
+    let producer = library.producer("s", ProducerOptions::default()).await.unwrap();
+    let mut puts = Vec::new();
+    for nth in 0..RECORDS {
+        if nth == RECORDS / 2 {
+            library.split_shard("s", braid_client::ShardId(0), None).await.unwrap();
+        }
+        let record = PutRecord::new((nth % 7).to_string(), nth.to_string());
+        puts.push(producer.reserve(&record).await.unwrap().put(record));
+    }
+    let acks = braid_env::time::timeout(BOUND, futures_util::future::try_join_all(puts)).await.unwrap().unwrap();
+    assert_eq!((producer.buffered_bytes(), producer.close().await.acked), (0, RECORDS as u64));
+    let mut logs = Vec::new();
+    for shard in 0..3 {
+        logs.push(stored(&mut reader, shard).await);
+    }
+    assert_eq!(logs.concat().len(), RECORDS);
+    for (nth, ack) in acks.iter().enumerate() {
+        assert_eq!(logs[ack.shard.0 as usize][ack.sequence_number.offset.0 as usize], nth.to_string());
+        assert!(nth < 7 || acks[nth - 7].sequence_number < ack.sequence_number, "record {nth}");
+    }
     cluster.stop_all().await;
 }
 
