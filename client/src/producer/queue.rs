@@ -362,7 +362,7 @@ impl<T: Token> Queues<T> {
 
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
-        let records = Vec::with_capacity(lane.records.min(BATCH_CAPACITY));
+        let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0).min(BATCH_CAPACITY));
         let mut batch = Batch { group, records, slices: Vec::new(), ranges: Vec::new() };
         let (mut count, mut bytes) = (0, 0);
         while let Some(shard) = lane.ready.front() {
