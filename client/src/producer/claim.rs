@@ -35,7 +35,7 @@ struct SharedReply {
     channel: Arc<Broadcast>,
 }
 
-/// `futures::Shared` would not do: if the clone that is polling is then dropped, the others may never be woken.
+/// Sends one outcome to all followers. `futures::Shared` can lose a wake-up if one clone is polled and dropped while another waits.
 #[derive(Debug, Default)]
 struct Broadcast {
     outcome: OnceLock<RunOutcome>,

@@ -292,7 +292,7 @@ impl Place {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use futures_util::FutureExt;
 
     use super::*;
@@ -301,7 +301,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// One shard of 1,000 B/s and 100 records/s; the delivery timeout is 100 s.
-    fn gates() -> Gates {
+    pub(in crate::producer) fn gates() -> Gates {
         let limits = ShardLimits {
             write_bytes_per_s: 1_000,
             write_records_per_s: 100,

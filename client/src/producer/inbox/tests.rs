@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::admin::streams::ShardLimits;
 use crate::producer::gates::Gates;
+use crate::producer::gates::tests::gates;
 use crate::producer::queue::tests::rules;
 use crate::producer::routes::Routes;
 use crate::producer::routes::tests::even;
@@ -30,15 +30,9 @@ struct Putter {
 /// Two shards, and runs of up to four records.
 fn inbox() -> (Putter, Receiver) {
     let rules = Rules { records_max: 16, bytes_max: 1 << 20, delivery_timeout: YEAR, encoded: true, ..rules() };
-    let limits = ShardLimits {
-        write_bytes_per_s: 1_000,
-        write_records_per_s: 100,
-        read_bytes_per_s: 0,
-        read_calls_per_s: 0,
-        record_bytes_max: 0,
-    };
     let (sender, receiver) = channel(RunLimits::new(&rules));
-    let gates = Gates::new(Routes::of(&even(2, 1)).unwrap(), limits, YEAR);
+    let gates = gates();
+    gates.install(Routes::of(&even(2, 1)).unwrap());
     (Putter { sender, gates, budget: Arc::new(Semaphore::new(BUDGET)) }, receiver)
 }
 
