@@ -1,8 +1,9 @@
 //! Which records of a batch share an aggregated record, and what the node's verdict on it means for each of them.
 //!
 //! Invariant: an aggregate contains consecutive records of one shard, in order, so it takes their place in the shard's
-//! order. The node routes an aggregate by its first record's hash key. If the shard was split meanwhile, records of the
-//! aggregate may be in the wrong shard. Their outcome is unknown, since readers that filter by hash range skip them.
+//! order. The node routes an aggregate by its first record's hash key, and refuses it if that shard was split or merged meanwhile.
+//! A node before version 0.2.0 appends it to a child instead. The outcome of its other keys is then unknown, since readers that
+//! filter by hash range may skip them.
 //!
 //! Pure. Not here: the format (`aggregate.rs`).
 

@@ -429,7 +429,14 @@ async fn sleep_until(wake: Option<Instant>) {
 
 fn request_of(stream: &str, batch: &Batch<Ticket>, aggregate: Option<usize>) -> v1::PutRecordsRequest {
     let records = packs(batch, aggregate).iter().map(Pack::entry).collect();
-    v1::PutRecordsRequest { stream_name: stream.to_owned(), records, keep_order: true, ..Default::default() }
+    let only_shards = batch.by_shard().filter(|_| aggregate.is_some()).map(|(shard, _)| shard.0).collect();
+    v1::PutRecordsRequest {
+        stream_name: stream.to_owned(),
+        records,
+        keep_order: true,
+        only_shards,
+        ..Default::default()
+    }
 }
 
 fn verdicts_on(batch: &Batch<Ticket>, answer: v1::PutRecordsResponse, aggregate: Option<usize>) -> Vec<Verdict> {

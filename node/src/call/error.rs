@@ -253,6 +253,12 @@ impl Error {
         Error::new(Reason::PredecessorRefused, text).retry(Duration::ZERO)
     }
 
+    /// A record belongs to a shard that its call excludes.
+    pub fn shard_not_listed(shard: ShardId) -> Error {
+        let text = format!("the record belongs to {}, which is not in only_shards", shard.name());
+        Error::new(Reason::WrongRange, text).retry(ELECTION_RETRY)
+    }
+
     /// Says that the same call can succeed after this time.
     pub fn retry(self, after: Duration) -> Error {
         Error { retry_after: Some(after), ..self }

@@ -26,9 +26,16 @@ pub struct PutOptions {
     pub after: Option<SequenceNumber>,
     /// Append all records or none. Set, or implied by `after`, it is only possible in one shard.
     pub all_or_nothing: bool,
+    /// If not empty: the indexes of the only shards that may take records, sorted.
+    pub only_shards: Vec<u32>,
 }
 
 impl PutOptions {
+    /// Whether the call's records may go to this shard.
+    pub fn allows(&self, shard: ShardId) -> bool {
+        self.only_shards.is_empty() || self.only_shards.binary_search(&shard.index).is_ok()
+    }
+
     /// Whether all records of the call are for one shard, and appended together or not at all.
     pub fn is_whole(&self) -> bool {
         self.all_or_nothing || self.after.is_some()

@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use braid_probe::{Mark, reachable, sometimes};
 use braid_proto::v1;
-use braid_stream::limits::{GET_RECORDS_MAX, READER_CHARS_MAX};
+use braid_stream::limits::{GET_RECORDS_MAX, PUT_RECORDS_MAX, READER_CHARS_MAX};
 use braid_stream::name::ProducerName;
 use braid_stream::record::RequestError;
 use braid_stream::sequence::SequenceNumber;
@@ -63,7 +63,12 @@ pub async fn put(
         numbers: numbers(&message)?,
         after: after.map_err(|e| Error::invalid("after_sequence_number", e))?,
         all_or_nothing: message.all_or_nothing,
+        only_shards: only_shards(message.only_shards)?,
     };
+    if options.has_terms() && !options.only_shards.is_empty() {
+        let why = "can't be combined with producer, after_sequence_number or all_or_nothing";
+        return Err(Error::invalid("only_shards", why));
+    }
     let records = message.records.into_iter().enumerate().map(|(nth, it)| {
         from_record(format_args!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key)
     });
@@ -79,6 +84,17 @@ pub async fn put(
         failed_record_count: u32::try_from(failed).expect("a request has at most 500 records"),
         records: verdicts.into_iter().map(if call.is_forwarded() { to_forwarded } else { to_verdict }).collect(),
     })
+}
+
+fn only_shards(mut indexes: Vec<u32>) -> Result<Vec<u32>, Error> {
+    if indexes.len() > PUT_RECORDS_MAX {
+        return Err(Error::invalid(
+            "only_shards",
+            format!("has {} shards; the limit is {PUT_RECORDS_MAX}", indexes.len()),
+        ));
+    }
+    indexes.sort_unstable();
+    Ok(indexes)
 }
 
 pub async fn append_slices(

@@ -64,7 +64,7 @@ impl Remote {
         let bytes = records.iter().map(|(_, record)| record.size()).sum();
         let is_small = records.len() <= PUT_RECORDS_MAX / SMALL_PART && bytes <= PUT_BYTES_MAX / SMALL_PART as u64;
         // Options apply to a whole call, so they would reach the others' records.
-        if is_small && !options.keep_order && !options.has_terms() {
+        if is_small && !options.keep_order && !options.has_terms() && options.only_shards.is_empty() {
             let (answer, outcome) = oneshot::channel();
             let records = records.iter().map(|(shard, record)| (*shard, (*record).clone())).collect();
             let destination = (self.place.0, group, stream.clone());

@@ -149,7 +149,11 @@ impl Service {
                 let record = &records[nth];
                 let hash = record.hash_key();
                 let route = *put.routes.map.lookup(hash);
-                by_group.entry(route.group).or_default().push(Item { nth, route, hash, record });
+                if options.allows(route.shard) {
+                    by_group.entry(route.group).or_default().push(Item { nth, route, hash, record });
+                } else {
+                    judged.push((nth, Verdict::new(route.shard, Err(Error::shard_not_listed(route.shard)))));
+                }
             }
             if options.is_whole()
                 && let Some(why) = scattered(by_group.values().flatten())

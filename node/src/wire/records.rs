@@ -113,7 +113,7 @@ pub fn to_put(
     nth: &[usize],
     options: &PutOptions,
 ) -> v1::PutRecordsRequest {
-    let PutOptions { keep_order, numbers, after, all_or_nothing } = options;
+    let PutOptions { keep_order, numbers, after, all_or_nothing, only_shards } = options;
     let number = |nth: usize| numbers.as_ref().map_or(0, |it| it.each[nth]);
     let bookmark = |nth| numbers.as_ref().and_then(|numbers| numbers.bookmarks.get(&nth));
     let entry = |((_, record), nth): (&(ShardId, &Record), &usize)| to_record(record, number(*nth), bookmark(*nth));
@@ -129,6 +129,7 @@ pub fn to_put(
         producer: numbers.as_ref().map(run),
         after_sequence_number: after.map(|number| number.to_string()).unwrap_or_default(),
         all_or_nothing: *all_or_nothing,
+        only_shards: only_shards.clone(),
     }
 }
 
