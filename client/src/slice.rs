@@ -2,7 +2,6 @@
 //!
 //! Invariant: a [`RecordSlice`] has the same records, whichever way its node has sent them.
 
-use std::iter::repeat_n;
 use std::time::SystemTime;
 
 use braid_env::time::from_unix_ms;
@@ -18,17 +17,17 @@ use crate::wire::{self, Unreadable};
 /// Consecutive records of one shard, from [`Client::fetch_slice`](crate::Client::fetch_slice).
 #[derive(Clone, Debug, Default)]
 pub struct RecordSlice {
-    encoded: Option<Encoded>,
+    runs: Vec<Run>,
     /// From a node before version 0.2.0.
     single: Vec<Record>,
 }
 
+/// Records that arrived together.
 #[derive(Clone, Debug)]
-struct Encoded {
+struct Run {
     records: EncodedRecords,
     first: SequenceNumber,
-    /// For each run of records that arrived together: their number, and the time in milliseconds.
-    runs: Vec<(u32, u64)>,
+    arrival: SystemTime,
 }
 
 /// A [`Record`] that borrows its key and data.
@@ -49,57 +48,58 @@ impl RecordSlice {
     /// The records of an event.
     pub(crate) fn decode(single: Vec<v1::Record>, encoded: Option<v1::EncodedRecords>) -> Result<Self, Unreadable> {
         Ok(match encoded {
-            Some(encoded) => RecordSlice { encoded: Some(Encoded::decode(encoded)?), single: Vec::new() },
-            None => {
-                RecordSlice { encoded: None, single: single.into_iter().map(wire::record).collect::<Result<_, _>>()? }
-            }
+            Some(encoded) => RecordSlice { runs: decode_runs(encoded)?, single: Vec::new() },
+            None => RecordSlice {
+                runs: Vec::new(),
+                single: single.into_iter().map(wire::record).collect::<Result<_, _>>()?,
+            },
         })
     }
 
     /// The number of records. An aggregate is one.
     pub fn len(&self) -> usize {
-        self.encoded.as_ref().map_or(self.single.len(), |encoded| encoded.records.count() as usize)
+        self.single.len() + self.runs.iter().map(|run| run.records.count() as usize).sum::<usize>()
     }
 
     /// Whether it has no records.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.runs.is_empty() && self.single.is_empty()
     }
 
     /// In the shard's order. Aggregates are still [packed](RecordRef::unpack).
     pub fn iter(&self) -> impl Iterator<Item = RecordRef<'_>> {
-        self.encoded.iter().flat_map(Encoded::iter).chain(self.single.iter().map(RecordRef::from))
+        self.runs.iter().flat_map(Run::iter).chain(self.single.iter().map(RecordRef::from))
     }
 
     /// The records share one buffer, which is freed only when the last of them is dropped.
     pub(crate) fn into_records(self) -> Vec<Record> {
-        let Some(encoded) = &self.encoded else { return self.single };
-        let mut records = Vec::with_capacity(self.len());
-        records.extend(encoded.iter().map(|record| record.with_data(encoded.records.bytes().slice_ref(record.data))));
+        let (count, mut records) = (self.len(), self.single);
+        records.reserve_exact(count - records.len());
+        for run in &self.runs {
+            records.extend(run.iter().map(|record| record.with_data(run.records.bytes().slice_ref(record.data))));
+        }
         records
     }
 }
 
-impl Encoded {
-    fn decode(message: v1::EncodedRecords) -> Result<Encoded, Unreadable> {
-        let records = EncodedRecords::parse(message.records).map_err(Unreadable::because)?;
-        let (count, lengths) = (records.count() as usize, message.run_lengths);
-        let timed: usize = lengths.iter().map(|length| *length as usize).sum();
-        if timed != count || lengths.len() != message.run_arrival_ms.len() {
-            return Err(Unreadable::because(format!("the arrival times don't match {count} records")));
-        }
-        let first = message.first.ok_or_else(|| Unreadable::because("records without a position"))?;
-        let runs = lengths.into_iter().zip(message.run_arrival_ms).collect();
-        Ok(Encoded { records, first: wire::sequence_at(first, count)?, runs })
-    }
+fn decode_runs(v1::EncodedRecords { first, runs }: v1::EncodedRecords) -> Result<Vec<Run>, Unreadable> {
+    let mut next =
+        first.filter(|_| !runs.is_empty()).ok_or_else(|| Unreadable::because("no position, or no records"))?;
+    let decode = |v1::EncodedRun { records, arrival_ms }| {
+        let records = EncodedRecords::parse(records).map_err(Unreadable::because)?;
+        next.arrival_s = arrival_ms / 1_000;
+        let first = wire::sequence_at(next, records.count() as usize)?;
+        next.offset += u64::from(records.count());
+        Ok(Run { records, first, arrival: from_unix_ms(arrival_ms) })
+    };
+    runs.into_iter().map(decode).collect()
+}
 
+impl Run {
     fn iter(&self) -> impl Iterator<Item = RecordRef<'_>> {
-        let first = self.first;
-        let times =
-            self.runs.iter().flat_map(|(length, ms)| repeat_n((ms / 1_000, from_unix_ms(*ms)), *length as usize));
-        self.records.iter().zip(times).zip(0..).map(move |((record, (arrival_s, arrival)), nth)| RecordRef {
-            sequence_number: SequenceNumber { offset: first.offset.advance(nth), arrival_s, ..first },
-            arrival,
+        self.records.iter().zip(0..).map(|(record, nth)| RecordRef {
+            sequence_number: SequenceNumber { offset: self.first.offset.advance(nth), ..self.first },
+            arrival: self.arrival,
             partition_key: record.partition_key,
             data: record.data,
         })
@@ -140,12 +140,14 @@ mod tests {
     const FIRST: v1::RecordPosition =
         v1::RecordPosition { shard_index: 3, shard_created_s: 1, offset: 7, arrival_s: 5 };
 
-    fn encoded(data: &[&[u8]], run_lengths: &[u32], run_arrival_ms: &[u64]) -> Result<RecordSlice, Unreadable> {
+    fn run(data: &[&[u8]], arrival_ms: u64) -> v1::EncodedRun {
         let mut records = Vec::new();
         data.iter().for_each(|data| RecordView { partition_key: "é", explicit_hash: None, data }.encode(&mut records));
-        let (run_lengths, run_arrival_ms) = (run_lengths.to_vec(), run_arrival_ms.to_vec());
-        let message = v1::EncodedRecords { records: records.into(), first: Some(FIRST), run_lengths, run_arrival_ms };
-        RecordSlice::decode(Vec::new(), Some(message))
+        v1::EncodedRun { records: records.into(), arrival_ms }
+    }
+
+    fn encoded(runs: Vec<v1::EncodedRun>) -> Result<RecordSlice, Unreadable> {
+        RecordSlice::decode(Vec::new(), Some(v1::EncodedRecords { first: Some(FIRST), runs }))
     }
 
     #[test]
@@ -160,7 +162,7 @@ mod tests {
             }
         });
         let old = RecordSlice::decode(single.into(), None).unwrap();
-        let new = encoded(&[b"a", b"", b"c"], &[2, 1], &[5_001, 6_500]).unwrap();
+        let new = encoded(vec![run(&[b"a", b""], 5_001), run(&[b"c"], 6_500)]).unwrap();
         assert_eq!((old.len(), new.len()), (3, 3));
         assert!(old.iter().eq(new.iter()));
         assert_eq!(Vec::from_iter(new.iter().map(|record| record.to_record())), old.clone().into_records());
@@ -168,9 +170,9 @@ mod tests {
     }
 
     #[test]
-    fn every_record_needs_one_arrival_time() {
-        for (lengths, times) in [(&[1][..], &[5][..]), (&[3], &[5]), (&[1, 1], &[5])] {
-            assert!(encoded(&[b"a", b"b"], lengths, times).is_err(), "{lengths:?} at {times:?}");
+    fn missing_records_and_impossible_times_are_refused() {
+        for runs in [vec![], vec![run(&[], 5)], vec![run(&[b"a"], 5), run(&[b"b"], u64::MAX)]] {
+            assert!(encoded(runs.clone()).is_err(), "{runs:?}");
         }
     }
 
@@ -179,7 +181,7 @@ mod tests {
         let part =
             |key: &str| aggregate::Part { partition_key: key.to_owned(), explicit_hash_key: None, data: "x".into() };
         let packed = aggregate::pack(&[part("a"), part("b")]);
-        let slice = encoded(&[&packed, &packed[..packed.len() - 1], b"plain"], &[3], &[5_000]).unwrap();
+        let slice = encoded(vec![run(&[&packed, &packed[..packed.len() - 1], b"plain"], 5_000)]).unwrap();
         let keys = |records: Vec<Record>| Vec::from_iter(records.into_iter().map(|record| record.partition_key));
         let unpacked = Vec::from_iter(slice.iter().map(|record| record.unpack().map(keys)));
         assert_eq!(unpacked, [Some(vec!["a".to_owned(), "b".to_owned()]), None, None]);

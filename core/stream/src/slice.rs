@@ -7,7 +7,7 @@
 
 use std::iter;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{BufMut, Bytes};
 
 use crate::batch::{BatchError, array_at, u32_at};
 use crate::hash::HashKey;
@@ -79,31 +79,14 @@ pub struct EncodedRecords {
 impl EncodedRecords {
     /// Checks every record, and allocates nothing.
     pub fn parse(bytes: Bytes) -> Result<EncodedRecords, BatchError> {
-        let end = bytes.len();
-        EncodedRecords::parse_while(bytes, |at, _| at < end)
-    }
-
-    /// The same for the first `count` records of `bytes`, which keeps the rest.
-    pub fn split_off(bytes: &mut Bytes, count: u32) -> Result<EncodedRecords, BatchError> {
-        if count == 0 {
-            return Err(BatchError::WrongCount { at: 0, records: 0, bytes: 0 });
-        }
-        let records = EncodedRecords::parse_while(bytes.clone(), |_, parsed| parsed < count)?;
-        bytes.advance(records.bytes.len());
-        Ok(records)
-    }
-
-    /// `has_more` gets the number of bytes and of records so far.
-    fn parse_while(mut bytes: Bytes, has_more: impl Fn(usize, u32) -> bool) -> Result<EncodedRecords, BatchError> {
         if u32::try_from(bytes.len()).is_err() {
             return Err(BatchError::TooLong { bytes: bytes.len() });
         }
         let (mut at, mut count, mut size, mut largest) = (0, 0, 0, 0);
-        while count == 0 || has_more(at, count) {
+        while count == 0 || at < bytes.len() {
             let record = Spans::checked(&bytes, at)?;
             (at, count, size, largest) = (record.end, count + 1, size + record.size(), largest.max(record.size()));
         }
-        bytes.truncate(at);
         Ok(EncodedRecords { bytes, count, size, largest })
     }
 
@@ -127,12 +110,7 @@ impl EncodedRecords {
     }
 
     pub fn has_explicit_hashes(&self) -> bool {
-        self.bytes.len() != EncodedRecords::len_without_hashes(self.count as usize, self.size)
-    }
-
-    /// The encoded length of `count` records with this total [size](RecordView::size), if none has an explicit hash key.
-    pub fn len_without_hashes(count: usize, size: u64) -> usize {
-        count * RECORD_HEADER + size as usize
+        self.bytes.len() != self.count as usize * RECORD_HEADER + self.size as usize
     }
 
     pub fn iter(&self) -> impl Iterator<Item = RecordView<'_>> {

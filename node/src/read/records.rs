@@ -96,23 +96,12 @@ impl StoredRecords {
         })
     }
 
-    /// All records in one buffer, without their explicit hash keys: no reader gets those.
-    pub fn encode(&self) -> Bytes {
-        if let [Run { content: Content::Encoded(records), .. }] = &self.runs[..]
-            && !records.has_explicit_hashes()
-        {
-            return records.bytes().clone();
-        }
-        let mut bytes = Vec::with_capacity(EncodedRecords::len_without_hashes(self.count, self.size));
-        let without_hash = |record| RecordView { explicit_hash: None, ..record };
-        for run in &self.runs {
-            match &run.content {
-                Content::Encoded(records) if !records.has_explicit_hashes() => bytes.extend_from_slice(records.bytes()),
-                Content::Encoded(records) => records.iter().for_each(|record| without_hash(record).encode(&mut bytes)),
-                Content::Single(record) => without_hash(record.view()).encode(&mut bytes),
-            }
-        }
-        bytes.into()
+    /// The records without their explicit hash keys, which no reader gets, in pieces with one arrival time each. Copies only the
+    /// records that the log stores in another way.
+    pub fn encode(&self) -> impl Iterator<Item = (u64, Bytes)> {
+        let share_a_copy = |a: &Run, b: &Run| a.arrival_ms == b.arrival_ms && a.verbatim().or(b.verbatim()).is_none();
+        let encode = |runs: &[Run]| runs[0].verbatim().cloned().unwrap_or_else(|| copy_without_hashes(runs));
+        self.runs.chunk_by(share_a_copy).map(move |runs| (runs[0].arrival_ms, encode(runs)))
     }
 
     pub(super) fn push(&mut self, StoredRecord { sequence_number, arrival_ms, record }: StoredRecord) {
@@ -155,7 +144,31 @@ impl Run {
         }
     }
 
+    /// Its stored bytes, if readers can have them as they are.
+    fn verbatim(&self) -> Option<&Bytes> {
+        match &self.content {
+            Content::Encoded(records) if !records.has_explicit_hashes() => Some(records.bytes()),
+            _ => None,
+        }
+    }
+
     fn number(&self, nth: u32) -> SequenceNumber {
         SequenceNumber { offset: self.first.offset.advance(nth.into()), ..self.first }
     }
+}
+
+fn copy_without_hashes(runs: &[Run]) -> Bytes {
+    let stored_len = |run: &Run| match &run.content {
+        Content::Encoded(records) => records.bytes().len(),
+        Content::Single(record) => record.view().encoded_len(),
+    };
+    let mut bytes = Vec::with_capacity(runs.iter().map(stored_len).sum());
+    let mut copy = |record: RecordView<'_>| RecordView { explicit_hash: None, ..record }.encode(&mut bytes);
+    for run in runs {
+        match &run.content {
+            Content::Encoded(records) => records.iter().for_each(&mut copy),
+            Content::Single(record) => copy(record.view()),
+        }
+    }
+    bytes.into()
 }

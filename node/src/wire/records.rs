@@ -18,7 +18,7 @@ use tonic::Code;
 use super::error::{from_detail, to_detail};
 use super::{from_range, to_range};
 use crate::call::{Begun, Child, Error, Event, Numbers, OpenedProducer, PutOptions, Read, Verdict};
-use crate::read::{Run, StoredRecord, StoredRecords};
+use crate::read::{StoredRecord, StoredRecords};
 
 // ---------------------------------------------------------------- writing
 
@@ -342,7 +342,7 @@ pub fn from_read(it: v1::GetRecordsResponse) -> Result<Read, Error> {
     Ok(Read { records: from_all_stored(it.records)?, next, behind_ms: it.millis_behind_latest })
 }
 
-/// `encoded`: whether the client accepts the records in one buffer.
+/// `encoded`: whether the client accepts the records in their stored encoding.
 pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
     let (encoded, records) = if encoded {
         (to_encoded(&it.records), Vec::new())
@@ -362,27 +362,22 @@ pub fn to_event(it: Event, encoded: bool) -> v1::SubscribeToShardEvent {
 /// `None` if there are no records.
 fn to_encoded(records: &StoredRecords) -> Option<v1::EncodedRecords> {
     let first = Some(to_position(records.runs().first()?.first));
-    let runs = records.runs().chunk_by(|a, b| a.arrival_ms == b.arrival_ms);
-    let (run_lengths, run_arrival_ms) =
-        runs.map(|runs| (runs.iter().map(Run::count).sum::<u32>(), runs[0].arrival_ms)).unzip();
-    Some(v1::EncodedRecords { records: records.encode(), first, run_lengths, run_arrival_ms })
+    let runs = records.encode().map(|(arrival_ms, records)| v1::EncodedRun { records, arrival_ms }).collect();
+    Some(v1::EncodedRecords { first, runs })
 }
 
-fn from_encoded(message: v1::EncodedRecords) -> Result<StoredRecords, Error> {
-    let v1::EncodedRecords { mut records, first, run_lengths, run_arrival_ms } = message;
-    let first = first.ok_or_else(|| unreadable("records without a position"))?;
-    if run_lengths.len() != run_arrival_ms.len() {
-        return Err(unreadable(format!("{} runs with {} arrival times", run_lengths.len(), run_arrival_ms.len())));
-    }
-    let (mut runs, mut offset) = (StoredRecords::default(), first.offset);
-    for (count, arrival_ms) in run_lengths.into_iter().zip(run_arrival_ms) {
-        let (created_s, arrival_s) = (first.shard_created_s, arrival_ms / 1000);
+fn from_encoded(v1::EncodedRecords { first, runs }: v1::EncodedRecords) -> Result<StoredRecords, Error> {
+    let first = first.filter(|_| !runs.is_empty()).ok_or_else(|| unreadable("no position, or no records"))?;
+    let (mut stored, mut offset) = (StoredRecords::default(), first.offset);
+    for v1::EncodedRun { records, arrival_ms } in runs {
+        let records = EncodedRecords::parse(records).map_err(unreadable)?;
+        let (count, created_s, arrival_s) = (records.count(), first.shard_created_s, arrival_ms / 1000);
         let number = SequenceNumber { created_s, shard_index: first.shard_index, offset: Offset(offset), arrival_s };
         let next = offset.checked_add(count.into()).filter(|_| created_s.max(arrival_s) <= SECOND_MAX);
         offset = next.ok_or_else(|| unreadable(format!("{number:?} is no position of {count} records")))?;
-        runs.push_encoded(number, arrival_ms, EncodedRecords::split_off(&mut records, count).map_err(unreadable)?);
+        stored.push_encoded(number, arrival_ms, records);
     }
-    if records.is_empty() { Ok(runs) } else { Err(unreadable("records without an arrival time")) }
+    Ok(stored)
 }
 
 pub fn to_position(number: SequenceNumber) -> v1::RecordPosition {
@@ -428,18 +423,14 @@ mod tests {
     }
 
     #[test]
-    fn encoded_records_that_do_not_match_their_runs_are_refused() {
-        let changes: [fn(&mut v1::EncodedRecords); 10] = [
-            |message| message.run_lengths.push(1),
-            |message| message.run_arrival_ms.push(2_001),
+    fn malformed_encoded_records_are_refused() {
+        let changes: [fn(&mut v1::EncodedRecords); 6] = [
             |message| message.first = None,
             |message| message.first.as_mut().unwrap().offset = u64::MAX - 2,
-            |message| message.run_lengths = vec![2, 0],
-            |message| message.run_lengths = vec![1, 1],
-            |message| message.run_lengths = vec![2, u32::MAX],
-            |message| message.run_arrival_ms.truncate(1),
-            |message| message.run_arrival_ms[1] = u64::MAX,
-            |message| message.records.truncate(30),
+            |message| message.runs.clear(),
+            |message| message.runs[1].records.clear(),
+            |message| message.runs[1].arrival_ms = u64::MAX,
+            |message| message.runs[0].records.truncate(20),
         ];
         for change in changes {
             let mut message = to_encoded(&event().records).unwrap();

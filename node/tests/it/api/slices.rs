@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use braid_client::{ConsumerOptions, Position, ProducerOptions, PutRecord};
 use braid_proto::v1::{self, ErrorReason, Outcome};
 use braid_stream::HashKey;
-use braid_stream::slice::RecordView;
+use braid_stream::slice::{EncodedRecords, RecordView};
 
 use crate::support::calls::{Client, client, create, detail, shards, texts, whole};
 use crate::support::{BOUND, TestCluster, sentinel};
@@ -199,7 +199,8 @@ async fn a_forwarded_fetch_returns_what_the_leader_does_in_both_forms() {
             events.push(response.into_inner().event.unwrap());
         }
         assert_eq!((&events[0], &events[0]), (&events[1], &events[2]));
-        let encoded: u32 = events[0].encoded.iter().flat_map(|encoded| &encoded.run_lengths).sum();
+        let runs = events[0].encoded.iter().flat_map(|encoded| &encoded.runs);
+        let encoded: u32 = runs.map(|run| EncodedRecords::parse(run.records.clone()).unwrap().count()).sum();
         assert_eq!((events[0].records.len(), encoded), if accept_encoded { (0, 5) } else { (5, 0) });
     }
     cluster.stop_all().await;
