@@ -14,6 +14,7 @@
 
 mod error;
 mod live;
+mod members;
 mod pitfalls;
 mod projection;
 mod relation;

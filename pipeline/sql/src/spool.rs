@@ -18,6 +18,7 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::Error;
+use crate::members::Layout;
 use crate::projection::Projection;
 
 /// Each column costs memory in every shard that is being read, and in DuckDB.
@@ -157,6 +158,13 @@ impl Contents {
         Contents { fields: self.fields, ..Contents::default() }
     }
 
+    /// Adds the field if it is new, and there is room. `expected` is its likely index, and becomes that of the next one.
+    fn member(&mut self, name: &str, expected: &mut usize, projection: &Projection) -> Option<Member> {
+        let index = find(&self.fields, name, *expected).or_else(|| self.add(name, projection.includes(name)))?;
+        *expected = index + 1;
+        Some(Member { index, is_needed: self.fields[index].key.is_some() })
+    }
+
     fn add(&mut self, name: &str, is_needed: bool) -> Option<usize> {
         self.columns += usize::from(is_needed);
         let count = if is_needed { self.columns } else { self.fields.len() + 1 };
@@ -189,7 +197,16 @@ pub struct Encoder {
     attributes: Vec<Attribute>,
     keeps_non_json: bool,
     decoder: Option<Arc<Decoder>>,
+    /// Holds indexes into `contents`, so no field may be removed there.
+    layout: Layout<Option<Member>>,
     pub contents: Contents,
+}
+
+/// A name that is among [`Contents::fields`].
+#[derive(Clone, Copy)]
+struct Member {
+    index: usize,
+    is_needed: bool,
 }
 
 impl Encoder {
@@ -201,7 +218,7 @@ impl Encoder {
                 contents.add(&column.name, projection.includes(&column.name)).expect("a schema has the same limit");
             (contents.fields[index].exists, contents.fields[index].declared) = (true, Some(column.data_type.clone()));
         }
-        Encoder { projection, attributes, keeps_non_json, decoder, contents }
+        Encoder { projection, attributes, keeps_non_json, decoder, layout: Layout::new(), contents }
     }
 
     /// Appends a line for each row.
@@ -276,6 +293,17 @@ impl Encoder {
     /// Lists the fields by index, with the values of the needed ones. False unless `text` is one JSON object.
     fn split<'a>(&mut self, text: &'a str, values: &mut Vec<(usize, Option<&'a str>)>) -> bool {
         values.clear();
+        let mut expected = 0;
+        let look_up = |name: &str| self.contents.member(name, &mut expected, &self.projection);
+        let push = |member: Option<Member>, value| {
+            if let Some(Member { index, is_needed }) = member {
+                values.push((index, is_needed.then_some(value)));
+            }
+        };
+        if self.layout.split(text, look_up, push).is_some() {
+            return true;
+        }
+        values.clear();
         let mut parser = serde_json::Deserializer::from_str(text.strip_prefix('\u{feff}').unwrap_or(text));
         parser.deserialize_map(Splitter { encoder: self, values }).and_then(|()| parser.end()).is_ok()
     }
@@ -340,6 +368,7 @@ fn write_on_one_line(value: &str, kind: Kind, line: &mut Vec<u8>) {
     }
 }
 
+/// For the records at which [`Layout`] gives up.
 struct Splitter<'a, 'de> {
     encoder: &'a mut Encoder,
     values: &'a mut Vec<(usize, Option<&'de str>)>,
@@ -354,18 +383,16 @@ impl<'de> Visitor<'de> for Splitter<'_, 'de> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
         let Encoder { projection, contents, .. } = self.encoder;
+        let mut expected = 0;
         loop {
-            let expected = self.values.last().map_or(0, |(index, _)| index + 1);
-            let index_of = |name: &str| {
-                find(&contents.fields, name, expected).or_else(|| contents.add(name, projection.includes(name)))
-            };
-            let Some(index) = entries.next_key_seed(Key(index_of))? else { return Ok(()) };
-            let value = if index.is_some_and(|index| contents.fields[index].key.is_some()) {
+            let look_up = |name: &str| contents.member(name, &mut expected, projection);
+            let Some(member) = entries.next_key_seed(Key(look_up))? else { return Ok(()) };
+            let value = if member.is_some_and(|member| member.is_needed) {
                 Some(entries.next_value::<&RawValue>()?.get())
             } else {
                 entries.next_value::<IgnoredAny>().map(|_| None)?
             };
-            self.values.extend(index.map(|index| (index, value)));
+            self.values.extend(member.map(|member| (member.index, value)));
         }
     }
 }
