@@ -26,6 +26,8 @@ use crate::table::Table;
 /// A shard's read rate is limited, so speed comes from reading many. Each holds two pages and the lines of one.
 const SHARDS_AT_ONCE: usize = 32;
 const PAGE_BYTES: u64 = 1 << 20;
+/// Each fetch costs about a millisecond of CPU time, so a few fast shards get larger pages.
+const PAGE_BYTES_MAX: u64 = 4 << 20;
 
 /// Where a query's records come from.
 #[derive(Clone)]
@@ -220,7 +222,7 @@ impl Scan {
         let Span { shard, range, from } = &self.shards[index];
         let encoder = Encoder::new(self.projection.clone(), self.source.keeps_non_json, self.end.decoder.clone());
         let mut writer = Writer { scan: self.clone(), encoder, file: File::create(&path)?, lines: Vec::new() };
-        let mut cursor = Some(*from);
+        let mut cursor = Some((*from, PAGE_BYTES));
         let (mut page, mut expired) = (self.next_page(shard, range.end, &mut cursor).await?, range.end - range.start);
         while let Some(current) = page {
             expired = expired.saturating_sub(current.count as u64);
@@ -231,14 +233,20 @@ impl Scan {
         Ok(Part { file: path, contents: writer.encoder.contents, expired })
     }
 
-    /// The next records before the offset `end`, if there are any.
-    async fn next_page(&self, shard: &Shard, end: u64, cursor: &mut Option<Position>) -> Result<Option<Page>, Error> {
+    /// The next records before the offset `end`, if there are any. `cursor` has the next fetch's position and bytes.
+    async fn next_page(
+        &self,
+        shard: &Shard,
+        end: u64,
+        cursor: &mut Option<(Position, u64)>,
+    ) -> Result<Option<Page>, Error> {
         let Source { client, reader, .. } = &self.source;
-        while let Some(from) = *cursor {
-            let (records, fetched) = client.fetch_slice(&self.stream, shard, from, PAGE_BYTES, reader).await?;
+        while let Some((from, bytes)) = *cursor {
+            let (records, fetched) = client.fetch_slice(&self.stream, shard, from, bytes, reader).await?;
             let reached = fetched.continuation;
             let has_more = fetched.has_more && reached.is_none_or(|last| last.offset.0 + 1 < end);
-            *cursor = has_more.then(|| reached.map_or(from, Position::AfterSequence));
+            let bytes = next_page_bytes(bytes, self.shards.len(), !fetched.throttle.is_zero());
+            *cursor = has_more.then(|| (reached.map_or(from, Position::AfterSequence), bytes));
             if has_more && !fetched.throttle.is_zero() {
                 sleep(fetched.throttle).await;
             }
@@ -249,6 +257,12 @@ impl Scan {
         }
         Ok(None)
     }
+}
+
+/// Grows slowly, because what a page holds beyond the scan's range still uses up the reader's rate.
+fn next_page_bytes(last: u64, shards: usize, is_throttled: bool) -> u64 {
+    let share = PAGE_BYTES * (SHARDS_AT_ONCE / shards).max(1) as u64;
+    if is_throttled { PAGE_BYTES } else { (last + PAGE_BYTES / 4).min(share).min(PAGE_BYTES_MAX) }
 }
 
 /// The first `count` of the records are in the scan's range.
@@ -284,4 +298,16 @@ async fn in_task<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
     let mut task = JoinSet::new();
     task.spawn(work);
     task.join_next().await.expect("one task").expect("the task does not panic")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_grow_within_the_memory_of_many_shards_until_a_fetch_is_throttled() {
+        let grown_mib = |shards| (0..20).fold(PAGE_BYTES, |last, _| next_page_bytes(last, shards, false)) >> 20;
+        assert_eq!([1, 8, 16, 32, 10_000].map(grown_mib), [4, 4, 2, 1, 1]);
+        assert_eq!(next_page_bytes(PAGE_BYTES_MAX, 1, true), PAGE_BYTES);
+    }
 }
