@@ -231,12 +231,16 @@ impl State {
             let open = |shard: &Shard| shard.closed_s.is_none() && shard.keys.contains(record.hash());
             let index = shards.iter().position(open).expect("open shards cover all hash keys");
             let shard_id = ShardId(index as u32).to_string();
-            if throttled {
+            let is_listed = request.only_shards.is_empty() || request.only_shards.contains(&(index as u32));
+            let unlisted = (!is_listed).then_some((Reason::WrongRange, "the shard is not in only_shards"));
+            if let Some((reason, why)) =
+                unlisted.or(throttled.then_some((Reason::Throttled, "the fake cluster throttles")))
+            {
                 results.push(v1::PutRecordsResultEntry {
                     shard_id,
                     outcome: v1::Outcome::Refused.into(),
-                    error_code: Reason::Throttled.into(),
-                    error_message: "the fake cluster throttles".to_owned(),
+                    error_code: reason.into(),
+                    error_message: why.to_owned(),
                     ..Default::default()
                 });
                 continue;

@@ -36,7 +36,7 @@ use crate::sealing::{SealError, Sealing};
 use crate::tier::ObjectError;
 use crate::tier::leader::Tiering;
 use records::cost;
-pub use records::{Run, StoredRecord, StoredRecords};
+pub use records::{StoredRecord, StoredRecords};
 
 /// Index entries per lookup: at first, and later. A few dozen large slices fill an answer, but each may also have only one record.
 const SCAN: (usize, usize) = (64, 512);

@@ -178,7 +178,8 @@ impl Service {
             // Records that a just-closed shard refused wait for its children, and then go to them.
             let may_wait = !call.is_forwarded() && Instant::now() < until;
             let outdated = self.is_outdated(&round, &put.routes);
-            let moved: Judged = round.extract_if(.., |(_, verdict)| may_wait && is_moved(verdict, outdated)).collect();
+            let waits = |verdict: &Verdict| may_wait && is_moved(verdict, outdated) && options.allows(verdict.shard);
+            let moved: Judged = round.extract_if(.., |(_, verdict)| waits(verdict)).collect();
             append(&mut judged, round);
             if moved.is_empty() {
                 break;

@@ -412,6 +412,13 @@ mod tests {
         Event { records, continuation: None, behind_ms: 0, ended: None }
     }
 
+    /// The leader may know of a split that this node has not heard of.
+    #[test]
+    fn a_forwarded_put_keeps_its_list_of_shards() {
+        let options = PutOptions { only_shards: vec![2, 5], ..PutOptions::default() };
+        assert_eq!(to_put(&StreamName::parse("s").unwrap(), &[], &[], &options).only_shards, [2, 5]);
+    }
+
     /// An older leader ignores `accept_encoded`.
     #[test]
     fn a_leaders_event_has_the_same_records_in_both_forms() {

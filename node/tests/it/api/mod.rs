@@ -1,5 +1,6 @@
 //! The public API end to end: three nodes, real sockets, the generated gRPC client.
 
+mod aggregates;
 mod leaders;
 mod reads;
 mod slices;
