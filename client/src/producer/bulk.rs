@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::{fmt, mem, vec};
 
 use braid_env::time::Instant;
+use braid_stream::HashKey;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::gates::Places;
@@ -52,7 +53,7 @@ impl Token for Span {
 
 impl Chunk {
     /// Takes the records that have places in `tally`.
-    fn new(records: &mut vec::IntoIter<PutRecord>, tally: Tally, limits: &RunLimits) -> Chunk {
+    fn new(records: &mut vec::IntoIter<PutRecord>, hashes: &[HashKey], tally: Tally, limits: &RunLimits) -> Chunk {
         let (now, count, shards) = (Instant::now(), tally.places.records(), tally.places.shards());
         let (mut runs, mut last_runs) = (Vec::<Pending<Span>>::with_capacity(shards), vec![None::<usize>; shards]);
         let mut unreserved = vec![0; shards];
@@ -71,6 +72,7 @@ impl Chunk {
                 }
             } else {
                 last_runs[index] = Some(runs.len());
+                record.remember_hash(hashes[nth]);
                 runs.push(Pending::new(record, now, Span { from: nth, skip: 0, count: 1 }));
             }
         }
@@ -151,6 +153,7 @@ impl Producer {
     /// Not cancel-safe: if it is dropped, the first records may have been taken.
     pub async fn enqueue_all(&self, records: impl IntoIterator<Item = PutRecord>) -> PutAllFuture {
         let mut rest = Vec::from_iter(records).into_iter();
+        let hashes = PutRecord::hashes(rest.as_slice());
         let mut future = PutAllFuture { records: rest.len(), failures: Vec::new(), chunks: VecDeque::new() };
         while let Some(next) = rest.as_slice().first() {
             let first = future.records - rest.len();
@@ -166,12 +169,12 @@ impl Producer {
                 }
                 continue;
             }
-            let places = self.gates.enter_all(self.next_chunk(rest.as_slice())).await;
+            let places = self.gates.enter_all(self.next_chunk(rest.as_slice()), &hashes[first..]).await;
             let count = places.records();
             let share = self.share_of_budget(rest.as_slice()[..count].iter().map(cost).sum()).await;
             let (reply, outcome) = oneshot::channel();
             let tally = Tally { first, unresolved: count, failures: Vec::new(), places, _share: share, reply };
-            let chunk = Chunk::new(&mut rest, tally, &self.inbox.limits());
+            let chunk = Chunk::new(&mut rest, &hashes[first..], tally, &self.inbox.limits());
             if let Err(chunk) = self.inbox.put_all(Box::new(chunk)) {
                 chunk.refuse(&closed());
             }

@@ -11,12 +11,13 @@
 //! Deliberately not here: the limit on the producer's memory, and the order of records.
 
 use std::collections::BTreeMap;
+use std::mem;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_stream::HashKey;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 
 use super::record::PutRecord;
 use super::routes::Routes;
@@ -57,7 +58,7 @@ struct Sizes {
 struct Gate {
     shard: ShardId,
     sizes: Sizes,
-    room: Arc<Semaphore>,
+    room: Semaphore,
     level: Mutex<Level>,
 }
 
@@ -72,7 +73,7 @@ struct Level {
 /// A record's place in its shard's queue. It is free again when this is dropped.
 pub(super) struct Place {
     gate: Arc<Gate>,
-    bytes: OwnedSemaphorePermit,
+    bytes: usize,
     generation: u64,
 }
 
@@ -95,7 +96,7 @@ impl Gates {
     /// their outcomes.
     pub fn install(&self, routes: Routes) {
         let mut open = self.open.write().expect("no panic while locked");
-        let old = std::mem::take(&mut open.gates);
+        let old = mem::take(&mut open.gates);
         let mut old: BTreeMap<ShardId, Arc<Gate>> = open.routes.shards().zip(old).collect();
         let gate = |shard| old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(shard, self.sizes)));
         open.gates = routes.shards().map(gate).collect();
@@ -113,14 +114,14 @@ impl Gates {
     }
 
     /// Waits for places for the first of `records`: for as many as take half of what a gate always admits, and at least one.
-    pub async fn enter_all(&self, records: &[PutRecord]) -> Places {
+    pub async fn enter_all(&self, records: &[PutRecord], hashes: &[HashKey]) -> Places {
         let (mut place_of, mut wanted) = (Vec::with_capacity(records.len()), Vec::new());
         let generation = {
             let open = self.open.read().expect("no panic while locked");
             // For each gate: bytes, records, and the index in `wanted`.
             let mut shares = vec![(0u32, 0, 0); open.gates.len()];
-            for record in records {
-                let (position, size) = (open.routes.position(record.hash), self.sizes.of_record(record.size()));
+            for (record, hash) in records.iter().zip(hashes) {
+                let (position, size) = (open.routes.position(*hash), self.sizes.of_record(record.size()));
                 let (bytes, count, _) = &mut shares[position];
                 if *count > 0 && bytes.saturating_add(size) > self.sizes.start / 2 {
                     break;
@@ -217,7 +218,7 @@ impl Departures {
     }
 
     fn replace_last(&mut self, next: Option<(Place, bool)>) {
-        if let Some((last, taken)) = std::mem::replace(&mut self.last, next) {
+        if let Some((last, taken)) = mem::replace(&mut self.last, next) {
             last.leave(taken, self.now);
         }
     }
@@ -238,14 +239,18 @@ impl Sizes {
 
 impl Gate {
     async fn enter(self: Arc<Gate>, bytes: u32, generation: u64) -> Place {
-        let bytes = Arc::clone(&self.room).acquire_many_owned(bytes).await.expect("never closed");
-        Place { gate: self, bytes, generation }
+        // The first attempt is cheaper, and overtakes nobody: a semaphore with waiters has no free permits.
+        match self.room.try_acquire_many(bytes) {
+            Ok(permit) => permit.forget(),
+            Err(_) => self.room.acquire_many(bytes).await.expect("never closed").forget(),
+        }
+        Place { gate: self, bytes: bytes as usize, generation }
     }
 
     fn new(shard: ShardId, sizes: Sizes) -> Gate {
         let admits = sizes.start as usize;
         let level = Level { admits, taken: 0.0, at: Instant::now() };
-        Gate { shard, sizes, room: Arc::new(Semaphore::new(admits)), level: Mutex::new(level) }
+        Gate { shard, sizes, room: Semaphore::new(admits), level: Mutex::new(level) }
     }
 }
 
@@ -260,21 +265,21 @@ impl Place {
     }
 
     /// Adds another place in the same gate.
-    pub fn merge(&mut self, other: Place) {
-        self.bytes.merge(other.bytes);
+    pub fn merge(&mut self, mut other: Place) {
+        assert!(Arc::ptr_eq(&self.gate, &other.gate), "both are in one gate");
+        self.bytes += mem::take(&mut other.bytes);
     }
 
     /// Takes out the place of a record of `bytes` that was merged into this one.
     pub fn split_off(&mut self, bytes: usize) -> Place {
-        let bytes = self.bytes.split(self.gate.sizes.of_record(bytes) as usize).expect("the record has brought them");
+        let bytes = self.gate.sizes.of_record(bytes) as usize;
+        self.bytes = self.bytes.checked_sub(bytes).expect("the record has brought them");
         Place { gate: Arc::clone(&self.gate), bytes, generation: self.generation }
     }
 
     /// The record has its outcome. If it was `taken` by the shard, that counts as the shard's speed.
-    pub fn leave(self, taken: bool, now: Instant) {
-        let Place { gate, bytes, .. } = self;
-        let size = bytes.num_permits();
-        bytes.forget();
+    pub fn leave(mut self, taken: bool, now: Instant) {
+        let (gate, size) = (&self.gate, mem::take(&mut self.bytes));
         let mut level = gate.level.lock().expect("no panic while locked");
         level.admits -= size;
         let faded = (now - level.at).as_secs_f64() / gate.sizes.span.as_secs_f64().max(f64::MIN_POSITIVE);
@@ -288,6 +293,12 @@ impl Place {
         } else {
             level.admits -= gate.room.forget_permits(level.admits - admits);
         }
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.gate.room.add_permits(self.bytes);
     }
 }
 
@@ -324,6 +335,17 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn small_records_do_not_starve_a_large_one() {
+        let gates = gates();
+        let first = gates.enter(HashKey(0), 10).now_or_never().unwrap();
+        let mut large = std::pin::pin!(gates.enter(HashKey(0), 5_000));
+        assert!(large.as_mut().now_or_never().is_none());
+        assert!(enter_all(&gates, 10).is_empty());
+        drop(first);
+        assert!(large.now_or_never().is_some());
+    }
+
+    #[test]
     fn then_it_admits_what_the_shard_took_in_a_tenth_of_the_time() {
         let gates = gates();
         let mut now = Instant::now();
@@ -356,7 +378,7 @@ pub(super) mod tests {
         gates.install(Routes::of(&even(2, 1)).unwrap());
         let record = |hash| PutRecord::new("k", vec![0; 99]).explicit_hash_key(HashKey(hash));
         let records = Vec::from_iter([u128::MAX, 0].repeat(10).into_iter().map(record));
-        let mut places = gates.enter_all(&records).now_or_never().unwrap();
+        let mut places = gates.enter_all(&records, &PutRecord::hashes(&records)).now_or_never().unwrap();
         assert_eq!((places.records(), enter_all(&gates, 100).len()), (10, 5), "half of each gate");
         (1..10).step_by(2).for_each(|nth| places.leave(nth, 1, true, Instant::now()));
         assert_eq!(enter_all(&gates, 100).len(), 10);

@@ -178,8 +178,8 @@ impl Import {
         let mut differs = reached.contains(&self.history.bookmarked) && self.cursor != self.history.cursor;
         let mut is_covered = number <= self.history.bookmarked;
         for slice in &mut self.history.slices {
-            if slice.numbers.contains(&number) && slice.range.contains(record.hash) {
-                slice.found.add(record.key.as_bytes(), record.hash, &record.data);
+            if slice.numbers.contains(&number) && slice.range.contains(record.hash()) {
+                slice.found.add(record.key.as_bytes(), record.hash(), &record.data);
                 is_covered = true;
             }
             differs |= reached.contains(slice.numbers.end()) && slice.found.value() != slice.digest;
@@ -227,7 +227,7 @@ impl Cursor {
         let hash = Sha256::new()
             .chain_update(self.checksum.to_be_bytes())
             .chain_update(position.to_be_bytes())
-            .chain_update(record.hash.0.to_be_bytes())
+            .chain_update(record.hash().0.to_be_bytes())
             .chain_update((record.key.len() as u64).to_be_bytes())
             .chain_update(&record.key)
             .chain_update(&record.data)

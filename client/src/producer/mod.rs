@@ -290,7 +290,7 @@ impl Producer {
     /// **It does not compare data.** Use it only if a number always means the same record, as an offset in a shard does. For a
     /// file, a table or any other input that may change, use [`import`](Producer::import).
     pub fn has_stored(&self, record: &PutRecord) -> bool {
-        let stored = self.numbering.as_ref().map_or(0, |it| it.stored(record.hash));
+        let stored = self.numbering.as_ref().map_or(0, |it| it.stored(record.hash()));
         record.number.is_some_and(|number| number <= stored)
     }
 
@@ -321,9 +321,9 @@ impl Producer {
         if self.inbox.is_closed() {
             return Err(closed());
         }
-        let place = self.gates.enter(record.hash, bytes).await;
+        let place = self.gates.enter(record.hash(), bytes).await;
         let share = self.share_of_budget(cost(record)).await;
-        Ok(Permit { inbox: &self.inbox, hash: record.hash, bytes, place, share })
+        Ok(Permit { inbox: &self.inbox, hash: record.hash(), bytes, place, share })
     }
 
     /// Waits for this much of the memory limit, or for all of it.
@@ -417,7 +417,7 @@ impl Permit<'_> {
     /// A record with another key, or a larger one, is refused as `InvalidArgument`.
     pub fn put(self, record: PutRecord) -> PutFuture {
         // With an explicit hash key, equal hashes say nothing about the partition key.
-        if record.hash != self.hash || record.size() > self.bytes || PartitionKey::check_text(&record.key).is_err() {
+        if record.hash() != self.hash || record.size() > self.bytes || PartitionKey::check_text(&record.key).is_err() {
             let why = "the room was reserved for another record";
             return PutFuture::failed(PutFailed::new(record, Error::new(ErrorKind::InvalidArgument, why)));
         }

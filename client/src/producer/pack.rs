@@ -59,7 +59,7 @@ impl<T> Pack<'_, T> {
             return first.entry();
         }
         let parts: Vec<Part> = self.records.iter().map(part).collect();
-        v1::PutRecordsRequestEntry { data: pack(&parts), explicit_hash_key: first.hash.to_string(), ..first.entry() }
+        v1::PutRecordsRequestEntry { data: pack(&parts), explicit_hash_key: first.hash().to_string(), ..first.entry() }
     }
 
     /// The verdict on each of its records.
@@ -68,7 +68,7 @@ impl<T> Pack<'_, T> {
         self.records.iter().zip(verdicts).map(|(record, verdict)| match &verdict {
             Verdict::Acked(ack)
                 if ack.sequence_number.shard_index != self.shard.0
-                    && record.record.hash != self.records[0].record.hash =>
+                    && record.record.hash() != self.records[0].record.hash() =>
             {
                 let (went, wanted) = (ack.shard, self.shard);
                 let why = format!("it was appended in an aggregate that went to {went} instead of {wanted}");

@@ -184,7 +184,7 @@ impl<T: Token> Queues<T> {
 
     /// Adds a record or a run to a queue, behind all earlier records of its keys.
     pub fn push(&mut self, record: Pending<T>) {
-        let route = self.routes.lookup(record.record.hash);
+        let route = self.routes.lookup(record.record.hash());
         if record.run_shard().is_some_and(|shard| shard != route.shard || !self.rules.encoded) {
             return record.split().for_each(|single| self.push(single));
         }

@@ -4,8 +4,10 @@
 
 use std::error::Error as StdError;
 use std::fmt;
+use std::sync::OnceLock;
 
 use braid_proto::v1;
+use braid_stream::md5_lanes::Hashes;
 use braid_stream::producer::Bookmark;
 use braid_stream::slice::RecordView;
 use braid_stream::{HashKey, SequenceNumber};
@@ -27,20 +29,35 @@ pub struct PutRecord {
     pub(super) key: String,
     pub(super) data: Bytes,
     pub(super) explicit: Option<HashKey>,
-    /// Decides the shard: `explicit`, or the hash of `key`.
-    pub(super) hash: HashKey,
+    key_hash: LazyHash,
     /// `None`: the producer gives it one, if it numbers its records.
     pub(super) number: Option<u64>,
     /// Set by an import. Boxed, because most records have none.
     pub(super) bookmark: Option<Box<Bookmark>>,
 }
 
+/// The partition key's hash. It is computed late, because many keys together take a fraction of the time. It follows from the key,
+/// so it is neither compared nor printed.
+#[derive(Clone, Eq, Default)]
+struct LazyHash(OnceLock<HashKey>);
+
+impl PartialEq for LazyHash {
+    fn eq(&self, _: &LazyHash) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for LazyHash {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("..")
+    }
+}
+
 impl PutRecord {
     /// A record of 0 or more bytes. Records with the same partition key, of 1 to 256 characters, stay in order.
     pub fn new(partition_key: impl Into<String>, data: impl Into<Bytes>) -> PutRecord {
-        let key = partition_key.into();
-        let hash = HashKey::of_partition_key(&key);
-        PutRecord { key, data: data.into(), explicit: None, hash, number: None, bookmark: None }
+        let (key, key_hash) = (partition_key.into(), LazyHash::default());
+        PutRecord { key, data: data.into(), explicit: None, key_hash, number: None, bookmark: None }
     }
 
     /// Sets the record's number, at least 1, for a producer with [`exactly_once`](crate::ProducerOptions::exactly_once): its
@@ -56,9 +73,7 @@ impl PutRecord {
 
     /// Selects the shard by this hash key, and not by the partition key's hash. `None` changes nothing.
     pub fn explicit_hash_key(mut self, hash_key: impl Into<Option<HashKey>>) -> PutRecord {
-        if let Some(key) = hash_key.into() {
-            (self.explicit, self.hash) = (Some(key), key);
-        }
+        self.explicit = hash_key.into().or(self.explicit);
         self
     }
 
@@ -88,9 +103,27 @@ impl PutRecord {
     }
 
     /// Decides its shard.
-    #[cfg(feature = "testing")]
     pub(crate) fn hash(&self) -> HashKey {
-        self.hash
+        self.explicit.unwrap_or_else(|| *self.key_hash.0.get_or_init(|| HashKey::of_partition_key(&self.key)))
+    }
+
+    /// The [`hash`](PutRecord::hash) of each record.
+    pub(super) fn hashes(records: &[PutRecord]) -> Vec<HashKey> {
+        let mut hashes = Hashes::with_capacity(records.len());
+        for record in records {
+            match record.explicit.or_else(|| record.key_hash.0.get().copied()) {
+                Some(hash) => hashes.push_explicit(hash),
+                None => hashes.push_key(record.key.as_bytes()),
+            }
+        }
+        hashes.finish()
+    }
+
+    /// Keeps its entry of [`PutRecord::hashes`].
+    pub(super) fn remember_hash(&self, hash: HashKey) {
+        if self.explicit.is_none() {
+            self.key_hash.0.get_or_init(|| hash);
+        }
     }
 
     /// The bytes that count towards limits: partition key and data.
@@ -180,5 +213,23 @@ impl StdError for PutFailed {
 impl From<PutFailed> for Error {
     fn from(failed: PutFailed) -> Error {
         failed.0.error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_the_same_whenever_its_key_is_hashed() {
+        let explicit = |nth: u128| nth.is_multiple_of(7).then_some(HashKey(nth));
+        let new =
+            || Vec::from_iter((0..40).map(|nth| PutRecord::new(nth.to_string(), "").explicit_hash_key(explicit(nth))));
+        let expected = Vec::from_iter(new().iter().map(|record| record.view().hash_key()));
+        let records = new();
+        assert_eq!((records[3].hash(), records[7].hash()), (expected[3], HashKey(7)));
+        assert_eq!(PutRecord::hashes(&records), expected);
+        assert_eq!(records, new());
+        assert_eq!(records[3].clone().explicit_hash_key(HashKey(1)).explicit_hash_key(None).hash(), HashKey(1));
     }
 }

@@ -67,6 +67,7 @@ fn start() -> tokio::time::Instant {
 
 impl Add<Duration> for Instant {
     type Output = Instant;
+    #[inline]
     fn add(self, d: Duration) -> Instant {
         Instant(self.0.saturating_add(d))
     }

@@ -30,7 +30,7 @@ pub mod limits;
 pub mod listing;
 pub mod load;
 mod maps;
-mod md5_lanes;
+pub mod md5_lanes;
 pub mod migration;
 pub mod moves;
 pub mod name;

@@ -1,11 +1,9 @@
 //! The hash keys of many partition keys at once: multi-buffer MD5 (RFC 1321).
 //!
-//! Each of MD5's 64 steps needs the result of the one before, so a single hash leaves most of a core idle. Here each step runs
-//! over [`LANES`] keys, in a loop that the compiler turns into vector instructions.
+//! Each of MD5's 64 steps needs the result of the one before, so a single hash leaves most of a core idle. Here a loop runs
+//! over [`LANES`] keys, and the compiler turns it into vector instructions.
 //!
 //! Invariant: every hash equals that of [`HashKey::of_partition_key`].
-
-use std::array;
 
 use crate::hash::HashKey;
 
@@ -36,7 +34,7 @@ const SINES: [u32; 64] = [
 type Words = [u32; LANES];
 
 /// Collects hash keys in the order of the calls.
-pub(crate) struct Hashes<'a> {
+pub struct Hashes<'a> {
     hashes: Vec<HashKey>,
     /// Keys that are not hashed yet, each with its index in `hashes`.
     waiting: Vec<(usize, &'a [u8])>,
@@ -87,44 +85,49 @@ impl<'a> Hashes<'a> {
 }
 
 fn compress(blocks: &[Words; 16]) -> [Words; 4] {
-    let mut state = START.map(|word| [word; LANES]);
-    round(&mut state, 0, [7, 12, 17, 22], |step| &blocks[step], |b, c, d| d ^ (b & (c ^ d)));
-    round(&mut state, 16, [5, 9, 14, 20], |step| &blocks[(5 * step + 1) % 16], |b, c, d| c ^ (d & (b ^ c)));
-    round(&mut state, 32, [4, 11, 16, 23], |step| &blocks[(3 * step + 5) % 16], |b, c, d| b ^ c ^ d);
-    round(&mut state, 48, [6, 10, 15, 21], |step| &blocks[7 * step % 16], |b, c, d| c ^ (b | !d));
-    array::from_fn(|nth| state[nth].map(|word| word.wrapping_add(START[nth])))
+    #[cfg(target_arch = "x86_64")]
+    if is_x86_feature_detected!("avx2") {
+        #[target_feature(enable = "avx2")]
+        fn with_avx2(blocks: &[Words; 16]) -> [Words; 4] {
+            compress_lanes(blocks)
+        }
+        // SAFETY: this processor has AVX2.
+        return unsafe { with_avx2(blocks) };
+    }
+    compress_lanes(blocks)
+}
+
+/// The compiler vectorizes only a loop without calls in it, so all that follows is inlined.
+#[inline(always)]
+fn compress_lanes(blocks: &[Words; 16]) -> [Words; 4] {
+    let mut digests = [[0; LANES]; 4];
+    for lane in 0..LANES {
+        let word = |nth: usize| blocks[nth % 16][lane];
+        let state = round(START, 0, [7, 12, 17, 22], word, |b, c, d| d ^ (b & (c ^ d)));
+        let state = round(state, 16, [5, 9, 14, 20], |step| word(5 * step + 1), |b, c, d| c ^ (d & (b ^ c)));
+        let state = round(state, 32, [4, 11, 16, 23], |step| word(3 * step + 5), |b, c, d| b ^ c ^ d);
+        let state = round(state, 48, [6, 10, 15, 21], |step| word(7 * step), |b, c, d| c ^ (b | !d));
+        for nth in 0..4 {
+            digests[nth][lane] = state[nth].wrapping_add(START[nth]);
+        }
+    }
+    digests
 }
 
 /// Sixteen steps from `first` on.
-fn round<'b>(
-    [a, b, c, d]: &mut [Words; 4],
+#[inline(always)]
+fn round(
+    [mut a, mut b, mut c, mut d]: [u32; 4],
     first: usize,
     rotations: [u32; 4],
-    input: impl Fn(usize) -> &'b Words,
+    input: impl Fn(usize) -> u32,
     mix: impl Fn(u32, u32, u32) -> u32,
-) {
-    for nth in (first..first + 16).step_by(4) {
-        step(a, [b, c, d], input(nth), SINES[nth], rotations[0], &mix);
-        step(d, [a, b, c], input(nth + 1), SINES[nth + 1], rotations[1], &mix);
-        step(c, [d, a, b], input(nth + 2), SINES[nth + 2], rotations[2], &mix);
-        step(b, [c, d, a], input(nth + 3), SINES[nth + 3], rotations[3], &mix);
+) -> [u32; 4] {
+    for nth in 0..16 {
+        let sum = a.wrapping_add(input(nth)).wrapping_add(SINES[first + nth]).wrapping_add(mix(b, c, d));
+        (a, b, c, d) = (d, sum.rotate_left(rotations[nth % 4]).wrapping_add(b), b, c);
     }
-}
-
-/// Not inlined: the compiler vectorizes it only if it knows that the references do not overlap.
-#[inline(never)]
-fn step(
-    a: &mut Words,
-    [b, c, d]: [&Words; 3],
-    input: &Words,
-    sine: u32,
-    rotation: u32,
-    mix: impl Fn(u32, u32, u32) -> u32,
-) {
-    for lane in 0..LANES {
-        let sum = a[lane].wrapping_add(mix(b[lane], c[lane], d[lane])).wrapping_add(input[lane]).wrapping_add(sine);
-        a[lane] = sum.rotate_left(rotation).wrapping_add(b[lane]);
-    }
+    [a, b, c, d]
 }
 
 #[cfg(test)]

@@ -43,11 +43,13 @@ impl RecordView<'_> {
     }
 
     /// The number of bytes that [`RecordView::encode`] writes.
+    #[inline]
     pub fn encoded_len(&self) -> usize {
         RECORD_HEADER + self.explicit_hash.map_or(0, |_| HASH_BYTES) + self.size() as usize
     }
 
     /// Panics if the key has 64 KiB or the data 4 GiB.
+    #[inline]
     pub fn encode(&self, out: &mut impl BufMut) {
         let key_bytes = u16::try_from(self.partition_key.len()).expect("a key has at most 1,024 bytes");
         let data_bytes = u32::try_from(self.data.len()).expect("a record is far below 4 GiB");

@@ -38,7 +38,7 @@ fn inbox() -> (Putter, Receiver) {
 
 impl Putter {
     fn reserve(&self, record: PutRecord) -> impl FnOnce() -> PutFuture {
-        let place = self.gates.enter(record.hash, record.size()).now_or_never().unwrap();
+        let place = self.gates.enter(record.hash(), record.size()).now_or_never().unwrap();
         let share = self.budget.clone().try_acquire_many_owned(cost(&record) as u32).unwrap();
         || self.sender.put(record, share, place)
     }

@@ -117,9 +117,9 @@ impl World {
     /// A record, or a run for one of today's shards, which the queues may not know yet.
     fn next_put(&self, token: usize, records_max: usize, now: Instant, dice: &mut Dice) -> Pending<usize> {
         let [first, second] = [(); 2].map(|()| PutRecord::new(format!("key-{}", dice.below(12)), "data"));
-        let shard = self.shards.iter().find(|shard| shard.keys.contains(first.hash)).unwrap();
+        let shard = self.shards.iter().find(|shard| shard.keys.contains(first.hash())).unwrap();
         let mut run = Pending::new(first, now, token);
-        if records_max > 1 && shard.keys.contains(second.hash) {
+        if records_max > 1 && shard.keys.contains(second.hash()) {
             assert!(run.try_extend(shard.id, &second, now, &RunLimits::new(&Rules { encoded: true, ..rules() })));
         }
         run
@@ -209,7 +209,7 @@ fn run(seed: u64, keep_order: bool) {
             assert!(encoded || batch.records.iter().all(|run| run.count() == 1), "PutRecords takes no runs");
             let batch = queues.split_runs(id);
             for ((_, records), range) in batch.by_shard().zip(&batch.ranges) {
-                assert!(records.iter().all(|single| range.contains(single.record.hash)));
+                assert!(records.iter().all(|single| range.contains(single.record.hash())));
             }
             assert!(batch.records.len() <= 8);
             let sent: Vec<_> = batch.records.iter().map(|r| (r.record.key.clone(), r.token)).collect();
