@@ -196,6 +196,19 @@ impl Cluster {
         Client::connect(self.endpoints(), options()).await.expect("a client")
     }
 
+    /// Starts `work` on its own thread and connections, like another program. So it never waits behind this one's load.
+    pub fn spawn_client<T: Send + 'static>(
+        &self,
+        options: ClientOptions,
+        work: impl AsyncFnOnce(Client) -> T + Send + 'static,
+    ) -> tokio::task::JoinHandle<T> {
+        let endpoints = self.endpoints();
+        tokio::task::spawn_blocking(move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+            runtime.block_on(async { work(Client::connect(endpoints, options).await.expect("a client")).await })
+        })
+    }
+
     /// Starts node `i` (from 0) with its old data.
     pub fn start_node(&mut self, i: usize) {
         assert!(self.children[i].is_none(), "node {} runs already", i + 1);

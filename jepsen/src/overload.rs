@@ -138,19 +138,13 @@ pub async fn run(binary: &Path, duration: Duration) -> Report {
     }
 }
 
-/// Starts the well-behaved writers, which write until the result is awaited. They stand for another program: on the flood's threads and
-/// connections, they would wait behind it before they reach a node.
+/// Starts the well-behaved writers, which write until the result is awaited.
 fn start_writers(client: &Client, cluster: &Cluster) -> impl Future<Output = Vec<Write>> + use<> {
-    let (endpoints, options) = (cluster.endpoints(), client.options().clone());
     let (stop, stopped) = oneshot::channel::<()>();
-    let write = async move {
-        let client = Client::connect(endpoints, options).await.expect("a client");
+    let writers = cluster.spawn_client(client.options().clone(), async move |client| {
         let load = Load::start(&client, STREAM, "w", WRITERS, PACE).await;
         let _ = stopped.await;
         load.stop().await
-    };
-    let writers = tokio::task::spawn_blocking(|| {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(write)
     });
     async move {
         drop(stop);

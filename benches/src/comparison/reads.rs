@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, ConsumerOptions, Position, ProducerOptions, PutRecord};
+use braid_client::{ConsumerOptions, Position, ProducerOptions, PutRecord};
 use bytes::{Buf, Bytes};
 use serde_json::{Value, json};
 
@@ -51,9 +51,7 @@ pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>
     drive(&braid.publisher("backlog").await, FULL_SPEED, duration, noise(RECORD_BYTES)).await;
     let producer = braid.publisher("beside-backlog").await;
     let options = ConsumerOptions::default().start(Position::TrimHorizon).until_tip(true);
-    let (endpoints, client_options) = (braid.cluster.endpoints(), braid.client.options().clone());
-    let read = async move {
-        let client = Client::connect(endpoints, client_options).await.expect("a client");
+    let reader = braid.cluster.spawn_client(braid.client.options().clone(), async move |client| {
         let mut consumer = client.consumer("backlog", options).await.expect("a consumer");
         let (began, mut read) = (Instant::now(), 0);
         while began.elapsed() < duration
@@ -62,10 +60,6 @@ pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>
             read += next.expect("a cluster at rest").records.len();
         }
         read as f64 / began.elapsed().as_secs_f64()
-    };
-    // The reader is another program: on the writer's thread and connections, it would delay the writes there.
-    let reader = tokio::task::spawn_blocking(|| {
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime").block_on(read)
     });
     let written = drive_until(&producer, ORDINARY_RATE, |_| reader.is_finished(), noise(RECORD_BYTES)).await;
     column.add("catch-up beside 15,000/s: records/s read", reader.await.expect("the consumer does not panic"));
