@@ -1,7 +1,7 @@
 //! The hash keys of many partition keys at once: multi-buffer MD5 (RFC 1321).
 //!
 //! Each of MD5's 64 steps needs the result of the one before, so a single hash leaves most of a core idle. Here a loop runs
-//! over [`LANES`] keys, and the compiler turns it into vector instructions.
+//! over `LANES` keys, and the compiler turns it into vector instructions.
 //!
 //! Invariant: every hash equals that of [`HashKey::of_partition_key`].
 
