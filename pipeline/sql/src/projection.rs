@@ -52,7 +52,8 @@ impl Projection {
 
     fn collect(&mut self, node: &Value, rows: &mut RowReferences) {
         match node {
-            Value::String(text) => {
+            // The tree has an empty string for each missing alias.
+            Value::String(text) if !text.is_empty() => {
                 // `a_1` may be the column of a second field `a` or `A` (table.rs).
                 let stem = text.rsplit_once('_').filter(|(_, suffix)| suffix.parse::<u32>().is_ok());
                 self.names.extend(stem.map(|(stem, _)| stem.to_ascii_lowercase()));
@@ -94,5 +95,17 @@ impl RowReferences {
             Some("FUNCTION") => self.values.extend(name(&node["schema"])),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_field_without_a_name_is_read_only_if_the_query_names_its_column() {
+        let reads_it =
+            |column| Projection::new(&serde_json::json!({"alias": "", "column_names": [column]}), &[]).includes("");
+        assert_eq!(["a", "_1"].map(reads_it), [false, true]);
     }
 }
