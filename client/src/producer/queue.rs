@@ -190,7 +190,7 @@ impl<T: Token> Queues<T> {
         }
         let next = &self.next_routes;
         let queue = self.shards.entry(route.shard).or_insert_with(|| {
-            let retiring = next.as_ref().is_some_and(|next| next.group_of(route.shard) != Some(route.group));
+            let retiring = next.as_ref().is_some_and(|next| !next.contains(route.shard, route.group, route.range));
             ShardQueue::new(route, retiring, self.rules.slice_records_max())
         });
         let (count, size, ready_at) = (record.count(), record.size(), record.put_at + self.rules.linger);
@@ -434,7 +434,7 @@ impl<T: Token> Queues<T> {
             Some(_) if after.acked => 1,
             Some(_) => queue.attempts.saturating_add(1),
         };
-        let retiring = self.next_routes.as_ref().is_some_and(|next| next.group_of(shard) != Some(queue.group));
+        let retiring = self.next_routes.as_ref().is_some_and(|next| !next.contains(shard, queue.group, queue.range));
         match (queue.waiting.front(), after.pause) {
             _ if retiring => queue.state = State::Held,
             (None, _) => queue.state = State::Empty,
@@ -450,12 +450,12 @@ impl<T: Token> Queues<T> {
         }
     }
 
-    /// Removes the shards that `next_routes` lacks or has in another group from their lanes and pauses. Puts back the shards that only an
+    /// Removes the shards that `next_routes` lacks or has changed from their lanes and pauses. Puts back the shards that only an
     /// earlier `next_routes` lacked.
     fn hold_retiring(&mut self, now: Instant) {
         let next = self.next_routes.as_ref().expect("set by the caller");
         for (&shard, queue) in &mut self.shards {
-            let retiring = next.group_of(shard) != Some(queue.group);
+            let retiring = !next.contains(shard, queue.group, queue.range);
             match (queue.state, retiring) {
                 (State::Ready, true) => {
                     let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
@@ -487,7 +487,7 @@ impl<T: Token> Queues<T> {
         let settled = self
             .shards
             .iter()
-            .all(|(shard, queue)| next.group_of(*shard) == Some(queue.group) || queue.state == State::Held);
+            .all(|(shard, queue)| next.contains(*shard, queue.group, queue.range) || queue.state == State::Held);
         if !settled {
             return;
         }
@@ -496,7 +496,7 @@ impl<T: Token> Queues<T> {
         let gone: Vec<ShardId> = self
             .shards
             .iter()
-            .filter(|(shard, queue)| self.routes.group_of(**shard) != Some(queue.group))
+            .filter(|(shard, queue)| !self.routes.contains(**shard, queue.group, queue.range))
             .map(|(shard, _)| *shard)
             .collect();
         let mut moved = Vec::new();

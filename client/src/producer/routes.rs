@@ -4,7 +4,7 @@
 //! shard. A listing whose ranges do not is refused. Deliberately not here: whether the snapshot is still current (a
 //! node refuses records if not), and who leads (see `nodes`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt;
 
@@ -27,7 +27,6 @@ pub(crate) struct Routes {
     routes: Vec<Route>,
     /// The start of each range, in a separate array so that the binary search touches few cache lines.
     starts: Vec<HashKey>,
-    shards: BTreeMap<ShardId, GroupId>,
     groups: BTreeSet<GroupId>,
 }
 
@@ -48,10 +47,9 @@ impl Routes {
         }
         match (next, routes.is_empty()) {
             (None, false) => {
-                let shards = routes.iter().map(|route| (route.shard, route.group)).collect();
                 let starts = routes.iter().map(|route| route.range.start()).collect();
                 let groups = routes.iter().map(|route| route.group).collect();
-                Ok(Routes { routes, starts, shards, groups })
+                Ok(Routes { routes, starts, groups })
             }
             (end, _) => Err(NotTiled { at: HashKey(end.unwrap_or(0)) }),
         }
@@ -79,9 +77,11 @@ impl Routes {
         &self.groups
     }
 
-    /// The shard's Raft group, if the shard is open in this snapshot.
-    pub fn group_of(&self, shard: ShardId) -> Option<GroupId> {
-        self.shards.get(&shard).copied()
+    /// Whether the shard is open in this snapshot, in this Raft group and with this range. A stream that is deleted and created again has
+    /// the same ids, but may have other ranges.
+    pub fn contains(&self, shard: ShardId, group: GroupId, range: HashRange) -> bool {
+        let route = self.lookup(range.start());
+        (route.shard, route.group, route.range) == (shard, group, range)
     }
 }
 
@@ -142,6 +142,6 @@ pub(crate) mod tests {
         let closed = Some(SequenceNumber::ending(1, 9, 2));
         shards.push(Shard { ending_number: closed, ..shard(9, HashRange::FULL, 1) });
         let routes = Routes::of(&shards).unwrap();
-        assert!(routes.group_of(ShardId(9)).is_none() && routes.group_of(ShardId(1)).is_some());
+        assert!(routes.shards().eq([ShardId(0), ShardId(1)]));
     }
 }

@@ -255,7 +255,8 @@ impl Error {
 
     /// A record belongs to a shard that its call excludes.
     pub fn shard_not_listed(shard: ShardId) -> Error {
-        let text = format!("the record belongs to {}, which is not in only_shards", shard.name());
+        let text =
+            format!("the record belongs to {}, which only_shards lacks, or has with another range", shard.name());
         Error::new(Reason::WrongRange, text).retry(ELECTION_RETRY)
     }
 

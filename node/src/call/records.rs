@@ -26,14 +26,15 @@ pub struct PutOptions {
     pub after: Option<SequenceNumber>,
     /// Append all records or none. Set, or implied by `after`, it is only possible in one shard.
     pub all_or_nothing: bool,
-    /// If not empty: the indexes of the only shards that may take records, sorted.
-    pub only_shards: Vec<u32>,
+    /// If not empty: the indexes and ranges of the only shards that may take records.
+    pub only_shards: BTreeMap<u32, HashRange>,
 }
 
 impl PutOptions {
-    /// Whether the call's records may go to this shard.
-    pub fn allows(&self, shard: ShardId) -> bool {
-        self.only_shards.is_empty() || self.only_shards.binary_search(&shard.index).is_ok()
+    /// Whether the call's records may go to this shard. `range` is the shard's, if it is known.
+    pub fn allows(&self, shard: ShardId, range: Option<HashRange>) -> bool {
+        let matches = |listed: &HashRange| range.is_none_or(|range| range == *listed);
+        self.only_shards.is_empty() || self.only_shards.get(&shard.index).is_some_and(matches)
     }
 
     /// Whether all records of the call are for one shard, and appended together or not at all.

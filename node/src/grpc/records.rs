@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use braid_probe::{Mark, reachable, sometimes};
 use braid_proto::v1;
-use braid_stream::limits::{GET_RECORDS_MAX, PUT_RECORDS_MAX, READER_CHARS_MAX};
+use braid_stream::limits::{GET_RECORDS_MAX, READER_CHARS_MAX};
 use braid_stream::name::ProducerName;
 use braid_stream::record::RequestError;
 use braid_stream::sequence::SequenceNumber;
@@ -17,8 +17,8 @@ use crate::service::Service;
 use crate::wire::error::to_status;
 use crate::wire::fetch::{from_fetch, from_watch, to_fetched, to_tips};
 use crate::wire::records::{
-    ITERATOR_START, SUBSCRIPTION_START, StartFields, from_record, from_run, from_start, to_begun, to_event,
-    to_forwarded, to_opened, to_read, to_verdict,
+    ITERATOR_START, SUBSCRIPTION_START, StartFields, from_expected, from_record, from_run, from_start, to_begun,
+    to_event, to_forwarded, to_opened, to_read, to_verdict,
 };
 use crate::wire::shard_index;
 use crate::wire::slices::{from_slices, numbers_of, to_appended};
@@ -63,7 +63,7 @@ pub async fn put(
         numbers: numbers(&message)?,
         after: after.map_err(|e| Error::invalid("after_sequence_number", e))?,
         all_or_nothing: message.all_or_nothing,
-        only_shards: only_shards(message.only_shards)?,
+        only_shards: from_expected(message.only_shards)?,
     };
     if options.has_terms() && !options.only_shards.is_empty() {
         let why = "can't be combined with producer, after_sequence_number or all_or_nothing";
@@ -84,17 +84,6 @@ pub async fn put(
         failed_record_count: u32::try_from(failed).expect("a request has at most 500 records"),
         records: verdicts.into_iter().map(if call.is_forwarded() { to_forwarded } else { to_verdict }).collect(),
     })
-}
-
-fn only_shards(mut indexes: Vec<u32>) -> Result<Vec<u32>, Error> {
-    if indexes.len() > PUT_RECORDS_MAX {
-        return Err(Error::invalid(
-            "only_shards",
-            format!("has {} shards; the limit is {PUT_RECORDS_MAX}", indexes.len()),
-        ));
-    }
-    indexes.sort_unstable();
-    Ok(indexes)
 }
 
 pub async fn append_slices(

@@ -149,7 +149,7 @@ impl Service {
                 let record = &records[nth];
                 let hash = record.hash_key();
                 let route = *put.routes.map.lookup(hash);
-                if options.allows(route.shard) {
+                if options.allows(route.shard, Some(route.range)) {
                     by_group.entry(route.group).or_default().push(Item { nth, route, hash, record });
                 } else {
                     judged.push((nth, Verdict::new(route.shard, Err(Error::shard_not_listed(route.shard)))));
@@ -178,7 +178,8 @@ impl Service {
             // Records that a just-closed shard refused wait for its children, and then go to them.
             let may_wait = !call.is_forwarded() && Instant::now() < until;
             let outdated = self.is_outdated(&round, &put.routes);
-            let waits = |verdict: &Verdict| may_wait && is_moved(verdict, outdated) && options.allows(verdict.shard);
+            let waits =
+                |verdict: &Verdict| may_wait && is_moved(verdict, outdated) && options.allows(verdict.shard, None);
             let moved: Judged = round.extract_if(.., |(_, verdict)| waits(verdict)).collect();
             append(&mut judged, round);
             if moved.is_empty() {

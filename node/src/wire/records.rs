@@ -1,5 +1,6 @@
 //! Records, and positions where reading begins.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use braid_proto::v1::{self, ErrorDetail, ErrorReason, ShardIteratorType};
@@ -106,6 +107,27 @@ fn from_ranges(ranges: &[v1::HashKeyRange]) -> Result<Vec<HashRange>, Error> {
     }
 }
 
+/// Converts a put's `only_shards`.
+pub fn from_expected(shards: Vec<v1::ExpectedShard>) -> Result<BTreeMap<u32, HashRange>, Error> {
+    let invalid = |why: String| Error::invalid("only_shards", why);
+    if shards.len() > PUT_RECORDS_MAX {
+        return Err(invalid(format!("has {} shards; the limit is {PUT_RECORDS_MAX}", shards.len())));
+    }
+    let mut ranges = BTreeMap::new();
+    for v1::ExpectedShard { shard_index, hash_key_range } in shards {
+        let range =
+            from_range(hash_key_range).ok_or_else(|| invalid(format!("shard {shard_index} has no valid range")))?;
+        if ranges.insert(shard_index, range).is_some() {
+            return Err(invalid(format!("has shard {shard_index} twice")));
+        }
+    }
+    Ok(ranges)
+}
+
+fn to_expected((index, range): (&u32, &HashRange)) -> v1::ExpectedShard {
+    v1::ExpectedShard { shard_index: *index, hash_key_range: Some(to_range(*range)) }
+}
+
 /// A call to forward to a group's leader. `nth`: the records' indexes in the original call.
 pub fn to_put(
     stream: &StreamName,
@@ -129,7 +151,7 @@ pub fn to_put(
         producer: numbers.as_ref().map(run),
         after_sequence_number: after.map(|number| number.to_string()).unwrap_or_default(),
         all_or_nothing: *all_or_nothing,
-        only_shards: only_shards.clone(),
+        only_shards: only_shards.iter().map(to_expected).collect(),
     }
 }
 
@@ -415,8 +437,10 @@ mod tests {
     /// The leader may know of a split that this node has not heard of.
     #[test]
     fn a_forwarded_put_keeps_its_list_of_shards() {
-        let options = PutOptions { only_shards: vec![2, 5], ..PutOptions::default() };
-        assert_eq!(to_put(&StreamName::parse("s").unwrap(), &[], &[], &options).only_shards, [2, 5]);
+        let options =
+            PutOptions { only_shards: (2..).zip(HashRange::split_even(3)).collect(), ..PutOptions::default() };
+        let forwarded = to_put(&StreamName::parse("s").unwrap(), &[], &[], &options);
+        assert_eq!(from_expected(forwarded.only_shards).unwrap(), options.only_shards);
     }
 
     /// An older leader ignores `accept_encoded`.

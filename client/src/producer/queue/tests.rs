@@ -140,7 +140,7 @@ impl World {
                     log.push(*token);
                 }
                 lost()
-            } else if open.group_of(shard).is_none() {
+            } else if open.shards().all(|other| other != shard) {
                 refused(Reason::ShardClosed)
             } else if self.keep_order && failed.contains(&shard) {
                 refused(Reason::PredecessorRefused)
