@@ -193,6 +193,11 @@ impl Group {
         self.shards.by_id.get(&id)
     }
 
+    /// [`Group::shard`] for each id, faster than one by one.
+    pub fn find_shards(&self, ids: impl Iterator<Item = ShardId>) -> impl Iterator<Item = Option<&Shard>> {
+        self.shards.by_id.locate(ids).into_iter().map(|position| Some(&self.shards.by_id.all()[position?]))
+    }
+
     /// All shards, open and closed, by id.
     pub fn shards(&self) -> impl ExactSizeIterator<Item = &Shard> {
         self.shards.by_id.all().iter()

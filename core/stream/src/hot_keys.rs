@@ -5,6 +5,7 @@
 
 use crate::hash::HashKey;
 use crate::load::{KEY_BYTES, KEYS};
+use crate::prefetch::prefetch;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct HotKeys {
@@ -33,6 +34,15 @@ impl HotKeys {
     /// The keys with their demands, in no order.
     pub fn iter(&self) -> impl Iterator<Item = (&Key, u64)> {
         self.keys.iter().zip(self.demands.iter().copied())
+    }
+
+    /// Prefetches the entry that a new key will probably replace or follow.
+    pub fn prefetch(&self) {
+        let nth = (self.least.trailing_zeros() as usize).min(self.keys.len().saturating_sub(1));
+        if let Some(key) = self.keys.get(nth) {
+            prefetch(key);
+            prefetch(&self.demands[nth]);
+        }
     }
 
     /// Counts a record, whose demand is at least 1.

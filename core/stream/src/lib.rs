@@ -36,6 +36,7 @@ pub mod moves;
 pub mod name;
 pub mod outage;
 pub mod placement;
+pub mod prefetch;
 pub mod producer;
 pub mod record;
 pub mod scale;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use crate::hash::{HashKey, HashRange};
 use crate::hot_keys::{HotKeys, Key};
 use crate::limits::Limits;
+use crate::prefetch::prefetch;
 
 /// Number of keys to track. Every key with more than 1/32 of the demand is certainly among them.
 pub const KEYS: usize = 32;
@@ -120,6 +121,20 @@ impl ShardLoad {
             bins: [0; BINS],
             halved: halvings(now),
         }
+    }
+
+    /// Prefetches the fields that every write at `now` needs.
+    pub fn prefetch(&self, now: Duration) {
+        prefetch(&self.range);
+        prefetch(&self.halved);
+        prefetch(&self.keys);
+        prefetch(&self.slots[(slot_of(now) % SLOTS as u64) as usize]);
+    }
+
+    /// Prefetches the counters of this hash key. It reads the fields of [`ShardLoad::prefetch`].
+    pub fn prefetch_counters(&self, hash: HashKey) {
+        prefetch(&self.bins[self.bin_of(hash)]);
+        self.keys.prefetch();
     }
 
     /// Counts a record of `bytes` (data plus key) that was admitted or refused.

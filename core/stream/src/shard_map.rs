@@ -60,6 +60,10 @@ impl ShardMap {
 pub fn range_of(starts: &[HashKey], key: HashKey) -> usize {
     assert!(starts.first() == Some(&HashKey::MIN), "the ranges begin at 0");
     let guess = (((key.0 >> 64) * starts.len() as u128) >> 64) as usize;
+    // A branch, so that the CPU speculates on the guess while both bounds load.
+    if starts[guess] <= key && starts.get(guess + 1).is_none_or(|next| key < *next) {
+        return guess;
+    }
     // Invariant: starts[low] ≤ key < starts[high], if there is a starts[high].
     let (mut low, mut high, mut step) = (guess, guess, 1);
     while starts[low] > key {

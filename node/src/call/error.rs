@@ -255,8 +255,10 @@ impl Error {
 
     /// A record belongs to a shard that its call excludes.
     pub fn shard_not_listed(shard: ShardId) -> Error {
-        let text =
-            format!("the record belongs to {}, which only_shards lacks, or has with another range", shard.name());
+        let text = format!(
+            "the record belongs to {}, and only_shards does not list that shard with its current hash key range",
+            shard.name()
+        );
         Error::new(Reason::WrongRange, text).retry(ELECTION_RETRY)
     }
 

@@ -22,13 +22,16 @@ pub mod rocks;
 #[cfg(test)]
 mod conformance;
 
+use std::future::ready;
 use std::ops::Range;
+use std::sync::Arc;
 
 use braid_log::{Entry, LogIndex};
 use braid_stream::batch::BatchView;
 use braid_stream::device_store::{IndexUpdate, OrderedBytes, RowsError, Visit};
 use braid_stream::group::Appended;
 use braid_stream::ids::{GroupId, Offset, ShardId};
+use futures_util::future::BoxFuture;
 
 /// The position of one slice: `count` records of one shard in one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -157,6 +160,11 @@ pub trait RecordIndex: Send + Sync {
 
     /// Stores `mark`, and makes it and everything put before it durable.
     fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError>;
+
+    /// Like [`flush`](RecordIndex::flush), but does not block the caller's thread.
+    fn flush_async(self: Arc<Self>, group: GroupId, mark: LogIndex) -> BoxFuture<'static, Result<(), IndexError>> {
+        Box::pin(ready(self.flush(group, mark)))
+    }
 
     /// The mark that was flushed last; `None` means "rebuild from the log's first entry".
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError>;

@@ -18,7 +18,9 @@ use braid_env::disk;
 use braid_log::LogIndex;
 use braid_stream::device_store::{IndexUpdate, Visit};
 use braid_stream::ids::{GroupId, Offset, ShardId};
+use braid_stream::prefetch::prefetch;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, ErrorKind,
     LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
@@ -348,6 +350,7 @@ impl RecordIndex for RocksIndex {
         let tails = self.tails(group);
         let mut tails = tails.lock().expect("no panic while locked");
         let tail_max = (TAIL_ENTRIES_PER_GROUP / tails.len().max(1)).clamp(PACK_ENTRIES, TAIL_PACKS_MAX * PACK_ENTRIES);
+        batch.iter().filter_map(|entry| tails.get(&entry.shard)?.last()).for_each(prefetch);
         let mut write = None;
         for slices in batch.chunk_by(|a, b| a.shard == b.shard) {
             let tail = tails.entry(slices[0].shard).or_default();
@@ -553,6 +556,19 @@ impl RecordIndex for RocksIndex {
         self.flush_to_disk()
     }
 
+    /// `off_the_worker` would move the worker to another thread. That thread allocates from another of jemalloc's arenas, so the log's
+    /// cache would fault in new pages after each flush.
+    #[allow(clippy::disallowed_methods)] // RocksDB's own I/O bypasses `env` anyway
+    fn flush_async(self: Arc<Self>, group: GroupId, mark: LogIndex) -> BoxFuture<'static, Result<(), IndexError>> {
+        let flushed = tokio::task::spawn_blocking(move || self.flush(group, mark));
+        Box::pin(async {
+            flushed.await.map_err(|error| match error.try_into_panic() {
+                Ok(panic) => std::panic::resume_unwind(panic),
+                Err(cancelled) => IndexError::Storage(cancelled.to_string()),
+            })?
+        })
+    }
+
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError> {
         match self.db.get(mark_key(group)).map_err(|e| self.error(e))? {
             Some(value) => decode_mark(&value).map(Some).inspect_err(|_| self.note_damage()),
@@ -625,10 +641,11 @@ mod tests {
         let path = dir.path().join("index");
         let (index, opened) = open(&path);
         assert_eq!(opened, Opened::Created);
+        let index = Arc::new(index);
         // Some entries are in packs, some are not.
         let entries: Vec<_> = (0..100).map(|n| entry(shard(1), n * 5, 5, n, n)).collect();
         entries[..50].chunks(7).for_each(|some| index.put(GROUP, some).unwrap());
-        index.flush(GROUP, LogIndex(49)).unwrap();
+        runtime().block_on(async { index.clone().flush_async(GROUP, LogIndex(49)).await }).unwrap();
         entries[50..].chunks(7).for_each(|some| index.put(GROUP, some).unwrap());
         assert_eq!(index.scan(GROUP, shard(1), Offset(0), 100), Ok(entries.clone()));
         // For RocksDB, this is a crash: a copy of the files while the database is open.

@@ -93,7 +93,7 @@ impl Machine {
         task::spawn(async move {
             let _working = working;
             if replica.group.0 != 0
-                && let Err(e) = replica.index.flush(replica.group, last.index)
+                && let Err(e) = replica.index.clone().flush_async(replica.group, last.index).await
             {
                 // The index is derived: recovery finds an older mark and starts from an older checkpoint.
                 tracing::warn!(group = replica.group.0, "record index not flushed: {e}");

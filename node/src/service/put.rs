@@ -73,6 +73,29 @@ pub(super) struct Put<'a> {
 
 pub(super) type Judged = Vec<(usize, Verdict)>;
 
+impl Put<'_> {
+    /// Divides the records with these indexes among their Raft groups. Refuses those of shards that the call excludes.
+    fn route<'r>(
+        &self,
+        records: &'r [Record],
+        indexes: &[usize],
+        refused: &mut Judged,
+    ) -> BTreeMap<GroupId, Vec<Item<'r>>> {
+        let mut by_group: BTreeMap<GroupId, Vec<Item<'_>>> = BTreeMap::new();
+        for &nth in indexes {
+            let record = &records[nth];
+            let hash = record.hash_key();
+            let route = *self.routes.map.lookup(hash);
+            if self.options.allows(route.shard, Some(route.range)) {
+                by_group.entry(route.group).or_default().push(Item { nth, route, hash, record });
+            } else {
+                refused.push((nth, Verdict::new(route.shard, Err(Error::shard_not_listed(route.shard)))));
+            }
+        }
+        by_group
+    }
+}
+
 impl Service {
     /// Fails if the stream would refuse these records, as far as this node can tell without storing them.
     pub async fn check_put(&self, name: &StreamName, records: &[Record], options: &PutOptions) -> Result<(), Error> {
@@ -144,17 +167,7 @@ impl Service {
         let mut held: Vec<usize> = (0..records.len()).collect();
         let until = call.deadline.min(Instant::now() + RESHARD_WAIT);
         loop {
-            let mut by_group: BTreeMap<GroupId, Vec<Item<'_>>> = BTreeMap::new();
-            for &nth in &held {
-                let record = &records[nth];
-                let hash = record.hash_key();
-                let route = *put.routes.map.lookup(hash);
-                if options.allows(route.shard, Some(route.range)) {
-                    by_group.entry(route.group).or_default().push(Item { nth, route, hash, record });
-                } else {
-                    judged.push((nth, Verdict::new(route.shard, Err(Error::shard_not_listed(route.shard)))));
-                }
-            }
+            let by_group = put.route(records, &held, &mut judged);
             if options.is_whole()
                 && let Some(why) = scattered(by_group.values().flatten())
             {
@@ -509,7 +522,7 @@ impl<'p> Facts<'p> {
             items.into_iter().map(|item| (item.route.shard, &item.route.range)).collect();
         routes.sort_unstable_by_key(|(shard, _)| *shard);
         routes.dedup_by_key(|(shard, _)| *shard);
-        Facts(shard_facts(&put.routes, handle, routes.into_iter().map(|(shard, range)| (shard, *range))))
+        Facts(shard_facts(&put.routes, handle, routes.iter().map(|&(shard, range)| (shard, *range))))
     }
 
     pub fn of(&self, shard: ShardId) -> &ShardFacts<'p> {
@@ -521,13 +534,13 @@ impl<'p> Facts<'p> {
 pub(super) fn shard_facts<'r>(
     routes: &'r StreamRoutes,
     handle: &GroupHandle,
-    shards: impl IntoIterator<Item = (ShardId, HashRange)>,
+    shards: impl Iterator<Item = (ShardId, HashRange)> + Clone,
 ) -> Vec<ShardFacts<'r>> {
     let stream = routes.stream.name.as_str();
     let caught_up = handle.has_caught_up();
     handle.state(|group| {
-        let facts = shards.into_iter().map(|(shard, range)| {
-            let known = group.shard(shard);
+        let known = group.find_shards(shards.clone().map(|(shard, _)| shard));
+        let facts = shards.zip(known).map(|((shard, range), known)| {
             let limits = known.map_or(routes.limits, |it| it.limits);
             let untouched = caught_up && known.is_none_or(|it| it.last().is_none());
             ShardFacts { shard, range, limits, stream, untouched }

@@ -17,6 +17,7 @@ use braid_stream::hash::HashKey;
 use braid_stream::ids::GroupId;
 use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
 use braid_stream::name::StreamName;
+use braid_stream::prefetch::prefetch;
 use braid_stream::record::{Record, RequestError, check_sizes};
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard_map::Route;
@@ -120,6 +121,7 @@ impl Service {
         let facts =
             shard_facts(routes, &handle, checked.iter().map(|checked| (checked.route.shard, checked.route.range)));
         let admitted: Vec<_> = self.throttle.admit(&handle, |rates| {
+            rates.prefetch(checked.iter().map(|checked| (checked.route.shard, checked.hashes[0])));
             let admit = |(checked, facts): (&'_ Checked<'_>, _)| {
                 let series = rates.write_slice(facts, &slices[checked.nth].records, checked.hashes)?;
                 Some((checked.nth, checked.route.shard, checked.route.created_s, series))
@@ -137,6 +139,7 @@ impl Service {
                 return;
             }
         };
+        admitted.iter().for_each(|(.., series)| prefetch(&**series));
         for ((nth, shard, created_s, series), outcome) in admitted.into_iter().zip(outcomes) {
             if let AppendOutcome::Appended { offset, time_ms } = outcome {
                 reachable!(Mark::SliceAppendedWhole);

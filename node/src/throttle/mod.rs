@@ -20,6 +20,7 @@ use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::limits::Limits;
 use braid_stream::load::ShardLoad;
+use braid_stream::prefetch::prefetch;
 use braid_stream::record::Record;
 use braid_stream::slice::EncodedRecords;
 use braid_stream::throttle::{ShardThrottle, Throttled, Tokens};
@@ -180,6 +181,21 @@ pub struct Rates<'a> {
 }
 
 impl Rates<'_> {
+    /// Prefetches what writes to these shards need, each for a record with this hash key.
+    pub fn prefetch(&self, writes: impl Iterator<Item = (ShardId, HashKey)>) {
+        let gates = Vec::from_iter(writes.filter_map(|(shard, hash)| Some((self.gates.shards.get(&shard)?, hash))));
+        for (gate, _) in &gates {
+            prefetch(&gate.limits);
+            prefetch(&gate.throttle);
+            prefetch(&gate.series);
+            gate.load.prefetch(self.now);
+        }
+        for (gate, hash) in gates {
+            prefetch(&*gate.series);
+            gate.load.prefetch_counters(hash);
+        }
+    }
+
     /// Checks whether a record with this hash key may be appended. Returns the metrics in which to count it once it is.
     pub fn write(
         &mut self,

@@ -11,6 +11,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ids::{ShardId, StreamId};
+use crate::prefetch::prefetch;
 use crate::shard::Shard;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
@@ -22,11 +23,20 @@ pub(super) struct ShardTable {
 
 impl ShardTable {
     pub fn get(&self, id: &ShardId) -> Option<&Shard> {
-        self.ids.binary_search(id).ok().map(|at| &self.shards[at])
+        self.position(id).map(|at| &self.shards[at])
     }
 
     pub fn get_mut(&mut self, id: &ShardId) -> Option<&mut Shard> {
-        self.ids.binary_search(id).ok().map(|at| &mut self.shards[at])
+        self.position(id).map(|at| &mut self.shards[at])
+    }
+
+    /// The position of each of these shards, for [`ShardTable::at`], until one is added or removed. Also prefetches them.
+    pub fn locate(&self, ids: impl Iterator<Item = ShardId>) -> Vec<Option<usize>> {
+        ids.map(|id| self.position(&id).inspect(|at| prefetch(&self.shards[*at]))).collect()
+    }
+
+    pub fn at(&mut self, position: usize) -> &mut Shard {
+        &mut self.shards[position]
     }
 
     /// In the order of their ids.
@@ -62,6 +72,12 @@ impl ShardTable {
         gone.sort_unstable();
         let entries = self.ids.drain(..).zip(self.shards.drain(..));
         (self.ids, self.shards) = entries.filter(|(id, _)| gone.binary_search(id).is_err()).unzip();
+    }
+
+    fn position(&self, id: &ShardId) -> Option<usize> {
+        // As one number, so that the search has no branch to mispredict.
+        let key = |id: &ShardId| u64::from(id.stream.0) << u32::BITS | u64::from(id.index);
+        self.ids.binary_search_by_key(&key(id), key).ok()
     }
 
     fn positions(&self, stream: StreamId) -> Range<usize> {

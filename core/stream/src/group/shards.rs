@@ -37,18 +37,20 @@ impl Shards {
         producers: &mut Producers,
         only: &OnlyProducers,
     ) -> Vec<SliceResult> {
-        let mut slices: Vec<_> = batch
-            .slices()
-            .map(|slice| SliceResult {
-                shard: slice.shard,
-                pos: slice.pos,
-                outcome: self.append_slice(&slice, batch.terms(&slice), time_ms, producers, only),
-            })
-            .collect();
+        let headers = Vec::from_iter(batch.slices());
+        let positions = self.by_id.locate(headers.iter().map(|slice| slice.shard));
+        let mut append = |(slice, position): (&Slice, &Option<usize>)| {
+            let outcome = match *position {
+                Some(at) => {
+                    Shards::append_slice(self.by_id.at(at), slice, batch.terms(slice), time_ms, producers, only)
+                }
+                None => Err(Refused::NoSuchShard { shard: slice.shard }),
+            };
+            SliceResult { shard: slice.shard, pos: slice.pos, outcome }
+        };
+        let mut slices = Vec::from_iter(headers.iter().zip(&positions).map(&mut append));
         if planted(Bug::SliceAppliedTwice) && slices.len() > 2 {
-            let slice = batch.slices().next().expect("there are some");
-            let outcome = self.append_slice(&slice, batch.terms(&slice), time_ms, producers, only);
-            slices.push(SliceResult { shard: slice.shard, pos: slice.pos, outcome });
+            slices.push(append((&headers[0], &positions[0])));
         }
         sometimes!(slices.len() > 1, Mark::BatchOfManyShards);
         sometimes!(slices.iter().any(|slice| slice.outcome.is_err()), Mark::SliceRefused);
@@ -56,16 +58,13 @@ impl Shards {
     }
 
     fn append_slice(
-        &mut self,
+        shard: &mut Shard,
         slice: &Slice,
         terms: Option<Terms>,
         time_ms: u64,
         producers: &mut Producers,
         only: &OnlyProducers,
     ) -> Result<Placed, Refused> {
-        let Some(shard) = self.by_id.get_mut(&slice.shard) else {
-            return Err(Refused::NoSuchShard { shard: slice.shard });
-        };
         shard.takes_appends()?;
         let first = shard.next;
         let Terms { next, numbered } = terms.unwrap_or_default();
