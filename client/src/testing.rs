@@ -232,8 +232,8 @@ impl State {
             let index = shards.iter().position(open).expect("open shards cover all hash keys");
             let shard_id = ShardId(index as u32).to_string();
             let expected =
-                v1::ExpectedShard { shard_index: index as u32, hash_key_range: Some(to_wire(&shards[index].keys)) };
-            let is_listed = request.only_shards.is_empty() || request.only_shards.contains(&expected);
+                || v1::ExpectedShard { shard_index: index as u32, hash_key_range: Some(to_wire(&shards[index].keys)) };
+            let is_listed = request.only_shards.is_empty() || request.only_shards.contains(&expected());
             let unlisted = (!is_listed).then_some((Reason::WrongRange, "the shard is not in only_shards"));
             if let Some((reason, why)) =
                 unlisted.or(throttled.then_some((Reason::Throttled, "the fake cluster throttles")))

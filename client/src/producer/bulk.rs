@@ -61,9 +61,9 @@ impl Chunk {
             unreserved[tally.places.shard_of(nth).1] += usize::from(record.size() <= FOLLOWER_BYTES_MAX);
         }
         for (nth, record) in records.take(count).enumerate() {
-            let (shard, index) = tally.places.shard_of(nth);
+            let (range, index) = tally.places.shard_of(nth);
             if let Some(last) = last_runs[index]
-                && runs[last].try_extend(shard, &record, now, limits)
+                && runs[last].try_extend(range, &record, now, limits)
             {
                 runs[last].token.count += 1;
                 // Once for each shard, so that the memory limit covers it.
@@ -153,10 +153,12 @@ impl Producer {
     /// Not cancel-safe: if it is dropped, the first records may have been taken.
     pub async fn enqueue_all(&self, records: impl IntoIterator<Item = PutRecord>) -> PutAllFuture {
         let mut rest = Vec::from_iter(records).into_iter();
-        let hashes = PutRecord::hashes(rest.as_slice());
+        let mut hashes = Vec::new();
         let mut future = PutAllFuture { records: rest.len(), failures: Vec::new(), chunks: VecDeque::new() };
         while let Some(next) = rest.as_slice().first() {
             let first = future.records - rest.len();
+            let unhashed = hashes.len() - first..rest.len().min(CHUNK_RECORDS_MAX);
+            hashes.extend(PutRecord::hashes(&rest.as_slice()[unhashed]));
             if let Err(error) = self.check(next).and_then(|()| if self.is_closed() { Err(closed()) } else { Ok(()) }) {
                 let is_numbered = next.number.is_some() && self.numbering.is_some();
                 future.failures.extend(rest.next().map(|record| (first, PutFailed::new(record, error))));

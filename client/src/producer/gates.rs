@@ -16,11 +16,12 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use braid_env::time::Instant;
-use braid_stream::HashKey;
+use braid_stream::prefetch::prefetch;
+use braid_stream::{HashKey, HashRange};
 use tokio::sync::Semaphore;
 
 use super::record::PutRecord;
-use super::routes::Routes;
+use super::routes::{Route, Routes};
 use crate::admin::shards::ShardId;
 use crate::admin::streams::ShardLimits;
 
@@ -57,6 +58,7 @@ struct Sizes {
 
 struct Gate {
     shard: ShardId,
+    range: HashRange,
     sizes: Sizes,
     room: Semaphore,
     level: Mutex<Level>,
@@ -97,9 +99,11 @@ impl Gates {
     pub fn install(&self, routes: Routes) {
         let mut open = self.open.write().expect("no panic while locked");
         let old = mem::take(&mut open.gates);
-        let mut old: BTreeMap<ShardId, Arc<Gate>> = open.routes.shards().zip(old).collect();
-        let gate = |shard| old.remove(&shard).unwrap_or_else(|| Arc::new(Gate::new(shard, self.sizes)));
-        open.gates = routes.shards().map(gate).collect();
+        let mut old = BTreeMap::from_iter(old.into_iter().map(|gate| ((gate.shard, gate.range), gate)));
+        let gate = |route: &Route| {
+            old.remove(&(route.shard, route.range)).unwrap_or_else(|| Arc::new(Gate::new(route, self.sizes)))
+        };
+        open.gates = routes.all().iter().map(gate).collect();
         open.routes = routes;
         open.generation += 1;
     }
@@ -108,7 +112,9 @@ impl Gates {
     pub async fn enter(&self, hash: HashKey, bytes: usize) -> Place {
         let (gate, generation) = {
             let open = self.open.read().expect("no panic while locked");
-            (Arc::clone(&open.gates[open.routes.position(hash)]), open.generation)
+            let gate = &open.gates[open.routes.position(hash)];
+            prefetch(&**gate);
+            (Arc::clone(gate), open.generation)
         };
         gate.enter(self.sizes.of_record(bytes), generation).await
     }
@@ -140,7 +146,7 @@ impl Gates {
         let mut shared = Vec::with_capacity(wanted.len());
         for (gate, bytes, unresolved) in wanted {
             shared.push(SharedPlace {
-                shard: gate.shard,
+                range: gate.range,
                 place: Some(gate.enter(bytes, generation).await),
                 unresolved,
                 taken: true,
@@ -158,7 +164,7 @@ pub(super) struct Places {
 }
 
 struct SharedPlace {
-    shard: ShardId,
+    range: HashRange,
     place: Option<Place>,
     unresolved: usize,
     /// The shard has taken all of the resolved records.
@@ -175,9 +181,9 @@ impl Places {
         self.shared.len()
     }
 
-    /// The `nth` record's shard, and the index of that among the records' shards.
-    pub fn shard_of(&self, nth: usize) -> (ShardId, usize) {
-        (self.shared[self.place_of[nth]].shard, self.place_of[nth])
+    /// The range of the `nth` record's shard, and that shard's index among the records' shards.
+    pub fn shard_of(&self, nth: usize) -> (HashRange, usize) {
+        (self.shared[self.place_of[nth]].range, self.place_of[nth])
     }
 
     /// The `nth` record, and the later ones of its shard.
@@ -247,16 +253,26 @@ impl Gate {
         Place { gate: self, bytes: bytes as usize, generation }
     }
 
-    fn new(shard: ShardId, sizes: Sizes) -> Gate {
+    fn new(&Route { shard, range, .. }: &Route, sizes: Sizes) -> Gate {
         let admits = sizes.start as usize;
         let level = Level { admits, taken: 0.0, at: Instant::now() };
-        Gate { shard, sizes, room: Semaphore::new(admits), level: Mutex::new(level) }
+        Gate { shard, range, sizes, room: Semaphore::new(admits), level: Mutex::new(level) }
     }
 }
 
 impl Place {
     pub fn shard(&self) -> ShardId {
         self.gate.shard
+    }
+
+    /// Its shard's hash keys.
+    pub fn range(&self) -> HashRange {
+        self.gate.range
+    }
+
+    /// Prefetches what [`Place::leave`] needs.
+    pub fn prefetch(&self) {
+        prefetch(&*self.gate);
     }
 
     /// Identifies the routes that chose its shard.
@@ -395,6 +411,13 @@ pub(super) mod tests {
             }
         }
         assert_eq!(enter_all(&gates, 200).len(), 9);
+    }
+
+    #[test]
+    fn a_shard_of_a_recreated_stream_gets_a_gate_with_its_new_range() {
+        let gates = gates();
+        gates.install(Routes::of(&even(2, 1)).unwrap());
+        assert_eq!(enter_all(&gates, 10)[0].range(), HashRange::split_even(2)[0]);
     }
 
     #[test]

@@ -191,7 +191,7 @@ impl State {
         }
         let last = self.open_runs.entry(place.shard()).or_insert(self.messages.len());
         if let Some(Message::Put(run)) = self.messages.get_mut(*last)
-            && run.try_extend(place.shard(), &record, now, &self.limits)
+            && run.try_extend(place.range(), &record, now, &self.limits)
         {
             return run.token.extend(share, place);
         }

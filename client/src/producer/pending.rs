@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
+use braid_stream::HashRange;
 use braid_stream::slice::EncodedRecords;
 use bytes::{Bytes, BytesMut};
 
 use super::RECORD_OVERHEAD_BYTES;
 use super::record::PutRecord;
 use super::verdict::Rules;
-use crate::admin::shards::ShardId;
 
 /// The largest record that joins a run. For a larger one, the extra copy costs as much as the run saves.
 pub(super) const FOLLOWER_BYTES_MAX: usize = 256;
@@ -40,7 +40,8 @@ pub(super) trait Token: Sized {
 #[derive(Debug)]
 pub(super) struct Pending<T> {
     pub record: PutRecord,
-    followers: Option<Followers>,
+    /// Boxed, because a large record has none, and is moved several times.
+    followers: Option<Box<Followers>>,
     pub put_at: Instant,
     /// An earlier attempt may have appended it, so its outcome can no longer be `Refused`.
     pub in_doubt: bool,
@@ -51,7 +52,7 @@ pub(super) struct Pending<T> {
 
 #[derive(Debug)]
 struct Followers {
-    shard: ShardId,
+    range: HashRange,
     count: u32,
     /// Data plus partition keys.
     size: u64,
@@ -80,14 +81,14 @@ impl<T> Pending<T> {
         Pending { record, followers: None, put_at, in_doubt: false, alone: false, token }
     }
 
-    /// Adds the next record of `shard`, which is this one's too. Returns false if that has to begin a new run.
-    pub fn try_extend(&mut self, shard: ShardId, record: &PutRecord, put_at: Instant, limits: &RunLimits) -> bool {
+    /// Adds the next record of the same shard, whose hash range is `range`. Returns false if that has to begin a new run.
+    pub fn try_extend(&mut self, range: HashRange, record: &PutRecord, put_at: Instant, limits: &RunLimits) -> bool {
         let fits = record.size() <= FOLLOWER_BYTES_MAX
             && self.count() < limits.records_max
             && self.size() + record.size() as u64 <= limits.bytes_max
             && put_at <= self.put_at + limits.age_max;
         if fits {
-            let empty = || Followers { shard, count: 0, size: 0, encoded: Vec::new() };
+            let empty = || Box::new(Followers { range, count: 0, size: 0, encoded: Vec::new() });
             let followers = self.followers.get_or_insert_with(empty);
             followers.count += 1;
             let bytes = record.view().encoded_len();
@@ -104,14 +105,14 @@ impl<T> Pending<T> {
     /// Makes room for `more` followers like the present ones, if it has any.
     pub fn reserve(&mut self, more: usize, limits: &RunLimits) {
         let more = more.min(limits.records_max.saturating_sub(self.count()));
-        if let Some(Followers { encoded, count, .. }) = &mut self.followers {
+        if let Some(Followers { encoded, count, .. }) = self.followers.as_deref_mut() {
             encoded.reserve_exact(more * (encoded.len() / *count as usize).min(SPARE_BYTES_MAX));
         }
     }
 
-    /// The shard for which the run was made; `None` for a single record.
-    pub fn run_shard(&self) -> Option<ShardId> {
-        self.followers.as_ref().map(|followers| followers.shard)
+    /// The hash keys for which the run was made; `None` for a single record.
+    pub fn run_range(&self) -> Option<HashRange> {
+        self.followers.as_ref().map(|followers| followers.range)
     }
 
     /// The number of its records.
@@ -142,7 +143,7 @@ impl<T> Pending<T> {
 impl<T: Token> Pending<T> {
     /// Its records one by one, in order.
     pub fn split(mut self) -> impl Iterator<Item = Pending<T>> {
-        let records = self.followers.take().map_or_else(Vec::new, Followers::decode);
+        let records = self.followers.take().map_or_else(Vec::new, |followers| followers.decode());
         let tokens = if records.is_empty() { Vec::new() } else { self.token.split_off(&records) };
         assert_eq!(records.len(), tokens.len(), "a token per record");
         let put_at = self.put_at;

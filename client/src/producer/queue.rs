@@ -26,9 +26,8 @@ use std::time::Duration;
 use braid_env::pause;
 use braid_env::time::Instant;
 use braid_probe::{Mark, sometimes};
+use braid_stream::prefetch::prefetch;
 use braid_stream::{GroupId, HashRange};
-use indexmap::IndexMap;
-use rustc_hash::FxBuildHasher;
 
 use super::Outcome;
 use super::pending::{Pending, RunLimits, Token};
@@ -49,6 +48,9 @@ const BUSY_WAIT: Duration = Duration::from_millis(8);
 
 /// The most entries that a batch reserves: more records than these are mostly in runs.
 const BATCH_CAPACITY: usize = 1_024;
+
+/// While a batch takes a shard's records, it prefetches those of the shard this many places ahead in the lane.
+const LOOK_AHEAD: usize = 4;
 
 /// The result of settling a batch.
 #[derive(Debug)]
@@ -77,6 +79,8 @@ pub(super) struct Batch<T> {
     pub records: Vec<Pending<T>>,
     /// The shards, each with its number of consecutive entries of `records`.
     slices: Vec<(ShardId, usize)>,
+    /// The positions of these shards' queues.
+    positions: Vec<usize>,
     /// These shards' hash keys. No other batch in flight has records with them.
     pub ranges: Vec<HashRange>,
 }
@@ -86,19 +90,17 @@ pub(super) struct Queues<T> {
     routes: Routes,
     /// The routes to change to once nothing is in flight for the shards that they lack.
     next_routes: Option<Routes>,
-    /// An IndexMap, because each record looks it up several times among up to ten thousand shards. Its order depends
-    /// only on the puts and the installed routes, so a simulated run is reproducible.
-    shards: IndexMap<ShardId, ShardQueue<T>, FxBuildHasher>,
+    /// In the order of `routes`. Lanes, pauses and batches refer to a shard by its position here.
+    shards: Vec<ShardQueue<T>>,
     lanes: BTreeMap<GroupId, Lane>,
     /// The shards in `State::Paused`, in order of the end of their pause.
-    paused: BTreeSet<(Instant, ShardId)>,
+    paused: BTreeSet<(Instant, usize)>,
     in_flight: BTreeMap<BatchId, Batch<T>>,
     batches: u64,
 }
 
 struct ShardQueue<T> {
-    group: GroupId,
-    range: HashRange,
+    route: Route,
     waiting: VecDeque<Pending<T>>,
     records: usize,
     bytes: u64,
@@ -129,7 +131,7 @@ enum State {
 /// The ready shards of one group, in the order in which they became ready.
 #[derive(Default)]
 struct Lane {
-    ready: VecDeque<ShardId>,
+    ready: VecDeque<usize>,
     records: usize,
     bytes: u64,
     /// When the lane's oldest record has lingered long enough. `Some` if and only if `ready` is not empty.
@@ -144,6 +146,13 @@ impl Lane {
     /// leader would not write it any sooner, and every call costs CPU time at both ends.
     fn send_at(&self, rules: &Rules) -> Option<Instant> {
         self.due.map(|due| self.delayed(due, rules))
+    }
+
+    /// Two steps, because only a queue that has been loaded says where its records are.
+    fn prefetch<T>(&self, shards: &[ShardQueue<T>]) {
+        let ahead = |places| self.ready.get(places).map(|position| &shards[*position]);
+        ahead(2 * LOOK_AHEAD).into_iter().for_each(prefetch);
+        ahead(LOOK_AHEAD).and_then(|queue| queue.waiting.front()).into_iter().for_each(prefetch);
     }
 
     fn delayed(&self, due: Instant, rules: &Rules) -> Instant {
@@ -170,11 +179,12 @@ impl<T> Batch<T> {
 
 impl<T: Token> Queues<T> {
     pub fn new(rules: Rules, routes: Routes) -> Queues<T> {
+        let shards = ShardQueue::from_routes(&routes, &rules);
         Queues {
             rules,
             routes,
             next_routes: None,
-            shards: IndexMap::default(),
+            shards,
             lanes: BTreeMap::new(),
             paused: BTreeSet::new(),
             in_flight: BTreeMap::new(),
@@ -184,23 +194,19 @@ impl<T: Token> Queues<T> {
 
     /// Adds a record or a run to a queue, behind all earlier records of its keys.
     pub fn push(&mut self, record: Pending<T>) {
-        let route = self.routes.lookup(record.record.hash());
-        if record.run_shard().is_some_and(|shard| shard != route.shard || !self.rules.encoded) {
+        let position = self.routes.position(record.record.hash());
+        let queue = &mut self.shards[position];
+        if record.run_range().is_some_and(|range| range != queue.route.range || !self.rules.encoded) {
             return record.split().for_each(|single| self.push(single));
         }
-        let next = &self.next_routes;
-        let queue = self.shards.entry(route.shard).or_insert_with(|| {
-            let retiring = next.as_ref().is_some_and(|next| !next.contains(route.shard, route.group, route.range));
-            ShardQueue::new(route, retiring, self.rules.slice_records_max())
-        });
         let (count, size, ready_at) = (record.count(), record.size(), record.put_at + self.rules.linger);
         queue.records += count;
         queue.bytes += size;
         queue.waiting.push_back(record);
         match queue.state {
-            State::Empty => make_ready(&mut self.lanes, route.shard, queue, ready_at),
+            State::Empty => make_ready(&mut self.lanes, position, queue, ready_at),
             State::Ready => {
-                let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
+                let lane = self.lanes.get_mut(&queue.route.group).expect("it is in a lane");
                 lane.records += count;
                 lane.bytes += size;
             }
@@ -284,7 +290,8 @@ impl<T: Token> Queues<T> {
 
         let mut settled = Settled { resolved: Vec::with_capacity(verdicts.len()), relist: false };
         let (mut records, mut verdicts) = (batch.records.into_iter(), verdicts.into_iter());
-        for (shard, count) in batch.slices {
+        batch.positions.iter().for_each(|position| prefetch(&self.shards[*position]));
+        for ((shard, count), position) in batch.slices.into_iter().zip(batch.positions) {
             let theirs = &verdicts.as_slice()[..count];
             settled.relist |= theirs.iter().any(|verdict| verdict.doubts_route(shard));
             let is_acked = theirs.iter().all(|verdict| matches!(verdict, Verdict::Acked(_)));
@@ -294,7 +301,7 @@ impl<T: Token> Queues<T> {
             } else {
                 self.rules.judge(slice.collect(), now, &mut settled.resolved)
             };
-            self.return_to_queue(shard, after, now, below);
+            self.return_to_queue(position, after, now, below);
         }
         self.try_change_routes(now);
         settled
@@ -308,7 +315,7 @@ impl<T: Token> Queues<T> {
     /// Returns the limits of later runs. PutRecords takes none.
     pub fn set_encoded(&mut self, encoded: bool) -> RunLimits {
         if mem::replace(&mut self.rules.encoded, encoded) && !encoded {
-            for queue in self.shards.values_mut() {
+            for queue in &mut self.shards {
                 queue.waiting = queue.waiting.drain(..).flat_map(Pending::split).collect();
             }
         }
@@ -334,14 +341,15 @@ impl<T: Token> Queues<T> {
 
     /// Whether nothing waits and nothing is in flight.
     pub fn is_empty(&self) -> bool {
-        self.in_flight.is_empty() && self.shards.values().all(|q| q.waiting.is_empty())
+        self.in_flight.is_empty() && self.shards.iter().all(|q| q.waiting.is_empty())
     }
 
     /// Empties the queues: nothing is sent any more, and answers to batches in flight do not matter.
     pub fn give_up(&mut self) -> Vec<(T, Outcome)> {
         let in_flight = mem::take(&mut self.in_flight).into_values().flat_map(|batch| batch.records);
         let sent = in_flight.flat_map(Pending::split).map(|record| given_up_outcome(record, true));
-        let waiting = mem::take(&mut self.shards).into_values().flat_map(|queue| queue.waiting);
+        let empty = ShardQueue::from_routes(&self.routes, &self.rules);
+        let waiting = mem::replace(&mut self.shards, empty).into_iter().flat_map(|queue| queue.waiting);
         let outcomes =
             sent.chain(waiting.flat_map(Pending::split).map(|record| given_up_outcome(record, false))).collect();
         self.lanes.clear();
@@ -353,20 +361,21 @@ impl<T: Token> Queues<T> {
         while let Some((until, _)) = self.paused.first()
             && *until <= now
         {
-            let (_, shard) = self.paused.pop_first().expect("it is there");
-            let queue = self.shards.get_mut(&shard).expect("paused shards have one");
+            let (_, position) = self.paused.pop_first().expect("it is there");
+            let queue = &mut self.shards[position];
             assert!(matches!(queue.state, State::Paused(_)));
-            make_ready(&mut self.lanes, shard, queue, now);
+            make_ready(&mut self.lanes, position, queue, now);
         }
     }
 
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
         let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0).min(BATCH_CAPACITY));
-        let mut batch = Batch { group, records, slices: Vec::new(), ranges: Vec::new() };
+        let mut batch = Batch { group, records, slices: Vec::new(), positions: Vec::new(), ranges: Vec::new() };
         let (mut count, mut bytes) = (0, 0);
-        while let Some(shard) = lane.ready.front() {
-            let queue = self.shards.get_mut(shard).expect("ready shards have one");
+        while let Some(&position) = lane.ready.front() {
+            lane.prefetch(&self.shards);
+            let queue = &mut self.shards[position];
             assert_eq!(queue.state, State::Ready);
             let (before, count_max) = (batch.records.len(), count + queue.most);
             let mut full = false;
@@ -396,14 +405,15 @@ impl<T: Token> Queues<T> {
             }
             lane.records -= queue.records;
             lane.bytes -= queue.bytes;
-            let shard = lane.ready.pop_front().expect("it was looked at");
+            lane.ready.pop_front();
             queue.state = match taken {
                 0 => State::Empty,
                 _ => State::InFlight,
             };
             if taken > 0 {
-                batch.slices.push((shard, taken));
-                batch.ranges.push(queue.range);
+                batch.slices.push((queue.route.shard, taken));
+                batch.positions.push(position);
+                batch.ranges.push(queue.route.range);
             }
             if full {
                 break;
@@ -414,8 +424,8 @@ impl<T: Token> Queues<T> {
         batch
     }
 
-    fn return_to_queue(&mut self, shard: ShardId, after: After<T>, now: Instant, below: &mut dyn FnMut(u64) -> u64) {
-        let queue = self.shards.get_mut(&shard).expect("it had records in flight");
+    fn return_to_queue(&mut self, position: usize, after: After<T>, now: Instant, below: &mut dyn FnMut(u64) -> u64) {
+        let queue = &mut self.shards[position];
         assert_eq!(queue.state, State::InFlight);
         let is_throttled = after.cause.as_ref().is_some_and(|it| it.reason() == Some(Reason::Throttled));
         queue.most = match after.acked {
@@ -434,18 +444,18 @@ impl<T: Token> Queues<T> {
             Some(_) if after.acked => 1,
             Some(_) => queue.attempts.saturating_add(1),
         };
-        let retiring = self.next_routes.as_ref().is_some_and(|next| !next.contains(shard, queue.group, queue.range));
+        let retiring = self.next_routes.as_ref().is_some_and(|next| next.find(&queue.route).is_none());
         match (queue.waiting.front(), after.pause) {
             _ if retiring => queue.state = State::Held,
             (None, _) => queue.state = State::Empty,
             (Some(_), Some(asked)) => {
                 let until = now + backoff::wait(queue.attempts, asked, below);
                 queue.state = State::Paused(until);
-                self.paused.insert((until, shard));
+                self.paused.insert((until, position));
             }
             (Some(head), None) => {
                 let ready_at = head.put_at + self.rules.linger;
-                make_ready(&mut self.lanes, shard, queue, ready_at);
+                make_ready(&mut self.lanes, position, queue, ready_at);
             }
         }
     }
@@ -454,12 +464,12 @@ impl<T: Token> Queues<T> {
     /// earlier `next_routes` lacked.
     fn hold_retiring(&mut self, now: Instant) {
         let next = self.next_routes.as_ref().expect("set by the caller");
-        for (&shard, queue) in &mut self.shards {
-            let retiring = !next.contains(shard, queue.group, queue.range);
+        for (position, queue) in self.shards.iter_mut().enumerate() {
+            let retiring = next.find(&queue.route).is_none();
             match (queue.state, retiring) {
                 (State::Ready, true) => {
-                    let lane = self.lanes.get_mut(&queue.group).expect("it is in a lane");
-                    lane.ready.retain(|ready| *ready != shard);
+                    let lane = self.lanes.get_mut(&queue.route.group).expect("it is in a lane");
+                    lane.ready.retain(|ready| *ready != position);
                     lane.records -= queue.records;
                     lane.bytes -= queue.bytes;
                     if lane.ready.is_empty() {
@@ -468,12 +478,12 @@ impl<T: Token> Queues<T> {
                     queue.state = State::Held;
                 }
                 (State::Paused(until), true) => {
-                    assert!(self.paused.remove(&(until, shard)));
+                    assert!(self.paused.remove(&(until, position)));
                     queue.state = State::Held;
                 }
                 (State::Empty, true) => queue.state = State::Held,
                 (State::Held, false) if queue.waiting.is_empty() => queue.state = State::Empty,
-                (State::Held, false) => make_ready(&mut self.lanes, shard, queue, now),
+                (State::Held, false) => make_ready(&mut self.lanes, position, queue, now),
                 (State::InFlight | State::Held, _) => {}
                 (State::Ready | State::Paused(_) | State::Empty, false) => {}
             }
@@ -481,28 +491,12 @@ impl<T: Token> Queues<T> {
     }
 
     fn try_change_routes(&mut self, now: Instant) {
-        let Some(next) = &self.next_routes else {
-            return;
+        let is_settled = |next: &mut Routes| {
+            self.shards.iter().all(|queue| queue.state == State::Held || next.find(&queue.route).is_some())
         };
-        let settled = self
-            .shards
-            .iter()
-            .all(|(shard, queue)| next.contains(*shard, queue.group, queue.range) || queue.state == State::Held);
-        if !settled {
-            return;
-        }
-        self.routes = self.next_routes.take().expect("it was there");
+        let Some(next) = self.next_routes.take_if(is_settled) else { return };
         sometimes!(!self.in_flight.is_empty(), Mark::RoutesChangedInFlight);
-        let gone: Vec<ShardId> = self
-            .shards
-            .iter()
-            .filter(|(shard, queue)| !self.routes.contains(**shard, queue.group, queue.range))
-            .map(|(shard, _)| *shard)
-            .collect();
-        let mut moved = Vec::new();
-        for shard in gone {
-            moved.extend(self.shards.swap_remove(&shard).expect("it was listed").waiting);
-        }
+        let mut moved = self.replace_routes(next);
         // A merged shard has the records of two queues.
         moved.sort_by_key(|record| record.record.number);
         moved.into_iter().for_each(|record| self.push(record));
@@ -511,31 +505,49 @@ impl<T: Token> Queues<T> {
             lane.due = lane.due.map(|due| due.min(now));
         }
     }
-}
 
-impl<T> ShardQueue<T> {
-    fn new(route: &Route, retiring: bool, most: usize) -> ShardQueue<T> {
-        ShardQueue {
-            group: route.group,
-            range: route.range,
-            waiting: VecDeque::new(),
-            records: 0,
-            bytes: 0,
-            state: match retiring {
-                true => State::Held,
-                false => State::Empty,
-            },
-            attempts: 0,
-            cause: None,
-            most,
+    /// Moves the queues to their positions in `routes`. Returns the records of the held ones, which have no position there.
+    fn replace_routes(&mut self, routes: Routes) -> Vec<Pending<T>> {
+        let new_positions = Vec::from_iter(self.shards.iter().map(|queue| routes.find(&queue.route)));
+        let renumber = |old: usize| new_positions[old].expect("only held shards retire");
+        let ready = self.lanes.values_mut().flat_map(|lane| &mut lane.ready);
+        let in_flight = self.in_flight.values_mut().flat_map(|batch| &mut batch.positions);
+        ready.chain(in_flight).for_each(|position| *position = renumber(*position));
+        self.paused = self.paused.iter().map(|&(until, position)| (until, renumber(position))).collect();
+
+        let old = mem::replace(&mut self.shards, ShardQueue::from_routes(&routes, &self.rules));
+        self.routes = routes;
+        let mut held = Vec::new();
+        for (queue, position) in old.into_iter().zip(new_positions) {
+            match position {
+                Some(position) => self.shards[position] = queue,
+                None => held.extend(queue.waiting),
+            }
         }
+        held
     }
 }
 
-fn make_ready<T>(lanes: &mut BTreeMap<GroupId, Lane>, shard: ShardId, queue: &mut ShardQueue<T>, ready_at: Instant) {
+impl<T> ShardQueue<T> {
+    fn from_routes(routes: &Routes, rules: &Rules) -> Vec<ShardQueue<T>> {
+        let empty = |&route| ShardQueue {
+            route,
+            waiting: VecDeque::new(),
+            records: 0,
+            bytes: 0,
+            state: State::Empty,
+            attempts: 0,
+            cause: None,
+            most: rules.slice_records_max(),
+        };
+        routes.all().iter().map(empty).collect()
+    }
+}
+
+fn make_ready<T>(lanes: &mut BTreeMap<GroupId, Lane>, position: usize, queue: &mut ShardQueue<T>, ready_at: Instant) {
     assert!(queue.state != State::Ready && !queue.waiting.is_empty());
-    let lane = lanes.entry(queue.group).or_default();
-    lane.ready.push_back(shard);
+    let lane = lanes.entry(queue.route.group).or_default();
+    lane.ready.push_back(position);
     lane.records += queue.records;
     lane.bytes += queue.bytes;
     lane.due = Some(lane.due.map_or(ready_at, |due| due.min(ready_at)));

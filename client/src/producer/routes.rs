@@ -13,7 +13,7 @@ use braid_stream::{GroupId, HashKey, HashRange, shard_map};
 use crate::admin::shards::{Shard, ShardId};
 
 /// An open shard.
-#[derive(Clone, Debug)]
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Route {
     pub range: HashRange,
     pub shard: ShardId,
@@ -55,21 +55,14 @@ impl Routes {
         }
     }
 
-    /// The shard that takes `key`.
-    pub fn lookup(&self, key: HashKey) -> &Route {
-        let route = &self.routes[self.position(key)];
-        assert!(route.range.contains(key), "ranges tile the hash keys");
-        route
-    }
-
-    /// The position of the shard that takes `key` among [`Routes::shards`].
+    /// The position of the shard that takes `key` among [`Routes::all`].
     pub fn position(&self, key: HashKey) -> usize {
         shard_map::range_of(&self.starts, key)
     }
 
     /// The open shards, in order of their ranges.
-    pub fn shards(&self) -> impl Iterator<Item = ShardId> {
-        self.routes.iter().map(|route| route.shard)
+    pub fn all(&self) -> &[Route] {
+        &self.routes
     }
 
     /// The Raft groups of the open shards.
@@ -77,11 +70,10 @@ impl Routes {
         &self.groups
     }
 
-    /// Whether the shard is open in this snapshot, in this Raft group and with this range. A stream that is deleted and created again has
-    /// the same ids, but may have other ranges.
-    pub fn contains(&self, shard: ShardId, group: GroupId, range: HashRange) -> bool {
-        let route = self.lookup(range.start());
-        (route.shard, route.group, route.range) == (shard, group, range)
+    /// The position of a shard that is open in this snapshot too, in the same Raft group and with the same range. A stream that is deleted
+    /// and created again has the same ids, but may have other ranges.
+    pub fn find(&self, route: &Route) -> Option<usize> {
+        Some(self.position(route.range.start())).filter(|position| self.routes[*position] == *route)
     }
 }
 
@@ -118,7 +110,7 @@ pub(crate) mod tests {
         let routes = Routes::of(&shards).unwrap();
         for route in &routes.routes {
             for key in [route.range.start(), route.range.end()] {
-                assert_eq!(routes.lookup(key).shard, route.shard);
+                assert_eq!(routes.all()[routes.position(key)].shard, route.shard);
             }
         }
     }
@@ -142,6 +134,6 @@ pub(crate) mod tests {
         let closed = Some(SequenceNumber::ending(1, 9, 2));
         shards.push(Shard { ending_number: closed, ..shard(9, HashRange::FULL, 1) });
         let routes = Routes::of(&shards).unwrap();
-        assert!(routes.shards().eq([ShardId(0), ShardId(1)]));
+        assert!(routes.all().iter().map(|route| route.shard).eq([ShardId(0), ShardId(1)]));
     }
 }

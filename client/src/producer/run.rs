@@ -286,11 +286,17 @@ impl Worker {
         if outcomes.is_empty() {
             return;
         }
+        for (ticket, _) in &outcomes {
+            if let Ticket::Single { claim, .. } = ticket {
+                claim.place.prefetch();
+            }
+        }
         self.summary.send_modify(|summary| {
             outcomes.iter().for_each(|(ticket, outcome)| summary.count(outcome, ticket.records() as u64))
         });
         let now = Instant::now();
-        let (mut departures, mut shares, mut replies) = (Departures::new(now), None, Vec::new());
+        let (mut departures, mut shares, mut replies) =
+            (Departures::new(now), None, Vec::with_capacity(outcomes.len()));
         for (ticket, outcome) in outcomes {
             self.failed |= outcome.as_ref().is_err_and(PutFailed::is_numbered);
             let records = ticket.records();

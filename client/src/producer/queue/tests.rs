@@ -120,7 +120,7 @@ impl World {
         let shard = self.shards.iter().find(|shard| shard.keys.contains(first.hash())).unwrap();
         let mut run = Pending::new(first, now, token);
         if records_max > 1 && shard.keys.contains(second.hash()) {
-            assert!(run.try_extend(shard.id, &second, now, &RunLimits::new(&Rules { encoded: true, ..rules() })));
+            assert!(run.try_extend(shard.keys, &second, now, &RunLimits::new(&Rules { encoded: true, ..rules() })));
         }
         run
     }
@@ -140,7 +140,7 @@ impl World {
                     log.push(*token);
                 }
                 lost()
-            } else if open.shards().all(|other| other != shard) {
+            } else if open.all().iter().all(|route| route.shard != shard) {
                 refused(Reason::ShardClosed)
             } else if self.keep_order && failed.contains(&shard) {
                 refused(Reason::PredecessorRefused)
@@ -462,7 +462,7 @@ fn each_record_of_a_run_expires_or_is_given_up() {
     let run = |token| {
         let mut run = pending("a", now, token);
         let mut extend =
-            |ms| run.try_extend(ShardId(0), &PutRecord::new("b", ""), now + Duration::from_millis(ms), &limits);
+            |ms| run.try_extend(HashRange::FULL, &PutRecord::new("b", ""), now + Duration::from_millis(ms), &limits);
         assert!(!extend(61) && extend(60), "a thousandth of the delivery timeout");
         run
     };
@@ -475,4 +475,19 @@ fn each_record_of_a_run_expires_or_is_given_up() {
     outcomes.extend(queues.give_up());
     let refused = outcomes.into_iter().map(|(token, outcome)| (token, outcome.unwrap_err().certainly_not_done()));
     assert_eq!(Vec::from_iter(refused), [(0, true), (1, true), (2, false), (3, false), (4, true), (5, true)]);
+}
+
+#[test]
+fn a_run_is_split_if_its_stream_was_recreated_with_other_ranges() {
+    let (rules, now) = (Rules { encoded: true, ..rules() }, Instant::now());
+    let mut queues = Queues::new(rules.clone(), Routes::of(&even(1, 1)).unwrap());
+    // "a" stays in shard 0.
+    let mut run = pending("a", now, 0);
+    assert!(run.try_extend(HashRange::FULL, &PutRecord::new("b", ""), now, &RunLimits::new(&rules)));
+    queues.push(run);
+    queues.install(Routes::of(&even(2, 1)).unwrap(), now);
+    queues.push(pending("b", now, 2));
+    let (_, batch) = queues.cut(now, true, &mut Vec::new()).unwrap();
+    let tokens = batch.by_shard().map(|(shard, runs)| (shard.0, Vec::from_iter(runs.iter().map(|run| run.token))));
+    assert_eq!(Vec::from_iter(tokens), [(0, vec![0]), (1, vec![1, 2])]);
 }
