@@ -48,6 +48,8 @@ pub struct Shape {
     pub tally: TextTally,
     /// Its objects or lists are too wide or too deep, or a struct cannot have their keys.
     is_irregular: bool,
+    /// It is too wide or the budget is spent, so `fields` are no longer observed. Other irregular shapes keep theirs, for warnings.
+    is_full: bool,
     fields: IndexMap<String, Shape>,
     element: Option<Box<Shape>>,
     /// Finds a repeated key: the number of objects so far, and the number of the parent's last one with this field.
@@ -57,12 +59,25 @@ pub struct Shape {
 
 /// Counts nested fields against `NESTED_FIELDS_MAX`.
 #[derive(Debug, Default)]
-pub struct FieldBudget(usize);
+pub struct FieldBudget {
+    taken: usize,
+    /// For the fields within irregular shapes. They serve only warnings, so they must not cost another column its type.
+    untyped: Option<Box<FieldBudget>>,
+    is_untyped: bool,
+}
 
 impl FieldBudget {
     fn take(&mut self) -> bool {
-        self.0 += 1;
-        self.0 <= NESTED_FIELDS_MAX
+        self.taken += 1;
+        self.taken <= NESTED_FIELDS_MAX
+    }
+
+    /// The budget for the fields within `shape`.
+    fn within(&mut self, shape: &Shape) -> &mut FieldBudget {
+        if self.is_untyped || !shape.is_irregular {
+            return self;
+        }
+        self.untyped.get_or_insert_with(|| Box::new(FieldBudget { is_untyped: true, ..FieldBudget::default() }))
     }
 }
 
@@ -70,13 +85,11 @@ impl Shape {
     /// `json` is valid, without white space around it. Returns its kind, or `None` for null. Fails for what DuckDB may refuse: a
     /// lone surrogate, a number beyond `DOUBLE`, more than 128 levels.
     pub fn observe(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
-        let is_plain = |bytes: &[u8]| bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'));
         match json.as_bytes() {
             [b'"', text @ .., b'"'] if !text.contains(&b'\\') => {
                 Observer { shape: self, budget, depth: 0 }.visit_str(&json[1..=text.len()])
             }
-            // Its type does not depend on its value. Only -0 is a fraction without a point.
-            number if number.len() < WIDE_DIGITS_MIN && is_plain(number) && number != b"-0" => {
+            number if is_plain_number(number) => {
                 self.has_fraction = self.has_fraction || number.contains(&b'.');
                 Observer { shape: self, budget, depth: 0 }.saw(Kind::Number)
             }
@@ -84,7 +97,24 @@ impl Shape {
         }
     }
 
-    /// The same for any value, at a higher cost.
+    /// The same for an object that is already split into names and values, none of them a list or an object.
+    pub fn observe_flat(
+        &mut self,
+        members: &[(&str, &str)],
+        budget: &mut FieldBudget,
+    ) -> serde_json::Result<Option<Kind>> {
+        self.objects += 1;
+        let mut expected = 0;
+        for (name, value) in members {
+            match self.next_field(name, &mut expected, budget) {
+                Some(index) => _ = self.fields[index].observe(value, budget)?,
+                None => _ = serde_json::from_str::<Value>(value)?,
+            }
+        }
+        Observer { shape: self, budget, depth: 0 }.saw(Kind::Object)
+    }
+
+    /// [`Shape::observe`] for any value, at a higher cost.
     fn parse(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
         let kind =
             Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))?;
@@ -109,11 +139,13 @@ impl Shape {
         self.has_plain_text |= other.has_plain_text;
         self.tally += other.tally;
         self.is_irregular |= other.is_irregular;
+        self.is_full |= other.is_full;
         if let Some(element) = other.element {
             self.element.get_or_insert_default().merge(*element, budget);
         }
         for (name, shape) in other.fields {
             if let Some(index) = self.field_index(&name, 0, budget) {
+                let budget = budget.within(self);
                 self.fields[index].merge(shape, budget);
             }
         }
@@ -172,7 +204,8 @@ impl Shape {
     pub fn descend(&self, mut path: &[String]) -> Option<Vec<&Shape>> {
         let (mut shapes, mut shape) = (Vec::new(), self);
         loop {
-            let field = |name: &str| shape.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+            let similar = |name: &str| shape.fields.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
+            let field = |name: &str| shape.fields.get_key_value(name).or_else(|| similar(name));
             shape = match (path.first().map(|name| field(name)), &shape.element) {
                 (Some(Some((_, field))), _) => {
                     path = &path[1..];
@@ -188,20 +221,28 @@ impl Shape {
         }
     }
 
-    /// Adds the field if it is new. `None` if the shape is irregular now.
+    /// The index of the current object's next field. `expected` is its likely index, and becomes that of the one after it.
+    fn next_field(&mut self, name: &str, expected: &mut usize, budget: &mut FieldBudget) -> Option<usize> {
+        let index = self.field_index(name, *expected, budget)?;
+        self.is_irregular |= std::mem::replace(&mut self.fields[index].last_parent, self.objects) == self.objects;
+        *expected = index + 1;
+        Some(index)
+    }
+
+    /// Adds the field if it is new. `None` if the shape is full.
     fn field_index(&mut self, name: &str, expected: usize, budget: &mut FieldBudget) -> Option<usize> {
-        if self.is_irregular {
+        if self.is_full {
             return None;
         }
         if let Some(index) = find(&self.fields, name, expected) {
             return Some(index);
         }
-        self.is_irregular = name.is_empty()
+        self.is_full = self.fields.len() == STRUCT_FIELDS_MAX || !budget.within(self).take();
+        self.is_irregular |= self.is_full
+            || name.is_empty()
             || name.contains(char::is_control)
-            || self.fields.len() == STRUCT_FIELDS_MAX
-            || self.fields.keys().any(|other| other.eq_ignore_ascii_case(name))
-            || !budget.take();
-        (!self.is_irregular).then(|| self.fields.insert_full(name.to_owned(), Shape::default()).0)
+            || self.fields.keys().any(|other| other.eq_ignore_ascii_case(name));
+        (!self.is_full).then(|| self.fields.insert_full(name.to_owned(), Shape::default()).0)
     }
 }
 
@@ -211,6 +252,13 @@ pub fn find<T>(fields: &IndexMap<String, T>, name: &str, expected: usize) -> Opt
         Some((found, _)) if found == name => Some(expected),
         _ => fields.get_index_of(name),
     }
+}
+
+/// Whether it is a number whose type depends only on its having a point. Only -0 is a fraction without one.
+fn is_plain_number(json: &[u8]) -> bool {
+    json.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'.' | b'-'))
+        && json.get(..WIDE_DIGITS_MIN).is_none_or(|start| start.contains(&b'.'))
+        && json != b"-0"
 }
 
 /// RFC 3339, also with a space for the `T`, without seconds, and with no offset or one such as `+01` and `+0100`. DuckDB
@@ -332,16 +380,14 @@ impl<'de> Visitor<'de> for Observer<'_> {
         let (shape, mut expected) = (&mut *self.shape, 0);
         shape.objects += 1;
         while let Some(index) =
-            entries.next_key_seed(Key(|name: &str| shape.field_index(name, expected, self.budget)))?
+            entries.next_key_seed(Key(|name: &str| shape.next_field(name, &mut expected, self.budget)))?
         {
             let Some(index) = index else {
                 entries.next_value::<Value>()?;
                 continue;
             };
-            let field = &mut shape.fields[index];
-            shape.is_irregular |= std::mem::replace(&mut field.last_parent, shape.objects) == shape.objects;
-            entries.next_value_seed(Observer { shape: field, budget: self.budget, depth: self.depth + 1 })?;
-            expected = index + 1;
+            let (budget, field) = (self.budget.within(shape), &mut shape.fields[index]);
+            entries.next_value_seed(Observer { shape: field, budget, depth: self.depth + 1 })?;
         }
         self.saw(Kind::Object)
     }
@@ -393,11 +439,43 @@ mod tests {
         let numbers = ["0", "-0", "-0.0", "7", "-7", "1.0", "1e2", "999999999999999", "9007199254740993", "1e999"];
         let texts =
             [r#""""#, r#""é""#, r#""007""#, r#""1.5""#, r#""2026-01-31T12:00:00Z""#, r#""\u0031""#, r#""\ud800""#];
-        for json in numbers.into_iter().chain(texts).chain(["null", "true"]) {
+        let (tiny, huge) = (format!("0.{}1", "0".repeat(400)), format!("1{}.5", "0".repeat(400)));
+        let fractions = ["-179.12345678901234", "9007199254740993.0", &tiny, &huge];
+        for json in numbers.into_iter().chain(fractions).chain(texts).chain(["null", "true"]) {
             let (mut observed, mut parsed, budget) = (Shape::default(), Shape::default(), &mut FieldBudget::default());
             assert_eq!(observed.observe(json, budget).ok(), parsed.parse(json, budget).ok(), "{json}");
             assert_eq!(format!("{observed:?}"), format!("{parsed:?}"), "{json}");
         }
+    }
+
+    #[test]
+    fn a_flat_object_has_the_same_shape_without_the_parser() {
+        let objects: [&[(&str, &str)]; 4] = [
+            &[("a", "1"), ("b", r#""x""#)],
+            &[("c", "null"), ("a", "1.5")],
+            &[("a", "true"), ("b", r#""\ud800""#)],
+            &[("a", "1"), ("a", "2"), ("", "3")],
+        ];
+        for taken in [0, NESTED_FIELDS_MAX] {
+            let (mut observed, mut parsed, budget) =
+                (Shape::default(), Shape::default(), &mut FieldBudget { taken, ..FieldBudget::default() });
+            for members in objects {
+                let texts = Vec::from_iter(members.iter().map(|(name, value)| format!("{name:?}:{value}")));
+                let json = format!("{{{}}}", texts.join(","));
+                assert_eq!(observed.observe_flat(members, budget).ok(), parsed.parse(&json, budget).ok(), "{json}");
+                assert_eq!(format!("{observed:?}"), format!("{parsed:?}"), "{json}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_fields_of_an_irregular_object_leave_the_budget_to_other_columns() {
+        let budget = &mut FieldBudget { taken: NESTED_FIELDS_MAX - 2, ..FieldBudget::default() };
+        let (mut irregular, mut other) = (Shape::default(), Shape::default());
+        irregular.observe(r#"{"":0,"k":{"a":1,"b":2},"K":3}"#, budget).unwrap();
+        other.observe(r#"{"a":1}"#, budget).unwrap();
+        assert_eq!(other.sql_type(), r#"STRUCT("a" BIGINT)"#);
+        assert_eq!(irregular.descend(&["K".to_owned()]).unwrap()[0].sql_type(), "BIGINT");
     }
 
     #[test]

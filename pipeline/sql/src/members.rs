@@ -1,9 +1,11 @@
 //! Splits a JSON object into its members, and checks its syntax. That is the largest cost of a scan.
 //!
 //! A stream's records mostly have the same names in the same order, with the same spacing. So the bytes between two values are
-//! compared with those of an earlier record, and parsed only if they differ. No general parser can do that.
+//! compared with those of an earlier record, and parsed only if they differ.
 //!
 //! Invariant: it finds the members that serde_json would, or gives up. It never decides that a record is not JSON.
+
+use wide::u8x16;
 
 /// Bounds the recursion.
 const DEPTH_MAX: usize = 32;
@@ -85,6 +87,20 @@ impl<T> Label<T> {
     }
 }
 
+/// The names and values of a valid object, in `members`. `None` for any other value, and at a nested one or a name with an escape.
+pub fn split_flat<'a, 'm>(text: &'a str, members: &'m mut Vec<(&'a str, &'a str)>) -> Option<&'m [(&'a str, &'a str)]> {
+    members.clear();
+    after_list(text.as_bytes().strip_prefix(b"{")?, b'}', |member| {
+        let name = after(b'"', member)?;
+        let quote = after_plain_text(name);
+        let value = after_space(after(b':', quote.strip_prefix(b"\"")?)?);
+        let rest = after_value(value, 0)?;
+        members.push((between(text, name, quote), between(text, value, rest)));
+        Some(rest)
+    })?;
+    Some(members)
+}
+
 /// `from` and `to` are suffixes of `text`.
 #[inline(always)]
 fn between<'a>(text: &'a str, from: &[u8], to: &[u8]) -> &'a str {
@@ -158,20 +174,17 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
 /// Skips to the next quote, backslash or control character.
 #[inline(always)]
 fn after_plain_text(mut text: &[u8]) -> &[u8] {
-    let is_special = |byte: u8| (byte == b'"') | (byte == b'\\') | (byte < b' ');
     while let Some((chunk, rest)) = text.split_first_chunk::<16>() {
-        // Without a branch for each byte, the compiler makes vector instructions of it.
-        let mut special = [0; 16];
-        for (mask, byte) in special.iter_mut().zip(chunk) {
-            *mask = if is_special(*byte) { 0xff } else { 0 };
-        }
-        let special = u128::from_le_bytes(special);
+        let chunk = u8x16::new(*chunk);
+        let equal = |byte| chunk.simd_eq(u8x16::splat(byte));
+        let control = chunk.simd_eq(chunk.min(u8x16::splat(b' ' - 1)));
+        let special = (equal(b'"') | equal(b'\\') | control).to_bitmask();
         if special != 0 {
-            return &text[special.trailing_zeros() as usize / 8..];
+            return &text[special.trailing_zeros() as usize..];
         }
         text = rest;
     }
-    &text[text.iter().position(|byte| is_special(*byte)).unwrap_or(text.len())..]
+    &text[text.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' ')).unwrap_or(text.len())..]
 }
 
 /// Skips white space, and then `token`.
@@ -231,6 +244,19 @@ mod tests {
                     }
                 }
             }
+        }
+    }
+
+    #[test]
+    fn a_flat_object_has_only_scalars_and_plain_names() {
+        let split = |text| split_flat(text, &mut vec![("stale", "0")]).map(<[_]>::to_vec);
+        assert_eq!(
+            split(r#"{ "é" : -1e3 ,"":"}\"","é":null }"#).unwrap(),
+            [("é", "-1e3"), ("", r#""}\"""#), ("é", "null")]
+        );
+        assert_eq!(split("{ }").unwrap(), []);
+        for other in ["1", "[]", r#""{}""#, r#"{"a":1,"b":[]}"#, r#"{"a":{}}"#, r#"{"\u0061":1}"#] {
+            assert_eq!(split(other), None, "{other}");
         }
     }
 

@@ -18,7 +18,7 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
 use crate::Error;
-use crate::members::Layout;
+use crate::members::{Layout, split_flat};
 use crate::projection::Projection;
 
 /// Each column costs memory in every shard that is being read, and in DuckDB.
@@ -99,8 +99,6 @@ impl Tally {
 pub struct Field {
     /// Its key in a line. `None` if the query does not need it.
     pub key: Option<String>,
-    /// It occurred in a valid record.
-    pub exists: bool,
     /// If it has this type, it has no shape.
     pub declared: Option<Type>,
     pub shape: Shape,
@@ -138,12 +136,12 @@ impl Contents {
         self.malformed = self.malformed.take().or(other.malformed);
         self.non_finite = self.non_finite.plus(other.non_finite);
         self.line_bytes_max = self.line_bytes_max.max(other.line_bytes_max);
-        for (name, theirs) in other.fields.into_iter().filter(|(_, field)| field.exists) {
+        for (name, theirs) in other.fields {
             let Some(index) = self.fields.get_index_of(&name).or_else(|| self.add(&name, theirs.key.is_some())) else {
                 continue;
             };
             let ours = &mut self.fields[index];
-            (ours.exists, ours.declared) = (true, theirs.declared);
+            ours.declared = theirs.declared;
             ours.shape.merge(theirs.shape, &mut self.budget);
             ours.kinds = Kind::ALL.map(|kind| ours.kinds[kind as usize].plus(theirs.kinds[kind as usize]));
             ours.unreadable = ours.unreadable.plus(theirs.unreadable);
@@ -158,11 +156,12 @@ impl Contents {
         Contents { fields: self.fields, ..Contents::default() }
     }
 
-    /// Adds the field if it is new, and there is room. `expected` is its likely index, and becomes that of the next one.
-    fn member(&mut self, name: &str, expected: &mut usize, projection: &Projection) -> Option<Member> {
+    /// Adds the field if it is new, and there is room. Returns its index if the query needs it. `expected` is its likely index, and
+    /// becomes that of the next one.
+    fn member(&mut self, name: &str, expected: &mut usize, projection: &Projection) -> Option<usize> {
         let index = find(&self.fields, name, *expected).or_else(|| self.add(name, projection.includes(name)))?;
         *expected = index + 1;
-        Some(Member { index, is_needed: self.fields[index].key.is_some() })
+        self.fields[index].key.is_some().then_some(index)
     }
 
     fn add(&mut self, name: &str, is_needed: bool) -> Option<usize> {
@@ -197,16 +196,17 @@ pub struct Encoder {
     attributes: Vec<Attribute>,
     keeps_non_json: bool,
     decoder: Option<Arc<Decoder>>,
-    /// Holds indexes into `contents`, so no field may be removed there.
-    layout: Layout<Option<Member>>,
+    /// Has each needed field's index in `contents`.
+    layout: Layout<Option<usize>>,
     pub contents: Contents,
 }
 
-/// A name that is among [`Contents::fields`].
-#[derive(Clone, Copy)]
-struct Member {
-    index: usize,
-    is_needed: bool,
+/// One record's needed fields, by index. Its buffers serve a whole page.
+#[derive(Default)]
+struct Values<'a> {
+    needed: Vec<(usize, &'a str)>,
+    /// For the members of one of them.
+    nested: Vec<(&'a str, &'a str)>,
 }
 
 impl Encoder {
@@ -216,7 +216,7 @@ impl Encoder {
         for column in decoder.iter().flat_map(|decoder| &decoder.schema().fields) {
             let index =
                 contents.add(&column.name, projection.includes(&column.name)).expect("a schema has the same limit");
-            (contents.fields[index].exists, contents.fields[index].declared) = (true, Some(column.data_type.clone()));
+            contents.fields[index].declared = Some(column.data_type.clone());
         }
         Encoder { projection, attributes, keeps_non_json, decoder, layout: Layout::new(), contents }
     }
@@ -227,11 +227,11 @@ impl Encoder {
         records: impl Iterator<Item = RecordRef<'a>>,
         lines: &mut Vec<u8>,
     ) -> Result<(), Error> {
-        let mut values = Vec::new();
+        let mut values = Values::default();
         records.for_each(|record| match record.unpack() {
             None => self.encode_one(&record, &mut values, lines),
             Some(parts) => {
-                let mut values = Vec::new();
+                let mut values = Values::default();
                 parts.iter().for_each(|part| self.encode_one(&part.into(), &mut values, lines));
             }
         });
@@ -239,19 +239,14 @@ impl Encoder {
     }
 
     /// `values` is scratch space.
-    fn encode_one<'a>(
-        &mut self,
-        record: &RecordRef<'a>,
-        values: &mut Vec<(usize, Option<&'a str>)>,
-        lines: &mut Vec<u8>,
-    ) {
+    fn encode_one<'a>(&mut self, record: &RecordRef<'a>, values: &mut Values<'a>, lines: &mut Vec<u8>) {
         if let Some(decoder) = self.decoder.clone() {
             let parts = decoder.parts(record.data);
             return parts.iter().for_each(|part| self.encode_part(&decoder, *record, part, lines));
         }
         self.contents.records += 1;
         let start = lines.len();
-        let text = std::str::from_utf8(record.data).unwrap_or_default();
+        let text = simdutf8::basic::from_utf8(record.data).unwrap_or_default();
         if self.split(text, values) {
             self.write_line(record, values, lines);
         } else if !self.write_without_non_finite(record, text, lines) {
@@ -259,7 +254,7 @@ impl Encoder {
             if !self.keeps_non_json {
                 return;
             }
-            self.write_line(record, &[], lines);
+            self.write_line(record, &mut Values::default(), lines);
         }
         self.contents.rows += 1;
         self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
@@ -268,7 +263,7 @@ impl Encoder {
     fn encode_part<'a>(&mut self, decoder: &Decoder, mut record: RecordRef<'a>, part: &'a [u8], lines: &mut Vec<u8>) {
         let Some(row) = decoder.row(part).transpose() else { return };
         record.data = part;
-        let (start, mut values) = (lines.len(), Vec::new());
+        let (start, mut values) = (lines.len(), Values::default());
         self.contents.records += 1;
         match &row {
             Ok(row) => {
@@ -284,20 +279,20 @@ impl Encoder {
             }
         }
         if row.is_ok() || self.keeps_non_json {
-            self.write_line(&record, &values, lines);
+            self.write_line(&record, &mut values, lines);
             self.contents.rows += 1;
             self.contents.line_bytes_max = self.contents.line_bytes_max.max(lines.len() - start);
         }
     }
 
-    /// Lists the fields by index, with the values of the needed ones. False unless `text` is one JSON object.
-    fn split<'a>(&mut self, text: &'a str, values: &mut Vec<(usize, Option<&'a str>)>) -> bool {
+    /// Finds the values of the needed fields. Unless `text` is one JSON object, it returns false and adds no field.
+    fn split<'a>(&mut self, text: &'a str, Values { needed: values, .. }: &mut Values<'a>) -> bool {
         values.clear();
-        let mut expected = 0;
+        let (fields, columns, mut expected) = (self.contents.fields.len(), self.contents.columns, 0);
         let look_up = |name: &str| self.contents.member(name, &mut expected, &self.projection);
-        let push = |member: Option<Member>, value| {
-            if let Some(Member { index, is_needed }) = member {
-                values.push((index, is_needed.then_some(value)));
+        let push = |index: Option<usize>, value| {
+            if let Some(index) = index {
+                values.push((index, value));
             }
         };
         if self.layout.split(text, look_up, push).is_some() {
@@ -305,44 +300,54 @@ impl Encoder {
         }
         values.clear();
         let mut parser = serde_json::Deserializer::from_str(text.strip_prefix('\u{feff}').unwrap_or(text));
-        parser.deserialize_map(Splitter { encoder: self, values }).and_then(|()| parser.end()).is_ok()
+        let is_object = parser.deserialize_map(Splitter { encoder: self, values }).and_then(|()| parser.end()).is_ok();
+        if !is_object && (self.contents.fields.len(), self.contents.columns) != (fields, columns) {
+            self.contents.fields.truncate(fields);
+            (self.contents.columns, self.layout) = (columns, Layout::new());
+        }
+        is_object
     }
 
     /// False unless `text` is a JSON object but for Python's `NaN` and `Infinity`.
     fn write_without_non_finite(&mut self, record: &RecordRef<'_>, text: &str, line: &mut Vec<u8>) -> bool {
         let Some((text, offsets)) = non_finite_to_null(text) else { return false };
-        let mut values = Vec::new();
+        let mut values = Values::default();
         if !self.split(&text, &mut values) {
             return false;
         }
-        for (index, value) in values.iter().filter_map(|(index, value)| Some((*index, (*value)?))) {
+        for &(index, value) in &values.needed {
             let start = value.as_ptr().addr() - text.as_ptr().addr();
             let next = offsets.get(offsets.partition_point(|offset| *offset < start));
             if next.is_some_and(|offset| *offset < start + value.len()) {
                 self.contents.fields[index].non_finite.count(record);
             }
         }
-        self.write_line(record, &values, line);
+        self.write_line(record, &mut values, line);
         true
     }
 
-    fn write_line(&mut self, record: &RecordRef<'_>, values: &[(usize, Option<&str>)], line: &mut Vec<u8>) {
+    fn write_line(&mut self, record: &RecordRef<'_>, values: &mut Values<'_>, line: &mut Vec<u8>) {
         let Contents { fields, budget, records, .. } = &mut self.contents;
         line.push(b'{');
         // Backwards, because the last of two equal keys wins.
-        for (index, value) in values.iter().rev() {
-            let field = &mut fields[*index];
-            field.exists = true;
-            let (Some(key), Some(value)) = (&field.key, value) else { continue };
+        for &(index, value) in values.needed.iter().rev() {
+            let field = &mut fields[index];
             if std::mem::replace(&mut field.last_record, *records) == *records {
                 continue;
             }
-            let kind =
-                if field.declared.is_some() { Ok(Some(Kind::Object)) } else { field.shape.observe(value, budget) };
+            let kind = if field.declared.is_some() {
+                Ok(Some(Kind::Object))
+            } else if value.starts_with('{')
+                && let Some(members) = split_flat(value, &mut values.nested)
+            {
+                field.shape.observe_flat(members, budget)
+            } else {
+                field.shape.observe(value, budget)
+            };
             match kind {
                 Ok(Some(kind)) => {
                     field.kinds[kind as usize].count(record);
-                    write_key(key, line);
+                    write_key(field.key.as_deref().expect("the query needs it"), line);
                     write_on_one_line(value, kind, line);
                     line.push(b',');
                 }
@@ -371,7 +376,7 @@ fn write_on_one_line(value: &str, kind: Kind, line: &mut Vec<u8>) {
 /// For the records at which [`Layout`] gives up.
 struct Splitter<'a, 'de> {
     encoder: &'a mut Encoder,
-    values: &'a mut Vec<(usize, Option<&'de str>)>,
+    values: &'a mut Vec<(usize, &'de str)>,
 }
 
 impl<'de> Visitor<'de> for Splitter<'_, 'de> {
@@ -386,13 +391,11 @@ impl<'de> Visitor<'de> for Splitter<'_, 'de> {
         let mut expected = 0;
         loop {
             let look_up = |name: &str| contents.member(name, &mut expected, projection);
-            let Some(member) = entries.next_key_seed(Key(look_up))? else { return Ok(()) };
-            let value = if member.is_some_and(|member| member.is_needed) {
-                Some(entries.next_value::<&RawValue>()?.get())
-            } else {
-                entries.next_value::<IgnoredAny>().map(|_| None)?
-            };
-            self.values.extend(member.map(|member| (member.index, value)));
+            let Some(needed) = entries.next_key_seed(Key(look_up))? else { return Ok(()) };
+            match needed {
+                Some(index) => self.values.push((index, entries.next_value::<&RawValue>()?.get())),
+                None => _ = entries.next_value::<IgnoredAny>()?,
+            }
         }
     }
 }

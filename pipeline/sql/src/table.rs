@@ -142,7 +142,11 @@ impl Table {
                 warn("rounded", all, Some(name.clone()), problem);
             }
             let sql_type = sql_type.split('(').next().unwrap_or_default();
-            let problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
+            let mut problem = format!("{name:?} is NULL in {}: the value does not fit {sql_type}", share(tally));
+            if field.declared.is_none() && field.unreadable.records > 0 {
+                let count = field.unreadable.records;
+                problem += &format!(" ({count} with a lone surrogate, a number beyond DOUBLE, or 128 or more levels)");
+            }
             warn("mismatch", tally, Some(name.clone()), problem);
             let problem = format!("{name:?} has NULL for NaN or Infinity in {}", share(field.non_finite));
             warn("non_finite", field.non_finite, Some(name.clone()), problem);

@@ -190,6 +190,7 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
     assert_eq!(rows, expected);
     let counts = warnings.iter().map(|line| json!([line["warning"]["column"], line["warning"]["records"]]));
     assert_eq!(Value::from_iter(counts), json!([[null, 5], ["n", 2], ["o", 1], ["l", 1], ["s", 1]]));
+    assert!(warnings[4].to_string().contains("does not fit VARCHAR (1 with a lone surrogate"), "{warnings:?}");
 
     let counted = scene.sql("SELECT count(*) FROM mixed", &[]);
     let warning = String::from_utf8(counted.stderr).unwrap();
@@ -210,9 +211,11 @@ async fn what_does_not_fit_is_counted_and_what_is_unusual_is_kept() {
     assert_fails(&scene.sql("SELECT t FROM names", &["--strict"]), 1, r#""T" of 1 of 1 records is the column "T_1""#);
     assert_eq!(stdout(&scene.sql("SELECT T_1, e FROM names", &[])), "T_1  e\n  2  \\u{1b}[2J\n");
 
-    scene
-        .create("wide", 1, &[Value::from_iter((0..1_001).map(|index| (format!("f{index}"), index))).to_string()])
-        .await;
+    let wide = Value::from_iter((0..1_001).map(|index| (format!("f{index}"), index))).to_string();
+    scene.create("truncated", 1, &[&wide[..wide.len() - 1], r#"{"T":0,"#, r#"{"t":1}"#, r#"{"T":2}"#]).await;
+    let (rows, _) = scene.json("SELECT * EXCLUDE (_key, _shard, _sequence_number, _arrival) FROM truncated", &[]);
+    assert_eq!(rows, [json!({"t": 1, "T_1": null}), json!({"t": null, "T_1": 2})]);
+    scene.create("wide", 1, &[wide]).await;
     assert_fails(&scene.sql("FROM wide", &[]), 2, "more than 1000 different fields");
     assert_eq!(scene.rows("SELECT f999 FROM wide", &[]), json!([{"f999": 999}]));
 }
@@ -245,6 +248,16 @@ async fn an_answer_is_right_or_comes_with_a_warning() {
         "SELECT max(TRY_CAST(wind AS DOUBLE)) AS wind, min(zip) AS zip, max(o.n) AS n FROM weather ORDER BY wind";
     assert_eq!(scene.rows(right, &["--strict"]), json!([{"wind": 37.9, "zip": "007", "n": 10}]));
     assert_fails(&scene.sql("SELECT avg(wind) FROM weather", &[]), 2, "avg(wind): No function matches");
+
+    scene
+        .create(
+            "odd",
+            1,
+            &[r#"{"a":{"k":1,"k":2},"b":{"":1},"c":{"k":1,"K":2}}"#, r#"{"a":{"x":9},"b":{"x":9},"c":{"x":9}}"#],
+        )
+        .await;
+    let (_, warnings) = warned("SELECT max(a.x), max(b.x), max(c.x) FROM odd");
+    assert_eq!(warnings, json!([["text_order", "a.x"], ["text_order", "b.x"], ["text_order", "c.x"]]));
 
     scene.create("python", 1, &[r#"{"t":NaN,"l":[1,-Infinity],"h":5,"unread":NaN}"#]).await;
     let warnings = json!([["non_finite", "t"], ["non_finite", "l"]]);
