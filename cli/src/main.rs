@@ -38,6 +38,11 @@ use output::Format;
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+/// jemalloc returns a free extent of these 64 MiB to the kernel at once, and smaller ones over ten seconds. Adjacent freed buffers often
+/// merge into more than its default of 8 MiB, and the next batches and reads would fault those pages in again.
+#[unsafe(export_name = "malloc_conf")]
+static MALLOC_CONF: &[u8; 28] = b"oversize_threshold:67108864\0";
+
 const START_HERE: &str = "\
 Start here:
   braid dev                      three nodes and a web console
