@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use braid_client::{Client, ConsumerOptions, HashKey, HashRange, Position, ProducerOptions, PutRecord, ShardId};
+use braid_client::{ConsumerOptions, HashKey, HashRange, Position, ProducerOptions, PutRecord, ShardId};
 use braid_proto::v1::{self, ErrorReason, Outcome};
 
 use crate::support::TestCluster;
-use crate::support::calls::{client, create, detail, entry, texts, whole};
+use crate::support::calls::{client, create, detail, entry, library, texts, whole};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_node_refuses_the_records_of_shards_that_a_put_does_not_list() {
@@ -53,8 +53,7 @@ async fn every_node_refuses_the_records_of_shards_that_a_put_does_not_list() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_producer_that_missed_a_new_stream_a_merge_and_a_split_stores_each_record_once_in_its_keys_shard() {
     let mut cluster = TestCluster::start_nodes(1, |config| (config.data_groups, config.throttle) = (1, false)).await;
-    let library =
-        Client::connect(vec![cluster.node(0).client_address().to_string()], Default::default()).await.unwrap();
+    let library = library(&cluster).await;
     library.create_and_wait_active("s", 1, Default::default()).await.unwrap();
     let producer = library.producer("s", ProducerOptions::default().aggregate_bytes(Some(5_000))).await.unwrap();
     let put = async |data: &'static str| {

@@ -7,7 +7,7 @@ use braid_proto::v1::{self, ErrorReason, Outcome};
 use braid_stream::HashKey;
 use braid_stream::slice::{EncodedRecords, RecordView};
 
-use crate::support::calls::{Client, client, create, detail, shards, texts, whole};
+use crate::support::calls::{Client, client, create, detail, library, shards, texts, whole};
 use crate::support::{BOUND, TestCluster, sentinel};
 
 /// Records for the lower and the upper of two shards.
@@ -39,10 +39,6 @@ fn runs(response: &v1::AppendSlicesResponse) -> Vec<String> {
 
 async fn stored(client: &mut Client, shard: u32) -> Vec<String> {
     texts(&whole(client, "s", &format!("shardId-{shard:012}")).await.0)
-}
-
-async fn library(cluster: &TestCluster) -> braid_client::Client {
-    braid_client::Client::connect(vec![cluster.node(0).client_address().to_string()], Default::default()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

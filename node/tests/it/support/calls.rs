@@ -16,6 +16,11 @@ pub async fn client(cluster: &TestCluster, node: usize) -> Client {
     super::sentinel::client(cluster, node)
 }
 
+/// The Rust client, connected to the first node.
+pub async fn library(cluster: &TestCluster) -> braid_client::Client {
+    braid_client::Client::connect(vec![cluster.node(0).client_address().to_string()], Default::default()).await.unwrap()
+}
+
 pub fn detail(status: &Status) -> ErrorDetail {
     let envelope = google_rpc::Status::decode(status.details()).unwrap();
     assert_eq!(envelope.details.len(), 1, "{status:?} has one detail");
