@@ -1,6 +1,6 @@
 //! The disk's floor: what it takes from writers that do nothing else.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use braid_env::disk::{File, Open};
@@ -50,6 +50,12 @@ pub struct Segments {
 impl Segments {
     pub fn new(prefix: PathBuf) -> Segments {
         Segments { prefix, count: 0, open: None }
+    }
+
+    /// All files with this prefix, oldest first.
+    pub fn files(prefix: &Path) -> Vec<PathBuf> {
+        let path = |number: u32| prefix.with_extension(number.to_string());
+        (1..).map(path).take_while(|path| path.exists()).collect()
     }
 
     pub async fn append(&mut self, pieces: Vec<Bytes>) {

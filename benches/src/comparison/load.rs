@@ -109,10 +109,14 @@ pub async fn drive(
     duration: Duration,
     data: impl Fn(Instant) -> Bytes,
 ) -> Outcome {
-    match pace {
+    let outcome = match pace {
         Pace::Rate(rate) => drive_until(publisher, rate, |elapsed| elapsed >= duration, data).await,
         Pace::Window(records) => fill_window(publisher, records, duration, data).await,
+    };
+    if outcome.failed > 0 {
+        eprintln!("  {} records failed, and count in no figure", outcome.failed);
     }
+    outcome
 }
 
 /// Publishes `rate` records per second, until it `is_over` for the record that is due after this time.

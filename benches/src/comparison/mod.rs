@@ -159,7 +159,7 @@ fn contenders<'a>(program: &'a Path, args: &'a Args, plan: &Plan) -> Vec<(String
         all.push(("NATS, fsync always".into(), Contender::Nats { program, sync_interval: "always" }));
     }
     if !args.no_floors
-        && [Part::Lone, Part::Rates, Part::Batched, Part::WholeBatches, Part::SingleCalls]
+        && [Part::Lone, Part::Rates, Part::Batched, Part::WholeBatches, Part::SingleCalls, Part::CatchUp]
             .into_iter()
             .any(|part| plan.has(part))
     {
@@ -218,6 +218,9 @@ impl Contender<'_> {
                 }
                 if plan.has(Part::SingleCalls) {
                     single_calls::measure_bare(&bare, plan.duration, column).await;
+                }
+                if plan.has(Part::CatchUp) {
+                    reads::catch_up_bare(&bare, plan.duration, column).await;
                 }
             }
             Contender::Disk => disk::measure(plan.duration, column).await,

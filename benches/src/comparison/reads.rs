@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 use braid_client::{ConsumerOptions, Position, ProducerOptions, PutRecord};
 use bytes::{Buf, Bytes};
 use serde_json::{Value, json};
+use tokio::task::{JoinHandle, spawn_blocking};
 
+use super::bare::{Bare, backlog};
 use super::braid::Braid;
-use super::load::{Latencies, Noise, Pace, drive, drive_until, noise};
+use super::load::{Latencies, Noise, Pace, Publisher, drive, drive_until, noise};
 use super::results::Column;
 use super::writes::{FULL_SPEED, ORDINARY_RATE, RECORD_BYTES, System, WARM_UP};
 use crate::kinesis::{Connection, JSON};
@@ -61,7 +63,24 @@ pub async fn catch_up(braid: &Braid, duration: Duration, column: &mut Column<'_>
         }
         read as f64 / began.elapsed().as_secs_f64()
     });
-    let written = drive_until(&producer, ORDINARY_RATE, |_| reader.is_finished(), noise(RECORD_BYTES)).await;
+    write_beside(reader, &producer, column).await;
+}
+
+pub async fn catch_up_bare(bare: &Bare, duration: Duration, column: &mut Column<'_>) {
+    let (publisher, older) = (bare.publisher("backlog").await, bare.files().len());
+    drive(&publisher, FULL_SPEED, duration, noise(RECORD_BYTES)).await;
+    let (files, began) = (bare.files().split_off(older), Instant::now());
+    assert!(!files.is_empty(), "the backlog has no file of its own: raise --seconds");
+    let reader = spawn_blocking(move || {
+        let bytes = backlog::transfer(&files, began + duration).expect("a working disk");
+        (bytes / RECORD_BYTES) as f64 / began.elapsed().as_secs_f64()
+    });
+    write_beside(reader, &publisher, column).await;
+}
+
+/// `reader` ends with its records per second.
+async fn write_beside(reader: JoinHandle<f64>, publisher: &impl Publisher, column: &mut Column<'_>) {
+    let written = drive_until(publisher, ORDINARY_RATE, |_| reader.is_finished(), noise(RECORD_BYTES)).await;
     column.add("catch-up beside 15,000/s: records/s read", reader.await.expect("the consumer does not panic"));
     column.add("catch-up beside 15,000/s: writes' p99 ms", written.latencies.quantile_ms(0.99));
 }

@@ -8,21 +8,37 @@ use braid_jepsen::cluster::{BOUND, NODES};
 use braid_jepsen::overload;
 
 use super::braid::Braid;
+use super::load::{drive, noise};
 use super::results::Column;
-use super::writes::{FULL_SPEED, RECORD_BYTES, run};
+use super::writes::{FULL_SPEED, RECORD_BYTES};
+
+const TURNS: u32 = 4;
+
+/// Long enough to fill the caches of all Raft groups, as in steady state.
+const SHARDS_WARM_UP: Duration = Duration::from_secs(4);
 
 const KILLS: usize = 5;
 
 /// With hostile clients, after 20 s each of calm, of full load and of twice that.
 const OVERLOAD: Duration = Duration::from_secs(10);
 
+/// The streams take turns, because the machine's speed drifts within seconds.
 pub async fn shards(braid: &Braid, duration: Duration, column: &mut Column<'_>) {
-    let mut rates = Vec::new();
+    let mut streams = Vec::new();
     for shards in [10, 10_000] {
         let producer = braid.producer(&format!("shards-{shards}"), shards, ProducerOptions::default()).await;
-        rates.push(run(braid, &producer, FULL_SPEED, RECORD_BYTES, duration).await.0.per_second());
+        drive(&producer, FULL_SPEED, SHARDS_WARM_UP, noise(RECORD_BYTES)).await;
+        streams.push((producer, 0.0));
     }
-    column.add("10,000 shards: % of the rate of ten", 100.0 * rates[1] / rates[0]);
+    for _ in 0..TURNS {
+        for (producer, mean_rate) in &mut streams {
+            *mean_rate += drive(producer, FULL_SPEED, duration / TURNS, noise(RECORD_BYTES)).await.per_second()
+                / f64::from(TURNS);
+        }
+    }
+    column.add("ten shards: records/s", streams[0].1);
+    column.add("10,000 shards: records/s", streams[1].1);
+    column.add("10,000 shards: % of the rate of ten", 100.0 * streams[1].1 / streams[0].1);
 }
 
 /// Kills a shard's leader just after an acknowledgement, when its lease has the longest to run.

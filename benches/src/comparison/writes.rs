@@ -129,9 +129,6 @@ pub async fn run(
     drive(publisher, pace, WARM_UP, noise(bytes)).await;
     let before = Cpu::now(system);
     let outcome = drive(publisher, pace, duration, noise(bytes)).await;
-    if outcome.failed > 0 {
-        eprintln!("  {} records failed, and count in no figure", outcome.failed);
-    }
     let cpu = Cpu::now(system).per_record(&before, outcome.latencies.count());
     (outcome, cpu)
 }

@@ -4,10 +4,12 @@
 //!
 //! They have no Raft, shards, keys, checksums, index or limits, and they parse no request. The first one leads.
 
+pub(super) mod backlog;
 mod batcher;
 mod replica;
 pub mod server;
 
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -16,6 +18,7 @@ use tokio::process::{Child, Command};
 
 use self::batcher::Batcher;
 use self::replica::{Replica, connect};
+use super::disk::Segments;
 use super::writes::System;
 
 pub struct Bare {
@@ -23,7 +26,7 @@ pub struct Bare {
     leader: String,
     /// Where they take single calls, by HTTP/1.1 and HTTP/2.
     pub endpoints: Vec<String>,
-    _dir: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Bare {
@@ -42,7 +45,12 @@ impl Bare {
         for endpoint in &endpoints {
             connect(endpoint).await;
         }
-        Bare { servers, leader: peers[0].clone(), endpoints, _dir: dir }
+        Bare { servers, leader: peers[0].clone(), endpoints, dir }
+    }
+
+    /// The leader's files, oldest first.
+    pub fn files(&self) -> Vec<PathBuf> {
+        Segments::files(&self.dir.path().join("0"))
     }
 }
 
