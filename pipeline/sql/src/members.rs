@@ -175,7 +175,7 @@ fn after_string(mut text: &[u8]) -> Option<&[u8]> {
 #[inline(always)]
 fn after_plain_text(mut text: &[u8]) -> &[u8] {
     while let Some((chunk, rest)) = text.split_first_chunk::<16>() {
-        let chunk = u8x16::new(*chunk);
+        let chunk = u8x16::from_array(*chunk);
         let equal = |byte| chunk.simd_eq(u8x16::splat(byte));
         let control = chunk.simd_eq(chunk.min(u8x16::splat(b' ' - 1)));
         let special = (equal(b'"') | equal(b'\\') | control).to_bitmask();
