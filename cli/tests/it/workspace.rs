@@ -245,6 +245,26 @@ fn only_the_worker_needs_the_libraries_for_tables() {
     assert_eq!((tree.contains("braid-pipeline "), tree.lines().find(is_for_tables)), (true, None));
 }
 
+/// They would use its unoptimized instances of generic functions, such as those of atomics and slices.
+#[test]
+fn in_ci_the_node_and_the_simulator_link_no_unoptimized_crate() {
+    let read =
+        |name: &str| std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name)).unwrap();
+    let (manifest, wrapper) = (read("Cargo.toml"), read(".ci/rustc"));
+    let optimized = wrapper.lines().find_map(|line| line.strip_prefix("simulated=")).unwrap().trim_matches('\'');
+    let tree = cargo("tree -p braid-node -p braid-sim -e normal,no-proc-macro --prefix none");
+    let is_linked = |spec: &&str| {
+        let (name, version) = spec.split_once('@').unwrap_or((spec, ""));
+        tree.lines().any(|line| line.starts_with(&format!("{name} v{version}")))
+    };
+    let overrides = manifest.split_once("[profile.release]").unwrap().0.lines();
+    let unoptimized = overrides.filter_map(|line| Some(line.strip_suffix(".opt-level = 0")?.trim_matches('"')));
+    assert_eq!(
+        BTreeSet::from_iter(unoptimized.filter(is_linked).map(str::to_owned)),
+        optimized.split('|').map(|name| format!("braid-{name}")).collect()
+    );
+}
+
 /// Otherwise `./scripts/test -p CRATE` compiles dependencies again.
 #[test]
 fn one_crate_asks_for_all_features() {
