@@ -194,8 +194,10 @@ impl<T: Token> Queues<T> {
 
     /// Adds a record or a run to a queue, behind all earlier records of its keys.
     pub fn push(&mut self, record: Pending<T>) {
-        let position = self.routes.position(record.record.hash());
+        let hash = record.record.hash();
+        let position = self.routes.position(hash);
         let queue = &mut self.shards[position];
+        assert!(queue.route.range.contains(hash), "ranges tile the hash keys, and the queues have their order");
         if record.run_range().is_some_and(|range| range != queue.route.range || !self.rules.encoded) {
             return record.split().for_each(|single| self.push(single));
         }
