@@ -376,7 +376,8 @@ impl Director {
             let left = catalog.all().filter(|voter| !led.has(*voter)).count();
             left > catalog.others.len().div_ceil(2) && !led.has(catalog.leader)
         };
-        let unlucky = |led: &Led| led.all().find(|voter| self.zone_of(*voter) == self.plan.unlucky_zone);
+        let victims = self.of_zone(self.plan.unlucky_zone);
+        let unlucky = |led: &Led| led.all().find(|voter| victims.contains(voter));
         let Some(led) = self.some_led(|led| serves(led) && unlucky(led).is_some()) else { return false };
         let Some(old) = unlucky(&led).filter(|_| self.state().replaced < REPLACED_MAX) else { return false };
         let others: Vec<u64> = led.all().filter(|voter| *voter != old).collect();

@@ -287,6 +287,9 @@ impl Director {
     /// A node has deleted replicas that were moved away. Checks that it no longer votes in their groups, according to a
     /// leader that a majority follows.
     pub(super) fn check_forgotten(&self, number: u64) {
+        if self.state().damaged.contains_key(&number) {
+            return; // a fault may have removed another replica, or the node may be rebuilding one
+        }
         let term = |number: u64, group| {
             let replica = self.world.node(number)?.groups().replica(group)?;
             Some(replica.status().replica.term)

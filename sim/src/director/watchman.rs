@@ -202,9 +202,13 @@ impl Director {
             if state.terms.begun() <= self.plan.topology.groups as usize || state.replacing.is_some() {
                 return false;
             }
+            // A lost node stays a voter until its successor has caught up, so a fault may choose it again. The cluster would
+            // refuse that replacement for ever, and no other could begin.
+            if !state.gone.insert(old) {
+                return false;
+            }
             state.replacing = Some(Replacing { old, new: by, then });
             state.replaced += 1;
-            state.gone.insert(old);
             state.down.remove(&old);
             state.refusals.remove(&old);
         }
