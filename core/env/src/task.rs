@@ -26,6 +26,14 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    spawn_boxed(Box::pin(future))
+}
+
+type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// Not generic over the future: each branch would compile its own copy of all that it awaits, and of tokio's task (ADR 3).
+#[track_caller]
+fn spawn_boxed<T: Send + 'static>(future: BoxFuture<T>) -> JoinHandle<T> {
     let seams = Seams::current();
     JoinHandle(if seams.is_real() {
         Handle::Tokio(tokio::spawn(future))
@@ -35,7 +43,7 @@ where
         let task = host.spawn(seams, Box::pin(job));
         Handle::Host { host, task, end }
     } else {
-        Handle::Tokio(tokio::spawn(seams.within(future)))
+        Handle::Tokio(tokio::spawn(Box::pin(seams.within(future)) as BoxFuture<T>))
     })
 }
 
@@ -47,10 +55,10 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
+    let mut future: BoxFuture<F::Output> = Box::pin(future);
     if !Seams::current().is_real() {
-        return spawn(future);
+        return spawn_boxed(future);
     }
-    let mut future = Box::pin(future);
     spawn(std::future::poll_fn(move |cx| {
         // The panic's message is on stderr already.
         catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))).unwrap_or_else(|_| std::process::abort())
@@ -181,23 +189,18 @@ fn locked<T>(end: &Shared<T>) -> MutexGuard<'_, End<T>> {
 }
 
 /// A simulated host's task. It reports to its handle how it ended, even if it is dropped.
-struct Watched<F: Future> {
-    future: F,
-    end: Shared<F::Output>,
+struct Watched<T> {
+    future: BoxFuture<T>,
+    end: Shared<T>,
     host: Arc<dyn Host>,
 }
 
-impl<F: Future> Future for Watched<F> {
+impl<T> Future for Watched<T> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // SAFETY: `future` is pinned whenever the whole struct is: it is never moved out, and `Drop` below does not
-        // touch it. The other fields are not pinned.
-        let (future, end, host) = unsafe {
-            let this = self.get_unchecked_mut();
-            (Pin::new_unchecked(&mut this.future), &this.end, &this.host)
-        };
-        match catch_unwind(AssertUnwindSafe(|| future.poll(cx))) {
+        let Watched { future, end, host } = self.get_mut();
+        match catch_unwind(AssertUnwindSafe(|| future.as_mut().poll(cx))) {
             Ok(Poll::Pending) => Poll::Pending,
             Ok(Poll::Ready(output)) => {
                 finish(end, Ok(output));
@@ -213,7 +216,7 @@ impl<F: Future> Future for Watched<F> {
     }
 }
 
-impl<F: Future> Drop for Watched<F> {
+impl<T> Drop for Watched<T> {
     fn drop(&mut self) {
         finish(&self.end, Err(Died::Aborted));
     }

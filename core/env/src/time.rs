@@ -15,6 +15,9 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use pin_project_lite::pin_project;
+use tokio::task::coop;
+
 use crate::host::Host;
 use crate::seam;
 
@@ -194,38 +197,59 @@ pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
 /// over an expired deadline.
 #[track_caller]
 pub fn timeout_at<F: Future>(deadline: Instant, future: F) -> Timeout<F> {
-    Timeout(match seam::host() {
-        None => Bounded::Tokio(tokio::time::timeout_at(deadline.to_tokio(), future)),
-        Some(host) => Bounded::Host(future, HostTimer::new(host, deadline)),
-    })
+    Timeout { future, deadline: Deadline::new(deadline) }
 }
 
-/// See [`timeout`].
-#[derive(Debug)]
-pub struct Timeout<F>(Bounded<F>);
-
-#[derive(Debug)]
-enum Bounded<F> {
-    Tokio(tokio::time::Timeout<F>),
-    Host(F, HostTimer),
+pin_project! {
+    /// See [`timeout`].
+    #[derive(Debug)]
+    pub struct Timeout<F> {
+        #[pin]
+        future: F,
+        #[pin]
+        deadline: Deadline,
+    }
 }
 
 impl<F: Future> Future for Timeout<F> {
     type Output = Result<F::Output, Elapsed>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        // SAFETY: the futures inside are pinned whenever the whole struct is: nothing here moves them out, they have no
-        // `Drop` of ours, and `Timeout` is `Unpin` only if they are. The timer is not pinned.
-        match unsafe { &mut self.get_unchecked_mut().0 } {
-            Bounded::Tokio(bounded) => {
-                unsafe { Pin::new_unchecked(bounded) }.poll(cx).map(|r| r.map_err(|_| Elapsed(())))
+        let (this, had_budget) = (self.project(), coop::has_budget_remaining());
+        match this.future.poll(cx) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => this.deadline.poll(cx, had_budget).map(|()| Err(Elapsed(()))),
+        }
+    }
+}
+
+pin_project! {
+    /// A timer without an allocation. With tokio's `Timeout` for real time, each future would be compiled twice (ADR 3).
+    #[derive(Debug)]
+    #[project = PinnedDeadline]
+    enum Deadline {
+        Tokio { #[pin] sleep: tokio::time::Sleep },
+        Host { timer: HostTimer },
+    }
+}
+
+impl Deadline {
+    #[track_caller]
+    fn new(at: Instant) -> Deadline {
+        match seam::host() {
+            None => Deadline::Tokio { sleep: tokio::time::sleep_until(at.to_tokio()) },
+            Some(host) => Deadline::Host { timer: HostTimer::new(host, at) },
+        }
+    }
+
+    /// `had_budget`: whether tokio let the future make progress. One that spends the task's whole budget must still time out.
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>, had_budget: bool) -> Poll<()> {
+        match self.project() {
+            PinnedDeadline::Tokio { sleep } if had_budget && !coop::has_budget_remaining() => {
+                Pin::new(&mut coop::unconstrained(sleep)).poll(cx)
             }
-            Bounded::Host(future, timer) => {
-                if let Poll::Ready(output) = unsafe { Pin::new_unchecked(future) }.poll(cx) {
-                    return Poll::Ready(Ok(output));
-                }
-                timer.poll(cx).map(|()| Err(Elapsed(())))
-            }
+            PinnedDeadline::Tokio { sleep } => sleep.poll(cx),
+            PinnedDeadline::Host { timer } => timer.poll(cx),
         }
     }
 }
@@ -290,5 +314,21 @@ impl WallClock {
 impl fmt::Debug for WallClock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "WallClock({} ms)", self.now_ms())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_future_that_always_spends_the_tasks_budget_times_out() {
+        let busy = async {
+            loop {
+                coop::consume_budget().await;
+            }
+        };
+        let bounded = tokio::time::timeout(Duration::from_secs(60), timeout(Duration::from_millis(1), busy));
+        assert_eq!(bounded.await.expect("the inner timeout ends").err(), Some(Elapsed(())));
     }
 }

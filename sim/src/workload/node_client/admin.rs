@@ -3,6 +3,7 @@
 use braid_proto::v1::{self, braid_client::BraidClient, change_attributes_request::Change};
 use braid_stream::{HashKey, HashRange, SequenceNumber};
 use braid_transport::Channel;
+use futures_util::future::BoxFuture;
 use tonic::{Request, Response, Status as GrpcStatus};
 
 use super::NodeClient;
@@ -19,7 +20,7 @@ type Done = Result<AdminDone, Failed>;
 impl NodeClient {
     pub async fn admin(&self, node: usize, call: Admin) -> Done {
         let op = self.invoke(node, Call::Admin(call.clone()));
-        let result = self.administer(node, op, call).await;
+        let result = self.administer_boxed(node, op, call).await;
         self.recorder.returned(
             op,
             match &result {
@@ -28,6 +29,12 @@ impl NodeClient {
             },
         );
         result
+    }
+
+    /// Boxed, so that the workloads share one copy of its code (ADR 3).
+    #[inline(never)]
+    fn administer_boxed(&self, node: usize, op: OpId, call: Admin) -> BoxFuture<'_, Done> {
+        Box::pin(self.administer(node, op, call))
     }
 
     async fn administer(&self, node: usize, op: OpId, call: Admin) -> Done {
