@@ -251,11 +251,15 @@ impl Caller {
         Fut: Future<Output = Result<Response<T>, Status>>,
     {
         let address = self.nodes().address_for(group, Instant::now());
-        let result = self.ask(&address, purpose, send).await;
-        if let (Some(group), Err(failure)) = (group, &result) {
-            self.learn_from(group, &address, failure);
-        }
-        result
+        self.ask(&address, purpose, send).await.map_err(|mut failure| {
+            if let Some(group) = group {
+                self.learn_from(group, &address, &failure);
+            }
+            if !failure.is_answer() && !failure.message.contains(&*address) {
+                failure.message = format!("{address}: {}", failure.message);
+            }
+            failure
+        })
     }
 
     /// Makes one attempt at the node at `address`, within `request_timeout`.

@@ -141,6 +141,8 @@ async fn what_may_have_been_appended_is_unknown_and_not_sent_again() {
         let lost = send(&producer, "k", "lost").await;
         let outcome = soon(lost).await;
         assert!(is_unknown(&outcome), "{fault:?}: {outcome:?}");
+        let error = outcome.unwrap_err().to_string();
+        assert_eq!(error.matches(&cluster.addresses()[0]).count(), 1, "it names the node once: {error}");
         let next = send(&producer, "k", "next").await;
         let outcome = soon(next).await;
         assert!(outcome.is_ok(), "{fault:?}: {outcome:?}");
