@@ -95,7 +95,8 @@ pub struct ProducerOptions {
     /// `put` and `reserve` wait for room. A single record above the limit is accepted once nothing else is buffered.
     pub max_buffered_bytes: usize,
     /// How long the producer retries a refused record, counted from the moment when it has room for it, to within 0.1 %. While a shard
-    /// has more to do than it manages in a tenth of this time, there is no room for further records.
+    /// has more to do than it manages in a tenth of this time, there is no room for further records. But a shard always
+    /// has room for what its limits allow in a hundredth of this time: 600 small records by default.
     pub delivery_timeout: Duration,
     /// Pack small records of a shard into aggregated records of up to this size in bytes, as the Kinesis Producer
     /// Library does (its default is 51,200). `None` sends each record separately. With aggregation a shard accepts more
@@ -170,7 +171,8 @@ impl ProducerOptions {
 /// The outcome of a record.
 type Outcome = Result<Ack, PutFailed>;
 
-/// How many records of a producer have which outcome.
+/// How many records of a producer have which outcome. It omits those that the producer never took, because they exceeded a limit
+/// or it was closed: only their own calls report them.
 #[derive(Copy, Clone, Eq, PartialEq, Debug, Default)]
 #[non_exhaustive]
 pub struct Summary {
@@ -382,8 +384,8 @@ impl Producer {
         self.close().await
     }
 
-    /// Whether the producer accepts no more puts: it was closed, or a record with a [`number`](PutRecord::number) was not
-    /// stored.
+    /// Whether the producer accepts no more puts: it was closed, or it took a record with a [`number`](PutRecord::number) and
+    /// could not store it. Without such numbers, a producer that a newer one has locked out stays open, and each put fails.
     pub fn is_closed(&self) -> bool {
         self.inbox.is_closed()
     }
