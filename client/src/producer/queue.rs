@@ -77,12 +77,18 @@ pub(super) struct Batch<T> {
     pub group: GroupId,
     /// Single records and runs.
     pub records: Vec<Pending<T>>,
-    /// The shards, each with its number of consecutive entries of `records`.
-    slices: Vec<(ShardId, usize)>,
-    /// The positions of these shards' queues.
-    positions: Vec<usize>,
-    /// These shards' hash keys. No other batch in flight has records with them.
-    pub ranges: Vec<HashRange>,
+    slices: Vec<Slice>,
+}
+
+/// A shard's part of a batch.
+#[derive(Debug)]
+struct Slice {
+    shard: ShardId,
+    range: HashRange,
+    /// Of the shard's queue.
+    position: usize,
+    /// Its number of consecutive entries of `Batch::records`.
+    count: usize,
 }
 
 pub(super) struct Queues<T> {
@@ -169,11 +175,16 @@ impl<T> Batch<T> {
     /// The records by shard, according to the routes when the batch was cut.
     pub fn by_shard(&self) -> impl Iterator<Item = (ShardId, &[Pending<T>])> {
         let mut rest = &self.records[..];
-        self.slices.iter().map(move |(shard, count)| {
-            let (theirs, others) = rest.split_at(*count);
+        self.slices.iter().map(move |slice| {
+            let (theirs, others) = rest.split_at(slice.count);
             rest = others;
-            (*shard, theirs)
+            (slice.shard, theirs)
         })
+    }
+
+    /// These shards' hash keys. No other batch in flight has records with them.
+    pub fn ranges(&self) -> impl Iterator<Item = HashRange> {
+        self.slices.iter().map(|slice| slice.range)
     }
 }
 
@@ -270,8 +281,10 @@ impl<T: Token> Queues<T> {
     pub fn split_runs(&mut self, id: BatchId) -> &Batch<T> {
         let batch = self.in_flight.get_mut(&id).expect("it is in flight");
         if batch.records.iter().any(|run| run.count() > 1) {
-            batch.slices =
-                batch.by_shard().map(|(shard, runs)| (shard, runs.iter().map(Pending::count).sum())).collect();
+            let mut runs = batch.records.iter();
+            for slice in &mut batch.slices {
+                slice.count = runs.by_ref().take(slice.count).map(Pending::count).sum();
+            }
             batch.records = batch.records.drain(..).flat_map(Pending::split).collect();
         }
         batch
@@ -292,8 +305,8 @@ impl<T: Token> Queues<T> {
 
         let mut settled = Settled { resolved: Vec::with_capacity(verdicts.len()), relist: false };
         let (mut records, mut verdicts) = (batch.records.into_iter(), verdicts.into_iter());
-        batch.positions.iter().for_each(|position| prefetch(&self.shards[*position]));
-        for ((shard, count), position) in batch.slices.into_iter().zip(batch.positions) {
+        batch.slices.iter().for_each(|slice| prefetch(&self.shards[slice.position]));
+        for Slice { shard, position, count, .. } in batch.slices {
             let theirs = &verdicts.as_slice()[..count];
             settled.relist |= theirs.iter().any(|verdict| verdict.doubts_route(shard));
             let is_acked = theirs.iter().all(|verdict| matches!(verdict, Verdict::Acked(_)));
@@ -373,7 +386,7 @@ impl<T: Token> Queues<T> {
     fn cut_lane(&mut self, group: GroupId, now: Instant, given_up: &mut Vec<(T, Outcome)>) -> Batch<T> {
         let lane = self.lanes.get_mut(&group).expect("it was found");
         let records = Vec::with_capacity(lane.records.min(self.rules.full_batch().0).min(BATCH_CAPACITY));
-        let mut batch = Batch { group, records, slices: Vec::new(), positions: Vec::new(), ranges: Vec::new() };
+        let mut batch = Batch { group, records, slices: Vec::new() };
         let (mut count, mut bytes) = (0, 0);
         while let Some(&position) = lane.ready.front() {
             lane.prefetch(&self.shards);
@@ -413,9 +426,7 @@ impl<T: Token> Queues<T> {
                 _ => State::InFlight,
             };
             if taken > 0 {
-                batch.slices.push((queue.route.shard, taken));
-                batch.positions.push(position);
-                batch.ranges.push(queue.route.range);
+                batch.slices.push(Slice { shard: queue.route.shard, range: queue.route.range, position, count: taken });
             }
             if full {
                 break;
@@ -513,7 +524,8 @@ impl<T: Token> Queues<T> {
         let new_positions = Vec::from_iter(self.shards.iter().map(|queue| routes.find(&queue.route)));
         let renumber = |old: usize| new_positions[old].expect("only held shards retire");
         let ready = self.lanes.values_mut().flat_map(|lane| &mut lane.ready);
-        let in_flight = self.in_flight.values_mut().flat_map(|batch| &mut batch.positions);
+        let in_flight =
+            self.in_flight.values_mut().flat_map(|batch| &mut batch.slices).map(|slice| &mut slice.position);
         ready.chain(in_flight).for_each(|position| *position = renumber(*position));
         self.paused = self.paused.iter().map(|&(until, position)| (until, renumber(position))).collect();
 

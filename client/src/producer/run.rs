@@ -435,7 +435,7 @@ async fn sleep_until(wake: Option<Instant>) {
 
 fn request_of(stream: &str, batch: &Batch<Ticket>, aggregate: Option<usize>) -> v1::PutRecordsRequest {
     let records = packs(batch, aggregate).iter().map(Pack::entry).collect();
-    let shards = batch.by_shard().map(|(shard, _)| shard.0).zip(batch.ranges.iter().copied());
+    let shards = batch.by_shard().map(|(shard, _)| shard.0).zip(batch.ranges());
     let expected =
         |(shard_index, range)| v1::ExpectedShard { shard_index, hash_key_range: Some(wire::to_range(range)) };
     let only_shards = shards.filter(|_| aggregate.is_some()).map(expected).collect();

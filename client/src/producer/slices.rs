@@ -32,7 +32,7 @@ pub(super) fn numbered_request<T>(stream: &str, batch: &Batch<T>, next: impl Fn(
     let records = || batch.records.iter().map(|pending| &pending.record);
     let bookmark = |record: &PutRecord| record.bookmark.as_ref().map(|bookmark| Bytes::copy_from_slice(&bookmark.0));
     let has_bookmarks = records().any(|record| record.bookmark.is_some());
-    let hash_key_ranges = batch.ranges.iter().copied().map(wire::to_range).collect();
+    let hash_key_ranges = batch.ranges().map(wire::to_range).collect();
     v1::AppendSlicesRequest {
         producer: Some(v1::ProducerRun { hash_key_ranges, ..Default::default() }),
         numbers: records().map(|record| record.number.unwrap_or_else(&next)).collect(),

@@ -208,16 +208,16 @@ fn run(seed: u64, keep_order: bool) {
         while let Some((id, batch)) = queues.cut(now, false, &mut given_up) {
             assert!(encoded || batch.records.iter().all(|run| run.count() == 1), "PutRecords takes no runs");
             let batch = queues.split_runs(id);
-            for ((_, records), range) in batch.by_shard().zip(&batch.ranges) {
+            for ((_, records), range) in batch.by_shard().zip(batch.ranges()) {
                 assert!(records.iter().all(|single| range.contains(single.record.hash())));
             }
             assert!(batch.records.len() <= 8);
             let sent: Vec<_> = batch.records.iter().map(|r| (r.record.key.clone(), r.token)).collect();
             let sent_to: Vec<ShardId> =
-                batch.slices.iter().flat_map(|(shard, n)| std::iter::repeat_n(*shard, *n)).collect();
+                batch.slices.iter().flat_map(|slice| std::iter::repeat_n(slice.shard, slice.count)).collect();
             let busy: usize = queues.in_flight.values().map(|b| b.slices.len()).sum();
             let shards: BTreeSet<_> =
-                queues.in_flight.values().flat_map(|b| b.slices.iter().map(|(shard, _)| shard)).collect();
+                queues.in_flight.values().flat_map(|b| b.slices.iter().map(|slice| &slice.shard)).collect();
             assert_eq!(busy, shards.len(), "one batch in flight per shard");
             let verdicts = world.answer(&sent, &sent_to, &mut dice);
             under_way.push((id, verdicts));
@@ -437,7 +437,7 @@ fn a_merged_shard_sends_the_records_of_both_queues_in_the_order_of_their_numbers
     queues.install(Routes::of(&[shard(2, HashRange::FULL, 1)]).unwrap(), now);
     let (_, batch) = queues.cut(now, true, &mut Vec::new()).unwrap();
     assert_eq!(batch.records.iter().map(|it| it.token).collect::<Vec<usize>>(), [1, 2, 3, 4, 5, 6]);
-    assert_eq!(batch.ranges, [HashRange::FULL]);
+    assert_eq!(Vec::from_iter(batch.ranges()), [HashRange::FULL]);
 }
 
 #[test]
