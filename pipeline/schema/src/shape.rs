@@ -3,6 +3,7 @@
 //! Invariant: DuckDB can read every observed value as [`Shape::sql_type`]. Where nothing narrower holds them all, that
 //! type is `JSON`.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use chrono::DateTime;
@@ -10,6 +11,7 @@ use indexmap::IndexMap;
 use serde::Deserialize;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::text::TextTally;
 use crate::{DEPTH_MAX, Field, Scalar, Type};
@@ -43,6 +45,8 @@ pub struct Shape {
     exceeds_bigint: bool,
     /// It has an integer that a double would round.
     has_wide_integer: bool,
+    /// It, or a shape inside it, has a number that may be an integer beyond 64 bits.
+    has_huge_number: bool,
     has_plain_text: bool,
     /// Its numbers and strings.
     pub tally: TextTally,
@@ -118,11 +122,34 @@ impl Shape {
     fn parse(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
         let kind =
             Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))?;
-        // The parser passes on an integer beyond 64 bits as a fraction.
-        if kind == Some(Kind::Number) && json.len() >= WIDE_DIGITS_MIN && !json.contains(['.', 'e', 'E']) {
-            self.has_wide_integer |= json.parse::<f64>().is_ok_and(|double| format!("{double:.0}") != json);
-        }
+        self.find_huge_integers(json)?;
         Ok(kind)
+    }
+
+    /// The parser passes on an integer beyond 64 bits as a fraction, so only the text of an observed value shows one.
+    fn find_huge_integers(&mut self, json: &str) -> serde_json::Result<()> {
+        if !self.has_huge_number {
+            return Ok(());
+        }
+        match (json.as_bytes()[0], &mut self.element) {
+            (b'[', Some(element)) => {
+                for item in serde_json::from_str::<Vec<&RawValue>>(json)? {
+                    element.find_huge_integers(item.get())?;
+                }
+            }
+            (b'{', _) if !self.is_irregular => {
+                for (name, value) in serde_json::from_str::<BTreeMap<String, &RawValue>>(json)? {
+                    if let Some(field) = self.fields.get_mut(&name) {
+                        field.find_huge_integers(value.get())?;
+                    }
+                }
+            }
+            _ if !json.contains(['.', 'e', 'E']) => {
+                self.has_wide_integer |= json.parse::<f64>().is_ok_and(|double| format!("{double:.0}") != json);
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Whether it, or a shape inside it, is a `DOUBLE` that rounds one of its integers.
@@ -359,7 +386,8 @@ impl<'de> Visitor<'de> for Observer<'_> {
         self.saw(Kind::Number)
     }
 
-    fn visit_f64<E>(self, _: f64) -> Result<Option<Kind>, E> {
+    fn visit_f64<E>(self, number: f64) -> Result<Option<Kind>, E> {
+        self.shape.has_huge_number |= number.abs() >= i64::MAX as f64;
         self.shape.has_fraction = true;
         self.saw(Kind::Number)
     }
@@ -373,6 +401,7 @@ impl<'de> Visitor<'de> for Observer<'_> {
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Option<Kind>, A::Error> {
         let (element, depth) = (self.shape.element.get_or_insert_default(), self.depth + 1);
         while items.next_element_seed(Observer { shape: element, budget: self.budget, depth })?.is_some() {}
+        self.shape.has_huge_number |= element.has_huge_number;
         self.saw(Kind::List)
     }
 
@@ -388,6 +417,7 @@ impl<'de> Visitor<'de> for Observer<'_> {
             };
             let (budget, field) = (self.budget.within(shape), &mut shape.fields[index]);
             entries.next_value_seed(Observer { shape: field, budget, depth: self.depth + 1 })?;
+            shape.has_huge_number |= field.has_huge_number;
         }
         self.saw(Kind::Object)
     }
@@ -446,6 +476,19 @@ mod tests {
             assert_eq!(observed.observe(json, budget).ok(), parsed.parse(json, budget).ok(), "{json}");
             assert_eq!(format!("{observed:?}"), format!("{parsed:?}"), "{json}");
         }
+    }
+
+    #[test]
+    fn a_rounded_integer_beyond_64_bits_is_found_at_any_depth() {
+        let rounded = ["18446744073709551617", "-9223372036854775809", "8949020000123456789123"];
+        let others = ["18446744073709551616", "1e30", "18446744073709551617.5", r#""18446744073709551617""#];
+        for place in ["N", "[1e30, N ]", r#"{"a":{"\u0062":[{"c": N}]},"d":1e30}"#] {
+            for number in rounded.iter().chain(&others) {
+                let json = place.replace('N', number);
+                assert_eq!(shape(&[&json]).rounds_integers(), rounded.contains(number), "{json}");
+            }
+        }
+        assert!(!shape(&[r#"{"":1,"a":[18446744073709551617]}"#]).rounds_integers(), "it stays JSON");
     }
 
     #[test]
