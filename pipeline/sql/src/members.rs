@@ -58,13 +58,12 @@ impl<T: Copy> Layout<T> {
     /// Parses the label that `text` begins with, and expects it at this position from now on.
     #[inline(never)]
     fn learn<'a>(&mut self, position: usize, text: &'a str, look_up: impl FnOnce(&'a str) -> T) -> Option<&Label<T>> {
-        let name = after(b'"', after(if position == 0 { b'{' } else { b',' }, text.as_bytes())?)?;
-        let quote = after_plain_text(name);
-        let length = text.len() - after_space(after(b':', quote.strip_prefix(b"\"")?)?).len();
+        let (name, value) = split_name(text, after(if position == 0 { b'{' } else { b',' }, text.as_bytes())?)?;
+        let length = text.len() - value.len();
         if position == LABELS_MAX || length > LABEL_BYTES_MAX {
             return None;
         }
-        let meaning = look_up(between(text, name, quote));
+        let meaning = look_up(name);
         if position == self.0.len() {
             self.0.push(Label { bytes: Vec::new(), head: 0, mask: 0, meaning });
         }
@@ -91,14 +90,21 @@ impl<T> Label<T> {
 pub fn split_flat<'a, 'm>(text: &'a str, members: &'m mut Vec<(&'a str, &'a str)>) -> Option<&'m [(&'a str, &'a str)]> {
     members.clear();
     after_list(text.as_bytes().strip_prefix(b"{")?, b'}', |member| {
-        let name = after(b'"', member)?;
-        let quote = after_plain_text(name);
-        let value = after_space(after(b':', quote.strip_prefix(b"\"")?)?);
+        let (name, value) = split_name(text, member)?;
         let rest = after_value(value, 0)?;
-        members.push((between(text, name, quote), between(text, value, rest)));
+        members.push((name, between(text, value, rest)));
         Some(rest)
     })?;
     Some(members)
+}
+
+/// The name that `member` begins with, and the rest from its value on. `member` is a suffix of `text`. `None` at an escape.
+#[inline(always)]
+fn split_name<'a>(text: &'a str, member: &'a [u8]) -> Option<(&'a str, &'a [u8])> {
+    let name = after(b'"', member)?;
+    let quote = after_plain_text(name);
+    let value = after_space(after(b':', quote.strip_prefix(b"\"")?)?);
+    Some((between(text, name, quote), value))
 }
 
 /// `from` and `to` are suffixes of `text`.
