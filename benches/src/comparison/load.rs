@@ -38,6 +38,13 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    fn report_failures(self) -> Outcome {
+        if self.failed > 0 {
+            eprintln!("  {} records failed, and count in no figure", self.failed);
+        }
+        self
+    }
+
     fn count(&mut self, latency: Option<Duration>) {
         match latency {
             Some(latency) => self.latencies.record(latency),
@@ -109,14 +116,10 @@ pub async fn drive(
     duration: Duration,
     data: impl Fn(Instant) -> Bytes,
 ) -> Outcome {
-    let outcome = match pace {
+    match pace {
         Pace::Rate(rate) => drive_until(publisher, rate, |elapsed| elapsed >= duration, data).await,
-        Pace::Window(records) => fill_window(publisher, records, duration, data).await,
-    };
-    if outcome.failed > 0 {
-        eprintln!("  {} records failed, and count in no figure", outcome.failed);
+        Pace::Window(records) => fill_window(publisher, records, duration, data).await.report_failures(),
     }
-    outcome
 }
 
 /// Publishes `rate` records per second, until it `is_over` for the record that is due after this time.
@@ -149,7 +152,7 @@ pub async fn drive_until(
         assert!(sent.send(latency).is_ok(), "the collector ends last");
     }
     drop(sent);
-    collector.await.expect("the collector does not panic")
+    collector.await.expect("the collector does not panic").report_failures()
 }
 
 /// Awaits the outcomes in order, so that the generator needs no task and no channel of its own.
