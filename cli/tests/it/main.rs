@@ -12,6 +12,8 @@ mod exactly_once;
 mod exit_codes;
 mod firehose;
 mod groups;
+#[cfg(target_os = "linux")]
+mod hardening;
 mod kills;
 mod operator;
 mod pipeline;
