@@ -10,6 +10,9 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
 use crate::disk::threads::Pool;
 use crate::host::Host;
 use crate::seam::Seams;
@@ -29,11 +32,9 @@ where
     spawn_boxed(Box::pin(future))
 }
 
-type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
-
 /// Not generic over the future: each branch would compile its own copy of all that it awaits, and of tokio's task (ADR 3).
 #[track_caller]
-fn spawn_boxed<T: Send + 'static>(future: BoxFuture<T>) -> JoinHandle<T> {
+fn spawn_boxed<T: Send + 'static>(future: BoxFuture<'static, T>) -> JoinHandle<T> {
     let seams = Seams::current();
     JoinHandle(if seams.is_real() {
         Handle::Tokio(tokio::spawn(future))
@@ -43,7 +44,7 @@ fn spawn_boxed<T: Send + 'static>(future: BoxFuture<T>) -> JoinHandle<T> {
         let task = host.spawn(seams, Box::pin(job));
         Handle::Host { host, task, end }
     } else {
-        Handle::Tokio(tokio::spawn(Box::pin(seams.within(future)) as BoxFuture<T>))
+        Handle::Tokio(tokio::spawn(seams.within(future).boxed()))
     })
 }
 
@@ -55,7 +56,7 @@ where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    let mut future: BoxFuture<F::Output> = Box::pin(future);
+    let mut future = future.boxed();
     if !Seams::current().is_real() {
         return spawn_boxed(future);
     }
@@ -190,7 +191,7 @@ fn locked<T>(end: &Shared<T>) -> MutexGuard<'_, End<T>> {
 
 /// A simulated host's task. It reports to its handle how it ended, even if it is dropped.
 struct Watched<T> {
-    future: BoxFuture<T>,
+    future: BoxFuture<'static, T>,
     end: Shared<T>,
     host: Arc<dyn Host>,
 }

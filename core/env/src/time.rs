@@ -116,30 +116,18 @@ pub fn sleep(duration: Duration) -> Sleep {
 /// Ready at `deadline`; at once if it has passed.
 #[track_caller]
 pub fn sleep_until(deadline: Instant) -> Sleep {
-    Sleep(match seam::host() {
-        None => Timer::Tokio(Box::pin(tokio::time::sleep_until(deadline.to_tokio()))),
-        Some(host) => Timer::Host(HostTimer::new(host, deadline)),
-    })
+    Sleep(Box::pin(Deadline::new(deadline)))
 }
 
 /// See [`sleep`]. `Unpin`, so that a loop can hold one and poll it by reference.
 #[derive(Debug)]
-pub struct Sleep(Timer);
-
-#[derive(Debug)]
-enum Timer {
-    Tokio(Pin<Box<tokio::time::Sleep>>),
-    Host(HostTimer),
-}
+pub struct Sleep(Pin<Box<Deadline>>);
 
 impl Future for Sleep {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        match &mut self.0 {
-            Timer::Tokio(sleep) => sleep.as_mut().poll(cx),
-            Timer::Host(timer) => timer.poll(cx),
-        }
+        self.0.as_mut().poll(cx, false)
     }
 }
 
@@ -218,7 +206,11 @@ impl<F: Future> Future for Timeout<F> {
         let (this, had_budget) = (self.project(), coop::has_budget_remaining());
         match this.future.poll(cx) {
             Poll::Ready(output) => Poll::Ready(Ok(output)),
-            Poll::Pending => this.deadline.poll(cx, had_budget).map(|()| Err(Elapsed(()))),
+            Poll::Pending => {
+                // A future that spends the task's whole budget must still time out.
+                let is_unconstrained = had_budget && !coop::has_budget_remaining();
+                this.deadline.poll(cx, is_unconstrained).map(|()| Err(Elapsed(())))
+            }
         }
     }
 }
@@ -242,12 +234,10 @@ impl Deadline {
         }
     }
 
-    /// `had_budget`: whether tokio let the future make progress. One that spends the task's whole budget must still time out.
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>, had_budget: bool) -> Poll<()> {
+    /// `is_unconstrained`: whether to ignore tokio's budget for the task.
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>, is_unconstrained: bool) -> Poll<()> {
         match self.project() {
-            PinnedDeadline::Tokio { sleep } if had_budget && !coop::has_budget_remaining() => {
-                Pin::new(&mut coop::unconstrained(sleep)).poll(cx)
-            }
+            PinnedDeadline::Tokio { sleep } if is_unconstrained => Pin::new(&mut coop::unconstrained(sleep)).poll(cx),
             PinnedDeadline::Tokio { sleep } => sleep.poll(cx),
             PinnedDeadline::Host { timer } => timer.poll(cx),
         }
