@@ -45,8 +45,6 @@ pub struct Shape {
     exceeds_bigint: bool,
     /// It has an integer that a double would round.
     has_wide_integer: bool,
-    /// It, or a shape inside it, has a number that may be an integer beyond 64 bits.
-    has_huge_number: bool,
     has_plain_text: bool,
     /// Its numbers and strings.
     pub tally: TextTally,
@@ -90,12 +88,10 @@ impl Shape {
     /// lone surrogate, a number beyond `DOUBLE`, more than 128 levels.
     pub fn observe(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
         match json.as_bytes() {
-            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => {
-                Observer { shape: self, budget, depth: 0 }.visit_str(&json[1..=text.len()])
-            }
+            [b'"', text @ .., b'"'] if !text.contains(&b'\\') => self.saw_text(&json[1..=text.len()]),
             number if is_plain_number(number) => {
                 self.has_fraction = self.has_fraction || number.contains(&b'.');
-                Observer { shape: self, budget, depth: 0 }.saw(Kind::Number)
+                self.saw(Kind::Number)
             }
             _ => self.parse(json, budget),
         }
@@ -115,22 +111,36 @@ impl Shape {
                 None => _ = serde_json::from_str::<Value>(value)?,
             }
         }
-        Observer { shape: self, budget, depth: 0 }.saw(Kind::Object)
+        self.saw(Kind::Object)
+    }
+
+    fn saw<E>(&mut self, kind: Kind) -> Result<Option<Kind>, E> {
+        self.seen[kind as usize] = true;
+        if kind == Kind::Number {
+            self.tally.add_number();
+        }
+        Ok(Some(kind))
+    }
+
+    fn saw_text<E>(&mut self, text: &str) -> Result<Option<Kind>, E> {
+        self.has_plain_text = self.has_plain_text || !is_timestamp(text);
+        self.tally.add_text(text);
+        self.saw(Kind::Text)
     }
 
     /// [`Shape::observe`] for any value, at a higher cost.
     fn parse(&mut self, json: &str, budget: &mut FieldBudget) -> serde_json::Result<Option<Kind>> {
-        let kind =
-            Observer { shape: self, budget, depth: 0 }.deserialize(&mut serde_json::Deserializer::from_str(json))?;
-        self.find_huge_integers(json)?;
+        let mut has_huge_number = false;
+        let observer = Observer { shape: self, budget, depth: 0, has_huge_number: &mut has_huge_number };
+        let kind = observer.deserialize(&mut serde_json::Deserializer::from_str(json))?;
+        if has_huge_number {
+            self.find_huge_integers(json)?;
+        }
         Ok(kind)
     }
 
     /// The parser passes on an integer beyond 64 bits as a fraction, so only the text of an observed value shows one.
     fn find_huge_integers(&mut self, json: &str) -> serde_json::Result<()> {
-        if !self.has_huge_number {
-            return Ok(());
-        }
         match (json.as_bytes()[0], &mut self.element) {
             (b'[', Some(element)) => {
                 for item in serde_json::from_str::<Vec<&RawValue>>(json)? {
@@ -144,7 +154,7 @@ impl Shape {
                     }
                 }
             }
-            _ if !json.contains(['.', 'e', 'E']) => {
+            (b'-' | b'1'..=b'9', _) if !json.contains(['.', 'e', 'E']) => {
                 self.has_wide_integer |= json.parse::<f64>().is_ok_and(|double| format!("{double:.0}") != json);
             }
             _ => {}
@@ -336,16 +346,8 @@ struct Observer<'a> {
     shape: &'a mut Shape,
     budget: &'a mut FieldBudget,
     depth: usize,
-}
-
-impl Observer<'_> {
-    fn saw<E>(self, kind: Kind) -> Result<Option<Kind>, E> {
-        self.shape.seen[kind as usize] = true;
-        if kind == Kind::Number {
-            self.shape.tally.add_number();
-        }
-        Ok(Some(kind))
-    }
+    /// Set at a number that may be an integer beyond 64 bits.
+    has_huge_number: &'a mut bool,
 }
 
 impl<'de> DeserializeSeed<'de> for Observer<'_> {
@@ -372,37 +374,35 @@ impl<'de> Visitor<'de> for Observer<'_> {
     }
 
     fn visit_bool<E>(self, _: bool) -> Result<Option<Kind>, E> {
-        self.saw(Kind::Boolean)
+        self.shape.saw(Kind::Boolean)
     }
 
     fn visit_i64<E>(self, number: i64) -> Result<Option<Kind>, E> {
         self.shape.has_wide_integer |= number as f64 as i128 != i128::from(number);
-        self.saw(Kind::Number)
+        self.shape.saw(Kind::Number)
     }
 
     fn visit_u64<E>(self, number: u64) -> Result<Option<Kind>, E> {
         self.shape.exceeds_bigint |= i64::try_from(number).is_err();
         self.shape.has_wide_integer |= number as f64 as u128 != u128::from(number);
-        self.saw(Kind::Number)
+        self.shape.saw(Kind::Number)
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<Option<Kind>, E> {
-        self.shape.has_huge_number |= number.abs() >= i64::MAX as f64;
+        *self.has_huge_number |= number.abs() >= i64::MAX as f64;
         self.shape.has_fraction = true;
-        self.saw(Kind::Number)
+        self.shape.saw(Kind::Number)
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Option<Kind>, E> {
-        self.shape.has_plain_text = self.shape.has_plain_text || !is_timestamp(text);
-        self.shape.tally.add_text(text);
-        self.saw(Kind::Text)
+        self.shape.saw_text(text)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Option<Kind>, A::Error> {
-        let (element, depth) = (self.shape.element.get_or_insert_default(), self.depth + 1);
-        while items.next_element_seed(Observer { shape: element, budget: self.budget, depth })?.is_some() {}
-        self.shape.has_huge_number |= element.has_huge_number;
-        self.saw(Kind::List)
+        let Observer { shape, budget, depth, has_huge_number } = self;
+        let (element, depth) = (shape.element.get_or_insert_default(), depth + 1);
+        while items.next_element_seed(Observer { shape: element, budget, depth, has_huge_number })?.is_some() {}
+        shape.saw(Kind::List)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Option<Kind>, A::Error> {
@@ -416,10 +416,10 @@ impl<'de> Visitor<'de> for Observer<'_> {
                 continue;
             };
             let (budget, field) = (self.budget.within(shape), &mut shape.fields[index]);
-            entries.next_value_seed(Observer { shape: field, budget, depth: self.depth + 1 })?;
-            shape.has_huge_number |= field.has_huge_number;
+            let (depth, has_huge_number) = (self.depth + 1, &mut *self.has_huge_number);
+            entries.next_value_seed(Observer { shape: field, budget, depth, has_huge_number })?;
         }
-        self.saw(Kind::Object)
+        self.shape.saw(Kind::Object)
     }
 }
 
