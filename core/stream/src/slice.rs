@@ -115,9 +115,11 @@ impl EncodedRecords {
         self.bytes.len() != self.count as usize * RECORD_HEADER + self.size as usize
     }
 
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = RecordView<'_>> {
         self.spans().map(|spans| RecordView {
-            partition_key: std::str::from_utf8(spans.key(&self.bytes)).expect("checked when parsed"),
+            // SAFETY: both constructors pass every record through `Spans::checked`, and the bytes are immutable.
+            partition_key: unsafe { std::str::from_utf8_unchecked(spans.key(&self.bytes)) },
             explicit_hash: spans.explicit_hash(&self.bytes),
             data: &self.bytes[spans.data..spans.end],
         })
@@ -140,6 +142,7 @@ impl EncodedRecords {
         hashes.finish()
     }
 
+    #[inline]
     fn spans(&self) -> impl Iterator<Item = Spans> {
         let mut at = 0;
         iter::repeat_n((), self.count as usize).map(move |()| {
@@ -197,7 +200,7 @@ impl Spans {
         if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
     }
 
-    /// The same for a record that must be in clear text, with a valid key.
+    /// The same for a record that must be in clear text, with a valid key. [`EncodedRecords::iter`] relies on its being UTF-8.
     #[inline(always)]
     fn checked(region: &[u8], at: usize) -> Result<Spans, BatchError> {
         let spans = Spans::at(region, at)?;
