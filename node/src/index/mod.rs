@@ -20,7 +20,7 @@ pub mod ordered;
 pub mod rocks;
 
 #[cfg(test)]
-mod conformance;
+pub(crate) mod conformance;
 
 use std::future::ready;
 use std::ops::Range;

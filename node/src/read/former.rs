@@ -17,7 +17,7 @@ use braid_stream::slice::EncodedRecords;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
-use super::{Budget, Extent, Gathered, GroupReader, ReadError, cost};
+use super::{Budget, Extent, Gathered, GroupReader, Lookahead, ReadError, cost};
 use crate::memory::Part;
 use crate::tier::lookup::Precision;
 
@@ -179,7 +179,8 @@ impl GroupReader {
             FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),
             FormerRequest::Read { shard, from, end, records, bytes, time } => {
                 let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
-                let chunk = self.read_with(|| self.stored_extent(shard, from, end), from, budget).await?;
+                let extent = || self.stored_extent(shard, from, end);
+                let chunk = self.read_with(extent, from, budget, &mut Lookahead::default()).await?;
                 Ok(FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()))
             }
         }

@@ -8,6 +8,7 @@
 
 mod cold;
 pub mod former;
+mod lookahead;
 pub mod position;
 mod records;
 pub mod subscribe;
@@ -35,10 +36,11 @@ use crate::replication::{CatalogHandle, GroupHandle};
 use crate::sealing::{SealError, Sealing};
 use crate::tier::ObjectError;
 use crate::tier::leader::Tiering;
+use lookahead::Lookahead;
 use records::cost;
 pub use records::{StoredRecord, StoredRecords};
 
-/// Index entries per lookup: at first, and later. A few dozen large slices fill an answer, but each may also have only one record.
+/// Index entries per lookup: at first, and at most. A few dozen large slices fill an answer, but each may also have only one record.
 const SCAN: (usize, usize) = (64, 512);
 
 /// The most bytes of log entries per read.
@@ -286,7 +288,7 @@ impl GroupReader {
 
     /// Reads records from `from` on, up to what is applied now. An empty chunk means that the reader is at the tip.
     pub async fn read(&self, shard: ShardId, from: Offset, budget: Budget<'_>) -> Result<Chunk, ReadError> {
-        self.read_with(|| self.extent(shard), from, budget).await
+        self.read_with(|| self.extent(shard), from, budget, &mut Lookahead::default()).await
     }
 
     /// `current` returns the shard's state.
@@ -295,15 +297,17 @@ impl GroupReader {
         current: impl Fn() -> Result<Extent, ReadError>,
         from: Offset,
         budget: Budget<'_>,
+        lookahead: &mut Lookahead,
     ) -> Result<Chunk, ReadError> {
         let mut extent = current()?;
         let mut failed_at = None;
         loop {
             let from = extent.readable(from);
-            let failed = match self.read_extent(&extent, from, budget).await {
+            let failed = match self.read_extent(&extent, from, budget, lookahead).await {
                 Ok(chunk) => return Ok(chunk),
                 Err(error) => error,
             };
+            *lookahead = Lookahead::default();
             // A trim or an eviction may remove index entries and log while a read is in progress; that is not damage.
             // Each round enters the log at a later offset than the last, so the loop ends.
             let evicted = std::mem::replace(&mut extent, current()?).evicted;
@@ -330,7 +334,13 @@ impl GroupReader {
         }
     }
 
-    async fn read_extent(&self, extent: &Extent, from: Offset, budget: Budget<'_>) -> Result<Chunk, ReadError> {
+    async fn read_extent(
+        &self,
+        extent: &Extent,
+        from: Offset,
+        budget: Budget<'_>,
+        lookahead: &mut Lookahead,
+    ) -> Result<Chunk, ReadError> {
         let shard = extent.shard.id;
         let mut gathered = Gathered::new(from, budget);
         if extent.sealed_at(Position::Offset(from)).is_some() {
@@ -340,9 +350,8 @@ impl GroupReader {
             Box::pin(self.take_evicted(extent, &mut gathered)).await?;
         }
         while gathered.next < extent.shard.next && !gathered.full() {
-            let most = if gathered.records.is_empty() { SCAN.0 } else { SCAN.1 };
-            let entries = self.index.scan(self.group.id(), shard, gathered.next, gathered.missing().min(most))?;
-            let needed = gathered.needed(&entries, extent.shard.next);
+            let scan = || self.index.scan(self.group.id(), shard, gathered.next, gathered.scan_limit());
+            let needed = gathered.needed(lookahead.get_or_scan(gathered.next, scan)?, extent.shard.next);
             if needed.is_empty() {
                 return Err(self.gap(extent, gathered.next));
             }
@@ -454,6 +463,13 @@ impl Gathered<'_> {
     /// record.
     fn missing(&self) -> usize {
         self.budget.records.saturating_sub(self.records.len())
+    }
+
+    /// Index entries to look up next: enough for the answer if the next slices are like those before, and a surplus.
+    fn scan_limit(&self) -> usize {
+        let (cost, slices) = (self.records.cost(), self.records.runs().len() as u64);
+        let expected = (self.budget.bytes.saturating_sub(cost) * slices).checked_div(cost);
+        expected.map_or(SCAN.0, |expected| SCAN.1.min(expected as usize + lookahead::KEPT_MAX)).min(self.missing())
     }
 
     /// The slices that can contribute to the answer, all before `end`, where the shard ended when the read began. Empty if a

@@ -1,7 +1,7 @@
 //! A subscription: pushes a shard's records as they are committed.
 //!
 //! Invariant: events follow one another without a gap or a repeat, and each says where the next subscription has to
-//! continue. Nothing is read ahead: an event is built only when the connection can take it, so a slow subscriber costs
+//! continue. No record is read ahead: an event is built only when the connection can take it, so a slow subscriber costs
 //! the memory of one event. While there is no memory for it, the subscription waits.
 //!
 //! ```text
@@ -20,7 +20,7 @@ use braid_stream::sequence::SequenceNumber;
 use braid_stream::throttle::TokenBucket;
 use futures_util::Stream;
 
-use super::{Budget, Chunk, GroupReader, ReadError, StoredRecords};
+use super::{Budget, Chunk, GroupReader, Lookahead, ReadError, StoredRecords};
 use crate::clock::NodeClock;
 use crate::memory::{Part, Unread};
 use crate::replication::Waiter;
@@ -75,6 +75,7 @@ struct Subscription {
     reader: GroupReader,
     shard: ShardId,
     next: Offset,
+    lookahead: Lookahead,
     continuation: Option<SequenceNumber>,
     waiter: Waiter,
     /// For the events' records.
@@ -109,6 +110,7 @@ pub async fn subscribe(
         reader,
         shard,
         next: from,
+        lookahead: Lookahead::default(),
         clock,
         started: Instant::now(),
         heard: None,
@@ -140,7 +142,8 @@ impl Subscription {
                 return Some(Err(Interrupted::NotLeader(self.reader.group.leader())));
             }
             let budget = Budget::of(EVENT_RECORDS, EVENT_BYTES, &self.memory);
-            let chunk = match self.reader.read(self.shard, self.next, budget).await {
+            let extent = || self.reader.extent(self.shard);
+            let chunk = match self.reader.read_with(extent, self.next, budget, &mut self.lookahead).await {
                 Ok(chunk) => chunk,
                 // Not for so long that the client takes the connection for dead.
                 Err(ReadError::NoRoom) if self.heard.unwrap_or(self.started).elapsed() < SIGN_OF_LIFE => {
@@ -152,6 +155,7 @@ impl Subscription {
                     return Some(Err(error.into()));
                 }
             };
+            self.lookahead.shrink(chunk.next);
             if !chunk.records.is_empty() || chunk.ended.is_some() {
                 self.wait_for_pace(chunk.records.size()).await;
                 return Some(Ok(self.deliver(chunk).await));
