@@ -165,6 +165,16 @@ impl braid_probe::watch::Watcher for Ear {
         self.director.on_opened(pid, group, last);
     }
 
+    fn forgotten(&self, group: u32) {
+        let (_, pid) = executor::current();
+        self.director.on_forgotten(pid, group);
+    }
+
+    fn discarded(&self, group: u32) {
+        let (_, pid) = executor::current();
+        self.director.on_discarded(pid, group);
+    }
+
     fn checkpointed(&self, group: u32, last: u64, is_durable: bool) {
         let (_, pid) = executor::current();
         self.director.on_checkpointed(pid, group, last, is_durable);

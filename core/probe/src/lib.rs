@@ -149,6 +149,28 @@ pub fn opened(group: u32, last: Option<u64>) {
     watch::opened(group, last);
 }
 
+/// The node has deleted its replica of `group`, which was moved away.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub const fn forgotten(_group: u32) {}
+
+/// The node has deleted its replica of `group`, which was moved away.
+#[cfg(feature = "sim")]
+pub fn forgotten(group: u32) {
+    watch::forgotten(group);
+}
+
+/// The node has recovered its promises in `group`, and is about to rebuild its replica from nothing.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub const fn discarded(_group: u32) {}
+
+/// The node has recovered its promises in `group`, and is about to rebuild its replica from nothing.
+#[cfg(feature = "sim")]
+pub fn discarded(group: u32) {
+    watch::discarded(group);
+}
+
 /// A replica of `group` has a checkpoint of what entries up to `last` made; `is_durable` says whether its log has them on
 /// its disk, and the segment that follows.
 #[cfg(not(feature = "sim"))]

@@ -28,6 +28,10 @@ pub trait Watcher {
     fn acknowledged(&self, _group: u32, _index: u64) {}
     /// See [`crate::opened`].
     fn opened(&self, _group: u32, _last: Option<u64>) {}
+    /// See [`crate::forgotten`].
+    fn forgotten(&self, _group: u32) {}
+    /// See [`crate::discarded`].
+    fn discarded(&self, _group: u32) {}
     /// See [`crate::checkpointed`].
     fn checkpointed(&self, _group: u32, _last: u64, _is_durable: bool) {}
 }
@@ -106,6 +110,18 @@ pub(crate) fn acknowledged(group: u32, index: u64) {
 pub(crate) fn opened(group: u32, last: Option<u64>) {
     if let Some(watcher) = current() {
         watcher.opened(group, last);
+    }
+}
+
+pub(crate) fn forgotten(group: u32) {
+    if let Some(watcher) = current() {
+        watcher.forgotten(group);
+    }
+}
+
+pub(crate) fn discarded(group: u32) {
+    if let Some(watcher) = current() {
+        watcher.discarded(group);
     }
 }
 

@@ -81,6 +81,7 @@ pub async fn forget(catalog: &CatalogHandle, groups: &Groups, options: &GroupOpt
     }
     match remove(group, options).await {
         Ok(()) => {
+            braid_probe::forgotten(group.0);
             reachable!(Mark::GroupForgotten);
             stored.lock().remove(&group);
             groups.clear_failure(group);

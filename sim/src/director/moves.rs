@@ -284,26 +284,20 @@ impl Director {
         self.world.machines()[&number].disk.files().iter().any(|file| file.starts_with(&dir))
     }
 
-    /// A node has deleted replicas that were moved away. Checks that it no longer votes in their groups, according to a
-    /// leader that a majority follows.
-    pub(super) fn check_forgotten(&self, number: u64) {
-        if self.state().damaged.contains_key(&number) {
-            return; // a fault may have removed another replica, or the node may be rebuilding one
+    /// A node has deleted a replica that was moved away. Checks that it no longer votes in that group, according to a leader that
+    /// a majority follows. Its other replicas may be missing because of a fault (seed 77000095).
+    pub(super) fn check_forgotten(&self, number: u64, group: GroupId) {
+        let is_removed = self.catalog_of(number).is_none_or(|catalog| catalog.state(|c| c.was_removed(group)));
+        if is_removed || self.stores(number, group) {
+            return;
         }
-        let term = |number: u64, group| {
-            let replica = self.world.node(number)?.groups().replica(group)?;
-            Some(replica.status().replica.term)
-        };
-        for leader in self.alive() {
-            let groups = self.world.node(leader).map(|node| node.groups().all()).unwrap_or_default();
-            for replica in groups.into_iter().filter(|it| it.is_leader()) {
-                let (group, status) = (replica.id(), replica.status().replica);
-                let follow = status.voters.iter().filter(|voter| term(voter.0, group) == Some(status.term)).count();
-                let newest = follow > status.voters.len() / 2;
-                let is_removed = self.catalog_of(number).is_none_or(|catalog| catalog.state(|c| c.was_removed(group)));
-                if newest && !is_removed && status.voters.contains(&NodeId(number)) && !self.stores(number, group) {
-                    self.state().wrong.push(members::forgotten(number, group.0));
-                }
+        let replica = |number: u64| self.world.node(number)?.groups().replica(group);
+        for leader in self.alive().into_iter().filter_map(replica).filter(|replica| replica.is_leader()) {
+            let status = leader.status().replica;
+            let voters = status.voters.iter().filter_map(|voter| replica(voter.0));
+            let following = voters.filter(|voter| voter.status().replica.term == status.term).count();
+            if following > status.voters.len() / 2 && status.voters.contains(&NodeId(number)) {
+                self.state().wrong.push(members::forgotten(number, group.0));
             }
         }
     }

@@ -72,21 +72,26 @@ impl Director {
             let wrong = format!("node {number} found damage in what it stores, and nothing was done to it");
             self.state().wrong.push(Violation::new("damage", wrong));
         }
-        if mark == Mark::ReplicaDiscarded.name() {
-            // It has recovered its promises, so it may start again empty.
-            self.state().lost.retain(|(node, _)| *node != number);
-        }
-        if mark == Mark::GroupForgotten.name() {
-            // Not now: the code at a mark may hold a lock that looking at groups needs.
-            self.after(0, move |d| d.check_forgotten(number));
-            // Also after all faults have ended: a replica may still come back then, and start anew (seed 310003838).
-            let director = self.clone();
-            self.world.executor.call_at(self.world.executor.now(), move || director.forget_kept(number));
-        }
         self.pull(Some(number), |trigger| match trigger {
             Trigger::Mark { name, skip } if name == mark => Some(*skip),
             _ => None,
         });
+    }
+
+    /// The running process has recovered its promises in `group`, so that replica may start again empty.
+    pub fn on_discarded(&self, pid: Pid, group: u32) {
+        let Teller::Node(number) = self.story.teller(pid) else { return };
+        self.state().lost.remove(&(number, GroupId(group)));
+    }
+
+    /// The running process has deleted its replica of `group`, which was moved away.
+    pub fn on_forgotten(&self, pid: Pid, group: u32) {
+        let Teller::Node(number) = self.story.teller(pid) else { return };
+        // Not now: the node may hold a lock that looking at groups needs.
+        self.after(0, move |d| d.check_forgotten(number, GroupId(group)));
+        // Also after all faults have ended: a replica may still come back then, and start anew (seed 310003838).
+        let director = self.clone();
+        self.world.executor.call_at(self.world.executor.now(), move || director.forget_kept(number));
     }
 
     /// The node is about to acknowledge entry `index` of `group`, which it leads.

@@ -77,6 +77,7 @@ impl Controller {
 
     async fn replace_by(&self, group: GroupId, promise: Promise) -> Result<(), Refusal> {
         promise.store(&self.options.groups_dir(), group).await?;
+        braid_probe::discarded(group.0);
         reachable!(Mark::ReplicaDiscarded);
         moved_away::discard(group, &self.options).await?;
         self.groups.clear_failure(group);
