@@ -12,6 +12,7 @@ mod kinesis;
 mod shards;
 mod tiered;
 
+use std::fmt::Display;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -37,6 +38,8 @@ struct Cli {
 enum Command {
     /// Compare with a release and with NATS JetStream: throughput, latency, CPU time, failover, overload
     Compare(comparison::Args),
+    /// Compare the nodes' CPU time of several builds, which run at the same time
+    SideBySide(comparison::side_by_side::Args),
     /// One of the bare servers that `compare` starts
     #[command(hide = true)]
     BareServer(comparison::bare::server::Args),
@@ -106,17 +109,9 @@ async fn main() -> ExitCode {
         return ExitCode::FAILURE;
     }
     match cli.command {
-        Command::Compare(args) => {
-            if let Err(error) = comparison::run(&binary, &args).await {
-                eprintln!("error: {error}");
-                return ExitCode::FAILURE;
-            }
-        }
-        Command::BareServer(args) => {
-            let Err(error) = comparison::bare::server::run(args).await;
-            eprintln!("error: {error}");
-            return ExitCode::FAILURE;
-        }
+        Command::Compare(args) => return report(comparison::run(&binary, &args).await),
+        Command::SideBySide(args) => return report(comparison::side_by_side::run(&binary, &args).await),
+        Command::BareServer(args) => return report(comparison::bare::server::run(args).await),
         Command::Agent(args) => {
             if !agent::run(&binary, &args).await {
                 return ExitCode::FAILURE;
@@ -139,6 +134,12 @@ async fn main() -> ExitCode {
         }
     }
     ExitCode::SUCCESS
+}
+
+fn report<T>(result: Result<T, impl Display>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    eprintln!("error: {error}");
+    ExitCode::FAILURE
 }
 
 fn table(header: &[&str]) -> Table {

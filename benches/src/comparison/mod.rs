@@ -13,6 +13,7 @@ mod reads;
 mod results;
 mod retry;
 mod secured;
+pub mod side_by_side;
 mod single_calls;
 mod stress;
 mod writes;
