@@ -42,6 +42,9 @@ const WRITE_BUFFER_BYTES: usize = 8 << 20;
 const WRITE_BUFFERS: i32 = 2;
 /// One flush and one compaction at a time: the index must not compete with the log for the disk.
 const BACKGROUND_JOBS: i32 = 2;
+/// Compaction begins at this many sorted runs. Every segment ends with a small flush, and with RocksDB's default of four, each entry is
+/// rewritten many times. But a lookup searches every run.
+const SORTED_RUNS: i32 = 8;
 /// Entries stored under one key. A batch for ten thousand shards has one slice for each of them, and with one key per
 /// slice, writing these keys would be most of the cost of applying it. So a shard's last few entries wait in memory, 56
 /// bytes each, until there are at least this many or the index is flushed.
@@ -317,6 +320,7 @@ fn options(create: bool) -> Options {
     // Writes go to all shards at the same time, so every file spans all keys. With leveled compaction, each flush would
     // rewrite a whole level. Entries are rarely read again after they were written.
     options.set_compaction_style(DBCompactionStyle::Universal);
+    options.set_level_zero_file_num_compaction_trigger(SORTED_RUNS);
     options.set_compression_type(DBCompressionType::None);
     options.set_max_open_files(512);
     options.set_log_level(LogLevel::Warn);
