@@ -166,6 +166,11 @@ pub trait RecordIndex: Send + Sync {
         Box::pin(ready(self.flush(group, mark)))
     }
 
+    /// Runs calls that may take seconds in all. Other tasks go on meanwhile, so the caller must hold no lock.
+    fn run_blocking(&self, calls: &dyn Fn() -> Result<(), IndexError>) -> Result<(), IndexError> {
+        calls()
+    }
+
     /// The mark that was flushed last; `None` means "rebuild from the log's first entry".
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError>;
 

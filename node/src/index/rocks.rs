@@ -573,6 +573,10 @@ impl RecordIndex for RocksIndex {
         })
     }
 
+    fn run_blocking(&self, calls: &dyn Fn() -> Result<(), IndexError>) -> Result<(), IndexError> {
+        off_the_worker(calls)
+    }
+
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError> {
         match self.db.get(mark_key(group)).map_err(|e| self.error(e))? {
             Some(value) => decode_mark(&value).map(Some).inspect_err(|_| self.note_damage()),
@@ -620,6 +624,19 @@ mod tests {
             n += 1;
             Box::new(open(&dir.path().join(n.to_string())).0)
         });
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_of_the_only_worker_thread_run_during_long_calls() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = RocksIndex::open(&dir.path().join("index")).await.unwrap();
+        let apply = tokio::spawn(async move {
+            let (beat, heard) = std::sync::mpsc::channel();
+            tokio::spawn(async move { beat.send(()) });
+            let bound = std::time::Duration::from_secs(30);
+            index.run_blocking(&|| heard.recv_timeout(bound).map_err(|error| IndexError::Storage(error.to_string())))
+        });
+        assert_eq!(apply.await.unwrap(), Ok(()));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use braid_stream::command::GroupCommand;
 use braid_stream::device_store::IndexUpdate;
 use braid_stream::extent::ExtentsChanged;
 use braid_stream::group::{Applied, Trimmed};
-use braid_stream::ids::{GroupId, NodeId, Offset};
+use braid_stream::ids::{GroupId, NodeId, Offset, ShardId};
 use braid_stream::tier::TierChanged;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -222,17 +222,19 @@ impl Machine {
     fn update_index(&self, applied: &Applied) -> Result<(), IndexError> {
         let group = self.replica.group;
         let records = &self.replica.index;
+        let clear =
+            |shards: &[ShardId]| shards.iter().try_for_each(|shard| records.truncate_from(group, *shard, Offset::ZERO));
         match applied {
-            Applied::Opened(Ok(shards)) | Applied::Dropped(shards) => {
-                shards.iter().try_for_each(|shard| records.truncate_from(group, *shard, Offset::ZERO))
-            }
+            Applied::Opened(Ok(shards)) => clear(shards),
+            // All replicas remove at the same time. If that held up their heartbeats, every Raft group would lose its leader.
+            Applied::Dropped(shards) => records.run_blocking(&|| clear(shards)),
             Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => {
                 arrived.iter().try_for_each(|(shard, end)| records.truncate_from(group, *shard, *end))
             }
             Applied::Trimmed(Ok(Trimmed { shards, .. }))
             | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
             | Applied::Tier(Ok(TierChanged::Evicted(shards))) => {
-                shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below))
+                records.run_blocking(&|| shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below)))
             }
             _ => Ok(()),
         }
