@@ -19,6 +19,7 @@ mod output;
 mod records;
 #[cfg(test)]
 mod released_tests;
+mod runtime;
 mod units;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
@@ -162,9 +163,9 @@ fn main() -> std::process::ExitCode {
         Err(failure) => return failure.report(Format::Json),
     };
     let format = cli.output;
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let runtime = match runtime::start(matches!(&cli.command, Command::Node(args) if args.command.is_none())) {
         Ok(runtime) => runtime,
-        Err(e) => return Failure::failed(format!("can't start the runtime: {e}")).report(format),
+        Err(failure) => return failure.report(format),
     };
     let done = runtime.block_on(async {
         match cli.command.heeds_interrupts() {
