@@ -36,6 +36,7 @@ pub fn json(bytes: &[u8]) {
 /// A slice of AppendSlices. If it is accepted, a reader of the log finds the same records in it, and they encode to the same bytes.
 pub fn slice(bytes: &[u8]) {
     let Ok(records) = EncodedRecords::parse(bytes::Bytes::copy_from_slice(bytes)) else { return };
+    assert!(records.keys_and_sizes().all(|(key, _)| std::str::from_utf8(key).is_ok()));
     let mut encoded = Vec::new();
     records.iter().for_each(|record| record.encode(&mut encoded));
     assert_eq!(encoded, bytes);
