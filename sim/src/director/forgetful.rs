@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use braid_node::Node;
-use braid_stream::ids::GroupId;
+use braid_stream::ids::{GroupId, NodeId};
 use serde_json::Value;
 
 use super::Director;
@@ -98,7 +98,12 @@ impl Director {
 
     /// Reports replicas that were opened although their directory was lost.
     pub(super) fn check_lost(&self, number: u64, node: &Node) {
+        let catalog = self.catalog_of(number);
+        let has_left =
+            |group| catalog.as_ref().is_some_and(|catalog| catalog.state(|c| c.has_left(NodeId(number), group)));
         let mut state = self.state();
+        // A replica that is moved away before its rebuild may come back empty.
+        state.lost.retain(|(owner, group)| *owner != number || !has_left(*group));
         let open: Vec<GroupId> = node.groups().all().into_iter().map(|replica| replica.id()).collect();
         for group in open.into_iter().filter(|group| state.lost.remove(&(number, *group))).collect::<Vec<_>>() {
             state.wrong.push(kept::begun_anew(number, group.0));
