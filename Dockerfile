@@ -1,7 +1,7 @@
 # An image with the programs braid, braid-worker, braid-gateway, braid-device, DuckDB and libjq, on Debian. There are two ways to build it:
 #
 #   ./scripts/package                 uses the program that this script has just compiled for the other packages
-#   docker build -t braid .           compiles braid in a container: about 20 minutes on two cores
+#   docker build -t braid .           compiles braid in a container, without BOLT: about 20 minutes on two cores
 #
 # Needs BuildKit, which skips the stage that is not used.
 ARG PROGRAM=compiled

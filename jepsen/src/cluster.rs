@@ -31,7 +31,7 @@ pub fn signal(process: u32, signal: Signal) {
     kill_process(id, signal).expect("our own process");
 }
 
-/// Kills the processes. If they collect a profile (scripts/build-pgo), they may first exit by themselves, which writes it.
+/// Kills the processes. If they collect a profile (scripts/train), they may first exit by themselves, which writes it.
 pub fn end_all<'a>(children: impl IntoIterator<Item = &'a mut Child>) {
     let is_running = |child: &mut &mut Child| matches!(child.try_wait(), Ok(None));
     let mut children = Vec::from_iter(children);
