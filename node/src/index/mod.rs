@@ -142,6 +142,11 @@ pub trait RecordIndex: Send + Sync {
     /// dropped, or when a new stream is opened whose id may still have entries from an earlier rebuild.
     fn truncate_from(&self, group: GroupId, shard: ShardId, from: Offset) -> Result<(), IndexError>;
 
+    /// [`truncate_from`](Self::truncate_from) for distinct shards. Use it for more than a few: a loop may take quadratic time.
+    fn truncate_shards(&self, group: GroupId, cuts: &[(ShardId, Offset)]) -> Result<(), IndexError> {
+        cuts.iter().try_for_each(|(shard, from)| self.truncate_from(group, *shard, *from))
+    }
+
     /// Removes all entries of the group with `log_index` > `last_kept`, and lowers the mark to at most `last_kept`,
     /// durably. Used when the log turns out to be shorter than the index at startup. Reads the whole group.
     fn truncate_after(&self, group: GroupId, last_kept: LogIndex) -> Result<(), IndexError>;

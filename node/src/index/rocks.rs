@@ -449,26 +449,36 @@ impl RecordIndex for RocksIndex {
     }
 
     fn truncate_from(&self, group: GroupId, shard: ShardId, from: Offset) -> Result<(), IndexError> {
-        self.cut_tail(group, shard, |entry| entry.first < from);
-        let (_, end) = shard_range(group, shard);
-        let mut at = self.iterate(shard_range(group, shard));
+        self.truncate_shards(group, &[(shard, from)])
+    }
+
+    /// Writes once. After each write with a range deletion, RocksDB's next read sorts all range tombstones of its write buffer again.
+    fn truncate_shards(&self, group: GroupId, cuts: &[(ShardId, Offset)]) -> Result<(), IndexError> {
         let mut batch = WriteBatch::default();
-        at.seek_for_prev(pack_key(group, shard, from));
-        if let Some(pack) = self.pack(&at)?
-            && let (kept, [_, ..]) = pack.split_at(pack.partition_point(|entry| entry.first < from))
-            && !kept.is_empty()
-        {
-            put_pack(&mut batch, group, kept);
-        }
-        at.seek(pack_key(group, shard, from));
-        // Most shards are opened once and have no entries here. Opening ten thousand of them must not leave ten
-        // thousand range tombstones.
-        if self.pack(&at)?.is_some() {
-            let start = pack_key(group, shard, from).to_vec();
-            batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+        for &(shard, from) in cuts {
+            self.cut_tail(group, shard, |entry| entry.first < from);
+            let (_, end) = shard_range(group, shard);
+            let mut at = self.iterate(shard_range(group, shard));
+            at.seek_for_prev(pack_key(group, shard, from));
+            if let Some(pack) = self.pack(&at)?
+                && let (kept, [_, ..]) = pack.split_at(pack.partition_point(|entry| entry.first < from))
+                && !kept.is_empty()
+            {
+                put_pack(&mut batch, group, kept);
+            }
+            at.seek(pack_key(group, shard, from));
+            // Most shards are opened once and have no entries here. Opening ten thousand of them must not leave ten
+            // thousand range tombstones.
+            if self.pack(&at)?.is_some() {
+                let start = pack_key(group, shard, from).to_vec();
+                batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+            }
         }
         self.write(batch)?;
-        self.trimmed.lock().expect("no panic while locked").remove(&(group, shard));
+        let mut hints = self.trimmed.lock().expect("no panic while locked");
+        for (shard, _) in cuts {
+            hints.remove(&(group, *shard));
+        }
         Ok(())
     }
 
@@ -637,6 +647,28 @@ mod tests {
             index.run_blocking(&|| heard.recv_timeout(bound).map_err(|error| IndexError::Storage(error.to_string())))
         });
         assert_eq!(apply.await.unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn many_shards_are_truncated_with_one_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = open(&dir.path().join("index"));
+        let entries = |id| Vec::from_iter((0..3).map(|n| entry(shard(id), n * 5, 5, n, n)));
+        (0..200).for_each(|id| index.put(GROUP, &entries(id)).unwrap());
+        index.flush(GROUP, LogIndex(2)).unwrap();
+        let writes = || -> u32 {
+            let stats = index.db.property_value("rocksdb.dbstats").unwrap().unwrap();
+            stats.split_once("Cumulative writes: ").unwrap().1.split(' ').next().unwrap().parse().unwrap()
+        };
+        // Every fourth shard keeps all of its entries, and is not named.
+        let kept = || (0..200).zip((0..=3_usize).cycle());
+        let cuts = kept().filter(|(_, count)| *count < 3).map(|(id, count)| (shard(id), entries(id)[count].first));
+        let before = writes();
+        index.truncate_shards(GROUP, &Vec::from_iter(cuts)).unwrap();
+        assert_eq!(writes(), before + 1);
+        for (id, count) in kept() {
+            assert_eq!(index.scan(GROUP, shard(id), Offset::ZERO, 10).unwrap(), entries(id)[..count]);
+        }
     }
 
     #[test]

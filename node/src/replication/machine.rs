@@ -222,15 +222,14 @@ impl Machine {
     fn update_index(&self, applied: &Applied) -> Result<(), IndexError> {
         let group = self.replica.group;
         let records = &self.replica.index;
-        let clear =
-            |shards: &[ShardId]| shards.iter().try_for_each(|shard| records.truncate_from(group, *shard, Offset::ZERO));
+        let clear = |shards: &[ShardId]| {
+            records.truncate_shards(group, &Vec::from_iter(shards.iter().map(|shard| (*shard, Offset::ZERO))))
+        };
         match applied {
             Applied::Opened(Ok(shards)) => clear(shards),
             // All replicas remove at the same time. If that held up their heartbeats, every Raft group would lose its leader.
             Applied::Dropped(shards) => records.run_blocking(&|| clear(shards)),
-            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => {
-                arrived.iter().try_for_each(|(shard, end)| records.truncate_from(group, *shard, *end))
-            }
+            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => records.truncate_shards(group, arrived),
             Applied::Trimmed(Ok(Trimmed { shards, .. }))
             | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
             | Applied::Tier(Ok(TierChanged::Evicted(shards))) => {

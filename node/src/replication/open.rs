@@ -350,8 +350,5 @@ fn prepare_index(group: GroupId, state: &State, kept: bool, index: &dyn RecordIn
         sometimes!(data.applied().is_some(), Mark::IndexRebuilt);
         return index.clear(group);
     }
-    for shard in data.stored_shards() {
-        index.truncate_from(group, shard.id, shard.next)?;
-    }
-    Ok(())
+    index.truncate_shards(group, &Vec::from_iter(data.stored_shards().map(|shard| (shard.id, shard.next))))
 }
