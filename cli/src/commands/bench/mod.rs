@@ -364,12 +364,7 @@ impl Found {
 
     /// `Ok` if every record was acknowledged, and is in the stream.
     fn verdict(&self) -> Result<(), Failure> {
-        let checked = self.checked.unwrap_or_default();
-        if checked.missing + checked.wrong > 0 {
-            let Checked { missing, wrong, .. } = checked;
-            let why = format!(
-                "{missing} acknowledged records are not in the stream, and {wrong} differ from what was written"
-            );
+        if let Some(why) = self.checked.and_then(Checked::problem) {
             return Err(Failure::failed(why));
         }
         let problem = &self.problem;
@@ -450,7 +445,7 @@ impl Found {
             self.unknown.to_string(),
         ]);
         print_table(&table)?;
-        if let Some(Checked { good, missing, wrong, took }) = self.checked {
+        if let Some(Checked { good, missing, wrong, took, .. }) = self.checked {
             let took = duration_text(took);
             print_line(&format!("read back in {took}: {good} records as written, {missing} missing, {wrong} wrong"))?;
         }

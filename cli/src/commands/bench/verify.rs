@@ -40,15 +40,28 @@ pub fn parse_key(run: u32, key: &str) -> Option<(u32, usize)> {
 pub struct Checked {
     /// Records that are as they were written.
     pub good: u64,
-    /// Acknowledged records that are not in the stream.
+    /// Acknowledged records that were not read back.
     pub missing: u64,
     /// Records with another key or other data than was written.
     pub wrong: u64,
     /// How long reading took.
     pub took: Duration,
+    /// Whether nothing more arrived while records were expected. A cluster that does not answer looks the same as one that lost them.
+    pub gave_up: bool,
 }
 
 impl Checked {
+    /// What is wrong, if anything.
+    pub fn problem(self) -> Option<String> {
+        let Checked { missing, wrong, gave_up, .. } = self;
+        let fate = match gave_up {
+            true => "were not read back within --timeout (they are lost, or the cluster does not answer)",
+            false => "are not in the stream",
+        };
+        (missing + wrong > 0)
+            .then(|| format!("{missing} acknowledged records {fate}, and {wrong} differ from what was written"))
+    }
+
     pub fn to_json(self) -> Value {
         json!({ "good": self.good, "missing": self.missing, "wrong": self.wrong, "elapsed_ms": self.took.as_millis() as u64 })
     }
@@ -125,7 +138,12 @@ pub async fn verify(
         left = expected.left();
     }
     bar.finish_and_clear();
-    Ok(Checked { missing: expected.checked.missing + left, took: started.elapsed(), ..expected.checked })
+    Ok(Checked {
+        missing: expected.checked.missing + left,
+        took: started.elapsed(),
+        gave_up: left > 0,
+        ..expected.checked
+    })
 }
 
 #[cfg(test)]
@@ -138,13 +156,21 @@ mod tests {
     }
 
     #[test]
+    fn a_timeout_is_not_reported_as_a_certain_loss() {
+        let problem = |missing, gave_up| Checked { missing, gave_up, ..Checked::default() }.problem();
+        assert_eq!(problem(0, false), None);
+        assert!(problem(2, false).unwrap().starts_with("2 acknowledged records are not in the stream"));
+        assert!(problem(2, true).unwrap().contains("or the cluster does not answer"));
+    }
+
+    #[test]
     fn missing_and_wrong_records_are_found() {
         let acked = |shard, offset, nth| Acked { number: number(shard, offset), producer: 0, nth };
         let mut expected = Expected::new(vec![acked(0, 3, 30), acked(0, 1, 10), acked(0, 2, 20), acked(1, 0, 1)]);
         expected.read(number(0, 0), |_| panic!("a record of somebody else"));
         expected.read(number(0, 1), |it| it.nth == 10);
         expected.read(number(0, 3), |it| it.nth == 20);
-        assert_eq!(expected.checked, Checked { good: 1, missing: 1, wrong: 1, took: Duration::ZERO });
+        assert_eq!(expected.checked, Checked { good: 1, missing: 1, wrong: 1, ..Checked::default() });
         assert_eq!(expected.left(), 1, "shard 1 was not read");
     }
 }

@@ -121,5 +121,5 @@ pub async fn verify(
             }
         }
     }
-    Ok(Checked { took: started.elapsed(), ..checked })
+    Ok(Checked { took: started.elapsed(), gave_up: checked.missing > 0, ..checked })
 }
