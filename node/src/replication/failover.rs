@@ -19,12 +19,13 @@ use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
 use braid_stream::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use tokio::sync::Notify;
 
 use super::group::GroupReplica;
 use super::groups::Groups;
 use super::leadership::NOBODY;
-use super::raft::{Vote, to_log_vote};
+use super::raft::{TypeConfig, Vote, to_log_id, to_log_vote};
 use super::replica::State;
 
 /// A lease lasts this many heartbeat intervals, so that an idle leader renews it in time.
@@ -40,6 +41,8 @@ const ATTEMPTS: usize = 4;
 pub(super) struct LeaseGrants {
     lease: Duration,
     granted: Mutex<Granted>,
+    /// Another follower has used its turn, but its log is too short to win.
+    stale_candidate: Notify,
 }
 
 #[derive(Default)]
@@ -52,7 +55,7 @@ struct Granted {
 
 impl LeaseGrants {
     pub fn new(heartbeat: Duration) -> LeaseGrants {
-        LeaseGrants { lease: heartbeat * LEASE_HEARTBEATS, granted: Mutex::default() }
+        LeaseGrants { lease: heartbeat * LEASE_HEARTBEATS, granted: Mutex::default(), stale_candidate: Notify::new() }
     }
 
     /// The lease to promise to the leader of `term`, in an answer that is sent now.
@@ -117,7 +120,7 @@ impl GroupReplica {
         others.retain(|voter| *voter != leader);
         let Some(rank) = others.iter().position(|voter| voter == self.raft().node_id()) else { return };
         // The half turn lets the other followers' leases end, too.
-        time::sleep(turn / 2 + turn * rank as u32).await;
+        let _ = time::timeout(turn / 2 + turn * rank as u32, grants.stale_candidate.notified()).await;
         for _ in 0..ATTEMPTS {
             let is_heard = grants.expiry().is_some_and(|expiry| expiry > Instant::now());
             if is_heard && !planted(Bug::LeaseCutShort) || self.current_vote() != vote || self.may_lead().is_err() {
@@ -128,6 +131,13 @@ impl GroupReplica {
                 return;
             }
             time::sleep(turn * others.len() as u32).await;
+        }
+    }
+
+    /// Ends this follower's wait for its turn if the candidate lacks some of its entries, as a spare follower usually does.
+    pub(super) fn note_candidate(&self, candidate: &VoteRequest<TypeConfig>) {
+        if candidate.last_log_id.map(to_log_id) < self.log().last_id() {
+            self.lease_grants.stale_candidate.notify_waiters();
         }
     }
 

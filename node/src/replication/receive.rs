@@ -151,6 +151,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
         Kind::PreVote => {
             let rpc = wire::decode_vote(&frame.body)?;
             wire::check_term(term(raft), &rpc.vote)?;
+            replica.note_candidate(&rpc);
             let r = match replica.refuses(&rpc) {
                 Some(refusal) => refusal,
                 None => raft.pre_vote(rpc).await?,
