@@ -4,17 +4,23 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
+use tokio::time::{Instant, timeout_at};
 
 use crate::comparison::disk::Segments;
 use crate::comparison::retry::retry;
 
 /// The appends that wait for a replica. So the slowest one can't fall far behind.
 const QUEUE: usize = 8;
+
+/// As for Braid's spare follower.
+const SPARE_DELAY: Duration = Duration::from_millis(20);
+const SMALL_BYTES: usize = 256 << 10;
 
 /// Bytes, and where to report that they are durable.
 type Append = (Bytes, UnboundedSender<()>);
@@ -51,6 +57,28 @@ impl Replica {
         tokio::spawn(async move {
             while responses.read_u8().await.is_ok() {
                 _ = in_flight.recv().await?.send(());
+            }
+            Some(())
+        });
+        Replica(queue)
+    }
+
+    /// Joins small appends, and does not report them: the other two replicas are their quorum.
+    pub fn spare(self) -> Replica {
+        let (queue, mut appends) = mpsc::channel::<Append>(QUEUE);
+        tokio::spawn(async move {
+            while let Some(first) = appends.recv().await {
+                if first.0.len() >= SMALL_BYTES {
+                    self.0.send(first).await.ok()?;
+                    continue;
+                }
+                let (mut parts, due) = (vec![first.0], Instant::now() + SPARE_DELAY);
+                while parts.iter().map(Bytes::len).sum::<usize>() < 2 * SMALL_BYTES
+                    && let Ok(Some((bytes, _))) = timeout_at(due, appends.recv()).await
+                {
+                    parts.push(bytes);
+                }
+                self.0.send((parts.concat().into(), mpsc::unbounded_channel().0)).await.ok()?;
             }
             Some(())
         });

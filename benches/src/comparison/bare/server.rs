@@ -38,8 +38,9 @@ pub async fn run(Args { nth, directory, endpoint, peers }: Args) -> io::Result<I
     });
     let log = TcpListener::bind(&peers[nth]).await?;
     let mut replicas = vec![Replica::local(directory.join(nth.to_string()))];
-    for follower in peers.iter().skip(1).filter(|_| nth == 0) {
-        replicas.push(Replica::remote(follower).await);
+    for (position, address) in peers.iter().enumerate().skip(1).filter(|_| nth == 0) {
+        let follower = Replica::remote(address).await;
+        replicas.push(if position > peers.len() / 2 { follower.spare() } else { follower });
     }
     let batcher = Batcher::new(Replica::remote(&peers[0]).await);
     let calls = TcpListener::bind(endpoint).await?;
