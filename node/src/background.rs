@@ -262,6 +262,7 @@ impl Background {
             read_lease: c.read_lease,
             inflight_bytes_max: c.max_inflight_bytes as usize,
             batch_delay: Duration::from_millis(c.batch_delay_ms),
+            spare_delay: Duration::from_millis(c.spare_delay_ms),
             disk_full: self.membership.groups().disk_full().clone(),
             repairing: Arc::default(),
             opening: Arc::default(),

@@ -137,6 +137,9 @@ impl Plan {
         // From a source of its own, so that older seeds still draw the same plans otherwise.
         topology.mixed_timeouts = profile == Profile::Swarm && Rng::of(seed, "timeouts").chance(200);
         topology.read_lease = profile != Profile::Swarm || !Rng::of(seed, "read lease").chance(100);
+        if profile == Profile::Swarm {
+            topology.spare_delay_ms = *Rng::of(seed, "spare").pick(&[0, 20, 20, 20, 100]).expect("not empty");
+        }
         let duration_ms = match profile {
             Profile::Swarm | Profile::Only(_) if rng.chance(30) => rng.within(120_000..=240_000),
             Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {
@@ -447,6 +450,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         election_ms: (750, 1_200),
         mixed_timeouts: false,
         read_lease: true,
+        spare_delay_ms: 20,
         segment_bytes: 256 << 10,
         cache_bytes: 1 << 20,
         retention_floor_ms: 10_000,
@@ -471,6 +475,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         election_ms: (heartbeat_ms * 3, heartbeat_ms * 3 + rng.within(heartbeat_ms * 2..=heartbeat_ms * 4)),
         mixed_timeouts: false,
         read_lease: true,
+        spare_delay_ms: 20,
         segment_bytes: rng.skewed(16 << 10..=4 << 20).next_multiple_of(4096),
         cache_bytes: rng.skewed(64 << 10..=16 << 20),
         retention_floor_ms: 10_000,
@@ -503,6 +508,9 @@ impl fmt::Display for Plan {
         }
         if !t.read_lease {
             writeln!(f, "settings  leaders ask a majority before each read")?;
+        }
+        if t.spare_delay_ms > 0 {
+            writeln!(f, "settings  a spare follower gets entries up to {} ms later", t.spare_delay_ms)?;
         }
         if t.tiered {
             writeln!(f, "settings  records move to an object store, which has faults of its own")?;

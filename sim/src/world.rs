@@ -63,6 +63,9 @@ pub struct Topology {
     pub mixed_timeouts: bool,
     /// Whether leaders answer reads by their lease.
     pub read_lease: bool,
+    /// The nodes' setting. In stored plans without it, no follower waits.
+    #[serde(default)]
+    pub spare_delay_ms: u64,
     /// Size of a log segment.
     pub segment_bytes: u64,
     /// Memory for log entries on each node, in bytes.
@@ -97,6 +100,7 @@ impl Topology {
             election_ms: (750, 1_200),
             mixed_timeouts: false,
             read_lease: true,
+            spare_delay_ms: 20,
             segment_bytes: 256 << 10,
             cache_bytes: 1 << 20,
             retention_floor_ms: 3_600_000,
@@ -241,6 +245,7 @@ impl World {
             ("heartbeat_ms", &t.heartbeat_ms),
             ("election_timeout_min_ms", &t.election_ms.0),
             ("election_timeout_max_ms", &t.election_ms_of(number).1),
+            ("spare_delay_ms", &t.spare_delay_ms),
             ("scrub_hours", &1),
             ("read_lease", &if t.read_lease { "on" } else { "off" }),
             // Certificates are values here, not files.

@@ -130,6 +130,7 @@ marks! {
     LeaseNotEnough "raft.lease_not_enough" Reachable "a read found no valid lease";
     LeaseRevoked "raft.lease_revoked" Reachable "a follower stopped promising leases to a leader whose stream had ended";
     EarlyElection "raft.early_election" Reachable "a follower is about to start a pre-vote before its election timeout";
+    SpareTookOver "raft.spare_took_over" Sometimes "the spare follower acknowledged an entry before the other one";
     LeaseMistaken "raft.lease_mistaken" Reachable "openraft reported a valid lease without answers from a majority";
     PeerRefused "raft.peer_refused" Reachable "a message was refused because of its sender's identity";
     CheckpointTaken "raft.checkpoint_taken" Reachable

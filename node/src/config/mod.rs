@@ -157,6 +157,8 @@ pub struct NodeConfig {
     pub direct_io: DirectIo,
     /// The longest pause between the log entries of a busy group.
     pub batch_delay_ms: u64,
+    /// The longest pause between the requests to the follower that the quorum does not need.
+    pub spare_delay_ms: u64,
     /// Memory for everything that is counted in [`SHARES`].
     pub memory_bytes: u64,
     /// Recent log entries kept in memory, for all groups together.

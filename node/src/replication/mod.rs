@@ -38,6 +38,7 @@ mod replica;
 mod restored;
 mod runtime;
 mod snapshot;
+mod spare;
 mod voters;
 mod waiters;
 mod wire;

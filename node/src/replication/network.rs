@@ -28,6 +28,7 @@ use super::commit_lag::{COMMIT_DELAY, CommitLag};
 use super::copy_limit::Copies;
 use super::lease::{Answered, Grant, Moment};
 use super::raft::{CommittedLeaderId, LogId, Member, TypeConfig, Vote, to_log_vote};
+use super::spare::{self, Spare};
 use super::wire;
 use braid_stream::ids::{GroupId, NodeId};
 
@@ -63,17 +64,24 @@ pub struct Network {
     answered: Arc<Answered>,
     deferring: Deferring,
     copies: Arc<Copies>,
+    spare: Arc<Spare>,
 }
 
 impl Network {
     /// The network of `group`'s replica on this node. It records the followers' answers in `answered`.
-    pub fn new(links: Arc<Links>, group: u32, answered: Arc<Answered>, copies: Arc<Copies>) -> Network {
-        Network { links, group, answered, deferring: Deferring::default(), copies }
+    pub fn new(
+        links: Arc<Links>,
+        group: u32,
+        answered: Arc<Answered>,
+        copies: Arc<Copies>,
+        spare: Arc<Spare>,
+    ) -> Network {
+        Network { links, group, answered, deferring: Deferring::default(), copies, spare }
     }
 
     fn client(&self, target: NodeId, lane: Lane) -> Client {
-        let Network { links, group, answered, deferring, copies } = self.clone();
-        Client { links, group, answered, deferring, copies, target, lane }
+        let Network { links, group, answered, deferring, copies, spare } = self.clone();
+        Client { links, group, answered, deferring, copies, spare, target, lane }
     }
 }
 
@@ -96,6 +104,7 @@ pub struct Client {
     answered: Arc<Answered>,
     deferring: Deferring,
     copies: Arc<Copies>,
+    spare: Arc<Spare>,
     target: NodeId,
     lane: Lane,
 }
@@ -220,6 +229,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
             sent_up_to: None,
             held: None,
             paused_until: None,
+            entries_sent_at: Instant::now(),
             commit_lag: CommitLag::default(),
             ended: false,
         };
@@ -293,8 +303,9 @@ struct Pipeline<'s, S> {
     /// A request with nothing but a new commit index, and when to send it. Any later request replaces it, which halves the
     /// requests of a busy group.
     held: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
-    /// When a learner may get more entries.
+    /// When a learner or the spare follower may get more entries.
     paused_until: Option<Instant>,
+    entries_sent_at: Instant,
     commit_lag: CommitLag<Option<LogId>>,
     /// The first failure, conflict or partial success ends the stream: the later requests assumed that this one
     /// succeeded.
@@ -335,8 +346,7 @@ where
     }
 
     async fn send_or_hold(&mut self, rpc: AppendEntriesRequest<TypeConfig>) {
-        let bytes = rpc.entries.iter().map(|entry| entry.as_log().wire_len() as u64).sum();
-        self.paused_until = self.client.copies.charge(self.client.target, bytes);
+        self.paused_until = self.pause_after(&rpc);
         let replaced = self.held.take();
         let only_commits = rpc.entries.is_empty() && self.sent_up_to.is_some() && rpc.prev_log_id == self.sent_up_to;
         if only_commits && self.client.group != GroupId::CATALOG.0 {
@@ -346,10 +356,30 @@ where
         }
     }
 
+    fn pause_after(&mut self, rpc: &AppendEntriesRequest<TypeConfig>) -> Option<Instant> {
+        let (client, now) = (self.client, Instant::now());
+        let request = spare::Request {
+            last: rpc.entries.last()?.log_id(),
+            entries: rpc.entries.len(),
+            bytes: rpc.entries.iter().map(|entry| entry.as_log().wire_len() as u64).sum(),
+            collected_for: now - std::mem::replace(&mut self.entries_sent_at, now),
+        };
+        client
+            .copies
+            .charge(client.target, request.bytes)
+            .or_else(|| client.spare.pause_until(client.target, request, now))
+    }
+
     fn settle(&mut self, answer: Answer) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
         match answer {
             Ok((result, whole)) => {
                 self.ended = result.is_err() || !whole;
+                if let Ok(Some(last)) = result
+                    && self.client.spare.acknowledged(self.client.target, last)
+                {
+                    sometimes!(self.paused_until.is_some(), Mark::SpareTookOver);
+                    self.paused_until = None;
+                }
                 Ok(result)
             }
             Err(e) => {

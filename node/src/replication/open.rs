@@ -48,6 +48,7 @@ use super::reclaim::Reclaim;
 use super::repair::Repairs;
 use super::replica::{Replica, State, TooOld};
 use super::snapshot::{self, Snapshot};
+use super::spare::Spare;
 use crate::clock::NodeClock;
 use crate::index::{IndexError, RecordIndex};
 use crate::peer::Links;
@@ -69,6 +70,8 @@ pub struct GroupOptions {
     pub inflight_bytes_max: usize,
     /// The longest pause between the entries of a busy group.
     pub batch_delay: Duration,
+    /// The longest pause between the requests to the follower that the quorum does not need.
+    pub spare_delay: Duration,
     /// See [`Groups::disk_full`].
     ///
     /// [`Groups::disk_full`]: super::Groups::disk_full
@@ -252,7 +255,8 @@ pub async fn open_group(
     let machine = Machine::new(replica.clone(), last, membership, trim.clone(), options.level, working);
     let answered = Arc::new(Answered::default());
     let copies = Arc::new(Copies::new(options.copy_limit.clone()));
-    let network = Network::new(options.links.clone(), group.0, answered.clone(), copies.clone());
+    let spare = Arc::new(Spare::new(options.spare_delay));
+    let network = Network::new(options.links.clone(), group.0, answered.clone(), copies.clone(), spare.clone());
     let config = Arc::new(raft_config(group, options)?);
     let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
     let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine).await;
@@ -262,6 +266,7 @@ pub async fn open_group(
     })?;
     if group != GroupId::CATALOG {
         copies.watch(&raft);
+        spare.watch(&raft);
     }
     // Enable elections only here, whether the clock is settled already or not. An earlier version checked the clock
     // twice, for the setting above and here. If the clock was settled in between, the replica never stood for election:

@@ -2,4 +2,10 @@
 
 mod machine;
 mod runs;
+mod spare;
 mod tiers;
+
+#[allow(clippy::disallowed_methods)] // openraft's futures need a deep stack
+fn on_deep_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {
+    std::thread::Builder::new().stack_size(64 << 20).spawn(run).unwrap().join().unwrap()
+}

@@ -24,7 +24,6 @@ struct Stage {
 }
 
 /// Runs the script with the stream `s`, and then checks the bucket. The scene's limit bounds all waits.
-#[allow(clippy::disallowed_methods)] // openraft's futures need a deep stack
 fn play<F: Future<Output = ()> + Send>(
     configure: fn(&mut NodeConfig),
     script: impl FnOnce(Stage) -> F + Send + 'static,
@@ -49,7 +48,7 @@ fn play<F: Future<Output = ()> + Send>(
             assert!(wrong.is_empty(), "{wrong:?}");
         })
     };
-    std::thread::Builder::new().stack_size(64 << 20).spawn(run).unwrap().join().unwrap().unwrap();
+    crate::on_deep_stack(run).unwrap();
 }
 
 /// It does not compress, so an object has it as it is.
