@@ -1,11 +1,12 @@
 //! What the spare follower saves, and what it costs when another node fails. All times are simulated.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use braid_client::{Producer, ProducerOptions, PutRecord, StreamSettings};
 use braid_env::disk::sim::Survive;
 use braid_env::time::{self, Instant};
-use braid_node::replication::GroupHandle;
+use braid_node::replication::GroupReplica;
 use braid_sim::network::Link;
 use braid_sim::scene::{Scene, connect};
 use braid_sim::world::{Crash, Topology, World};
@@ -50,8 +51,8 @@ fn play<T: Send + 'static, F: Future<Output = T> + Send>(
 }
 
 impl Stage {
-    fn replica(&self, node: u64) -> GroupHandle {
-        self.world.node(node).unwrap().groups().get(GroupId(1)).unwrap()
+    fn replica(&self, node: u64) -> Arc<GroupReplica> {
+        self.world.node(node).unwrap().groups().replica(GroupId(1)).unwrap()
     }
 
     /// Puts one record after the other, and returns their latencies.
