@@ -157,6 +157,13 @@ impl File {
         }
     }
 
+    /// Drops the file's clean pages from the page cache, so that the next reads come from the disk. A hint, and only on Linux.
+    pub async fn drop_cached(&self) {
+        if let Backend::Real(file) = &self.0 {
+            let _ = file.drop_cached().await;
+        }
+    }
+
     /// Makes every write, `allocate` and `set_len` that returned before this call durable (fdatasync: data and length).
     ///
     /// # Errors

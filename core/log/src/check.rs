@@ -26,26 +26,56 @@ pub(crate) const SECTOR_BYTES: usize = 4 << 10;
 
 /// Checks the file of segment `seq`. Also returns `Ok` if the segment is not full, or was purged.
 pub(crate) async fn check(core: &Core, seq: SegmentSeq) -> Result<(), ReadError> {
-    // A rewrite must not come between: its file ends elsewhere than `known` says.
-    let replacing = core.replacing.lock().await;
-    let Some(known) = core.lock().ledger.sealed(seq) else { return Ok(()) };
-    let path = core.dir.join(seq.file_name());
-    let file = || path.clone();
-    let opened = File::open(&path, Open::Read).await;
-    drop(replacing);
-    let checked = match opened {
-        Err(error) => Err(ReadError::Io { segment: seq, file: file(), error }),
-        Ok(opened) => {
-            let mut frames = Frames::new(Some(opened), known);
-            let damage = frames.find_damage().await;
-            damage.map_err(|(byte, why)| match frames.failed.take() {
-                Some(error) => ReadError::Io { segment: seq, file: file(), error },
-                None => ReadError::Damaged { segment: seq, file: file(), byte, why },
-            })
+    let mut check = SegmentCheck::new(seq);
+    while check.step(core).await? > 0 {}
+    Ok(())
+}
+
+/// A check of one segment, which its caller advances [in steps](crate::Log::check_part). It keeps the segment's file open, but not the log.
+pub struct SegmentCheck {
+    seq: SegmentSeq,
+    /// `None` before the first step.
+    frames: Option<Frames>,
+    /// The file is intact up to here.
+    at: u64,
+}
+
+impl SegmentCheck {
+    pub fn new(seq: SegmentSeq) -> SegmentCheck {
+        SegmentCheck { seq, frames: None, at: 0 }
+    }
+
+    pub(crate) async fn resume(&mut self, core: &Core) -> Result<u64, ReadError> {
+        match self.step(core).await {
+            // Since the first step, a repair may have replaced the file.
+            Err(_) if self.at > 0 => check(core, self.seq).await.map(|()| 0),
+            checked => checked,
         }
-    };
-    // A purge may have removed the file in the meantime.
-    if core.lock().ledger.sealed(seq).is_none() { Ok(()) } else { checked }
+    }
+
+    async fn step(&mut self, core: &Core) -> Result<u64, ReadError> {
+        let checked = self.next_part(core).await;
+        // A purge may have removed the file in the meantime.
+        if core.lock().ledger.sealed(self.seq).is_none() { Ok(0) } else { checked }
+    }
+
+    async fn next_part(&mut self, core: &Core) -> Result<u64, ReadError> {
+        let (segment, file) = (self.seq, core.dir.join(self.seq.file_name()));
+        if self.frames.is_none() {
+            let opened = Frames::open_uncached(core, segment).await;
+            self.frames = opened.map_err(|error| ReadError::Io { segment, file: file.clone(), error })?;
+        }
+        let Some(frames) = self.frames.as_mut().filter(|frames| self.at < frames.end()) else { return Ok(0) };
+        let next = frames.check_from(self.at).await.map_err(|(byte, why)| match frames.failed.take() {
+            Some(error) => ReadError::Io { segment, file, error },
+            None => ReadError::Damaged { segment, file, byte, why },
+        })?;
+        if next == frames.end() {
+            // These pages would displace those that readers need.
+            frames.drop_cached().await;
+        }
+        Ok(next - std::mem::replace(&mut self.at, next))
+    }
 }
 
 /// The frames of a full segment's file.
@@ -65,15 +95,36 @@ impl Frames {
         Frames { file, known, part: Bytes::new(), start: 0, failed: None }
     }
 
-    /// The first frame that is not what was written, and why. The Seal is a frame, too.
-    async fn find_damage(&mut self) -> Result<(), (u64, FrameError)> {
-        self.segment_header().await.map_err(|why| (0, why))?;
-        let mut at = HEADER_BLOCK;
-        while at < self.end() {
+    /// `None` if the segment is not full, or was purged.
+    async fn open_uncached(core: &Core, seq: SegmentSeq) -> io::Result<Option<Frames>> {
+        // A rewrite must not come between: its file ends elsewhere than `known` says.
+        let replacing = core.replacing.lock().await;
+        let Some(known) = core.lock().ledger.sealed(seq) else { return Ok(None) };
+        let frames = Frames::new(Some(File::open(core.dir.join(seq.file_name()), Open::Read).await?), known);
+        drop(replacing);
+        frames.drop_cached().await;
+        Ok(Some(frames))
+    }
+
+    /// Checks the frames that begin in one part, and returns where the next begins. The error has the first frame that is not what
+    /// was written, and why. The Seal is a frame, too.
+    async fn check_from(&mut self, mut at: u64) -> Result<u64, (u64, FrameError)> {
+        let until = self.end().min(at + PART_BYTES as u64);
+        if at == 0 {
+            self.segment_header().await.map_err(|why| (0, why))?;
+            at = HEADER_BLOCK;
+        }
+        while at < until {
             let (frame, _) = self.frame(at).await.map_err(|why| (at, why))?;
             at += frame.header.disk_len();
         }
-        Ok(())
+        Ok(at)
+    }
+
+    async fn drop_cached(&self) {
+        if let Some(file) = &self.file {
+            file.drop_cached().await;
+        }
     }
 
     /// Where the Seal ends, and the file.
@@ -90,7 +141,7 @@ impl Frames {
             if let Some(header) = SegmentHeader::decode(&block).ok().filter(is_ours) {
                 return Ok(header);
             }
-            self.forget_part();
+            self.forget_part().await;
         }
         Err(FrameError::HeaderCrc)
     }
@@ -100,7 +151,7 @@ impl Frames {
         if let Ok(read) = self.frame_once(at).await {
             return Ok(read);
         }
-        self.forget_part();
+        self.forget_part().await;
         self.frame_once(at).await
     }
 
@@ -119,8 +170,9 @@ impl Frames {
         if have < need { Err(FrameError::Short { have, need }) } else { Ok(header) }
     }
 
-    /// The next call reads from the file again.
-    fn forget_part(&mut self) {
+    /// The next call reads from the disk again.
+    async fn forget_part(&mut self) {
+        self.drop_cached().await;
         (self.part, self.failed) = (Bytes::new(), None);
     }
 
@@ -139,13 +191,13 @@ impl Frames {
 
     /// What can't be read is zero, which no frame is.
     async fn read(&mut self, at: u64, len: usize) -> Bytes {
-        let mut part = BytesMut::zeroed(len);
-        let Some(file) = &self.file else { return part.freeze() };
+        let Some(file) = &self.file else { return BytesMut::zeroed(len).freeze() };
         match file.read_at(at, len).await {
             Ok(bytes) if bytes.len() == len => return bytes,
             Ok(_) => {}
             Err(error) => self.failed = Some(error),
         }
+        let mut part = BytesMut::zeroed(len);
         for from in (0..len).step_by(SECTOR_BYTES) {
             let read = file.read_at(at + from as u64, SECTOR_BYTES.min(len - from)).await;
             if let Ok(bytes) = read {

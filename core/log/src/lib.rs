@@ -34,6 +34,7 @@ mod seal;
 mod segment;
 mod writer;
 
+pub use check::SegmentCheck;
 pub use checkpoint::{CheckpointError, CheckpointInfo};
 pub use entry::{Entry, EntryKind};
 pub use frame::{FrameError, HEADER, PAYLOAD_BYTES_MAX};

@@ -18,7 +18,7 @@ use braid_probe::{Bug, Mark, planted, reachable};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::check;
+use crate::check::{self, SegmentCheck};
 use crate::checkpoint::{self, CheckpointError, CheckpointInfo};
 use crate::core::{Core, Status};
 use crate::entry::Entry;
@@ -350,6 +350,11 @@ impl Log {
     /// returns `Ok` if the segment is not full, or was purged.
     pub async fn check(&self, segment: SegmentSeq) -> Result<(), ReadError> {
         check::check(self.core(), segment).await
+    }
+
+    /// One step of [`Log::check`]: about a mebibyte, or one larger entry. Returns the bytes that it checked, or 0 if none are left.
+    pub async fn check_part(&self, check: &mut SegmentCheck) -> Result<u64, ReadError> {
+        check.resume(self.core()).await
     }
 
     /// Begins to write the file of a full segment anew, because it is damaged. The entries that are lost have to come from

@@ -108,6 +108,11 @@ impl RealFile {
         });
     }
 
+    pub(super) async fn drop_cached(&self) -> io::Result<()> {
+        let file = self.file.clone();
+        threads::read(move || drop_cached(&file)).await
+    }
+
     pub(super) async fn fsync(&self) -> io::Result<()> {
         let file = self.file.clone();
         self.lane.write(move || file.sync_data()).await
@@ -192,6 +197,21 @@ fn will_need(file: &fs::File, range: Range<u64>) {
 
 #[cfg(not(target_os = "linux"))]
 fn will_need(_: &fs::File, _: Range<u64>) {}
+
+#[cfg(target_os = "linux")]
+fn drop_cached(file: &fs::File) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+    // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
+        0 => Ok(()),
+        errno => Err(io::Error::from_raw_os_error(errno)),
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn drop_cached(_: &fs::File) -> io::Result<()> {
+    Ok(())
+}
 
 fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     let is = file.metadata()?.len();

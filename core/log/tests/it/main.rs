@@ -1,5 +1,6 @@
 //! The log on a simulated disk.
 
+mod check;
 mod damage;
 mod faults;
 mod hollow;
