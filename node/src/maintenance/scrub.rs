@@ -3,59 +3,96 @@
 //!
 //! A node that starts does not read its full segments. Without this job, a record that nobody reads could be damaged on
 //! one disk after the other, unnoticed.
+//!
+//! Invariant: a node reads one part of one segment at a time, at an even rate. Writes would wait behind a burst.
 
-use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use braid_log::{SegmentInfo, SegmentSeq};
+use braid_env::time::{self, Instant};
+use braid_log::{SegmentCheck, SegmentInfo, SegmentSeq};
 use braid_probe::{Mark, reachable};
 use braid_stream::ids::GroupId;
 
 use crate::replication::Groups;
 
-/// Runs in the time in which everything is read once, so that each run is short.
-const RUNS: u32 = 1_440;
+/// Passes that a node with little data makes in the time for one.
+const PASSES_MAX: u32 = 1_440;
+
+/// Bytes per second. It costs next to nothing, and limits how long a pass keeps a purged segment's file open.
+const RATE_MIN: f64 = 256.0 * 1024.0;
 
 /// See the module's documentation.
 pub struct Scrub {
     every: Duration,
-    /// The segment read last, of each group.
-    read: Mutex<BTreeMap<GroupId, SegmentSeq>>,
 }
 
 impl Scrub {
     /// Reads everything once in `every`.
     pub fn new(every: Duration) -> Scrub {
-        Scrub { every, read: Mutex::default() }
+        Scrub { every }
     }
 
-    /// The pause between two runs.
+    /// The shortest time between the starts of two passes.
     pub fn pause(&self) -> Duration {
-        (self.every / RUNS).max(Duration::from_secs(1))
+        (self.every / PASSES_MAX).max(Duration::from_secs(1))
     }
 
-    /// Reads the next full segments of a replica here, as many as are due.
-    pub async fn run(&self, groups: &Groups, group: GroupId) {
-        let Some(replica) = groups.replica(group).filter(|_| !self.every.is_zero()) else { return };
-        for segment in self.due(group, replica.log().segments()) {
-            if let Err(why) = replica.log().check(segment.seq).await {
-                reachable!(Mark::ScrubFound);
-                replica.found_damage(&why.to_string(), Some(segment.seq)).await;
+    /// Makes one pass over the segments that are full now.
+    pub async fn run(&self, groups: &Groups) {
+        if self.every.is_zero() {
+            return;
+        }
+        let segments = in_turns(groups.all().into_iter().map(|replica| (replica.id(), replica.log().segments())));
+        let mut pace = Pace::new(segments.iter().map(|(_, segment)| segment.bytes).sum(), self.every, Instant::now());
+        for (group, segment) in segments {
+            let mut check = SegmentCheck::new(segment.seq);
+            while let Some(bytes) = check_part(groups, group, segment.seq, &mut check).await {
+                time::sleep_until(pace.after(bytes, Instant::now())).await;
             }
-            self.read.lock().expect("no panic while locked").insert(group, segment.seq);
         }
     }
+}
 
-    fn due(&self, group: GroupId, mut segments: Vec<SegmentInfo>) -> Vec<SegmentInfo> {
-        segments.retain(|it| it.sealed);
-        let count =
-            (segments.len() as u128 * self.pause().as_millis()).div_ceil(self.every.as_millis().max(1)) as usize;
-        let last = self.read.lock().expect("no panic while locked").get(&group).copied();
-        let next = segments.iter().position(|it| Some(it.seq) > last).unwrap_or(0);
-        segments.rotate_left(next);
-        segments.truncate(count);
-        segments
+/// The full segments of all logs, each log's newest first. So a pass that a restart cuts short has read the records with the longest to live.
+fn in_turns(logs: impl Iterator<Item = (GroupId, Vec<SegmentInfo>)>) -> Vec<(GroupId, SegmentInfo)> {
+    let mut all = Vec::new();
+    for (group, segments) in logs {
+        all.extend(
+            segments.into_iter().rev().filter(|segment| segment.sealed).map(|segment| (group, segment)).enumerate(),
+        );
+    }
+    all.sort_by_key(|(turn, _)| *turn);
+    all.into_iter().map(|(_, segment)| segment).collect()
+}
+
+/// The bytes that were checked; `None` if the segment is done, damaged or gone.
+async fn check_part(groups: &Groups, group: GroupId, segment: SegmentSeq, check: &mut SegmentCheck) -> Option<u64> {
+    let replica = groups.replica(group)?;
+    match replica.log().check_part(check).await {
+        Ok(bytes) => (bytes > 0).then_some(bytes),
+        Err(why) => {
+            reachable!(Mark::ScrubFound);
+            replica.found_damage(&why.to_string(), Some(segment)).await;
+            None
+        }
+    }
+}
+
+/// Spreads a pass over its time.
+struct Pace {
+    bytes_per_second: f64,
+    due: Instant,
+}
+
+impl Pace {
+    fn new(bytes: u64, within: Duration, now: Instant) -> Pace {
+        Pace { bytes_per_second: RATE_MIN.max(bytes as f64 / within.as_secs_f64()), due: now }
+    }
+
+    /// When the read after one of `bytes` is due. Lost time is not made up for: the disk was busy.
+    fn after(&mut self, bytes: u64, now: Instant) -> Instant {
+        self.due = now.max(self.due + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second));
+        self.due
     }
 }
 
@@ -71,22 +108,31 @@ mod tests {
     use super::*;
     use crate::maintenance::tests::segments;
 
+    const MIB: u64 = 1 << 20;
+    const SECOND: Duration = Duration::from_secs(1);
+    const HOUR: Duration = Duration::from_secs(3_600);
+
     #[test]
-    fn every_full_segment_has_its_turn_within_the_time() {
-        let scrub = Scrub::new(Duration::from_secs(24 * 3_600));
-        let group = GroupId(1);
-        for (count, a_run) in [(2, 1), (100, 1), (1_441, 1), (3_000, 3)] {
-            let mut read = Vec::new();
-            for _ in 0..RUNS {
-                let due = scrub.due(group, segments(count));
-                assert_eq!(due.len(), a_run);
-                scrub.read.lock().unwrap().extend(due.last().map(|it| (group, it.seq)));
-                read.extend(due.into_iter().map(|it| it.seq.0));
-            }
-            read.sort();
-            read.dedup();
-            assert_eq!(read, (0..count - 1).collect::<Vec<_>>());
-        }
-        assert!(scrub.due(group, segments(1)).is_empty());
+    fn logs_take_turns_with_their_newest_full_segments() {
+        let logs = [(1, 4), (2, 1), (3, 3)].map(|(group, count)| (GroupId(group), segments(count)));
+        let order = Vec::from_iter(in_turns(logs.into_iter()).iter().map(|(group, segment)| (group.0, segment.seq.0)));
+        assert_eq!(order, [(1, 2), (3, 1), (1, 1), (3, 0), (1, 0)]);
+    }
+
+    #[test]
+    fn a_pass_takes_its_time_unless_there_is_little_to_read() {
+        let began = Instant::now();
+        let took = |parts: u64| {
+            let mut pace = Pace::new(parts * MIB, HOUR, began);
+            (0..parts).fold(began, |now, _| pace.after(MIB, now + SECOND / 100)) - began
+        };
+        assert_eq!([took(7_200), took(10)], [HOUR, 40 * SECOND]);
+    }
+
+    #[test]
+    fn no_burst_follows_a_stall() {
+        let began = Instant::now();
+        let (mut pace, late) = (Pace::new(3_600 * MIB, HOUR, began), began + 60 * SECOND);
+        assert_eq!([pace.after(MIB, late) - late, pace.after(MIB, late) - late], [Duration::ZERO, SECOND]);
     }
 }
