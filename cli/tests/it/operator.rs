@@ -30,13 +30,17 @@ fn expect(code: i32, cluster: &Cluster, arguments: &[&str]) -> (String, String) 
 
 /// Repeats a command until it prints this. Returns all that it printed.
 async fn until(cluster: &Cluster, arguments: &[&str], part: &str) -> String {
+    until_output(cluster, arguments, part, |out| out.contains(part)).await
+}
+
+async fn until_output(cluster: &Cluster, arguments: &[&str], what: &str, holds: impl Fn(&str) -> bool) -> String {
     let start = Instant::now();
     loop {
         let (out, _) = expect(0, cluster, arguments);
-        if out.contains(part) {
+        if holds(&out) {
             return out;
         }
-        assert!(start.elapsed() < BOUND, "{arguments:?} does not print {part:?}:\n{out}");
+        assert!(start.elapsed() < BOUND, "{arguments:?} does not print {what:?}:\n{out}");
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
 }
@@ -90,11 +94,9 @@ async fn a_node_is_stopped_and_replaced() {
     expect(0, &cluster, &["cluster", "replace-node", "--from", "1", "--to", "4"]); // shows the progress again
     let (out, _) = expect(0, &cluster, &["cluster", "health", "--wait=60s"]);
     assert!(out.starts_with("HEALTHY"), "{out}");
-    let (out, _) = expect(0, &cluster, &["cluster", "status"]);
-    assert!(
-        out.contains("Permanently removed: node 1 (replaced)") && !out.contains("DOWN") && !out.contains('?'),
-        "{out}"
-    );
+    // The lags are unknown while a leadership moves to the new node.
+    let out = until_output(&cluster, &["cluster", "status"], "all lags", |out| !out.contains('?')).await;
+    assert!(out.contains("Permanently removed: node 1 (replaced)") && !out.contains("DOWN"), "{out}");
     let (_, err) = expect(3, &cluster, &["node", "stop", "9"]);
     assert!(err.contains("there is no node 9"), "{err}");
 
