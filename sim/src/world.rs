@@ -90,7 +90,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Three nodes with one small group, a spare follower, and otherwise the default timing.
+    /// Three nodes with one small group, and the default timing.
     pub fn production() -> Topology {
         Topology {
             zones: [1, 1, 1],

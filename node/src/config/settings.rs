@@ -114,9 +114,9 @@ pub const SETTINGS: &[Setting] = &[
         .note("On a file system without direct I/O, `auto` logs that it is off, and with `on` the node does not start."),
     setting("batch_delay_ms", milliseconds(0, 100), Text("5"),
         "Longest pause between the log entries of a busy Raft group; more saves CPU time and adds latency"),
-    setting("spare_delay_ms", milliseconds(0, 100), Text("0"),
+    setting("spare_delay_ms", milliseconds(0, 100), Text("20"),
         "Longest time that a leader collects small entries for its slower follower, which saves CPU time and fsyncs; 0: none")
-        .note("Writes may wait for it if another replica stalls, as under overload."),
+        .note("Writes wait for it only if the faster follower or the leader's disk stalls."),
     setting("memory_bytes", Kind::Size { min: MEMORY_MIN, max: 65_536 * GIB },
         Otherwise("half of the machine's memory, or of the control group's limit if that is less"),
         "Memory for requests, answers, log entries and other nodes' messages, all together")
