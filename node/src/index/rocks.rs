@@ -42,6 +42,8 @@ const WRITE_BUFFER_BYTES: usize = 8 << 20;
 const WRITE_BUFFERS: i32 = 2;
 /// One flush and one compaction at a time: the index must not compete with the log for the disk.
 const BACKGROUND_JOBS: i32 = 2;
+/// A new file goes to the disk in pieces of this size. Otherwise, its final fsync writes all of it, and the log's fsyncs wait behind that.
+const SYNC_BYTES: u64 = 512 << 10;
 /// Compaction begins at this many sorted runs. Every segment ends with a small flush, and with RocksDB's default of four, each entry is
 /// rewritten many times. But a lookup searches every run.
 const SORTED_RUNS: i32 = 8;
@@ -317,6 +319,7 @@ fn options(create: bool) -> Options {
     options.set_write_buffer_size(WRITE_BUFFER_BYTES);
     options.set_max_write_buffer_number(WRITE_BUFFERS);
     options.set_max_background_jobs(BACKGROUND_JOBS);
+    options.set_bytes_per_sync(SYNC_BYTES);
     // Writes go to all shards at the same time, so every file spans all keys. With leveled compaction, each flush would
     // rewrite a whole level. Entries are rarely read again after they were written.
     options.set_compaction_style(DBCompactionStyle::Universal);
