@@ -20,6 +20,7 @@ async fn filled(dir: &Path) -> (Log, SegmentInfo) {
     for index in 0..50 {
         log.append(vec![nth(index)], Box::new(drop)).unwrap();
         log.wait_durable(LogIndex(index)).await.unwrap();
+        log.save_committed(id(1, index)).unwrap();
     }
     let full = log.segments().remove(0);
     assert!(full.sealed);
