@@ -1,5 +1,6 @@
 """Real databases, object stores and workers."""
 
+import contextlib
 import functools
 import json
 import subprocess
@@ -35,8 +36,17 @@ class Database:
 
     def __call__(self, sql):
         """Each statement is a transaction."""
-        psql = [tool("postgres") / "psql", "-XAtq", "--set=ON_ERROR_STOP=1", self.url]
-        return subprocess.check_output(psql, input=sql, text=True).strip()
+        return subprocess.check_output(self.psql(), input=sql, text=True).strip()
+
+    def psql(self):
+        return [tool("postgres") / "psql", "-XAtq", "--set=ON_ERROR_STOP=1", self.url]
+
+    @contextlib.contextmanager
+    def open_transaction(self):
+        with subprocess.Popen(self.psql(), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as psql:
+            print("BEGIN; SELECT txid_current();", file=psql.stdin, flush=True)
+            assert psql.stdout.readline()
+            yield
 
     def rows(self, table):
         """Each row as the server prints it."""

@@ -115,7 +115,10 @@ def test_a_failover_stops_it_until_the_loss_is_accepted(cli, stream, own_shop):
     own_shop.server.command("promote")
     own_shop("INSERT INTO orders VALUES (4)")
     expect_waiting(cli, "source", "shop", "as after a failover")
-    cli("source", "resolve", "shop", "--accept-loss")
+    with own_shop.open_transaction():
+        # A new slot waits for it, and loses what is committed meanwhile.
+        assert cli("source", "resolve", "shop", "--accept-loss")[0]["state"] != "running"
+    expect(lambda: cli("source", "describe", "shop")[0]["state"], "running")
     own_shop("INSERT INTO orders VALUES (5)")
     assert [event["after"]["id"] for event in events(stream, 4)] == [1, 2, 3, 5]
 

@@ -73,6 +73,13 @@ impl Candidate {
         }
     }
 
+    /// Needs no lease.
+    pub async fn newest_checkpoint(&self) -> Result<Progress, Stall> {
+        let (stream, group) = (&self.resource.error_stream, &self.resource.consumer_group);
+        let shards = self.client.consumer_groups(stream, Some(group)).await?.into_iter().flat_map(|group| group.shards);
+        decode_progress(shards.map(|shard| shard.metadata).rfind(|metadata| !metadata.is_empty()).unwrap_or_default())
+    }
+
     /// Returns when it is stopped.
     pub async fn run(&self, job: &impl Job) {
         info!("version {} starts", self.resource.version);
@@ -195,12 +202,6 @@ async fn listed(runner: &Candidate, lease: &ShardLease) -> Result<Shard, Stall> 
 
 /// The lease's own, or else that of its newest ancestor.
 async fn checkpoint(runner: &Candidate, lease: &ShardLease) -> Result<Progress, Stall> {
-    let mut metadata = lease.metadata();
-    if metadata.is_empty() {
-        let (stream, group) = (&runner.resource.error_stream, &runner.resource.consumer_group);
-        let shards =
-            runner.client.consumer_groups(stream, Some(group)).await?.into_iter().flat_map(|group| group.shards);
-        metadata = shards.map(|shard| shard.metadata).rfind(|metadata| !metadata.is_empty()).unwrap_or_default();
-    }
-    decode_progress(metadata)
+    let metadata = lease.metadata();
+    if metadata.is_empty() { runner.newest_checkpoint().await } else { decode_progress(metadata) }
 }

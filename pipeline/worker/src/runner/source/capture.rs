@@ -105,7 +105,7 @@ impl<'a> Capture<'a> {
     async fn set_up(&mut self) -> Result<bool, Stall> {
         let (runner, resolutions) = (self.runner, self.runner.spec.resolutions.unwrap_or_default());
         let resolved = self.output.front.resolved_version;
-        let newest = resolutions.reload_version.max(resolutions.accept_loss_version);
+        let newest = runner.newest_resolution();
         let (server, publication) =
             (Server::read(&mut self.sql).await?, Publication::read(&mut self.sql, runner.publication()).await?);
         let is_complete = self.output.front.lsn > 0 && newest <= resolved;

@@ -70,12 +70,24 @@ impl<'a> SourceRunner<'a> {
         if self.spec.publication.is_empty() { &self.slot } else { &self.spec.publication }
     }
 
+    /// The version of the resource at the operator's last decision, or 0.
+    fn newest_resolution(&self) -> u64 {
+        self.spec.resolutions.map_or(0, |decided| decided.reload_version.max(decided.accept_loss_version))
+    }
+
+    /// A decision may replace the slot, and changes are lost until the new one exists.
+    async fn is_resolved(&self) -> bool {
+        let newest = self.newest_resolution();
+        let is_applied = |stored: Progress| stored.source.is_some_and(|source| source.resolved_version >= newest);
+        newest == 0 || self.candidate.newest_checkpoint().await.is_ok_and(is_applied)
+    }
+
     /// "Running" promises that later changes are captured. The elected worker stores the tables' definitions once they are.
     async fn report_ready(&self) {
         loop {
             let state = self.candidate.context.state.load().await.unwrap_or_default().1;
             let known: TableDefinitions = serde_json::from_slice(&state).unwrap_or_default();
-            if self.spec.tables.iter().all(|table| known.contains_key(table)) {
+            if self.spec.tables.iter().all(|table| known.contains_key(table)) && self.is_resolved().await {
                 self.candidate.health.checked(Ok(()));
                 return std::future::pending().await;
             }
