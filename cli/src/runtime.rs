@@ -15,6 +15,10 @@ pub fn start(is_node: bool) -> Result<Runtime, Failure> {
         Some(text) => parse_threads(&text).map_err(Failure::usage)?,
         None => default_threads(std::thread::available_parallelism().map_or(1, NonZero::get), is_node),
     };
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if is_node {
+        braid_env::huge_text::request();
+    }
     let runtime = Builder::new_multi_thread().worker_threads(threads).enable_all().build();
     runtime.map_err(|error| Failure::failed(format!("can't start the runtime: {error}")))
 }

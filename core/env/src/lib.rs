@@ -42,6 +42,8 @@ pub mod backoff;
 pub mod bucket;
 pub mod disk;
 pub mod host;
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub mod huge_text;
 pub mod net;
 pub mod pause;
 pub mod random;
