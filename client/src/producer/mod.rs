@@ -81,7 +81,7 @@ pub struct ProducerOptions {
     /// group is in flight.
     ///
     /// With zero, the default, a record is sent at once if the producer is idle. A busy producer waits for its batch in flight,
-    /// for at most 8 ms, and pauses between batches that are not full: up to 2 ms for each of the stream's Raft groups, and 8 ms
+    /// for at most 8 ms, and pauses between batches that are not full: up to 3 ms for each of the stream's Raft groups, and 8 ms
     /// at most.
     pub linger: Duration,
     /// Maximum number of records in a batch: 1 to 10,000. Batches have at most 500 with `aggregate_bytes`, with `exactly_once`, and

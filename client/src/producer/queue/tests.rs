@@ -293,7 +293,7 @@ fn without_a_linger_only_a_busy_producer_waits() {
 
 #[test]
 fn a_stream_in_several_groups_pauses_longer() {
-    for (groups, pause_ms) in [(1, 2), (3, 6), (6, 8)] {
+    for (groups, pause_ms) in [(1, 3), (2, 6), (6, 8)] {
         let rules = Rules { linger: Duration::ZERO, records_max: 500, bytes_max: u64::MAX, ..rules() };
         let (mut queues, now) = (Queues::new(rules, Routes::of(&even(groups, groups)).unwrap()), Instant::now());
         (0..400).for_each(|token| queues.push(pending(&token.to_string(), now, token)));
