@@ -191,6 +191,7 @@ impl Chunk {
 pub struct Budget<'a> {
     records: usize,
     bytes: u64,
+    overshoot: u64,
     time: Duration,
     memory: &'a Part,
 }
@@ -200,7 +201,12 @@ impl Budget<'_> {
     /// fewer of them if there is no room for more.
     pub fn of(records: usize, bytes: u64, memory: &Part) -> Budget<'_> {
         let (records, bytes) = (records.clamp(1, GET_RECORDS_MAX), bytes.clamp(1, GET_BYTES_MAX));
-        Budget { records, bytes, time: ENOUGH, memory }
+        Budget { records, bytes, overshoot: 0, time: ENOUGH, memory }
+    }
+
+    /// Allows this many bytes more for the rest of slices that came from the disk. The next read would fetch and check them again.
+    fn with_overshoot(self, overshoot: u64) -> Self {
+        Budget { overshoot, ..self }
     }
 
     /// Leaves at least half of the time until `deadline` for the way back.
@@ -403,11 +409,7 @@ impl GroupReader {
         let at_once = if gathered.records.is_empty() { SLICES_AT_ONCE.0 } else { SLICES_AT_ONCE.1 };
         let room = gathered.budget.bytes.saturating_sub(gathered.records.cost()).min(FETCH_BYTES) as usize;
         let found = self.group.read_slices(&slices[..slices.len().min(at_once)], room).await;
-        for (slice, bytes) in slices.iter().zip(&found) {
-            if !gathered.full() {
-                gathered.take_slice(extent, slice, bytes, |sealed| self.open(extent.shard.id, sealed))?;
-            }
-        }
+        gathered.take_slices(extent, slices.iter().zip(&found), |sealed| self.open(extent.shard.id, sealed))?;
         Ok(found.len())
     }
 
@@ -514,6 +516,25 @@ impl Gathered<'_> {
     ) -> Result<(), ReadError> {
         let found = BatchView::of_slice(bytes).map_err(|e| damaged(slice, &e))?;
         self.take_records(extent, slice, found, open)
+    }
+
+    /// The same for several, with the budget's overshoot.
+    fn take_slices<'s>(
+        &mut self,
+        extent: &Extent,
+        slices: impl Iterator<Item = (&'s IndexEntry, &'s Bytes)>,
+        open: impl Fn(&Bytes) -> Result<Record, SealError>,
+    ) -> Result<(), ReadError> {
+        let budget = self.budget;
+        self.budget.bytes += budget.overshoot;
+        for (slice, bytes) in slices {
+            if !self.full() {
+                self.take_slice(extent, slice, bytes, &open)?;
+            }
+        }
+        self.budget = budget;
+        self.full |= self.records.cost() >= budget.bytes;
+        Ok(())
     }
 
     fn take_records(

@@ -32,7 +32,7 @@ pub const SUBSCRIPTION: Duration = Duration::from_secs(300);
 /// notice a lost connection sooner.
 pub const SIGN_OF_LIFE: Duration = Duration::from_secs(5);
 
-/// An event's size. Building one blocks a thread, and appends wait behind the events of all subscriptions that catch up. Smaller
+/// An event's size, or up to twice that to end with a slice. Building one blocks a thread, and appends wait behind the events of all subscriptions that catch up. Smaller
 /// events cost more CPU time per record.
 const EVENT_BYTES: u64 = 256 << 10;
 const EVENT_RECORDS: usize = 2_000;
@@ -141,7 +141,7 @@ impl Subscription {
                 self.over = true;
                 return Some(Err(Interrupted::NotLeader(self.reader.group.leader())));
             }
-            let budget = Budget::of(EVENT_RECORDS, EVENT_BYTES, &self.memory);
+            let budget = Budget::of(EVENT_RECORDS, EVENT_BYTES, &self.memory).with_overshoot(EVENT_BYTES);
             let extent = || self.reader.extent(self.shard);
             let chunk = match self.reader.read_with(extent, self.next, budget, &mut self.lookahead).await {
                 Ok(chunk) => chunk,

@@ -107,6 +107,17 @@ fn a_slice_without_the_rest_of_its_entry_gives_the_same_records() {
 }
 
 #[test]
+fn a_slice_from_the_disk_is_finished_as_far_as_the_overshoot_allows() {
+    let (log, slice) = entry(1, 0, &["a", "b", "c"]);
+    let (own, each) = (log.payload().slice(slice.pos as usize..), cost(1, 2));
+    for (overshoot, taken) in [(0, 1), (each, 2), (9 * each, 3)] {
+        let mut gathered = Gathered::new(Offset(0), budget(100, each).with_overshoot(overshoot));
+        gathered.take_slices(&extent(9), [(&slice, &own)].into_iter(), none).unwrap();
+        assert_eq!((gathered.next, gathered.full()), (Offset(taken), true));
+    }
+}
+
+#[test]
 fn the_budget_ends_a_batch_within_a_slice_but_never_before_the_first_record() {
     let (log, slice) = entry(1, 0, &["aaaa", "bbbb", "cccc"]);
     let mut by_count = Gathered::new(Offset(0), budget(2, 1 << 20));
