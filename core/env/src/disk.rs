@@ -23,6 +23,7 @@ mod huge_page;
 mod real;
 pub mod sim;
 pub(crate) mod threads;
+mod uncached;
 
 use std::fmt;
 use std::fs;
@@ -216,6 +217,23 @@ impl fmt::Debug for File {
             Backend::Sim(_) => "File(simulated)",
         })
     }
+}
+
+/// The unit of [`read_uncached`].
+pub const UNCACHED_BLOCK_BYTES: u64 = huge_page::BYTES as u64;
+
+/// Reads a file's block with this number past the page cache. It is shorter at the end of the file, but takes as much memory.
+///
+/// # Errors
+///
+/// `InvalidInput` or `Unsupported` if the file system has no direct I/O.
+pub async fn read_uncached(path: impl AsRef<Path>, number: u64) -> io::Result<Bytes> {
+    let (path, offset) = (path.as_ref().to_owned(), number * UNCACHED_BLOCK_BYTES);
+    if seam::disk().is_some() {
+        return File::open(path, Open::Read).await?.read_at(offset, huge_page::BYTES).await;
+    }
+    let read = threads::UNCACHED_READERS.submit(move || uncached::read_block(&path, offset));
+    read.await.inspect(|bytes| count_read(bytes.len()))
 }
 
 /// Renames the file or directory `from` to `to`, atomically for all readers. Replaces an existing file `to`. Durable

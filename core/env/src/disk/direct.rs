@@ -49,7 +49,7 @@ pub(super) struct DirectWriter {
 impl DirectWriter {
     /// `None` if the file system has no direct I/O.
     pub(super) fn open(path: &Path) -> io::Result<Option<DirectWriter>> {
-        match open_direct(path) {
+        match open(path, fs::OpenOptions::new().write(true)) {
             Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None, zeroed: 0 })),
             Err(error) if is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
@@ -141,13 +141,13 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 #[cfg(target_os = "linux")]
-fn open_direct(path: &Path) -> io::Result<fs::File> {
+pub(super) fn open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
     use std::os::unix::fs::OpenOptionsExt;
-    fs::OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path)
+    options.custom_flags(libc::O_DIRECT).open(path)
 }
 
 #[cfg(not(target_os = "linux"))]
-fn open_direct(_: &Path) -> io::Result<fs::File> {
+pub(super) fn open(_: &Path, _: &mut fs::OpenOptions) -> io::Result<fs::File> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -1,4 +1,4 @@
-//! A buffer in one huge page, for direct writes.
+//! A buffer in one huge page, for direct I/O.
 //!
 //! A transfer has one segment for each physically contiguous piece of its memory. With 4 KiB pages, a megabyte has 256 segments
 //! to pin, map and complete, which can halve the throughput of a virtual disk. Within a huge page, it has one.
@@ -8,7 +8,7 @@
 use std::io;
 
 /// The size of a huge page on x86-64, and on Arm with 4 KiB pages.
-const BYTES: usize = 2 << 20;
+pub(super) const BYTES: usize = 2 << 20;
 
 /// Only the aligned part is ever touched, so the rest takes no memory.
 const MAPPED_BYTES: usize = 2 * BYTES;
@@ -35,10 +35,19 @@ impl HugePage {
 
     /// [`BYTES`] at an address that is a multiple of that.
     pub(super) fn bytes(&mut self) -> &mut [u8] {
-        // SAFETY: the mapping is anonymous, so it is initialized and nobody else has it. It lives as long as `self`.
-        let mapped = unsafe { std::slice::from_raw_parts_mut(self.0.cast::<u8>(), MAPPED_BYTES) };
-        let skip = mapped.as_ptr().align_offset(BYTES);
-        &mut mapped[skip..skip + BYTES]
+        // SAFETY: the range is in the mapping, which lives as long as `self`. It is anonymous, so it is initialized and nobody else has it.
+        unsafe { std::slice::from_raw_parts_mut(self.aligned(), BYTES) }
+    }
+
+    fn aligned(&self) -> *mut u8 {
+        self.0.cast::<u8>().map_addr(|start| start.next_multiple_of(BYTES))
+    }
+}
+
+impl AsRef<[u8]> for HugePage {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: as in `bytes`, which needs an exclusive borrow.
+        unsafe { std::slice::from_raw_parts(self.aligned(), BYTES) }
     }
 }
 

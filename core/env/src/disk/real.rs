@@ -22,8 +22,8 @@ use super::{Open, Space};
 /// POSIX guarantees 16 buffers per call; Linux accepts 1024.
 const BUFS_PER_CALL: usize = 1024;
 
-/// The most that prefetching puts into the disk's queue, ahead of the next write.
-const PREFETCH_BYTES: u64 = 512 << 10;
+/// The most that a thread that reads ahead puts into the disk's queue, ahead of the next write.
+pub(super) const PREFETCH_BYTES: u64 = 512 << 10;
 
 #[derive(Clone)]
 pub(super) struct RealFile {
@@ -110,7 +110,11 @@ impl RealFile {
 
     pub(super) async fn drop_cached(&self) -> io::Result<()> {
         let file = self.file.clone();
-        threads::read(move || drop_cached(&file)).await
+        threads::read(move || {
+            advise(&file, 0, 0, Advice::DontNeed);
+            Ok(())
+        })
+        .await
     }
 
     pub(super) async fn fsync(&self) -> io::Result<()> {
@@ -182,36 +186,36 @@ fn read_at(file: &fs::File, offset: u64, len: usize) -> io::Result<Bytes> {
     Ok(Bytes::from(buf))
 }
 
-/// Starts to read these bytes into the page cache. Only a hint, so a failure does not matter.
-#[cfg(target_os = "linux")]
+/// Starts to read these bytes into the page cache.
 fn will_need(file: &fs::File, range: Range<u64>) {
-    use std::os::fd::AsRawFd;
     /// Linux cuts a longer hint to the device's read-ahead, which is at least this by default.
     const STEP: u64 = 128 << 10;
     for start in range.clone().step_by(STEP as usize) {
-        let (Ok(offset), Ok(len)) = (start.try_into(), STEP.min(range.end - start).try_into()) else { return };
-        // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
-        unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, libc::POSIX_FADV_WILLNEED) };
+        advise(file, start, STEP.min(range.end - start), Advice::WillNeed);
     }
 }
 
-#[cfg(not(target_os = "linux"))]
-fn will_need(_: &fs::File, _: Range<u64>) {}
+#[derive(Clone, Copy)]
+enum Advice {
+    WillNeed,
+    DontNeed,
+}
 
+/// A `len` of 0 reaches to the end. Only a hint, so a failure does not matter.
 #[cfg(target_os = "linux")]
-fn drop_cached(file: &fs::File) -> io::Result<()> {
+fn advise(file: &fs::File, offset: u64, len: u64, advice: Advice) {
     use std::os::fd::AsRawFd;
+    let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
+    let advice = match advice {
+        Advice::WillNeed => libc::POSIX_FADV_WILLNEED,
+        Advice::DontNeed => libc::POSIX_FADV_DONTNEED,
+    };
     // SAFETY: the descriptor is open as long as `file` is borrowed; no memory is passed.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        0 => Ok(()),
-        errno => Err(io::Error::from_raw_os_error(errno)),
-    }
+    unsafe { libc::posix_fadvise(file.as_raw_fd(), offset, len, advice) };
 }
 
 #[cfg(not(target_os = "linux"))]
-fn drop_cached(_: &fs::File) -> io::Result<()> {
-    Ok(())
-}
+fn advise(_: &fs::File, _: u64, _: u64, _: Advice) {}
 
 fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     let is = file.metadata()?.len();

@@ -1,5 +1,5 @@
-//! The threads that do blocking disk work: up to eight that write and sync, eight that read, four that read backlogs, and one that
-//! prefetches.
+//! The threads that do blocking disk work: up to eight that write and sync, eight that read, four that read backlogs, and three that
+//! read ahead.
 //!
 //! Invariant: the jobs of one [`Lane`] run one at a time, in order. A file has one lane, so its writes and fsyncs never
 //! overtake each other. A slow fsync of one file delays no other file and no read:
@@ -18,8 +18,8 @@
 use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, Thread};
 
 use tokio::sync::oneshot;
 
@@ -37,6 +37,9 @@ static BACKGROUND_READERS: Pool = Pool::new("braid-backlog", 4).with_niceness(10
 
 /// One, so that all logs together keep the disk's queue short.
 static PREFETCHER: Pool = Pool::new("braid-prefetch", 1).with_niceness(10);
+
+/// These need next to no CPU time. With a low priority, they would only leave the disk idle between their reads.
+pub(super) static UNCACHED_READERS: Pool = Pool::new("braid-direct", 2);
 
 /// No caller waits for a prefetch, so the queue needs its own limit. In a longer queue, a prefetch would finish too late to help.
 const PREFETCHES_MAX: usize = 512;
@@ -147,14 +150,13 @@ pub(crate) struct Pool {
     threads_max: usize,
     niceness: i32,
     state: Mutex<PoolState>,
-    work: Condvar,
 }
 
 struct PoolState {
     jobs: VecDeque<Job>,
     threads: usize,
-    /// Threads that wait for work, including those that were notified but have not woken up yet.
-    idle: usize,
+    /// The threads that wait for work. The last one gets the next job: its stack is the likeliest to be in the CPU's cache.
+    idle: Vec<Thread>,
 }
 
 impl Pool {
@@ -172,8 +174,7 @@ impl Pool {
             name,
             threads_max,
             niceness: 0,
-            state: Mutex::new(PoolState { jobs: VecDeque::new(), threads: 0, idle: 0 }),
-            work: Condvar::new(),
+            state: Mutex::new(PoolState { jobs: VecDeque::new(), threads: 0, idle: Vec::new() }),
         }
     }
 
@@ -185,7 +186,8 @@ impl Pool {
     /// Fails only if the pool has no thread and can't start one.
     fn push(&'static self, job: Job) -> io::Result<()> {
         let mut state = locked(&self.state);
-        if state.idle <= state.jobs.len() && state.threads < self.threads_max {
+        let idle = state.idle.pop();
+        if idle.is_none() && state.threads < self.threads_max {
             let name = format!("{}-{}", self.name, state.threads);
             let started = thread::Builder::new().name(name).spawn(|| self.run());
             match started {
@@ -196,7 +198,7 @@ impl Pool {
         }
         state.jobs.push_back(job);
         drop(state);
-        self.work.notify_one();
+        idle.inspect(Thread::unpark);
         Ok(())
     }
 
@@ -206,16 +208,19 @@ impl Pool {
             // SAFETY: no memory is passed. If it fails, the thread keeps its priority.
             unsafe { libc::nice(self.niceness) };
         }
-        let mut state = locked(&self.state);
+        let (this, mut state) = (thread::current(), locked(&self.state));
         loop {
             if let Some(job) = state.jobs.pop_front() {
                 drop(state);
                 job();
                 state = locked(&self.state);
             } else {
-                state.idle += 1;
-                state = self.work.wait(state).unwrap_or_else(PoisonError::into_inner);
-                state.idle -= 1;
+                state.idle.push(this.clone());
+                drop(state);
+                thread::park();
+                state = locked(&self.state);
+                // It is still there after a spurious wake-up.
+                state.idle.retain(|other| other.id() != this.id());
             }
         }
     }

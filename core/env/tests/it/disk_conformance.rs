@@ -38,6 +38,7 @@ conformance!(
     open_modes,
     writes_and_reads,
     many_buffers,
+    uncached_blocks_end_with_the_file,
     direct_writes_leave_the_same_bytes,
     a_direct_write_keeps_the_length_of_a_file_that_was_cut,
     concurrent_writes_keep_their_order,
@@ -128,6 +129,17 @@ async fn a_direct_write_keeps_the_length_of_a_file_that_was_cut(dir: PathBuf) {
     direct.set_len(9).await.unwrap();
     direct.write_at_sync(5, vec![Bytes::from_static(b"seal")]).await.unwrap();
     assert_eq!(disk::read_file(&path).await.unwrap(), b"entryseal"[..]);
+}
+
+async fn uncached_blocks_end_with_the_file(dir: PathBuf) {
+    let (path, block) = (dir.join("f"), disk::UNCACHED_BLOCK_BYTES as usize);
+    assert_eq!(kind(disk::read_uncached(&path, 0)).await, Some(ErrorKind::NotFound));
+    let bytes = Bytes::from_iter((0..block + 600_001).map(|nth| (nth % 251) as u8));
+    put(&path, b"").await.write_at(0, vec![bytes.clone()]).await.unwrap();
+    let first = disk::read_uncached(&path, 0).await.unwrap();
+    assert!(disk::read_uncached(&path, 1).await.unwrap() == bytes[block..]);
+    assert!(disk::read_uncached(&path, 2).await.unwrap().is_empty(), "its memory has held the block before");
+    assert!(first == bytes[..block]);
 }
 
 async fn many_buffers(dir: PathBuf) {
