@@ -251,6 +251,7 @@ impl Background {
                 cache_bytes: (c.cache_bytes / (u64::from(c.data_groups) + 1)) as usize,
                 queue_bytes: c.max_queue_bytes as usize,
                 direct_io: c.direct_io != DirectIo::Off,
+                read_ahead: self.service.memory().read_ahead.clone(),
                 mark_delay: MARK_DELAY,
                 ..LogOptions::default()
             },

@@ -10,11 +10,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
+use braid_log::ReadAheadMemory;
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use tonic::body::Body;
 
-use crate::config::NodeConfig;
+use crate::config::{NodeConfig, read_ahead_bytes};
 
 /// The parts of a node's memory that are counted here. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -27,6 +28,8 @@ pub struct Memory {
     pub snapshots: Part,
     /// Operators' requests that are arriving or being served.
     pub operators: Part,
+    /// Blocks of logs for consumers that catch up.
+    pub read_ahead: ReadAheadMemory,
 }
 
 impl Memory {
@@ -37,6 +40,7 @@ impl Memory {
             answers: Part::new(config.max_answer_bytes),
             snapshots: Part::new(config.max_snapshot_bytes),
             operators: Part::new(config.operator_bytes),
+            read_ahead: ReadAheadMemory::new(read_ahead_bytes(config)),
         }
     }
 }

@@ -26,6 +26,7 @@ use crate::ledger::Ledger;
 use crate::log::{LogOptions, LogStats};
 use crate::part;
 use crate::read_ahead::CatchingUp;
+use crate::read_buffers::ReadBuffers;
 use crate::reader::Files;
 use crate::ring::Ring;
 use crate::seal::{self, Summary};
@@ -139,6 +140,7 @@ pub(crate) struct Core {
     /// Held by the reader whose turn it is to read from the files.
     pub reading: tokio::sync::Mutex<()>,
     pub catching_up: CatchingUp,
+    pub buffers: ReadBuffers,
     /// Held while a part of an entry is read.
     pub parts: Semaphore,
     /// Held while segments' files are removed, or one of them is replaced.
@@ -176,6 +178,7 @@ impl Core {
         };
         Core {
             files: Files::new(dir.clone()),
+            buffers: ReadBuffers::new(dir.clone(), options.read_ahead.clone()),
             dir,
             identity: id,
             options,

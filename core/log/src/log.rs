@@ -26,6 +26,7 @@ use crate::hollow::{self, Unread};
 use crate::id::{Identity, LogId, LogIndex, SegmentSeq, Vote, end_of};
 use crate::open::{self, OpenError, Recovered};
 use crate::part::{self, EntryPart};
+use crate::read_buffers::ReadAheadMemory;
 use crate::reader::{self, ReadError, Sharing};
 use crate::repair::{Repair, RepairError};
 use crate::segment::{Control, HEADER_BLOCK};
@@ -46,6 +47,8 @@ pub struct LogOptions {
     pub check_all: bool,
     /// Write segments past the page cache: see [`disk::File::with_direct_writes`].
     pub direct_io: bool,
+    /// For reading ahead past the page cache.
+    pub read_ahead: ReadAheadMemory,
     /// How long a new committed id waits for a batch that is written anyway, before it gets a write of its own.
     pub mark_delay: Duration,
 }
@@ -58,6 +61,7 @@ impl Default for LogOptions {
             queue_bytes: 32 << 20,
             check_all: false,
             direct_io: false,
+            read_ahead: ReadAheadMemory::new(0),
             mark_delay: Duration::ZERO,
         }
     }

@@ -1,7 +1,7 @@
 //! Reads parts of large entries from their file, without the rest.
 //!
-//! An entry holds the records of many shards, and a consumer needs those of one. If many catch up at the same time, the kernel
-//! is asked to read ahead (`read_ahead.rs`): its page cache then serves them all, however far they drift apart. Only small entries are cheaper to
+//! An entry holds the records of many shards, and a consumer needs those of one. If many catch up at the same time, the log
+//! reads ahead (`read_ahead.rs`), into buffers (`read_buffers.rs`) or into the page cache. Only small entries are cheaper to
 //! read whole, and to share (`cache.rs`).
 //!
 //! Invariant: nothing here is checked: an entry's checksum covers all of it. The caller needs a checksum of the part. If the
@@ -10,6 +10,7 @@
 use std::ops::Range;
 
 use braid_env::disk::File;
+use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ use crate::core::Core;
 use crate::frame::{FrameHeader, HEADER, salt_at};
 use crate::id::{LogIndex, SegmentSeq};
 use crate::ledger::{POINT_BYTES, Point, Segment};
-use crate::read_ahead;
+use crate::read_ahead::{self, WINDOW_BYTES};
 use crate::reader::Points;
 use crate::segment::SegmentHeader;
 
@@ -104,20 +105,25 @@ fn plan(
         })
         .collect();
     if parts.first()?.is_sparse(readers) {
-        return Some(Ok(Plan { segment: segment.header, parts, read_ahead: None }));
+        return Some(Ok(Plan { segment: segment.header, parts, crowd: None }));
     }
     let onward = [Some(segment), log.ledger.segment_of(segment.next_index)].into_iter().flatten();
     let full = onward.filter(|segment| segment.seal_len > 0 && segment.next_index <= in_memory);
     let full = full.map(|segment| (segment.header.seq, segment.used - segment.gap)).collect();
-    Some(Ok(Plan { segment: segment.header, parts, read_ahead: Some(full) }))
+    Some(Ok(Plan { segment: segment.header, parts, crowd: Some(Crowd { readers, full }) }))
 }
 
 struct Plan {
     segment: SegmentHeader,
     parts: Vec<Located>,
-    /// Set if other readers want most of the rest of the entries: this segment and the next, with their lengths, unless some of their
-    /// entries are still in memory.
-    read_ahead: Option<Vec<(SegmentSeq, u64)>>,
+    crowd: Option<Crowd>,
+}
+
+/// Other readers want most of the rest of the entries.
+struct Crowd {
+    readers: u64,
+    /// This segment and the next, with their lengths, unless some of their entries are still in memory.
+    full: Vec<(SegmentSeq, u64)>,
 }
 
 /// See [`Log::read_parts`](crate::Log::read_parts).
@@ -129,14 +135,14 @@ pub(crate) async fn read<T: Sync>(
     bytes_max: usize,
 ) -> Option<Vec<Bytes>> {
     let planned = || plan(core, whose, wanted.iter().map_while(locate), bytes_max);
-    let Plan { segment, parts, read_ahead } = match planned()? {
+    let Plan { segment, parts, crowd } = match planned()? {
         Ok(plan) => plan,
         Err((points, cuts)) => {
             points.load(core, Some(cuts)).await.ok()?;
             planned()?.ok()?
         }
     };
-    let is_crowded = read_ahead.is_some();
+    let is_crowded = crowd.is_some();
     let _one_of_few = core.parts.acquire_many(if is_crowded { CACHED_WEIGHT } else { 1 }).await.ok()?;
     let file = core.files.get(segment.seq).await.ok()?;
     let mut ranges = Vec::with_capacity(parts.len());
@@ -145,13 +151,29 @@ pub(crate) async fn read<T: Sync>(
         let entry = if located.has_own_point() { point.offset } else { find(&file, &segment, point, index).await? };
         ranges.push(located.bytes(entry));
     }
-    if let Some(full) = read_ahead {
-        for (seq, window) in core.catching_up.claim(read_ahead::windows(segment.seq, &ranges, &full)) {
-            let Ok(file) = core.files.get(seq).await else { break };
-            file.prefetch(window);
-        }
+    if let Some(crowd) = crowd {
+        start_reading_ahead(core, segment.seq, &ranges, crowd).await;
     }
-    let read = file.read_in_background(ranges, !is_crowded).await.ok()?;
+    let buffered = core.buffers.copy(whose, segment.seq, &ranges).await;
+    let missing =
+        Vec::from_iter(ranges.into_iter().zip(&buffered).filter_map(|(range, copy)| copy.is_none().then_some(range)));
+    let mut read = Vec::new().into_iter();
+    if !missing.is_empty() {
+        read = file.read_in_background(missing, !is_crowded).await.ok()?.into_iter();
+    }
     reachable!(Mark::ReadPart);
-    Some(read)
+    buffered.into_iter().map(|copy| copy.or_else(|| read.next())).collect()
+}
+
+async fn start_reading_ahead(core: &Core, seq: SegmentSeq, parts: &[Range<u64>], Crowd { readers, full }: Crowd) {
+    let (mut windows, now) = (read_ahead::windows(seq, parts), Instant::now());
+    let is_scan = !full.is_empty() && read_ahead::is_dense(parts, readers);
+    if is_scan {
+        windows = read_ahead::scan(&windows, &full);
+    }
+    windows.retain(|&(seq, nth)| !core.buffers.want(seq, nth * WINDOW_BYTES, is_scan, now));
+    for (seq, window) in core.catching_up.claim(windows) {
+        let Ok(file) = core.files.get(seq).await else { break };
+        file.prefetch(window);
+    }
 }

@@ -1,9 +1,9 @@
-//! Chooses what to bring into the page cache while many readers catch up.
+//! Chooses what to read ahead while many readers catch up.
 //!
 //! Readers that start together need the same entries at the same time. If the disk read only on demand, they would all wait for
 //! it, and then it would wait for them. So it stays [`AHEAD`] of the first reader.
 //!
-//! Invariant: this is only a hint. No read waits for it, or depends on it.
+//! Invariant: this is only a hint. No read depends on it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +18,7 @@ use crate::id::SegmentSeq;
 const RECENT: Duration = Duration::from_secs(2);
 
 /// The unit of reading ahead.
-const WINDOW_BYTES: u64 = 1 << 20;
+pub(crate) const WINDOW_BYTES: u64 = 1 << 20;
 
 /// In windows. A subscriber of one in a hundred shards passes about 25 with each event.
 const AHEAD: usize = 32;
@@ -62,19 +62,28 @@ impl CatchingUp {
     }
 }
 
-/// The windows with these ascending `parts` of segment `seq`. If they lie close together, also the next ones, as far as they are in
-/// the `full` segments, which come with their lengths.
-pub(crate) fn windows(seq: SegmentSeq, parts: &[Range<u64>], full: &[(SegmentSeq, u64)]) -> Vec<Window> {
+/// Whether `readers` with as many bytes as these ascending parts want at least half of the stretch that they span. The number of parts
+/// says nothing: a busy producer fills an entry with long slices of a few shards.
+pub(crate) fn is_dense(parts: &[Range<u64>], readers: u64) -> bool {
+    let [first, .., last] = parts else { return false };
+    let bytes: u64 = parts[1..].iter().map(|part| part.end - part.start).sum();
+    2 * readers * bytes >= last.end.saturating_sub(first.end)
+}
+
+/// The windows with these ascending `parts` of segment `seq`.
+pub(crate) fn windows(seq: SegmentSeq, parts: &[Range<u64>]) -> Vec<Window> {
     let numbers = parts.iter().flat_map(|part| part.start / WINDOW_BYTES..part.end.div_ceil(WINDOW_BYTES));
     let mut windows = Vec::from_iter(numbers.map(|nth| (seq, nth)));
     windows.dedup();
-    if let [first, .., last] = windows[..]
-        && last.1 < first.1 + 2 * windows.len() as u64
-    {
-        let all = full.iter().flat_map(|&(seq, bytes)| (0..bytes.div_ceil(WINDOW_BYTES)).map(move |nth| (seq, nth)));
-        windows.extend(all.skip_while(|window| *window <= last).take(AHEAD));
-    }
     windows
+}
+
+/// The ascending `wanted` windows, those between them, and the next ones, as far as they are in the `full` segments, which come with their lengths.
+pub(crate) fn scan(wanted: &[Window], full: &[(SegmentSeq, u64)]) -> Vec<Window> {
+    let all = || full.iter().flat_map(|&(seq, bytes)| (0..bytes.div_ceil(WINDOW_BYTES)).map(move |nth| (seq, nth)));
+    let Some((first, last)) = wanted.first().zip(wanted.last()) else { return Vec::new() };
+    let spanned = all().filter(|window| (first..=last).contains(&window));
+    spanned.chain(all().filter(|window| window > last).take(AHEAD)).collect()
 }
 
 #[cfg(test)]
@@ -87,7 +96,7 @@ mod tests {
     /// For small parts in these windows, if that many segments of 64 windows are full.
     fn chosen(parts: &[u64], full: usize) -> Vec<Window> {
         let parts = Vec::from_iter(parts.iter().map(|nth| nth * WINDOW_BYTES..nth * WINDOW_BYTES + 100));
-        windows(THIS, &parts, &[THIS, NEXT].map(|seq| (seq, 64 * WINDOW_BYTES))[..full])
+        scan(&windows(THIS, &parts), &[THIS, NEXT].map(|seq| (seq, 64 * WINDOW_BYTES))[..full])
     }
 
     fn span(seq: SegmentSeq, numbers: Range<u64>) -> Vec<Window> {
@@ -95,16 +104,19 @@ mod tests {
     }
 
     #[test]
-    fn dense_parts_are_followed_up_to_the_last_full_segment() {
-        assert_eq!(chosen(&[50, 50, 51], 2), [span(THIS, 50..64), span(NEXT, 0..20)].concat());
+    fn a_scan_has_no_gaps_and_ends_with_the_last_full_segment() {
+        assert_eq!(chosen(&[40, 40, 51], 2), [span(THIS, 40..64), span(NEXT, 0..20)].concat());
         assert_eq!(chosen(&[50, 51], 1), span(THIS, 50..64));
-        assert_eq!(chosen(&[50, 51], 0), span(THIS, 50..52));
+        assert_eq!(chosen(&[50, 51], 0), []);
     }
 
     #[test]
-    fn scattered_or_few_parts_get_only_their_own_windows() {
-        assert_eq!(chosen(&[3, 9], 2), [(THIS, 3), (THIS, 9)]);
-        assert_eq!(chosen(&[3, 3], 2), [(THIS, 3)]);
+    fn the_readers_share_of_the_bytes_decides_and_not_the_distance_between_parts() {
+        for bytes in [5_000, 150_000] {
+            let one_in_a_hundred = [0, 100, 200].map(|nth| nth * bytes..(nth + 1) * bytes);
+            assert_eq!([49, 50].map(|readers| is_dense(&one_in_a_hundred, readers)), [false, true]);
+            assert!(!is_dense(&one_in_a_hundred[..1], 100));
+        }
     }
 
     #[test]

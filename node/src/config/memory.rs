@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
-use super::NodeConfig;
 use super::machine::Machine;
 use super::settings::in_units;
+use super::{DirectIo, NodeConfig};
 
 const MIB: u64 = 1 << 20;
 
@@ -18,6 +18,9 @@ pub const MEMORY_MIN: u64 = 256 * MIB;
 
 /// `memory_bytes` if nothing is known about the machine.
 const MEMORY_UNKNOWN: u64 = 1024 * MIB;
+
+/// The readers of a hundred shards that catch up together are some 100 MiB of log apart.
+const READ_AHEAD_MAX: u64 = 256 * MIB;
 
 /// A part of `memory_bytes`.
 pub struct Share {
@@ -112,7 +115,7 @@ pub const SHARES: &[Share] = &[
         per: Per::Node,
         percent: 15,
         least: MIB,
-        // Enough for followers and for consumers at the tip. Those that lag share the page cache.
+        // Enough for followers and for consumers at the tip.
         most: 256 * MIB,
         holds: "log entries for followers and readers",
         when_full: "the oldest make room; readers get them from the disk",
@@ -174,6 +177,12 @@ impl Share {
             count => format!("{} {count} × {}", self.field, in_units(size)),
         }
     }
+}
+
+/// Reading ahead gets what the parts leave, because the page cache can stand in for it. Without direct I/O, the log is there already.
+pub fn read_ahead_bytes(config: &NodeConfig) -> u64 {
+    let left = config.memory_bytes.saturating_sub(SHARES.iter().map(|part| part.total(config)).sum());
+    if config.direct_io == DirectIo::Off { 0 } else { left.min(READ_AHEAD_MAX) }
 }
 
 /// The memory and its parts, for an operator: `1024 MiB: requests 255, answers 255, …`.

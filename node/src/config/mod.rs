@@ -32,7 +32,7 @@ pub use alike::{AlikeValues, Difference};
 pub use error::{ConfigError, ConfigErrors, Mistake, Source};
 pub use load_balancers::check_load_balancer_names;
 use machine::Machine;
-pub use memory::{SHARES, Share, summary as memory_summary};
+pub use memory::{SHARES, Share, read_ahead_bytes, summary as memory_summary};
 pub use object_store::ObjectStoreConfig;
 pub(crate) use parse::{is_account, is_region};
 pub use settings::{A_FILE, Alike, DefaultValue, Kind, SETTINGS, Setting, find};
@@ -63,7 +63,7 @@ pub enum IndexKind {
     Memory,
 }
 
-/// Whether log writes bypass the page cache.
+/// Whether log writes and read-ahead bypass the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DirectIo {
@@ -153,7 +153,7 @@ pub struct NodeConfig {
     pub read_lease: bool,
     /// Size of a log segment.
     pub segment_bytes: u64,
-    /// Whether log writes bypass the page cache.
+    /// Whether log writes and read-ahead bypass the page cache.
     pub direct_io: DirectIo,
     /// The longest pause between the log entries of a busy group.
     pub batch_delay_ms: u64,
@@ -175,7 +175,7 @@ pub struct NodeConfig {
     pub operator_bytes: u64,
     /// Free disk space that is not for records.
     pub disk_reserve_bytes: u64,
-    /// Each stored record is read and checked once in this time. 0: never.
+    /// Each full segment is read and checked once in this time. 0: never.
     pub scrub_hours: u64,
     /// How long a node may be silent before its replicas are rebuilt on others. `None`: healing is off.
     pub replace_after: Option<Duration>,

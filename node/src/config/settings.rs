@@ -110,7 +110,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment, and of the records in an object"),
     setting("direct_io", DIRECT_IO, Text("auto"),
-        "Whether log writes bypass the page cache; off takes more CPU time, but consumers that lag read from memory")
+        "Whether log writes and read-ahead bypass the page cache; off takes more CPU time, but consumers that lag read from memory")
         .note("On a file system without direct I/O, `auto` logs that it is off, and with `on` the node does not start."),
     setting("batch_delay_ms", milliseconds(0, 100), Text("5"),
         "Longest pause between the log entries of a busy Raft group; more saves CPU time and adds latency"),
@@ -129,7 +129,7 @@ pub const SETTINGS: &[Setting] = &[
     setting("disk_reserve_bytes", Kind::Size { min: 0, max: 1024 * GIB }, Text("1GiB"),
         "Free disk space that is not for records; with less, the node refuses writes and says DISK_FULL"),
     setting("scrub_hours", hours(0, 8_760), Text("24"),
-        "Each stored record is read and checked once in this time; 0 turns that off"),
+        "Each full segment is read and checked once in this time; 0 turns that off"),
     setting("replace_after", DELAY, Text("off"),
         "Healing: rebuild the replicas of a node that has been silent for this long on others of its zone, and a corrupt replica at once")
         .alike(|c| c.replace_after.map_or("off".into(), |after| format!("{}s", after.as_secs()))),

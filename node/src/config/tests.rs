@@ -323,6 +323,12 @@ fn memory_is_half_of_what_the_machine_and_the_group_allow() {
 }
 
 #[test]
+fn reading_ahead_gets_what_the_parts_leave() {
+    let size = |machine, changes: &[(&str, &str)]| read_ahead_bytes(&on(Some(machine), None, changes).unwrap()) / MIB;
+    assert_eq!([size(2 * GIB, &[]), size(16 * GIB, &[]), size(16 * GIB, &[("direct_io", "off")])], [57, 256, 0]);
+}
+
+#[test]
 fn explicit_sizes_win_and_the_others_share_the_rest() {
     let sizes = |changes: &[(&str, &str)]| {
         let config = on(Some(2 * GIB), None, changes).unwrap();

@@ -16,6 +16,8 @@ pub fn follow(metrics: &Arc<NodeMetrics>, config: &NodeConfig, memory: Memory, g
         let (memory, groups) = (memory.clone(), groups.clone());
         metrics.before_reading(move || series.set(held(part, &memory, &groups) as f64));
     }
+    let series = metrics.registry.gauge(names::READ_AHEAD, &[]);
+    metrics.before_reading(move || series.set(memory.read_ahead.held() as f64));
 }
 
 /// The bytes that a part holds now.

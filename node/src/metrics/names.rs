@@ -48,6 +48,7 @@ pub const DISK_SIZE: &str = "braid_disk_size_bytes";
 pub const REPLICAS_DOWN: &str = "braid_replicas_down";
 pub const MEMORY_HELD: &str = "braid_memory_held_bytes";
 pub const MEMORY_LIMIT: &str = "braid_memory_limit_bytes";
+pub const READ_AHEAD: &str = "braid_read_ahead_bytes";
 pub const OBJECT_REQUESTS: &str = "braid_object_store_requests_total";
 pub const OBJECT_ERRORS: &str = "braid_object_store_errors_total";
 pub const OBJECT_TRANSFERRED: &str = "braid_object_store_transferred_bytes_total";
@@ -129,6 +130,12 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
     (REPLICAS_DOWN, Kind::Gauge, NO_UNIT, "Replicas that should run on this node and do not."),
     (MEMORY_HELD, Kind::Gauge, Unit::Bytes, "Bytes held in memory, by part of memory_bytes."),
     (MEMORY_LIMIT, Kind::Gauge, Unit::Bytes, "The most that this part may hold."),
+    (
+        READ_AHEAD,
+        Kind::Gauge,
+        Unit::Bytes,
+        "Bytes of logs held for consumers that catch up, outside of the page cache.",
+    ),
     (
         OBJECT_REQUESTS,
         Kind::Counter,

@@ -7,6 +7,7 @@ mod hollow;
 mod model;
 mod parts;
 mod power_cut;
+mod read_buffers;
 mod readers;
 mod readers_apart;
 mod repair;
