@@ -30,6 +30,9 @@ const BLOCK: usize = 4096;
 /// A larger write is not worth writing its blocks twice.
 const SMALL_BYTES: u64 = 64 << 10;
 
+/// If recent writes are longer on average, large ones would take most of the zeroed blocks.
+const MEAN_BYTES_MAX: u64 = 2 * SMALL_BYTES;
+
 /// A small write zeroes ahead by half of this to all of it, at random. That write is slow, and with a fixed length it would be the
 /// same entry's on all replicas, so that no quorum could hide it.
 static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
@@ -44,13 +47,30 @@ pub(super) struct DirectWriter {
     tail: Option<(u64, Vec<u8>)>,
     /// This writer has written the blocks up to here.
     zeroed: u64,
+    recent: RecentWrites,
+}
+
+/// A moving average over about eight writes.
+#[derive(Default)]
+struct RecentWrites {
+    mean_bytes: u64,
+}
+
+impl RecentWrites {
+    /// Returns whether this write is small, and not an exception among large ones.
+    fn note(&mut self, bytes: u64) -> bool {
+        self.mean_bytes = (7 * self.mean_bytes + bytes) / 8;
+        bytes < SMALL_BYTES && self.mean_bytes < MEAN_BYTES_MAX
+    }
 }
 
 impl DirectWriter {
     /// `None` if the file system has no direct I/O.
     pub(super) fn open(path: &Path) -> io::Result<Option<DirectWriter>> {
         match open(path, fs::OpenOptions::new().write(true)) {
-            Ok(file) => Ok(Some(DirectWriter { direct: Some(file), tail: None, zeroed: 0 })),
+            Ok(file) => {
+                Ok(Some(DirectWriter { direct: Some(file), tail: None, zeroed: 0, recent: RecentWrites::default() }))
+            }
             Err(error) if is_refusal(&error) => Ok(None),
             Err(error) => Err(error),
         }
@@ -78,7 +98,7 @@ impl DirectWriter {
             }
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
-        let ahead = zeroes_ahead(offset..end, self.zeroed, room, crate::random::below);
+        let ahead = zeroes_ahead(end, self.recent.note(end - offset), self.zeroed, room, crate::random::below);
         let written = with_stage(|stage| {
             let tail = write_blocks(direct, start, pieces, stage)?;
             let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
@@ -94,10 +114,10 @@ impl DirectWriter {
     }
 }
 
-/// The blocks to zero after writing these bytes; mostly none.
-fn zeroes_ahead(write: Range<u64>, zeroed: u64, room: u64, below: fn(u64) -> u64) -> Range<u64> {
-    let start = write.end.next_multiple_of(BLOCK as u64);
-    let is_due = write.end - write.start < SMALL_BYTES && start > zeroed;
+/// The blocks to zero after a write up to `end`; mostly none.
+fn zeroes_ahead(end: u64, is_small: bool, zeroed: u64, room: u64, below: fn(u64) -> u64) -> Range<u64> {
+    let start = end.next_multiple_of(BLOCK as u64);
+    let is_due = is_small && start > zeroed;
     let most = ZEROES.len() as u64;
     start..if is_due { room.min(start + (most - below(most / 2)).next_multiple_of(BLOCK as u64)) } else { start }
 }
@@ -159,10 +179,18 @@ mod tests {
 
     #[test]
     fn only_a_small_write_into_new_blocks_zeroes_ahead_and_never_beyond_the_file() {
-        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB, |_| 0), 4_096..4_096 + MIB);
-        assert_eq!(zeroes_ahead(0..100, 0, 64 * MIB, |bound| bound - 1), 4_096..8_192 + MIB / 2);
-        assert_eq!(zeroes_ahead(0..100, 0, 8_192, |_| 0), 4_096..8_192);
-        assert!(zeroes_ahead(100..MIB / 32, MIB, 64 * MIB, |_| 0).is_empty());
-        assert!(zeroes_ahead(0..SMALL_BYTES, 0, 64 * MIB, |_| 0).is_empty());
+        assert_eq!(zeroes_ahead(100, true, 0, 64 * MIB, |_| 0), 4_096..4_096 + MIB);
+        assert_eq!(zeroes_ahead(100, true, 0, 64 * MIB, |bound| bound - 1), 4_096..8_192 + MIB / 2);
+        assert_eq!(zeroes_ahead(100, true, 0, 8_192, |_| 0), 4_096..8_192);
+        assert!(zeroes_ahead(MIB / 32, true, MIB, 64 * MIB, |_| 0).is_empty());
+        assert!(zeroes_ahead(SMALL_BYTES, false, 0, 64 * MIB, |_| 0).is_empty());
+    }
+
+    #[test]
+    fn a_short_write_among_long_ones_is_not_small() {
+        let mut recent = RecentWrites::default();
+        let small = [100, SMALL_BYTES, 100, MIB, MIB, 100].map(|bytes| recent.note(bytes));
+        assert_eq!(small, [true, false, true, false, false, false]);
+        assert_eq!((0..8).position(|_| recent.note(100)), Some(3));
     }
 }
