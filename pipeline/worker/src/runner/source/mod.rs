@@ -79,7 +79,8 @@ impl<'a> SourceRunner<'a> {
     async fn is_resolved(&self) -> bool {
         let newest = self.newest_resolution();
         let is_applied = |stored: Progress| stored.source.is_some_and(|source| source.resolved_version >= newest);
-        newest == 0 || self.candidate.newest_checkpoint().await.is_ok_and(is_applied)
+        let report = |stall| self.candidate.health.checked(Err(stall));
+        newest == 0 || self.candidate.newest_checkpoint().await.map_err(report).is_ok_and(is_applied)
     }
 
     /// "Running" promises that later changes are captured. The elected worker stores the tables' definitions once they are.
