@@ -108,7 +108,7 @@ fn plan(
         return Some(Ok(Plan { segment: segment.header, parts, crowd: None }));
     }
     let onward = [Some(segment), log.ledger.segment_of(segment.next_index)].into_iter().flatten();
-    let full = onward.filter(|segment| segment.seal_len > 0 && segment.next_index <= in_memory);
+    let full = onward.filter(|segment| segment.seal_len > 0 && segment.next_index <= in_memory && !segment.only_whole);
     let full = full.map(|segment| (segment.header.seq, segment.used - segment.gap)).collect();
     Some(Ok(Plan { segment: segment.header, parts, crowd: Some(Crowd { readers, full }) }))
 }

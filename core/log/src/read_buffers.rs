@@ -3,7 +3,7 @@
 //! The blocks bypass the page cache, which is costly for bytes that are read once. It still takes those for which there is no
 //! room here, and those that are wanted again: it has far more room for readers that drift apart, or that come later.
 //!
-//! Invariant: a block is what the file held when it was read. A repair may have replaced the file since, but a part is checked anyway.
+//! Invariant: a full segment changes only when its file is replaced, and that drops its blocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -144,6 +144,10 @@ impl ReadBuffers {
         }
         let ranges = ranges.to_vec();
         task::compute(move || ranges.into_iter().map(|range| copy_range(&blocks, range)).collect()).await
+    }
+
+    pub fn forget(&self, seq: SegmentSeq) {
+        lock(&self.state).slots.retain(|id, _| id.0 != seq);
     }
 
     fn take(&self, whose: u64, seq: SegmentSeq, ranges: &[Range<u64>]) -> BTreeMap<u64, Arc<Block>> {

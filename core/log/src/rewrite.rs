@@ -127,6 +127,7 @@ impl Rewrite {
         }
         disk::rename(&self.temporary, core.dir.join(seq.file_name())).await?;
         core.files.replace(seq, self.file.clone());
+        core.buffers.forget(seq);
         core.lock().rewritten(seq, seal.len() as u64, summary);
         disk::fsync_dir(&core.dir).await?;
         Ok(Rewritten::Replaced)

@@ -15,6 +15,9 @@ use super::direct;
 use super::huge_page::HugePage;
 use super::real::PREFETCH_BYTES;
 
+/// Readers pass about a dozen blocks at a time.
+const UNUSED_MAX: usize = 16;
+
 static PAGES: Mutex<Pages> = Mutex::new(Pages { unused: Vec::new(), lent: 0 });
 
 struct Pages {
@@ -53,9 +56,8 @@ impl Drop for Lent {
         let mut pages = pages();
         pages.unused.extend(self.0.take());
         pages.lent -= 1;
-        if pages.lent == 0 {
-            pages.unused.clear();
-        }
+        let kept = if pages.lent == 0 { 0 } else { UNUSED_MAX };
+        pages.unused.truncate(kept);
     }
 }
 
