@@ -221,21 +221,21 @@ impl PeerService {
                     self.membership.inquire(node);
                 }
                 if replies.send(error(&frame, &why)).await.is_err() {
-                    return;
+                    break;
                 }
                 continue;
             }
             sender = Some(from.0);
             if let Some(answer) = self.answer_at_once(&frame, &directory) {
                 if replies.send(answer).await.is_err() {
-                    return;
+                    break;
                 }
                 continue;
             }
             let Some(replica) = groups.replica(GroupId(frame.group)) else {
                 let why = format!("Raft group {} has no replica on this node", frame.group);
                 if replies.send(error(&frame, &why)).await.is_err() {
-                    return;
+                    break;
                 }
                 continue;
             };
@@ -245,7 +245,7 @@ impl PeerService {
                 let pipeline = known.unwrap_or_else(|| receive::Pipeline::start(&replica, &replies));
                 let group = frame.group;
                 if !pipeline.send(frame, unanswered).await {
-                    return;
+                    break;
                 }
                 pipelines.insert(group, pipeline);
             } else {

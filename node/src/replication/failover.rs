@@ -3,7 +3,7 @@
 //! A closed connection is only a hint. The leader may be alive behind a proxy, and answer reads by its lease. So:
 //!
 //! 1. a follower promises a read lease that is much shorter than the time for which openraft refuses other candidates;
-//! 2. after the hint, it waits until the last lease that it promised is over, and gives up if the leader is heard again;
+//! 2. after the hint, it waits until the last lease that it promised is over, and gives up if the leader keeps renewing it;
 //! 3. it promises no further lease in this term, and only then tells openraft to stop refusing candidates;
 //! 4. it starts a pre-vote, which fails without harm while a majority still hears the leader.
 //!
@@ -12,8 +12,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use braid_env::task;
 use braid_env::time::{self, Instant};
+use braid_env::{random, task};
 use braid_log::Term;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
@@ -34,8 +34,11 @@ const LEASE_HEARTBEATS: u32 = 2;
 /// Followers take turns of this part of a lease to stand for election: at the same moment, they would split the vote.
 const TURNS_PER_LEASE: u32 = 8;
 
-/// Attempts of each follower. After them, the election timeout is about to take over.
-const ATTEMPTS: usize = 4;
+/// How often a follower waits for its newest lease to end. A dead leader's last requests renew it when their fsyncs end.
+const LEASE_WAITS: usize = 3;
+
+/// Attempts of each follower. The pause doubles after every second one, because slow disks need longer for a vote.
+const ATTEMPTS: u32 = 10;
 
 /// The read leases that a follower promises to its leaders.
 pub(super) struct LeaseGrants {
@@ -81,6 +84,19 @@ impl LeaseGrants {
         revokes
     }
 
+    /// Like `revoke`, as soon as no lease lasts.
+    async fn revoke_when_over(&self, term: Term) -> bool {
+        for _ in 0..LEASE_WAITS {
+            if let Some(expiry) = self.expiry().filter(|_| !planted(Bug::LeaseCutShort)) {
+                time::sleep_until(expiry).await;
+            }
+            if self.revoke(term, Instant::now()) {
+                return true;
+            }
+        }
+        false
+    }
+
     fn lock(&self) -> MutexGuard<'_, Granted> {
         self.granted.lock().expect("no panic while locked")
     }
@@ -102,12 +118,9 @@ impl GroupReplica {
         let turn = grants.lease / TURNS_PER_LEASE;
         // Requests that arrived before the stream ended may still be waiting for their fsync.
         time::sleep(turn).await;
-        if let Some(expiry) = grants.expiry().filter(|_| !planted(Bug::LeaseCutShort)) {
-            time::sleep_until(expiry).await;
-        }
         if !vote.committed
             || vote.leader_id.voted_for != leader
-            || !grants.revoke(to_log_vote(&vote).term, Instant::now())
+            || !grants.revoke_when_over(to_log_vote(&vote).term).await
         {
             return;
         }
@@ -121,16 +134,30 @@ impl GroupReplica {
         let Some(rank) = others.iter().position(|voter| voter == self.raft().node_id()) else { return };
         // The half turn lets the other followers' leases end, too.
         let _ = time::timeout(turn / 2 + turn * rank as u32, grants.stale_candidate.notified()).await;
-        for _ in 0..ATTEMPTS {
-            let is_heard = grants.expiry().is_some_and(|expiry| expiry > Instant::now());
-            if is_heard && !planted(Bug::LeaseCutShort) || self.current_vote() != vote || self.may_lead().is_err() {
+        self.campaign(vote, turn * others.len() as u32).await;
+    }
+
+    /// Starts pre-votes until another leader than that of `suspected` is known. In a `round`, each follower has one turn.
+    async fn campaign(&self, suspected: Vote, round: Duration) {
+        let mut seen = suspected;
+        for attempt in 0..ATTEMPTS {
+            let vote = self.current_vote();
+            if vote.committed && vote != suspected || self.may_lead().is_err() {
                 return;
             }
-            reachable!(Mark::EarlyElection);
-            if self.raft().trigger().elect(true).await.is_err() {
-                return;
+            let is_heard = self.lease_grants.expiry().is_some_and(|expiry| expiry > Instant::now());
+            // An election gets a whole pause. If it has no winner by then, the vote was probably split.
+            let is_new_election = std::mem::replace(&mut seen, vote) != vote;
+            let is_saving_vote = self.raft().metrics().borrow_watched().current_term > vote.leader_id.term;
+            if !is_new_election && !is_saving_vote && (!is_heard || planted(Bug::LeaseCutShort)) {
+                reachable!(Mark::EarlyElection);
+                if self.raft().trigger().elect(true).await.is_err() {
+                    return;
+                }
             }
-            time::sleep(turn * others.len() as u32).await;
+            let pause = round * (1 << (attempt / 2));
+            let jitter = Duration::from_micros(random::below((pause - round).as_micros() as u64 / 2 + 1));
+            time::sleep(pause - jitter).await;
         }
     }
 
@@ -161,6 +188,22 @@ mod tests {
         assert_eq!(grants.grant(Term(3), now + HEARTBEAT), LEASE);
         assert!(!grants.revoke(Term(3), now + LEASE));
         assert!(grants.revoke(Term(3), now + HEARTBEAT + LEASE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_answer_only_delays_the_revocation_but_a_living_leader_prevents_it() {
+        for (answers, revokes) in [(2, true), (20, false)] {
+            let (grants, began) = (LeaseGrants::new(HEARTBEAT), Instant::now());
+            let answer = async {
+                for _ in 0..answers {
+                    assert_eq!(grants.grant(Term(3), Instant::now()), LEASE);
+                    time::sleep(HEARTBEAT).await;
+                }
+            };
+            let ((), revoked) = futures_util::future::join(answer, grants.revoke_when_over(Term(3))).await;
+            assert_eq!(revoked, revokes);
+            assert!(began.elapsed() >= HEARTBEAT + LEASE);
+        }
     }
 
     #[test]
