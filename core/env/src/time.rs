@@ -52,6 +52,11 @@ impl Instant {
         Instant::now() - *self
     }
 
+    /// Rounds down to a multiple of `period`, which must not be zero. Timers that use the same period expire together.
+    pub fn round_down(self, period: Duration) -> Instant {
+        self - Duration::from_nanos((self.0.as_nanos() % period.as_nanos()) as u64)
+    }
+
     fn to_tokio(self) -> tokio::time::Instant {
         let start = start();
         match self.0.checked_sub(AT_START) {

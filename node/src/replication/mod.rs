@@ -39,6 +39,7 @@ mod restored;
 mod runtime;
 mod snapshot;
 mod spare;
+mod ticks;
 mod voters;
 mod waiters;
 mod wire;

@@ -49,6 +49,7 @@ use super::repair::Repairs;
 use super::replica::{Replica, State, TooOld};
 use super::snapshot::{self, Snapshot};
 use super::spare::Spare;
+use super::ticks::Ticks;
 use crate::clock::NodeClock;
 use crate::index::{IndexError, RecordIndex};
 use crate::peer::Links;
@@ -259,7 +260,8 @@ pub async fn open_group(
     let network = Network::new(options.links.clone(), group.0, answered.clone(), copies.clone(), spare.clone());
     let config = Arc::new(raft_config(group, options)?);
     let store = LogStore::new(log.clone(), repairs.clone(), NodeId(identity.node));
-    let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine).await;
+    let raft = RaftHandle::new(NodeId(identity.node), config, network, store, machine);
+    let raft = Ticks::new(options.heartbeat, NodeId(identity.node), group).scope(raft).await;
     let raft = raft.map_err(|e| match replica.gave_up() {
         Some(why) => OpenError::Unable(why.to_owned()),
         None => OpenError::Raft(e.to_string()),

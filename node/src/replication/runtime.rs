@@ -11,6 +11,8 @@ use braid_env::{random, task, time, watch};
 use openraft_rt::{AsyncRuntime, OptionalSend, OptionalSync};
 use openraft_rt_tokio::{TokioMpsc, TokioMutex, TokioOneshot};
 
+use super::ticks;
+
 /// See the module's documentation. It has no state; `env` keeps its own.
 #[derive(Debug, Default)]
 pub struct EnvRuntime;
@@ -33,7 +35,7 @@ impl AsyncRuntime for EnvRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        task::spawn_vital(future)
+        task::spawn_vital(ticks::inherit(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -41,7 +43,7 @@ impl AsyncRuntime for EnvRuntime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        time::sleep_until(deadline.0)
+        time::sleep_until(ticks::align(deadline.0))
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
