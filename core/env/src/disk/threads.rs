@@ -95,16 +95,16 @@ impl Lane {
 
     fn push(&self, job: Job) -> io::Result<()> {
         let mut state = locked(&self.0);
-        state.jobs.push_back(job);
+        let mut idle = None;
         if !state.scheduled {
             let lane = self.clone();
-            let pushed = WRITERS.push(Box::new(move || lane.run_a_turn()));
-            if pushed.is_err() {
-                state.jobs.pop_back();
-            }
-            state.scheduled = pushed.is_ok();
-            return pushed;
+            idle = WRITERS.enqueue(Box::new(move || lane.run_a_turn()))?;
+            state.scheduled = true;
         }
+        state.jobs.push_back(job);
+        // A woken thread often preempts this one, and would at once wait for the lock.
+        drop(state);
+        idle.inspect(Thread::unpark);
         Ok(())
     }
 
@@ -185,6 +185,12 @@ impl Pool {
 
     /// Fails only if the pool has no thread and can't start one.
     fn push(&'static self, job: Job) -> io::Result<()> {
+        self.enqueue(job)?.inspect(Thread::unpark);
+        Ok(())
+    }
+
+    /// Like `push`, but returns the thread that the caller must unpark.
+    fn enqueue(&'static self, job: Job) -> io::Result<Option<Thread>> {
         let mut state = locked(&self.state);
         let idle = state.idle.pop();
         if idle.is_none() && state.threads < self.threads_max {
@@ -197,9 +203,7 @@ impl Pool {
             }
         }
         state.jobs.push_back(job);
-        drop(state);
-        idle.inspect(Thread::unpark);
-        Ok(())
+        Ok(idle)
     }
 
     fn run(&self) {
