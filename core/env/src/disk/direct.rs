@@ -18,7 +18,7 @@ use std::io::{self, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::sync::Mutex;
+use std::sync::{Mutex, OnceLock};
 
 use bytes::Bytes;
 
@@ -35,7 +35,10 @@ const MEAN_BYTES_MAX: u64 = 2 * SMALL_BYTES;
 
 /// A small write zeroes ahead by half of this to all of it, at random. That write is slow, and with a fixed length it would be the
 /// same entry's on all replicas, so that no quorum could hide it.
-static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
+const ZEROES_MAX: u64 = 1 << 20;
+
+/// It is never written. The disk reads it directly, so zeroing displaces nothing from the CPU's cache.
+static ZEROES: OnceLock<HugePage> = OnceLock::new();
 
 /// The aligned buffers that no write is using, at most one for each write thread. The last one is the likeliest to be in the CPU's cache.
 static STAGES: Mutex<Vec<HugePage>> = Mutex::new(Vec::new());
@@ -99,12 +102,8 @@ impl DirectWriter {
         };
         let pieces = std::iter::once(&tail[..]).chain(bufs.iter().map(|buf| &buf[..]));
         let ahead = zeroes_ahead(end, self.recent.note(end - offset), self.zeroed, room, crate::random::below);
-        let written = with_stage(|stage| {
-            let tail = write_blocks(direct, start, pieces, stage)?;
-            let zeroes = &ZEROES[..(ahead.end - ahead.start) as usize];
-            write_blocks(direct, ahead.start, std::iter::once(zeroes), stage).map(|_| tail)
-        });
-        match written {
+        let written = with_stage(|stage| write_blocks(direct, start, pieces, stage));
+        match written.and_then(|tail| write_zeroes(direct, &ahead).map(|()| tail)) {
             Ok(tail) => (self.tail, self.zeroed) = (Some((end, tail)), self.zeroed.max(ahead.end)),
             // Its sectors are larger than a block.
             Err(error) if is_refusal(&error) => self.direct = None,
@@ -118,8 +117,16 @@ impl DirectWriter {
 fn zeroes_ahead(end: u64, is_small: bool, zeroed: u64, room: u64, below: fn(u64) -> u64) -> Range<u64> {
     let start = end.next_multiple_of(BLOCK as u64);
     let is_due = is_small && start > zeroed;
-    let most = ZEROES.len() as u64;
-    start..if is_due { room.min(start + (most - below(most / 2)).next_multiple_of(BLOCK as u64)) } else { start }
+    let bytes = || (ZEROES_MAX - below(ZEROES_MAX / 2)).next_multiple_of(BLOCK as u64);
+    start..if is_due { room.min(start + bytes()) } else { start }
+}
+
+fn write_zeroes(file: &fs::File, blocks: &Range<u64>) -> io::Result<()> {
+    let zeroes = match ZEROES.get() {
+        Some(page) => page,
+        None => HugePage::new().map(|page| ZEROES.get_or_init(|| page))?,
+    };
+    file.write_all_at(&zeroes.as_ref()[..(blocks.end - blocks.start) as usize], blocks.start)
 }
 
 /// Writes `pieces` at the aligned `offset`, padded with zeroes. Returns the last block without its padding.

@@ -18,6 +18,8 @@ pub(super) struct HugePage(*mut libc::c_void);
 
 // SAFETY: a mapping belongs to the process, and this is its only owner.
 unsafe impl Send for HugePage {}
+// SAFETY: a shared borrow can only read.
+unsafe impl Sync for HugePage {}
 
 impl HugePage {
     pub(super) fn new() -> io::Result<HugePage> {
