@@ -120,6 +120,12 @@ mod tests {
     }
 
     #[test]
+    fn scattered_parts_need_only_their_own_windows() {
+        let parts = [10..20, 30..40, 7 * WINDOW_BYTES - 1..7 * WINDOW_BYTES + 1];
+        assert_eq!(windows(THIS, &parts), [(THIS, 0), (THIS, 6), (THIS, 7)]);
+    }
+
+    #[test]
     fn only_the_first_reader_gets_a_window() {
         let readers = CatchingUp::default();
         assert_eq!(readers.claim(span(THIS, 0..2)).len(), 2);

@@ -121,11 +121,11 @@ impl ReadBuffers {
             slot.wanted = now;
             return true;
         }
-        if !state.remember(id) {
+        if !state.remember(id) || !may_load {
             return false;
         }
         state.drop_passed(now);
-        let Some(memory) = self.memory.free.clone().try_acquire_owned().ok().filter(|_| may_load) else { return false };
+        let Ok(memory) = self.memory.free.clone().try_acquire_owned() else { return false };
         let path = self.dir.join(seq.file_name());
         let block = Arc::new(Block { path, number: id.1, bytes: OnceCell::new(), _memory: memory });
         state.slots.insert(id, Slot { block: block.clone(), wanted: now, was_read: false });

@@ -3,7 +3,7 @@
 //! For a backlog that is read once, the page cache allocates, tracks and later reclaims a page for every 4 KiB. In a virtual
 //! machine, the host may have to supply each of them too. That takes several times as much CPU time as copying the bytes.
 //!
-//! Invariant: there are never more pages than were once lent at the same time, and none while none is lent.
+//! Invariant: there are never more pages than were once lent at the same time, and never more unused ones than lent ones.
 
 use std::io;
 use std::path::Path;
@@ -14,9 +14,6 @@ use bytes::Bytes;
 use super::direct;
 use super::huge_page::HugePage;
 use super::real::PREFETCH_BYTES;
-
-/// Readers pass about a dozen blocks at a time.
-const UNUSED_MAX: usize = 16;
 
 static PAGES: Mutex<Pages> = Mutex::new(Pages { unused: Vec::new(), lent: 0 });
 
@@ -56,8 +53,8 @@ impl Drop for Lent {
         let mut pages = pages();
         pages.unused.extend(self.0.take());
         pages.lent -= 1;
-        let kept = if pages.lent == 0 { 0 } else { UNUSED_MAX };
-        pages.unused.truncate(kept);
+        let lent = pages.lent;
+        pages.unused.truncate(lent);
     }
 }
 
