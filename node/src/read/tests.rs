@@ -3,11 +3,12 @@
 
 use std::sync::LazyLock;
 
-use braid_log::{EntryKind, LogId, LogIndex, Term};
-use braid_stream::batch::BatchBuilder;
+use braid_log::{Entry, EntryKind, LogId, LogIndex, Term};
+use braid_stream::batch::{BatchBuilder, BatchView};
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::StreamId;
 use braid_stream::name::PartitionKey;
+use braid_stream::record::Stored;
 use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 
