@@ -84,6 +84,12 @@ pub struct Cluster {
     children: Vec<Option<Child>>,
 }
 
+/// Adds `memory_bytes`, unless the settings have it.
+pub fn with_memory(settings: &str, size: &str) -> String {
+    let has_it = settings.lines().any(|line| line.trim_start().starts_with("memory_bytes"));
+    if has_it { settings.to_owned() } else { format!("memory_bytes = {size:?}\n{settings}") }
+}
+
 impl Cluster {
     /// Starts three nodes of `binary` and waits until they serve requests. `settings` are additional
     /// lines for every node's configuration file.
@@ -106,9 +112,10 @@ impl Cluster {
         let addresses: Vec<String> = (0..2 * nodes).map(|_| reserve_address().expect("a free port")).collect();
         let (peers, clients) = addresses.split_at(nodes);
         for i in 0..nodes {
+            let settings = with_memory(settings, "1GiB");
             let mut text = format!(
                 "node_id = {}\nzone = \"{}\"\ndata_dir = {:?}\nclient_listen = {:?}\npeer_listen = {:?}\n\
-                 memory_bytes = \"1GiB\"\n{settings}\n",
+                 {settings}\n",
                 i + 1,
                 ["a", "b", "c"][i % 3],
                 data_dirs[i],

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, Producer, ProducerOptions, PutRecord, StreamSettings};
-use braid_jepsen::cluster::{BOUND, Cluster, NODES, command};
+use braid_jepsen::cluster::{BOUND, Cluster, NODES, command, with_memory};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -16,6 +16,9 @@ use super::load::Publisher;
 use super::writes::{BATCH_RECORDS, System, WholeBatches};
 
 pub const SHARDS: u32 = 100;
+
+/// What a node takes by default on a machine with 8 GiB.
+const MEMORY: &str = "4GiB";
 
 pub const LOOK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -27,7 +30,7 @@ pub struct Braid {
 }
 
 pub fn unthrottled(settings: &str) -> String {
-    format!("throttle = \"off\"\n{settings}")
+    format!("throttle = \"off\"\n{}", with_memory(settings, MEMORY))
 }
 
 impl Braid {

@@ -26,7 +26,7 @@ use std::time::Duration;
 use braid_jepsen::cluster::NODES;
 
 use self::bare::Bare;
-use self::braid::{Braid, SHARDS};
+use self::braid::{Braid, SHARDS, unthrottled};
 use self::machine::CpuTime;
 use self::nats::{Nats, STREAMS};
 use self::results::{Column, Results};
@@ -179,7 +179,7 @@ impl Contender<'_> {
             Contender::Braid { program, settings } => {
                 let version = version(program)?;
                 Braid::check(program, settings)?;
-                format!("{version}; {SHARDS} shards; throttle = off\n{settings}").trim().replace('\n', "; ")
+                format!("{version}; {SHARDS} shards; {}", unthrottled(settings)).trim().replace('\n', "; ")
             }
             Contender::Nats { program, sync_interval } => {
                 let version = version(program)?;
