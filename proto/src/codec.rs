@@ -87,6 +87,10 @@ impl<U: Message + Default> Decoder for CountedDecoder<U> {
 
 /// Whether an encoded message has more than `most` fields. Those of the messages in it don't count.
 fn has_more_fields(mut message: &[u8], most: usize) -> bool {
+    // A field has at least two bytes.
+    if message.len() <= 2 * most {
+        return false;
+    }
     for _ in 0..most {
         let skipped = decode_key(&mut message)
             .and_then(|(tag, kind)| skip_field(kind, tag, &mut message, DecodeContext::default()));

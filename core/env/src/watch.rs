@@ -5,7 +5,7 @@
 //!
 //! The interface is tokio's, as far as Braid uses it. This is not a seam: production and simulation use the same code.
 
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
 use std::fmt;
 use std::future::Future;
 use std::ops::Deref;
@@ -39,7 +39,26 @@ struct Shared<T> {
 #[derive(Default)]
 struct Waiting {
     next: u64,
-    wakers: BTreeMap<u64, Waker>,
+    wakers: VecDeque<(u64, Waker)>,
+}
+
+impl Waiting {
+    fn find(&self, place: u64) -> Result<usize, usize> {
+        self.wakers.binary_search_by_key(&place, |(place, _)| *place)
+    }
+
+    /// Returns the waiter's place, which is new if it had none.
+    fn register(&mut self, place: Option<u64>, waker: &Waker) -> u64 {
+        let place = place.unwrap_or_else(|| {
+            self.next += 1;
+            self.next
+        });
+        match self.find(place) {
+            Ok(at) => self.wakers[at].1.clone_from(waker),
+            Err(at) => self.wakers.insert(at, (place, waker.clone())),
+        }
+        place
+    }
 }
 
 impl<T> Shared<T> {
@@ -48,8 +67,12 @@ impl<T> Shared<T> {
     }
 
     fn wake_all(&self) {
-        let wakers = std::mem::take(&mut self.waiting().wakers);
-        for (_, waker) in wakers {
+        let mut waiting = self.waiting();
+        // Most channels have one waiter, and then keep their allocation.
+        let first = waiting.wakers.pop_front();
+        let others = if waiting.wakers.is_empty() { VecDeque::new() } else { std::mem::take(&mut waiting.wakers) };
+        drop(waiting);
+        for (_, waker) in first.into_iter().chain(others) {
             waker.wake();
         }
     }
@@ -248,14 +271,9 @@ impl<T> Future for Changed<'_, T> {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
         let shared = &this.receiver.shared;
-        {
-            // Register first, then check the value: so a change in between wakes this waiter.
-            let mut waiting = shared.waiting();
-            let place = *this.place.get_or_insert_with(|| {
-                waiting.next += 1;
-                waiting.next
-            });
-            waiting.wakers.insert(place, cx.waker().clone());
+        if !this.receiver.has_changed() {
+            // Register, then check the value again: so a change in between wakes this waiter.
+            this.place = Some(shared.waiting().register(this.place, cx.waker()));
         }
         let version = shared.version.load(Ordering::Acquire);
         let outcome = if version != this.receiver.seen {
@@ -274,7 +292,10 @@ impl<T> Future for Changed<'_, T> {
 impl<T> Changed<'_, T> {
     fn leave(&mut self) {
         if let Some(place) = self.place.take() {
-            self.receiver.shared.waiting().wakers.remove(&place);
+            let mut waiting = self.receiver.shared.waiting();
+            if let Ok(at) = waiting.find(place) {
+                waiting.wakers.remove(at);
+            }
         }
     }
 }

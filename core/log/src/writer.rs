@@ -90,7 +90,7 @@ impl Writer {
     async fn write(&mut self, core: &Core, batch: Batch) -> io::Result<Work> {
         sometimes!(batch.entries > 1, Mark::GroupCommit);
         let mut work = Work::default();
-        let mut out = Pieces::default();
+        let mut out = Pieces { gathered: BytesMut::with_capacity(2 * COPY_BYTES_MAX), ..Pieces::default() };
         for op in batch.ops {
             let at = self.end.offset + out.len;
             match op {

@@ -149,6 +149,11 @@ impl BatchBuilder {
         BatchBuilder { time_ms, records: Vec::new(), terms: Vec::new(), bytes: BATCH_HEADER }
     }
 
+    /// Makes room for this many more parts.
+    pub fn reserve(&mut self, parts: usize) {
+        self.records.reserve(parts);
+    }
+
     /// Adds a record after those already pushed for the shard. Copies nothing yet: the record's buffers are shared
     /// until [`BatchBuilder::finish`].
     pub fn push(&mut self, shard: ShardId, record: impl Into<Part>) {
@@ -216,12 +221,12 @@ impl BatchBuilder {
             let (shard, terms, _) = &records[run[0] as usize];
             let none = (0, Vec::new());
             let (flags, extension) = terms.checked_sub(1).map_or(&none, |nth| &self.terms[nth as usize]);
-            out.put_u32_le(shard.stream.0);
-            out.put_u32_le(shard.index);
-            out.put_u32_le(run.iter().map(|&i| records[i as usize].2.count()).sum());
-            out.put_u32_le(region as u32);
-            out.put_slice(&[*flags, u8::try_from(extension.len()).expect("checked at compile time"), 0, 0]);
-            out.put_slice(extension);
+            let count = run.iter().map(|&i| records[i as usize].2.count()).sum();
+            let numbers = [shard.stream.0, shard.index, count, region as u32].map(u32::to_le_bytes);
+            // Unlike `put_slice`, this is inlined.
+            out.extend_from_slice(numbers.as_flattened());
+            out.extend_from_slice(&[*flags, u8::try_from(extension.len()).expect("checked at compile time"), 0, 0]);
+            out.extend_from_slice(extension);
             let mut nth = 0;
             for &i in run {
                 let part = &records[i as usize].2;

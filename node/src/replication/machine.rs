@@ -214,7 +214,9 @@ impl Machine {
     /// Adds the records that the command appended to the index.
     fn index_appended(&self, entry: &LogEntry, applied: &Applied) -> Result<(), IndexError> {
         let Applied::Appended(appended) = applied else { return Ok(()) };
-        self.replica.index.put(self.replica.group, &IndexEntry::of_append(entry, appended).collect::<Vec<_>>())
+        let mut entries = Vec::with_capacity(appended.slices.len());
+        entries.extend(IndexEntry::of_append(entry, appended));
+        self.replica.index.put(self.replica.group, &entries)
     }
 
     /// Removes the records that the command dropped or evicted from the index. A shard is cleared when it is opened: if this

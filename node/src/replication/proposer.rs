@@ -205,6 +205,7 @@ fn stamp(replica: &Replica, clock: &NodeClock) -> u64 {
 fn build(mut waiting: Vec<Waiting>, time_ms: u64) -> Batch {
     let mut builder = BatchBuilder::new(time_ms);
     let counts: Vec<usize> = waiting.iter().map(|append| append.records.len()).collect();
+    builder.reserve(counts.iter().sum());
     for append in &mut waiting {
         let mut records = append.records.drain(..).peekable();
         for (count, terms) in &append.terms {

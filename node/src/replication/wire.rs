@@ -88,9 +88,9 @@ pub fn check_term(mine: Term, vote: &Vote) -> Result<(), WireError> {
 }
 
 fn encode<T: Serialize>(value: &T) -> Bytes {
-    let mut out = vec![VERSION];
-    out.extend(postcard::to_stdvec(value).expect("encoding into memory cannot fail"));
-    Bytes::from(out)
+    let mut out = Vec::with_capacity(size_of::<T>());
+    out.push(VERSION);
+    postcard::to_extend(value, out).expect("encoding into memory cannot fail").into()
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(bytes: &[u8]) -> Result<T, WireError> {

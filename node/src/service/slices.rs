@@ -126,7 +126,9 @@ impl Service {
                 let series = rates.write_slice(facts, &slices[checked.nth].records, checked.hashes)?;
                 Some((checked.nth, checked.route.shard, checked.route.created_s, series))
             };
-            checked.iter().zip(&facts).filter_map(admit).collect()
+            let mut admitted = Vec::with_capacity(checked.len());
+            admitted.extend(checked.iter().zip(&facts).filter_map(admit));
+            admitted
         });
         let parts: Vec<_> = admitted.iter().map(|(nth, shard, ..)| (*shard, slices[*nth].records.clone())).collect();
         let outcomes = match handle.append_encoded(parts.into_iter()).await {

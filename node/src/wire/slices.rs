@@ -17,7 +17,10 @@ pub fn from_slices(messages: Vec<v1::Slice>) -> Result<Vec<Slice>, Error> {
             count => Err(invalid(format!("{count} records: 1 to {PUT_RECORDS_MAX} are allowed"))),
         }
     };
-    let slices: Vec<Slice> = messages.into_iter().enumerate().map(slice).collect::<Result<_, _>>()?;
+    let mut slices = Vec::with_capacity(messages.len());
+    for message in messages.into_iter().enumerate() {
+        slices.push(slice(message)?);
+    }
     let count: usize = slices.iter().map(|slice| slice.records.count() as usize).sum();
     if !(1..=APPEND_RECORDS_MAX).contains(&count) {
         return Err(Error::invalid("slices", format!("{count} records: 1 to {APPEND_RECORDS_MAX} are allowed")));
