@@ -211,6 +211,16 @@ async fn bench_reads_back_what_it_has_put_singly_or_in_whole_batches() {
     let too_slow = braid(&cluster, &[&bench[..], &["--whole-batches"]].concat());
     assert_eq!(too_slow.status.code(), Some(2), "{too_slow:?}");
     assert!(String::from_utf8_lossy(&too_slow.stderr).contains("fills a batch of 2000 in 10s"), "{too_slow:?}");
+    for (more, code, why) in [
+        (&["--record-bytes", "1MiB"][..], 2, "exceeds the stream"),
+        (&["--record-bytes", "1MiB", "--whole-batches", "--batch", "1"], 4, "exceeds the stream"),
+        (&["--record-bytes", "1TiB"], 2, "no stream takes"),
+    ] {
+        let output = braid(&cluster, &[&bench, more].concat());
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(said.contains(why) && !said.contains("More shards"), "{said}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

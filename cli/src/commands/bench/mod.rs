@@ -11,10 +11,11 @@ mod whole;
 
 use std::time::Duration;
 
-use braid_client::{Ack, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, StreamSettings};
+use braid_client::{Ack, Error, ErrorKind, Producer, ProducerOptions, PutFailed, PutFuture, PutRecord, StreamSettings};
+use braid_stream::limits::RECORD_BYTES_CEILING;
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
@@ -34,7 +35,7 @@ use crate::units::time::{duration_text, parse_duration};
 ///
 /// Then reads back what it wrote, and checks that every acknowledged record is there.
 /// Creates a stream for itself and deletes it afterwards, unless --stream names one. A shard takes
-/// 1,000 records/s: use as many shards as the rate needs, or a cluster with `throttle = off`.
+/// 1,000 records/s: use as many shards as the rate needs, or a cluster with `throttle = "off"`.
 ///
 /// Examples:
 ///   braid bench                                      (as fast as it goes, 10 s)
@@ -63,11 +64,11 @@ pub struct Args {
     #[arg(long)]
     whole_batches: bool,
 
-    /// Bytes of data in each record
-    #[arg(long, value_name = "SIZE", value_parser = parse_bytes, default_value = "1024")]
+    /// Bytes of data in each record; with its key, they must fit the stream's limit, 1 MiB by default
+    #[arg(long, value_name = "SIZE", value_parser = parse_record_bytes, default_value = "1024")]
     record_bytes: u64,
 
-    /// Shards of the stream
+    /// Shards of the stream that it creates without --stream
     #[arg(long, default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     shards: u32,
 
@@ -95,13 +96,20 @@ pub struct Args {
     #[arg(long, conflicts_with = "stream")]
     encrypt: bool,
 
-    /// Use this stream and keep it afterwards
+    /// Use this existing stream, and keep it afterwards
     #[arg(long)]
     stream: Option<String>,
 
     /// Don't read back what was written
     #[arg(long)]
     no_verify: bool,
+}
+
+fn parse_record_bytes(text: &str) -> Result<u64, String> {
+    match parse_bytes(text)? {
+        bytes @ ..=RECORD_BYTES_CEILING => Ok(bytes),
+        _ => Err(format!("no stream takes records of more than {}", bytes_text(RECORD_BYTES_CEILING))),
+    }
 }
 
 /// Latencies in µs, with three significant digits, up to ten minutes.
@@ -161,7 +169,7 @@ struct Found {
     refused: u64,
     unknown: u64,
     /// The error of the first record that was not acknowledged.
-    problem: String,
+    problem: Option<Error>,
     measured: Duration,
     /// Tells this run's records from others.
     run: u32,
@@ -208,22 +216,20 @@ async fn measure(args: &Args, endpoints: &Endpoints, stream: &str) -> Result<Fou
             until,
         };
         if args.whole_batches {
-            running.spawn(load.run_whole(args.batch.into()));
+            running.spawn(load.run_whole(args.batch.into()).map(Ok));
         } else {
             running.spawn(load.run());
         }
     }
     while let Some(one) = running.join_next().await {
-        let one = one.map_err(|e| Failure::failed(format!("a producer died: {e}")))?;
+        let one = one.map_err(|e| Failure::failed(format!("a producer died: {e}")))??;
         all.latencies_us.add(&one.latencies_us).expect("same bounds");
         all.acked += one.acked;
         all.refused += one.refused;
         all.unknown += one.unknown;
         all.acked_records.extend(one.acked_records);
         all.unread.extend(one.unread);
-        if all.problem.is_empty() {
-            all.problem = one.problem;
-        }
+        all.problem = all.problem.or(one.problem);
     }
     bar.finish_and_clear();
     Ok(all)
@@ -254,7 +260,7 @@ struct Load {
 }
 
 impl Load {
-    async fn run(self) -> Found {
+    async fn run(self) -> Result<Found, Error> {
         // Limits the records in flight: `count` takes one out for each outcome.
         let (under_way, outcomes) = mpsc::channel(self.outstanding);
         let counter = Counter {
@@ -274,14 +280,19 @@ impl Load {
             }
             // A new key for each record spreads the load evenly over all shards.
             let record = PutRecord::new(verify::key(self.run, self.index, number), self.data.clone());
-            let Ok(room) = self.producer.reserve(&record).await else { break };
+            let room = match self.producer.reserve(&record).await {
+                Ok(room) => room,
+                Err(error) if error.kind() == ErrorKind::InvalidArgument => return Err(error),
+                // The producer has stopped, and its records' outcomes say why.
+                Err(_) => break,
+            };
             if under_way.send((begun, number, room.put(record))).await.is_err() {
                 break;
             }
         }
         drop(under_way);
         self.producer.close().await;
-        counting.await.expect("counting does not panic")
+        Ok(counting.await.expect("counting does not panic"))
     }
 
     /// Returns when this producer's record `number` was due.
@@ -352,7 +363,7 @@ impl Found {
             acked: 0,
             refused: 0,
             unknown: 0,
-            problem: String::new(),
+            problem: None,
             measured,
             run,
             acked_records: Vec::new(),
@@ -367,31 +378,23 @@ impl Found {
         if let Some(why) = self.checked.and_then(Checked::problem) {
             return Err(Failure::failed(why));
         }
-        let problem = &self.problem;
-        match (self.unknown, self.refused) {
-            (0, 0) => Ok(()),
-            (0, refused) => Err(Failure::new(Exit::Refused, format!("{refused} records were refused: {problem}"))
-                .hint("More shards, a lower rate, or nodes with throttle = off.")),
-            (unknown, _) => {
-                Err(Failure::new(Exit::Unknown, format!("{unknown} records have an unknown outcome: {problem}")))
-            }
+        let Some(problem) = &self.problem else { return Ok(()) };
+        if self.unknown > 0 {
+            return Err(Failure::new(
+                Exit::Unknown,
+                format!("{} records have an unknown outcome: {problem}", self.unknown),
+            ));
         }
+        let refused = Failure::new(Exit::Refused, format!("{} records were refused: {problem}", self.refused));
+        Err(match problem.kind() {
+            ErrorKind::Throttled => refused.hint("More shards, a lower rate, or nodes with throttle = \"off\"."),
+            _ => refused,
+        })
     }
 
     fn count_failure(&mut self, failed: &PutFailed) {
-        if failed.certainly_not_done() {
-            self.refused += 1;
-            self.tell(|| format!("refused: {failed}"));
-        } else {
-            self.unknown += 1;
-            self.tell(|| failed.to_string());
-        }
-    }
-
-    fn tell(&mut self, problem: impl FnOnce() -> String) {
-        if self.problem.is_empty() {
-            self.problem = problem();
-        }
+        *if failed.certainly_not_done() { &mut self.refused } else { &mut self.unknown } += 1;
+        self.problem.get_or_insert_with(|| failed.error().clone());
     }
 
     fn records_per_second(&self) -> f64 {

@@ -39,7 +39,7 @@ pub fn check_rate(args: &Args) -> Result<(), Failure> {
 }
 
 impl Load {
-    /// Puts `batch` records per call. At a fixed rate, a batch is put when its last record is due, and its latency starts then.
+    /// Puts `batch` records per call. At a fixed rate, a batch is put when its first record is due, and its latency starts then.
     pub(super) async fn run_whole(self, batch: usize) -> Found {
         let (this, window) = (&self, &Semaphore::new((self.outstanding / batch).max(1)));
         let (under_way, mut incoming) = mpsc::unbounded_channel();
@@ -47,7 +47,7 @@ impl Load {
             let started = Instant::now();
             for first in (0u64..).step_by(batch) {
                 let slot = window.acquire().await.expect("never closed");
-                let begun = this.wait_until_due(started, first + batch as u64 - 1).await;
+                let begun = this.wait_until_due(started, first).await;
                 if begun >= this.until {
                     break;
                 }
