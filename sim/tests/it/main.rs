@@ -1,5 +1,6 @@
 //! Whole simulated runs, and their machines.
 
+mod failover;
 mod machine;
 mod runs;
 mod spare;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use braid_env::disk::counters;
 use braid_env::disk::sim::{self, SimDisk};
 use braid_env::time::sleep;
-use braid_log::{Entry, EntryKind, Log, LogOptions, ReadAheadMemory};
+use braid_log::{Entry, EntryKind, Log, LogOptions, Need, ReadAheadMemory};
 use bytes::Bytes;
 
 use crate::support::{DIR, id, identity, options};
@@ -86,4 +86,29 @@ async fn passed_and_idle_blocks_are_freed_and_a_second_pass_is_left_to_the_page_
 async fn a_real_file_gives_the_same_parts_with_too_little_memory() {
     let dir = tempfile::tempdir().unwrap();
     assert_eq!(Backlog::new(dir.path(), 7 * MIB).await.read_all().await, 6 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repair_drops_the_blocks_of_the_corrupt_file() {
+    let disk = SimDisk::new(1);
+    let _disk = sim::enter(&disk);
+    let backlog = Backlog::new(Path::new(DIR), 256 * MIB).await;
+    backlog.log.save_committed(backlog.written[ENTRIES - 1].id()).unwrap();
+    let seq = backlog.log.segments()[0].seq;
+    let path = Path::new(DIR).join(format!("segment-{:012}", seq.0));
+    let mut bytes = disk.read_raw(&path);
+    bytes[10 * MIB as usize] ^= 1;
+    disk.write_raw(&path, bytes);
+    for reader in 0..READERS {
+        backlog.read(reader, &backlog.written[..ENTRIES_PER_READ]).await;
+    }
+    sleep(Duration::from_secs(1)).await;
+    let (held, mut repair) = (backlog.memory.held(), backlog.log.repair(seq).await.unwrap());
+    while let Some(need) = repair.advance().await.unwrap() {
+        if let Need::Entries(range) = need {
+            repair.supply(backlog.written[range.start.0 as usize..range.end.0 as usize].to_vec()).unwrap();
+        }
+    }
+    assert!(backlog.memory.held() < held);
+    backlog.read_all().await;
 }
