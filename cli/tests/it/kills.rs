@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
-use braid_jepsen::cluster::{Cluster, NODES};
+use braid_jepsen::cluster::{BOUND, Cluster, NODES};
 use braid_jepsen::history::Seen;
 use braid_jepsen::load::{Load, longest_silence, read_all, violations};
 use braid_jepsen::soak;
@@ -79,11 +79,18 @@ async fn a_killed_leader_is_replaced_before_any_election_timeout() {
     let mut cluster = Cluster::start(Path::new(BINARY), settings).await;
     let client = cluster.client().await;
     client.create_and_wait_active(STREAM, 1, StreamSettings::default()).await.expect("a stream");
-    let options = ProducerOptions::default().retry_unknown(true).delivery_timeout(Duration::from_secs(30));
+    // A new Raft group holds no early election until its replicas have applied its feature level. A numbered record follows that.
+    let options = ProducerOptions::default().exactly_once("writer").delivery_timeout(Duration::from_secs(30));
     let producer = client.producer(STREAM, options).await.expect("a producer");
     producer.put(PutRecord::new("key", "before")).await.expect("three nodes take writes");
-    let leader = client.cluster_status().await.expect("a status").groups[1].leader.expect("it has just acknowledged");
-    cluster.kill(leader.0 as usize - 1);
+    let (group, began) = (client.cluster_status().await.expect("a status").groups.remove(1), Instant::now());
+    for node in cluster.endpoints() {
+        while client.node_status(&node).await.expect("a status").groups[1].applied_index < group.committed_index {
+            assert!(began.elapsed() < BOUND, "{node} does not apply the first record");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+    cluster.kill(group.leader.expect("it has just acknowledged").0 as usize - 1);
     producer.put(PutRecord::new("key", "after")).await.expect("two nodes take writes");
 }
 
