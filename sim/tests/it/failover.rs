@@ -21,7 +21,7 @@ fn failover(fsync: Duration, distance: Duration) -> Duration {
         let scene = Scene::new(1, Topology { election_ms: ELECTION_MS, ..Topology::production() });
         let world = scene.world.clone();
         let outcome = scene.play(Duration::from_secs(300), async {}, async move {
-            // New nodes wait for an election timeout before they vote.
+            // The first elections may each take one of these long timeouts.
             time::sleep(Duration::from_millis(3 * ELECTION_MS.1)).await;
             let client = connect(&world).await;
             client.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
