@@ -22,6 +22,7 @@ use braid_stream::placement::place_groups;
 use super::membership::Membership;
 use super::remote::decide;
 use super::{StepError, Unable, levels, moved_away, put_node, replicas};
+use crate::clock;
 use crate::peer::{Directory, Links, PeerEntry};
 use crate::replication::{CatalogHandle, GroupOptions, GroupReplica, Groups, OpenError, Remedy, open_group};
 
@@ -116,8 +117,8 @@ impl Controller {
             rebuild::refilled(&replica).await;
         } else if voters.iter().any(|(node, _)| *node == self.directory.me().node) {
             if replica.log().last_id().is_none() {
-                // The first election follows at once, and a leader needs a settled clock.
-                self.options.clock.settled().await;
+                // The first election follows at once, and a leader needs a settled clock. No job runs yet that would set it.
+                clock::settle(&self.options.clock, &self.links, Duration::MAX).await;
             }
             if let Err(e) = replica.initialize(&voters).await {
                 tracing::warn!("first membership of the catalog not written: {e}");

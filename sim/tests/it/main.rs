@@ -1,6 +1,7 @@
 //! Whole simulated runs, and their machines.
 
 mod failover;
+mod founding;
 mod machine;
 mod runs;
 mod spare;
