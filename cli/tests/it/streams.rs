@@ -208,6 +208,8 @@ async fn bench_reads_back_what_it_has_put_singly_or_in_whole_batches() {
         assert!(verified["good"].as_u64() > Some(0), "{more:?}: {verified}");
         assert_eq!([&verified["missing"], &verified["wrong"]], [0, 0], "{more:?}");
     }
+    json(&cluster, &["stream", "create", "existing", "--shards", "2"]);
+    assert_eq!(json(&cluster, &[&bench[..], &["--stream", "existing"]].concat())["shards"], 2);
     let too_slow = braid(&cluster, &[&bench[..], &["--whole-batches"]].concat());
     assert_eq!(too_slow.status.code(), Some(2), "{too_slow:?}");
     assert!(String::from_utf8_lossy(&too_slow.stderr).contains("fills a batch of 2000 in 10s"), "{too_slow:?}");

@@ -117,11 +117,15 @@ fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("constant bounds")
 }
 
-pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
+pub async fn run(mut args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     if args.whole_batches {
         whole::check_rate(&args)?;
     }
     let client = unless_interrupted(endpoints.connect()).await?;
+    if let Some(stream) = &args.stream {
+        let shards = unless_interrupted(async { Ok(client.list_shards(stream).await?) }).await?;
+        args.shards = shards.iter().filter(|shard| shard.is_open()).count() as u32;
+    }
     let own = format!("bench-{:08x}", braid_env::random::below(1 << 32));
     let stream = args.stream.as_ref().unwrap_or(&own);
     let work = async {
@@ -272,7 +276,7 @@ impl Load {
             bar: (!self.bar.is_hidden()).then(|| (self.bar.clone(), self.data.len() as u64)),
         };
         let counting = tokio::spawn(counter.run(outcomes, self.outstanding));
-        let started = Instant::now();
+        let (started, mut stopped) = (Instant::now(), None);
         for number in 0u64.. {
             let begun = self.wait_until_due(started, number).await;
             if begun >= self.until {
@@ -283,8 +287,10 @@ impl Load {
             let room = match self.producer.reserve(&record).await {
                 Ok(room) => room,
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => return Err(error),
-                // The producer has stopped, and its records' outcomes say why.
-                Err(_) => break,
+                Err(error) => {
+                    stopped = Some(error);
+                    break;
+                }
             };
             if under_way.send((begun, number, room.put(record))).await.is_err() {
                 break;
@@ -292,7 +298,9 @@ impl Load {
         }
         drop(under_way);
         self.producer.close().await;
-        Ok(counting.await.expect("counting does not panic"))
+        let found = counting.await.expect("counting does not panic");
+        // A record's outcome says best why the producer has stopped.
+        stopped.filter(|_| found.problem.is_none()).map_or(Ok(found), Err)
     }
 
     /// Returns when this producer's record `number` was due.
