@@ -367,8 +367,13 @@ impl Drop for Cluster {
 /// A free address whose port is left in TIME_WAIT. For a minute, the kernel gives it to no other test, but a node can
 /// bind it.
 pub fn reserve_address() -> std::io::Result<String> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
+    Ok(format!("127.0.0.1:{}", reserve_port(0)?))
+}
+
+/// The same for a given port. 0 stands for any.
+pub fn reserve_port(port: u16) -> std::io::Result<u16> {
+    let listener = TcpListener::bind(("127.0.0.1", port))?;
     let _client = TcpStream::connect(listener.local_addr()?)?;
     drop(listener.accept()?);
-    Ok(listener.local_addr()?.to_string())
+    Ok(listener.local_addr()?.port())
 }

@@ -1,25 +1,24 @@
 //! From nothing to a secured cluster, as docs/operate/security.md describes it: with certificates, access keys and real processes.
 
 use std::io::Write;
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use braid_jepsen::cluster::command;
+use braid_jepsen::cluster::{command, reserve_port};
 
 /// The time limit of every wait.
 const BOUND: Duration = Duration::from_secs(60);
 
 const BRAID: &str = env!("CARGO_BIN_EXE_braid");
 
-/// A port that is free, and the next two, too.
+/// Reserves a port, and the next two.
 fn node_ports() -> u16 {
     loop {
-        let first = TcpListener::bind("127.0.0.1:0").unwrap();
-        let port = first.local_addr().unwrap().port();
-        if port < u16::MAX - 1 && (1..=2).all(|next| TcpListener::bind(("127.0.0.1", port + next)).is_ok()) {
+        let port = reserve_port(0).unwrap();
+        if port < u16::MAX - 1 && (1..=2).all(|next| reserve_port(port + next).is_ok()) {
             return port;
         }
     }
