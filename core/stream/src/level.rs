@@ -36,6 +36,7 @@
 //! | 12 | tiered storage; the retention ceiling can be raised |
 //! | 13 | schemas, reference tables and dashboards; the specs that use them, join streams or replay a query |
 //! | 14 | sources; the specs of deliveries with Iceberg tables, upserts, created tables or resets |
+//! | 15 | a second replica vouches for an object before it counts as uploaded |
 
 use std::fmt;
 
@@ -76,8 +77,10 @@ impl Level {
     pub const DOCUMENTS: Level = Level(13);
     /// See the table above.
     pub const SOURCES: Level = Level(14);
+    /// See the table above.
+    pub const PROOFS: Level = Level(15);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::SOURCES;
+    pub const NEWEST: Level = Level::PROOFS;
 }
 
 impl Default for Level {
