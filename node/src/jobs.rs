@@ -83,8 +83,8 @@ impl<'a> Job<'a> {
     /// Runs the job for the subjects that there are each time. `changed`: the catalog.
     async fn repeat(&self, subjects: impl Fn() -> Vec<u32>, mut changed: watch::Receiver<LogIndex>) {
         let (mut begun, mut under_way) = (BTreeSet::new(), FuturesUnordered::new());
-        if let When::Every(pause) = self.when {
-            time::sleep(pause).await;
+        if let When::Every(_) = self.when {
+            self.when.next(&mut changed).await;
         }
         loop {
             // Mark the change as seen before looking, so that no later change is missed.
@@ -114,7 +114,10 @@ impl<'a> Job<'a> {
 impl When {
     async fn next(self, changed: &mut watch::Receiver<LogIndex>) {
         match self {
-            When::Every(pause) => time::sleep(pause).await,
+            When::Every(pause) => {
+                braid_probe::job_scheduled(pause);
+                time::sleep(pause).await;
+            }
             When::Changed(most) => drop(time::timeout(most, changed.changed()).await),
         }
     }

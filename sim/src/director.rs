@@ -8,6 +8,7 @@
 //!
 //! Invariant: every fault ends. Only disks of the unlucky zone lose durable data, and only wall clocks there are wrong.
 
+pub mod apply;
 pub mod bucket;
 mod combined;
 mod disks;
@@ -30,6 +31,7 @@ use braid_env::time;
 use braid_node::replication::GroupReplica;
 use braid_stream::ids::GroupId;
 
+use self::apply::Stalls;
 use self::links::Change;
 use self::triggers::Armed;
 use crate::checkers::Violation;
@@ -66,6 +68,7 @@ struct State {
     links: BTreeMap<(HostId, HostId), Vec<(u64, Change)>>,
     next_change: u64,
     armed: Vec<Armed>,
+    stalls: Stalls,
     struck: BTreeMap<Kind, u64>,
     triggered: BTreeMap<String, u64>,
     /// How often in a row each node refused to open a group, or (`None`) to start at all.
@@ -168,6 +171,7 @@ impl Director {
             links: BTreeMap::new(),
             next_change: 0,
             armed,
+            stalls: Stalls::new(plan.seed),
             struck: BTreeMap::new(),
             triggered: BTreeMap::new(),
             refusals: BTreeMap::new(),
@@ -341,6 +345,7 @@ impl Director {
             Kind::ClusterPowerLoss => self.take_down(&self.world.nodes(), Effect::PowerLost, fault.survive, for_ms),
             Kind::Pause => self.take_down(&[a], Effect::Paused, Left::Everything, for_ms),
             Kind::SlowNode => self.slow_down(a, amount, for_ms),
+            Kind::StalledApply => self.stall_apply(a, &fault),
             Kind::WallForward | Kind::WallBack => self.jump(jump_of(&fault)).is_some(),
             Kind::ZonesAhead => self.jump_zones(amount as i64),
             Kind::WrongStart => self.restart_mistimed(&fault),

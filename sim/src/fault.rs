@@ -45,6 +45,7 @@ kinds! {
     ClusterPowerLoss "cluster lost power",
     Pause "node paused",
     SlowNode "node slow",
+    StalledApply "apply stalled",
     WallForward "wall clock jumped forward",
     WallBack "wall clock jumped back",
     WrongStart "node restarted with a wrong wall clock",

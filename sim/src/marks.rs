@@ -1,6 +1,6 @@
 //! What the code under test reports about itself: marks passed, conditions broken, replicated states.
 //!
-//! Invariant: listening changes nothing, except that a mark may trigger a crash.
+//! Invariant: listening changes nothing, except that a mark may trigger a crash, and that apply may be delayed.
 //!
 //! Without the feature `probe`, nothing is reported: production code has no marks.
 
@@ -153,6 +153,16 @@ impl braid_probe::watch::Watcher for Ear {
         if let Teller::Node(node) = self.story.teller(pid) {
             self.heard.applied(at, node, &entry, &state());
         }
+    }
+
+    fn apply_delay(&self, group: u32) -> Option<std::time::Duration> {
+        let (_, pid) = executor::current();
+        self.director.apply_delay(pid, group)
+    }
+
+    fn job_scheduled(&self, pause: std::time::Duration) {
+        let (_, pid) = executor::current();
+        self.director.on_job_scheduled(pid, pause);
     }
 
     fn acknowledged(&self, group: u32, index: u64) {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use braid_probe::Mark;
 use serde::{Deserialize, Serialize};
 
+use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
 use crate::rng::Rng;
 use crate::workload::WorkloadSpec;
@@ -42,6 +43,18 @@ pub struct DiskPace {
     pub slow_per_mille: u32,
 }
 
+impl DiskPace {
+    fn draw(rng: &mut Rng) -> DiskPace {
+        let slow = rng.chance(200);
+        DiskPace {
+            read_us: (20, if slow { 4_000 } else { 300 }),
+            write_us: (5, if slow { 2_000 } else { 60 }),
+            fsync_us: (100, rng.skewed(500..=if slow { 80_000 } else { 5_000 })),
+            slow_per_mille: if rng.chance(300) { rng.within(1..=20) as u32 } else { 0 },
+        }
+    }
+}
+
 /// The plan of a run.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
@@ -49,6 +62,8 @@ pub struct Plan {
     pub seed: u64,
     pub topology: Topology,
     pub disks: DiskPace,
+    #[serde(default)]
+    pub apply: ApplyPace,
     /// Within a zone and between zones, in microseconds.
     pub delay_us: (u64, u64),
     /// How long faults may strike, in milliseconds.
@@ -159,18 +174,13 @@ impl Plan {
             },
             _ => None,
         };
-        let slow = rng.chance(200);
-        let disks = DiskPace {
-            read_us: (20, if slow { 4_000 } else { 300 }),
-            write_us: (5, if slow { 2_000 } else { 60 }),
-            fsync_us: (100, rng.skewed(500..=if slow { 80_000 } else { 5_000 })),
-            slow_per_mille: if rng.chance(300) { rng.within(1..=20) as u32 } else { 0 },
-        };
+        let disks = DiskPace::draw(&mut rng);
         let delay_us = (rng.skewed(20..=500), rng.skewed(200..=5_000));
         let mut plan = Plan {
             seed,
             topology,
             disks,
+            apply: ApplyPace::default(),
             delay_us,
             duration_ms,
             ending,
@@ -187,6 +197,7 @@ impl Plan {
             },
         };
         plan.draw_faults(&mut Rng::of(seed, "faults"), profile);
+        plan.apply = ApplyPace::draw(&plan);
         let mut rng = Rng::of(seed, "hand-overs");
         let is_alone = plan.faults.iter().any(|scheduled| scheduled.fault.kind.is_alone());
         if profile == Profile::Swarm && !is_alone && rng.chance(500) {
@@ -523,6 +534,7 @@ impl fmt::Display for Plan {
             "disks     fsync {}-{} us; network {} us in a zone, {} us between zones; damage only in zone {}",
             self.disks.fsync_us.0, self.disks.fsync_us.1, self.delay_us.0, self.delay_us.1, self.unlucky_zone
         )?;
+        writeln!(f, "apply     {}", self.apply)?;
         let w = &self.workload;
         writeln!(
             f,

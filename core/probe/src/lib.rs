@@ -13,6 +13,8 @@ mod marks;
 #[cfg(feature = "sim")]
 pub mod watch;
 
+use std::time::Duration;
+
 pub use bugs::{Bug, Layer};
 pub use marks::{Kind, Mark};
 
@@ -97,6 +99,30 @@ pub fn planted(bug: Bug) -> bool {
 #[cfg(feature = "sim")]
 pub fn planted(bug: Bug) -> bool {
     watch::planted(bug)
+}
+
+/// How long a replica of `group` has to wait before it applies its next entry.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub const fn apply_delay(_group: u32) -> Option<Duration> {
+    None
+}
+
+/// How long a replica of `group` has to wait before it applies its next entry.
+#[cfg(feature = "sim")]
+pub fn apply_delay(group: u32) -> Option<Duration> {
+    watch::apply_delay(group)
+}
+
+/// A periodic background job will begin after `pause`.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub const fn job_scheduled(_pause: Duration) {}
+
+/// A periodic background job will begin after `pause`.
+#[cfg(feature = "sim")]
+pub fn job_scheduled(pause: Duration) {
+    watch::job_scheduled(pause);
 }
 
 /// A log entry that a replica applied.

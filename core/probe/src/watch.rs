@@ -7,6 +7,7 @@ use std::cell::RefCell;
 use std::fmt::Display;
 use std::marker::PhantomData;
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::{AppliedEntry, Bug, Mark};
 
@@ -24,6 +25,12 @@ pub trait Watcher {
     }
     /// See [`crate::applied`].
     fn applied(&self, _entry: AppliedEntry<'_>, _state: &dyn Fn() -> Vec<u8>) {}
+    /// See [`crate::apply_delay`]. No lock of the code it watches is held then.
+    fn apply_delay(&self, _group: u32) -> Option<Duration> {
+        None
+    }
+    /// See [`crate::job_scheduled`].
+    fn job_scheduled(&self, _pause: Duration) {}
     /// See [`crate::acknowledged`]. No lock of the code it watches is held then.
     fn acknowledged(&self, _group: u32, _index: u64) {}
     /// See [`crate::opened`].
@@ -98,6 +105,16 @@ pub(crate) fn planted(bug: Bug) -> bool {
 pub(crate) fn applied(entry: AppliedEntry<'_>, state: &dyn Fn() -> Vec<u8>) {
     if let Some(watcher) = current() {
         watcher.applied(entry, state);
+    }
+}
+
+pub(crate) fn apply_delay(group: u32) -> Option<Duration> {
+    current()?.apply_delay(group)
+}
+
+pub(crate) fn job_scheduled(pause: Duration) {
+    if let Some(watcher) = current() {
+        watcher.job_scheduled(pause);
     }
 }
 

@@ -260,6 +260,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if let Some(last) = self.last_applied {
                 assert_eq!(last.index.next(), id.index, "entries are applied one after the other");
             }
+            if let Some(delay) = braid_probe::apply_delay(self.replica.group.0) {
+                braid_env::time::sleep(delay).await;
+            }
             self.checkpoint_before(id.index);
             let reply = self.apply_one(&entry)?;
             self.last_applied = Some(id);
