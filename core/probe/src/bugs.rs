@@ -93,6 +93,9 @@ bugs! {
     HollowTooMuch "hollow-too-much" Log
         "a shard's oldest readable records count as unreadable, and their space is freed",
         "a trim, or a deleted stream, in a segment that stays; then a reader from the beginning";
+    HollowBeyondApplied "hollow-beyond-applied" Log
+        "compaction takes a shard that the replica has not opened yet for a deleted one",
+        "a replica applies a full segment with a new shard's records while its compaction runs";
     RingKeepsTruncated "ring-keeps-truncated" Log "the ring keeps truncated entries instead of those that replace them",
         "a deposed leader with uncommitted entries is truncated, and applies the entries that replace them";
 

@@ -8,8 +8,9 @@
 //! A trim frees the log up to the oldest record that anybody can still read. One stream with a long retention would keep the
 //! space of all others in its group, and of deleted streams.
 //!
-//! Invariant: what this job removes was unreadable in the state that this replica has applied, so it is for ever, on every
-//! replica. It asks the log and its checkpoints where each record is, and not the record index, which is derived data.
+//! Invariant: a run takes one [`Horizon`], and removes only the records that are dead by it. The replica may apply more meanwhile,
+//! and those entries wait for the next run. It asks the log and its checkpoints where each record is, and not the record index,
+//! which is derived data.
 //!
 //! Not here: how a segment is written anew (`core/log/src/hollow.rs`).
 
@@ -27,7 +28,7 @@ use braid_log::{Entry, EntryKind, Log, LogIndex, SegmentInfo, SegmentSeq, Unread
 use braid_probe::{Bug, planted};
 use braid_stream::Level;
 use braid_stream::command::GroupCommand;
-use braid_stream::group::{Applied, Group};
+use braid_stream::group::{Applied, Group, Horizon};
 use braid_stream::ids::{Offset, ShardId};
 use tokio::sync::mpsc;
 
@@ -45,9 +46,6 @@ const WORTH: u64 = 4;
 const READ_BYTES: usize = 1 << 20;
 
 type Failure = Box<dyn Error + Send + Sync>;
-
-/// The first readable offset of each shard that exists.
-type Readable = BTreeMap<ShardId, Offset>;
 
 /// The job, for one replica.
 pub struct Reclaim {
@@ -95,16 +93,17 @@ impl Reclaim {
 
     /// Looks at the next full segments, and frees what is worth it.
     pub async fn run(self: &Arc<Self>) {
-        let (Some(working), Some(readable)) = (self.working.upgrade(), self.readable()) else { return };
+        let Some(working) = self.working.upgrade() else { return };
+        let Some(horizon) = self.horizon() else { return };
         let this = self.clone();
         // In a task of its own, because the caller may stop waiting. Nobody else may write to the log's directory before
         // this has ended.
         let run = task::spawn(async move {
             let _working = working;
             let mut known = None;
-            for (segment, next) in this.due() {
+            for (segment, next) in this.due(&horizon) {
                 let began = Instant::now();
-                match this.reclaim(&segment, &next, &mut known, &readable).await {
+                match this.reclaim(&segment, &next, &mut known, &horizon).await {
                     Ok(0) => {}
                     Ok(freed) => {
                         let (group, segment) = (this.replica.group.0, segment.seq.0);
@@ -124,9 +123,9 @@ impl Reclaim {
         let _ = run.await;
     }
 
-    /// The records that can be read now. `None`: there is nothing to look for, or the cluster's feature level does not
+    /// The records that are dead now. `None`: there is nothing to look for, or the cluster's feature level does not
     /// allow to free anything.
-    fn readable(&self) -> Option<Readable> {
+    fn horizon(&self) -> Option<Horizon> {
         let mut seen = self.seen.lock().expect("no panic while locked");
         self.replica.with_state(|state| {
             let State::Data(group) = state else { return None };
@@ -146,18 +145,19 @@ impl Reclaim {
             if seen.last.is_none() {
                 seen.began = group.applied();
             }
-            Some(group.stored_shards().map(|shard| (shard.id, group.first_local(shard))).collect())
+            Some(group.horizon())
         })
     }
 
-    /// The next full segments, each with its successor.
-    fn due(&self) -> Vec<(SegmentInfo, SegmentInfo)> {
+    /// The next full segments that the horizon covers, each with its successor.
+    fn due(&self, horizon: &Horizon) -> Vec<(SegmentInfo, SegmentInfo)> {
         let segments = self.replica.log.segments();
         let mut seen = self.seen.lock().expect("no panic while locked");
         let first = segments[0].seq;
         seen.tried.retain(|seq, _| *seq >= first);
         let full = segments.windows(2).filter(|pair| pair[0].sealed).map(|pair| (pair[0].clone(), pair[1].clone()));
-        let due: Vec<_> = full.filter(|(it, _)| Some(it.seq) > seen.last).take(SEGMENTS).collect();
+        let covered = full.take_while(|(segment, _)| segment.last_index.is_none_or(|last| horizon.covers(last.0)));
+        let due: Vec<_> = covered.filter(|(it, _)| Some(it.seq) > seen.last).take(SEGMENTS).collect();
         if due.len() < SEGMENTS {
             (seen.last, seen.ended) = (None, seen.began);
         } else if let Some((last, _)) = due.last() {
@@ -173,7 +173,7 @@ impl Reclaim {
         segment: &SegmentInfo,
         next: &SegmentInfo,
         known: &mut Option<(SegmentSeq, Group)>,
-        readable: &Readable,
+        horizon: &Horizon,
     ) -> Result<u64, Failure> {
         let log = &self.replica.log;
         if self.is_trimmed(segment) {
@@ -186,12 +186,12 @@ impl Reclaim {
         let after = self.state_before(next).await?.map(|state| &known.insert((next.seq, state)).1);
         let (Some(before), Some(after)) = (before, after) else { return Ok(0) };
         let size = segment.bytes + segment.freed;
-        let useless = size.saturating_sub(readable_bytes(&before, after, readable));
+        let useless = size.saturating_sub(readable_bytes(&before, after, horizon));
         let tried = self.seen.lock().expect("no panic while locked").tried.get(&segment.seq).copied();
         if useless.saturating_sub(segment.freed.max(tried.unwrap_or(0))) * WORTH < size {
             return Ok(0);
         }
-        let unread = unread(log, segment, before, readable).await?;
+        let unread = unread(log, segment, before, horizon).await?;
         let _turn = self.turn.lock().await;
         let freed = log.hollow(segment.seq, &unread).await?;
         self.seen.lock().expect("no panic while locked").tried.insert(segment.seq, useless);
@@ -223,20 +223,21 @@ impl Reclaim {
 }
 
 /// The size of the records between two states that may still be readable. Counts a shard whole if one of them is.
-fn readable_bytes(before: &Group, after: &Group, readable: &Readable) -> u64 {
-    let ends_later = |shard: &&braid_stream::Shard| readable.get(&shard.id).is_some_and(|first| *first < shard.next);
+fn readable_bytes(before: &Group, after: &Group, horizon: &Horizon) -> u64 {
+    let last_index = after.applied().unwrap_or_default();
+    let ends_later = |shard: &&braid_stream::Shard| !horizon.is_dead(last_index, shard.id, shard.next);
     let bytes = after.stored_shards().filter(ends_later);
     bytes.map(|shard| shard.bytes.saturating_sub(before.stored_shard(shard.id).map_or(0, |it| it.bytes))).sum()
 }
 
 /// Where the segment's unreadable records are. `group` is the state before its first entry.
-async fn unread(log: &Log, segment: &SegmentInfo, mut group: Group, readable: &Readable) -> Result<Unread, Failure> {
+async fn unread(log: &Log, segment: &SegmentInfo, mut group: Group, horizon: &Horizon) -> Result<Unread, Failure> {
     let mut unread = Unread::new();
     let (mut next, end) = (segment.first_index, segment.last_index.map_or(segment.first_index, LogIndex::next));
     while next < end {
         for entry in log.read(next..end, READ_BYTES).await? {
             next = entry.id().index.next();
-            let ranges = unread_of(&entry, &mut group, readable)?;
+            let ranges = unread_of(&entry, &mut group, horizon)?;
             if !ranges.is_empty() {
                 unread.insert(entry.id().index, ranges);
             }
@@ -246,8 +247,9 @@ async fn unread(log: &Log, segment: &SegmentInfo, mut group: Group, readable: &R
 }
 
 /// Applies the entry to `group`, and returns where its unreadable records are.
-fn unread_of(entry: &Entry, group: &mut Group, readable: &Readable) -> Result<Vec<Range<usize>>, Failure> {
+fn unread_of(entry: &Entry, group: &mut Group, horizon: &Horizon) -> Result<Vec<Range<usize>>, Failure> {
     let index = entry.id().index.0;
+    assert!(horizon.covers(index), "entry {index} was not applied when the compaction began");
     if entry.kind() != EntryKind::Normal {
         group.pass(index);
         return Ok(Vec::new());
@@ -259,7 +261,7 @@ fn unread_of(entry: &Entry, group: &mut Group, readable: &Readable) -> Result<Ve
     };
     let is_unread = |shard: ShardId, first: Offset, count: u32| {
         let end = first.advance(if planted(Bug::HollowTooMuch) { 0 } else { u64::from(count) });
-        readable.get(&shard).is_none_or(|first| end <= *first)
+        horizon.is_dead(index, shard, end)
     };
     let slices = batch.slices().zip(&appended.slices);
     let unread = slices.filter(|(slice, result)| match &result.outcome {
