@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use braid_log::{Entry, EntryKind};
 use braid_node::restore::RestoreError;
-use braid_stream::batch::Slice;
 use braid_stream::catalog::StreamStatus;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
@@ -150,25 +149,21 @@ fn apply(group: &mut Group, entry: &Entry, absent: &mut BTreeMap<ShardId, Offset
     }
     let command = GroupCommand::decode(entry.payload().clone()).map_err(|e| e.to_string())?;
     if let (Applied::Appended(appended), GroupCommand::Append(batch)) = (group.apply(index, &command), &command) {
-        for (slice, result) in batch.slices().zip(appended.slices).filter(|(slice, _)| is_compacted(batch, slice)) {
+        for (slice, result) in batch.slices().zip(appended.slices).filter(|(slice, _)| slice.is_zeroed(batch.payload()))
+        {
             absent.extend(result.outcome.map(|placed| (slice.shard, placed.first.advance(placed.count.into()))));
         }
     }
     Ok(())
 }
 
-/// Whether a node has freed the space of the slice's records.
-pub(crate) fn is_compacted(batch: &BatchView, slice: &Slice) -> bool {
-    batch.payload()[slice.records()].iter().all(|byte| *byte == 0)
-}
-
-/// The same for any slice of these encoded entries.
+/// Whether a node has freed the space of any slice of these encoded entries.
 pub(crate) fn has_compacted_records(mut entries: Bytes) -> bool {
     let entries = std::iter::from_fn(|| Entry::decode_wire(&mut entries).ok());
     let mut batches = entries
         .filter(|entry| entry.kind() == EntryKind::Normal)
         .flat_map(|entry| BatchView::decode(entry.payload().clone()));
-    batches.any(|batch| batch.slices().any(|slice| is_compacted(&batch, &slice)))
+    batches.any(|batch| batch.slices().any(|slice| slice.is_zeroed(batch.payload())))
 }
 
 /// A shard that takes writes according to the catalog, and is not open in its group.

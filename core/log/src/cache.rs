@@ -49,8 +49,17 @@ impl ReadCache {
 
     /// Drops the entries that are not in `live` any more.
     pub(crate) fn retain(&mut self, live: Range<LogIndex>) {
-        self.entries.retain(|index, _| live.contains(index));
-        self.order.retain(|index| live.contains(index));
+        self.keep(|index| live.contains(index));
+    }
+
+    /// Drops the entries in `stale`.
+    pub(crate) fn remove(&mut self, stale: Range<LogIndex>) {
+        self.keep(|index| !stale.contains(index));
+    }
+
+    fn keep(&mut self, is_kept: impl Fn(&LogIndex) -> bool) {
+        self.entries.retain(|index, _| is_kept(index));
+        self.order.retain(is_kept);
         self.bytes = self.entries.values().map(Entry::wire_len).sum();
     }
 

@@ -392,6 +392,10 @@ impl Shared {
     /// Segment `seq` has another file, whose Seal has `seal_len` bytes and this summary.
     pub(crate) fn rewritten(&mut self, seq: SegmentSeq, seal_len: u64, summary: Summary) {
         self.ledger.mark_rewritten(seq, seal_len, summary);
+        // Readers must get what the new file has.
+        let entries = self.ledger.live_in(seq);
+        self.ring.purge(entries.end.min(self.durable_end));
+        self.cache.remove(entries);
         self.cuts += 1;
     }
 
@@ -431,7 +435,7 @@ impl Shared {
         }
     }
 
-    fn roll(&mut self, len: u64) {
+    pub(crate) fn roll(&mut self, len: u64) {
         let last = self.ledger.last_segment();
         let header = SegmentHeader {
             identity: self.identity,

@@ -152,6 +152,18 @@ impl Entry {
         Entry { is_hollow: true, ..Entry::new(self.id, self.kind, payload.freeze()) }
     }
 
+    /// The same entry with these bytes at these positions, where it has only zeroes.
+    pub(crate) fn refilled(&self, parts: &[(usize, Bytes)]) -> Entry {
+        let mut payload = BytesMut::from(&self.payload[..]);
+        for (start, bytes) in parts {
+            let hole = &mut payload[*start..][..bytes.len()];
+            if hole.iter().all(|byte| *byte == 0) {
+                hole.copy_from_slice(bytes);
+            }
+        }
+        Entry { is_hollow: self.is_hollow, ..Entry::new(self.id, self.kind, payload.freeze()) }
+    }
+
     /// The frame that stores the entry without its zeroes. `None` if it would not be shorter.
     pub(crate) fn packed(&self) -> Option<(FrameHeader, Bytes)> {
         let payload = pack::pack(&self.payload)?;

@@ -39,7 +39,7 @@ pub use check::SegmentCheck;
 pub use checkpoint::{CheckpointError, CheckpointInfo};
 pub use entry::{Entry, EntryKind};
 pub use frame::{FrameError, HEADER, PAYLOAD_BYTES_MAX};
-pub use hollow::Unread;
+pub use hollow::{Refill, Unread};
 pub use id::{Identity, LogId, LogIndex, SegmentSeq, Term, Vote};
 pub use log::{Log, LogOptions, LogStats, SegmentInfo};
 pub use open::{OpenError, Recovered};

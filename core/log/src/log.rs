@@ -22,7 +22,7 @@ use crate::check::{self, SegmentCheck};
 use crate::checkpoint::{self, CheckpointError, CheckpointInfo};
 use crate::core::{Core, Status};
 use crate::entry::Entry;
-use crate::hollow::{self, Unread};
+use crate::hollow::{self, Refill, Unread};
 use crate::id::{Identity, LogId, LogIndex, SegmentSeq, Vote, end_of};
 use crate::open::{self, OpenError, Recovered};
 use crate::part::{self, EntryPart};
@@ -374,6 +374,28 @@ impl Log {
     /// The file is damaged or can't be read, or the new one can't be written. The old one stays.
     pub async fn hollow(&self, segment: SegmentSeq, unread: &Unread) -> Result<u64, ReadError> {
         hollow::hollow(self, segment, unread).await
+    }
+
+    /// Undoes [`Log::hollow`] with another replica's bytes. Returns `false` if the segment is not full, was purged, or may still be
+    /// truncated.
+    ///
+    /// # Errors
+    /// As for [`Log::hollow`].
+    pub async fn refill(&self, segment: SegmentSeq, refill: &Refill) -> Result<bool, ReadError> {
+        hollow::refill(self, segment, refill).await
+    }
+
+    /// Begins a new segment if appends still go to this one, which then counts as full.
+    pub async fn seal(&self, segment: SegmentSeq) -> io::Result<()> {
+        let sealed = self.core().enqueue(|log| {
+            // A batch begins with a Mark, which may already need a new segment.
+            log.push_mark();
+            if log.ledger.last_segment().header.seq == segment {
+                log.roll(0);
+            }
+            Ok(log.wait_done())
+        })?;
+        settle(sealed).await
     }
 
     /// The segment that contains the live entry `index`. Known as soon as `append` has returned.

@@ -72,6 +72,7 @@ marks! {
     RewriteBeforeRename "log.rewrite_before_rename" Reachable
         "a full segment's new file is durable under its temporary name";
     SegmentRepaired "log.segment_repaired" Reachable "a damaged segment's new file has taken the old one's place";
+    OnlyDeadCompacted "log.only_dead_compacted" Always "the record index leads no reader to a slice that compaction frees";
     SegmentHollowed "log.segment_hollowed" Reachable "the space of unreadable records is free, and their segment is still there";
 
     // log: reading

@@ -316,6 +316,12 @@ impl Slice {
         self.start()..self.end()
     }
 
+    /// Whether compaction has replaced its records with zeroes in `payload`. No record has a header of only zeroes: it has a key, or
+    /// is sealed.
+    pub fn is_zeroed(&self, payload: &[u8]) -> bool {
+        payload[self.records()].starts_with(&[0; RECORD_HEADER])
+    }
+
     fn start(&self) -> usize {
         self.pos as usize + SLICE_HEADER + usize::from(self.extension)
     }

@@ -90,6 +90,11 @@ impl IndexEntry {
         Some((self.log_index, self.pos..self.pos.checked_add(self.content?.bytes)?))
     }
 
+    /// Whether these are the slice's bytes, by the checksum from when it was applied. `true` if there is no checksum.
+    pub fn matches(&self, slice: &[u8]) -> bool {
+        self.content.is_none_or(|content| crc32fast::hash(slice) == content.crc)
+    }
+
     /// Whether the slice contains the record at `offset`.
     pub fn holds(&self, offset: Offset) -> bool {
         self.first <= offset && offset < self.end()
@@ -98,7 +103,10 @@ impl IndexEntry {
 
 impl Content {
     fn of(entry: &Entry, pos: u32) -> Option<Content> {
-        let slice = BatchView::slice_at(entry.payload(), pos).ok().filter(|_| !entry.is_hollow())?;
+        let slice = BatchView::slice_at(entry.payload(), pos).ok()?;
+        if entry.is_hollow() || slice.is_zeroed(entry.payload()) {
+            return None;
+        }
         let bytes = &entry.payload()[pos as usize..slice.records().end];
         Some(Content { bytes: u32::try_from(bytes.len()).ok()?, crc: crc32fast::hash(bytes) })
     }

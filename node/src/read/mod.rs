@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::time::Instant;
-use braid_log::{ReadError as LogError, SegmentSeq};
+use braid_log::{Entry, ReadError as LogError, SegmentSeq};
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 use braid_stream::extent::SealedExtent;
 use braid_stream::group::Group;
@@ -32,7 +32,7 @@ use bytes::Bytes;
 
 use crate::index::{IndexEntry, IndexError, RecordIndex};
 use crate::memory::{Held, Part};
-use crate::replication::{CatalogHandle, GroupHandle};
+use crate::replication::{CatalogHandle, GroupHandle, Unverified};
 use crate::sealing::{SealError, Sealing};
 use crate::tier::ObjectError;
 use crate::tier::leader::Tiering;
@@ -389,12 +389,25 @@ impl GroupReader {
             return Err(self.gap(extent, gathered.next));
         }
         for (slice, entry) in run.iter().zip(&entries) {
-            if !gathered.full() {
-                gathered.take(extent, slice, entry, |sealed| self.open(extent.shard.id, sealed))?;
+            if !gathered.full()
+                && let Err(error) = gathered.take(extent, slice, entry, |sealed| self.open(extent.shard.id, sealed))
+            {
+                return Err(Box::pin(self.explain(error, entry)).await);
             }
         }
         gathered.fetched += entries.iter().map(|entry| entry.wire_len() as u64).sum::<u64>();
         Ok(entries.len().min(run.len()))
+    }
+
+    /// Names the segment if the entry has erased records, so that its repair ends the replica's corruption.
+    async fn explain(&self, error: ReadError, entry: &Entry) -> ReadError {
+        let replica = self.group.replica();
+        match replica.find_erased(std::slice::from_ref(entry)).await {
+            Ok(Some(why)) => ReadError::Damaged { why, segment: replica.log().segment_of(entry.id().index) },
+            Ok(None) => error,
+            Err(Unverified::NotLeader) => ReadError::NotLeader { leader: self.group.leader() },
+            Err(Unverified::Index(error)) => error.into(),
+        }
     }
 
     /// Reads the first of `slices` without the rest of their log entries, if that is possible. Returns how many it has read.

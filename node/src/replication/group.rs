@@ -125,7 +125,7 @@ impl ProposeError {
 
 /// One replica of one group on this node.
 pub struct GroupReplica {
-    replica: Arc<Replica>,
+    pub(super) replica: Arc<Replica>,
     raft: RaftHandle,
     proposer: Proposer,
     trim: TrimTarget,

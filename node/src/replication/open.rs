@@ -251,7 +251,7 @@ pub async fn open_group(
     let replica = Arc::new(Replica::new(group, log.clone(), options.index.clone(), state, applied));
     let trim = TrimTarget::default();
     let (working, idle) = mpsc::channel(1);
-    let repairs = Repairs::new(group, log.clone(), options, &working);
+    let repairs = Repairs::new(replica.clone(), options, &working);
     let reclaim = Reclaim::new(replica.clone(), options, &working);
     let machine = Machine::new(replica.clone(), last, membership, trim.clone(), options.level, working);
     let answered = Arc::new(Answered::default());

@@ -17,16 +17,16 @@
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::error::Error;
-use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use braid_env::time::Instant;
 use braid_env::{task, time};
-use braid_log::{Entry, EntryKind, Log, LogIndex, SegmentInfo, SegmentSeq, Unread};
-use braid_probe::{Bug, planted};
+use braid_log::{Entry, EntryKind, LogIndex, SegmentInfo, SegmentSeq, Unread};
+use braid_probe::{Bug, Mark, always, planted};
 use braid_stream::Level;
+use braid_stream::batch::Slice;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Group, Horizon};
 use braid_stream::ids::{Offset, ShardId};
@@ -191,7 +191,7 @@ impl Reclaim {
         if useless.saturating_sub(segment.freed.max(tried.unwrap_or(0))) * WORTH < size {
             return Ok(0);
         }
-        let unread = unread(log, segment, before, horizon).await?;
+        let unread = unread(&self.replica, segment, before, horizon).await?;
         let _turn = self.turn.lock().await;
         let freed = log.hollow(segment.seq, &unread).await?;
         self.seen.lock().expect("no panic while locked").tried.insert(segment.seq, useless);
@@ -231,23 +231,35 @@ fn readable_bytes(before: &Group, after: &Group, horizon: &Horizon) -> u64 {
 }
 
 /// Where the segment's unreadable records are. `group` is the state before its first entry.
-async fn unread(log: &Log, segment: &SegmentInfo, mut group: Group, horizon: &Horizon) -> Result<Unread, Failure> {
+async fn unread(
+    replica: &Replica,
+    segment: &SegmentInfo,
+    mut group: Group,
+    horizon: &Horizon,
+) -> Result<Unread, Failure> {
     let mut unread = Unread::new();
     let (mut next, end) = (segment.first_index, segment.last_index.map_or(segment.first_index, LogIndex::next));
     while next < end {
-        for entry in log.read(next..end, READ_BYTES).await? {
+        for entry in replica.log.read(next..end, READ_BYTES).await? {
             next = entry.id().index.next();
-            let ranges = unread_of(&entry, &mut group, horizon)?;
-            if !ranges.is_empty() {
-                unread.insert(entry.id().index, ranges);
+            let index = entry.id().index;
+            for slice in unread_of(&entry, &mut group, horizon)? {
+                let is_readable = || matches!(replica.find_readable(index, &slice), Ok(Some(_)));
+                always!(
+                    !is_readable(),
+                    Mark::OnlyDeadCompacted,
+                    "entry {index} loses records of shard {}",
+                    slice.shard
+                );
+                unread.entry(index).or_default().push(slice.records());
             }
         }
     }
     Ok(unread)
 }
 
-/// Applies the entry to `group`, and returns where its unreadable records are.
-fn unread_of(entry: &Entry, group: &mut Group, horizon: &Horizon) -> Result<Vec<Range<usize>>, Failure> {
+/// Applies the entry to `group`, and returns its unreadable slices.
+fn unread_of(entry: &Entry, group: &mut Group, horizon: &Horizon) -> Result<Vec<Slice>, Failure> {
     let index = entry.id().index.0;
     assert!(horizon.covers(index), "entry {index} was not applied when the compaction began");
     if entry.kind() != EntryKind::Normal {
@@ -269,5 +281,5 @@ fn unread_of(entry: &Entry, group: &mut Group, horizon: &Horizon) -> Result<Vec<
         // The shard did not take them.
         Err(_) => true,
     });
-    Ok(unread.map(|(slice, _)| slice.records()).collect())
+    Ok(unread.map(|(slice, _)| slice).collect())
 }

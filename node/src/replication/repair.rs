@@ -1,4 +1,4 @@
-//! Repairs what a disk has damaged, with the data of the other replicas.
+//! Repairs what a disk has damaged or a compaction has erased, with the data of the other replicas.
 //!
 //! ```text
 //!  a reader, the scrub or Raft finds damage ─▶ noted: another replica should lead
@@ -10,6 +10,8 @@
 //! checks what the other nodes give (`core/log/src/repair.rs`).
 //!
 //! One repair runs at a time on a node, and leaves the disk to others for half of the time.
+
+mod refill;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,6 +32,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::open::GroupOptions;
+use super::replica::Replica;
 use super::wire;
 use crate::peer::{Lane, Links, Refusal};
 
@@ -57,6 +60,7 @@ type Failure = Box<dyn Error + Send + Sync>;
 pub struct Repairs {
     group: GroupId,
     log: Log,
+    replica: Arc<Replica>,
     links: Arc<Links>,
     /// Held by the repair that runs on this node.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -80,6 +84,8 @@ struct Notes {
 
 struct Damage {
     why: String,
+    /// Whether it has erased records, which its checksums don't show.
+    has_erased: bool,
     /// Why the last attempt to repair it failed.
     failed: Option<Failure>,
     pause: Duration,
@@ -87,11 +93,12 @@ struct Damage {
 }
 
 impl Repairs {
-    /// The repairs of `group`'s log. They end when nothing else holds `working`.
-    pub fn new(group: GroupId, log: Log, options: &GroupOptions, working: &mpsc::Sender<Infallible>) -> Arc<Repairs> {
+    /// The repairs of the replica's log. They end when nothing else holds `working`.
+    pub fn new(replica: Arc<Replica>, options: &GroupOptions, working: &mpsc::Sender<Infallible>) -> Arc<Repairs> {
         Arc::new(Repairs {
-            group,
-            log,
+            group: replica.group,
+            log: replica.log.clone(),
+            replica,
             links: options.links.clone(),
             turn: options.repairing.clone(),
             working: working.downgrade(),
@@ -107,7 +114,8 @@ impl Repairs {
     /// Notes that stored data could not be read, twice. `segment`: where it is, if it is in the log. Returns whether that
     /// is news.
     pub fn note(&self, why: &str, segment: Option<SegmentSeq>) -> bool {
-        let damage = Damage { why: why.into(), failed: None, pause: PAUSE_MIN, again: Instant::now() };
+        let damage =
+            Damage { why: why.into(), has_erased: false, failed: None, pause: PAUSE_MIN, again: Instant::now() };
         let is_new = {
             let mut notes = self.notes();
             match segment {
@@ -121,6 +129,15 @@ impl Repairs {
             tracing::error!(group = self.group.0, "this replica is corrupt, and leads only if no other can: {why}");
         }
         is_new
+    }
+
+    /// Notes that this log entry has erased records.
+    pub fn note_erased(&self, why: &str, entry: LogIndex) {
+        let Some(segment) = self.log.segment_of(entry) else { return };
+        self.note(why, Some(segment));
+        if let Some(damage) = self.notes().segments.get_mut(&segment) {
+            damage.has_erased = true;
+        }
     }
 
     /// What is damaged now, if anything.
@@ -166,7 +183,7 @@ impl Repairs {
         }
     }
 
-    /// Repairs a segment if it is damaged. Returns whether it is whole now.
+    /// Repairs a segment if it is damaged. Returns whether its checksums are right now.
     pub async fn mend(self: &Arc<Self>, segment: SegmentSeq) -> bool {
         let Some(working) = self.working.upgrade() else { return false };
         let this = self.clone();
@@ -191,6 +208,11 @@ impl Repairs {
     }
 
     async fn mend_now(&self, segment: SegmentSeq) -> bool {
+        let has_erased = self.notes().segments.get(&segment).is_some_and(|damage| damage.has_erased);
+        // A leader may have sent erased entries, and a quiet group would never fill their segment.
+        if has_erased && self.log.seal(segment).await.is_err() {
+            return false;
+        }
         // The segment that is being written gets its turn when it is full.
         if self.log.segments().iter().any(|it| it.seq == segment && !it.sealed) {
             return false;
@@ -200,16 +222,20 @@ impl Repairs {
             if !planted(Bug::RepairedOnBelief)
                 && let Err(why) = self.repair(segment).await
             {
-                tracing::warn!(group = self.group.0, segment = segment.0, "not repaired yet: {why}");
                 self.postpone(segment, why);
                 return false;
             }
+        }
+        if has_erased && let Err(why) = self.refill(segment).await {
+            self.postpone(segment, why);
+            return true;
         }
         self.notes().segments.remove(&segment);
         true
     }
 
     fn postpone(&self, segment: SegmentSeq, why: Failure) {
+        tracing::warn!(group = self.group.0, segment = segment.0, "not repaired yet: {why}");
         if let Some(damage) = self.notes().segments.get_mut(&segment) {
             damage.failed = Some(why);
             damage.again = Instant::now() + damage.pause;
@@ -226,6 +252,11 @@ impl Repairs {
             return Err(why);
         }
         self.log.check(segment).await?;
+        self.note_repaired(segment, from, "this node's disk had corrupted it");
+        Ok(())
+    }
+
+    fn note_repaired(&self, segment: SegmentSeq, mut from: Vec<NodeId>, cause: &str) {
         from.sort();
         from.dedup();
         let from = match from[..] {
@@ -234,11 +265,10 @@ impl Repairs {
             _ => format!("from nodes {}", from.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")),
         };
         let what = format!("repaired segment {segment} of Raft group {} {from}", self.group);
-        tracing::warn!("{what}: this node's disk had corrupted it");
+        tracing::warn!("{what}: {cause}");
         let mut notes = self.notes();
         notes.repaired += 1;
         notes.last = Some((Instant::now(), what));
-        Ok(())
     }
 
     async fn carry_out(&self, repair: &mut Repair, from: &mut Vec<NodeId>) -> Result<(), Failure> {
@@ -256,19 +286,15 @@ impl Repairs {
         Ok(())
     }
 
-    /// Asks the other nodes for these entries, one after the other, until one has the first of them. Begins with the node
-    /// that had the last ones: nodes without a replica of the group are asked only once.
+    /// Asks the other nodes for these entries, one after the other, until one has the first of them.
     async fn supply(
         &self,
         repair: &mut Repair,
         range: &Range<LogIndex>,
         from: &mut Vec<NodeId>,
     ) -> Result<(), Failure> {
-        let (directory, last) = (self.links.directory(), from.last().copied());
-        let others = directory.all().into_iter().map(|(node, _)| node);
-        let others = others.filter(|node| *node != directory.me().node && Some(*node) != last);
         let mut refusals = Vec::new();
-        for node in last.into_iter().chain(others) {
+        for node in self.nodes_to_ask(from) {
             let why: Failure = match self.ask(node, range).await {
                 Ok(entries) => match repair.supply(entries) {
                     Ok(()) => {
@@ -286,6 +312,15 @@ impl Repairs {
             }
         }
         Err(format!("no other node gave entry {}: {}", range.start, refusals.join("; ")).into())
+    }
+
+    /// All other nodes, beginning with the last one of `sources`. So nodes without a replica of the group are asked only once.
+    fn nodes_to_ask(&self, sources: &[NodeId]) -> Vec<NodeId> {
+        let directory = self.links.directory();
+        let last = sources.last().copied();
+        let others = directory.all().into_iter().map(|(node, _)| node);
+        let others = others.filter(|node| *node != directory.me().node && Some(*node) != last);
+        last.into_iter().chain(others).collect()
     }
 
     async fn ask(&self, node: NodeId, range: &Range<LogIndex>) -> Result<Vec<Entry>, Failure> {

@@ -16,7 +16,7 @@ use super::Service;
 use super::leader::{Effect, Leader};
 use crate::call::{Call, CatalogCopy, Error, LogCopy, LogRequest, Reason};
 use crate::remote::CallError;
-use crate::replication::GroupHandle;
+use crate::replication::{GroupHandle, Unverified};
 use crate::routing::RouteError;
 
 /// Bytes of entries per answer, unless a single entry is larger.
@@ -68,7 +68,7 @@ impl Service {
         let trimmed = start.as_ref().map(|it| it.0).or(log.purged());
         let range = range.start..range.end.min(applied.next());
         let is_there = range.start < range.end && trimmed.is_none_or(|it| it.index < range.start);
-        let entries = if is_there { read(&here, range).await.map_err(|e| damaged(group, &e))? } else { Bytes::new() };
+        let entries = if is_there { read(&here, range).await? } else { Bytes::new() };
         if with_objects.is_none() && here.state(|state| state.tier().last_eviction.is_some()) {
             let why = format!(
                 "Raft group {group} has records in the object store, which this client would leave out: upgrade it"
@@ -93,10 +93,22 @@ fn damaged(group: GroupId, why: &dyn fmt::Display) -> Error {
 }
 
 /// Reads entries and encodes them for the wire. None if they were trimmed in the meantime.
-async fn read(group: &GroupHandle, range: Range<LogIndex>) -> Result<Bytes, ReadError> {
-    match group.read_entries(range, BYTES_MAX).await {
-        Ok(entries) => Ok(Entry::encode_wire(&entries)),
-        Err(ReadError::Purged { .. }) => Ok(Bytes::new()),
-        Err(e) => Err(e),
+async fn read(group: &GroupHandle, range: Range<LogIndex>) -> Result<Bytes, Error> {
+    let entries = match group.read_entries(range, BYTES_MAX).await {
+        Ok(entries) => entries,
+        Err(ReadError::Purged { .. }) => return Ok(Bytes::new()),
+        Err(error) => return Err(damaged(group.id(), &error)),
+    };
+    match group.replica().find_erased(&entries).await {
+        Ok(None) => Ok(Entry::encode_wire(&entries)),
+        Ok(Some(why)) => Err(damaged(group.id(), &format!("{why}; run `braid cluster verify`"))),
+        Err(unverified) => Err(unverified_error(group.id(), &unverified)),
+    }
+}
+
+pub(super) fn unverified_error(group: GroupId, unverified: &Unverified) -> Error {
+    match unverified {
+        Unverified::NotLeader => Error::not_leader(group, None),
+        Unverified::Index(error) => Error::new(Reason::Damaged, format!("Raft group {group}: {error}")).of_group(group),
     }
 }

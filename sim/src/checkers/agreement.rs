@@ -207,6 +207,9 @@ impl Judge {
             };
             let slice = BatchView::slice_at(logged.payload(), entry.pos);
             match slice {
+                Ok(slice) if slice.is_zeroed(logged.payload()) => {
+                    return Err(wrong(format!("{entry:?} points to erased records")));
+                }
                 Ok(slice) if (slice.shard, slice.count) == (entry.shard, entry.count) => {}
                 Ok(slice) => {
                     let other = (slice.shard, slice.count);

@@ -19,7 +19,6 @@ use super::source::Source;
 use crate::BackupError;
 use crate::create::FILE_BYTES;
 use crate::store::{GroupCopy, LogPart, Place, Start, Writer};
-use crate::verify::is_compacted;
 
 /// The records of all copied logs.
 #[derive(Default)]
@@ -180,7 +179,7 @@ impl Inventory {
     fn add(&mut self, group: GroupId, batch: &BatchView, appended: Appended, is_committed: bool) {
         for (slice, result) in batch.slices().zip(appended.slices) {
             // The trim or the deletion that allowed a compaction may be lost.
-            let Some(placed) = result.outcome.ok().filter(|_| !is_compacted(batch, &slice)) else { continue };
+            let Some(placed) = result.outcome.ok().filter(|_| !slice.is_zeroed(batch.payload())) else { continue };
             let offsets = placed.first..placed.first.advance(placed.count.into());
             self.add_extent(slice.shard, SalvagedExtent { group, offsets, last_time_ms: placed.time_ms });
             if !is_committed {

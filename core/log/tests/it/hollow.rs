@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::support::{Crash, NEVER, State, Step, Trial, entry};
 use braid_env::disk::sim::{self, Latency, Survive};
-use braid_log::{Entry, EntryKind, Log, LogId, Need, ReadError, SegmentSeq, Unread};
+use braid_log::{Entry, EntryKind, Log, LogId, Need, ReadError, Refill, SegmentSeq, Unread};
 use bytes::{Bytes, BytesMut};
 
 /// Large entries between small ones, a truncation, and everything committed in the end.
@@ -210,5 +210,45 @@ fn a_damaged_segment_is_repaired_first_also_with_hollow_entries_of_others() {
         trial.check_all = true;
         let (log, _) = trial.open().await.unwrap();
         compare(&log, trial.now(), &unread).await;
+    });
+}
+
+#[test]
+fn a_refill_brings_the_bytes_back_also_in_the_last_segment() {
+    async fn payloads(log: &Log) -> Vec<Bytes> {
+        let entries = log.read_shared(log.first_index()..log.next_index(), usize::MAX).await.unwrap();
+        entries.iter().map(|entry| entry.payload().clone()).collect()
+    }
+    let mut trial = trial(3);
+    let original = trial.process(async |trial| {
+        let (log, _) = trial.open().await.unwrap();
+        let original = payloads(&log).await;
+        let unread = unread(trial.now());
+        let mut refill = Refill::new();
+        for (index, ranges) in &unread {
+            let payload = &original[index.0 as usize];
+            let mut parts: Vec<_> = ranges.iter().map(|range| (range.start, payload.slice(range.clone()))).collect();
+            parts.push((0, Bytes::from_static(b"overwrites no stored byte")));
+            refill.insert(*index, parts);
+        }
+        let segments: Vec<_> = log.segments().iter().map(|segment| segment.seq).collect();
+        let last = segments[segments.len() - 1];
+        assert!(!log.refill(last, &refill).await.unwrap());
+        log.seal(last).await.unwrap();
+        for segment in &segments {
+            log.hollow(*segment, &unread).await.unwrap();
+        }
+        assert!(payloads(&log).await != original);
+        for segment in &segments {
+            assert!(log.refill(*segment, &refill).await.unwrap());
+        }
+        assert!(payloads(&log).await == original);
+        log.close().await.unwrap();
+        original
+    });
+    trial.check_all = true;
+    trial.process(async |trial| {
+        let (log, _) = trial.open().await.unwrap();
+        assert!(payloads(&log).await == original);
     });
 }
