@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use braid_client::{Client, GroupId, LogCopy};
+use braid_node::tier::digest::Contents;
 use braid_node::tier::format::ObjectIndex;
 use braid_node::tier::{ObjectError, object_key};
-use braid_stream::tier::{Object, ObjectId, Tier};
+use braid_stream::tier::{Object, ObjectId, Tier, Watermarks};
 use braid_stream::{Catalog, ClusterId, StreamName};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -18,6 +19,15 @@ use crate::store::{Part, Writer};
 
 /// Objects that are read at once.
 const AT_ONCE: usize = 4;
+
+/// How much of an object is verified.
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum Depth {
+    Index,
+    /// Enough for a backup: an object with erased records may be the only copy of others.
+    Checksums,
+    Records,
+}
 
 /// The result of [`check_bucket`].
 #[derive(Default)]
@@ -44,6 +54,7 @@ pub async fn check_bucket(client: &Client, is_deep: bool) -> Result<BucketCheck,
     let copy = client.read_catalog().await?;
     let mut check = BucketCheck::default();
     let mut lost = Vec::new();
+    let depth = if is_deep { Depth::Records } else { Depth::Index };
     for &group in &copy.groups {
         let objects = GroupObjects::new(client, &copy.cluster_id, group)?;
         // The listing comes first: an id is in the state before its upload begins.
@@ -53,7 +64,7 @@ pub async fn check_bucket(client: &Client, is_deep: bool) -> Result<BucketCheck,
             check.orphans.extend(objects.list().await?.intersection(&unknown).map(|id| objects.key(*id)));
         }
         let mut errors = BTreeMap::new();
-        let reads = stream::iter(tier.objects().copied()).map(|object| objects.read(object, is_deep));
+        let reads = stream::iter(tier.objects().copied()).map(|object| objects.read(object, depth));
         let mut reads = reads.buffered(AT_ONCE);
         while let Some(read) = reads.next().await {
             match read? {
@@ -113,7 +124,7 @@ impl<'a> GroupObjects<'a> {
             Vec::from_iter(tier.evicted_objects().filter(|object| !copies.contains_key(&object.id.0)).copied());
         wanted.sort_by_key(|object| object.id);
         let (mut reads, mut errors) =
-            (stream::iter(wanted).map(|object| self.read(object, true)).buffered(AT_ONCE), BTreeMap::new());
+            (stream::iter(wanted).map(|object| self.read(object, Depth::Checksums)).buffered(AT_ONCE), BTreeMap::new());
         while let Some(read) = reads.next().await {
             match read? {
                 (Object { id, .. }, Ok(bytes)) => {
@@ -134,13 +145,17 @@ impl<'a> GroupObjects<'a> {
     }
 
     /// Reads and verifies all of the object, or its index.
-    async fn read(&self, object: Object, is_whole: bool) -> Result<(Object, Result<Bytes, ObjectError>), BackupError> {
-        let range = if is_whole { 0..object.bytes } else { ObjectIndex::range(&object) };
+    async fn read(&self, object: Object, depth: Depth) -> Result<(Object, Result<Bytes, ObjectError>), BackupError> {
+        let range = if depth == Depth::Index { ObjectIndex::range(&object) } else { 0..object.bytes };
         let Some(bytes) = self.read_range(object.id, range).await? else {
             return Ok((object, Err(ObjectError::missing(self.key(object.id), &object))));
         };
-        let index = if is_whole { ObjectIndex::verify(&object, &bytes) } else { ObjectIndex::decode(&object, &bytes) };
-        Ok((object, index.map(|_| bytes).map_err(|why| ObjectError::corrupt(self.key(object.id), &object, why))))
+        let verified = match depth {
+            Depth::Index => ObjectIndex::decode(&object, &bytes).map(drop),
+            Depth::Checksums => ObjectIndex::verify(&object, &bytes).map(drop),
+            Depth::Records => Contents::verify(&object, &bytes, &Watermarks::default()).map(drop),
+        };
+        Ok((object, verified.map(|()| bytes).map_err(|why| ObjectError::corrupt(self.key(object.id), &object, why))))
     }
 
     async fn read_range(&self, id: ObjectId, mut range: Range<u64>) -> Result<Option<Bytes>, BackupError> {

@@ -232,6 +232,7 @@ marks! {
     ObjectPrepared "tier.prepared" Reachable "an upload has its id";
     ObjectUploaded "tier.uploaded" Reachable "an object was read back, and is not committed yet";
     ObjectCommitted "tier.committed" Reachable "an object is committed";
+    ObjectVouched "tier.vouched" Reachable "a follower has the same records as an object";
     ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
     ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";
     ObjectRead "tier.read" Reachable "a reader gets records from an object";

@@ -36,7 +36,7 @@
 //! | 12 | tiered storage; the retention ceiling can be raised |
 //! | 13 | schemas, reference tables and dashboards; the specs that use them, join streams or replay a query |
 //! | 14 | sources; the specs of deliveries with Iceberg tables, upserts, created tables or resets |
-//! | 15 | a second replica vouches for an object before it counts as uploaded |
+//! | 15 | a second replica vouches for an object before its records are evicted |
 
 use std::fmt;
 

@@ -37,6 +37,7 @@ use crate::grpc::{Api, EdgeLayer};
 use crate::peer::{Directory, MESSAGE_BYTES_MAX, NotHeard, Refusal, Room, answer_probe, check_size, error, reply};
 use crate::replication::{GroupReplica, Groups, receive, suspect_leader};
 use crate::service::Service;
+use crate::tier::vouch;
 use crate::wire::contents::from_places;
 use crate::wire::error::{to_change, to_tables};
 
@@ -307,6 +308,7 @@ async fn answer(
         Kind::Resources => for_member(service, frame, service.on_resources(home, &frame.body)).await,
         Kind::Slots => for_member(service, frame, service.on_slots(home, &frame.body)).await,
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
+        Kind::Vouch => vouch::answer(&groups.get(replica.id()).ok_or("the replica is closed")?, &frame.body).await,
         Kind::Marker => for_member(service, frame, service.on_marker(&frame.body)).await,
         Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,

@@ -54,6 +54,7 @@ pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
     let most = match frame.kind() {
         Kind::Propose | Kind::Extents | Kind::Slots => PROPOSAL_BYTES_MAX,
         Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups | Kind::Resources => COMMAND_BYTES_MAX,
+        Kind::Vouch => COMMAND_BYTES_MAX,
         Kind::Readers => READERS_BYTES_MAX,
         Kind::Age => AGE_BYTES_MAX,
         Kind::Probe => PROBE_BYTES_MAX,

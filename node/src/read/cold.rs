@@ -15,6 +15,7 @@ use super::former::Located;
 use super::{Extent, Gathered, GroupReader, ReadError};
 use crate::index::IndexEntry;
 use crate::tier::ObjectError;
+use crate::tier::digest::{ERASED, is_zeroed};
 use crate::tier::format::Span;
 use crate::tier::lookup::{ColdShard, Precision};
 
@@ -48,6 +49,7 @@ impl GroupReader {
         let (shard, next) = (extent.shard.id, gathered.next);
         let block = cold.find_offset(next).await?.filter(|block| block.span().first <= next);
         let block = block.ok_or_else(|| self.gap(extent, next))?;
+        let object = block.object;
         let (span, frame) = (block.span(), cold.load(block).await?);
         reachable!(Mark::ObjectRead);
         let skipped = frame.spans.partition_point(|slice| slice.end <= next);
@@ -57,7 +59,14 @@ impl GroupReader {
             }
             let (first, count, time_ms) = (slice.first, (slice.end.0 - slice.first.0) as u32, slice.first_ms);
             let entry = IndexEntry { shard, first, count, time_ms, log_index: LogIndex(0), pos: 0, content: None };
-            gathered.take_slice(extent, &entry, bytes, |sealed| self.open(shard, sealed))?;
+            match gathered.take_slice(extent, &entry, bytes, |sealed| self.open(shard, sealed)) {
+                // Every replica would read the same object, so this one is not to blame.
+                Err(ReadError::Damaged { .. }) => {
+                    let corruption = if is_zeroed(bytes) { ERASED } else { "its records can't be decoded" };
+                    return Err(cold.folder.found_corrupt(&object, corruption).into());
+                }
+                taken => taken?,
+            }
         }
         Ok(span)
     }

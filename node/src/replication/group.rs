@@ -11,7 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use std::{fmt, io};
 
-use braid_env::time::Instant;
+use braid_env::time::{self, Instant};
 use braid_env::watch;
 use braid_log::{CheckpointInfo, Entry as LogEntry, Log, LogId as BraidLogId, LogIndex, ReadError, Term};
 use braid_probe::{Bug, Mark, always, planted, reachable, sometimes};
@@ -42,7 +42,10 @@ use super::snapshot;
 use super::waiters::Waiter;
 use crate::clock::NodeClock;
 use crate::index::{Content, IndexEntry, RecordIndex};
-use crate::peer::Links;
+use crate::peer::{Links, Refusal};
+
+/// Several heartbeats, which tell a follower what is committed.
+const APPLY_WAIT: Duration = Duration::from_secs(2);
 
 /// Why a command has no result.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -285,6 +288,16 @@ impl GroupReplica {
     /// The applied log index, and a wake-up whenever it moves.
     pub fn applied(&self) -> watch::Receiver<LogIndex> {
         self.replica.applied()
+    }
+
+    /// Waits for a committed entry, for as long as a healthy replica may take to apply it.
+    pub async fn wait_applied(&self, index: LogIndex) -> Result<(), Refusal> {
+        let mut applied = self.applied();
+        let reached = async move { applied.wait_for(|applied| *applied >= index).await.is_ok() };
+        match time::timeout(APPLY_WAIT, reached).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(format!("it has not applied log entry {index} yet").into()),
+        }
     }
 
     /// Connections to the other nodes.

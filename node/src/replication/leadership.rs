@@ -282,7 +282,7 @@ impl GroupReplica {
 
     /// As the leader: the other voters as possible successors, the best-connected ones first, and among these the ones
     /// with the longest logs.
-    fn successors(&self) -> Vec<NodeId> {
+    pub fn successors(&self) -> Vec<NodeId> {
         let status = self.status().replica;
         let me = *self.raft().node_id();
         let mut others: Vec<(NodeId, Option<LogIndex>)> = status.matched;

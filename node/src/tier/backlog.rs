@@ -186,6 +186,18 @@ impl<'a> Cursor<'a> {
                     return Err(format!("the record index does not match log entry {}", wanted.log_index).into());
                 }
                 let slice = entry.payload().slice(wanted.pos as usize..found.records().end);
+                if found.is_zeroed(entry.payload()) {
+                    // A trim may have overtaken this cursor. If not, a leader begins the repair.
+                    let _ = replica.find_erased(std::slice::from_ref(entry)).await;
+                    return Err(format!("log entry {} has zeroes instead of records", wanted.log_index).into());
+                }
+                if !wanted.matches(&slice) {
+                    return Err(format!(
+                        "records in log entry {} have changed since they were applied",
+                        wanted.log_index
+                    )
+                    .into());
+                }
                 // A small part must not keep its whole entry in memory.
                 let is_small = slice.len() * run.len() * 4 < entry.payload().len();
                 slices.push(if is_small { Bytes::copy_from_slice(&slice) } else { slice });

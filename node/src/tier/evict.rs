@@ -1,14 +1,15 @@
 //! Lets uploaded records leave the log: after their local retention, or when a replica's disk runs short.
 //!
-//! Invariant: all of their object was verified a moment ago. Hours may have passed since its upload; if the bucket has lost it
-//! meanwhile, the records are uploaded again.
+//! Invariant: all of their object was verified a moment ago, and a second replica [vouches](super::vouch) for it. Hours may have
+//! passed since its upload; if the bucket has lost it meanwhile, the records are uploaded again.
 
-use braid_probe::{Mark, reachable};
+use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::StreamId;
 use braid_stream::tier::{Object, TierCommand, Watermarks};
-use futures_util::{StreamExt, stream};
+use futures_util::future::join_all;
 
 use super::ObjectError;
+use super::digest::Contents;
 use super::leader::{Failure, OBJECTS_PER_ROUND, TierLeader};
 
 /// Objects of one stream that are verified at once, if `max_object_uploads` allows it.
@@ -16,15 +17,26 @@ const AT_ONCE: usize = 4;
 
 impl TierLeader {
     pub async fn evict(&self) -> Result<(), Failure> {
-        self.progress(|progress| progress.verified.retain(|_, at| at.elapsed() < self.tiering.interval / 6));
+        self.progress(|progress| progress.verified.retain(|_, (at, _)| at.elapsed() < self.tiering.interval / 6));
+        let mut result = Ok(());
         for stream in self.tiered_streams() {
             let due = self.due_evictions(stream);
             if !due.is_empty() {
                 self.folder.check_marker().await?;
-                self.evict_stream(stream, due).await?;
+            }
+            for objects in due.chunks(AT_ONCE) {
+                match self.evict_stream(stream, objects).await {
+                    Ok(()) => {}
+                    Err(error) if error.is::<ObjectError>() => return Err(error),
+                    // The other streams may find a witness.
+                    Err(error) => {
+                        result = Err(error);
+                        break;
+                    }
+                }
             }
         }
-        Ok(())
+        result
     }
 
     fn due_evictions(&self, stream: StreamId) -> Vec<Object> {
@@ -36,25 +48,40 @@ impl TierLeader {
         })
     }
 
-    async fn evict_stream(&self, stream: StreamId, due: Vec<Object>) -> Result<(), Failure> {
-        let mut verified =
-            stream::iter(due).map(|object| async move { (object.id, self.verify(&object).await) }).buffered(AT_ONCE);
-        while let Some((object, ends)) = verified.next().await {
-            if let Err(ObjectError::Lost { .. }) = ends {
-                reachable!(Mark::ObjectReverted);
-                self.propose(TierCommand::Revert(stream)).await?;
-                self.progress(|progress| progress.backlogs.remove(&stream));
+    async fn evict_stream(&self, stream: StreamId, due: &[Object]) -> Result<(), Failure> {
+        // All downloads end first: they hold permits, which the search for a witness may need.
+        let verified = join_all(due.iter().map(|object| self.verify(object))).await;
+        for (object, contents) in due.iter().zip(verified) {
+            if let Err(error) = self.evict_object(stream, object, contents).await {
+                if let Some(ObjectError::Lost { .. }) = error.downcast_ref() {
+                    reachable!(Mark::ObjectReverted);
+                    self.propose(TierCommand::Revert(stream)).await?;
+                    self.progress(|progress| progress.backlogs.remove(&stream));
+                }
+                return Err(error);
             }
-            self.propose(TierCommand::Evict { stream, object, ends: ends? }).await?;
         }
         Ok(())
     }
 
-    async fn verify(&self, object: &Object) -> Result<Watermarks, ObjectError> {
-        if self.progress(|progress| progress.verified.remove(&object.id)).is_some() {
-            return Ok(self.folder.index(object).await?.ends);
+    async fn evict_object(
+        &self,
+        stream: StreamId,
+        object: &Object,
+        contents: Result<Contents, ObjectError>,
+    ) -> Result<(), Failure> {
+        let contents = contents?;
+        if !planted(Bug::EvictedUnverified) {
+            self.find_witness(stream, object, &contents).await?;
+        }
+        self.propose(TierCommand::Evict { stream, object: object.id, ends: contents.ends }).await.map(drop)
+    }
+
+    async fn verify(&self, object: &Object) -> Result<Contents, ObjectError> {
+        if let Some((_, digest)) = self.progress(|progress| progress.verified.remove(&object.id)) {
+            return Ok(Contents { digest, ends: self.folder.index(object).await?.ends });
         }
         let _permit = self.tiering.transfers.acquire().await;
-        Ok(self.folder.download(object).await?.0.ends)
+        self.folder.contents(object, Watermarks::default()).await
     }
 }

@@ -122,10 +122,20 @@ impl ObjectIndex {
 
     /// Checks and decodes all of an object.
     pub fn verify(object: &Object, bytes: &[u8]) -> Result<ObjectIndex, Corruption> {
+        ObjectIndex::verify_with(object, bytes, |_, _| Ok(()))
+    }
+
+    /// The same, with a check of each slice. A shard's slices come in order.
+    pub(super) fn verify_with(
+        object: &Object,
+        bytes: &[u8],
+        mut check_slice: impl FnMut(&Span, &Bytes) -> Result<(), Corruption>,
+    ) -> Result<ObjectIndex, Corruption> {
         let part = |range: Range<u64>| bytes.get(range.start as usize..range.end as usize).unwrap_or_default();
         let index = ObjectIndex::decode(object, part(ObjectIndex::range(object)))?;
         for (nth, frame) in index.frames.iter().enumerate() {
-            index.decode_frame(nth, part(frame.range.clone()))?;
+            let decoded = index.decode_frame(nth, part(frame.range.clone()))?;
+            decoded.spans.iter().zip(&decoded.slices).try_for_each(|(span, slice)| check_slice(span, slice))?;
         }
         Ok(index)
     }
@@ -183,6 +193,7 @@ impl ObjectBuilder {
 
     pub fn push(&mut self, entry: &IndexEntry, slice: &[u8]) {
         let (shard, time_ms) = (entry.shard.index, entry.time_ms);
+        assert!(self.ends.of(shard) < entry.end(), "{entry:?} was uploaded before");
         let is_full = self.open.get(&shard).is_some_and(|(_, raw)| raw.len() + slice.len() > self.block_bytes);
         // A shard that has left the group and returned has a gap here.
         if self.ends.0.insert(shard, entry.end()) != Some(entry.first) || is_full {

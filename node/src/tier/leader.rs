@@ -14,6 +14,7 @@ use braid_stream::{Applied, ClusterId, GroupCommand, GroupId, StreamId};
 use tokio::sync::Semaphore;
 
 use super::backlog::Backlog;
+use super::digest::Digest;
 use super::lookup::Hints;
 use super::{Cache, Folder, ObjectError, ObjectStore};
 use crate::config::NodeConfig;
@@ -47,8 +48,8 @@ pub(super) struct Progress {
     pub backlogs: BTreeMap<StreamId, Backlog>,
     /// Since when a stream has had records that should be uploaded.
     pub due_since: BTreeMap<StreamId, Instant>,
-    /// When these objects were read back.
-    pub verified: BTreeMap<ObjectId, Instant>,
+    /// When these objects were read back, and what they held.
+    pub verified: BTreeMap<ObjectId, (Instant, Digest)>,
     /// When this leader first saw them as garbage.
     pub garbage_since: BTreeMap<ObjectId, Instant>,
     pub next_sweep: Option<Instant>,

@@ -8,12 +8,14 @@
 mod backlog;
 mod cache;
 mod collect;
+pub mod digest;
 mod evict;
 pub mod format;
 pub(crate) mod leader;
 pub(crate) mod lookup;
 mod store;
 mod upload;
+pub(crate) mod vouch;
 
 pub(crate) use backlog::{StreamUsage, usage};
 pub(crate) use cache::Cache;

@@ -15,11 +15,12 @@ use std::time::Duration;
 use braid_env::bucket::{self, Bucket, Directory};
 use braid_env::{disk, random, task, time};
 use braid_probe::{Bug, planted};
-use braid_stream::tier::{Object, ObjectId};
+use braid_stream::tier::{Object, ObjectId, Watermarks};
 use braid_stream::{ClusterId, GroupId};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
 
+use super::digest::{Contents, Digest};
 use super::format::{Corruption, ObjectIndex};
 use crate::config::ObjectStoreConfig;
 use crate::metrics::tier::{Method, TierMetrics};
@@ -175,15 +176,25 @@ impl Folder {
 
     /// Uploads the object, and reads all of it back.
     pub async fn upload(&self, object: &Object, content: Vec<Bytes>) -> Result<(), ObjectError> {
-        self.store.put(&self.key(object.id), content).await?;
+        self.put(object, content).await?;
         self.download(object).await.map(drop)
+    }
+
+    pub(super) async fn put(&self, object: &Object, content: Vec<Bytes>) -> Result<(), ObjectError> {
+        self.store.put(&self.key(object.id), content).await
+    }
+
+    /// Downloads the object for [`Contents::verify`].
+    pub(super) async fn contents(&self, object: &Object, starts: Watermarks) -> Result<Contents, ObjectError> {
+        if planted(Bug::EvictedUnverified) {
+            return Ok(Contents { digest: Digest::default(), ends: self.index(object).await?.ends });
+        }
+        let row = *object;
+        self.read(object, 0..object.bytes, move |bytes| Contents::verify(&row, &bytes, &starts)).await
     }
 
     /// Downloads and verifies all of the object.
     pub async fn download(&self, object: &Object) -> Result<(ObjectIndex, Bytes), ObjectError> {
-        if planted(Bug::EvictedUnverified) {
-            return Ok((self.index(object).await?, Bytes::new()));
-        }
         let row = *object;
         self.read(object, 0..object.bytes, move |bytes| Ok((ObjectIndex::verify(&row, &bytes)?, bytes))).await
     }
@@ -204,17 +215,23 @@ impl Folder {
             Some(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
             None => Err(ObjectError::missing(key, object)),
         };
-        decoded.inspect_err(|error| {
-            self.store.metrics.lost_objects.increment(1);
-            if self.recent_loss().is_none() {
-                tracing::error!("{error}");
-            }
-            self.store
-                .losses
-                .lock()
-                .expect("no panic while locked")
-                .insert(self.group, (time::Instant::now(), error.clone()));
-        })
+        decoded.inspect_err(|error| self.note_loss(error))
+    }
+
+    /// The error for an object whose checksums are right, and whose records are not.
+    pub(crate) fn found_corrupt(&self, object: &Object, corruption: Corruption) -> ObjectError {
+        let error = ObjectError::corrupt(self.key(object.id), object, corruption);
+        self.note_loss(&error);
+        error
+    }
+
+    fn note_loss(&self, error: &ObjectError) {
+        self.store.metrics.lost_objects.increment(1);
+        if self.recent_loss().is_none() {
+            tracing::error!("{error}");
+        }
+        let mut losses = self.store.losses.lock().expect("no panic while locked");
+        losses.insert(self.group, (time::Instant::now(), error.clone()));
     }
 
     pub(super) fn recent_loss(&self) -> Option<ObjectError> {

@@ -14,6 +14,7 @@ use braid_stream::{ShardId, StreamId};
 
 use super::ObjectError;
 use super::backlog::{Backlog, Cursor};
+use super::digest::Contents;
 use super::format::{Built, ObjectBuilder};
 use super::leader::{Failure, OBJECTS_PER_ROUND, TierLeader};
 
@@ -24,8 +25,8 @@ const BLOCK_BYTES: u64 = 512 << 10;
 /// local retention would otherwise make an object a second.
 const RECENT_OBJECTS: usize = 720;
 
-/// An object on its way, with the watermarks before and after it.
-type Upload = JoinHandle<Result<(Object, [Watermarks; 2]), ObjectError>>;
+/// An object on its way, with the watermarks before it and the contents that were read back.
+type Upload = JoinHandle<Result<(Object, Watermarks, Contents), ObjectError>>;
 
 impl TierLeader {
     pub async fn upload(&self) -> Result<(), Failure> {
@@ -137,10 +138,12 @@ impl TierLeader {
             };
             reachable!(Mark::ObjectPrepared);
             let (folder, object) = (self.folder.clone(), Object { id, ..object });
-            let watermarks = [std::mem::replace(&mut starts, ends.clone()), ends];
+            let starts = std::mem::replace(&mut starts, ends);
             uploads.push_back(task::spawn(async move {
                 let _permit = permit;
-                folder.upload(&object, content).await.map(|()| (object, watermarks))
+                folder.put(&object, content).await?;
+                let contents = folder.contents(&object, Watermarks::default()).await?;
+                Ok((object, starts, contents))
             }));
         }
         while let Some(upload) = uploads.pop_front() {
@@ -166,9 +169,9 @@ impl TierLeader {
     }
 
     async fn commit(&self, stream: StreamId, upload: Upload) -> Result<(), Failure> {
-        let (object, [starts, ends]) = upload.await??;
+        let (object, starts, Contents { digest, ends }) = upload.await??;
         reachable!(Mark::ObjectUploaded);
-        self.progress(|progress| progress.verified.insert(object.id, Instant::now()));
+        self.progress(|progress| progress.verified.insert(object.id, (Instant::now(), digest)));
         self.propose(TierCommand::Commit { stream, object, starts, ends }).await.map(drop)
     }
 }

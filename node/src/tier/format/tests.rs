@@ -3,6 +3,7 @@ use braid_stream::batch::BatchBuilder;
 use braid_stream::{PartitionKey, Record, ShardId, StreamId};
 
 use super::*;
+use crate::tier::digest::{Contents, ERASED};
 
 /// The first version's [`sample`]. Never edit it.
 const GOLDEN: &str = "\
@@ -98,4 +99,27 @@ fn every_wrong_bit_and_every_truncation_is_found() {
         assert_eq!(ObjectIndex::verify(&object, &flipped).unwrap_err(), "a checksum does not match");
         assert_eq!(ObjectIndex::verify(&object, &bytes[..bit / 8]).unwrap_err(), "it is truncated");
     }
+}
+
+#[test]
+fn zeroed_records_have_valid_checksums_but_no_digest() {
+    let mut zeroed = slice(shard(0), 0).to_vec();
+    let (header, _) = BatchView::of_slice(&Bytes::from(zeroed.clone())).unwrap();
+    zeroed[header.records()].fill(0);
+    let mut builder = ObjectBuilder::new(Watermarks::default(), 1_000, 100);
+    let entry = IndexEntry {
+        shard: shard(0),
+        first: Offset(0),
+        count: 1,
+        log_index: LogIndex(1),
+        pos: 0,
+        time_ms: 1,
+        content: None,
+    };
+    builder.push(&entry, &zeroed);
+    let Built { object, content, ends } = builder.finish().unwrap();
+    let bytes = content.concat();
+    assert!(ObjectIndex::verify(&object, &bytes).is_ok(), "a backup with such an object must still open");
+    assert_eq!(Contents::verify(&object, &bytes, &Watermarks::default()).err(), Some(ERASED));
+    assert!(Contents::verify(&object, &bytes, &ends).is_ok(), "trimmed records don't count");
 }
