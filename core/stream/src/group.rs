@@ -415,6 +415,7 @@ impl Group {
         self.shards.may_trim(&command.shards)?;
         self.extents.expire(&command.shards, now_ms);
         self.head.trimmed_through = self.head.trimmed_through.max(self.device_store.limit_purge(command.through));
+        assert!(self.head.trimmed_through < Some(log_index), "the log is trimmed beyond entry {log_index}");
         self.gone.expire(now_ms);
         // Not by the group's time: it may have jumped forward. This is the time by which records are old, too.
         self.producers.expire(if planted(Bug::JumpForgetsProducers) { now_ms } else { command.at_ms }, &self.shards);

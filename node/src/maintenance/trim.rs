@@ -14,7 +14,7 @@ use braid_log::{LogIndex, SegmentInfo};
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::command::{GroupCommand, ShardTrim, Trim};
 use braid_stream::ids::{GroupId, Offset, ShardId};
-use braid_stream::{Position, Shard};
+use braid_stream::{Group, Position, Shard};
 
 use crate::clock::NodeClock;
 use crate::index::{IndexError, RecordIndex};
@@ -114,7 +114,7 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
             } else {
                 Position::Time(oldest_kept_ms)
             };
-            (shard.id, shard.trimmed, shard.next, first_kept)
+            (shard.id, shard.trimmed, first_indexed(g, shard)..shard.next, first_kept)
         };
         let shards: Vec<_> = g.stored_shards().map(row).collect();
         (shards, g.applied().map(LogIndex), g.tier().last_eviction)
@@ -122,7 +122,8 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
     let mut trims = Vec::new();
     // The log may be removed up to the entry before the first one that still holds a readable record.
     let mut through = applied;
-    for (shard, trimmed, next, first_kept) in shards {
+    for (shard, trimmed, indexed, first_kept) in shards {
+        let next = indexed.end;
         if trimmed == next {
             continue;
         }
@@ -133,6 +134,11 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
                 (entry.map_or(next, |entry| entry.first.max(trimmed)), entry)
             }
         };
+        if !is_boundary(index, group, shard, indexed.start, first_kept.map_or(next, |entry| entry.first))? {
+            tracing::warn!(group = group.0, "shard {shard} is not trimmed now: the record index lacks some records");
+            through = None;
+            continue;
+        }
         if below > trimmed {
             trims.push(ShardTrim { shard, below });
         }
@@ -145,6 +151,30 @@ fn plan(handle: &GroupHandle, index: &dyn RecordIndex, now_ms: u64, located: &Fi
         (through, trims) = (None, Vec::new());
     }
     Ok(Trim { at_ms: now_ms, through: through.map(|it| it.0), shards: trims })
+}
+
+/// From this offset on, the record index must have all of the shard's records. Only a departed shard's home knows its extents.
+fn first_indexed(group: &Group, shard: &Shard) -> Offset {
+    if group.has_left(shard.id) {
+        return shard.next;
+    }
+    let arrived = group.sealed_extents(shard.id).last().map_or(Offset::ZERO, |sealed| sealed.end);
+    arrived.max(group.first_local(shard))
+}
+
+/// Whether the index has the slice just before `first_kept`, if it must. It is derived data: records that it lacks may be young.
+fn is_boundary(
+    index: &dyn RecordIndex,
+    group: GroupId,
+    shard: ShardId,
+    first_indexed: Offset,
+    first_kept: Offset,
+) -> Result<bool, IndexError> {
+    if first_kept <= first_indexed {
+        return Ok(true);
+    }
+    let before = index.seek(group, shard, Offset(first_kept.0 - 1))?;
+    Ok(before.is_some_and(|slice| slice.end() == first_kept))
 }
 
 /// `None` if no record or producer is old enough, and no segment would be freed.
@@ -170,8 +200,30 @@ pub fn kept_for_rows(handle: &GroupHandle, clock: &NodeClock) -> Option<(u64, u6
 
 #[cfg(test)]
 mod tests {
+    use braid_stream::StreamId;
+
     use super::*;
+    use crate::index::IndexEntry;
+    use crate::index::ordered::OrderedIndex;
     use crate::maintenance::tests::segments;
+
+    #[test]
+    fn records_that_the_index_lacks_do_not_count_as_expired() {
+        let shard = ShardId { stream: StreamId(1), index: 0 };
+        let slice = |first| IndexEntry {
+            shard,
+            first: Offset(first),
+            count: 10,
+            log_index: LogIndex(first),
+            pos: 0,
+            time_ms: first,
+            content: None,
+        };
+        let index = OrderedIndex::new();
+        index.put(GroupId(1), &[slice(10), slice(30)]).unwrap();
+        let may_trim = |below| is_boundary(&index, GroupId(1), shard, Offset(10), Offset(below)).unwrap();
+        assert_eq!([10, 20, 30, 40, 50].map(may_trim), [true, true, false, true, false]);
+    }
 
     #[test]
     fn the_catalog_keeps_its_last_full_segments() {

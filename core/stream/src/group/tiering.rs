@@ -105,6 +105,7 @@ impl Group {
         let tier = self.tier.streams.entry(stream).or_default();
         tier.objects.push(object);
         tier.uploaded = ends.clone();
+        self.assert_watermarks(stream);
         Ok(())
     }
 
@@ -124,8 +125,16 @@ impl Group {
         let tier = self.tier.streams.get_mut(&stream).expect("it has the object");
         tier.last_evicted = object;
         let before = mem::replace(&mut tier.evicted, ends.clone());
+        self.assert_watermarks(stream);
         let moved = ends.0.iter().filter(|(index, end)| before.of(**index) < **end);
         Ok(moved.map(|(&index, &below)| ShardTrim { shard: ShardId { stream, index }, below }).collect())
+    }
+
+    fn assert_watermarks(&self, stream: StreamId) {
+        let tier = self.tier.stream(stream);
+        for shard in self.stored_shards_of(stream) {
+            assert!(ascend(shard, [&tier.evicted, &tier.uploaded]), "shard {} is evicted beyond its uploads", shard.id);
+        }
     }
 
     /// Turns some of the stream's objects into garbage.
