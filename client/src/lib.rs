@@ -66,6 +66,7 @@ pub use admin::streams::{
     AutoscaleBounds, LimitSettings, RegisteredConsumer, Scaling, ShardLimits, StreamDescription, StreamMode,
     StreamSettings, StreamStatus,
 };
+pub use admin::verify::{ReplicaFault, ReplicaFinding, Verification};
 pub use admin::workers::{Assignment, WorkerReport};
 pub use braid_stream::hash::{HashKeyError, HashRangeError};
 pub use braid_stream::ids::ShardIdError;

@@ -190,6 +190,7 @@ impl Background {
             Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),
             Job::new("free unreadable records", EveryReplica, trims, |group| trim::reclaim(groups, GroupId(group))),
             Job::new("read stored records", EveryNode, Every(scrub.pause()), |_| scrub.run(groups)),
+            Job::new("compare replicas", EveryNode, Every(scrub.pause() * 5), |_| scrub.compare.run(groups)),
             Job::new("repair damaged segments", EveryReplica, seconds(1), |group| scrub::repair(groups, GroupId(group))),
             Job::new("forget closed shards", Scope::CatalogLeader, trims, move |_| leader.forget_shards(grace)),
             Job::new("scale streams by load", Scope::CatalogLeader, seconds(10), |stream| service.scale_by_load(StreamId(stream)))

@@ -125,7 +125,7 @@ async fn read_log(log: &Log) -> Option<Vec<Entry>> {
 }
 
 /// Runs `look` for each of these nodes that is running.
-async fn on_each<T: Send + 'static, Looking: Future<Output = Vec<T>> + Send + 'static>(
+pub async fn on_each<T: Send + 'static, Looking: Future<Output = Vec<T>> + Send + 'static>(
     world: &World,
     nodes: &[u64],
     look: impl Fn(u64, Arc<Node>) -> Looking,

@@ -15,7 +15,7 @@ use super::health;
 use super::join;
 use super::members;
 use super::replace;
-use super::{balancer, keyed, storage};
+use super::{balancer, keyed, storage, verify};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::watch::Watch;
@@ -128,6 +128,7 @@ pub enum Command {
         #[arg(long)]
         deep: bool,
     },
+    Verify(verify::Verify),
     /// Show which feature level is in force, or raise it after all nodes were upgraded
     ///
     /// Nodes of two versions work together, and each can go back to the older one until you
@@ -191,6 +192,7 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Balancer(args) => balancer::balancer(&client, args, format).await,
         Command::Storage => storage::status(&client, format).await,
         Command::CheckBucket { deep } => storage::check_bucket(&client, deep, format).await,
+        Command::Verify(args) => verify::run(&client, args, format).await,
         Command::State => keyed::state(&client, format).await,
         Command::MoveState(args) => keyed::move_state(&client, args, format).await,
         Command::Maintenance(args) => balancer::maintenance(&client, args, format).await,

@@ -53,4 +53,5 @@ pub mod tail;
 pub mod thing;
 pub mod trigger;
 pub mod tunnel;
+mod verify;
 pub mod worker;

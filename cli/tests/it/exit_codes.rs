@@ -66,6 +66,7 @@ const ASKING: &[&[&str]] = &[
     &["cluster", "state"],
     &["cluster", "storage"],
     &["cluster", "check-bucket"],
+    &["cluster", "verify"],
     &["cluster", "accept-time"],
     &["cluster", "upgrade"],
     &["access", "quota", "000000000000"],

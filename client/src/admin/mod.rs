@@ -15,6 +15,7 @@ pub(crate) mod resources;
 pub(crate) mod shards;
 pub(crate) mod storage;
 pub(crate) mod streams;
+pub(crate) mod verify;
 pub(crate) mod workers;
 
 use std::future::Future;

@@ -127,6 +127,7 @@ marks! {
     VoteOwed "raft.vote_owed" Reachable
         "a replica that was once moved away refuses its vote to a candidate with a shorter log than it had";
     VotersHaveTheLog "raft.voters_have_the_log" Always "new voters have the log up to the entry that added them";
+    ReplicasAgree "raft.replicas_agree" Always "a comparison finds no erased record, and no replica that differs";
     VotersChanged "raft.voters_changed" Reachable "a group's voters have changed";
     LeaseNotEnough "raft.lease_not_enough" Reachable "a read found no valid lease";
     LeaseRevoked "raft.lease_revoked" Reachable "a follower stopped promising leases to a leader whose stream had ended";

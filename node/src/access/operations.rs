@@ -185,6 +185,7 @@ pub const OPERATIONS: &[Operation] = &[
     logged("braid:UpdateStream", Stream),
     logged("braid:UpdateTrigger", Resource("trigger")).since(Level::RESOURCES),
     logged("braid:UpgradeCluster", Cluster).for_operators(),
+    quiet("braid:VerifyReplicas", Cluster).needs("braid:ReadLog"),
     quiet("braid:WatchShards", Stream).needs("kinesis:SubscribeToShard"),
     quiet("braid:WorkerHeartbeat", Cluster).needs("braid:RunResources"),
     quiet("dynamodb:BatchGetItem", Table),

@@ -22,6 +22,7 @@ mod requests;
 mod resources;
 mod storage;
 mod streams;
+mod verify;
 
 use braid_env::time::Instant;
 use braid_proto::v1;
@@ -183,6 +184,7 @@ calls! {
     read_log(ReadLogRequest) -> v1::ReadLogResponse = cluster::read_log;
     read_object(ReadObjectRequest) -> v1::ReadObjectResponse = storage::read_object;
     list_objects(ListObjectsRequest) -> v1::ListObjectsResponse = storage::list_objects;
+    verify_replicas(VerifyReplicasRequest) -> v1::VerifyReplicasResponse = verify::verify_replicas;
     describe_storage(DescribeStorageRequest) -> v1::DescribeStorageResponse = storage::describe;
     describe_stream_storage(DescribeStreamStorageRequest) -> v1::DescribeStreamStorageResponse = storage::describe_stream;
     create_resource(CreateResourceRequest) -> v1::CreateResourceResponse = resources::create, resources::created;

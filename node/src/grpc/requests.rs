@@ -119,6 +119,7 @@ on_the_cluster! {
     StoreResourceStateRequest(kind name)
     TransferLeaderRequest(group to_node)
     UpgradeClusterRequest(finalize)
+    VerifyReplicasRequest(group from_index to_index)
     WorkerHeartbeatRequest(worker)
 }
 

@@ -309,6 +309,7 @@ async fn answer(
         Kind::Slots => for_member(service, frame, service.on_slots(home, &frame.body)).await,
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
         Kind::Vouch => vouch::answer(&groups.get(replica.id()).ok_or("the replica is closed")?, &frame.body).await,
+        Kind::Verify => for_member(service, frame, service.on_verify(replica.id(), &frame.body)).await,
         Kind::Marker => for_member(service, frame, service.on_marker(&frame.body)).await,
         Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,

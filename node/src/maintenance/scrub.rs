@@ -13,6 +13,7 @@ use braid_log::{SegmentCheck, SegmentInfo, SegmentSeq};
 use braid_probe::{Mark, reachable};
 use braid_stream::ids::GroupId;
 
+use super::compare::Compare;
 use crate::replication::Groups;
 
 /// Passes that a node with little data makes in the time for one.
@@ -24,12 +25,13 @@ const RATE_MIN: f64 = 256.0 * 1024.0;
 /// See the module's documentation.
 pub struct Scrub {
     every: Duration,
+    pub compare: Compare,
 }
 
 impl Scrub {
     /// Reads everything once in `every`.
     pub fn new(every: Duration) -> Scrub {
-        Scrub { every }
+        Scrub { every, compare: Compare::new(every) }
     }
 
     /// The shortest time between the starts of two passes.
@@ -42,7 +44,8 @@ impl Scrub {
         if self.every.is_zero() {
             return;
         }
-        let segments = in_turns(groups.all().into_iter().map(|replica| (replica.id(), replica.log().segments())));
+        let mut segments = in_turns(groups.all().into_iter().map(|replica| (replica.id(), replica.log().segments())));
+        segments.retain(|(_, segment)| segment.sealed);
         let mut pace = Pace::new(segments.iter().map(|(_, segment)| segment.bytes).sum(), self.every, Instant::now());
         for (group, segment) in segments {
             let mut check = SegmentCheck::new(segment.seq);
@@ -53,13 +56,11 @@ impl Scrub {
     }
 }
 
-/// The full segments of all logs, each log's newest first. So a pass that a restart cuts short has read the records with the longest to live.
-fn in_turns(logs: impl Iterator<Item = (GroupId, Vec<SegmentInfo>)>) -> Vec<(GroupId, SegmentInfo)> {
+/// The segments of all logs, each log's newest first. So a pass that a restart cuts short has read the records with the longest to live.
+pub(super) fn in_turns(logs: impl Iterator<Item = (GroupId, Vec<SegmentInfo>)>) -> Vec<(GroupId, SegmentInfo)> {
     let mut all = Vec::new();
     for (group, segments) in logs {
-        all.extend(
-            segments.into_iter().rev().filter(|segment| segment.sealed).map(|segment| (group, segment)).enumerate(),
-        );
+        all.extend(segments.into_iter().rev().map(|segment| (group, segment)).enumerate());
     }
     all.sort_by_key(|(turn, _)| *turn);
     all.into_iter().map(|(_, segment)| segment).collect()
@@ -79,18 +80,18 @@ async fn check_part(groups: &Groups, group: GroupId, segment: SegmentSeq, check:
 }
 
 /// Spreads a pass over its time.
-struct Pace {
+pub(super) struct Pace {
     bytes_per_second: f64,
     due: Instant,
 }
 
 impl Pace {
-    fn new(bytes: u64, within: Duration, now: Instant) -> Pace {
+    pub(super) fn new(bytes: u64, within: Duration, now: Instant) -> Pace {
         Pace { bytes_per_second: RATE_MIN.max(bytes as f64 / within.as_secs_f64()), due: now }
     }
 
     /// When the read after one of `bytes` is due. Lost time is not made up for: the disk was busy.
-    fn after(&mut self, bytes: u64, now: Instant) -> Instant {
+    pub(super) fn after(&mut self, bytes: u64, now: Instant) -> Instant {
         self.due = now.max(self.due + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second));
         self.due
     }
@@ -113,10 +114,10 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3_600);
 
     #[test]
-    fn logs_take_turns_with_their_newest_full_segments() {
+    fn logs_take_turns_with_their_newest_segments() {
         let logs = [(1, 4), (2, 1), (3, 3)].map(|(group, count)| (GroupId(group), segments(count)));
         let order = Vec::from_iter(in_turns(logs.into_iter()).iter().map(|(group, segment)| (group.0, segment.seq.0)));
-        assert_eq!(order, [(1, 2), (3, 1), (1, 1), (3, 0), (1, 0)]);
+        assert_eq!(order, [(1, 3), (2, 0), (3, 2), (1, 2), (3, 1), (1, 1), (3, 0), (1, 0)]);
     }
 
     #[test]

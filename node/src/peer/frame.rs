@@ -66,6 +66,9 @@ pub(super) fn encode(requests: &[RequestFrame]) -> Vec<Bytes> {
 /// Why this node does not do what a peer asks for. Any error will do: the peer gets only its text.
 pub type Refusal = Box<dyn Error + Send + Sync>;
 
+/// An older node's refusal of a frame whose kind it does not know.
+pub const UNKNOWN_FRAME: &str = "KIND_UNSPECIFIED is not a request";
+
 /// The answer to a request.
 pub fn reply(to: &PeerFrame, body: Bytes) -> PeerFrame {
     answer_frame(to, Kind::Reply, body)

@@ -17,7 +17,7 @@ pub use bounds::{Room, Unanswered, check_size};
 pub use dial::Dialer;
 pub(crate) use directory::hex;
 pub use directory::{Directory, LocalIdentity, NotHeard, PeerEntry};
-pub use frame::{Refusal, error, reply};
+pub use frame::{Refusal, UNKNOWN_FRAME, error, reply};
 pub use health::{Health, LinkState, LinkStates};
 pub use link::{Lane, LinkError, Links, MESSAGE_BYTES_MAX, PendingReply};
 pub use probe::{answer_probe, probe_peers};

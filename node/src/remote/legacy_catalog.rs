@@ -20,9 +20,6 @@ use super::{CallError, Remote, rpc};
 use crate::call::{Error, Reason};
 use crate::replication::CatalogHandle;
 
-/// A legacy node's response to a frame of a kind that it does not know.
-pub const UNKNOWN_FRAME: &str = "KIND_UNSPECIFIED is not a request";
-
 /// Has `leader` propose the command. Returns a log index that includes the change.
 pub async fn change(
     catalog: &CatalogHandle,

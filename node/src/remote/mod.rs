@@ -9,6 +9,7 @@ mod coalesce;
 mod legacy;
 mod legacy_catalog;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,8 +37,9 @@ use crate::call::{
     GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
     SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
-use crate::peer::{Dialer, Lane, LinkError, Links};
+use crate::peer::{Dialer, Lane, LinkError, Links, UNKNOWN_FRAME};
 use crate::replication::CatalogHandle;
+use crate::replication::compare::Comparison;
 use crate::routing::Router;
 use crate::wire::{FORWARDED, contents, copies, error, fetch, records, report};
 use channels::{Channels, Place, Port, lost};
@@ -322,7 +324,7 @@ pub async fn change_catalog(
     deadline: Instant,
 ) -> Result<LogIndex, CallError> {
     let asked = catalog.ask(leader.place.0, Kind::CatalogChange, command.encode(), deadline - Instant::now()).await;
-    if matches!(&asked, Err(LinkError::Refused(why)) if why == legacy_catalog::UNKNOWN_FRAME) {
+    if matches!(&asked, Err(LinkError::Refused(why)) if why == UNKNOWN_FRAME) {
         // Boxed, so that this rare path adds nothing to the size and type depth of every caller's future.
         return legacy_catalog::change(catalog, leader, command, deadline).boxed().await;
     }
@@ -405,6 +407,26 @@ pub async fn ask_marker(
     deadline: Instant,
 ) -> Result<Result<Vec<u8>, String>, CallError> {
     ask_repeatable(catalog, (node, GroupId::CATALOG), (Lane::Reads, Kind::Marker), &(), deadline).await
+}
+
+/// Asks a group's leader for a step of comparing its replicas.
+pub async fn ask_comparison(
+    catalog: &CatalogHandle,
+    leader: NodeId,
+    group: GroupId,
+    entries: Option<Range<u64>>,
+    deadline: Instant,
+) -> Result<Comparison, CallError> {
+    let body = postcard::to_stdvec(&entries).expect("a call can be encoded").into();
+    match catalog.links().call(leader, Lane::Reads, group.0, Kind::Verify, body, deadline - Instant::now()).await {
+        Ok(reply) => decode_reply(&reply),
+        Err(LinkError::Refused(why)) if why == UNKNOWN_FRAME => {
+            let why =
+                format!("node {leader} leads Raft group {group}, and its version can't compare replicas: upgrade it");
+            Err(CallError::Refused(Error::new(Reason::NotPossible, why)))
+        }
+        Err(_) => Err(CallError::Silent(leader)),
+    }
 }
 
 /// Asks a group's leader about its slots.

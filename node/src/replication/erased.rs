@@ -102,7 +102,7 @@ impl GroupReplica {
         let erased = self.replica.erased_in(entries).await?;
         Ok(erased.first().map(|slice| {
             let why = describe(slice);
-            self.repairs.note_erased(&why, slice.log_index);
+            self.repairs.note_erased(&why, slice.log_index..slice.log_index.next(), false);
             why
         }))
     }

@@ -34,6 +34,7 @@ use super::lease::Answered;
 use super::machine::TrimTarget;
 use super::open::{GroupOptions, OpenError};
 use super::proposer::{AppendOutcome, Proposer};
+use super::quarantine::Quarantine;
 use super::raft::{Member, Proposal, Reply, TypeConfig, to_log_id, to_log_vote};
 use super::reclaim::Reclaim;
 use super::repair::Repairs;
@@ -144,6 +145,7 @@ pub struct GroupReplica {
     /// The damage in its stored data.
     pub(super) repairs: Arc<Repairs>,
     reclaim: Arc<Reclaim>,
+    pub(super) quarantine: Quarantine,
     /// Whether this node's disk has no space for records.
     pub(super) disk_full: Arc<AtomicBool>,
     /// When it handed over because its disk was too slow.
@@ -217,6 +219,7 @@ impl GroupReplica {
         let (links, clock) = (options.links.clone(), options.clock.clone());
         let (disk_full, idle) = (options.disk_full.clone(), Mutex::new(idle));
         Arc::new(GroupReplica {
+            quarantine: Quarantine::new(&options.group_dir(replica.group)),
             replica,
             raft,
             proposer,
@@ -307,6 +310,9 @@ impl GroupReplica {
 
     /// Whether the replica runs; if not, what ended it. It never runs again: close it, and open the group anew.
     pub fn running(&self) -> Result<(), String> {
+        if let Some(why) = self.quarantine.why() {
+            return Err(why.clone());
+        }
         match (self.replica.log.failed(), &self.raft.metrics().borrow_watched().running_state) {
             (Some(why), _) => Err(why),
             (None, Err(fatal)) => Err(fatal.to_string()),

@@ -55,6 +55,8 @@ pub enum Remedy {
     NewerVersion,
     /// Its data is damaged or lost: an operator has to give the group another replica.
     Rebuild,
+    /// It differs from its peers. The same, but the node never rebuilds it by itself.
+    Inspect,
 }
 
 impl Failure {

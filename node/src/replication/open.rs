@@ -43,6 +43,7 @@ use super::log_store::LogStore;
 use super::machine::{Machine, TrimTarget};
 use super::network::Network;
 use super::promise::{self, Promise};
+use super::quarantine::Quarantine;
 use super::raft::StoredMembership;
 use super::reclaim::Reclaim;
 use super::repair::Repairs;
@@ -128,6 +129,8 @@ pub enum OpenError {
     Vanished { dir: PathBuf, end: Option<LogIndex>, had: LogIndex },
     /// The replica can't start from what is stored in `dir` and in the index.
     State { dir: PathBuf, cause: Box<dyn Error + Send + Sync> },
+    /// A comparison has found that it differs from its peers, and has written `file`.
+    Diverged { why: String, file: PathBuf },
     /// openraft did not start, or did not take the first membership.
     Raft(String),
     /// This version can't apply what is in the log.
@@ -155,6 +158,13 @@ impl fmt::Display for OpenError {
                 )
             }
             OpenError::State { dir, cause } => write!(f, "{}: {cause}", dir.display()),
+            OpenError::Diverged { why, file } => {
+                write!(
+                    f,
+                    "{why}; it stays closed while {} exists. Copy that directory before you replace it",
+                    file.display()
+                )
+            }
             OpenError::Raft(why) => write!(f, "raft: {why}"),
             OpenError::Unable(why) => f.write_str(why),
         }
@@ -181,6 +191,7 @@ impl OpenError {
             OpenError::State { cause, .. } if cause.is::<TooOld>() => Remedy::NewerVersion,
             OpenError::State { .. } | OpenError::Raft(_) => Remedy::Reopen,
             OpenError::NoCheckpoint { .. } | OpenError::Vanished { .. } => Remedy::Rebuild,
+            OpenError::Diverged { .. } => Remedy::Inspect,
             OpenError::Unable(_) => Remedy::NewerVersion,
         }
     }
@@ -224,6 +235,7 @@ pub async fn open_group(
 ) -> Result<Arc<GroupReplica>, OpenError> {
     let dir = options.group_dir(group);
     disk::create_dir_all(&dir).await.map_err(OpenError::at(&dir))?;
+    Quarantine::check(&dir).await?;
     let promise = Promise::read(&options.groups_dir(), group).await.map_err(OpenError::at(&dir))?;
     let identity = options.log_identity(group);
     // A log that is read as a whole may take minutes, which the others don't wait for.

@@ -24,7 +24,7 @@ use tonic::{Status, Streaming};
 use super::failover::LeaseGrants;
 use super::network::SNAPSHOT_DEADLINE;
 use super::raft::to_log_vote;
-use super::{GroupReplica, Groups, LogId, RaftHandle, Vote, amnesia, install_snapshot, repair, wire};
+use super::{GroupReplica, Groups, LogId, RaftHandle, Vote, amnesia, compare, install_snapshot, repair, wire};
 use crate::memory::Part;
 use crate::peer::{Directory, Refusal, Unanswered, error, reply};
 
@@ -170,6 +170,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
             Ok(Bytes::new())
         }
         Kind::Amnesia => amnesia::testify(replica, NodeId(frame.from_node)).await,
+        Kind::Compare => compare::answer(replica, &frame.body).await,
         Kind::Entries => repair::answer(replica.log(), &frame.body).await,
         kind => Err(format!("{} is not a request", kind.as_str_name()).into()),
     }

@@ -131,12 +131,18 @@ impl Repairs {
         is_new
     }
 
-    /// Notes that this log entry has erased records.
-    pub fn note_erased(&self, why: &str, entry: LogIndex) {
-        let Some(segment) = self.log.segment_of(entry) else { return };
-        self.note(why, Some(segment));
-        if let Some(damage) = self.notes().segments.get_mut(&segment) {
-            damage.has_erased = true;
+    /// Notes that the segments with these entries have erased records. `retry_now` ends the pause after a failed repair.
+    pub fn note_erased(&self, why: &str, entries: Range<LogIndex>, retry_now: bool) {
+        let mut segments = self.log.segments();
+        segments.retain(|segment| segment.first_index < entries.end && segment.last_index >= Some(entries.start));
+        for segment in segments {
+            self.note(why, Some(segment.seq));
+            if let Some(damage) = self.notes().segments.get_mut(&segment.seq) {
+                damage.has_erased = true;
+                if retry_now {
+                    damage.again = Instant::now();
+                }
+            }
         }
     }
 
@@ -252,11 +258,11 @@ impl Repairs {
             return Err(why);
         }
         self.log.check(segment).await?;
-        self.note_repaired(segment, from, "this node's disk had corrupted it");
+        self.note_repaired(segment, from, "check this node's disk");
         Ok(())
     }
 
-    fn note_repaired(&self, segment: SegmentSeq, mut from: Vec<NodeId>, cause: &str) {
+    fn note_repaired(&self, segment: SegmentSeq, mut from: Vec<NodeId>, remark: &str) {
         from.sort();
         from.dedup();
         let from = match from[..] {
@@ -264,8 +270,8 @@ impl Repairs {
             [node] => format!("from node {node}"),
             _ => format!("from nodes {}", from.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")),
         };
-        let what = format!("repaired segment {segment} of Raft group {} {from}", self.group);
-        tracing::warn!("{what}: {cause}");
+        let what = format!("repaired segment {segment} of Raft group {} {from}; {remark}", self.group);
+        tracing::warn!("{what}");
         let mut notes = self.notes();
         notes.repaired += 1;
         notes.last = Some((Instant::now(), what));

@@ -112,7 +112,7 @@ impl Service {
             warnings.extend(it.damaged.iter().map(|why| warned("is corrupt", it.group, why)));
         }
         let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
-        warnings.extend(repairs.map(|what| format!("{what}; check this node's disk")));
+        warnings.extend(repairs);
         warnings.extend(self.clock.warning());
         warnings.extend(self.space.warning());
         warnings.extend(self.open_ports.iter().map(ToString::to_string));

@@ -68,6 +68,7 @@ mod streams;
 mod tables;
 mod tiering;
 mod upgrade;
+mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;

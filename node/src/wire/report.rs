@@ -99,7 +99,7 @@ fn to_failed(it: FailedReplica) -> v1::FailedReplica {
     let remedy = match it.remedy {
         Remedy::Reopen => v1::ReplicaRemedy::Reopen,
         Remedy::NewerVersion => v1::ReplicaRemedy::NewerVersion,
-        Remedy::Rebuild => v1::ReplicaRemedy::Rebuild,
+        Remedy::Rebuild | Remedy::Inspect => v1::ReplicaRemedy::Rebuild,
     };
     v1::FailedReplica { group: it.group.0, reason: it.why, remedy: remedy as i32 }
 }

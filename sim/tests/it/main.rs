@@ -5,7 +5,9 @@ mod founding;
 mod machine;
 mod runs;
 mod spare;
+mod stage;
 mod tiers;
+mod verify;
 
 #[allow(clippy::disallowed_methods)] // openraft's futures need a deep stack
 fn on_deep_stack<T: Send + 'static>(run: impl FnOnce() -> T + Send + 'static) -> T {

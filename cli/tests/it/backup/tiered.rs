@@ -87,6 +87,7 @@ async fn a_restored_cluster_has_the_evicted_records_and_shares_seaweedfs_with_th
         put_and_evict(cluster, &[last]).await;
         assert!(texts(cluster).await == [&large[..], &["local".into(), last.into()]].concat());
         assert!(json(cluster, "cluster check-bucket --deep", 0)["objects"].as_u64() > Some(1));
+        assert_eq!(json(cluster, "cluster verify", 0)["ok"], true);
     }
 }
 

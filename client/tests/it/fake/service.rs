@@ -438,6 +438,7 @@ impl Braid for Node {
         read_log ReadLogRequest ReadLogResponse;
         read_object ReadObjectRequest ReadObjectResponse;
         list_objects ListObjectsRequest ListObjectsResponse;
+        verify_replicas VerifyReplicasRequest VerifyReplicasResponse;
         describe_storage DescribeStorageRequest DescribeStorageResponse;
         describe_stream_storage DescribeStreamStorageRequest DescribeStreamStorageResponse;
         create_resource CreateResourceRequest CreateResourceResponse;

@@ -1,0 +1,236 @@
+//! Replicas whose records or state are wrong under valid checksums, as a faulty compaction leaves them.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_client::ReplicaFault::{self, Damaged, Diverged, Lost, Repaired, Unchecked};
+use braid_client::{GroupId, NodeId, Position, StreamSettings};
+use braid_env::disk::sim::Survive;
+use braid_env::time;
+use braid_log::{LogIndex, Unread};
+use braid_node::config::NodeConfig;
+use braid_node::replication::GroupReplica;
+use braid_sim::inspect;
+use braid_sim::world::Crash;
+use braid_stream::BatchView;
+use futures_util::future::join;
+
+use crate::stage::{SECOND, Stage, play};
+
+const GROUP: GroupId = GroupId(1);
+
+/// Records stay in the log, and only the test starts comparisons.
+fn manual(config: &mut NodeConfig) {
+    config.default_local_retention_hours = 48;
+    config.scrub_hours = 0;
+}
+
+impl Stage {
+    fn replica(&self, node: u64) -> Option<Arc<GroupReplica>> {
+        self.world.node(node)?.groups().replica(GROUP)
+    }
+
+    /// Stores 20 records in three segments, and makes node 1 the leader.
+    async fn prepare(&self) {
+        self.put(0..20).await;
+        time::sleep(SECOND).await;
+        self.lead(1).await;
+    }
+
+    async fn lead(&self, node: u64) {
+        while !self.replica(node).is_some_and(|replica| replica.is_leader()) {
+            let _ = self.client.transfer_leader(GROUP, NodeId(node)).await;
+            time::sleep(SECOND / 4).await;
+        }
+    }
+
+    /// Compacts these live records, each but for its first `kept_bytes`.
+    async fn erase(&self, nodes: &[u64], records: Range<usize>, kept_bytes: usize) {
+        let freed = inspect::on_each(&self.world, nodes, |_, node| {
+            let records = records.clone();
+            async move {
+                let log = node.groups().replica(GROUP).unwrap().log().clone();
+                let entries = log.read(log.first_index()..LogIndex::MAX, usize::MAX).await.unwrap();
+                let slices = entries.iter().filter_map(|entry| {
+                    let mut bytes = BatchView::decode(entry.payload().clone()).ok()?.slices().next()?.records();
+                    bytes.start += kept_bytes;
+                    Some((entry.id().index, vec![bytes]))
+                });
+                let unread: Unread = slices.take(records.end).skip(records.start).collect();
+                let mut freed = 0;
+                for segment in log.segments() {
+                    freed += log.hollow(segment.seq, &unread).await.unwrap();
+                }
+                vec![freed > 0]
+            }
+        });
+        assert_eq!(freed.await, vec![true; nodes.len()]);
+    }
+
+    async fn verify(&self) -> Vec<(u64, ReplicaFault)> {
+        let verification = self.client.verify_replicas(GROUP, 20 * SECOND).await.unwrap();
+        let mut found: Vec<_> = verification.findings.iter().map(|finding| (finding.node.0, finding.fault)).collect();
+        found.sort_by_key(|(node, _)| *node);
+        found
+    }
+
+    /// Each replica serves all records from its own disk.
+    async fn assert_all_intact(&self) {
+        self.restart().await;
+        for node in 1..=3 {
+            self.lead(node).await;
+            self.assert_reads(Position::TrimHorizon, 0..20).await;
+            let status = self.replica(node).unwrap().status().replica;
+            assert_eq!((status.damage, status.repaired), (None, 0));
+        }
+        assert_eq!(self.verify().await, []);
+    }
+
+    async fn until_repaired(&self, node: u64) {
+        let status = || self.replica(node).unwrap().status().replica;
+        while status().repaired == 0 || status().damage.is_some() {
+            time::sleep(SECOND).await;
+        }
+    }
+
+    async fn evict_now(&self) {
+        self.client.update_stream("s", StreamSettings::default().local_retention(Duration::ZERO)).await.unwrap();
+    }
+}
+
+#[test]
+fn intact_records_repair_one_or_two_replicas_whichever_leads() {
+    for damaged in [&[3][..], &[1], &[2, 3], &[1, 2]] {
+        play(manual, async move |stage| {
+            stage.prepare().await;
+            stage.erase(damaged, 2..12, 0).await;
+            assert_eq!(stage.verify().await, Vec::from_iter(damaged.iter().map(|node| (*node, Repaired))));
+            stage.assert_all_intact().await;
+        });
+    }
+}
+
+#[test]
+fn the_scrub_assembles_the_records_although_no_replica_has_all() {
+    play(
+        |config| config.default_local_retention_hours = 48,
+        async |stage| {
+            stage.prepare().await;
+            stage.erase(&[1, 2], 0..2, 0).await;
+            stage.erase(&[1, 3], 2..4, 0).await;
+            for node in 1..=3 {
+                stage.until_repaired(node).await;
+            }
+            stage.assert_all_intact().await;
+        },
+    );
+}
+
+#[test]
+fn a_reader_gets_erased_records_from_another_replica_and_a_backup_gets_no_zeroes() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        stage.erase(&[1], 2..4, 0).await;
+        stage.assert_reads(Position::TrimHorizon, 0..20).await;
+        stage.until_repaired(1).await;
+        stage.lead(1).await;
+        stage.erase(&[1], 2..4, 0).await;
+        let refusal = stage.client.read_log(GROUP, 0..u64::MAX, false).await.map(drop).unwrap_err();
+        assert!(refusal.to_string().contains("zeroes instead of records"), "{refusal}");
+    });
+}
+
+#[test]
+fn records_count_as_lost_only_if_every_replica_lacks_them() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        stage.erase(&[1, 2], 2..4, 0).await;
+        stage.world.crash(3, Crash::Killed, Survive::Everything);
+        assert_eq!(stage.verify().await, [(1, Damaged), (2, Damaged), (3, Unchecked)]);
+        stage.world.start(3);
+        stage.until_repaired(1).await;
+        stage.until_repaired(2).await;
+        stage.erase(&[1, 2, 3], 2..4, 0).await;
+        assert_eq!(stage.verify().await, [(1, Lost), (2, Lost), (3, Lost)]);
+        stage.client.delete_stream("s").await.unwrap();
+        stage.client.wait_deleted("s").await.unwrap();
+        assert_eq!(stage.verify().await, []);
+    });
+}
+
+#[test]
+fn a_replica_with_other_records_stops_and_is_not_rebuilt() {
+    for odd in [1, 2] {
+        let healing = |config: &mut NodeConfig| {
+            manual(config);
+            config.replace_after = Some(10 * SECOND);
+        };
+        play(healing, async move |stage| {
+            stage.prepare().await;
+            stage.erase(&[odd], 2..3, 100).await;
+            assert_eq!(stage.verify().await, [(odd, Diverged)]);
+            time::sleep(5 * SECOND).await;
+            assert!(stage.replica(odd).is_none());
+            stage.restart().await;
+            time::sleep(60 * SECOND).await;
+            let failure = stage.world.node(odd).unwrap().groups().failures().remove(&GROUP).unwrap();
+            assert!(failure.why.contains("/data/groups/1/diverged"), "{}", failure.why);
+            stage.assert_reads(Position::TrimHorizon, 0..20).await;
+        });
+    }
+}
+
+#[test]
+fn a_replica_with_another_state_is_found_under_writes() {
+    /// 24 hours in milliseconds, as a checkpoint encodes it.
+    const RETENTION: [u8; 4] = [0x80, 0xb8, 0x99, 0x29];
+    play(manual, async |stage| {
+        stage.prepare().await;
+        assert_eq!(join(stage.put(20..24), stage.verify()).await.1, []);
+        assert_eq!(stage.client.verify_replicas(GroupId::CATALOG, SECOND).await.unwrap().findings, []);
+        time::sleep(SECOND).await;
+        inspect::on_each(&stage.world, &[2], |_, node| async move {
+            let log = node.groups().replica(GROUP).unwrap().log().clone();
+            let seq = log.checkpoints().last().unwrap().seq;
+            let (last, state) = log.load_checkpoint(seq).await.unwrap();
+            let mut state = state.to_vec();
+            let retention = state.windows(4).position(|bytes| bytes == RETENTION).unwrap();
+            state[retention] += 1;
+            log.write_checkpoint(seq, last, state.into()).await.unwrap();
+            vec![()]
+        })
+        .await;
+        stage.restart().await;
+        stage.lead(1).await;
+        assert_eq!(join(stage.put(24..28), stage.verify()).await.1[0], (2, Diverged));
+    });
+}
+
+#[test]
+fn a_leader_uploads_no_zeroes() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        stage.erase(&[1], 2..12, 0).await;
+        stage.evict_now().await;
+        stage.evicted().await;
+        stage.assert_reads(Position::TrimHorizon, 0..20).await;
+    });
+}
+
+#[test]
+fn records_stay_local_until_a_second_replica_vouches_for_their_object() {
+    play(manual, async |stage| {
+        stage.prepare().await;
+        let before = stage.client.stream_storage("s").await.unwrap().local_bytes;
+        stage.erase(&[2, 3], 2..4, 0).await;
+        stage.evict_now().await;
+        time::sleep(30 * SECOND).await;
+        assert_eq!(stage.client.stream_storage("s").await.unwrap().local_bytes, before);
+        let errors = stage.client.storage().await.unwrap().group_errors;
+        assert!(errors[&GROUP].contains("no other replica vouches"), "{errors:?}");
+        stage.verify().await;
+        stage.evicted().await;
+        stage.assert_reads(Position::TrimHorizon, 0..20).await;
+    });
+}
