@@ -507,6 +507,7 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         client_port_open: wire.client_port_open,
         data_dir_bytes: wire.data_dir_bytes,
         missing_cluster_key: wire.missing_cluster_key.clone(),
+        inconsistencies: wire.inconsistencies.clone(),
         faulty_links: wire.faulty_links.iter().map(|link| (NodeId(link.node_id), link_fault(link.fault()))).collect(),
         table_budgets: wire.table_budgets.iter().cloned().map(table_budget).collect(),
     })

@@ -227,7 +227,7 @@ impl Error {
             ReadError::NoSuchShard(_) => catalog_behind(&text),
             ReadError::NoRoom => Error::unread(),
             ReadError::WrongSequence(_) => Error::new(Reason::WrongNumber, text),
-            ReadError::Damaged { .. } => Error::new(Reason::Damaged, text).of_group(group),
+            ReadError::Damaged { .. } | ReadError::Lost { .. } => Error::new(Reason::Damaged, text).of_group(group),
             ReadError::Former { group, is_corrupt: true, .. } => Error::new(Reason::Damaged, text).of_group(*group),
             // Not `NoLeader`: this group has one, and callers would look for another.
             ReadError::Former { .. } => Error::new(Reason::Overloaded, text).retry(ELECTION_RETRY),

@@ -66,6 +66,8 @@ pub struct NodeDetails {
     pub client_port_open: bool,
     /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
     pub missing_cluster_key: Option<String>,
+    /// What is wrong with its Raft groups' data that no repair can end, in words.
+    pub inconsistencies: Vec<String>,
     /// The size of its files in bytes, with preallocated space. Measured only while its disk is full, or will be soon.
     pub data_dir_bytes: Option<u64>,
     /// Its links to the other nodes.

@@ -19,7 +19,7 @@ use braid_env::disk;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::ids::{GroupId, NodeId};
 
-use crate::replication::{CatalogHandle, GroupOptions, Groups, Promise};
+use crate::replication::{CatalogHandle, GroupOptions, Groups, Promise, keep_if_diverged};
 
 /// Suffix of a group's directory while it is being removed, after the group's number.
 const GONE: &str = ".gone";
@@ -110,6 +110,7 @@ async fn remove(group: GroupId, options: &GroupOptions) -> io::Result<()> {
 pub async fn discard(group: GroupId, options: &GroupOptions) -> io::Result<()> {
     let (groups_dir, dir) = (options.groups_dir(), options.group_dir(group));
     let gone = groups_dir.join(format!("{}{GONE}", group.0));
+    keep_if_diverged(&dir).await?;
     let is_there = disk::exists(&dir).await?;
     if disk::exists(&gone).await? {
         disk::remove_dir_all(&gone).await?;

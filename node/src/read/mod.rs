@@ -32,7 +32,7 @@ use bytes::Bytes;
 
 use crate::index::{IndexEntry, IndexError, RecordIndex};
 use crate::memory::{Held, Part};
-use crate::replication::{CatalogHandle, GroupHandle, Unverified};
+use crate::replication::{CatalogHandle, Erasure, GroupHandle, Unverified};
 use crate::sealing::{SealError, Sealing};
 use crate::tier::ObjectError;
 use crate::tier::leader::Tiering;
@@ -67,6 +67,11 @@ pub enum ReadError {
         why: String,
         /// The segment of the log in which it is, if it is in one.
         segment: Option<SegmentSeq>,
+    },
+    /// The records are erased on every replica.
+    Lost {
+        /// Where they were.
+        why: String,
     },
     /// The node holds as many records for its clients as it may.
     NoRoom,
@@ -104,6 +109,7 @@ impl fmt::Display for ReadError {
             ReadError::NoSuchShard(shard) => write!(f, "shard {shard} is not in this Raft group"),
             ReadError::WrongSequence(why) => write!(f, "{why}"),
             ReadError::Damaged { why, .. } => write!(f, "stored records cannot be read: {why}"),
+            ReadError::Lost { why } => write!(f, "stored records are lost on every replica: {why}"),
             ReadError::NoRoom => {
                 f.write_str("the node holds as many bytes of answers that nobody reads as it may (max_answer_bytes)")
             }
@@ -403,7 +409,8 @@ impl GroupReader {
     async fn explain(&self, error: ReadError, entry: &Entry) -> ReadError {
         let replica = self.group.replica();
         match replica.find_erased(std::slice::from_ref(entry)).await {
-            Ok(Some(why)) => ReadError::Damaged { why, segment: replica.log().segment_of(entry.id().index) },
+            Ok(Some(Erasure { why, is_lost: true, .. })) => ReadError::Lost { why },
+            Ok(Some(Erasure { why, segment, .. })) => ReadError::Damaged { why, segment },
             Ok(None) => error,
             Err(Unverified::NotLeader) => ReadError::NotLeader { leader: self.group.leader() },
             Err(Unverified::Index(error)) => error.into(),

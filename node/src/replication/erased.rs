@@ -8,7 +8,7 @@
 use std::cmp::Ordering;
 
 use braid_env::task;
-use braid_log::{Entry, EntryKind, LogIndex};
+use braid_log::{Entry, EntryKind, LogIndex, SegmentSeq};
 use braid_stream::batch::{BatchView, Slice};
 use braid_stream::ids::Offset;
 
@@ -18,6 +18,14 @@ use crate::index::{IndexEntry, IndexError};
 
 /// Lookups in the record index between two yields to other tasks.
 const LOOKUPS_AT_ONCE: usize = 256;
+
+/// An erased slice in the leader's log.
+pub struct Erasure {
+    pub why: String,
+    pub segment: Option<SegmentSeq>,
+    /// Whether no replica has its records.
+    pub is_lost: bool,
+}
 
 /// Why a replica can't tell whether records are erased.
 #[derive(Debug, thiserror::Error)]
@@ -93,17 +101,19 @@ impl Replica {
 }
 
 impl GroupReplica {
-    /// As the leader, before it uses entries: describes the first erased slice in them, and begins its repair.
-    pub async fn find_erased(&self, entries: &[Entry]) -> Result<Option<String>, Unverified> {
+    /// As the leader, before it uses entries: finds an erased slice in them, and begins its repair. Prefers one
+    /// that is not known to be lost.
+    pub async fn find_erased(&self, entries: &[Entry]) -> Result<Option<Erasure>, Unverified> {
         if self.replica.erased_in(entries).await?.is_empty() {
             return Ok(None);
         }
         self.ensure_linearizable().await.map_err(|_| Unverified::NotLeader)?;
         let erased = self.replica.erased_in(entries).await?;
-        Ok(erased.first().map(|slice| {
-            let why = describe(slice);
-            self.repairs.note_erased(&why, slice.log_index..slice.log_index.next(), false);
-            why
-        }))
+        let segment = |slice: &IndexEntry| self.log().segment_of(slice.log_index);
+        let is_lost = |slice: &IndexEntry| segment(slice).is_some_and(|segment| self.repairs.is_lost(segment));
+        let Some(slice) = erased.iter().min_by_key(|slice| is_lost(slice)) else { return Ok(None) };
+        let why = describe(slice);
+        self.repairs.note_erased(&why, slice.log_index..slice.log_index.next(), false);
+        Ok(Some(Erasure { why, segment: segment(slice), is_lost: is_lost(slice) }))
     }
 }

@@ -443,7 +443,12 @@ impl GroupReplica {
 
     /// Repairs the segments of its log that were found damaged.
     pub async fn repair(&self) {
-        self.repairs.run().await;
+        self.repairs.run(|| self.voters()).await;
+    }
+
+    /// What is wrong with the group's data that no repair can end: lost records, or replicas that differ.
+    pub fn inconsistency(&self) -> Option<String> {
+        self.repairs.inconsistency()
     }
 
     /// Whether only a rebuild can end its corruption.

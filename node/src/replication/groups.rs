@@ -107,6 +107,13 @@ impl Groups {
         failures.iter().filter(|(group, _)| !open.contains_key(group)).map(|(group, it)| (*group, it.clone())).collect()
     }
 
+    /// Each replica's [inconsistency](GroupReplica::inconsistency), for operators.
+    pub fn inconsistencies(&self) -> Vec<String> {
+        let describe =
+            |replica: &Arc<GroupReplica>| Some(format!("Raft group {}: {}", replica.id(), replica.inconsistency()?));
+        self.all().iter().filter_map(describe).collect()
+    }
+
     /// Forgets the failures of a replica whose data is gone.
     pub fn clear_failure(&self, group: GroupId) {
         self.failures.lock().expect("no panic while locked").remove(&group);

@@ -159,11 +159,7 @@ impl fmt::Display for OpenError {
             }
             OpenError::State { dir, cause } => write!(f, "{}: {cause}", dir.display()),
             OpenError::Diverged { why, file } => {
-                write!(
-                    f,
-                    "{why}; it stays closed while {} exists. Copy that directory before you replace it",
-                    file.display()
-                )
+                write!(f, "{why}; it stays closed while {} exists (see docs/operate/verify.md)", file.display())
             }
             OpenError::Raft(why) => write!(f, "raft: {why}"),
             OpenError::Unable(why) => f.write_str(why),

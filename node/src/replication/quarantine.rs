@@ -1,17 +1,27 @@
 //! Keeps a replica closed that differs from its peers, until an operator decides.
 //!
-//! Invariant: nothing repairs, rebuilds or compacts such a replica. The majority may be the side that is wrong.
+//! Invariant: nothing repairs, rebuilds, compacts or deletes such a replica. The majority may be the side that is wrong.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use braid_env::disk;
+use braid_env::{disk, time};
 
 use super::open::OpenError;
 
 /// In the replica's directory, so that it goes with the replica. It has the reason as text.
 const FILE_NAME: &str = "diverged";
+
+/// Renames a quarantined replica's directory, so that its files outlive its removal from the group.
+pub async fn keep_if_diverged(group_dir: &Path) -> io::Result<()> {
+    if disk::exists(group_dir.join(FILE_NAME)).await? {
+        let kept = group_dir.with_extension(format!("{FILE_NAME}-{}", time::wall_ms()));
+        disk::rename(group_dir, &kept).await?;
+        tracing::warn!("the files of a diverged replica stay in {}", kept.display());
+    }
+    Ok(())
+}
 
 pub(super) struct Quarantine {
     file: PathBuf,

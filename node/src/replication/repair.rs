@@ -80,12 +80,16 @@ struct Notes {
     /// The number of segments repaired.
     repaired: u64,
     last: Option<(Instant, String)>,
+    /// See [`Repairs::note_difference`].
+    difference: Option<(Instant, String)>,
 }
 
 struct Damage {
     why: String,
     /// Whether it has erased records, which its checksums don't show.
     has_erased: bool,
+    /// Whether its only damage are records that no voter has. This replica is then as good as any other.
+    is_lost: bool,
     /// Why the last attempt to repair it failed.
     failed: Option<Failure>,
     pause: Duration,
@@ -114,13 +118,22 @@ impl Repairs {
     /// Notes that stored data could not be read, twice. `segment`: where it is, if it is in the log. Returns whether that
     /// is news.
     pub fn note(&self, why: &str, segment: Option<SegmentSeq>) -> bool {
-        let damage =
-            Damage { why: why.into(), has_erased: false, failed: None, pause: PAUSE_MIN, again: Instant::now() };
+        let damage = Damage {
+            why: why.into(),
+            has_erased: false,
+            is_lost: false,
+            failed: None,
+            pause: PAUSE_MIN,
+            again: Instant::now(),
+        };
         let is_new = {
             let mut notes = self.notes();
             match segment {
-                Some(segment) if notes.segments.contains_key(&segment) => false,
-                Some(segment) => notes.segments.insert(segment, damage).is_none(),
+                Some(segment) if notes.segments.get(&segment).is_some_and(|known| !known.is_lost) => false,
+                Some(segment) => {
+                    notes.segments.insert(segment, damage);
+                    true
+                }
                 None => notes.other.replace(damage.why).is_none(),
             }
         };
@@ -136,7 +149,9 @@ impl Repairs {
         let mut segments = self.log.segments();
         segments.retain(|segment| segment.first_index < entries.end && segment.last_index >= Some(entries.start));
         for segment in segments {
-            self.note(why, Some(segment.seq));
+            if retry_now || !self.is_lost(segment.seq) {
+                self.note(why, Some(segment.seq));
+            }
             if let Some(damage) = self.notes().segments.get_mut(&segment.seq) {
                 damage.has_erased = true;
                 if retry_now {
@@ -146,10 +161,30 @@ impl Repairs {
         }
     }
 
+    /// Whether the last repair has found that no voter has the segment's erased records.
+    pub fn is_lost(&self, segment: SegmentSeq) -> bool {
+        self.notes().segments.get(&segment).is_some_and(|damage| damage.is_lost)
+    }
+
+    /// Notes a difference between the replicas for which none was stopped.
+    pub fn note_difference(&self, why: &str) {
+        tracing::error!(group = self.group.0, "{why}");
+        self.notes().difference = Some((Instant::now(), why.to_owned()));
+    }
+
+    /// What is wrong with the group's data that no repair can end.
+    pub fn inconsistency(&self) -> Option<String> {
+        let notes = self.notes();
+        if let Some(lost) = notes.segments.values().find(|damage| damage.is_lost) {
+            return Some(format!("records are lost on every replica ({})", lost.why));
+        }
+        notes.difference.as_ref().filter(|(at, _)| at.elapsed() < SHOWN).map(|(_, why)| why.clone())
+    }
+
     /// What is damaged now, if anything.
     pub fn damage(&self) -> Option<String> {
         let notes = self.notes();
-        let in_log = notes.segments.values().next().map(|it| match &it.failed {
+        let in_log = notes.segments.values().find(|it| !it.is_lost).map(|it| match &it.failed {
             Some(failed) => format!("{}; not repaired yet: {failed}", it.why),
             None => it.why.clone(),
         });
@@ -181,26 +216,46 @@ impl Repairs {
     }
 
     /// Repairs the segments that were found damaged, except those whose last repair has just failed.
-    pub async fn run(self: &Arc<Self>) {
+    pub async fn run(self: &Arc<Self>, voters: impl Fn() -> Vec<NodeId>) {
         let now = Instant::now();
         let due: Vec<_> = self.notes().segments.iter().filter(|(_, it)| it.again <= now).map(|(seq, _)| *seq).collect();
         for segment in due {
-            self.mend(segment).await;
+            // A leader may have sent erased entries, and a quiet group would never fill their segment.
+            if self.has_erased(segment) && self.log.seal(segment).await.is_err() {
+                return;
+            }
+            if self.mend(segment).await && self.has_erased(segment) {
+                let voters = voters();
+                self.in_turn(move |this| async move { this.refill(segment, &voters).await }).await;
+            }
         }
     }
 
     /// Repairs a segment if it is damaged. Returns whether its checksums are right now.
     pub async fn mend(self: &Arc<Self>, segment: SegmentSeq) -> bool {
-        let Some(working) = self.working.upgrade() else { return false };
+        self.in_turn(move |this| async move { this.mend_now(segment).await }).await.unwrap_or(false)
+    }
+
+    fn has_erased(&self, segment: SegmentSeq) -> bool {
+        self.notes().segments.get(&segment).is_some_and(|damage| damage.has_erased)
+    }
+
+    /// Runs a repair when no other runs on this node. `None`: the replica stops.
+    async fn in_turn<Work>(self: &Arc<Self>, work: impl FnOnce(Arc<Repairs>) -> Work) -> Option<Work::Output>
+    where
+        Work: Future<Output: Send> + Send + 'static,
+    {
+        let working = self.working.upgrade()?;
         let this = self.clone();
+        let work = work(self.clone());
         // In a task of its own, because the caller may stop waiting. Nobody else may write to the log's directory before
         // this has ended.
-        let mending = task::spawn(async move {
+        let running = task::spawn(async move {
             let _working = working;
-            let Some(_turn) = this.take_turn().await else { return false };
-            this.mend_now(segment).await
+            let _turn = this.take_turn().await?;
+            Some(work.await)
         });
-        mending.await.unwrap_or(false)
+        running.await.ok().flatten()
     }
 
     /// `None`: the replica stops. It does not wait for another group's repair then.
@@ -214,11 +269,6 @@ impl Repairs {
     }
 
     async fn mend_now(&self, segment: SegmentSeq) -> bool {
-        let has_erased = self.notes().segments.get(&segment).is_some_and(|damage| damage.has_erased);
-        // A leader may have sent erased entries, and a quiet group would never fill their segment.
-        if has_erased && self.log.seal(segment).await.is_err() {
-            return false;
-        }
         // The segment that is being written gets its turn when it is full.
         if self.log.segments().iter().any(|it| it.seq == segment && !it.sealed) {
             return false;
@@ -232,11 +282,7 @@ impl Repairs {
                 return false;
             }
         }
-        if has_erased && let Err(why) = self.refill(segment).await {
-            self.postpone(segment, why);
-            return true;
-        }
-        self.notes().segments.remove(&segment);
+        self.notes().segments.retain(|seq, damage| *seq != segment || damage.has_erased);
         true
     }
 
@@ -302,8 +348,12 @@ impl Repairs {
         let mut refusals = Vec::new();
         for node in self.nodes_to_ask(from) {
             let why: Failure = match self.ask(node, range).await {
-                Ok(entries) => match repair.supply(entries) {
+                Ok(entries) => match repair.supply(entries.clone()) {
                     Ok(()) => {
+                        // That node may have erased records that a third one has.
+                        if entries.iter().any(Entry::is_hollow) {
+                            self.note_erased("it was repaired with compacted entries", range.clone(), false);
+                        }
                         from.push(node);
                         return Ok(());
                     }

@@ -113,6 +113,7 @@ impl Service {
         }
         let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
         warnings.extend(repairs);
+        warnings.extend(groups.inconsistencies());
         warnings.extend(self.clock.warning());
         warnings.extend(self.space.warning());
         warnings.extend(self.open_ports.iter().map(ToString::to_string));
@@ -152,6 +153,7 @@ impl Service {
                 client_port_open: self.open_ports.iter().any(|it| it.name != PEER_PORT),
                 data_dir_bytes: self.space.data_dir_bytes(),
                 missing_cluster_key,
+                inconsistencies: groups.inconsistencies(),
                 links: directory.health().states(),
                 table_budgets: self.half_used_budgets(),
             }),

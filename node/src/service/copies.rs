@@ -16,7 +16,7 @@ use super::Service;
 use super::leader::{Effect, Leader};
 use crate::call::{Call, CatalogCopy, Error, LogCopy, LogRequest, Reason};
 use crate::remote::CallError;
-use crate::replication::{GroupHandle, Unverified};
+use crate::replication::{Erasure, GroupHandle, Unverified};
 use crate::routing::RouteError;
 
 /// Bytes of entries per answer, unless a single entry is larger.
@@ -100,8 +100,9 @@ async fn read(group: &GroupHandle, range: Range<LogIndex>) -> Result<Bytes, Erro
         Err(error) => return Err(damaged(group.id(), &error)),
     };
     match group.replica().find_erased(&entries).await {
-        Ok(None) => Ok(Entry::encode_wire(&entries)),
-        Ok(Some(why)) => Err(damaged(group.id(), &format!("{why}; run `braid cluster verify`"))),
+        // Lost records must not keep all others from being copied.
+        Ok(None | Some(Erasure { is_lost: true, .. })) => Ok(Entry::encode_wire(&entries)),
+        Ok(Some(Erasure { why, .. })) => Err(damaged(group.id(), &format!("{why}; run `braid cluster verify`"))),
         Err(unverified) => Err(unverified_error(group.id(), &unverified)),
     }
 }

@@ -68,6 +68,7 @@ fn to_details(it: NodeDetails) -> v1::NodeStatusResponse {
         client_port_open: it.client_port_open,
         data_dir_bytes: it.data_dir_bytes,
         missing_cluster_key: it.missing_cluster_key,
+        inconsistencies: it.inconsistencies,
         faulty_links: it.links.into_iter().filter_map(to_faulty_link).collect(),
         table_budgets: it.table_budgets.into_iter().map(to_table_budget).collect(),
         ..v1::NodeStatusResponse::default()

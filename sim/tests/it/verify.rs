@@ -153,6 +153,13 @@ fn records_count_as_lost_only_if_every_replica_lacks_them() {
         stage.until_repaired(2).await;
         stage.erase(&[1, 2, 3], 2..4, 0).await;
         assert_eq!(stage.verify().await, [(1, Lost), (2, Lost), (3, Lost)]);
+        time::sleep(10 * SECOND).await;
+        let error = stage.read(Position::TrimHorizon, false).await.map(drop).unwrap_err();
+        assert!(error.to_string().contains("lost on every replica"), "{error}");
+        // The loss is reported, and stops neither backups nor changes of the leader.
+        assert!(stage.replica(1).unwrap().inconsistency().is_some());
+        stage.client.read_log(GROUP, 0..u64::MAX, false).await.unwrap();
+        stage.lead(2).await;
         stage.client.delete_stream("s").await.unwrap();
         stage.client.wait_deleted("s").await.unwrap();
         assert_eq!(stage.verify().await, []);

@@ -72,6 +72,8 @@ pub struct Report {
     pub client_port_open: bool,
     /// What it can't use because it lacks the cluster key, in words: encrypted streams and access keys.
     pub missing_cluster_key: Option<String>,
+    /// What is wrong with its Raft groups' data that no repair can end, in words.
+    pub inconsistencies: Vec<String>,
     /// Its links that have a fault, by peer.
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
     /// The budgets of lease tables that are at least half used, if it holds the tables.
@@ -193,6 +195,7 @@ impl Report {
             peer_port_open: details.is_some_and(|it| it.peer_port_open),
             client_port_open: details.is_some_and(|it| it.client_port_open),
             missing_cluster_key: details.and_then(|details| details.missing_cluster_key.clone()),
+            inconsistencies: details.map(|details| details.inconsistencies.clone()).unwrap_or_default(),
             faulty_links: details.map(|details| details.faulty_links.clone()).unwrap_or_default(),
             table_budgets: details.map(|details| details.table_budgets.clone()).unwrap_or_default(),
             warnings: if details.is_some() { Vec::new() } else { own.warnings.clone() },

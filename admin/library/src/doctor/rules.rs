@@ -3,7 +3,7 @@
 //! Invariant: a finding is about one cause, however many groups it affects. Its meaning for records follows from what is
 //! left of these groups, whatever else is wrong (`replicas.rs`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use braid_client::{GroupId, NodeId};
@@ -28,9 +28,10 @@ const NOT_STOPPED: &str = "This alone stops neither reads nor writes.";
 
 /// Everything that is wrong, the most urgent first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let rules: [fn(&Facts) -> Vec<Finding>; 14] = [
+    let rules: [fn(&Facts) -> Vec<Finding>; 15] = [
         unmade,
         replicas::diagnose,
+        inconsistencies,
         zones,
         disks,
         clocks,
@@ -466,6 +467,17 @@ fn warnings(facts: &Facts) -> Vec<Finding> {
         steps: vec![Step::run(format!("Look at the log of node {id}:"), "journalctl -u braid -n 100")],
     };
     warnings.map(finding).collect()
+}
+
+fn inconsistencies(facts: &Facts) -> Vec<Finding> {
+    let reported: BTreeSet<&String> = reports(facts).flat_map(|(_, _, report)| &report.inconsistencies).collect();
+    let finding = |what: &String| Finding {
+        urgency: Urgency::Soon,
+        summary: format!("{what}."),
+        impact: "Readers may fail, or get results that depend on the node. No repair can end that.".into(),
+        steps: vec![Step::run("Find the streams, and follow docs/operate/verify.md:", "braid cluster verify")],
+    };
+    reported.into_iter().map(finding).collect()
 }
 
 #[cfg(test)]

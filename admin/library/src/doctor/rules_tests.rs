@@ -57,6 +57,7 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             peer_port_open: false,
             client_port_open: false,
             missing_cluster_key: None,
+            inconsistencies: Vec::new(),
             faulty_links: BTreeMap::new(),
             table_budgets: Vec::new(),
             warnings: Vec::new(),
@@ -241,6 +242,11 @@ const REPLICAS: &[Row] = &[
                 "braid node drain 2",
             ],
         )],
+    ),
+    (
+        "two nodes report the same lost records",
+        |facts| (1..=2).for_each(|node| facts.report(node).inconsistencies = vec!["Raft group 1: lost".into()]),
+        &[(Soon, &["Raft group 1: lost.", "braid cluster verify"])],
     ),
     (
         "a replica is too old",

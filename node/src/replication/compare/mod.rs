@@ -6,7 +6,7 @@
 //! | difference | consequence |
 //! |---|---|
 //! | readable records are zeroed | each such replica refills them from an intact one (`repair/refill.rs`) |
-//! | one replica differs from at least two others | it stops, and keeps its files (`quarantine.rs`) |
+//! | one replica of a data group differs from at least two others | it stops, and keeps its files (`quarantine.rs`) |
 //! | any other | it is reported, and nothing changes |
 //!
 //! Invariant: a replica that could not be compared is a finding, never a success.
@@ -67,8 +67,8 @@ impl GroupReplica {
     /// As the leader: compares the replicas' states. The result names the entries for [`GroupReplica::compare_records`].
     pub async fn compare_states(self: &Arc<Self>) -> Result<Comparison, Unverified> {
         let mut step = Step::begin(self).await?;
-        if let Some(difference) = step.compare_states().await
-            && step.compare_states().await.is_some_and(|again| again.odd == difference.odd)
+        if step.compare_states(0).await.is_some()
+            && let Some(difference) = step.compare_states(state::LEAD).await
         {
             step.resolve(difference).await;
         }
@@ -188,9 +188,10 @@ impl<'a> Step<'a> {
 
     /// Acts on a difference that was seen twice. A bit that flipped in memory during one comparison must stop no replica.
     async fn resolve(&mut self, Difference { odd, stream, subject }: Difference) {
-        // With a voter missing, a stop would cost the quorum.
+        // With a voter missing, a stop would cost the quorum. Without its catalog, a node would stop with all its replicas.
         if let Some(node) = odd
             && self.has_all_voters()
+            && self.leader.id() != GroupId::CATALOG
         {
             let why = format!("{subject} differs from the other replicas'");
             let outcome = match self.ask::<()>(node, Request::Quarantine { why: why.clone() }).await {
@@ -201,9 +202,12 @@ impl<'a> Step<'a> {
             self.report(node, Fault::Diverged, stream, format!("{why}; {outcome}"));
             return;
         }
-        let why = format!("{subject} differs between the replicas, and too few agree to tell which is wrong");
-        self.leader.repairs.note(&why, None);
-        self.report(self.me, Fault::Diverged, stream, why);
+        let why = match odd {
+            Some(node) => format!("on node {node}, {subject} differs from the other replicas'"),
+            None => format!("{subject} differs between the replicas, and too few agree to tell which is wrong"),
+        };
+        self.leader.repairs.note_difference(&why);
+        self.report(odd.unwrap_or(self.me), Fault::Diverged, stream, why);
     }
 }
 

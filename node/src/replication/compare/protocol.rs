@@ -23,8 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) enum Request {
-    /// Asks for a [`state::StateDigest`] from this applied index or later.
-    State { applied_min: u64 },
+    /// Asks for a [`state::StateDigest`] from `applied_min` or later, if possible from `preferred`.
+    State { applied_min: u64, preferred: u64 },
     /// Asks for [`records::Reply`]. `digest` is that of the leader's fingerprints.
     Records { entries: Range<u64>, digest: u32 },
     /// Has the replica repair its erased records.
@@ -70,7 +70,9 @@ impl Step<'_> {
 pub async fn answer(replica: &GroupReplica, body: &[u8]) -> Result<Bytes, Refusal> {
     let [VERSION, request @ ..] = body else { return Err("its digests have another version".into()) };
     let reply = match postcard::from_bytes(request)? {
-        Request::State { applied_min } => postcard::to_stdvec(&state::answer(replica, LogIndex(applied_min)).await?)?,
+        Request::State { applied_min, preferred } => {
+            postcard::to_stdvec(&state::answer(replica, LogIndex(applied_min), LogIndex(preferred)).await?)?
+        }
         Request::Records { entries, digest } => postcard::to_stdvec(&records::answer(replica, entries, digest).await?)?,
         Request::Refill(Erased { entries, why, has_source }) => {
             replica.repairs.note_erased(&why, LogIndex(entries.start)..LogIndex(entries.end), has_source);

@@ -1,7 +1,8 @@
 //! Compares the replicas' states without stopping them.
 //!
 //! The leader copies its state. Each follower then digests its own, at whichever later index it has reached. The leader applies its
-//! log to the copy up to each of those indexes.
+//! log to the copy up to each of those indexes. Followers can outvote the leader only at one index, so after a difference the leader
+//! names one that they have not reached yet.
 
 use std::time::Duration;
 
@@ -20,7 +21,11 @@ use crate::replication::{GroupReplica, State};
 const ATTEMPTS: usize = 20;
 const PAUSE: Duration = Duration::from_millis(40);
 
-#[derive(PartialEq, Eq, Serialize, Deserialize)]
+/// How many entries ahead that index is, and how long a follower waits for it. In a quieter group, followers are even anyway.
+pub(super) const LEAD: u64 = 32;
+const LEAD_WAIT: Duration = Duration::from_millis(500);
+
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct StateDigest {
     applied: u64,
     /// The CRC-32 of the state's checkpoint. Its encoding depends on the feature level in force, and not on the node's version.
@@ -28,8 +33,8 @@ pub(super) struct StateDigest {
 }
 
 impl Step<'_> {
-    pub(super) async fn compare_states(&mut self) -> Option<Difference> {
-        match self.try_compare_states().await {
+    pub(super) async fn compare_states(&mut self, lead: u64) -> Option<Difference> {
+        match self.try_compare_states(lead).await {
             Ok(difference) => difference,
             Err(error) => {
                 self.report(self.me, Fault::Unchecked, None, error.to_string());
@@ -38,29 +43,41 @@ impl Step<'_> {
         }
     }
 
-    async fn try_compare_states(&mut self) -> Result<Option<Difference>, Refusal> {
+    async fn try_compare_states(&mut self, lead: u64) -> Result<Option<Difference>, Refusal> {
         let mut own = StateCopy::take(self.leader).await?;
         let mut digests = Vec::new();
-        for (node, reply) in self.ask_peers::<StateDigest>(Request::State { applied_min: own.applied.0 }).await {
+        for (node, reply) in self
+            .ask_peers::<StateDigest>(Request::State { applied_min: own.applied.0, preferred: own.applied.0 + lead })
+            .await
+        {
             match reply {
                 Ok(digest) => digests.push((node, digest)),
                 Err(error) => self.exclude(node, Fault::Unchecked, error.to_string()),
             }
         }
         digests.sort_by_key(|(_, digest)| digest.applied);
-        let mut equals_leader = vec![(self.me, true)];
+        // `None` stands for the leader's state.
+        let mut states = vec![(self.me, None)];
         for same_index in digests.chunk_by(|(_, a), (_, b)| a.applied == b.applied) {
             own.advance(self.leader, LogIndex(same_index[0].1.applied)).await?;
             let expected = own.clone().digest().await;
-            equals_leader.extend(same_index.iter().map(|(node, digest)| (*node, *digest == expected)));
+            states.extend(same_index.iter().map(|(node, digest)| (*node, (*digest != expected).then_some(*digest))));
         }
-        Ok(Difference::find(equals_leader.into_iter(), None, || format!("the state at log entry {}", own.applied)))
+        Ok(Difference::find(states.into_iter(), None, || format!("the state at log entry {}", own.applied)))
     }
 }
 
-pub(super) async fn answer(replica: &GroupReplica, applied_min: LogIndex) -> Result<StateDigest, Refusal> {
+pub(super) async fn answer(
+    replica: &GroupReplica,
+    applied_min: LogIndex,
+    preferred: LogIndex,
+) -> Result<StateDigest, Refusal> {
     replica.wait_applied(applied_min).await?;
-    Ok(StateCopy::take(replica).await?.digest().await)
+    let mut copy = StateCopy::take(replica).await?;
+    let _ = time::timeout(LEAD_WAIT, replica.wait_applied(preferred)).await;
+    let reached = preferred.min(*replica.applied().borrow());
+    copy.advance(replica, reached).await?;
+    Ok(copy.digest().await)
 }
 
 #[derive(Clone)]

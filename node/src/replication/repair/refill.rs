@@ -2,6 +2,7 @@
 //!
 //! Invariant: intact records beat zeroes, however many replicas have the zeroes. Each slice may come from another node.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use braid_env::time::{self, Instant};
@@ -13,15 +14,39 @@ use bytes::Bytes;
 use super::{ANSWER_BYTES, Failure, Repairs};
 use crate::index::IndexEntry;
 
+/// What the other nodes have given for one segment.
+#[derive(Default)]
+struct Fetched {
+    refill: Refill,
+    sources: Vec<NodeId>,
+    /// The number of erased records that no node gave.
+    missing_records: u64,
+    /// The nodes that may have some of those: they did not respond, or are behind.
+    unheard: BTreeSet<NodeId>,
+}
+
 impl Repairs {
-    /// Puts back all erased records of the segment that another node has. Fails if some remain.
-    pub(super) async fn refill(&self, segment: SegmentSeq) -> Result<(), Failure> {
-        let Some(info) = self.log.segments().into_iter().find(|info| info.seq == segment) else { return Ok(()) };
+    /// Puts back all erased records of the segment that another node has, and notes what remains.
+    pub(super) async fn refill(&self, segment: SegmentSeq, voters: &[NodeId]) {
+        let fetched = match self.try_refill(segment).await {
+            Ok(fetched) => fetched,
+            Err(why) => return self.postpone(segment, why),
+        };
+        if fetched.missing_records == 0 {
+            self.notes().segments.remove(&segment);
+            return;
+        }
+        if let Some(damage) = self.notes().segments.get_mut(&segment) {
+            damage.is_lost |= !voters.iter().any(|voter| fetched.unheard.contains(voter));
+        }
+        self.postpone(segment, format!("no other node gave {} erased records", fetched.missing_records).into());
+    }
+
+    async fn try_refill(&self, segment: SegmentSeq) -> Result<Fetched, Failure> {
+        let mut fetched = Fetched::default();
+        let Some(info) = self.log.segments().into_iter().find(|info| info.seq == segment) else { return Ok(fetched) };
         let mut next = info.first_index.max(self.log.first_index());
         let end = info.last_index.map_or(next, LogIndex::next);
-        let mut refill = Refill::new();
-        let mut sources = Vec::new();
-        let mut missing_records = 0;
         while next < end {
             if self.stopping.load(Relaxed) {
                 return Err("the replica stops".into());
@@ -29,44 +54,40 @@ impl Repairs {
             let began = Instant::now();
             let entries = self.log.read(next..end, ANSWER_BYTES).await?;
             next = entries.last().ok_or("the log was truncated")?.id().index.next();
-            missing_records += self.fetch_erased(&entries, &mut refill, &mut sources).await?;
+            self.fetch_erased(&entries, &mut fetched).await?;
             time::sleep(began.elapsed()).await;
         }
-        if !refill.is_empty() {
-            if !self.log.refill(segment, &refill).await? {
+        if !fetched.refill.is_empty() {
+            if !self.log.refill(segment, &fetched.refill).await? {
                 return Err("its entries are not known to be committed yet".into());
             }
             self.log.check(segment).await?;
-            self.note_repaired(segment, sources, "compaction had erased records in it");
+            self.note_repaired(segment, fetched.sources.clone(), "compaction had erased records in it");
         }
-        if missing_records > 0 {
-            return Err(format!("no other node gave {missing_records} erased records").into());
-        }
-        Ok(())
+        Ok(fetched)
     }
 
-    /// Adds the erased slices of `entries` to `refill`. Returns the number of records that no node gave.
-    async fn fetch_erased(
-        &self,
-        entries: &[Entry],
-        refill: &mut Refill,
-        sources: &mut Vec<NodeId>,
-    ) -> Result<u64, Failure> {
+    /// Asks one node after the other for the erased slices of `entries`.
+    async fn fetch_erased(&self, entries: &[Entry], fetched: &mut Fetched) -> Result<(), Failure> {
         let mut erased = self.replica.erased_in(entries).await?;
-        for node in self.nodes_to_ask(sources) {
+        for node in self.nodes_to_ask(&fetched.sources) {
             let Some((first, last)) = erased.first().zip(erased.last()) else { break };
-            let Ok(given) = self.ask(node, &(first.log_index..last.log_index.next())).await else { continue };
+            let given = self.ask(node, &(first.log_index..last.log_index.next())).await.unwrap_or_default();
+            if entry_at(&given, last.log_index).is_none() {
+                fetched.unheard.insert(node);
+            }
             let wanted = erased.len();
             erased.retain(|slice| {
                 let Some(records) = intact_records(slice, entries, &given) else { return true };
-                refill.entry(slice.log_index).or_default().push(records);
+                fetched.refill.entry(slice.log_index).or_default().push(records);
                 false
             });
             if erased.len() < wanted {
-                sources.push(node);
+                fetched.sources.push(node);
             }
         }
-        Ok(erased.iter().map(|slice| u64::from(slice.count)).sum())
+        fetched.missing_records += erased.iter().map(|slice| u64::from(slice.count)).sum::<u64>();
+        Ok(())
     }
 }
 
