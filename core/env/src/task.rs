@@ -76,6 +76,24 @@ pub async fn compute<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stati
     if Seams::current().is_real() { POOL.submit(|| Ok(work())).await.expect("pure work ends") } else { work() }
 }
 
+/// Runs work that may wait for a disk, or take long, on a thread of its own. The work ends even if the caller stops waiting.
+/// With simulated seams, it runs at once.
+///
+/// # Panics
+///
+/// If `work` does.
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    if !Seams::current().is_real() {
+        return work();
+    }
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and drops the caller next.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
 /// Lets other tasks run that are ready.
 pub async fn yield_now() {
     let mut yielded = false;

@@ -22,16 +22,13 @@ pub mod rocks;
 #[cfg(test)]
 pub(crate) mod conformance;
 
-use std::future::ready;
 use std::ops::Range;
-use std::sync::Arc;
 
 use braid_log::{Entry, LogIndex};
 use braid_stream::batch::BatchView;
 use braid_stream::device_store::{IndexUpdate, OrderedBytes, RowsError, Visit};
 use braid_stream::group::Appended;
 use braid_stream::ids::{GroupId, Offset, ShardId};
-use futures_util::future::BoxFuture;
 
 /// The position of one slice: `count` records of one shard in one log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,17 +118,48 @@ pub enum IndexError {
     /// The storage failed (disk full, I/O error). Entries put since the last flush may be lost.
     #[error("record index storage failed: {0}")]
     Storage(String),
+    /// A call with [`Wait::Never`] needs the disk. It has changed nothing.
+    #[error("the record index would have to wait for the disk")]
+    WouldBlock,
+}
+
+/// Whether a call may wait for the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wait {
+    /// The call uses only memory, or fails with [`IndexError::WouldBlock`].
+    Never,
+    ForDisk,
+}
+
+/// Makes `call` on this thread if memory is enough for it, as it mostly is. Otherwise, repeats it on a thread that may wait.
+pub async fn without_blocking<T: Send + 'static>(
+    call: impl Fn(Wait) -> Result<T, IndexError> + Send + 'static,
+) -> Result<T, IndexError> {
+    match call(Wait::Never) {
+        Err(IndexError::WouldBlock) => braid_env::task::blocking(move || call(Wait::ForDisk)).await,
+        result => result,
+    }
 }
 
 /// The index of all groups on a node. All methods may be called from any task.
 ///
-/// Most calls block only for an access to a memory table or a cached block (microseconds). But
-/// [`flush`](RecordIndex::flush), [`clear`](RecordIndex::clear) and [`truncate_after`](RecordIndex::truncate_after)
-/// wait for the disk.
+/// A call that needs the disk holds up its own task, but first moves the runtime's other tasks to another thread. That is
+/// expensive, so frequent calls take a [`Wait`] and go through [`without_blocking`]. Only [`stage`](RecordIndex::stage) may be
+/// called under a lock.
 pub trait RecordIndex: Send + Sync {
     /// Adds entries. For each shard, they must follow the existing ones. They are visible at once, but durable only
     /// after the next [`flush`](RecordIndex::flush).
     fn put(&self, group: GroupId, batch: &[IndexEntry]) -> Result<(), IndexError>;
+
+    /// Like [`put`](Self::put), but only in memory. A [`spill`](Self::spill) must follow, which limits that memory.
+    fn stage(&self, group: GroupId, batch: &[IndexEntry]) -> Result<(), IndexError> {
+        self.put(group, batch)
+    }
+
+    /// Hands staged entries to the storage, where enough of them have collected.
+    fn spill(&self, _group: GroupId, _wait: Wait) -> Result<(), IndexError> {
+        Ok(())
+    }
 
     /// The entry with the greatest `first` ≤ `offset`. It may not contain `offset`: see [`IndexEntry::holds`].
     fn seek(&self, group: GroupId, shard: ShardId, offset: Offset) -> Result<Option<IndexEntry>, IndexError>;
@@ -139,6 +167,18 @@ pub trait RecordIndex: Send + Sync {
     /// Up to `limit` entries in offset order, starting with the one that contains `from`, or else the first one after
     /// it.
     fn scan(&self, group: GroupId, shard: ShardId, from: Offset, limit: usize) -> Result<Vec<IndexEntry>, IndexError>;
+
+    /// Like [`scan`](Self::scan), for [`without_blocking`].
+    fn scan_with(
+        &self,
+        group: GroupId,
+        shard: ShardId,
+        from: Offset,
+        limit: usize,
+        _wait: Wait,
+    ) -> Result<Vec<IndexEntry>, IndexError> {
+        self.scan(group, shard, from, limit)
+    }
 
     /// The first entry with `time_ms` ≥ `ms`. O(log n) seeks.
     fn seek_time(&self, group: GroupId, shard: ShardId, ms: u64) -> Result<Option<IndexEntry>, IndexError>;
@@ -162,6 +202,11 @@ pub trait RecordIndex: Send + Sync {
     /// Changes the group's rows, atomically. They become durable like entries.
     fn update_rows(&self, group: GroupId, update: IndexUpdate) -> Result<(), IndexError>;
 
+    /// Like [`update_rows`](Self::update_rows), for [`without_blocking`].
+    fn update_rows_with(&self, group: GroupId, update: &IndexUpdate, _wait: Wait) -> Result<(), IndexError> {
+        self.update_rows(group, IndexUpdate { cleared: update.cleared.clone(), entries: update.entries.clone() })
+    }
+
     /// See [`OrderedBytes::scan`]. `visit` must not call the index.
     fn scan_rows(
         &self,
@@ -173,16 +218,6 @@ pub trait RecordIndex: Send + Sync {
 
     /// Stores `mark`, and makes it and everything put before it durable.
     fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError>;
-
-    /// Like [`flush`](RecordIndex::flush), but does not block the caller's thread.
-    fn flush_async(self: Arc<Self>, group: GroupId, mark: LogIndex) -> BoxFuture<'static, Result<(), IndexError>> {
-        Box::pin(ready(self.flush(group, mark)))
-    }
-
-    /// Runs calls that may take seconds in all. Other tasks go on meanwhile, so the caller must hold no lock.
-    fn run_blocking(&self, calls: &dyn Fn() -> Result<(), IndexError>) -> Result<(), IndexError> {
-        calls()
-    }
 
     /// The mark that was flushed last; `None` means "rebuild from the log's first entry".
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError>;

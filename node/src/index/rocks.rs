@@ -4,6 +4,8 @@
 //! another format, the node removes it, starts a new one, and tells the operator. Memory is limited to two write
 //! buffers and one block cache, which also contains RocksDB's own index blocks.
 //!
+//! No worker thread waits for the disk: on such a thread, RocksDB may only use its write buffers and its cache.
+//!
 //! RocksDB has its own threads and files: this is the only module of the node that accesses the disk without `env`. The
 //! simulator uses [`super::ordered::OrderedIndex`] instead.
 
@@ -12,7 +14,7 @@ use std::collections::hash_map::Entry;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use braid_env::disk;
 use braid_log::LogIndex;
@@ -20,10 +22,9 @@ use braid_stream::device_store::{IndexUpdate, Visit};
 use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::prefetch::prefetch;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DB, DBCompactionStyle, DBCompressionType, DBRawIterator, ErrorKind,
-    LogLevel, Options, ReadOptions, WriteBatch, WriteOptions,
+    LogLevel, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
 };
 use rustc_hash::FxHashMap;
 
@@ -31,7 +32,7 @@ use super::keys::{
     FORMAT, FORMAT_BEFORE, FORMAT_KEY, MARK_KEY_LEN, PACK_KEY_LEN, decode_mark, decode_pack, encode_mark, encode_pack,
     group_range, mark_key, pack_key, row_key, rows_end, shard_range,
 };
-use super::{IndexEntry, IndexError, RecordIndex, bisect_time};
+use super::{IndexEntry, IndexError, RecordIndex, Wait, bisect_time};
 
 /// Shared by all groups. 32 MiB contain the index of about 800,000 slices. Most readers want the tip of a shard, which
 /// is in its tail or in a write buffer anyway.
@@ -83,15 +84,41 @@ pub struct RocksIndex {
     /// For each shard, an offset below which [`RecordIndex::trim`] has removed everything. This is only a hint: with
     /// it, a trim need not walk over the tombstones of earlier trims.
     trimmed: Mutex<BTreeMap<(GroupId, ShardId), Offset>>,
-    tails: Mutex<BTreeMap<GroupId, Arc<Mutex<Tails>>>>,
+    staged: Mutex<BTreeMap<GroupId, Arc<Staged>>>,
     damage_noted: AtomicBool,
     /// Whether a write failed although there was space. RocksDB then refuses all writes until it is opened again.
     stuck: AtomicBool,
 }
 
-/// The newest entries of each shard in a group. They follow all entries that the database has for
-/// the shard.
-type Tails = FxHashMap<ShardId, Vec<IndexEntry>>;
+/// The entries of one group that wait in memory.
+#[derive(Default)]
+struct Staged {
+    /// Readers take this lock, so it is never held during a call of RocksDB.
+    tails: Mutex<Tails>,
+    /// Held while entries move to the database, or are removed. Otherwise a move could bring removed entries back.
+    writer: Mutex<()>,
+}
+
+impl Staged {
+    fn tails(&self) -> MutexGuard<'_, Tails> {
+        self.tails.lock().expect("no panic while locked")
+    }
+}
+
+#[derive(Default)]
+struct Tails {
+    /// The newest entries of each shard. The database has all earlier ones and, during a move, the first of these too.
+    by_shard: FxHashMap<ShardId, Vec<IndexEntry>>,
+    /// The shards whose tails are long enough to move to the database.
+    long: Vec<ShardId>,
+}
+
+/// How much of a tail moves to the database.
+#[derive(Clone, Copy)]
+enum Portion {
+    WholePacks,
+    All,
+}
 
 impl RocksIndex {
     /// Opens the database in directory `path`. If it is unusable, removes it and creates an empty one.
@@ -115,9 +142,9 @@ impl RocksIndex {
                  reads of older records wait for that, no record is lost"
             );
         }
-        let (trimmed, tails) = (Mutex::default(), Mutex::default());
+        let (trimmed, staged) = (Mutex::default(), Mutex::default());
         let (path, damage_noted, stuck) = (path.to_path_buf(), AtomicBool::default(), AtomicBool::default());
-        let index = RocksIndex { db, path, trimmed, tails, damage_noted, stuck };
+        let index = RocksIndex { db, path, trimmed, staged, damage_noted, stuck };
         Ok((index, opened))
     }
 
@@ -160,25 +187,61 @@ impl RocksIndex {
         Ok(db)
     }
 
-    fn write(&self, batch: WriteBatch) -> Result<(), IndexError> {
+    fn write(&self, batch: WriteBatch, wait: Wait) -> Result<(), IndexError> {
         if batch.is_empty() {
             return Ok(());
         }
         let mut how = WriteOptions::default();
         how.disable_wal(true);
+        how.set_no_slowdown(wait == Wait::Never);
         // A batch's keys are sorted, so RocksDB can start each search where the previous key was inserted.
         how.set_memtable_insert_hint_per_batch(true);
         self.db.write_opt(batch, &how).map_err(|e| self.not_written(e))
     }
 
-    /// An iterator that stays within `range`.
-    fn iterate(&self, range: (Vec<u8>, Option<Vec<u8>>)) -> DBRawIterator<'_> {
-        let mut read = ReadOptions::default();
-        read.set_iterate_lower_bound(range.0);
-        if let Some(end) = range.1 {
-            read.set_iterate_upper_bound(end);
+    /// Moves entries from the tails of `shards` to the database. The caller holds the group's writer lock.
+    fn move_tails(
+        &self,
+        group: GroupId,
+        shards: &mut Vec<ShardId>,
+        portion: Portion,
+        wait: Wait,
+    ) -> Result<(), IndexError> {
+        shards.sort_unstable();
+        shards.dedup();
+        let staged = self.staged(group);
+        let mut batch = WriteBatch::default();
+        let mut moved = Vec::with_capacity(shards.len());
+        let tails = staged.tails();
+        for (shard, tail) in shards.iter().filter_map(|shard| tails.by_shard.get_key_value(shard)) {
+            let count = match portion {
+                Portion::WholePacks => tail.len() - tail.len() % PACK_ENTRIES,
+                Portion::All => tail.len(),
+            };
+            put_packs(&mut batch, group, &tail[..count]);
+            moved.push((*shard, count));
         }
-        self.db.raw_iterator_opt(read)
+        drop(tails);
+        self.write(batch, wait)?;
+        let mut tails = staged.tails();
+        for (shard, count) in moved {
+            tails.by_shard.get_mut(&shard).expect("only the writer removes a tail").drain(..count);
+        }
+        Ok(())
+    }
+
+    /// Runs `work`, which may wait for the disk, with the group's writer lock.
+    fn as_writer<R>(&self, group: GroupId, work: impl FnOnce() -> R) -> R {
+        let staged = self.staged(group);
+        off_the_worker(|| {
+            let _writer = staged.writer.lock().expect("no panic while locked");
+            work()
+        })
+    }
+
+    /// An iterator that stays within `range`.
+    fn iterate(&self, range: (Vec<u8>, Option<Vec<u8>>), wait: Wait) -> DBRawIterator<'_> {
+        self.db.raw_iterator_opt(read_options(range, wait))
     }
 
     /// The pack at the iterator's position; `None` if it has passed either end.
@@ -194,23 +257,23 @@ impl RocksIndex {
         self.trimmed.lock().expect("no panic while locked").retain(|(of, _), _| *of != group);
     }
 
-    fn tails(&self, group: GroupId) -> Arc<Mutex<Tails>> {
-        self.tails.lock().expect("no panic while locked").entry(group).or_default().clone()
+    fn staged(&self, group: GroupId) -> Arc<Staged> {
+        self.staged.lock().expect("no panic while locked").entry(group).or_default().clone()
     }
 
     /// The tail, from its last entry that begins at or before `from`. Read the tail before the database: entries that move from the
     /// tail to the database in between are then seen at least once.
     fn tail(&self, group: GroupId, shard: ShardId, from: Offset) -> Vec<IndexEntry> {
-        let tails = self.tails(group);
-        let tails = tails.lock().expect("no panic while locked");
-        let tail = tails.get(&shard).map_or(&[][..], Vec::as_slice);
+        let staged = self.staged(group);
+        let tails = staged.tails();
+        let tail = tails.by_shard.get(&shard).map_or(&[][..], Vec::as_slice);
         tail[tail.iter().rposition(|entry| entry.first <= from).unwrap_or(0)..].to_vec()
     }
 
     fn cut_tail(&self, group: GroupId, shard: ShardId, keep: impl Fn(&IndexEntry) -> bool) {
-        let tails = self.tails(group);
-        let mut tails = tails.lock().expect("no panic while locked");
-        if let Entry::Occupied(mut tail) = tails.entry(shard) {
+        let staged = self.staged(group);
+        let mut tails = staged.tails();
+        if let Entry::Occupied(mut tail) = tails.by_shard.entry(shard) {
             tail.get_mut().retain(keep);
             if tail.get().is_empty() {
                 tail.remove();
@@ -243,6 +306,9 @@ impl RocksIndex {
     }
 
     fn not_written(&self, error: rocksdb::Error) -> IndexError {
+        if error.kind() == ErrorKind::Incomplete {
+            return IndexError::WouldBlock;
+        }
         // If the disk is full, RocksDB goes on by itself when there is space.
         if !error.to_string().contains("No space left") && !self.stuck.swap(true, Ordering::Relaxed) {
             tracing::error!(path = %self.path.display(), %error, "the record index can't be written");
@@ -251,11 +317,14 @@ impl RocksIndex {
     }
 
     fn error(&self, error: rocksdb::Error) -> IndexError {
-        if error.kind() != ErrorKind::Corruption {
-            return IndexError::Storage(error.to_string());
+        match error.kind() {
+            ErrorKind::Incomplete => IndexError::WouldBlock,
+            ErrorKind::Corruption => {
+                self.note_damage();
+                IndexError::Damaged(error.to_string())
+            }
+            _ => IndexError::Storage(error.to_string()),
         }
-        self.note_damage();
-        IndexError::Damaged(error.to_string())
     }
 
     /// Leaves a marker next to the database, so that the next start removes it. RocksDB would open it without an error,
@@ -333,6 +402,18 @@ fn options(create: bool) -> Options {
     options
 }
 
+fn read_options(range: (Vec<u8>, Option<Vec<u8>>), wait: Wait) -> ReadOptions {
+    let mut read = ReadOptions::default();
+    read.set_iterate_lower_bound(range.0);
+    if let Some(end) = range.1 {
+        read.set_iterate_upper_bound(end);
+    }
+    if wait == Wait::Never {
+        read.set_read_tier(ReadTier::BlockCache);
+    }
+    read
+}
+
 fn put_packs(batch: &mut WriteBatch, group: GroupId, entries: &[IndexEntry]) {
     entries.chunks(PACK_ENTRIES).for_each(|pack| put_pack(batch, group, pack));
 }
@@ -352,40 +433,77 @@ fn off_the_worker<R>(work: impl FnOnce() -> R) -> R {
     }
 }
 
+/// Makes `call` with memory alone. If that is not enough, repeats it off the worker thread.
+fn memory_first<R>(mut call: impl FnMut(Wait) -> Result<R, IndexError>) -> Result<R, IndexError> {
+    match call(Wait::Never) {
+        Err(IndexError::WouldBlock) => off_the_worker(|| call(Wait::ForDisk)),
+        result => result,
+    }
+}
+
 impl RecordIndex for RocksIndex {
     fn put(&self, group: GroupId, batch: &[IndexEntry]) -> Result<(), IndexError> {
-        let tails = self.tails(group);
-        let mut tails = tails.lock().expect("no panic while locked");
-        let tail_max = (TAIL_ENTRIES_PER_GROUP / tails.len().max(1)).clamp(PACK_ENTRIES, TAIL_PACKS_MAX * PACK_ENTRIES);
-        batch.iter().filter_map(|entry| tails.get(&entry.shard)?.last()).for_each(prefetch);
-        let mut write = None;
+        self.stage(group, batch)?;
+        memory_first(|wait| self.spill(group, wait))
+    }
+
+    fn stage(&self, group: GroupId, batch: &[IndexEntry]) -> Result<(), IndexError> {
+        let staged = self.staged(group);
+        let Tails { by_shard, long } = &mut *staged.tails();
+        let tail_max =
+            (TAIL_ENTRIES_PER_GROUP / by_shard.len().max(1)).clamp(PACK_ENTRIES, TAIL_PACKS_MAX * PACK_ENTRIES);
+        batch.iter().filter_map(|entry| by_shard.get(&entry.shard)?.last()).for_each(prefetch);
         for slices in batch.chunk_by(|a, b| a.shard == b.shard) {
-            let tail = tails.entry(slices[0].shard).or_default();
+            let tail = by_shard.entry(slices[0].shard).or_default();
             for entry in slices {
                 assert!(entry.count > 0, "an index entry points at no records");
                 assert!(tail.last().is_none_or(|last| last.end() <= entry.first), "an entry is put behind the others");
                 tail.push(*entry);
             }
             if tail.len() >= tail_max {
-                let whole = tail.len() - tail.len() % PACK_ENTRIES;
-                put_packs(write.get_or_insert_default(), group, &tail[..whole]);
-                tail.drain(..whole);
+                long.push(slices[0].shard);
             }
         }
-        write.map_or(Ok(()), |write| self.write(write))
+        Ok(())
+    }
+
+    fn spill(&self, group: GroupId, wait: Wait) -> Result<(), IndexError> {
+        let staged = self.staged(group);
+        if staged.tails().long.is_empty() {
+            return Ok(());
+        }
+        let _writer = match wait {
+            Wait::Never => staged.writer.try_lock().map_err(|_| IndexError::WouldBlock)?,
+            Wait::ForDisk => staged.writer.lock().expect("no panic while locked"),
+        };
+        let mut long = std::mem::take(&mut staged.tails().long);
+        self.move_tails(group, &mut long, Portion::WholePacks, wait).inspect_err(|_| staged.tails().long.extend(long))
     }
 
     fn seek(&self, group: GroupId, shard: ShardId, offset: Offset) -> Result<Option<IndexEntry>, IndexError> {
         let tail = self.tail(group, shard, offset);
-        self.floor(&mut self.iterate(shard_range(group, shard)), &tail, (group, shard), offset)
+        memory_first(|wait| {
+            self.floor(&mut self.iterate(shard_range(group, shard), wait), &tail, (group, shard), offset)
+        })
     }
 
     fn scan(&self, group: GroupId, shard: ShardId, from: Offset, limit: usize) -> Result<Vec<IndexEntry>, IndexError> {
+        memory_first(|wait| self.scan_with(group, shard, from, limit, wait))
+    }
+
+    fn scan_with(
+        &self,
+        group: GroupId,
+        shard: ShardId,
+        from: Offset,
+        limit: usize,
+        wait: Wait,
+    ) -> Result<Vec<IndexEntry>, IndexError> {
         let tail = self.tail(group, shard, from);
         let in_tail = |offset: Offset| tail.first().is_some_and(|first| first.first <= offset);
         let mut found = Vec::new();
         if !in_tail(from) {
-            let mut at = self.iterate(shard_range(group, shard));
+            let mut at = self.iterate(shard_range(group, shard), wait);
             at.seek_for_prev(pack_key(group, shard, from));
             if self.pack(&at)?.is_none() {
                 at.seek(pack_key(group, shard, from));
@@ -405,50 +523,54 @@ impl RecordIndex for RocksIndex {
     }
 
     fn seek_time(&self, group: GroupId, shard: ShardId, ms: u64) -> Result<Option<IndexEntry>, IndexError> {
-        let tail = self.tail(group, shard, Offset::ZERO);
-        let mut at = self.iterate(shard_range(group, shard));
-        at.seek_to_first();
-        let Some(head) = self.pack(&at)?.as_ref().unwrap_or(&tail).first().copied() else { return Ok(None) };
-        let last = match tail.last() {
-            Some(last) => Some(*last),
-            None => {
-                at.seek_to_last();
-                self.pack(&at)?.and_then(|pack| pack.last().copied())
-            }
-        };
-        // The shard is empty now: another task has trimmed it in the meantime.
-        let Some(last) = last else { return Ok(None) };
-        bisect_time(ms, head, last, |offset| self.floor(&mut at, &tail, (group, shard), Offset(offset)))
+        memory_first(|wait| {
+            let tail = self.tail(group, shard, Offset::ZERO);
+            let mut at = self.iterate(shard_range(group, shard), wait);
+            at.seek_to_first();
+            let Some(head) = self.pack(&at)?.as_ref().unwrap_or(&tail).first().copied() else { return Ok(None) };
+            let last = match tail.last() {
+                Some(last) => Some(*last),
+                None => {
+                    at.seek_to_last();
+                    self.pack(&at)?.and_then(|pack| pack.last().copied())
+                }
+            };
+            // The shard is empty now: another task has trimmed it in the meantime.
+            let Some(last) = last else { return Ok(None) };
+            bisect_time(ms, head, last, |offset| self.floor(&mut at, &tail, (group, shard), Offset(offset)))
+        })
     }
 
     fn trim(&self, group: GroupId, shard: ShardId, below: Offset) -> Result<(), IndexError> {
-        self.cut_tail(group, shard, |entry| entry.end() > below);
-        let known = |hints: &BTreeMap<_, _>| hints.get(&(group, shard)).copied().unwrap_or(Offset(0));
-        let from = known(&self.trimmed.lock().expect("no panic while locked"));
-        let mut at = self.iterate(shard_range(group, shard));
-        at.seek(pack_key(group, shard, from));
-        let mut batch = WriteBatch::default();
-        let mut reached = from;
-        // Point deletions, not a range deletion: each costs one tombstone, which compaction removes. Ten thousand live
-        // range tombstones would slow down every read.
-        while let Some(pack) = self.pack(&at)?
-            && pack[0].end() <= below
-        {
-            batch.delete(pack_key(group, shard, pack[0].first));
-            let (gone, kept) = pack.split_at(pack.partition_point(|entry| entry.end() <= below));
-            reached = gone.last().expect("the first is gone").end();
-            if !kept.is_empty() {
-                put_pack(&mut batch, group, kept);
-                break;
+        self.as_writer(group, || {
+            self.cut_tail(group, shard, |entry| entry.end() > below);
+            let known = |hints: &BTreeMap<_, _>| hints.get(&(group, shard)).copied().unwrap_or(Offset(0));
+            let from = known(&self.trimmed.lock().expect("no panic while locked"));
+            let mut at = self.iterate(shard_range(group, shard), Wait::ForDisk);
+            at.seek(pack_key(group, shard, from));
+            let mut batch = WriteBatch::default();
+            let mut reached = from;
+            // Point deletions, not a range deletion: each costs one tombstone, which compaction removes. Ten thousand live
+            // range tombstones would slow down every read.
+            while let Some(pack) = self.pack(&at)?
+                && pack[0].end() <= below
+            {
+                batch.delete(pack_key(group, shard, pack[0].first));
+                let (gone, kept) = pack.split_at(pack.partition_point(|entry| entry.end() <= below));
+                reached = gone.last().expect("the first is gone").end();
+                if !kept.is_empty() {
+                    put_pack(&mut batch, group, kept);
+                    break;
+                }
+                if batch.len() >= TRIM_BATCH {
+                    self.write(std::mem::take(&mut batch), Wait::ForDisk)?;
+                }
+                at.next();
             }
-            if batch.len() >= TRIM_BATCH {
-                self.write(std::mem::take(&mut batch))?;
-            }
-            at.next();
-        }
-        self.write(batch)?;
-        self.trimmed.lock().expect("no panic while locked").insert((group, shard), reached);
-        Ok(())
+            self.write(batch, Wait::ForDisk)?;
+            self.trimmed.lock().expect("no panic while locked").insert((group, shard), reached);
+            Ok(())
+        })
     }
 
     fn truncate_from(&self, group: GroupId, shard: ShardId, from: Offset) -> Result<(), IndexError> {
@@ -457,83 +579,91 @@ impl RecordIndex for RocksIndex {
 
     /// Writes once. After each write with a range deletion, RocksDB's next read sorts all range tombstones of its write buffer again.
     fn truncate_shards(&self, group: GroupId, cuts: &[(ShardId, Offset)]) -> Result<(), IndexError> {
-        let mut batch = WriteBatch::default();
-        for &(shard, from) in cuts {
-            self.cut_tail(group, shard, |entry| entry.first < from);
-            let (_, end) = shard_range(group, shard);
-            let mut at = self.iterate(shard_range(group, shard));
-            at.seek_for_prev(pack_key(group, shard, from));
-            if let Some(pack) = self.pack(&at)?
-                && let (kept, [_, ..]) = pack.split_at(pack.partition_point(|entry| entry.first < from))
-                && !kept.is_empty()
-            {
-                put_pack(&mut batch, group, kept);
+        self.as_writer(group, || {
+            let mut batch = WriteBatch::default();
+            for &(shard, from) in cuts {
+                self.cut_tail(group, shard, |entry| entry.first < from);
+                let (_, end) = shard_range(group, shard);
+                let mut at = self.iterate(shard_range(group, shard), Wait::ForDisk);
+                at.seek_for_prev(pack_key(group, shard, from));
+                if let Some(pack) = self.pack(&at)?
+                    && let (kept, [_, ..]) = pack.split_at(pack.partition_point(|entry| entry.first < from))
+                    && !kept.is_empty()
+                {
+                    put_pack(&mut batch, group, kept);
+                }
+                at.seek(pack_key(group, shard, from));
+                // Most shards are opened once and have no entries here. Opening ten thousand of them must not leave ten
+                // thousand range tombstones.
+                if self.pack(&at)?.is_some() {
+                    let start = pack_key(group, shard, from).to_vec();
+                    batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+                }
             }
-            at.seek(pack_key(group, shard, from));
-            // Most shards are opened once and have no entries here. Opening ten thousand of them must not leave ten
-            // thousand range tombstones.
-            if self.pack(&at)?.is_some() {
-                let start = pack_key(group, shard, from).to_vec();
-                batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+            self.write(batch, Wait::ForDisk)?;
+            let mut hints = self.trimmed.lock().expect("no panic while locked");
+            for (shard, _) in cuts {
+                hints.remove(&(group, *shard));
             }
-        }
-        self.write(batch)?;
-        let mut hints = self.trimmed.lock().expect("no panic while locked");
-        for (shard, _) in cuts {
-            hints.remove(&(group, *shard));
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     fn truncate_after(&self, group: GroupId, last_kept: LogIndex) -> Result<(), IndexError> {
-        let is_kept = |entry: &IndexEntry| entry.log_index <= last_kept;
-        self.tails(group).lock().expect("no panic while locked").values_mut().for_each(|tail| tail.retain(is_kept));
-        let mut at = self.iterate(group_range(group));
-        at.seek_to_first();
-        let mut batch = WriteBatch::default();
-        while let Some((key, value)) = at.item() {
-            if key.len() == MARK_KEY_LEN {
-                if decode_mark(value).inspect_err(|_| self.note_damage())? > last_kept {
-                    batch.put(key, encode_mark(last_kept));
+        self.as_writer(group, || {
+            let is_kept = |entry: &IndexEntry| entry.log_index <= last_kept;
+            self.staged(group).tails().by_shard.values_mut().for_each(|tail| tail.retain(is_kept));
+            let mut at = self.iterate(group_range(group), Wait::ForDisk);
+            at.seek_to_first();
+            let mut batch = WriteBatch::default();
+            while let Some((key, value)) = at.item() {
+                if key.len() == MARK_KEY_LEN {
+                    if decode_mark(value).inspect_err(|_| self.note_damage())? > last_kept {
+                        batch.put(key, encode_mark(last_kept));
+                    }
+                } else {
+                    let mut pack = decode_pack(key, value).inspect_err(|_| self.note_damage())?;
+                    let before = pack.len();
+                    pack.retain(is_kept);
+                    match pack.len() {
+                        0 => batch.delete(key),
+                        after if after < before => put_pack(&mut batch, group, &pack),
+                        _ => {}
+                    }
                 }
-            } else {
-                let mut pack = decode_pack(key, value).inspect_err(|_| self.note_damage())?;
-                let before = pack.len();
-                pack.retain(is_kept);
-                match pack.len() {
-                    0 => batch.delete(key),
-                    after if after < before => put_pack(&mut batch, group, &pack),
-                    _ => {}
+                if batch.len() >= TRIM_BATCH {
+                    self.write(std::mem::take(&mut batch), Wait::ForDisk)?;
                 }
+                at.next();
             }
-            if batch.len() >= TRIM_BATCH {
-                self.write(std::mem::take(&mut batch))?;
-            }
-            at.next();
-        }
-        at.status().map_err(|e| self.error(e))?;
-        self.write(batch)?;
-        self.forget_hints(group);
-        // This must be durable before the log gets other entries at these indexes. Otherwise:
-        // 1. the log grows past the old mark;
-        // 2. the node crashes, and the old mark and its entries come back;
-        // 3. they look as if they described the new log.
-        self.flush_to_disk()
+            at.status().map_err(|e| self.error(e))?;
+            self.write(batch, Wait::ForDisk)?;
+            self.forget_hints(group);
+            // This must be durable before the log gets other entries at these indexes. Otherwise:
+            // 1. the log grows past the old mark;
+            // 2. the node crashes, and the old mark and its entries come back;
+            // 3. they look as if they described the new log.
+            self.flush_to_disk()
+        })
     }
 
     fn update_rows(&self, group: GroupId, update: IndexUpdate) -> Result<(), IndexError> {
+        memory_first(|wait| self.update_rows_with(group, &update, wait))
+    }
+
+    fn update_rows_with(&self, group: GroupId, update: &IndexUpdate, wait: Wait) -> Result<(), IndexError> {
         let mut batch = WriteBatch::default();
         update
             .cleared
             .iter()
             .for_each(|keys| batch.delete_range(row_key(group, &keys.start), row_key(group, &keys.end)));
-        for (key, value) in update.entries {
+        for (key, value) in &update.entries {
             match value {
-                Some(value) => batch.put(row_key(group, &key), value),
-                None => batch.delete(row_key(group, &key)),
+                Some(value) => batch.put(row_key(group, key), value),
+                None => batch.delete(row_key(group, key)),
             }
         }
-        self.write(batch)
+        self.write(batch, wait)
     }
 
     fn scan_rows(
@@ -543,55 +673,49 @@ impl RecordIndex for RocksIndex {
         backwards: bool,
         visit: Visit<'_>,
     ) -> Result<(), IndexError> {
-        let mut at = self.iterate((row_key(group, keys.start), Some(row_key(group, keys.end))));
-        if backwards {
-            at.seek_to_last()
-        } else {
-            at.seek_to_first()
-        }
+        // A second attempt sees the same rows as the first, and skips those that were visited.
+        let snapshot = self.db.snapshot();
+        let mut visited = 0;
         let prefix = row_key(group, &[]).len();
-        while at.item().is_some_and(|(key, value)| visit(&key[prefix..], value).is_continue()) {
-            if backwards { at.prev() } else { at.next() }
-        }
-        at.status().map_err(|e| self.error(e))
-    }
-
-    fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError> {
-        let tails = self.tails(group);
-        {
-            let mut tails = tails.lock().expect("no panic while locked");
-            let mut batch = WriteBatch::default();
-            let mut packs: Vec<_> = tails.iter().filter(|(_, tail)| !tail.is_empty()).collect();
-            packs.sort_unstable_by_key(|(shard, _)| **shard);
-            packs.into_iter().for_each(|(_, tail)| put_packs(&mut batch, group, tail));
-            batch.put(mark_key(group), encode_mark(mark));
-            self.write(batch)?;
-            // A shard that was written in this segment will probably need its memory in the next one.
-            tails.retain(|_, tail| !tail.is_empty());
-            tails.values_mut().for_each(Vec::clear);
-        }
-        self.flush_to_disk()
-    }
-
-    /// `off_the_worker` would move the worker to another thread. That thread allocates from another of jemalloc's arenas, so the log's
-    /// cache would fault in new pages after each flush.
-    #[allow(clippy::disallowed_methods)] // RocksDB's own I/O bypasses `env` anyway
-    fn flush_async(self: Arc<Self>, group: GroupId, mark: LogIndex) -> BoxFuture<'static, Result<(), IndexError>> {
-        let flushed = tokio::task::spawn_blocking(move || self.flush(group, mark));
-        Box::pin(async {
-            flushed.await.map_err(|error| match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(cancelled) => IndexError::Storage(cancelled.to_string()),
-            })?
+        memory_first(|wait| {
+            let range = (row_key(group, keys.start), Some(row_key(group, keys.end)));
+            let mut at = snapshot.raw_iterator_opt(read_options(range, wait));
+            if backwards {
+                at.seek_to_last()
+            } else {
+                at.seek_to_first()
+            }
+            let mut position = 0_u64;
+            while let Some((key, value)) = at.item() {
+                position += 1;
+                if position > visited {
+                    visited = position;
+                    if visit(&key[prefix..], value).is_break() {
+                        break;
+                    }
+                }
+                if backwards { at.prev() } else { at.next() }
+            }
+            at.status().map_err(|e| self.error(e))
         })
     }
 
-    fn run_blocking(&self, calls: &dyn Fn() -> Result<(), IndexError>) -> Result<(), IndexError> {
-        off_the_worker(calls)
+    fn flush(&self, group: GroupId, mark: LogIndex) -> Result<(), IndexError> {
+        let staged = self.staged(group);
+        self.as_writer(group, || {
+            // A shard that was written in this segment will probably need its memory in the next one.
+            staged.tails().by_shard.retain(|_, tail| !tail.is_empty());
+            let mut shards = staged.tails().by_shard.keys().copied().collect();
+            self.move_tails(group, &mut shards, Portion::All, Wait::ForDisk)?;
+            let mut batch = WriteBatch::default();
+            batch.put(mark_key(group), encode_mark(mark));
+            self.write(batch, Wait::ForDisk)
+        })?;
+        self.flush_to_disk()
     }
 
     fn mark(&self, group: GroupId) -> Result<Option<LogIndex>, IndexError> {
-        match self.db.get(mark_key(group)).map_err(|e| self.error(e))? {
+        match off_the_worker(|| self.db.get(mark_key(group))).map_err(|e| self.error(e))? {
             Some(value) => decode_mark(&value).map(Some).inspect_err(|_| self.note_damage()),
             None => Ok(None),
         }
@@ -602,14 +726,16 @@ impl RecordIndex for RocksIndex {
     }
 
     fn clear(&self, group: GroupId) -> Result<(), IndexError> {
-        self.tails(group).lock().expect("no panic while locked").clear();
-        let (start, end) = group_range(group);
-        let mut batch = WriteBatch::default();
-        batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
-        batch.delete_range(row_key(group, &[]), rows_end(group));
-        self.write(batch)?;
-        self.forget_hints(group);
-        self.flush_to_disk()
+        self.as_writer(group, || {
+            self.staged(group).tails().by_shard.clear();
+            let (start, end) = group_range(group);
+            let mut batch = WriteBatch::default();
+            batch.delete_range(start, end.unwrap_or_else(|| AFTER_ALL_KEYS.to_vec()));
+            batch.delete_range(row_key(group, &[]), rows_end(group));
+            self.write(batch, Wait::ForDisk)?;
+            self.forget_hints(group);
+            self.flush_to_disk()
+        })
     }
 }
 
@@ -647,9 +773,65 @@ mod tests {
             let (beat, heard) = std::sync::mpsc::channel();
             tokio::spawn(async move { beat.send(()) });
             let bound = std::time::Duration::from_secs(30);
-            index.run_blocking(&|| heard.recv_timeout(bound).map_err(|error| IndexError::Storage(error.to_string())))
+            index.as_writer(GROUP, || heard.recv_timeout(bound).map_err(|error| IndexError::Storage(error.to_string())))
         });
         assert_eq!(apply.await.unwrap(), Ok(()));
+    }
+
+    #[test]
+    fn a_write_stall_holds_up_neither_staging_nor_readers() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = open(&dir.path().join("index"));
+        let entries: Vec<_> = (0..400).map(|n| entry(shard(1), n, 1, n, n)).collect();
+        // Two files stop all writes, and are too few for a compaction.
+        index.flush(GROUP, LogIndex(0)).unwrap();
+        let stop_at = |files| index.db.set_options(&[("level0_stop_writes_trigger", files)]).unwrap();
+        stop_at("2");
+        index.stage(GROUP, &entries).unwrap();
+        assert_eq!(index.spill(GROUP, Wait::Never), Err(IndexError::WouldBlock));
+        assert!(!index.is_stuck());
+        std::thread::scope(|threads| {
+            threads.spawn(|| index.spill(GROUP, Wait::ForDisk).unwrap());
+            let found = index.scan_with(GROUP, shard(1), Offset::ZERO, 400, Wait::Never);
+            stop_at("36");
+            assert_eq!(found.unwrap(), entries);
+        });
+        assert_eq!(index.tail(GROUP, shard(1), Offset::ZERO), []);
+        assert_eq!(index.scan(GROUP, shard(1), Offset::ZERO, 400), Ok(entries));
+    }
+
+    #[test]
+    fn only_a_read_that_may_wait_goes_to_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = open(&dir.path().join("index"));
+        let entries: Vec<_> = (0..5_000).map(|n| entry(shard(1), n, 1, n, n)).collect();
+        index.put(GROUP, &entries).unwrap();
+        index.flush(GROUP, LogIndex(1)).unwrap();
+        let from_memory = || index.scan_with(GROUP, shard(1), Offset::ZERO, 5_000, Wait::Never);
+        assert_eq!(from_memory(), Err(IndexError::WouldBlock));
+        assert_eq!(index.seek_time(GROUP, shard(1), 3_210), Ok(Some(entries[3_210])));
+        assert_eq!(from_memory(), Err(IndexError::WouldBlock), "only some blocks are cached");
+        assert_eq!(index.scan(GROUP, shard(1), Offset::ZERO, 5_000).unwrap(), entries);
+        assert_eq!(from_memory(), Ok(entries));
+    }
+
+    #[test]
+    fn a_scan_that_leaves_the_cache_visits_each_row_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let (index, _) = open(&dir.path().join("index"));
+        let keys: Vec<Vec<u8>> = (0..200).map(|n| vec![n]).collect();
+        let entries = keys.iter().map(|key| (key.clone(), Some(vec![0; 1_000]))).collect();
+        index.update_rows(GROUP, IndexUpdate { cleared: Vec::new(), entries }).unwrap();
+        index.flush(GROUP, LogIndex(1)).unwrap();
+        for end in [50, 200] {
+            let mut visited = Vec::new();
+            let mut visit = |key: &[u8], _: &[u8]| {
+                visited.push(key.to_vec());
+                std::ops::ControlFlow::Continue(())
+            };
+            index.scan_rows(GROUP, &[0][..]..&[end][..], false, &mut visit).unwrap();
+            assert_eq!(visited, keys[..usize::from(end)]);
+        }
     }
 
     #[test]
@@ -697,11 +879,10 @@ mod tests {
         let path = dir.path().join("index");
         let (index, opened) = open(&path);
         assert_eq!(opened, Opened::Created);
-        let index = Arc::new(index);
         // Some entries are in packs, some are not.
         let entries: Vec<_> = (0..100).map(|n| entry(shard(1), n * 5, 5, n, n)).collect();
         entries[..50].chunks(7).for_each(|some| index.put(GROUP, some).unwrap());
-        runtime().block_on(async { index.clone().flush_async(GROUP, LogIndex(49)).await }).unwrap();
+        index.flush(GROUP, LogIndex(49)).unwrap();
         entries[50..].chunks(7).for_each(|some| index.put(GROUP, some).unwrap());
         assert_eq!(index.scan(GROUP, shard(1), Offset(0), 100), Ok(entries.clone()));
         // For RocksDB, this is a crash: a copy of the files while the database is open.

@@ -19,14 +19,14 @@ pub(super) struct Lookahead(Vec<IndexEntry>);
 
 impl Lookahead {
     /// The entries from the one that holds `next` on. Calls `scan` unless that one is known.
-    pub fn get_or_scan(
+    pub async fn get_or_scan<Scan: Future<Output = Result<Vec<IndexEntry>, IndexError>>>(
         &mut self,
         next: Offset,
-        scan: impl FnOnce() -> Result<Vec<IndexEntry>, IndexError>,
+        scan: impl FnOnce() -> Scan,
     ) -> Result<&[IndexEntry], IndexError> {
         self.drop_before(next);
         if !self.0.first().is_some_and(|entry| entry.holds(next)) {
-            self.0 = scan()?;
+            self.0 = scan().await?;
         }
         Ok(&self.0)
     }
@@ -55,7 +55,8 @@ mod tests {
             has_scanned = true;
             Ok((next / 10..500).map(|nth| entry(shard(1), nth * 10, 10, nth, 0)).collect())
         };
-        let first = lookahead.get_or_scan(Offset(next), scan).unwrap()[0].first;
+        let found = lookahead.get_or_scan(Offset(next), || std::future::ready(scan()));
+        let first = futures_util::FutureExt::now_or_never(found).unwrap().unwrap()[0].first;
         lookahead.shrink(Offset(next + 1));
         (first.0, has_scanned)
     }

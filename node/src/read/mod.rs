@@ -30,7 +30,7 @@ use braid_stream::record::Record;
 use braid_stream::shard::{Shard, ShardState, WrongSequence};
 use bytes::Bytes;
 
-use crate::index::{IndexEntry, IndexError, RecordIndex};
+use crate::index::{IndexEntry, IndexError, RecordIndex, without_blocking};
 use crate::memory::{Held, Part};
 use crate::replication::{CatalogHandle, Erasure, GroupHandle, Unverified};
 use crate::sealing::{SealError, Sealing};
@@ -360,8 +360,9 @@ impl GroupReader {
             Box::pin(self.take_evicted(extent, &mut gathered)).await?;
         }
         while gathered.next < extent.shard.next && !gathered.full() {
-            let scan = || self.index.scan(self.group.id(), shard, gathered.next, gathered.scan_limit());
-            let needed = gathered.needed(lookahead.get_or_scan(gathered.next, scan)?, extent.shard.next);
+            let scan = || self.scan_index(shard, gathered.next, gathered.scan_limit());
+            let found = lookahead.get_or_scan(gathered.next, scan).await?;
+            let needed = gathered.needed(found, extent.shard.next);
             if needed.is_empty() {
                 return Err(self.gap(extent, gathered.next));
             }
@@ -379,6 +380,12 @@ impl GroupReader {
         let ended = extent.ended(gathered.next);
         let Gathered { records, next, held, .. } = gathered;
         Ok(Chunk { records, next, at_tip, ended, held })
+    }
+
+    async fn scan_index(&self, shard: ShardId, from: Offset, limit: usize) -> Result<Vec<IndexEntry>, IndexError> {
+        let index = self.index.clone();
+        let group = self.group.id();
+        without_blocking(move |wait| index.scan_with(group, shard, from, limit, wait)).await
     }
 
     /// Reads the whole log entries of the first of `slices`, as far as they are consecutive. Returns how many it has read.

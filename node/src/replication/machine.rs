@@ -5,6 +5,9 @@
 //! adds the side effects: it writes the record index, takes a checkpoint at every segment roll, and publishes the
 //! applied watermark after both.
 //!
+//! Work that may wait for the disk, or that grows with the state, runs on another thread and keeps no reader out. So a slow
+//! index delays this group's next entry, but no heartbeat and no other task.
+//!
 //! Checkpoints: before the first entry of a segment is applied, the state is encoded and written as that segment's
 //! checkpoint. The index is flushed up to the same entry first. So at recovery, the index is complete for every
 //! checkpoint at or below the index's mark.
@@ -34,7 +37,7 @@ use tokio::sync::mpsc;
 use super::raft::{Entry, Reply, StoredMembership, TypeConfig, from_log_id, to_log_id};
 use super::replica::{Replica, State, TooOld};
 use super::snapshot;
-use crate::index::{IndexEntry, IndexError};
+use crate::index::{IndexEntry, IndexError, without_blocking};
 
 type SnapshotMeta = openraft::SnapshotMeta<super::raft::CommittedLeaderId, NodeId, super::raft::Member>;
 type RaftSnapshot = openraft::Snapshot<super::raft::CommittedLeaderId, NodeId, super::raft::Member, Bytes>;
@@ -83,17 +86,27 @@ impl Machine {
         Machine { replica, last_applied, membership, trim, level, working }
     }
 
+    /// Runs `work` on a thread that may wait.
+    async fn blocking<T: Send + 'static>(&self, work: impl FnOnce(&Replica) -> T + Send + 'static) -> T {
+        let replica = self.replica.clone();
+        task::blocking(move || work(&replica)).await
+    }
+
     /// Takes a checkpoint if a segment starts at `index`.
-    fn checkpoint_before(&mut self, index: LogIndex) {
+    async fn checkpoint_before(&mut self, index: LogIndex) {
         let Some(last) = self.last_applied else { return };
         let Some(seq) = self.replica.log.starts_segment(index) else { return };
-        let bytes = self.replica.with_state(|state| snapshot::encode(&self.membership, state));
+        let membership = self.membership.clone();
+        let bytes =
+            self.blocking(move |replica| replica.with_state(|state| snapshot::encode(&membership, state))).await;
         reachable!(Mark::CheckpointTaken);
         let (replica, working) = (self.replica.clone(), self.working.clone());
         task::spawn(async move {
             let _working = working;
-            if replica.group.0 != 0
-                && let Err(e) = replica.index.clone().flush_async(replica.group, last.index).await
+            let records = replica.index.clone();
+            let group = replica.group;
+            if group != GroupId::CATALOG
+                && let Err(e) = task::blocking(move || records.flush(group, last.index)).await
             {
                 // The index is derived: recovery finds an older mark and starts from an older checkpoint.
                 tracing::warn!(group = replica.group.0, "record index not flushed: {e}");
@@ -118,7 +131,7 @@ impl Machine {
         braid_probe::applied(applied, || self.replica.with_state(|it| it.encode().to_vec()));
     }
 
-    fn apply_one(&mut self, entry: &Entry) -> io::Result<Reply> {
+    async fn apply_one(&mut self, entry: &Entry) -> io::Result<Reply> {
         let log = entry.as_log();
         let id = log.id();
         match log.kind() {
@@ -129,7 +142,7 @@ impl Machine {
                 reachable!(Mark::AppliedMembership);
                 Ok(self.pass(id.index))
             }
-            EntryKind::Normal => self.apply_command(log),
+            EntryKind::Normal => self.apply_command(log).await,
         }
     }
 
@@ -142,7 +155,7 @@ impl Machine {
         Reply::None
     }
 
-    fn apply_command(&mut self, entry: &LogEntry) -> io::Result<Reply> {
+    async fn apply_command(&mut self, entry: &LogEntry) -> io::Result<Reply> {
         let (group, index, payload) = (self.replica.group, entry.id().index, entry.payload());
         let refused = |why: &dyn fmt::Display| {
             self.replica.give_up(format!("Raft group {group}: this version cannot apply log entry {index}: {why}"))
@@ -162,21 +175,19 @@ impl Machine {
         {
             open.at_ms = braid_env::time::wall_ms();
         }
-        let (applied, indexed) = self.replica.with_state_mut(|state| match state {
+        let (applied, staged) = self.replica.with_state_mut(|state| match state {
             State::Data(group) => {
                 let applied = group.apply(index.0, &command);
-                // Update the index while the state is locked. Otherwise: 1. the entry is applied here; 2. another task
+                // Stage the records while the state is locked. Otherwise: 1. the entry is applied here; 2. another task
                 // sees the new records in the state, but not in the index. A reader would take that for damage, and a
                 // trim would take the records for too old.
-                let indexed = match IndexUpdate::new(index.0, &command, &applied) {
-                    Some(update) => self.replica.index.update_rows(group.id(), update),
-                    None => self.index_appended(entry, &applied),
-                };
-                (applied, indexed)
+                let staged = self.stage_appended(entry, &applied);
+                (applied, staged)
             }
             State::Catalog(_) => unreachable!("only group 0 is the catalog"),
         });
-        indexed.and_then(|()| self.update_index(&applied)).map_err(io::Error::other)?;
+        staged.map_err(io::Error::other)?;
+        self.update_index(index, &command, &applied).await.map_err(io::Error::other)?;
         self.wake_readers(&command, &applied);
         Ok(Reply::Group(applied))
     }
@@ -211,34 +222,41 @@ impl Machine {
         }
     }
 
-    /// Adds the records that the command appended to the index.
-    fn index_appended(&self, entry: &LogEntry, applied: &Applied) -> Result<(), IndexError> {
+    /// Adds the records that the command appended to the index's memory.
+    fn stage_appended(&self, entry: &LogEntry, applied: &Applied) -> Result<(), IndexError> {
         let Applied::Appended(appended) = applied else { return Ok(()) };
         let mut entries = Vec::with_capacity(appended.slices.len());
         entries.extend(IndexEntry::of_append(entry, appended));
-        self.replica.index.put(self.replica.group, &entries)
+        self.replica.index.stage(self.replica.group, &entries)
     }
 
-    /// Removes the records that the command dropped or evicted from the index. A shard is cleared when it is opened: if this
-    /// replica lost the end of its log, the index may hold entries of another history.
-    fn update_index(&self, applied: &Applied) -> Result<(), IndexError> {
+    /// Stores the command's records and rows in the index, and removes those that it dropped or evicted. A shard is cleared when
+    /// it is opened: if this replica lost the end of its log, the index may hold entries of another history.
+    async fn update_index(&self, index: LogIndex, command: &GroupCommand, applied: &Applied) -> Result<(), IndexError> {
         let group = self.replica.group;
-        let records = &self.replica.index;
-        let clear = |shards: &[ShardId]| {
-            records.truncate_shards(group, &Vec::from_iter(shards.iter().map(|shard| (*shard, Offset::ZERO))))
-        };
+        let records = self.replica.index.clone();
+        if let Some(update) = IndexUpdate::new(index.0, command, applied) {
+            return without_blocking(move |wait| records.update_rows_with(group, &update, wait)).await;
+        }
         match applied {
-            Applied::Opened(Ok(shards)) => clear(shards),
-            // All replicas remove at the same time. If that held up their heartbeats, every Raft group would lose its leader.
-            Applied::Dropped(shards) => records.run_blocking(&|| clear(shards)),
-            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => records.truncate_shards(group, arrived),
+            Applied::Appended(_) => without_blocking(move |wait| records.spill(group, wait)).await,
+            Applied::Opened(Ok(shards)) | Applied::Dropped(shards) => {
+                self.truncate_index(shards.iter().map(|shard| (*shard, Offset::ZERO)).collect()).await
+            }
+            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => self.truncate_index(arrived.clone()).await,
             Applied::Trimmed(Ok(Trimmed { shards, .. }))
             | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
             | Applied::Tier(Ok(TierChanged::Evicted(shards))) => {
-                records.run_blocking(&|| shards.iter().try_for_each(|t| records.trim(group, t.shard, t.below)))
+                let trims = shards.clone();
+                task::blocking(move || trims.iter().try_for_each(|trim| records.trim(group, trim.shard, trim.below)))
+                    .await
             }
             _ => Ok(()),
         }
+    }
+
+    async fn truncate_index(&self, cuts: Vec<(ShardId, Offset)>) -> Result<(), IndexError> {
+        self.blocking(move |replica| replica.index.truncate_shards(replica.group, &cuts)).await
     }
 }
 
@@ -263,8 +281,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             if let Some(delay) = braid_probe::apply_delay(self.replica.group.0) {
                 braid_env::time::sleep(delay).await;
             }
-            self.checkpoint_before(id.index);
-            let reply = self.apply_one(&entry)?;
+            self.checkpoint_before(id.index).await;
+            let reply = self.apply_one(&entry).await?;
             self.last_applied = Some(id);
             self.note_applied(&entry);
             self.replica.set_applied(id.index);
@@ -282,13 +300,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, bytes: Bytes) -> Result<(), io::Error> {
         let last = meta.last_log_id.map(to_log_id);
         let last = last.ok_or_else(|| io::Error::other("a snapshot of nothing was sent"))?;
-        let decoded = snapshot::decode(last, &bytes).map_err(io::Error::other)?;
+        let decoded = decode(last, bytes.clone()).await?;
         TooOld::check(decoded.state.level(), self.level).map_err(|e| self.replica.give_up(e.to_string()))?;
         reachable!(Mark::SnapshotBeforeInstall);
         // For the log, installing the checkpoint and purging are one step: a crash leaves both or neither.
         self.replica.log.install_checkpoint(decoded.last, bytes).await?;
         if matches!(decoded.state, State::Data(_)) {
-            self.replica.index.clear(self.replica.group).map_err(io::Error::other)?;
+            self.blocking(|replica| replica.index.clear(replica.group)).await.map_err(io::Error::other)?;
         }
         self.membership = decoded.membership;
         self.last_applied = Some(last);
@@ -302,7 +320,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     async fn get_current_snapshot(&mut self) -> Result<Option<RaftSnapshot>, io::Error> {
         let asked = self.trim.get().filter(|_| !planted(Bug::SnapshotTooLate));
         match snapshot::to_offer(&self.replica, asked).await? {
-            Some((last, bytes)) => to_raft(last, bytes).map(Some),
+            Some((last, bytes)) => to_raft(last, bytes).await.map(Some),
             None => Ok(None),
         }
     }
@@ -321,12 +339,16 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         let offered = snapshot::to_offer(&self.replica, self.trim.get()).await?;
         let (last, bytes) =
             offered.ok_or_else(|| io::Error::other("a snapshot was asked for and nothing was ever trimmed"))?;
-        to_raft(last, bytes)
+        to_raft(last, bytes).await
     }
 }
 
-fn to_raft(last: LogId, bytes: Bytes) -> io::Result<RaftSnapshot> {
-    let decoded = snapshot::decode(last, &bytes).map_err(io::Error::other)?;
+async fn decode(last: LogId, bytes: Bytes) -> io::Result<snapshot::Snapshot> {
+    task::blocking(move || snapshot::decode(last, &bytes)).await.map_err(io::Error::other)
+}
+
+async fn to_raft(last: LogId, bytes: Bytes) -> io::Result<RaftSnapshot> {
+    let decoded = decode(last, bytes.clone()).await?;
     let meta = SnapshotMeta { last_log_id: Some(from_log_id(last)), last_membership: decoded.membership };
     Ok(RaftSnapshot { meta, snapshot: bytes })
 }

@@ -2,10 +2,10 @@
 //!
 //! Invariant: `applied` never runs ahead of the state under the lock. Only [`super::machine::Machine`], which belongs
 //! to one openraft task, changes the state. All other code reads it under a short lock, and never holds the lock over
-//! an await.
+//! an await. Only a checkpoint reads for long. The machine waits for it, so no writer makes the other readers queue.
 
 use std::io;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock, RwLock};
 
 use braid_env::watch;
 use braid_log::{Log, LogIndex};
@@ -86,7 +86,7 @@ pub struct Replica {
     pub index: Arc<dyn RecordIndex>,
     /// Readers that wait for changes of their shards; none in the catalog's replica.
     pub waiters: Waiters,
-    state: Mutex<State>,
+    state: RwLock<State>,
     applied: watch::Sender<LogIndex>,
     unable: OnceLock<String>,
 }
@@ -99,7 +99,7 @@ impl Replica {
             log,
             index,
             waiters: Waiters::default(),
-            state: Mutex::new(state),
+            state: RwLock::new(state),
             applied: watch::channel(applied).0,
             unable: OnceLock::new(),
         }
@@ -117,12 +117,12 @@ impl Replica {
 
     /// Calls `f` with the applied state.
     pub fn with_state<R>(&self, f: impl FnOnce(&State) -> R) -> R {
-        f(&self.state.lock().expect("no panic while locked"))
+        f(&self.state.read().expect("no panic while locked"))
     }
 
     /// Calls `f` to change the applied state. Only for the state machine's own task.
     pub(super) fn with_state_mut<R>(&self, f: impl FnOnce(&mut State) -> R) -> R {
-        f(&mut self.state.lock().expect("no panic while locked"))
+        f(&mut self.state.write().expect("no panic while locked"))
     }
 
     /// The applied log index, and a wake-up whenever it moves.

@@ -167,8 +167,9 @@ impl Service {
         let (_turn, slots) = (lock.lock().await, SlotSet::from(slot));
         let partition = || group.state(|state| state.device_store().partition(slot));
         loop {
+            // Rows follow the state. `read_rows` waits until the index has those of this partition.
+            let before = partition();
             let read = |rows: &Rows<'_>| {
-                let before = partition();
                 // A caller that gave up may have left a write in flight. If its retry missed the token and then saw the items,
                 // it would report a failed condition for a committed transaction.
                 prepare(rows, &before).map(|prepared| Some(prepared).filter(|_| partition() == before))
@@ -190,8 +191,14 @@ impl Service {
         check: impl Fn(&Group) -> Result<MigrationId, Error>,
         read: impl FnOnce(&Rows<'_>) -> Result<R, RowsError>,
     ) -> Result<R, Error> {
-        let (term, applied) = (group.term(), self.confirm_leader(group).await?);
+        let term = group.term();
+        let at_first = group.state(&check).ok();
+        let mut applied = self.confirm_leader(group).await?;
         let before = group.state(&check)?;
+        if at_first != Some(before) {
+            // The slots have just arrived, and the index may still lack their last rows.
+            applied = self.confirm_leader(group).await?;
+        }
         let result = read(&Rows { index: &GroupRows(group.index(), group.id()), applied });
         if group.state(&check)? != before {
             return Err(elsewhere());
