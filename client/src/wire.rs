@@ -497,6 +497,11 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         failed_replicas: failed.map(failed_replica).collect(),
         disk_reserve_bytes: wire.disk_reserve_bytes,
         disk_full_in: wire.disk_full_in_ms.map(Duration::from_millis),
+        disk_stalled_for: wire.disk_stalled_ms.map(Duration::from_millis),
+        data_dir: wire.data_dir.clone(),
+        flush_times: wire
+            .flush_times
+            .map(|times| Duration::from_millis(times.min_ms)..=Duration::from_millis(times.max_ms)),
         clock_settled: clock.settled,
         wall_ahead: Duration::from_millis(clock.wall_ahead_ms.max(0).unsigned_abs()),
         wall_behind: Duration::from_millis(clock.wall_ahead_ms.min(0).unsigned_abs()),

@@ -23,7 +23,7 @@ use crate::jobs::{self, Job, Scope, When};
 use crate::maintenance::balance::{self, GiveWay};
 use crate::maintenance::relocate::{self, Relocate};
 use crate::maintenance::scrub::{self, Scrub};
-use crate::maintenance::trim;
+use crate::maintenance::{slow_disk, trim};
 use crate::peer::{Links, probe_peers};
 use crate::replication::{CatalogHandle, CopyLimit, GroupOptions, Groups};
 use crate::service::Service;
@@ -185,6 +185,7 @@ impl Background {
             Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.learn_leaders()),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
             Job::new("move leaderships off faulty links", EveryReplica, Every(relocate::EVERY), |group| relocate.run(groups, health, GroupId(group))),
+            Job::new("move leaderships off a slow disk", GroupLeader, Every(relocate::EVERY), |group| slow_disk::give_way(groups, health, GroupId(group))),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
             Job::new("trim old records", GroupLeader, trims, |group| service.trim(GroupId(group))),
             Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),

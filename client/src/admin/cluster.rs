@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use braid_proto::v1;
@@ -241,6 +242,12 @@ pub struct NodeDetails {
     /// How long until only that space is free, if the free space shrinks as in the last hour. `None` if that is more
     /// than three days.
     pub disk_full_in: Option<Duration>,
+    /// The age of its oldest unflushed write, if its disk has stalled.
+    pub disk_stalled_for: Option<Duration>,
+    /// The path of its data directory; empty if its version does not report it.
+    pub data_dir: String,
+    /// The shortest and the longest wait of its last writes for the disk. `None` if it writes too little to tell.
+    pub flush_times: Option<RangeInclusive<Duration>>,
     /// Whether it knows the time that the zones agree on. Until then it leads no group.
     pub clock_settled: bool,
     /// How far its wall clock is ahead of that time; zero if it is behind.

@@ -21,6 +21,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::cache::ReadCache;
 use crate::checkpoint::CheckpointInfo;
 use crate::entry::Entry;
+use crate::flush_times::{FlushTimes, RecentFlushes};
 use crate::id::{Identity, LogId, LogIndex, SegmentSeq, end_of};
 use crate::ledger::Ledger;
 use crate::log::{LogOptions, LogStats};
@@ -68,6 +69,8 @@ struct Queue {
     bytes: usize,
     /// The batch must be durable before `done` is called. A lone Mark needs no fsync.
     sync: bool,
+    /// When the first of `done` was enqueued.
+    since: Option<Instant>,
 }
 
 /// Everything that the writer writes at once.
@@ -83,6 +86,7 @@ struct InFlight {
     durable_end: LogIndex,
     done: Vec<Done>,
     bytes: usize,
+    since: Option<Instant>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,6 +131,7 @@ pub(crate) struct Shared {
     pub stats: LogStats,
     queue: Queue,
     in_flight: InFlight,
+    flushes: RecentFlushes,
     segment_bytes: u64,
     identity: Identity,
 }
@@ -172,6 +177,7 @@ impl Core {
             stats: LogStats::default(),
             queue: Queue::default(),
             in_flight: InFlight::default(),
+            flushes: RecentFlushes::default(),
             segment_bytes: options.segment_bytes,
             identity: id,
             ledger,
@@ -247,6 +253,9 @@ impl Core {
         let durable_end = shared.durable_end;
         assert!(durable_end <= shared.ledger.next_index(), "durable is never ahead of enqueued");
         shared.evict();
+        if let Some(since) = flight.since {
+            shared.flushes.record(since, Instant::now());
+        }
         shared.stats.batches += 1;
         shared.stats.entries += entries;
         shared.stats.fsyncs += fsyncs;
@@ -349,6 +358,7 @@ impl Shared {
     pub(crate) fn push_done(&mut self, done: Done) {
         self.push_mark();
         self.queue.sync = true;
+        self.queue.since.get_or_insert_with(Instant::now);
         self.queue.done.push(done);
     }
 
@@ -422,6 +432,12 @@ impl Shared {
         self.queue.bytes + self.in_flight.bytes
     }
 
+    pub(crate) fn flush_times(&self) -> FlushTimes {
+        let now = Instant::now();
+        let oldest = self.in_flight.since.or(self.queue.since).unwrap_or(now);
+        FlushTimes { oldest_unflushed: now - oldest, recent: self.flushes.range(now) }
+    }
+
     /// Reserves `len` bytes at the end of the last segment. A batch begins with a Mark, or with a new segment, whose
     /// header contains the same information.
     fn make_room(&mut self, len: u64) {
@@ -462,7 +478,7 @@ impl Shared {
         let queue = mem::take(&mut self.queue);
         let durable_end = if queue.sync { self.ledger.next_index() } else { self.durable_end };
         let entries = queue.ops.iter().filter(|op| matches!(op, Op::Entry { .. })).count() as u64;
-        self.in_flight = InFlight { durable_end, done: queue.done, bytes: queue.bytes };
+        self.in_flight = InFlight { durable_end, done: queue.done, bytes: queue.bytes, since: queue.since };
         let committed = self.ledger.state().committed;
         Some(Batch { ops: queue.ops, sync: queue.sync, committed, entries })
     }

@@ -22,6 +22,7 @@ use crate::check::{self, SegmentCheck};
 use crate::checkpoint::{self, CheckpointError, CheckpointInfo};
 use crate::core::{Core, Status};
 use crate::entry::Entry;
+use crate::flush_times::FlushTimes;
 use crate::hollow::{self, Refill, Unread};
 use crate::id::{Identity, LogId, LogIndex, SegmentSeq, Vote, end_of};
 use crate::open::{self, OpenError, Recovered};
@@ -296,6 +297,16 @@ impl Log {
     /// first.
     pub async fn wait_durable(&self, index: LogIndex) -> io::Result<()> {
         self.core().wait_durable(index.next(), SegmentSeq(0)).await
+    }
+
+    /// Returns when all earlier appends are durable. It always writes and fsyncs, so it also tests the disk.
+    pub async fn flush(&self) -> io::Result<()> {
+        settle(self.core().enqueue(|log| Ok(log.wait_done()))?).await
+    }
+
+    /// How long writes wait for the disk.
+    pub fn flush_times(&self) -> FlushTimes {
+        self.core().lock().flush_times()
     }
 
     /// Bytes enqueued but not durable yet.

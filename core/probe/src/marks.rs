@@ -103,7 +103,8 @@ marks! {
         "a leadership is offered to a node that has agreed to take it";
     LeadershipTransferred "raft.leadership_transferred" Sometimes "a leadership was transferred on request";
     ScrubFound "scrub.found" Sometimes "stored data that nobody had asked for could not be read";
-    GaveWay "balance.gave_way" Sometimes "a leader on a full or slow disk handed over to another replica";
+    GaveWay "balance.gave_way" Sometimes "a leader on a full disk handed over to another replica";
+    SlowDiskGaveWay "balance.slow_disk_gave_way" Sometimes "a leader on a slow or hung disk handed over to another replica";
     DamageFound "raft.damage_found" Reachable "stored data could not be read twice in a row";
     LeadershipKept "raft.leadership_kept" Sometimes "a leadership transfer did not finish in time";
     OfferWithheld "raft.offer_withheld" Reachable

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::time::Duration;
 
 use braid_probe::{Bug, planted};
 
@@ -30,14 +31,22 @@ pub struct Voter {
     pub live: bool,
     /// Whether the node answered, but its replica does not run.
     pub closed: bool,
+    /// Whether the node reported that its disk has stalled.
+    pub stalled: bool,
     /// Whether the node reported that its replica is undamaged and may lead.
     pub may_lead: bool,
-    /// Number of log entries that the voter is not known to have. `None` if the leader does not know.
+    /// Number of log entries that the voter is not known to have on disk. `None` if the leader does not know.
     pub lag: Option<u64>,
 }
 
 /// Maximum lag, in entries, of a voter that still counts. It catches up while the other nodes are being stopped.
 pub const LAG_MAX: u64 = 1_000;
+
+/// A disk has stalled if a write has waited this long for it. A busy disk can take a second or two.
+pub const DISK_STALLED: Duration = Duration::from_secs(3);
+
+/// A disk is slow if many writes in a row wait this long for it. A healthy hard disk needs a tenth of that.
+pub const DISK_SLOW: Duration = Duration::from_millis(200);
 
 /// Why a group could not continue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +64,7 @@ pub enum Unsafe {
         needed: usize,
         silent: Vec<NodeId>,
         closed: Vec<NodeId>,
+        stalled: Vec<NodeId>,
         behind: Vec<NodeId>,
     },
     /// A majority would remain, but none of its voters may lead.
@@ -84,14 +94,15 @@ fn reason_against(view: &GroupView, nodes: &BTreeSet<NodeId>) -> Option<Unsafe> 
     let stay = || view.voters.iter().filter(|voter| !nodes.contains(&voter.node));
     let near = |voter: &&Voter| voter.lag.is_some_and(|lag| lag <= LAG_MAX);
     let ids = |voters: &mut dyn Iterator<Item = &Voter>| voters.map(|voter| voter.node).collect::<Vec<_>>();
-    let counts = |voter: &&Voter| (voter.live && near(voter)) || planted(Bug::SilentCounted);
+    let counts = |voter: &&Voter| (voter.live && !voter.stalled && near(voter)) || planted(Bug::SilentCounted);
     let left = ids(&mut stay().filter(counts));
     let needed = view.voters.len() / 2 + 1;
     if left.len() < needed {
-        let silent = ids(&mut stay().filter(|voter| !voter.live && !voter.closed));
+        let silent = ids(&mut stay().filter(|voter| !voter.live && !voter.closed && !voter.stalled));
         let closed = ids(&mut stay().filter(|voter| voter.closed));
-        let behind = ids(&mut stay().filter(|voter| voter.live && !near(voter)));
-        return Some(Unsafe::Majority { group, left, needed, silent, closed, behind });
+        let stalled = ids(&mut stay().filter(|voter| voter.stalled));
+        let behind = ids(&mut stay().filter(|voter| voter.live && !voter.stalled && !near(voter)));
+        return Some(Unsafe::Majority { group, left, needed, silent, closed, stalled, behind });
     }
     let may_lead = stay().any(|voter| voter.may_lead && left.contains(&voter.node));
     (!may_lead).then_some(Unsafe::NobodyMayLead { group, left })
@@ -102,11 +113,12 @@ impl fmt::Display for Unsafe {
         match self {
             Unsafe::NoLeader { group } => write!(f, "Raft group {group} has no leader that answers"),
             Unsafe::Moving { group } => write!(f, "a replica of Raft group {group} is being moved"),
-            Unsafe::Majority { group, left, needed, silent, closed, behind } => {
+            Unsafe::Majority { group, left, needed, silent, closed, stalled, behind } => {
                 write!(f, "Raft group {group} would have {} of the {needed} voters that it needs", left.len())?;
                 for (what, nodes) in [
                     ("does not answer", silent),
                     ("answers, but its replica does not run", closed),
+                    ("has a stalled disk", stalled),
                     ("is behind", behind),
                 ] {
                     for node in nodes {
@@ -135,6 +147,7 @@ mod tests {
             node: NodeId(node),
             live,
             closed: false,
+            stalled: false,
             may_lead,
             lag: Some(lag),
         });

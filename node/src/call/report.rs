@@ -1,5 +1,6 @@
 //! What nodes report about themselves, and about the load of the shards they lead.
 
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use braid_env::disk::Space;
@@ -40,6 +41,8 @@ pub struct NodeReport {
     pub client_address: String,
     /// The space of its disk; `None`: not measured yet.
     pub space: Option<Space>,
+    /// The age of its oldest unflushed write, if its disk has stalled.
+    pub disk_stalled_for: Option<Duration>,
     /// The highest feature level that it knows.
     pub level: Level,
     /// What only its operator needs. `None` in another node's report.
@@ -55,6 +58,10 @@ pub struct NodeDetails {
     pub disk_reserve: u64,
     /// How long until only that is free, as far as can be foreseen.
     pub disk_full_in: Option<Duration>,
+    /// The path of its data directory.
+    pub data_dir: String,
+    /// The shortest and the longest wait of its last writes for the disk. `None` if it writes too little to tell.
+    pub flush_times: Option<RangeInclusive<Duration>>,
     pub clock: ClockStatus,
     /// Its values of the settings that should be the same on every node.
     pub settings: AlikeValues,

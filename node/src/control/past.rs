@@ -196,7 +196,7 @@ impl Past {
             stored.reached.retain(|group, _| closed.contains_key(&GroupId(*group)));
             stored.reached.extend(reached);
         };
-        self.grow_older(change).await;
+        groups.disk_probe().time(self.grow_older(change)).await;
     }
 
     /// Stores the next age, and everything else. Until that has worked, this node goes on telling the last one.

@@ -37,7 +37,7 @@ pub async fn move_one(catalog: &CatalogHandle, groups: &Groups, health: &Health,
         let status = replica.status().replica;
         let is_connected = connectivity.allows(to) || planted(Bug::LeadershipFlaps);
         if is_connected && has_caught_up(&status, to, status.last_log) {
-            let became = replica.transfer_leader(to, MOVE).await;
+            let became = replica.rebalance_leader(to, MOVE).await;
             tracing::info!(group = replica.id().0, to = to.0, ?became, "leadership offered to where it belongs");
             match became {
                 // This refusal cost no time, so offer the next group.
@@ -75,16 +75,11 @@ impl Streaks {
     }
 }
 
-/// How many times in a row a disk must be too slow before its node hands over. Any disk is, now and then.
-const SLOW_ROUNDS: u32 = 3;
-
-/// Hands over the leaderships that this node should not have: its disk is full or too slow, or has damaged the group's data.
+/// Hands over the leaderships that this node should not have: its disk is full, or has damaged the group's data.
 #[derive(Default)]
 pub struct GiveWay {
     /// How the last offer of each group ended. While all disks are full, every offer ends in the same way.
     last: Mutex<BTreeMap<GroupId, Transfer>>,
-    /// In how many rounds in a row the disk was too slow for a group.
-    slow: Streaks,
 }
 
 impl GiveWay {
@@ -92,14 +87,9 @@ impl GiveWay {
     /// ended like the last offer.
     pub async fn run(&self, groups: &Groups, group: GroupId) {
         let Some(replica) = groups.replica(group) else { return };
-        let slow = self.slow.count(group, replica.holds_up_others()) >= SLOW_ROUNDS;
-        let why = replica.unfit().or_else(|| slow.then(|| "its disk is slower than the others'".into()));
-        let Some(why) = why else { return self.forget(group) };
+        let Some(why) = replica.unfit() else { return self.forget(group) };
         let became = replica.hand_over(|_| true, MOVE).await;
         sometimes!(became == Transfer::Done, Mark::GaveWay);
-        if slow && became == Transfer::Done {
-            replica.note_slow_disk();
-        }
         if self.is_news(group, &became) {
             tracing::warn!(group = group.0, ?became, "the leadership was offered to others: {why}");
         }

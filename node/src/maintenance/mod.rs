@@ -7,6 +7,7 @@ pub mod balance;
 pub mod compare;
 pub mod relocate;
 pub mod scrub;
+pub mod slow_disk;
 pub mod space;
 pub mod trim;
 

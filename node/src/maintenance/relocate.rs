@@ -23,7 +23,7 @@ pub const EVERY: Duration = Duration::from_millis(250);
 const ROUNDS: u32 = 4;
 
 /// The pause after an offer that was not taken: each one stops the Raft group's writes for a while.
-const AFTER_FAILURE: Duration = Duration::from_secs(5);
+pub(super) const AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 /// For each Raft group, in how many rounds in a row another replica was better connected.
 #[derive(Default)]

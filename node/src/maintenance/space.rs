@@ -153,6 +153,10 @@ impl DiskSpace {
         self.reserve
     }
 
+    pub fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
     /// Whether the disk is close to its reserve.
     pub fn runs_short(&self) -> bool {
         self.now().is_some_and(|space| space.free < self.reserve + HEADROOM_BYTES.min(space.total / 4))

@@ -51,7 +51,7 @@ mod tests {
     /// Reads from `next` in a shard of 500 slices with ten records each. Returns the first slice's offset, and whether it scanned.
     fn read(lookahead: &mut Lookahead, next: u64) -> (u64, bool) {
         let mut has_scanned = false;
-        let scan = || {
+        let mut scan = || {
             has_scanned = true;
             Ok((next / 10..500).map(|nth| entry(shard(1), nth * 10, 10, nth, 0)).collect())
         };

@@ -35,11 +35,12 @@ use super::machine::TrimTarget;
 use super::open::{GroupOptions, OpenError};
 use super::proposer::{AppendOutcome, Proposer};
 use super::quarantine::Quarantine;
-use super::raft::{Member, Proposal, Reply, TypeConfig, to_log_id, to_log_vote};
+use super::raft::{Member, Proposal, Reply, TypeConfig, Vote, to_log_id, to_log_vote};
 use super::reclaim::Reclaim;
 use super::repair::Repairs;
 use super::replica::{Replica, State};
 use super::snapshot;
+use super::succession::Succession;
 use super::waiters::Waiter;
 use crate::clock::NodeClock;
 use crate::index::{Content, IndexEntry, RecordIndex};
@@ -270,12 +271,24 @@ impl GroupReplica {
 
     /// The group's leader, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.server_metrics().borrow_watched().current_leader
+        let unsaved = self.succession().unsaved_leader(&self.raft);
+        unsaved.or_else(|| self.raft.server_metrics().borrow_watched().current_leader)
     }
 
     /// Whether this replica leads the group.
     pub fn is_leader(&self) -> bool {
-        self.raft.is_leader()
+        self.raft.is_leader() && self.succession().unsaved_leader(&self.raft).is_none()
+    }
+
+    pub(super) fn succession(&self) -> &Succession {
+        &self.replica.succession
+    }
+
+    /// Notes the vote in a leader's request. Readers that wait here have to go to a new leader.
+    pub(super) fn note_leader(&self, vote: &Vote) {
+        if self.succession().note_leader(vote) {
+            self.replica.waiters.wake_all();
+        }
     }
 
     /// The group's voters, as far as this replica knows.
@@ -351,6 +364,7 @@ impl GroupReplica {
 
     /// Proposes one encoded command and waits until it is applied here.
     pub(super) async fn propose_bytes(&self, bytes: Bytes) -> Result<Reply, ProposeError> {
+        self.succession().admit(&self.raft)?;
         let written = self.raft.client_write(Proposal(bytes)).await;
         if let Ok(response) = &written {
             braid_probe::acknowledged(self.id().0, response.log_id.index);

@@ -13,6 +13,7 @@ use braid_stream::Group;
 use braid_stream::ids::GroupId;
 
 use super::catalog::CatalogHandle;
+use super::disk_health::DiskProbe;
 use super::group::{GroupHandle, GroupReplica};
 
 /// The first pause before a replica is opened again. It doubles with each failure.
@@ -30,6 +31,7 @@ pub struct Groups {
     open: Mutex<BTreeMap<GroupId, Arc<GroupReplica>>>,
     failures: Mutex<BTreeMap<GroupId, Failure>>,
     disk_full: Arc<AtomicBool>,
+    disk_probe: DiskProbe,
 }
 
 /// Why a replica ended or could not be opened.
@@ -75,6 +77,11 @@ impl Groups {
     /// Whether this node's disk has no space for records. Its replicas then lead only if no other can.
     pub fn disk_full(&self) -> &Arc<AtomicBool> {
         &self.disk_full
+    }
+
+    /// Times a regular write to this node's disk.
+    pub fn disk_probe(&self) -> &DiskProbe {
+        &self.disk_probe
     }
 
     /// Adds an open replica.

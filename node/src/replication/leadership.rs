@@ -19,16 +19,17 @@ use openraft::raft::{TransferLeaderError, TransferLeaderRequest, TransferLeaderR
 
 use super::RaftHandle;
 use super::group::GroupReplica;
-use super::raft::{TypeConfig, Vote, from_log_id, from_log_vote, to_log_id};
+use super::raft::{TypeConfig, Vote, from_log_id, from_log_vote, to_log_id, to_log_vote};
+use super::succession::Leaving;
 use super::waiters::Waiters;
 use braid_stream::ids::NodeId;
 
-use crate::peer::{Lane, LinkError};
+use crate::peer::{Lane, LinkError, Refusal};
 
 /// A node id that no node has.
 pub(super) const NOBODY: NodeId = NodeId(0);
 
-/// For so long, a replica whose disk was too slow is offered no leadership.
+/// For this long, the balancer gives no leadership back to a replica whose disk was too slow.
 const SLOW_FOR: Duration = Duration::from_secs(300);
 
 /// How long a peer may take to say whether it may lead.
@@ -36,6 +37,39 @@ const MAY_LEAD: Duration = Duration::from_secs(1);
 
 /// How long another replica may take to take over from a damaged one.
 const DAMAGED_MOVE: Duration = Duration::from_secs(2);
+
+/// How long a leader with a slow disk waits for its proposals before it hands over, and how often it looks.
+const DRAIN: Duration = Duration::from_millis(250);
+const DRAIN_STEP: Duration = Duration::from_millis(2);
+
+/// What a leader asks another replica before it offers its leadership.
+#[derive(Clone, Copy)]
+enum Inquiry {
+    /// Whether it wants a leadership that could as well stay where it is.
+    Balance,
+    /// Whether it can lead.
+    TakeOver,
+    /// Only that it responds after an fsync.
+    Flush,
+}
+
+impl Inquiry {
+    fn encode(self) -> Bytes {
+        Bytes::from_static(match self {
+            Inquiry::Balance => &[],
+            Inquiry::TakeOver => &[1],
+            Inquiry::Flush => &[2],
+        })
+    }
+
+    fn decode(body: &[u8]) -> Inquiry {
+        match body {
+            [1] => Inquiry::TakeOver,
+            [2] => Inquiry::Flush,
+            _ => Inquiry::Balance,
+        }
+    }
+}
 
 /// The outcome of handing over a leadership.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +113,16 @@ impl GroupReplica {
     /// It is not offered to a replica that does not vote, does not answer, or may not lead: during a transfer, the
     /// leader takes no writes and sends no heartbeats. If no replica has taken over after `wait`, this one resigns.
     pub async fn transfer_leader(self: &Arc<Self>, to: NodeId, wait: Duration) -> Transfer {
+        self.offer(to, Inquiry::TakeOver, wait).await
+    }
+
+    /// Like [`transfer_leader`](Self::transfer_leader), but a replica refuses that gave way because of its disk, until that has recovered.
+    pub async fn rebalance_leader(self: &Arc<Self>, to: NodeId, wait: Duration) -> Transfer {
+        self.offer(to, Inquiry::Balance, wait).await
+    }
+
+    async fn offer(self: &Arc<Self>, to: NodeId, inquiry: Inquiry, wait: Duration) -> Transfer {
+        let term = to_log_vote(&self.raft().server_metrics().borrow_watched().vote).term;
         if !self.is_leader() {
             return Transfer::Done;
         }
@@ -87,13 +131,13 @@ impl GroupReplica {
             reachable!(Mark::OfferWithheld);
             return Transfer::Refused { why: format!("node {to} does not vote in this Raft group"), silent: false };
         }
-        let asked = self.links().call(to, Lane::Control, self.id().0, Kind::MayLead, Bytes::new(), MAY_LEAD).await;
-        if let Err(why) = asked
+        if let Err(why) = self.inquire(to, inquiry).await
             && !planted(Bug::OffersToTheDead)
         {
             let silent = !matches!(why, LinkError::Refused(_));
             return Transfer::Refused { why: format!("node {to}: {why}"), silent };
         }
+        let leaving = if self.excessive_flush_time().is_some() { Some(self.drain().await) } else { None };
         if let Err(why) = self.raft().trigger().transfer_leader(to).await {
             return Transfer::Refused { why: why.to_string(), silent: false };
         }
@@ -109,6 +153,13 @@ impl GroupReplica {
                     }
                 }
             };
+            let moved = async {
+                tokio::select! {
+                    biased;
+                    () = moved => {}
+                    () = replica.succession().leader_after(term), if leaving.is_some() => {}
+                }
+            };
             let moved = time::timeout(wait, moved).await.is_ok();
             sometimes!(moved, Mark::LeadershipTransferred);
             if !moved {
@@ -122,6 +173,44 @@ impl GroupReplica {
         match handing.await {
             Ok(true) => Transfer::Done,
             Ok(false) | Err(_) => Transfer::NotTaken,
+        }
+    }
+
+    /// Refuses new requests, and waits briefly for the proposals under way. After a transfer, this replica would learn their
+    /// outcome only when its disk has saved the new vote.
+    async fn drain(&self) -> Leaving {
+        let leaving = self.succession().begin_leaving();
+        let deadline = Instant::now() + DRAIN;
+        loop {
+            time::sleep(DRAIN_STEP).await;
+            let applied = *self.applied().borrow();
+            let is_drained = self.inflight_bytes() == 0 && applied.next() >= self.log().next_index();
+            if is_drained || Instant::now() >= deadline {
+                return leaving;
+            }
+        }
+    }
+
+    async fn inquire(&self, node: NodeId, inquiry: Inquiry) -> Result<Bytes, LinkError> {
+        self.links().call(node, Lane::Control, self.id().0, Kind::MayLead, inquiry.encode(), MAY_LEAD).await
+    }
+
+    /// How long the replica on `node` takes to flush its log, the round trip included. `None`: it failed, or timed out.
+    pub async fn time_flush_of(&self, node: NodeId) -> Option<Duration> {
+        let began = Instant::now();
+        self.inquire(node, Inquiry::Flush).await.ok()?;
+        Some(began.elapsed())
+    }
+
+    /// Responds to a leader that looks for a successor.
+    pub(super) async fn answer_inquiry(&self, body: &[u8]) -> Result<(), Refusal> {
+        if self.disk_stalled_for().is_some() {
+            return Err("its disk has stalled".into());
+        }
+        match Inquiry::decode(body) {
+            Inquiry::Flush => Ok(self.log().flush().await?),
+            Inquiry::Balance if self.is_disk_suspect() => Err("its disk was slower than the others' lately".into()),
+            Inquiry::Balance | Inquiry::TakeOver => Ok(self.may_lead()?),
         }
     }
 
@@ -149,7 +238,6 @@ impl GroupReplica {
             None if self.repairs.were_needed_lately() => {
                 Err("its disk had corrupted some of its data a moment ago".into())
             }
-            None if self.gave_way_lately() => Err("its disk was slower than the others' a moment ago".into()),
             None => self.is_caught_up(),
         }
     }
@@ -165,14 +253,10 @@ impl GroupReplica {
         *self.gave_way.lock().expect("no panic while locked") = Some(Instant::now());
     }
 
-    fn gave_way_lately(&self) -> bool {
-        self.gave_way.lock().expect("no panic while locked").is_some_and(|at| at.elapsed() < SLOW_FOR)
-    }
-
-    /// Whether its disk can't keep up with the group, although a majority's disks can: then the others should lead. Its
-    /// proposals are refused, and theirs need not be.
-    pub fn holds_up_others(&self) -> bool {
-        !self.log().has_room() && self.status().replica.committed > self.log().durable_index()
+    /// Whether this replica gave way because of its disk, and that was a short time ago or the disk is still slow.
+    fn is_disk_suspect(&self) -> bool {
+        let gave_way = *self.gave_way.lock().expect("no panic while locked");
+        gave_way.is_some_and(|at| at.elapsed() < SLOW_FOR || self.excessive_flush_time().is_some())
     }
 
     /// Whether its log has caught up with the log that this node had before the group was moved away. If not, the

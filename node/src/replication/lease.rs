@@ -109,6 +109,7 @@ impl GroupReplica {
         let rounds = std::iter::repeat_n((false, LinearizerOption::from(ReadPolicy::ReadIndex)), ROUNDS);
         let asked = Instant::now();
         for (is_lease, how) in self.read_lease.then_some((true, by_lease)).into_iter().chain(rounds) {
+            self.succession().admit(self.raft())?;
             let sure = match planted(Bug::ReadBeforeCatchUp) {
                 true => self.raft().get_read_linearizer(how).await.map(drop),
                 false => self.raft().ensure_linearizable(how).await.map(drop),

@@ -39,7 +39,7 @@ use crate::peer::{Lane, LinkError, Links};
 const APPENDS_IN_FLIGHT: usize = 16;
 
 /// A follower answers an append after its fsync; one that takes longer than this counts as unreachable.
-const APPEND_DEADLINE: Duration = Duration::from_secs(5);
+pub(super) const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
 /// How long sending a new replica its whole state may take; after that, the attempt starts again.
 pub(super) const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(120);

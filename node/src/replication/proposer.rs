@@ -160,6 +160,10 @@ impl Batcher {
             let due = due.filter(|_| !self.backlog.is_empty());
             if due.is_some_and(|due| due <= Instant::now()) {
                 let waiting = self.backlog.take_batch();
+                if let Err(refusal) = self.replica.succession.admit(&self.raft) {
+                    waiting.into_iter().for_each(|caller| drop(caller.answer.send(Err(refusal.clone()))));
+                    continue;
+                }
                 self.pacing.proposed(waiting.iter().map(Waiting::arrivals).sum(), Instant::now());
                 let batch = build(waiting, stamp(&self.replica, &self.clock));
                 in_flight.extend(propose(self.replica.group.0, &self.raft, batch).await);

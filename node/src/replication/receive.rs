@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use super::failover::LeaseGrants;
-use super::network::SNAPSHOT_DEADLINE;
+use super::network::{APPEND_DEADLINE, SNAPSHOT_DEADLINE};
 use super::raft::to_log_vote;
 use super::{GroupReplica, Groups, LogId, RaftHandle, Vote, amnesia, compare, install_snapshot, repair, wire};
 use crate::memory::Part;
@@ -44,7 +44,13 @@ impl Pipeline {
     /// Starts a pipeline whose answers go to `replies`.
     pub fn start(replica: &Arc<GroupReplica>, replies: &mpsc::Sender<PeerFrame>) -> Pipeline {
         let (frames, rx) = mpsc::channel(APPENDS_IN_FLIGHT);
-        task::spawn_vital(run_appends(rx, replica.raft().clone(), replica.lease_grants.clone(), replies.clone()));
+        task::spawn_vital(run_appends(
+            rx,
+            Arc::downgrade(replica),
+            replica.raft().clone(),
+            replica.lease_grants.clone(),
+            replies.clone(),
+        ));
         Pipeline { replica: Arc::downgrade(replica), frames }
     }
 
@@ -62,6 +68,7 @@ impl Pipeline {
 /// Passes one group's appends to Raft in order, and sends each answer as soon as it is ready.
 async fn run_appends(
     mut rx: mpsc::Receiver<(PeerFrame, Unanswered)>,
+    replica: Weak<GroupReplica>,
     raft: RaftHandle,
     grants: Arc<LeaseGrants>,
     replies: mpsc::Sender<PeerFrame>,
@@ -92,6 +99,7 @@ async fn run_appends(
         let Some((mut frame, unanswered)) = frame else { break };
         let entries = std::mem::take(&mut frame.entries);
         let (raft, grants) = (raft.clone(), grants.clone());
+        let replica = replica.clone();
         let mut work = Box::pin(async move {
             let _unanswered = unanswered;
             let decoded = wire::decode_append(&frame.body, entries);
@@ -99,6 +107,9 @@ async fn run_appends(
                 Ok(rpc) => rpc,
                 Err(e) => return error(&frame, &e),
             };
+            if let Err(refusal) = admit_append(&replica, &rpc.vote) {
+                return error(&frame, &refusal);
+            }
             let leader_term = to_log_vote(&rpc.vote).term;
             match raft.append_entries(rpc).await {
                 Ok(response) => {
@@ -118,6 +129,17 @@ async fn run_appends(
             return;
         }
     }
+}
+
+/// Notes who leads. Refuses the append if the leader has given up on earlier ones that still wait for the disk: its retries would
+/// fill this node's memory, and then block the stream for all groups.
+fn admit_append(replica: &Weak<GroupReplica>, vote: &Vote) -> Result<(), Refusal> {
+    let replica = replica.upgrade().ok_or("the replica has stopped")?;
+    replica.note_leader(vote);
+    if replica.disk_stalled_for() > Some(APPEND_DEADLINE) {
+        return Err("its disk has stalled".into());
+    }
+    Ok(())
 }
 
 /// The newest term that this replica knows.
@@ -166,7 +188,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
             Ok(wire::encode_transfer_reply(&r))
         }
         Kind::MayLead => {
-            replica.may_lead()?;
+            replica.answer_inquiry(&frame.body).await?;
             Ok(Bytes::new())
         }
         Kind::Amnesia => amnesia::testify(replica, NodeId(frame.from_node)).await,

@@ -15,6 +15,7 @@ use braid_stream::group::Group;
 use braid_stream::ids::GroupId;
 use bytes::Bytes;
 
+use super::succession::Succession;
 use super::waiters::Waiters;
 use crate::index::RecordIndex;
 
@@ -86,6 +87,7 @@ pub struct Replica {
     pub index: Arc<dyn RecordIndex>,
     /// Readers that wait for changes of their shards; none in the catalog's replica.
     pub waiters: Waiters,
+    pub succession: Succession,
     state: RwLock<State>,
     applied: watch::Sender<LogIndex>,
     unable: OnceLock<String>,
@@ -99,6 +101,7 @@ impl Replica {
             log,
             index,
             waiters: Waiters::default(),
+            succession: Succession::new(),
             state: RwLock::new(state),
             applied: watch::channel(applied).0,
             unable: OnceLock::new(),

@@ -116,6 +116,8 @@ impl Service {
         warnings.extend(groups.inconsistencies());
         warnings.extend(self.clock.warning());
         warnings.extend(self.space.warning());
+        let disk_stalled_for = groups.disk_stalled_for();
+        warnings.extend(disk_stalled_for.map(|age| format!("its disk has stalled for {} s", age.as_secs())));
         warnings.extend(self.open_ports.iter().map(ToString::to_string));
         let failed = |(group, it): (GroupId, Failure)| FailedReplica { group, why: it.why, remedy: it.remedy };
         let failed: Vec<FailedReplica> = groups.failures().into_iter().map(failed).collect();
@@ -140,12 +142,15 @@ impl Service {
             stopping: false,
             groups: reports,
             space: self.space.now(),
+            disk_stalled_for,
             client_address: self.client_advertise.clone(),
             level: self.membership.newest_level(),
             details: Some(NodeDetails {
                 failed,
                 disk_reserve: self.space.reserve(),
                 disk_full_in: self.space.full_in(),
+                data_dir: self.space.data_dir().display().to_string(),
+                flush_times: groups.recent_flushes(),
                 clock: self.clock.status(),
                 settings: self.membership.settings().clone(),
                 certificate_expires: self.dialer.certificate_expires(),
@@ -319,7 +324,7 @@ impl Service {
             }
         }
         let status = replica.status().replica;
-        Ok((status.leader.unwrap_or(to), status.term))
+        Ok((replica.leader().unwrap_or(to), status.term))
     }
 }
 
@@ -337,13 +342,15 @@ fn zones(catalog: &Catalog) -> BTreeMap<NodeId, String> {
 /// lack more than is known.
 fn group_report(replica: &GroupReplica, me: NodeId, silent: Duration, zones: &BTreeMap<NodeId, String>) -> GroupReport {
     let status = replica.status().replica;
-    let leads = status.leader == Some(me);
+    let leader = replica.leader();
+    let leads = leader == Some(me);
+    let durable = replica.log().durable_index();
     let matched: BTreeMap<NodeId, LogIndex> =
         status.matched.iter().filter_map(|(node, index)| Some((*node, (*index)?))).collect();
     let heard: BTreeMap<NodeId, Duration> = status.heard.iter().copied().collect();
     let last = status.last_log.unwrap_or_default();
     let lag = |node: NodeId| match matched.get(&node) {
-        _ if leads && node == me => Some(0),
+        _ if leads && node == me => Some(last.entries_since(durable.unwrap_or_default())),
         // A new leader begins at 0, until the replica has told it more.
         Some(index) if leads && *index > LogIndex(0) => {
             heard.get(&node).is_some_and(|ago| *ago <= silent).then(|| last.entries_since(*index))
@@ -355,7 +362,7 @@ fn group_report(replica: &GroupReplica, me: NodeId, silent: Duration, zones: &BT
         .map(|(node, voter)| ReplicaReport {
             node: *node,
             zone: zones.get(node).cloned().unwrap_or_default(),
-            matched: if leads && *node == me { status.last_log } else { matched.get(node).copied() },
+            matched: if leads && *node == me { durable } else { matched.get(node).copied() },
             lag: lag(*node),
             voter,
             heard_ms_ago: heard.get(node).map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
@@ -369,12 +376,12 @@ fn group_report(replica: &GroupReplica, me: NodeId, silent: Duration, zones: &BT
     GroupReport {
         group: replica.id(),
         replicas,
-        leader: status.leader,
+        leader,
         term: status.term,
         last_log: status.last_log.unwrap_or_default(),
         committed: status.committed.unwrap_or_default(),
         applied: status.applied.unwrap_or_default(),
-        durable: replica.log().durable_index().unwrap_or_default(),
+        durable: durable.unwrap_or_default(),
         purged: status.purged.unwrap_or_default(),
         shards: u32::try_from(shards).unwrap_or(u32::MAX),
         log_bytes: replica.log().segments().iter().map(|segment| segment.bytes).sum(),
@@ -469,6 +476,7 @@ pub(super) mod tests {
             stopping: false,
             warnings: Vec::new(),
             space: None,
+            disk_stalled_for: None,
             client_address: String::new(),
             level: Level::FIRST,
             details: None,

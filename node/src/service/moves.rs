@@ -195,11 +195,10 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
                 node: replica.node,
                 live: own.is_some() && heard,
                 closed: own.is_none() && answers.contains_key(&replica.node),
+                stalled: answers.get(&replica.node).is_some_and(|node| node.disk_stalled_for.is_some()),
                 may_lead: own.is_some_and(|own| own.damaged.is_none()),
-                lag: match is_leader {
-                    true => Some(0),
-                    false => replica.lag,
-                },
+                // A leader of an older version says that it lacks nothing, whatever is on its disk.
+                lag: if is_leader { Some(report.last_log.entries_since(report.durable)) } else { replica.lag },
             }
         })
         .collect();
@@ -229,7 +228,7 @@ fn unled(catalog: &Catalog, group: GroupId, answers: &Answers) -> GroupView {
 }
 
 fn unheard(node: NodeId) -> Voter {
-    Voter { node, live: false, closed: false, may_lead: false, lag: None }
+    Voter { node, live: false, closed: false, stalled: false, may_lead: false, lag: None }
 }
 
 #[cfg(test)]

@@ -46,6 +46,7 @@ pub fn to_node(it: NodeReport) -> v1::NodeStatusResponse {
         disk_used_bytes: it.space.map_or(0, |it| it.total - it.free),
         disk_free_bytes: it.space.map_or(0, |it| it.free),
         ready: it.ready,
+        disk_stalled_ms: it.disk_stalled_for.map(millis),
         stopping: it.stopping,
         warnings: it.warnings,
         client_address: it.client_address,
@@ -61,6 +62,10 @@ fn to_details(it: NodeDetails) -> v1::NodeStatusResponse {
         failed_replicas: it.failed.into_iter().map(to_failed).collect(),
         disk_reserve_bytes: it.disk_reserve,
         disk_full_in_ms: it.disk_full_in.map(millis),
+        data_dir: it.data_dir,
+        flush_times: it
+            .flush_times
+            .map(|times| v1::FlushTimes { min_ms: millis(*times.start()), max_ms: millis(*times.end()) }),
         clock: Some(v1::ClockStatus { settled, wall_ahead_ms, deletes_late_ms }),
         settings: it.settings.0.into_iter().map(setting).collect(),
         certificate_expires_ms: it.certificate_expires.map(unix_ms),
@@ -122,6 +127,7 @@ pub fn from_node(it: v1::NodeStatusResponse) -> NodeReport {
         client_address: it.client_address,
         space: Some(Space { total: it.disk_used_bytes + it.disk_free_bytes, free: it.disk_free_bytes })
             .filter(|it| it.total > 0),
+        disk_stalled_for: it.disk_stalled_ms.map(Duration::from_millis),
         // Versions from before feature levels existed know the first one.
         level: Level(it.feature_level).max(Level::FIRST),
         details: None,

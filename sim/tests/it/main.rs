@@ -4,6 +4,7 @@ mod failover;
 mod founding;
 mod machine;
 mod runs;
+mod slow_disks;
 mod spare;
 mod stage;
 mod tiers;

@@ -3,6 +3,7 @@
 //! Invariant: nothing is judged here. A node that does not answer is in the facts, too, without a report.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
 use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget};
@@ -61,6 +62,12 @@ pub struct Report {
     pub failed: BTreeMap<GroupId, (ReplicaRemedy, String)>,
     /// `None` if it is not measured yet.
     pub disk: Option<Disk>,
+    /// The age of its oldest unflushed write, if its disk has stalled.
+    pub disk_stalled_for: Option<Duration>,
+    /// The path of its data directory.
+    pub data_dir: String,
+    /// The shortest and the longest wait of its last writes for the disk. `None` if it writes too little to tell.
+    pub flush_times: Option<RangeInclusive<Duration>>,
     pub clock: Clock,
     /// Its values of the settings that should be the same on every node.
     pub settings: BTreeMap<String, String>,
@@ -183,6 +190,9 @@ impl Report {
                 reserve_bytes: details.map_or(0, |it| it.disk_reserve_bytes),
                 full_in: details.and_then(|it| it.disk_full_in),
             }),
+            disk_stalled_for: details.and_then(|details| details.disk_stalled_for),
+            data_dir: details.map(|details| details.data_dir.clone()).unwrap_or_default(),
+            flush_times: details.and_then(|details| details.flush_times.clone()),
             clock: Clock {
                 settled: details.is_none_or(|it| it.clock_settled),
                 ahead_ms: details.map_or(0, wall_ahead_ms),

@@ -12,6 +12,7 @@ mod links;
 mod replicas;
 mod resources;
 mod rules;
+mod slow_disks;
 mod sources;
 mod storage;
 mod words;

@@ -11,7 +11,7 @@ use braid_stream::outage::LAG_MAX;
 use super::facts::{Facts, Node};
 use super::rules::{move_back, probe};
 use super::words::{capital, groups_text, nodes_text};
-use super::{Finding, Step, Urgency};
+use super::{Finding, Step, Urgency, slow_disks};
 use crate::text::duration_text;
 
 /// A leader that has not heard from a replica for this long, or for two of the longest election timeouts, can't reach it.
@@ -30,6 +30,8 @@ enum Fault {
     Lost,
     /// It runs, and some of its data is damaged.
     Damaged,
+    /// Its node's disk completes no write.
+    Stalled,
     /// The group's leader does not hear from it.
     Unheard,
     /// Its node has not opened it yet.
@@ -113,6 +115,10 @@ fn find_fault(facts: &Facts, group: GroupId, id: NodeId) -> Option<(Fault, Strin
     let Some(damage) = report.running.get(&group) else { return without_more(Fault::Opening) };
     if let Some(why) = damage {
         return Some((Fault::Damaged, why.clone()));
+    }
+    if let Some(age) = report.disk_stalled_for {
+        let age = duration_text(Duration::from_secs(age.as_secs()));
+        return Some((Fault::Stalled, format!("a write to {} has waited for {age}", report.data_dir)));
     }
     let view = &facts.groups[&group];
     let Some(member) = view.members.get(&id) else { return Some((Fault::Copying, "it has not begun".into())) };
@@ -253,6 +259,7 @@ fn passing(node: &Node, id: NodeId, fault: Fault, groups: &[GroupId], known: &st
             let summary = format!("The version of node {id} is too old for {names}: {known}.");
             (summary, vec![Step::run(instruction, "systemctl restart braid")])
         }
+        Fault::Stalled => (format!("The disk of node {id} has stalled: {known}."), slow_disks::steps(id)),
         Fault::Unheard => {
             let instruction = "From the machine of that leader, look for what is in the way:";
             let summary = format!("Node {id} answers, but not the leaders of {names}: {known}.");

@@ -11,7 +11,7 @@ use braid_stream::shared_settings;
 
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
 use super::words::{capital, groups_text, nodes_text};
-use super::{Finding, Step, Urgency, links, replicas};
+use super::{Finding, Step, Urgency, links, replicas, slow_disks};
 use crate::text::{bytes_text, duration_text};
 
 /// A wall clock that is further off is reported, here and by the node.
@@ -34,6 +34,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         inconsistencies,
         zones,
         disks,
+        slow_disks::diagnose,
         clocks,
         links::diagnose,
         connections,

@@ -51,6 +51,9 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
                 reserve_bytes: GIB,
                 full_in: None,
             }),
+            disk_stalled_for: None,
+            data_dir: "/data".into(),
+            flush_times: Some(Duration::from_millis(1)..=Duration::from_millis(5)),
             clock: Clock { settled: true, ahead_ms: -20, deletes_late_by: Duration::ZERO },
             settings: settings.map(|(name, value)| (name.into(), value.into())).into(),
             certificate_valid: Some(Duration::from_secs(31 * 86_400)),
@@ -76,6 +79,10 @@ impl Facts {
 
     fn member(&mut self, group: u32, node: u64) -> &mut Member {
         self.groups.get_mut(&GroupId(group)).unwrap().members.get_mut(&NodeId(node)).unwrap()
+    }
+
+    fn flush_in(&mut self, id: u64, min_ms: u64, max_ms: u64) {
+        self.report(id).flush_times = Some(Duration::from_millis(min_ms)..=Duration::from_millis(max_ms));
     }
 
     /// Nobody reaches the node, and another one leads its groups.
@@ -295,6 +302,22 @@ const REPLICAS: &[Row] = &[
                 "Raft group 2 has 2 good replicas of 3",
             ],
         )],
+    ),
+    (
+        "a disk hangs",
+        |facts| facts.report(1).disk_stalled_for = Some(Duration::from_secs(30)),
+        &[(Soon, &["The disk of node 1 has stalled: a write to /data", "2 good replicas of 3"])],
+    ),
+    (
+        "a disk is slow",
+        |facts| facts.flush_in(2, 400, 800),
+        &[(Soon, &["disk of node 2 is slow", "/data waits 400 ms"])],
+    ),
+    ("one fsync was slow", |facts| facts.flush_in(2, 1, 2_000), &[]),
+    (
+        "all disks are slow, and one a little more",
+        |facts| (1..=3).for_each(|id| facts.flush_in(id, 70 * id, 300)),
+        &[(Note, &["disk of node 3 is slow", "No other node's disk is much faster"])],
     ),
     (
         "a node has just started",

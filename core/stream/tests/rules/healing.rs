@@ -23,7 +23,7 @@ fn nine_nodes() -> Cluster {
 fn judge(cluster: &Cluster, silent: &[(u64, u64)], change: fn(&mut GroupView)) -> Result<Vec<u64>, Restraint> {
     let voter = |node| {
         let live = silent.iter().all(|(other, _)| *other != node);
-        Voter { node: NodeId(node), live, closed: false, may_lead: live, lag: live.then_some(0) }
+        Voter { node: NodeId(node), live, closed: false, stalled: false, may_lead: live, lag: live.then_some(0) }
     };
     let mut view =
         GroupView { group: GroupId(1), leader: Some(NodeId(3)), moving: false, voters: (1..=3).map(voter).collect() };
