@@ -68,6 +68,12 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
+/// The environment that gives the nodes with odd ids `threads` worker threads. The others keep the default, which is one thread
+/// on two cores. One thread hides races, and several hide a call that blocks.
+pub(crate) fn worker_threads(node: u64, threads: &str) -> Option<(&'static str, String)> {
+    (!node.is_multiple_of(2)).then(|| ("TOKIO_WORKER_THREADS", threads.to_owned()))
+}
+
 fn options() -> ClientOptions {
     let mut options = ClientOptions::default();
     options.key = Some(KEY.parse().expect("a key"));
@@ -221,7 +227,10 @@ impl Cluster {
         assert!(self.children[i].is_none(), "node {} runs already", i + 1);
         let log =
             std::fs::File::options().create(true).append(true).open(self.log(i)).expect("a file for the node's log");
+        // `scripts/test` sets this. Benchmarks measure the default.
+        let threads = std::env::var("TEST_NODE_THREADS").ok();
         let child = command(&self.binary)
+            .envs(threads.and_then(|threads| worker_threads(i as u64 + 1, &threads)))
             .arg("node")
             .arg("--config")
             .arg(self.config(i))

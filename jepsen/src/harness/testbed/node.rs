@@ -119,6 +119,7 @@ impl Node {
         let mut words = self.launcher.iter().map(Path::new).chain([program]);
         let mut command = Command::from(crate::cluster::command(words.next().expect("the program is there")));
         command.args(words).args(["node", "--config"]).arg(&self.config).stdin(Stdio::null()).kill_on_drop(true);
+        command.envs(crate::cluster::worker_threads(self.id.0, "4"));
         if let Some(shim) = &self.shim {
             shim.preload(&mut command);
         }
