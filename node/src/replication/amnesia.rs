@@ -72,7 +72,7 @@ pub(super) async fn testify(replica: &GroupReplica, amnesiac: NodeId) -> Result<
     let mut last = None;
     if replica.is_leader() {
         replica.ensure_linearizable().await?;
-        // Otherwise openraft takes the shorter log for a bug, and stops.
+        // Otherwise openraft goes on counting the lost entries as stored there. Only a debug assertion would notice.
         replica.raft().trigger().allow_next_revert(&amnesiac, true).await??;
         last = replica.log().last_id().filter(|id| id.term == status.term).map(|id| (id.term.0, id.index.0));
     }
