@@ -28,7 +28,7 @@ const NOT_STOPPED: &str = "This alone stops neither reads nor writes.";
 
 /// Everything that is wrong, the most urgent first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let rules: [fn(&Facts) -> Vec<Finding>; 15] = [
+    let rules: [fn(&Facts) -> Vec<Finding>; 16] = [
         unmade,
         replicas::diagnose,
         inconsistencies,
