@@ -38,7 +38,7 @@ const BATCH_RECORDS: u64 = 5_000;
 pub struct Header {
     pub pattern: String,
     pub destination: Destination,
-    /// Identifies the run of the agent that has read the batch, and so its producer.
+    /// Identifies the batch's producer. A restart may continue a run (`run.rs`).
     pub run: u128,
     pub first_number: u64,
     pub count: u64,
@@ -185,7 +185,7 @@ impl Header {
     }
 }
 
-/// A name of its own for each run: a clone or a restored copy of the checkpoint can't reuse a number.
+/// A name that no later start continues.
 pub fn new_run() -> u128 {
     u128::from(random::u64()) << 64 | u128::from(random::u64())
 }

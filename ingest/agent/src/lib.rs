@@ -27,6 +27,7 @@ mod naming;
 mod origin;
 mod pattern;
 mod reader;
+mod run;
 mod sender;
 mod split;
 mod status;

@@ -13,10 +13,11 @@ use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
 use crate::assembler::Assembler;
-use crate::batch::{Batch, Buffer, Header, Trailer, new_run};
+use crate::batch::{Batch, Buffer, Header, Trailer};
 use crate::config::Flow;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
+use crate::run::Run;
 use crate::tail::{FileState, Read};
 use crate::tracker::{History, Tracker};
 
@@ -63,6 +64,7 @@ impl Reader {
         metrics: Metrics,
     ) -> Reader {
         let held = newest.as_ref().map(|(header, _)| header.trailer.held.clone()).unwrap_or_default();
+        let run = Run::start(journal.directory(), newest.as_ref().map(|(header, _)| header));
         Reader {
             assembler: Assembler::new(&flow, held, metrics.clone()),
             tracker: Tracker::new(&flow, newest, checkpoint, metrics.clone()),
@@ -70,8 +72,8 @@ impl Reader {
             next_sequence: journal.next_sequence,
             journal,
             metrics,
-            run: new_run(),
-            next_number: 1,
+            run: run.id,
+            next_number: run.next_number,
             journaled: None,
             dirty_since: None,
             last_scan: Instant::now(),
