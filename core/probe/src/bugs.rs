@@ -173,6 +173,14 @@ bugs! {
         "an idempotent producer, and a move";
     MoveLosesEpochs "move-loses-epochs" Lineage "a shard moves without the epochs of producers that have not written to it",
         "an idempotent producer, and a move";
+    HandOverInOneMessage "hand-over-in-one-message" Lineage "a sealed shard's producers travel in one message, whatever its size",
+        "more producers than a peer's request holds, and a move, split or merge";
+    StagedProducerLost "staged-producer-lost" Lineage "a shard opens without the last producer that was staged for it",
+        "more producers than a piece holds, and a move";
+    ChildrenCopyProducers "children-copy-producers" Lineage "each child of a split gets its own copy of every producer's numbers",
+        "an idempotent producer, and a split within a group";
+    StreamLocksOthersOut "stream-locks-others-out" Apply "a group that is full of one stream's producers refuses those of all streams",
+        "a full group, and a new producer of another stream";
     MoveFillsBuckets "move-fills-buckets" Throttle "a shard that moves gets full token buckets", "a move under overload";
     ExtentTrimmedEarly "extent-trimmed-early" Apply "a former home drops a shard's records before retention has passed them",
         "a move, and a trim";

@@ -9,6 +9,7 @@
 //! Deliberately absent: any effect of a mark on the code that has it; dependencies.
 
 mod bugs;
+mod limits;
 mod marks;
 #[cfg(feature = "sim")]
 pub mod watch;
@@ -16,6 +17,7 @@ pub mod watch;
 use std::time::Duration;
 
 pub use bugs::{Bug, Layer};
+pub use limits::{Limit, limit};
 pub use marks::{Kind, Mark};
 
 /// A moment that some run must reach, and where a crash is interesting.

@@ -166,7 +166,9 @@ marks! {
     MemberFenced "apply.member_fenced" Reachable "a member sends a heartbeat after a newer one has taken its name";
     ProducerFenced "apply.producer_fenced" Reachable "a run of a producer writes after a newer one has begun";
     OnlyProducerKept "apply.only_producer_kept" Reachable "somebody writes to a stream that takes another producer's records";
-    NumbersMerged "apply.numbers_merged" Sometimes "a merged shard takes over a producer's numbers from both parents";
+    NumbersMerged "apply.numbers_merged" Sometimes "a shard takes over a producer's numbers for several hash ranges";
+    ProducersFull "apply.producers_full" Reachable "a new producer finds its group full";
+    ProducersStaged "apply.producers_staged" Reachable "a group keeps a piece of producers for a shard that it is about to open";
     AppliedConsumerGroup "apply.consumer_group" Reachable "a consumer group's leases or places change";
     LateProgress "apply.late_progress" Reachable "a consumer group's member reports for a shard that it no longer has";
     AppliedTables "apply.tables" Reachable "a change of the tables is applied";

@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::{AppliedEntry, Bug, Mark};
+use crate::{AppliedEntry, Bug, Limit, Mark};
 
 /// Every method has a default that does nothing.
 pub trait Watcher {
@@ -22,6 +22,10 @@ pub trait Watcher {
     /// See [`crate::planted`].
     fn planted(&self, _bug: Bug) -> bool {
         false
+    }
+    /// See [`crate::limit`].
+    fn limit(&self, _limit: Limit) -> Option<usize> {
+        None
     }
     /// See [`crate::applied`].
     fn applied(&self, _entry: AppliedEntry<'_>, _state: &dyn Fn() -> Vec<u8>) {}
@@ -100,6 +104,10 @@ pub fn held(mark: Mark, holds: bool, why: &dyn Display) {
 
 pub(crate) fn planted(bug: Bug) -> bool {
     current().is_some_and(|watcher| watcher.planted(bug))
+}
+
+pub(crate) fn limit(limit: Limit) -> Option<usize> {
+    current()?.limit(limit)
 }
 
 pub(crate) fn applied(entry: AppliedEntry<'_>, state: &dyn Fn() -> Vec<u8>) {

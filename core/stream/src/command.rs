@@ -159,7 +159,7 @@ impl GroupCommand {
         match self {
             GroupCommand::SetLevel(it) => it.level.max(Level::SECTIONS),
             GroupCommand::Tables(command) => command.level(),
-            GroupCommand::Extents(_) => Level::EXTENTS,
+            GroupCommand::Extents(command) => command.level(),
             GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
             GroupCommand::Tier(_) => Level::TIERS,
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,

@@ -15,7 +15,9 @@ use crate::command::{SetSettings, ShardTrim};
 use crate::group::OpenRefused;
 use crate::ids::{GroupId, Offset, ShardId, StreamId};
 use crate::iterator::Position;
+use crate::level::Level;
 use crate::producer::Inherited;
+use crate::producer::pieces::{ExportProducers, ProducerPiece, StageProducers};
 use crate::shard::Shard;
 
 /// A shard with this many sealed extents does not move until retention has removed one.
@@ -51,6 +53,18 @@ pub enum ExtentCommand {
         revision: u64,
         horizons: Vec<ShardTrim>,
     },
+    /// Splits and merges use this command and the next one, too.
+    ExportProducers(ExportProducers),
+    StageProducers(StageProducers),
+}
+
+impl ExtentCommand {
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            ExtentCommand::Seal(_) | ExtentCommand::Open(_) | ExtentCommand::Trim { .. } => Level::EXTENTS,
+            ExtentCommand::ExportProducers(_) | ExtentCommand::StageProducers(_) => Level::PROOFS,
+        }
+    }
 }
 
 /// Ends the group's time as the home of these open shards: of all of them or none.
@@ -76,8 +90,15 @@ pub struct OpenExtents {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct HandOver {
     pub shards: Vec<MovedShard>,
-    /// The epochs of all the stream's producers, without their numbers.
-    pub epochs: Vec<Inherited>,
+    /// All the stream's producers. From level 15 on, they have their numbers for these shards.
+    #[serde(rename = "epochs")]
+    pub producers: Vec<Inherited>,
+}
+
+impl HandOver {
+    pub fn all_producers(&self) -> impl Iterator<Item = &Inherited> {
+        self.shards.iter().flat_map(|moved| &moved.producers).chain(&self.producers)
+    }
 }
 
 /// A shard at the moment of its seal.
@@ -86,7 +107,7 @@ pub struct MovedShard {
     pub shard: Shard,
     /// Where its readable records are, oldest first.
     pub extents: Vec<SealedExtent>,
-    /// The producers that have numbers in it.
+    /// Below level 15, the producers that have numbers in it.
     pub producers: Vec<Inherited>,
 }
 
@@ -101,6 +122,8 @@ pub enum ExtentsChanged {
     /// The shards that have arrived, each with the end of the records that this group already had.
     Opened(Vec<(ShardId, Offset)>),
     Trimmed(Vec<ShardTrim>),
+    Exported(ProducerPiece),
+    Staged,
 }
 
 /// Why an [`ExtentCommand`] changed no shard.
@@ -110,6 +133,8 @@ pub enum ExtentRefused {
     Stale { revision: u64, known: u64 },
     #[error("shard {shard} is not open in this Raft group")]
     NotOpen { shard: ShardId },
+    #[error("shard {shard} is not sealed in this Raft group")]
+    NotSealed { shard: ShardId },
     #[error(transparent)]
     Open(#[from] OpenRefused),
 }

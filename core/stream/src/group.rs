@@ -10,6 +10,7 @@
 //! Not here: records (they are in the log), their index, throttling, and the decision to propose commands. An append is
 //! applied from its slice headers alone; the record bodies are never parsed.
 
+mod areas;
 mod check;
 mod checkpoint;
 mod extents;
@@ -18,6 +19,7 @@ mod golden_tests;
 mod gone;
 mod head;
 mod horizon;
+mod inheritance;
 mod opening;
 mod producers;
 mod refused;
@@ -29,6 +31,8 @@ mod slots;
 mod tests;
 mod tiering;
 
+use std::collections::BTreeSet;
+
 use braid_probe::{Bug, Mark, planted, reachable, sometimes};
 
 pub use check::Violation;
@@ -36,6 +40,7 @@ use extents::Extents;
 use gone::Gone;
 use head::Head;
 pub use horizon::Horizon;
+use inheritance::{Origin, Staged};
 use producers::Producers;
 pub use refused::{OpenRefused, Refused, SealRefused, TrimRefused};
 use settings::Settings;
@@ -65,6 +70,7 @@ pub struct Group {
     settings: Settings,
     tables: Tables,
     producers: Producers,
+    staged: Staged,
     consumers: ConsumerGroups,
     only_producers: OnlyProducers,
     extents: Extents,
@@ -153,6 +159,7 @@ impl Group {
             settings: Settings::default(),
             tables: Tables::default(),
             producers: Producers::default(),
+            staged: Staged::default(),
             consumers: ConsumerGroups::default(),
             only_producers: OnlyProducers::default(),
             extents: Extents::default(),
@@ -225,23 +232,33 @@ impl Group {
     }
 
     /// The newest records of a producer in a shard, in order of their hash keys. Empty if it has none, or is forgotten.
-    pub fn producer_areas(&self, shard: ShardId, producer: &ProducerName) -> &[Area] {
-        self.producers.areas(shard, producer)
+    pub fn producer_areas(&self, shard: ShardId, producer: &ProducerName) -> Vec<Area> {
+        self.shard(shard).map(|shard| self.producers.areas(self.level(), shard, producer)).unwrap_or_default()
+    }
+
+    /// The stream's producers plus their areas: what counts against [`PRODUCERS_MAX`](crate::limits::PRODUCERS_MAX).
+    pub fn producer_entries(&self, stream: StreamId) -> usize {
+        self.producers.entries_of(stream)
+    }
+
+    /// The number of streams that share that limit.
+    pub fn streams_with_producers(&self) -> usize {
+        self.producers.streams().count()
     }
 
     /// The epochs of all producers of the shard's stream, each with its numbers in this shard.
     pub fn producers_of(&self, shard: ShardId) -> Vec<Inherited> {
-        self.producers.legacy(shard)
+        self.shard(shard).map(|shard| self.producers.legacy(self.level(), shard)).unwrap_or_default()
     }
 
     /// Whether this run of a producer may write to a stream's shards in this group.
     pub fn may_write(&self, stream: StreamId, producer: &ProducerName, epoch: Epoch) -> Result<(), ProducerRefused> {
-        self.producers.may_write(stream, producer, epoch, self.head.last_time_ms)
+        self.producers.may_write(self.level(), stream, producer, epoch, self.head.last_time_ms)
     }
 
     /// Whether a trim at this time would forget producers.
     pub fn has_expired_producers(&self, now_ms: u64) -> bool {
-        self.producers.has_expired(now_ms, &self.shards)
+        self.producers.has_expired(now_ms, &self.producers_retentions())
     }
 
     /// The epoch of a producer's current run.
@@ -277,7 +294,8 @@ impl Group {
             GroupCommand::Append(batch) => {
                 reachable!(Mark::AppliedAppend);
                 let time_ms = self.head.advance_time(batch.time_ms());
-                let mut slices = self.shards.append(batch, time_ms, &mut self.producers, &self.only_producers);
+                let mut slices =
+                    self.shards.append(batch, self.head.level, time_ms, &mut self.producers, &self.only_producers);
                 for slice in slices.iter_mut().filter(|slice| slice.outcome.is_err() && self.has_left(slice.shard)) {
                     slice.outcome = Err(Refused::Moved { shard: slice.shard, from: self.id() });
                 }
@@ -303,7 +321,7 @@ impl Group {
             GroupCommand::DeviceStore(write) => Applied::DeviceStore(self.device_store.apply(log_index, write)),
             GroupCommand::Tier(command) => Applied::Tier(self.change_tier(log_index, command)),
             GroupCommand::SetLevel(it) => {
-                self.head.raise_level(it.level);
+                self.raise_level(it.level);
                 Applied::LevelSet
             }
             GroupCommand::Tables(it) => {
@@ -338,14 +356,21 @@ impl Group {
         self.head.pass(log_index);
     }
 
+    fn raise_level(&mut self, level: Level) {
+        if self.level() < Level::PROOFS && level >= Level::PROOFS {
+            self.join_producers_lists();
+        }
+        self.head.raise_level(level);
+    }
+
     fn open(&mut self, command: &OpenShards) -> Result<Vec<ShardId>, OpenRefused> {
         let at_ms = self.head.advance_time(command.at_ms);
         if let Some(spec) = command.shards.iter().find(|spec| self.has_left(spec.id)) {
             return Err(OpenRefused::Moved { shard: spec.id });
         }
         let opened = self.shards.open(&command.shards, at_ms, &self.gone)?;
+        self.inherit_producers(&opened, Origin::Created, &Vec::from_iter(&command.producers));
         for id in &opened {
-            self.producers.inherit(self.shards.by_id.get(id).expect("it was just opened"), &command.producers);
             if !planted(Bug::ChildTakesAll) {
                 self.only_producers.set(id.stream, command.only_producer.clone());
             }
@@ -353,7 +378,7 @@ impl Group {
         Ok(opened)
     }
 
-    /// A closed shard's producers don't change any more, so a repeated command gets the same answer, or a newer epoch.
+    /// A repeated command gets the same numbers for the keys of each child that is not open yet.
     fn seal(&mut self, command: &SealShard) -> Result<Sealed, SealRefused> {
         let at_ms = self.head.advance_time(command.at_ms);
         let is_repeated = self.shard(command.shard).is_some_and(|shard| !shard.is_open());
@@ -362,7 +387,7 @@ impl Group {
         if is_repeated && planted(Bug::RepeatedSealForgets) {
             return Ok(Sealed { last, at_ms, producers: Vec::new() });
         }
-        Ok(Sealed { last, at_ms, producers: self.producers.legacy(command.shard) })
+        Ok(Sealed { last, at_ms, producers: self.producers_of(command.shard) })
     }
 
     fn open_producer(&mut self, command: &OpenProducer) -> Result<Vec<Progress>, ProducerRefused> {
@@ -372,9 +397,9 @@ impl Group {
             return Ok(Vec::new());
         }
         self.only_producers.admit(*stream, Some(producer))?;
-        self.producers.claim(*stream, producer, *epoch, now_ms)?;
+        self.producers.claim(self.head.level, *stream, producer, *epoch, now_ms)?;
         let open = self.shards.of(*stream).filter(|shard| shard.is_open());
-        Ok(open.map(|shard| self.producers.progress(shard, producer)).collect())
+        Ok(open.map(|shard| self.producers.progress(self.level(), shard, producer)).collect())
     }
 
     fn drop_stream(&mut self, command: &DropStream) -> Vec<ShardId> {
@@ -382,6 +407,7 @@ impl Group {
         self.gone.streams.entry(command.stream).or_insert(at_ms);
         self.settings.revisions.remove(&command.stream);
         self.producers.remove_stream(command.stream);
+        self.staged.remove_stream(command.stream);
         self.only_producers.set(command.stream, None);
         self.release_objects(command.stream, |_| true);
         [self.shards.remove_stream(command.stream), self.extents.remove_stream(command.stream)].concat()
@@ -390,7 +416,13 @@ impl Group {
     fn forget(&mut self, command: &ForgetShards) -> Vec<ShardId> {
         let at_ms = self.head.advance_time(command.at_ms);
         let gone = self.shards.remove_closed(&command.shards);
-        self.producers.remove_shards(&gone);
+        if self.level() < Level::PROOFS {
+            self.producers.remove_shards(&gone);
+        } else {
+            for stream in BTreeSet::from_iter(gone.iter().map(|id| id.stream)) {
+                self.prune_forgotten_numbers(stream);
+            }
+        }
         self.extents.remove_shards(&gone);
         for id in &gone {
             if self.shards.of(id.stream).next().is_none() {
@@ -418,7 +450,8 @@ impl Group {
         assert!(self.head.trimmed_through < Some(log_index), "the log is trimmed beyond entry {log_index}");
         self.gone.expire(now_ms);
         // Not by the group's time: it may have jumped forward. This is the time by which records are old, too.
-        self.producers.expire(if planted(Bug::JumpForgetsProducers) { now_ms } else { command.at_ms }, &self.shards);
+        let expiry_ms = if planted(Bug::JumpForgetsProducers) { now_ms } else { command.at_ms };
+        self.producers.expire(expiry_ms, &self.producers_retentions());
         Ok(Trimmed { through: self.head.trimmed_through, shards: self.shards.trim(&command.shards) })
     }
 

@@ -37,6 +37,7 @@
 //! | 13 | schemas, reference tables and dashboards; the specs that use them, join streams or replay a query |
 //! | 14 | sources; the specs of deliveries with Iceberg tables, upserts, created tables or resets |
 //! | 15 | a second replica vouches for an object before its records are evicted |
+//! | 15 | producers' numbers are kept by hash key, and handed over in pieces; each stream has a share of their limit |
 
 use std::fmt;
 

@@ -154,8 +154,9 @@ pub const STORE_PARTITION_BYTES_MAX: u64 = 64 << 20;
 /// long as the record is kept. No client repeats a call for nearly as long.
 pub const PRODUCER_MS: u64 = 24 * HOUR_MS;
 
-/// The producers that a group remembers, plus the shards of the group to which each has written. An entry has some
-/// hundred bytes, in the memory of three nodes and in each checkpoint.
+/// The producers that a group remembers, plus the hash ranges to which each has written. An entry has some
+/// hundred bytes, in the memory of three nodes and in each checkpoint. A full group still admits a stream's producers up to an
+/// equal share of this.
 pub const PRODUCERS_MAX: usize = 100_000;
 
 /// The ranges of hash keys in which a producer counts, in one shard. One call can add some hundred beyond that.

@@ -16,6 +16,7 @@
 //! Not here: where a group keeps this (`group/producers.rs`).
 
 mod encoding;
+pub mod pieces;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -323,13 +324,20 @@ pub enum ProducerRefused {
     Repeated { producer: ProducerName, number: u64, newest: u64 },
     /// The group remembers as many producers as it may.
     #[error(
-        "the Raft group already remembers {most} producers and shards: numbers are possible again when others have \
-         been silent for 24 hours"
+        "the Raft group already remembers {most} producers and shards: a producer is forgotten when it has been \
+         silent for its stream's retention, and at least 24 hours. Feature level 15 gives each stream its own share"
     )]
     TooMany { most: usize },
     /// The stream takes records from one producer only, and this is not the one.
     #[error("the stream takes records from producer {only} only, until an operator changes that")]
     NotTheOnly { only: ProducerName },
+    /// The group is full, and the stream has used its share. From level 15 on.
+    #[error(
+        "the stream can't get another producer: its producers and their hash ranges take {entries} entries in a full Raft \
+         group, where its share is {share} of {most}. Reuse producer names: a producer is forgotten only when it has been \
+         silent for the stream's retention, and at least 24 hours"
+    )]
+    ShareUsed { entries: usize, share: usize, most: usize },
 }
 
 #[cfg(test)]

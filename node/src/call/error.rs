@@ -402,7 +402,9 @@ impl From<ProducerRefused> for Error {
             ProducerRefused::Fenced { .. } => Error::new(Reason::ProducerFenced, text),
             ProducerRefused::Forgotten { .. } => Error::new(Reason::ProducerForgotten, text),
             ProducerRefused::NotTheOnly { .. } => Error::new(Reason::NotTheProducer, text),
-            ProducerRefused::TooMany { .. } => Error::new(Reason::LimitExceeded, text),
+            ProducerRefused::TooMany { .. } | ProducerRefused::ShareUsed { .. } => {
+                Error::new(Reason::LimitExceeded, text)
+            }
             // An earlier call may have stored the record.
             ProducerRefused::Repeated { .. } => {
                 Error { retry_after: None, ..Error::unknown(Reason::NumberPassed, text) }

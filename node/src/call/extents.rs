@@ -37,6 +37,8 @@ pub enum ExtentReply {
     Horizons(Vec<ShardTrim>),
     Load(GroupLoad),
     Storage(GroupStorage),
+    /// As `Sealed`, but without the producers, which are too many for one message. From feature level 15 on.
+    SealedWithoutProducers(Transit),
 }
 
 /// Shards on their way: their replicated state, and what only their leader knew.

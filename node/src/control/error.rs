@@ -4,12 +4,13 @@ use std::fmt;
 use std::path::PathBuf;
 
 use braid_stream::catalog::CatalogError;
+use braid_stream::extent::ExtentRefused;
 use braid_stream::group::{OpenRefused, SealRefused};
 use braid_stream::ids::{GroupId, NodeId, ZoneError};
 use bytes::Bytes;
 
 use super::identity::IdentityError;
-use crate::peer::{LinkError, hex};
+use crate::peer::{LinkError, TooLong, hex};
 use crate::replication::ProposeError;
 
 /// Why this node must not take part in a cluster with its data directory and its configuration. This is final.
@@ -70,6 +71,10 @@ pub enum StepError {
     Open(OpenRefused),
     /// The group refuses to seal a shard.
     Seal(SealRefused),
+    /// The group refuses to export or stage producers.
+    Producers(ExtentRefused),
+    /// No other node accepts a command of this length.
+    TooLong { group: GroupId, error: TooLong },
     /// The catalog names a node whose address is not known here yet.
     UnknownNode(NodeId),
     /// A founder's zone is malformed.
@@ -95,6 +100,8 @@ impl fmt::Display for StepError {
             StepError::Catalog(error) => error.fmt(f),
             StepError::Open(refused) => write!(f, "shards not opened: {refused}"),
             StepError::Seal(refused) => write!(f, "shard not sealed: {refused}"),
+            StepError::Producers(refused) => write!(f, "producers not handed over: {refused}"),
+            StepError::TooLong { group, error } => write!(f, "the command for Raft group {group} is too long: {error}"),
             StepError::UnknownNode(node) => write!(f, "the address of node {node} is not known yet"),
             StepError::Zone(error) => error.fmt(f),
             StepError::TooFewZones { needed } => write!(f, "{needed} zones with a node each are needed"),

@@ -13,6 +13,7 @@ mod levels;
 mod membership;
 mod moved_away;
 mod past;
+mod producer_copy;
 mod remote;
 mod replicas;
 mod streams;
@@ -23,6 +24,7 @@ pub use identity::{FILE as IDENTITY_FILE, Identity, IdentityError, LocalNode, Me
 pub use inquiry::{Inquiry, inquire};
 pub use membership::{Contact, Membership, catalog_voters};
 pub use past::{OlderCopy, Past};
+pub use producer_copy::ProducerCopy;
 pub(crate) use remote::on_propose;
 
 use std::sync::Arc;

@@ -7,19 +7,25 @@ use std::time::Duration;
 
 use braid_probe::{Bug, planted};
 use braid_proto::peer::Kind;
+use braid_stream::Level;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::GroupCommand;
+use braid_stream::extent::{ExtentCommand, ExtentsChanged};
 use braid_stream::group::{Applied, Sealed};
 use braid_stream::ids::{GroupId, NodeId, Offset};
+use braid_stream::producer::pieces::{ProducerPiece, fit_one_piece};
 use braid_stream::producer::{ProducerRefused, Progress};
 use bytes::Bytes;
 
 use super::StepError;
-use crate::peer::{Lane, Links, Refusal};
+use crate::peer::{Lane, Links, Refusal, check_body};
 use crate::replication::{CatalogHandle, GroupHandle, Groups};
 
 /// A leader answers after a majority's fsync, and a command with thousands of shards takes a while.
 const DEADLINE: Duration = Duration::from_secs(10);
+
+/// Follows the outcome of a seal in the place of its producers. No list of them is that short.
+const WITHOUT_PRODUCERS: &[u8] = &[0xff];
 
 /// What an accepted command did, as far as its proposer needs to know.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,24 +34,35 @@ pub enum Outcome {
     Done,
     /// The command sealed a shard.
     Sealed(Sealed),
+    /// The same, but its producers are too many for one message. From feature level 15 on.
+    SealedWithoutProducers { last: Option<Offset>, at_ms: u64 },
+    /// The command read a piece of producers.
+    Exported(ProducerPiece),
     /// The command began a new run of a producer, or was refused.
     ProducerOpened(Result<Vec<Progress>, ProducerRefused>),
 }
 
 impl Outcome {
     /// Empty for `Done`; for `Sealed`, the sealing time and the shard's number of records (both little-endian, 8
-    /// bytes), then its producers, if it has any; for `ProducerOpened`, the result.
+    /// bytes), then its producers, if it has any; for `ProducerOpened` and `Exported`, the result.
     fn encode(&self) -> Bytes {
+        let seal = |last: &Option<Offset>, at_ms: &u64| {
+            let count = last.map_or(0, |last| last.0 + 1);
+            [at_ms.to_le_bytes(), count.to_le_bytes()].concat()
+        };
         match self {
             Outcome::Done => Bytes::new(),
             Outcome::Sealed(Sealed { last, at_ms, producers }) => {
-                let count = last.map_or(0, |last| last.0 + 1);
-                let mut out = [at_ms.to_le_bytes(), count.to_le_bytes()].concat();
+                let mut out = seal(last, at_ms);
                 if !producers.is_empty() {
                     out = postcard::to_extend(producers, out).expect("plain data always encodes");
                 }
                 Bytes::from(out)
             }
+            Outcome::SealedWithoutProducers { last, at_ms } => {
+                [&seal(last, at_ms)[..], WITHOUT_PRODUCERS].concat().into()
+            }
+            Outcome::Exported(piece) => postcard::to_stdvec(piece).expect("plain data always encodes").into(),
             Outcome::ProducerOpened(result) => Bytes::from(braid_stream::producer::encode_opened(result)),
         }
     }
@@ -57,9 +74,13 @@ impl Outcome {
         }
         let (at_ms, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
-        let producers = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).ok()? };
         let last = u64::from_le_bytes(*count).checked_sub(1).map(Offset);
-        Some(Outcome::Sealed(Sealed { last, at_ms: u64::from_le_bytes(*at_ms), producers }))
+        let at_ms = u64::from_le_bytes(*at_ms);
+        if rest == WITHOUT_PRODUCERS {
+            return Some(Outcome::SealedWithoutProducers { last, at_ms });
+        }
+        let producers = if rest.is_empty() { Vec::new() } else { postcard::from_bytes(rest).ok()? };
+        Some(Outcome::Sealed(Sealed { last, at_ms, producers }))
     }
 }
 
@@ -83,10 +104,17 @@ pub async fn propose_to_group(
     let mut targets: Vec<NodeId> = leader.into_iter().collect();
     targets.extend(nodes.iter().filter(|n| Some(**n) != leader && **n != me));
     let body = command.encode();
+    check_body(Kind::Propose, body.len()).map_err(|error| StepError::TooLong { group, error })?;
+    let decode = |reply: &[u8]| match command {
+        GroupCommand::Extents(ExtentCommand::ExportProducers(_)) => {
+            postcard::from_bytes(reply).ok().map(Outcome::Exported)
+        }
+        _ => Outcome::decode(reply),
+    };
     let mut last = None;
     for target in targets {
         match links.call(target, Lane::Control, group.0, Kind::Propose, body.clone(), DEADLINE).await {
-            Ok(body) => return Outcome::decode(&body).ok_or(StepError::WrongAnswer { group }),
+            Ok(body) => return decode(&body).ok_or(StepError::WrongAnswer { group }),
             Err(e) => last = Some((target, e)),
         }
     }
@@ -132,7 +160,7 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::Trim(_)
         | GroupCommand::SetLevel(_)
         | GroupCommand::Tables(_)
-        | GroupCommand::Extents(_)
+        | GroupCommand::Extents(ExtentCommand::Seal(_) | ExtentCommand::Open(_) | ExtentCommand::Trim { .. })
         | GroupCommand::ConsumerGroup(_) => {
             Err("a Raft group takes no such command from a node: its leader proposes it".into())
         }
@@ -159,7 +187,15 @@ async fn propose_here(group: &GroupHandle, command: GroupCommand) -> Result<Outc
     match group.propose(command).await {
         Ok(Applied::Opened(Err(refused))) => Err(StepError::Open(refused)),
         Ok(Applied::Sealed(Err(refused))) => Err(StepError::Seal(refused)),
-        Ok(Applied::Sealed(Ok(sealed))) => Ok(Outcome::Sealed(sealed)),
+        Ok(Applied::Sealed(Ok(sealed))) => {
+            if group.state(|state| state.level()) < Level::PROOFS || fit_one_piece(&sealed.producers) {
+                Ok(Outcome::Sealed(sealed))
+            } else {
+                Ok(Outcome::SealedWithoutProducers { last: sealed.last, at_ms: sealed.at_ms })
+            }
+        }
+        Ok(Applied::Extents(Err(refused))) => Err(StepError::Producers(refused)),
+        Ok(Applied::Extents(Ok(ExtentsChanged::Exported(piece)))) => Ok(Outcome::Exported(piece)),
         Ok(Applied::ProducerOpened(result)) => Ok(Outcome::ProducerOpened(result)),
         Ok(_) => Ok(Outcome::Done),
         Err(error) => Err(StepError::Propose { group: group.id(), error }),

@@ -24,11 +24,13 @@ use braid_stream::group::Sealed;
 use braid_stream::ids::{GroupId, ShardId, StreamId};
 use braid_stream::name::StreamName;
 use braid_stream::producer::Inherited;
+use braid_stream::producer::pieces::Successor;
 use braid_stream::shard::ShardSpec;
 use futures_util::future::try_join_all;
+use tokio::sync::Mutex;
 
 use super::remote::{Outcome, decide, propose_to_group};
-use super::{CatalogLeader, StepError};
+use super::{CatalogLeader, ProducerCopy, StepError};
 
 /// A change of a stream that is not finished.
 struct Task {
@@ -56,6 +58,15 @@ struct Reshard {
 }
 
 impl Reshard {
+    /// The copies that bring a parent's producers to the children. The parent's own group has them already.
+    fn copies_from(&self, (parent, source): (u32, GroupId)) -> Vec<ProducerCopy> {
+        let copy = |(&target, specs): (&GroupId, &Vec<ShardSpec>)| {
+            let successor = Successor { shard: specs[0].id, created_s: specs[0].created_s };
+            ProducerCopy { source, shards: vec![parent], target, successor, revision: None }
+        };
+        self.specs.iter().map(copy).filter(|copy| copy.target != source).collect()
+    }
+
     fn of(catalog: &Catalog, stream: &Stream, step: &braid_stream::catalog::Step) -> Reshard {
         Reshard {
             parents: step.parents.iter().map(|index| (*index, stream.shards[index].group)).collect(),
@@ -135,28 +146,48 @@ impl CatalogLeader {
                 self.decide(CatalogCommand::SettingsTold(SettingsTold { stream, revision })).await
             }
             Work::Reshard(steps) => {
-                try_join_all(steps.iter().map(|step| self.reshard(stream, step))).await?;
+                let copying = Mutex::new(());
+                try_join_all(steps.iter().map(|step| self.reshard(stream, step, &copying))).await?;
                 Ok(())
             }
         }
     }
 
     /// Seals the parents, opens the children, and then replaces the parents by the children in the catalog.
-    async fn reshard(&self, stream: StreamId, step: &Reshard) -> Result<(), StepError> {
+    async fn reshard(&self, stream: StreamId, step: &Reshard, copying: &Mutex<()>) -> Result<(), StepError> {
         let seals = step.parents.iter().map(|&(index, group)| async move {
             let shard = ShardId { stream, index };
             let seal = SealShard { at_ms: self.clock.now_ms(), shard, children: step.children.clone() };
             match self.propose(group, GroupCommand::SealShard(seal)).await? {
                 Outcome::Sealed(Sealed { last, at_ms, producers }) => {
-                    Ok((SealedParent { shard: index, last, at_ms }, producers))
+                    Ok((SealedParent { shard: index, last, at_ms }, Some(producers)))
                 }
-                Outcome::Done | Outcome::ProducerOpened(_) => Err(StepError::WrongAnswer { group }),
+                Outcome::SealedWithoutProducers { last, at_ms } => {
+                    Ok((SealedParent { shard: index, last, at_ms }, None))
+                }
+                Outcome::Done | Outcome::Exported(_) | Outcome::ProducerOpened(_) => {
+                    Err(StepError::WrongAnswer { group })
+                }
             }
         });
         let (sealed, producers): (Vec<_>, Vec<_>) = try_join_all(seals).await?.into_iter().unzip();
         reachable!(Mark::ParentsSealed);
         let known = if planted(Bug::OneParentsNumbers) { &producers[..1] } else { &producers[..] };
-        self.open(stream, &step.specs, &known.concat()).await?;
+        let mut carried = Vec::new();
+        let mut copies = Vec::new();
+        for (&parent, producers) in step.parents.iter().zip(known) {
+            match producers {
+                Some(producers) => carried.extend_from_slice(producers),
+                None => copies.extend(step.copies_from(parent)),
+            }
+        }
+        // Steps take turns, or a group would stage all producers once for each step.
+        let turn = if copies.is_empty() { None } else { Some(copying.lock().await) };
+        for copy in copies {
+            copy.run(&self.catalog, &self.groups).await?;
+        }
+        self.open(stream, &step.specs, &carried).await?;
+        drop(turn);
         reachable!(Mark::ChildrenOpen);
         self.decide(CatalogCommand::CommitReshard(CommitReshard { stream, sealed })).await?;
         // Writers on every node wait for this change. Without the announcement they would learn of it only with the

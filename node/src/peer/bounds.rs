@@ -5,6 +5,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use braid_probe::{Limit, limit};
 use braid_proto::peer::{Kind, PeerFrame};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -13,8 +14,7 @@ use super::probe::PROBE_BYTES_MAX;
 
 const KIB: usize = 1 << 10;
 
-/// The longest body of a command for a data group. `OpenShards` is the largest: it carries all producers that wrote to the parent
-/// shards, up to [`braid_stream::limits::PRODUCERS_MAX`] for each parent.
+/// The longest body of a command for a data group. Below feature level 15, one that opens shards carries all their producers.
 const PROPOSAL_BYTES_MAX: usize = MESSAGE_BYTES_MAX / 2;
 
 /// The longest body of all other commands: ten thousand shards.
@@ -51,8 +51,14 @@ impl fmt::Display for TooLong {
 
 /// Checks the length of a request's body. Its entries have a limit of their own: that of the whole frame.
 pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
-    let most = match frame.kind() {
-        Kind::Propose | Kind::Extents | Kind::Slots => PROPOSAL_BYTES_MAX,
+    check_body(frame.kind(), frame.body.len())
+}
+
+/// Checks whether a peer accepts a body of this length.
+pub fn check_body(kind: Kind, bytes: usize) -> Result<(), TooLong> {
+    let most = match kind {
+        Kind::Propose | Kind::Extents => limit(Limit::ProposalBytes, PROPOSAL_BYTES_MAX),
+        Kind::Slots => PROPOSAL_BYTES_MAX,
         Kind::CatalogChange | Kind::Tables | Kind::ConsumerGroups | Kind::Resources => COMMAND_BYTES_MAX,
         Kind::Vouch => COMMAND_BYTES_MAX,
         Kind::Readers => READERS_BYTES_MAX,
@@ -60,7 +66,6 @@ pub fn check_size(frame: &PeerFrame) -> Result<(), TooLong> {
         Kind::Probe => PROBE_BYTES_MAX,
         _ => NUMBERS_BYTES_MAX,
     };
-    let bytes = frame.body.len();
     if bytes > most { Err(TooLong { bytes, most }) } else { Ok(()) }
 }
 

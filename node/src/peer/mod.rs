@@ -13,7 +13,7 @@ mod health;
 mod link;
 mod probe;
 
-pub use bounds::{Room, Unanswered, check_size};
+pub use bounds::{Room, TooLong, Unanswered, check_body, check_size};
 pub use dial::Dialer;
 pub(crate) use directory::hex;
 pub use directory::{Directory, LocalIdentity, NotHeard, PeerEntry};

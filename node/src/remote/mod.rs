@@ -37,7 +37,7 @@ use crate::call::{
     GroupCall, GroupReply, LogCopy, LogRequest, NodeReport, PutOptions, Read, ReaderPlace, Reason, ShardLoads,
     SlotCall, SlotReply, StreamContents, Subscribe, TableCall, TableReply, Tips, Verdict, Watch,
 };
-use crate::peer::{Dialer, Lane, LinkError, Links, UNKNOWN_FRAME};
+use crate::peer::{Dialer, Lane, LinkError, Links, TooLong, UNKNOWN_FRAME, check_body};
 use crate::replication::CatalogHandle;
 use crate::replication::compare::Comparison;
 use crate::routing::Router;
@@ -400,6 +400,11 @@ pub async fn ask_extents(
     ask_repeatable(catalog, (leader, group), (lane, Kind::Extents), request, deadline).await
 }
 
+/// Checks whether [`ask_extents`] can send a request of this length.
+pub fn check_extents_size(bytes: usize) -> Result<(), TooLong> {
+    check_body(Kind::Extents, bytes)
+}
+
 /// Asks a node for the object store's marker, or why it can't read it.
 pub async fn ask_marker(
     catalog: &CatalogHandle,
@@ -447,7 +452,7 @@ async fn ask_repeatable<R: DeserializeOwned>(
     request: &impl Serialize,
     deadline: Instant,
 ) -> Result<R, CallError> {
-    let body = postcard::to_stdvec(request).expect("a call can be encoded").into();
+    let body = encode_request(group, kind, request)?.into();
     match catalog.links().call(leader, lane, group.0, kind, body, deadline - Instant::now()).await {
         Ok(reply) => decode_reply(&reply),
         // The request may be repeated, so the next leader gets it.
@@ -463,8 +468,18 @@ async fn ask_leader<R: DeserializeOwned>(
     request: &impl Serialize,
     deadline: Instant,
 ) -> Result<R, CallError> {
-    let body = postcard::to_stdvec(request).expect("a call can be encoded");
+    let body = encode_request(group, kind, request)?;
     decode_reply(&catalog.ask_of(group, leader, kind, body.into(), deadline - Instant::now()).await?)
+}
+
+/// Refuses a request that is too long. Every node would refuse it, so the caller must not look for another leader.
+fn encode_request(group: GroupId, kind: Kind, request: &impl Serialize) -> Result<Vec<u8>, CallError> {
+    let body = postcard::to_stdvec(request).expect("a call can be encoded");
+    if let Err(too_long) = check_body(kind, body.len()) {
+        let why = format!("the request to Raft group {group} is too long: {too_long}");
+        return Err(CallError::Refused(Error::new(Reason::LimitExceeded, why)));
+    }
+    Ok(body)
 }
 
 fn decode_reply<R: DeserializeOwned>(reply: &[u8]) -> Result<R, CallError> {
@@ -496,4 +511,18 @@ fn request<T>(message: T, deadline: Option<Instant>) -> Request<T> {
         request.set_timeout(deadline - Instant::now());
     }
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_that_is_too_long_is_not_blamed_on_the_leader() {
+        let Err(CallError::Refused(error)) = encode_request(GroupId(1), Kind::Extents, &"x".repeat(34 << 20)) else {
+            panic!("the request was not refused");
+        };
+        assert_eq!(error.reason, Reason::LimitExceeded);
+        assert!(error.message.contains("is too long"), "{}", error.message);
+    }
 }

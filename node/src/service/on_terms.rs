@@ -207,7 +207,7 @@ fn numbered_parts<'i>(
     };
     let sent: Vec<(u64, HashKey)> = items.iter().map(|item| (each[item.nth], item.hash)).collect();
     let (plan, has_room, may_write) = handle.state(|group| {
-        let areas = group.producer_areas(shard, producer);
+        let areas = &group.producer_areas(shard, producer);
         let plan = producer::plan(&ranges, areas, &sent);
         let has_room = areas.len() < PRODUCER_AREAS_MAX || plan.as_ref().is_ok_and(|it| it.added_areas(areas) == 0);
         (plan, has_room, group.may_write(shard.stream, producer, *epoch))

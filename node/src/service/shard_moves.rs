@@ -4,7 +4,8 @@
 //!  the catalog's leader:  is the target there? ─▶ source: seal ─▶ target: open ─▶ catalog: commit
 //!                                                 └──────────── writers wait ─────────────┘
 //! ```
-//! Invariant: every step may be repeated, by the same leader of the catalog or the next one.
+//! Invariant: every step may be repeated, by the same leader of the catalog or the next one. No size keeps a sealed shard
+//! from opening: many producers travel in pieces. Below feature level 15 they can't, so the source measures before it seals.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use braid_stream::catalog::{CatalogError, Hop, HopOrders, Hops, TopologyChange};
 use braid_stream::command::{SetSettings, ShardTrim};
 use braid_stream::extent::{ExtentCommand, ExtentsChanged, OpenExtents, SEALED_EXTENTS_MAX, SealExtents};
 use braid_stream::ids::{GroupId, ShardId, StreamId};
+use braid_stream::producer::pieces::{Successor, fit_one_piece};
 use braid_stream::{Applied, CatalogCommand, GroupCommand, Level, Shard, StreamName};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -23,7 +25,8 @@ use super::Service;
 use super::get::no_shard;
 use super::leader::{Effect, Leader, late, serve_encoded};
 use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason, Transit};
-use crate::remote::ask_extents;
+use crate::control::ProducerCopy;
+use crate::remote::{PLACES_MAX, ask_extents, check_extents_size};
 use crate::replication::{CatalogHandle, GroupHandle};
 use crate::throttle::ShardFacts;
 
@@ -32,6 +35,9 @@ pub(super) const STEP: Duration = Duration::from_secs(5);
 
 /// Pause after a step has failed.
 pub(super) const AGAIN: Duration = Duration::from_millis(50);
+
+/// Pause after a hand-over was too large. Measuring it is expensive, and only an operator can help.
+const AGAIN_TOO_LARGE: Duration = Duration::from_secs(10);
 
 impl Service {
     /// Begins to move open shards to a group. Those that are there already stay.
@@ -74,8 +80,13 @@ impl Service {
             join_all(orders.iter().map(|orders| async move {
                 let is_due = || catalog.state(|c| c.is_hopping(stream, orders.seal.revision, orders.hop));
                 while catalog.is_leader() && is_due() && let Err(error) = self.hop(catalog, orders).await {
-                    tracing::info!(stream = stream.0, hop = ?orders.hop, "shards have not moved yet: {}", error.message);
-                    time::sleep(AGAIN).await;
+                    if error.reason == Reason::LimitExceeded {
+                        tracing::warn!(stream = stream.0, hop = ?orders.hop, "shards can't move: {}", error.message);
+                        time::sleep(AGAIN_TOO_LARGE).await;
+                    } else {
+                        tracing::info!(stream = stream.0, hop = ?orders.hop, "shards have not moved yet: {}", error.message);
+                        time::sleep(AGAIN).await;
+                    }
                 }
             }))
             .await;
@@ -87,8 +98,13 @@ impl Service {
         let commit = TopologyChange::EndShardMoves { stream: seal.stream, revision: seal.revision, hop };
         reachable!(Mark::ShardMoveBegun);
         self.ask_group(&call(), hop.to, &ExtentCall::Probe).await?;
-        let ExtentReply::Sealed(transit) = self.ask_group(&call(), hop.from, &ExtentCall::Seal(seal)).await? else {
-            return Err(wrong_reply(hop.from));
+        let transit = match self.ask_group(&call(), hop.from, &ExtentCall::Seal(seal)).await? {
+            ExtentReply::Sealed(transit) => transit,
+            ExtentReply::SealedWithoutProducers(transit) => {
+                self.copy_producers(catalog, orders, &transit).await?;
+                transit
+            }
+            _ => return Err(wrong_reply(hop.from)),
         };
         reachable!(Mark::ExtentsSealed);
         self.ask_group(&call(), hop.to, &ExtentCall::Open(settings, transit)).await?;
@@ -96,6 +112,24 @@ impl Service {
         self.decide(CatalogCommand::ChangeTopology(commit)).await?;
         catalog.announce().await; // writers on every node wait for this
         Ok(())
+    }
+
+    async fn copy_producers(
+        &self,
+        catalog: &CatalogHandle,
+        orders: &HopOrders,
+        transit: &Transit,
+    ) -> Result<(), Error> {
+        let first = &transit.hand_over.shards.first().ok_or_else(|| wrong_reply(orders.hop.from))?.shard;
+        let copy = ProducerCopy {
+            source: orders.hop.from,
+            shards: orders.seal.shards.clone(),
+            target: orders.hop.to,
+            successor: Successor { shard: first.id, created_s: first.created_s },
+            revision: Some(orders.seal.revision),
+        };
+        let groups = self.router.groups()?;
+        copy.run(catalog, &groups).await.map_err(Error::lost)
     }
 
     /// Has a group's leader serve `request`.
@@ -124,7 +158,7 @@ impl Service {
         self.needs_level(group, Level::EXTENTS).await?;
         match request {
             ExtentCall::Probe => Ok(ExtentReply::Done),
-            ExtentCall::Seal(seal) => self.seal_extents(group, seal).await.map(ExtentReply::Sealed),
+            ExtentCall::Seal(seal) => self.seal_extents(group, seal).await,
             ExtentCall::Open(settings, transit) => {
                 self.open_extents(group, settings, transit).await.map(|()| ExtentReply::Done)
             }
@@ -151,7 +185,11 @@ impl Service {
         }
     }
 
-    async fn seal_extents(&self, group: &GroupHandle, seal: &SealExtents) -> Result<Transit, Error> {
+    async fn seal_extents(&self, group: &GroupHandle, seal: &SealExtents) -> Result<ExtentReply, Error> {
+        let has_pieces = group.state(|state| state.level()) >= Level::PROOFS;
+        if !has_pieces {
+            check_fits_one_message(group, seal)?;
+        }
         let shards: BTreeSet<ShardId> =
             seal.shards.iter().map(|&index| ShardId { stream: seal.stream, index }).collect();
         self.seats.release(&shards);
@@ -162,7 +200,14 @@ impl Service {
         let left = hand_over.shards.iter().map(|moved| &moved.shard).filter(|_| is_new);
         let tokens: BTreeMap<_, _> =
             self.throttle.admit(group, |rates| left.map(|shard| (shard.id.index, rates.depart(shard))).collect());
-        Ok(Transit { hand_over, tokens, readers: self.readers.of_shards(&shards) })
+        let mut readers = self.readers.of_shards(&shards);
+        readers.truncate(PLACES_MAX); // the target learns of the others when they read
+        let mut transit = Transit { hand_over, tokens, readers };
+        if !has_pieces || fit_one_piece(transit.hand_over.all_producers()) {
+            return Ok(ExtentReply::Sealed(transit));
+        }
+        transit.hand_over.producers = Vec::new();
+        Ok(ExtentReply::SealedWithoutProducers(transit))
     }
 
     async fn open_extents(&self, group: &GroupHandle, settings: &SetSettings, transit: &Transit) -> Result<(), Error> {
@@ -210,6 +255,22 @@ impl Service {
             other => panic!("a command for extents was answered with {other:?}"),
         }
     }
+}
+
+fn check_fits_one_message(group: &GroupHandle, seal: &SealExtents) -> Result<(), Error> {
+    let hand_over = group.state(|state| state.hand_over(seal.stream, &seal.shards));
+    let is_sealed = group.state(|state| hand_over.shards.iter().all(|moved| state.has_left(moved.shard.id)));
+    let bytes = postcard::to_stdvec(&hand_over).expect("plain data always encodes").len();
+    // The message also has tokens and readers, and producers go on writing until the seal.
+    let margin = if is_sealed { 0 } else { bytes / 8 };
+    check_extents_size(bytes + margin).map_err(|too_long| {
+        let why = format!(
+            "the shards have too many producers for one message ({too_long}): the move continues at feature level {}, \
+             after `braid cluster upgrade --finalize`",
+            Level::PROOFS
+        );
+        Error::new(Reason::LimitExceeded, why)
+    })
 }
 
 pub(super) fn wrong_reply(group: GroupId) -> Error {

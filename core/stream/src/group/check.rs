@@ -100,7 +100,7 @@ impl Group {
         self.check_tier(&mut found);
         self.gone.check(&self.shards, &mut found);
         self.settings.check(&self.gone, &mut found);
-        self.producers.check(&self.shards, &mut found);
+        self.producers.check(self.level(), &self.shards, &mut found);
         let dropped = self.only_producers.streams().filter(|stream| self.gone.streams.contains_key(stream));
         found.extend(dropped.map(|stream| Violation::DroppedStreamHasSettings { stream }));
         found.extend(self.consumers.check().into_iter().map(Violation::Consumers));

@@ -51,7 +51,8 @@ const EXTENTS: u8 = 15;
 const SLOTS: u8 = 16;
 const DEVICE_STORE: u8 = 17;
 const TIER: u8 = 18;
-const TAGS: RangeInclusive<u8> = HEAD..=TIER;
+const STAGED_PRODUCERS: u8 = 19;
+const TAGS: RangeInclusive<u8> = HEAD..=STAGED_PRODUCERS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -76,6 +77,7 @@ impl Group {
             settings,
             tables,
             producers,
+            staged,
             consumers,
             only_producers,
             extents,
@@ -115,6 +117,7 @@ impl Group {
         sections::write(&mut out, SLOTS, slots);
         sections::write(&mut out, DEVICE_STORE, device_store);
         sections::write(&mut out, TIER, tier);
+        sections::write(&mut out, STAGED_PRODUCERS, staged);
         Bytes::from(out)
     }
 
@@ -162,6 +165,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         producers,
         consumers,
         only_producers,
+        staged: found.read(STAGED_PRODUCERS)?,
         extents: found.read(EXTENTS)?,
         slots: found.read(SLOTS)?,
         device_store: found.read(DEVICE_STORE)?,

@@ -3,18 +3,22 @@
 //! Invariant: a shard that has left is not among the group's shards, so no rule for appends, reads or retention sees it. A delayed
 //! command can neither bring it back nor seal it after its return: the stream's revision fences both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_probe::{Bug, Mark, planted, sometimes};
 use serde::{Deserialize, Serialize};
 
+use super::areas::Keys;
+use super::inheritance::Origin;
 use super::{Group, Violation};
 use crate::command::ShardTrim;
 use crate::extent::{
     ExtentCommand, ExtentRefused, ExtentsChanged, HandOver, MovedShard, OpenExtents, SealExtents, SealedExtent,
 };
 use crate::ids::{Offset, ShardId, StreamId};
+use crate::level::Level;
 use crate::limits::DROPPED_MS;
+use crate::producer::Inherited;
 use crate::shard::Shard;
 
 /// The section's state.
@@ -23,7 +27,7 @@ pub(super) struct Extents {
     /// The sealed extents of this group's shards, oldest first. Each has a readable record.
     pub(super) chains: BTreeMap<ShardId, Vec<SealedExtent>>,
     /// Shards that have left, and still have records here or are not known to have arrived.
-    departed: BTreeMap<ShardId, MovedShard>,
+    pub(super) departed: BTreeMap<ShardId, MovedShard>,
     /// Shards that have left and have no records here any more, with the group time. A delayed `OpenShards` must not create them anew.
     pub(super) tombstones: BTreeMap<ShardId, u64>,
 }
@@ -104,14 +108,21 @@ impl Group {
         match command {
             ExtentCommand::Seal(seal) => self.seal_extents(seal),
             ExtentCommand::Open(open) => self.open_extents(open),
+            ExtentCommand::ExportProducers(export) => self.export_producers(export).map(ExtentsChanged::Exported),
+            ExtentCommand::StageProducers(stage) => self.stage_producers(stage).map(|()| ExtentsChanged::Staged),
             ExtentCommand::Trim { revision, horizons } => {
+                for stream in BTreeSet::from_iter(horizons.iter().map(|horizon| horizon.shard.stream)) {
+                    if self.level() >= Level::PROOFS && self.check_fence(stream, *revision).is_ok() {
+                        self.prune_departed_numbers(stream);
+                    }
+                }
                 let trims = horizons.iter().filter_map(|horizon| self.trim_departed(*revision, horizon));
                 Ok(ExtentsChanged::Trimmed(trims.collect()))
             }
         }
     }
 
-    fn check_fence(&self, stream: StreamId, revision: u64) -> Result<(), ExtentRefused> {
+    pub(super) fn check_fence(&self, stream: StreamId, revision: u64) -> Result<(), ExtentRefused> {
         match self.settings_revision(stream) {
             Some(known) if known > revision => Err(ExtentRefused::Stale { revision, known }),
             _ => Ok(()),
@@ -130,21 +141,36 @@ impl Group {
         let is_new = !leaving.is_empty();
         sometimes!(!is_new, Mark::ExtentsSealedAgain);
         for shard in leaving {
-            let moved =
-                MovedShard { extents: self.chain_of(&shard), producers: self.producers.of_shard(shard.id), shard };
+            let moved = self.moved(shard);
             self.extents.departed.insert(moved.shard.id, moved);
             self.settings.renew(stream, revision);
         }
         self.extents.remove_shards(&ids);
-        self.producers.remove_shards(&ids);
+        if self.level() < Level::PROOFS {
+            self.producers.remove_shards(&ids);
+        }
         if !planted(Bug::TwoOpenExtents) {
             self.shards.by_id.remove_all(&ids);
         }
         if self.shards.of(stream).next().is_none() {
             self.only_producers.set(stream, None); // this group hears of no more changes
         }
-        let shards = ids.iter().map(|id| self.extents.departed[id].clone()).collect();
-        Ok(ExtentsChanged::Sealed { hand_over: HandOver { shards, epochs: self.producers.epochs(stream) }, is_new })
+        Ok(ExtentsChanged::Sealed { hand_over: self.hand_over(stream, &command.shards), is_new })
+    }
+
+    /// What a seal of these shards has handed over, or would hand over now.
+    pub fn hand_over(&self, stream: StreamId, shards: &[u32]) -> HandOver {
+        let moved = |&index| {
+            let id = ShardId { stream, index };
+            self.extents.departed.get(&id).cloned().or_else(|| Some(self.moved(self.shard(id)?.clone())))
+        };
+        let shards: Vec<MovedShard> = shards.iter().filter_map(moved).collect();
+        let keys: Keys = shards.iter().map(|moved| moved.shard.range).collect();
+        HandOver { shards, producers: self.producers.export(stream, &keys, None, usize::MAX).producers }
+    }
+
+    fn moved(&self, shard: Shard) -> MovedShard {
+        MovedShard { extents: self.chain_of(&shard), producers: self.producers.of_shard(self.level(), &shard), shard }
     }
 
     /// The shard's extents once the one in this group is sealed.
@@ -158,7 +184,8 @@ impl Group {
     }
 
     fn open_extents(&mut self, command: &OpenExtents) -> Result<ExtentsChanged, ExtentRefused> {
-        let OpenExtents { at_ms, settings, hand_over: HandOver { shards, epochs } } = command;
+        let OpenExtents { at_ms, settings, hand_over } = command;
+        let shards = &hand_over.shards;
         // The source's clock may have been ahead, and time within a shard never goes back.
         let now_ms = self.head.advance_time(shards.iter().map(|moved| moved.shard.last_time_ms).fold(*at_ms, u64::max));
         self.check_fence(settings.stream, settings.revision)?;
@@ -174,11 +201,7 @@ impl Group {
             } else if planted(Bug::BorderRepeatsOffset) {
                 shard.next = shard.last().unwrap_or(shard.next);
             }
-            if !planted(Bug::MoveLosesNumbers) {
-                self.producers.inherit(shard, &moved.producers);
-            }
             if arrived.is_empty() {
-                self.producers.inherit(shard, if planted(Bug::MoveLosesEpochs) { &[] } else { epochs });
                 self.only_producers.set(id.stream, settings.only_producer.clone());
                 self.settings.renew(id.stream, settings.revision);
             }
@@ -190,6 +213,13 @@ impl Group {
             sometimes!(former.is_some(), Mark::ShardReturned);
             arrived.push((id, former.map_or(Offset::ZERO, |former| former.shard.next)));
         }
+        let mut carried: Vec<&Inherited> = hand_over.all_producers().collect();
+        if planted(Bug::MoveLosesNumbers) {
+            carried.retain(|producer| producer.areas.is_empty());
+        } else if planted(Bug::MoveLosesEpochs) {
+            carried.retain(|producer| !producer.areas.is_empty());
+        }
+        self.inherit_producers(&new, Origin::Moved, &carried);
         Ok(ExtentsChanged::Opened(arrived))
     }
 

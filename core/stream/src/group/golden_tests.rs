@@ -10,7 +10,7 @@ fn checkpoint() {
     let mut checkpoints = section_samples! { Group, empty;
         head, shards, gone, settings, tables, producers, consumers, only_producers, consumers.idle,
         tables.settings, tables.tokens, consumers.incarnations, consumers.commits, tables.device_tokens, extents,
-        slots, device_store, tier,
+        slots, device_store, tier, staged,
     };
     assert_all_sections(&checkpoints, Group::decode);
 

@@ -14,6 +14,7 @@ use super::{Placed, Refused, SealRefused, SliceResult, TrimRefused, Violation};
 use crate::batch::{BatchView, Slice, Terms};
 use crate::command::{SealShard, SetSettings, ShardTrim};
 use crate::ids::{Offset, ShardId, StreamId};
+use crate::level::Level;
 use crate::producer::OnlyProducers;
 use crate::sequence::SECOND_MAX;
 use crate::shard::{Shard, ShardState};
@@ -33,6 +34,7 @@ impl Shards {
     pub(super) fn append(
         &mut self,
         batch: &BatchView,
+        level: Level,
         time_ms: u64,
         producers: &mut Producers,
         only: &OnlyProducers,
@@ -42,7 +44,7 @@ impl Shards {
         let mut append = |(slice, position): (&Slice, &Option<usize>)| {
             let outcome = match *position {
                 Some(at) => {
-                    Shards::append_slice(self.by_id.at(at), slice, batch.terms(slice), time_ms, producers, only)
+                    Shards::append_slice(self.by_id.at(at), slice, batch.terms(slice), level, time_ms, producers, only)
                 }
                 None => Err(Refused::NoSuchShard { shard: slice.shard }),
             };
@@ -61,6 +63,7 @@ impl Shards {
         shard: &mut Shard,
         slice: &Slice,
         terms: Option<Terms>,
+        level: Level,
         time_ms: u64,
         producers: &mut Producers,
         only: &OnlyProducers,
@@ -71,7 +74,7 @@ impl Shards {
         // Before the place: if an earlier attempt has appended the records, it has moved the shard's end.
         if let Some(numbered) = &numbered {
             shard.covers(&numbered.range)?;
-            producers.admit(slice.shard, numbered, time_ms).map_err(Refused::Producer)?;
+            producers.admit(level, slice.shard, numbered, time_ms).map_err(Refused::Producer)?;
         }
         if !planted(Bug::OnlyProducerBeforeLog) {
             let producer = numbered.as_ref().map(|it| &it.producer);
@@ -88,7 +91,7 @@ impl Shards {
         shard.bytes += u64::from(slice.record_bytes);
         let placed = Placed { first, count: slice.count, time_ms };
         if let Some(numbered) = numbered {
-            producers.appended(shard, numbered, placed);
+            producers.appended(level, shard, numbered, placed);
         }
         Ok(placed)
     }

@@ -120,7 +120,7 @@ fn a_shard_has_numbers_only_for_its_own_keys_and_takes_them_along_when_it_is_for
     let group = &cluster.groups[&GROUP];
     assert_eq!(
         (group.has_lost_shards(), group.shards().len(), group.producer_areas(shard(0), &producer("p"))),
-        (true, 0, &[][..])
+        (true, 0, vec![])
     );
 }
 

@@ -11,6 +11,7 @@ mod device_store;
 mod extents;
 mod hash;
 mod healing;
+mod inheritance;
 mod iterator;
 mod keyed_balance;
 mod lifetimes;

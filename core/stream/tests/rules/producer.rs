@@ -116,7 +116,7 @@ impl Cluster {
         mine: &[usize],
     ) -> Vec<(usize, SequenceNumber)> {
         let hashes: Vec<_> = mine.iter().map(|&it| (call.records[it].0, call.records[it].1.hash_key())).collect();
-        let plan = plan(&[range], self.groups[group].producer_areas(shard, producer), &hashes).expect("in order");
+        let plan = plan(&[range], &self.groups[group].producer_areas(shard, producer), &hashes).expect("in order");
         let all: Vec<(u64, &Record)> = call.records.iter().map(|(number, record)| (*number, record)).collect();
         let mut places = Vec::new();
         for (nth, receipt) in plan.stored {

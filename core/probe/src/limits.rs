@@ -1,0 +1,25 @@
+//! Limits that the simulator shrinks, so that its small clusters reach them.
+
+/// A limit with the same value on all nodes, for a whole run.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Limit {
+    /// The entries of producers that fill a Raft group.
+    ProducerEntries,
+    /// The entries of producers in one piece of a hand-over.
+    PieceEntries,
+    /// The bytes of a peer's request that opens shards.
+    ProposalBytes,
+}
+
+/// Returns `value`, unless the simulator has shrunk the limit.
+#[cfg(not(feature = "sim"))]
+#[inline(always)]
+pub const fn limit(_limit: Limit, value: usize) -> usize {
+    value
+}
+
+/// Returns `value`, unless the simulator has shrunk the limit.
+#[cfg(feature = "sim")]
+pub fn limit(limit: Limit, value: usize) -> usize {
+    crate::watch::limit(limit).unwrap_or(value)
+}
