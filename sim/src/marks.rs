@@ -19,6 +19,7 @@ use crate::director::Director;
 use crate::executor::{self, Nanos};
 use crate::rng::Rng;
 use crate::story::{Story, Teller};
+use crate::workload::ShrunkLimits;
 
 /// Draws the name of a mark at which a trigger may strike.
 pub fn draw(rng: &mut Rng) -> String {
@@ -110,6 +111,7 @@ pub struct Ear {
     pub story: Story,
     /// The planted bug.
     pub bug: Option<Bug>,
+    pub limits: ShrunkLimits,
     /// Whether to write marks into the story.
     pub tell: bool,
 }
@@ -146,6 +148,10 @@ impl braid_probe::watch::Watcher for Ear {
         let planted = self.bug == Some(bug);
         self.heard.inner().planted += u64::from(planted);
         planted
+    }
+
+    fn limit(&self, limit: braid_probe::Limit) -> Option<usize> {
+        self.limits.get(limit)
     }
 
     fn applied(&self, entry: AppliedEntry<'_>, state: &dyn Fn() -> Vec<u8>) {

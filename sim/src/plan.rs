@@ -263,6 +263,10 @@ impl Plan {
         if rng.chance(600) {
             self.draw_migrations(rng);
         }
+        self.workload.shrink_limits(rng.u64(), self.topology.upgraded);
+        if !self.workload.limits.is_empty() {
+            self.crash_at(&[Mark::ProducersStaged], rng);
+        }
     }
 
     fn draw_migrations(&mut self, rng: &mut Rng) {
@@ -536,6 +540,9 @@ impl fmt::Display for Plan {
         )?;
         writeln!(f, "apply     {}", self.apply)?;
         let w = &self.workload;
+        if !w.limits.is_empty() {
+            writeln!(f, "limits    {:?}", w.limits)?;
+        }
         writeln!(
             f,
             "load      {} streams, {} writers, {} producers, {} pollers, {} subscribers, {} consumers, {} admins, \

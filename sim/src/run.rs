@@ -360,6 +360,7 @@ impl Run {
             director: self.director.clone(),
             story: self.story.clone(),
             bug: options.bug.as_deref().map(named),
+            limits: self.plan.workload.limits,
             tell: options.trace.is_some(),
         }
     }

@@ -3,6 +3,7 @@
 //! Fed during a run, with each entry when the first replica applies it. It takes the predecessor's knowledge from its group's state
 //! just before the seal, and never from what the seal returns.
 
+mod room;
 mod slots;
 
 use std::collections::BTreeMap;
@@ -16,8 +17,8 @@ use bytes::Bytes;
 use super::Violation;
 
 pub const NAME: &str = "hand-over";
-pub const PROMISE: &str =
-    "after a split, merge, move or migration, the successor and the catalog know what the predecessor knew";
+pub const PROMISE: &str = "after a split, merge, move or migration, the successor and the catalog know what the predecessor knew, \
+     and each stream keeps its room for producers";
 
 #[derive(Default)]
 pub struct HandOvers {
@@ -55,9 +56,14 @@ impl HandOvers {
                     let mut new = after.shards().filter(|shard| before.shard(shard.id).is_none());
                     let has_moved = matches!(command, GroupCommand::Extents(_));
                     new.try_for_each(|shard| {
-                        if has_moved { self.check_moved(&after, shard) } else { self.check_child(&after, shard) }
+                        if has_moved {
+                            self.check_moved(&after, shard)
+                        } else {
+                            self.check_child(&before, &after, shard)
+                        }
                     })
                 }
+                GroupCommand::OpenProducer(command) => room::check_share(&command, &Group::decode(state).ok()?),
                 GroupCommand::Migration(command) => {
                     self.migrations.applied(&command, &Group::decode(&before).ok()?, &Group::decode(state).ok()?)
                 }
@@ -84,10 +90,14 @@ impl HandOvers {
         check_producers(group, shard, &[&known])
     }
 
-    fn check_child(&self, group: &Group, child: &Shard) -> Result<(), String> {
+    fn check_child(&self, before: &Group, group: &Group, child: &Shard) -> Result<(), String> {
         let parents = child.parents.iter().flatten().map(|&index| self.sealed.get(&ShardId { index, ..child.id }));
         let parents: Option<Vec<_>> = parents.collect();
-        check_producers(group, child, &parents.ok_or_else(|| format!("shard {} has an open parent", child.id))?)
+        let parents = parents.ok_or_else(|| format!("shard {} has an open parent", child.id))?;
+        if parents.iter().all(|parent| before.producers_of(parent.shard.id) == parent.producers) {
+            room::check_no_growth(before, group, child.id.stream)?;
+        }
+        check_producers(group, child, &parents)
     }
 
     fn check_catalog(&self, command: &CatalogCommand, state: &[u8]) -> Result<(), String> {
@@ -117,7 +127,15 @@ fn check_producers(group: &Group, successor: &Shard, predecessors: &[&Knowledge]
             .collect();
         expected.sort_by_key(|area| area.range);
         let found = group.producer_areas(id, producer);
-        if found != expected {
+        // The successor joins the areas of one receipt.
+        let is_kept = |area: &Area| {
+            found.iter().any(|own| own.newest == area.newest && own.range.intersection(&area.range) == Some(area.range))
+        };
+        let is_true = |own: &Area| {
+            let is_inherited = expected.iter().any(|area| area.newest == own.newest);
+            is_inherited && own.newest.range.intersection(&own.range) == Some(own.range)
+        };
+        if !expected.iter().all(is_kept) || !found.iter().all(is_true) {
             return Err(format!("producer {producer} had {expected:?}, and has {found:?} in shard {id}"));
         }
     }

@@ -14,6 +14,7 @@ mod bookkeeper;
 mod committer;
 mod consumer;
 mod contender;
+mod crowd;
 mod dice;
 mod editor;
 mod final_read;
@@ -171,7 +172,12 @@ fn spawn_elastic(scene: &Shared, spec: &WorkloadSpec) -> impl Iterator<Item = ta
     let movers = spec.movers.iter().map(|own| mover::work(Actor::new(scene, &own.client, 0), own.clone()));
     let contenders = spec.contenders.iter().map(|own| contender::work(Actor::new(scene, &own.client, 0), own.clone()));
     let editors = spec.editors.iter().map(|own| editor::work(Actor::new(scene, &own.client, 0), own.clone()));
-    movers.map(task::spawn).chain(contenders.map(task::spawn)).chain(editors.map(task::spawn))
+    let crowds = spec.crowds.iter().map(|own| crowd::work(Actor::new(scene, &own.client, 0), own.clone()));
+    movers
+        .map(task::spawn)
+        .chain(contenders.map(task::spawn))
+        .chain(editors.map(task::spawn))
+        .chain(crowds.map(task::spawn))
 }
 
 fn spawn_keyed(scene: &Shared, spec: &WorkloadSpec) -> impl Iterator<Item = task::JoinHandle<()>> {

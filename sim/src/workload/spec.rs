@@ -3,8 +3,10 @@
 //! Every client has its own seed. If a run leaves out one client, the others still make the same choices.
 
 mod keyed;
+mod limits;
 
 pub use keyed::{BookkeeperSpec, MigratorSpec};
+pub use limits::{CrowdSpec, ShrunkLimits};
 use serde::{Deserialize, Serialize};
 
 use super::dice::Dice;
@@ -42,6 +44,10 @@ pub struct WorkloadSpec {
     pub bookkeepers: Vec<BookkeeperSpec>,
     #[serde(default)]
     pub contenders: Vec<ContenderSpec>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crowds: Vec<CrowdSpec>,
+    #[serde(default, skip_serializing_if = "ShrunkLimits::is_empty")]
+    pub limits: ShrunkLimits,
 }
 
 /// Moves shards between groups.
@@ -388,6 +394,7 @@ impl WorkloadSpec {
         let own = own.chain(self.migrators.iter().map(|migrator| &migrator.client));
         let own = own.chain(self.bookkeepers.iter().map(|keeper| &keeper.client));
         let own = own.chain(self.contenders.iter().map(|contender| &contender.client));
+        let own = own.chain(self.crowds.iter().map(|crowd| &crowd.client));
         writers.chain(producers).chain(pollers).chain(subscribers).chain(consumers).chain(admins).chain(own)
     }
 
@@ -410,6 +417,7 @@ impl WorkloadSpec {
         self.migrators.retain(|_| kept());
         self.bookkeepers.retain(|_| kept());
         self.contenders.retain(|_| kept());
+        self.crowds.retain(|_| kept());
     }
 
     /// Adds the clients that make shards change hands.

@@ -1,0 +1,56 @@
+//! The limits that a run shrinks, and the client that reaches them.
+
+use braid_probe::Limit;
+use serde::{Deserialize, Serialize};
+
+use super::{ClientSpec, Dice, NodeChoice, WorkloadSpec, draw_client};
+
+/// `None` leaves a limit as it is in production.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ShrunkLimits {
+    pub producer_entries: Option<usize>,
+    pub piece_entries: Option<usize>,
+    pub proposal_bytes: Option<usize>,
+}
+
+impl ShrunkLimits {
+    pub fn get(&self, limit: Limit) -> Option<usize> {
+        match limit {
+            Limit::ProducerEntries => self.producer_entries,
+            Limit::PieceEntries => self.piece_entries,
+            Limit::ProposalBytes => self.proposal_bytes,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == ShrunkLimits::default()
+    }
+}
+
+/// Writes each record as a new producer.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CrowdSpec {
+    pub client: ClientSpec,
+    pub interval_ms: u64,
+}
+
+impl WorkloadSpec {
+    /// Shrinks the limits of producers, for most seeds. `is_upgraded`: the cluster begins at a feature level without pieces.
+    pub fn shrink_limits(&mut self, seed: u64, is_upgraded: bool) {
+        let mut dice = Dice::of(seed);
+        if dice.percent(50) {
+            // Even the few producers of other clients travel in pieces.
+            self.limits.piece_entries = dice.percent(70).then(|| dice.between(2, 8) as usize);
+            return;
+        }
+        // As in production, a request holds any stream's shards and two pieces, but not all producers of a full group.
+        self.limits = ShrunkLimits {
+            producer_entries: Some(dice.between(140, 220) as usize),
+            piece_entries: Some(dice.between(16, 32) as usize),
+            proposal_bytes: (!is_upgraded).then(|| dice.between(13 << 10, 16 << 10) as usize),
+        };
+        let drawn = draw_client(&mut dice, self.next_id());
+        let client = ClientSpec { nodes: NodeChoice::Random, deadline_ms: 1_000, ..drawn };
+        self.crowds.push(CrowdSpec { client, interval_ms: dice.between(200, 600) });
+    }
+}
