@@ -53,6 +53,8 @@ class Cluster:
         self.programs: dict[int, Path] = {}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.services: dict[str, subprocess.Popen[bytes]] = {}
+        # Every command and script that it has run.
+        self.history: list[str] = []
         self.ca: Path | None = None
         self.key = "TESTKEY:test-secret"
 
@@ -93,6 +95,7 @@ class Cluster:
 
     def start_service(self, name: str, program: Path, script: str) -> None:
         """Starts a worker, gateway or agent. `script` must end with `exec`."""
+        self.history.append(script)
         with (self.directory / f"{name}.log").open("ab") as log:
             self.services[name] = subprocess.Popen(
                 [*BASH, script], cwd=self.directory, env=self._shell_environment(program), stdout=log, stderr=log
@@ -142,10 +145,12 @@ class Cluster:
         return self.environment() | {"PATH": f"{program.parent}:{os.environ['PATH']}"}
 
     def run(self, program: Path, line: str, node: int | None = None) -> subprocess.CompletedProcess[str]:
+        self.history.append(f"braid {line}")
         return self._capture([str(program), *shlex.split(line)], self.environment(node))
 
     def shell(self, program: Path, script: str) -> list[str]:
         """Runs a script in which `braid` is `program`. It must succeed. Returns the lines that it prints."""
+        self.history.append(script)
         result = self._capture([*BASH, script], self._shell_environment(program))
         if result.returncode:
             raise RuntimeError(f"{script}: exit code {result.returncode}\n{result.stdout}{result.stderr}")

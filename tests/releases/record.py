@@ -9,11 +9,11 @@ from pathlib import Path
 import record_interfaces
 import record_node
 import record_programs
-from cluster import has_command
 
 if __name__ == "__main__":
     program, sources, out = (Path(argument).resolve() for argument in sys.argv[1:])
     record_interfaces.record(program, sources, out)
     record_node.record(program, out)
-    if has_command(program, "worker"):
-        record_programs.record(program, sources, out / "programs")
+    record_programs.record_programs(program, sources, out / "programs")
+    record_programs.record_fleet(program, sources, out / "fleet")
+    record_programs.record_tables(program, sources, out / "tables")

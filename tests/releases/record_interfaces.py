@@ -1,19 +1,23 @@
-"""Lists a release's commands and flags, its console's pages, and the Rust API of braid-pipeline."""
+"""Lists a release's commands and flags, console pages, Rust APIs, Helm values and stored formats."""
 
 import re
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-import pipeline_api
+import helm_values
+import rust_api
+from formats import levels_and_formats
 
 
 def record(program: Path, sources: Path, out: Path) -> None:
     (out / "flags.txt").write_text("".join(flags(program)))
-    if (sources / "admin/console").exists():
-        (out / "console-urls.txt").write_text("".join(console_urls(sources / "admin/console/web/src")))
-    if (sources / "pipeline/spec").exists():
-        (out / "pipeline-api.txt").write_text(pipeline_api.listing(sources / "pipeline/spec/src"))
+    (out / "console-urls.txt").write_text("".join(console_urls(sources / "admin/console/web/src")))
+    (out / "pipeline-api.txt").write_text(rust_api.listing(sources / "pipeline/spec/src"))
+    (out / "admin-api.txt").write_text(rust_api.listing(sources / "admin/library/src"))
+    (out / "helm-values.txt").write_text(helm_values.listing(sources / "packaging/helm/braid"))
+    (out / "formats.txt").write_text("".join(f"{name}\n" for name in sorted(set(levels_and_formats(sources)))))
+    (out / "golden.txt").write_text("".join(file.read_text() for file in sorted(sources.glob("core/stream/golden/*"))))
 
 
 def flags(program: Path, *command: str) -> Iterator[str]:

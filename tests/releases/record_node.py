@@ -2,13 +2,11 @@
 
 import json
 import tempfile
-from datetime import timedelta
 from pathlib import Path
 
-from cluster import Cluster, has_command
-from freezegun import freeze_time
+from cluster import Cluster, wait_for
 from recording import (
-    CLOCK_OFFSET_S,
+    recording_time,
     single_node,
     start_node,
     stop_and_archive,
@@ -19,6 +17,7 @@ from recording import (
 
 # A number before a command is the lowest feature level of the releases that have it. No worker runs the resources.
 WRITES = """
+10 cluster balancer off
 stream create clicks --shards 2 --retention 8760h --write-records 4000
 put clicks --file lines --key-field user
 shard split clicks shardId-000000000000
@@ -59,14 +58,52 @@ stream delete deleted
 7 thing create pump --attribute site=north --policy readings --silent-after 1h
 7 rule create hot "SELECT *, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30" --stream events --key '${topic(2)}' \
     --republish 'alerts/${topic(2)}' --error-topic errors
+8 thing encrypt-ca
+9 stream create packed --shards 4 --retention 8760h
+10 stream create moved --shards 1 --retention 8760h
+10 shard move moved 0 --to-group 1
+10 put moved --file lines --producer first
+10 shard move moved 0 --to-group 2
+10 put moved --file lines --producer second
+10 shard move moved 0 --to-group 1
+10 shard move ledger 0 --to-group 1
+10 shard move events 0 --to-group 1
+10 cluster maintenance --for 7d
+12 stream create tiered --shards 2 --retention 8760h --local-retention 0s
+12 shard move tiered 0 1 --to-group 1
+12 put tiered --file lines --key-field user
+12 stream create vault --shards 1 --retention 8760h --local-retention 0s
+12 stream update vault --encrypt on
+12 shard move vault 0 --to-group 2
+12 put vault --file lines --key-field user
+12 query create past --stream events --paused --into visits --backfill --lookback 1h --schema 'page string' \
+    'SELECT lag(page) OVER (ORDER BY _time) AS previous FROM events'
+13 schema set packed --format csv --envelope gzip 'seconds int, began timestamp' --time-zone Europe/Berlin \
+    --time-format 'began=%d.%m.%Y %H:%M'
+13 schema set packed 'seconds bigint, began timestamp, cost decimal(6,2), tags map<string, array<string>>'
+13 reference set sites sites.csv
+13 dashboard import house dashboard.json
+14 source create shop --from postgres://braid@db.invalid/shop --table public.orders --stream orders --paused \
+    --password-file secret --publication braid --no-snapshot --warn-wal 2GiB
+14 delivery create iceberg --stream events --paused --to s3://lake/iceberg --format iceberg --keep-snapshots 2h \
+    --partition-by 'day(at), bucket(4, user)' --catalog https://catalog.invalid --table web.events --warehouse main \
+    --token-file secret
+14 delivery create newest --stream orders --paused --to opensearch+https://search.invalid/orders --upsert id \
+    --source-table public.orders
 """
 
-# After the calls of the AWS APIs. `bulk` makes the node write a checkpoint, which then has all of the above.
+# After the calls of the AWS APIs. `bulk` makes Raft group 1 write a checkpoint. Group 2 keeps its state in its log.
 LAST_WRITES = """
 7 delivery pause direct --no-wait
 7 channel pause archive --no-wait
 stream create bulk --shards 1 --retention 8760h --write-rate 16MiB --read-rate 64MiB
+10 shard move bulk 0 --to-group 1
+11 cluster move-state --from-group 1 --to-group 2
+11 cluster move-state --from-group 2 --to-group 1
 put bulk --file bulk --key bulk
+11 cluster move-state --from-group 1 --to-group 2 --percent 50
+12 stream update tiered --local-retention 1d
+12 put tiered local --key user-1
 put clicks --file lines --key-field user
 6 backup create backup
 """
@@ -92,6 +129,20 @@ get clicks
 7 thing describe pump
 7 thing policy describe readings
 7 rule list
+9 shard list packed
+10 put moved --file lines --producer first
+10 put moved --file lines --producer second
+10 get moved
+12 get tiered
+12 get vault
+13 schema list
+13 schema show packed
+13 schema show packed --version 1
+13 reference list
+13 sql 'FROM sites'
+13 dashboard list
+13 dashboard export house
+14 source list
 """
 
 # A later version must print the same JSON keys.
@@ -102,10 +153,13 @@ generate other --rate 50 --duration 100ms
 tail other --from trim-horizon -n 1
 shard top other
 shard explain other shardId-000000000000
+shard split other 0
+shard merge other 2 3
 scale other --shards 3 --dry-run
 scale other --shards 4
 stream update other --autoscale 2..8
 stream list
+6 stream tag other team=web
 6 consumer list ledger
 6 consumer lag ledger
 6 group list ledger
@@ -123,6 +177,9 @@ node list
 safe-to-stop 1
 cluster status
 cluster rebalance --dry-run
+cluster transfer-leader --group 1 --to 1
+6 cluster accept-time
+6 debug bundle --out bundle.tar.gz
 6 node ready
 6 cluster upgrade
 6 cluster health
@@ -141,8 +198,30 @@ cluster rebalance --dry-run
 7 delivery resume other --no-wait
 7 delivery pause other --no-wait
 7 delivery delete other --yes
+7 trigger create other --stream events --paused --function notify
+7 trigger update other --batch-size 5 --no-wait
 7 trigger describe notify
+7 query create copy --stream events --paused --into visits 'FROM events'
+7 query update copy --key user --no-wait
 7 channel describe archive
+7 trigger tag other team=web
+7 trigger errors other
+7 trigger resume other --no-wait
+7 trigger replay other --no-wait
+7 trigger pause other --no-wait
+7 trigger delete other --yes
+7 query tag copy team=web
+7 query resume copy --no-wait
+7 query replay copy --no-wait
+7 query pause copy --no-wait
+7 query delete copy --yes
+7 channel tag archive team=web
+7 channel errors archive
+7 channel resume archive --no-wait
+7 channel replay archive --no-wait
+7 channel pause archive --no-wait
+7 channel delete archive --yes
+7 rule create other "SELECT * FROM 'other'" --stream events
 7 rule describe hot
 7 rule test hot farm/pump/temp '{"temp": 31}'
 7 rule delete hot
@@ -155,29 +234,59 @@ cluster rebalance --dry-run
 7 thing certify valve --dir renewed
 7 thing revoke valve
 7 thing delete valve --yes
+8 thing encrypt-ca
+10 shard move moved 0 --to-group 2
+10 cluster balancer
+10 cluster maintenance --end
+11 cluster move-state --from-group 2 --to-group 1
+11 cluster state
+11 thing migrate --yes
+11 thing import things.csv --dir imported
+12 stream describe tiered
+12 cluster storage
+12 cluster check-bucket --deep
+13 schema infer moved
+13 schema set moved 'user string'
+13 schema delete moved
+13 reference set other sites.csv
+13 reference delete other
+13 dashboard import other dashboard.json
+13 dashboard delete other
+14 source create other --from postgres://braid@db.invalid/shop --table public.other --stream orders --paused
 """
 
 
 def record(program: Path, out: Path) -> None:
-    with tempfile.TemporaryDirectory() as directory, single_node(Path(directory), program) as (cluster, settings):
-        has_levels = has_command(program, "cluster", "upgrade")
-        level = cluster.braid(program, "cluster upgrade")[0]["feature_level"] if has_levels else 1
-        write_inputs(cluster)
-        for line in commands(WRITES, level):
-            cluster.braid(program, line)
-        if level >= 7:
-            # The node checks the time of a signature.
-            with freeze_time(timedelta(seconds=CLOCK_OFFSET_S), tick=True):
-                create_lease_table(cluster)
-                create_aws_deliveries(cluster)
-        for line in commands(LAST_WRITES, level):
-            cluster.braid(program, line)
-        stop_and_archive(cluster, out, settings=settings)
+    with tempfile.TemporaryDirectory() as directory:
+        bucket = Path(directory, "bucket")
+        bucket.mkdir()
+        with single_node(Path(directory), program, data_groups=2, object_store=bucket.as_uri()) as (cluster, settings):
+            level = cluster.braid(program, "cluster upgrade")[0]["feature_level"]
+            write_data(cluster, program, level)
+            # The tests unpack it in another directory.
+            del settings["object_store"]
+            stop_and_archive(cluster, out, settings=settings, bucket=bucket.name)
 
-        start_node(cluster, program)
-        write_outputs(cluster, program, commands(READS, level), out / "values.jsonl", may_fail=False)
-        write_outputs(cluster, program, commands(OTHERS, level), out / "keys.jsonl", may_fail=True)
-        write_metrics(cluster.metrics[1], out / "metrics.txt")
+            start_node(cluster, program)
+            write_outputs(cluster, program, commands(READS, level), out / "values.jsonl", may_fail=False)
+            write_outputs(cluster, program, commands(OTHERS, level), out / "keys.jsonl", may_fail=True)
+            write_metrics(cluster.metrics[1], out / "metrics.txt")
+
+
+def write_data(cluster: Cluster, program: Path, level: int) -> None:
+    def is_evicted(stream: str) -> bool:
+        storage = cluster.braid(program, f"stream describe {stream}")[0]["storage"]
+        return bool(storage and storage["objects"] > 0 and storage["local_bytes"] == 0)
+
+    write_inputs(cluster)
+    for line in commands(WRITES, level):
+        cluster.braid(program, line)
+    with recording_time():
+        create_lease_table(cluster)
+        create_aws_deliveries(cluster)
+    wait_for("the eviction of tiered records", lambda: is_evicted("tiered") and is_evicted("vault"))
+    for line in commands(LAST_WRITES, level):
+        cluster.braid(program, line)
 
 
 def commands(script: str, level: int) -> list[str]:
@@ -189,10 +298,14 @@ def write_inputs(cluster: Cluster) -> None:
     def policy(**statement: object) -> str:
         return json.dumps({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", **statement}]})
 
+    chart = {"title": "Clicks", "kind": "number", "sql": "SELECT count(*) FROM clicks"}
     files = {
         "lines": "".join(f'{{"user": "user-{n % 7}", "page": "café {n}"}}\n' for n in range(20)),
         # More than a segment.
         "bulk": "".join(f"{n:01000000}\n" for n in range(35)),
+        "sites.csv": "site,height\nnorth,12\nsüd,3.5\n",
+        "things.csv": "name,site\nsensor,north\n",
+        "dashboard.json": json.dumps({"braid_dashboard": 1, "range_s": 900, "charts": [chart]}),
         "secret": "test-secret\n",
         "s3.key": "TESTKEY:test-secret\n",
         "own-streams.json": policy(

@@ -1,56 +1,85 @@
-"""Records a cluster whose worker, gateway and agent were killed at work, and the steps that show that they go on."""
+"""Records clusters whose workers, gateways and agents were killed at work, and the steps that show that they go on.
+
+A scenario is a module with PORTS, PROGRAMS, OTHERS, `prepare`, `interrupt` and `steps`.
+"""
 
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from types import ModuleType
 
-import scenario
-from cluster import Cluster
+import scenario as scenario_programs
+import scenario_fleet
+import scenario_tables
+from cluster import PORTS, Cluster
+from database import SCRIPTS, postgres
 from recording import json_lines, single_node, start_node, stop_and_archive, write_metrics, write_outputs
 
-# Specs, receipts and the agent's journal hold absolute paths. So the tests unpack the recording here, too.
-DIRECTORY = Path("/tmp/braid-recording")
-
-# A later version must print the same JSON keys, after the steps.
-OTHERS = [
-    "delivery describe pages",
-    "delivery errors pages",
-    "delivery replay pages",
-    "query describe counts",
-    "query errors counts",
-    "thing describe pump",
-    "thing list",
-    "agent status --config agent.json",
-    "sql 'FROM clicks' --out clicks.csv",
-]
+# Specs hold the database's address. So the tests start theirs on this port, too.
+DATABASE_PORT = PORTS[-1]
 
 
-def record(program: Path, sources: Path, out: Path) -> None:
+def record_programs(program: Path, sources: Path, out: Path) -> None:
+    with new_cluster(program, sources, out) as (cluster, manifest):
+        shutil.copytree(Path(__file__).with_name("configurations"), cluster.directory / "configurations")
+        record_python(cluster, sources, out)
+        record_work(scenario_programs, cluster, program, out, manifest)
+        record_steps(scenario_programs, cluster, program, out)
+
+
+def record_fleet(program: Path, sources: Path, out: Path) -> None:
+    with new_cluster(program, sources, out) as (cluster, manifest):
+        record_work(scenario_fleet, cluster, program, out, manifest)
+        record_steps(scenario_fleet, cluster, program, out)
+
+
+def record_tables(program: Path, sources: Path, out: Path) -> None:
+    tools = subprocess.check_output([SCRIPTS / "pipeline-tools", "iceberg"], text=True).strip()
+    with new_cluster(program, sources, out) as (cluster, manifest):
+        with postgres(DATABASE_PORT) as variables:
+            cluster.variables |= variables | {"ICEBERG_PYTHON": f"{tools}/python"}
+            record_work(scenario_tables, cluster, program, out, manifest | {"database_port": DATABASE_PORT})
+        with postgres(DATABASE_PORT):
+            record_steps(scenario_tables, cluster, program, out)
+
+
+@contextmanager
+def new_cluster(program: Path, sources: Path, out: Path) -> Iterator[tuple[Cluster, dict[str, object]]]:
+    """A running node, and the beginning of its recording's manifest."""
     out.mkdir()
-    DIRECTORY.mkdir()
+    # Specs, receipts and the agent's journal hold absolute paths. So the tests unpack the recording here, too.
+    directory = Path(f"/tmp/braid-recording-{out.name}")
+    directory.mkdir()
     try:
-        with single_node(DIRECTORY, program) as (cluster, settings):
-            shutil.copytree(Path(__file__).with_name("configurations"), DIRECTORY / "configurations")
-            for policy in ("worker-policy.json", "gateway-policy.json"):
-                shutil.copy(sources / "packaging" / policy, DIRECTORY)
-            record_python(cluster, sources, out)
-            cluster.variables["MQTT_PORT"] = str(next(cluster.ports))
-            scenario.prepare(cluster, program)
-            start_services(cluster, program)
-            scenario.interrupt(cluster, program)
-            stop_and_archive(cluster, out, settings=settings, directory=str(DIRECTORY), programs=scenario.PROGRAMS)
-
-            start_node(cluster, program)
-            metrics = start_services(cluster, program)
-            steps = scenario.steps()
-            for step in steps:
-                step.take(cluster, program)
-            (out / "steps.jsonl").write_text(json_lines(step._asdict() for step in steps))
-            write_outputs(cluster, program, OTHERS, out / "keys.jsonl", may_fail=True)
-            for name, address in metrics.items():
-                write_metrics(address, out / f"{name}-metrics.txt")
+        for policy in ("worker-policy.json", "gateway-policy.json"):
+            shutil.copy(sources / "packaging" / policy, directory)
+        with single_node(directory, program) as (cluster, settings):
+            yield cluster, {"settings": settings, "directory": str(directory)}
     finally:
-        shutil.rmtree(DIRECTORY)
+        shutil.rmtree(directory)
+
+
+def record_work(scenario: ModuleType, cluster: Cluster, program: Path, out: Path, manifest: dict[str, object]) -> None:
+    cluster.variables |= {name: str(next(cluster.ports)) for name in scenario.PORTS}
+    scenario.prepare(cluster, program)
+    start_services(scenario, cluster, program)
+    scenario.interrupt(cluster, program)
+    stop_and_archive(cluster, out, **manifest, ports=scenario.PORTS, programs=scenario.PROGRAMS)
+
+
+def record_steps(scenario: ModuleType, cluster: Cluster, program: Path, out: Path) -> None:
+    start_node(cluster, program)
+    metrics = start_services(scenario, cluster, program)
+    steps = scenario.steps()
+    for step in steps:
+        step.take(cluster, program)
+    (out / "steps.jsonl").write_text(json_lines(step._asdict() for step in steps))
+    write_outputs(cluster, program, scenario.OTHERS, out / "keys.jsonl", may_fail=True)
+    for name, script in scenario.PROGRAMS.items():
+        if "$METRICS" in script:
+            write_metrics(metrics[name], out / f"{name}-metrics.txt")
 
 
 def record_python(cluster: Cluster, sources: Path, out: Path) -> None:
@@ -60,7 +89,7 @@ def record_python(cluster: Cluster, sources: Path, out: Path) -> None:
     subprocess.run(["env", *variables, sources / "scripts/python-run", script, out], check=True)
 
 
-def start_services(cluster: Cluster, program: Path) -> dict[str, str]:
+def start_services(scenario: ModuleType, cluster: Cluster, program: Path) -> dict[str, str]:
     """Returns the address of each one's metrics."""
     metrics = {name: cluster.free_address() for name in scenario.PROGRAMS}
     for name, script in scenario.PROGRAMS.items():

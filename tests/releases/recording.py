@@ -6,12 +6,14 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
+from datetime import timedelta
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import TIMEOUT_S, Cluster, has_command
+from cluster import TIMEOUT_S, Cluster
+from freezegun import freeze_time
 
 # Beyond the longest retention. So a test that depends on the date fails at once, and not in a year.
 CLOCK_OFFSET_S = -400 * 86_400
@@ -39,18 +41,25 @@ class Step(NamedTuple):
 def _contains(found: object, expected: object) -> bool:
     if isinstance(expected, dict) and isinstance(found, dict):
         return all(key in found and _contains(found[key], value) for key, value in expected.items())
+    if isinstance(expected, list) and isinstance(found, list):
+        return len(found) == len(expected) and all(map(_contains, found, expected))
     return found == expected
 
 
+def recording_time() -> AbstractContextManager[object]:
+    """For calls of the AWS APIs, which check the time of a signature."""
+    return freeze_time(timedelta(seconds=CLOCK_OFFSET_S), tick=True)
+
+
 @contextmanager
-def single_node(directory: Path, program: Path) -> Iterator[tuple[Cluster, dict[str, object]]]:
+def single_node(directory: Path, program: Path, **overrides: object) -> Iterator[tuple[Cluster, dict[str, object]]]:
     """A running node with an access key, and its settings."""
     with tempfile.TemporaryDirectory() as build:
         library = f"{build}/clock.so"
         subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock.c")], check=True)
         variables = {"LD_PRELOAD": library, "CLOCK_OFFSET_S": str(CLOCK_OFFSET_S)}
         with closing(Cluster(directory, 1, variables)) as cluster:
-            settings = _write_keys(cluster, legacy=not has_command(program, "cluster", "upgrade"))
+            settings = _write_keys(cluster) | overrides
             cluster.configure(1, settings)
             start_node(cluster, program)
             yield cluster, settings
@@ -61,13 +70,11 @@ def start_node(cluster: Cluster, program: Path) -> None:
     cluster.wait_ready(1)
 
 
-def _write_keys(cluster: Cluster, legacy: bool) -> dict[str, object]:
+def _write_keys(cluster: Cluster) -> dict[str, object]:
     key_id, secret = cluster.key.split(":")
     admin = f'[[key]]\nid = "{key_id}"\nsecret = "{secret}"\naccount = "000000000000"\nuser = "admin"\n'
     write_files(cluster, {"keys.toml": admin, "cluster.key": "A" * 43 + "=\n"})
-    keys = (
-        {"kinesis_credentials": "keys.toml"} if legacy else {"credentials": "keys.toml", "cluster_key": "cluster.key"}
-    )
+    keys = {"credentials": "keys.toml", "cluster_key": "cluster.key"}
     return {"data_groups": 1, "retention_ceiling_hours": 8760, "throttle": "on", **keys}
 
 
@@ -88,6 +95,9 @@ def stop_and_archive(cluster: Cluster, out: Path, **manifest: object) -> None:
     cluster.stop(1)
     stopped_ms = int((time.time() + CLOCK_OFFSET_S) * 1000)
     write_files(cluster, {"manifest.json": json.dumps({"stopped_ms": stopped_ms, "key": cluster.key, **manifest})})
+    lines = (" ".join(line.split()) for script in cluster.history for line in script.splitlines())
+    commands = dict.fromkeys(line for line in lines if line and not line.startswith("{"))
+    (out / "history.txt").write_text("".join(f"{line}\n" for line in commands))
     # Logs describe the machine. A node recreates its ballast.
     logs = [f"./{name}.log" for name in cluster.services]
     excluded = [f"--exclude={name}" for name in ("node-1.*", "LOG*", "ballast", *logs)]

@@ -12,7 +12,9 @@ from cluster import Cluster, wait_for
 from mosquitto import publish, shadow, subscribe
 from recording import Step, compact, json_lines, write_files
 
-# Scripts that get METRICS and MQTT_PORT. The worker and the gateway have the rights that the release's manual gives them.
+PORTS = ["MQTT_PORT"]
+
+# Scripts that get METRICS and the PORTS. The worker and the gateway have the rights that the release's manual gives them.
 PROGRAMS = {
     "worker": """
 echo "directories = ['lake']
@@ -29,13 +31,14 @@ exec braid agent --config agent.json""",
 }
 
 PREPARE = """
-mkdir logs
+mkdir logs restored
 for stream in clicks sensors counts logs farm-hot farm-errors; do braid stream create $stream --shards 1; done
 sed -i 's/stream.STREAM/stream\\/farm-*/' gateway-policy.json
 for user in worker gateway; do
   braid access user set $user --policy $user-policy.json
   braid access key create $user >$user.key
 done
+braid access key limit --allow 'kinesis:*' --stream clicks --valid 12h >limited.key
 """
 
 RESOURCES = """
@@ -55,6 +58,34 @@ braid thing create stolen
 braid thing revoke stolen
 braid rule create hot "SELECT temp, topic(2) AS id FROM 'farm/+/temp' WHERE temp > 30" \
   --stream farm-hot --error-stream farm-errors
+"""
+
+# A later version must print the same JSON keys, after the steps.
+OTHERS = [
+    "delivery describe pages",
+    "delivery errors pages",
+    "delivery replay pages",
+    "query describe counts",
+    "query errors counts",
+    "thing describe pump",
+    "thing list",
+    "agent status --config agent.json",
+    "sql 'FROM clicks' --out clicks.csv",
+    "backup create backup",
+    "restore backup --config restored.toml",
+    "node salvage --data-dir restored --to salvaged",
+]
+
+# This node never runs.
+RESTORED_NODE = """
+node_id = 1
+zone = "z1"
+data_dir = "restored"
+cluster = "id=1,zone=z1,peer=127.0.0.1:23998,client=127.0.0.1:23997"
+peer_listen = "127.0.0.1:23998"
+client_listen = "127.0.0.1:23997"
+cluster_key = "cluster.key"
+disk_reserve_bytes = 0
 """
 
 SESSION = "-i pump -c -x 3600"
@@ -100,6 +131,7 @@ def prepare(cluster: Cluster, program: Path) -> None:
     ]
     policy = {"Version": "2012-10-17", "Statement": statements}
     write_files(cluster, {"valves.json": json.dumps(policy), "expected-counts": json_lines(counts)})
+    write_files(cluster, {"restored.toml": RESTORED_NODE})
     cluster.shell(program, PREPARE + DEVICES)
 
 
@@ -164,10 +196,14 @@ def interrupt_worker(cluster: Cluster, program: Path) -> None:
     assert all(list(lake.glob(f"{name}/_braid/*/*")) for name in ("pages", "raw", "table"))
     for obstacle in obstacles:
         obstacle.unlink()
+    wait_for_leases_to_expire(cluster, program)
 
-    # Or every test would wait for that.
+
+def wait_for_leases_to_expire(cluster: Cluster, program: Path) -> None:
+    """Or every test would wait for that."""
+    streams = {stream["stream"] for stream in cluster.braid(program, "stream list")[0]} - {"braid/audit"}
+
     def leases_have_expired() -> bool:
-        streams = ("clicks", "sensors", "sensors.counts.errors")
         listed = [group for stream in streams for group in cluster.braid(program, f"group list {stream}")[0]]
         return not any(group["members"] for group in listed)
 
@@ -189,6 +225,8 @@ def steps() -> list[Step]:
         Step(put("sensors", [*readings(1, devices=2), *readings(2, devices=1), *readings(3, devices=1)])),
         Step(append_lines(70, 79)),
         *configuration_steps(),
+        *limited_key_steps(),
+        *operator_steps(),
         *device_steps(),
         *delivery_steps(),
         *query_steps(),
@@ -198,13 +236,32 @@ def steps() -> list[Step]:
 
 
 def configuration_steps() -> list[Step]:
-    files = {"worker": "worker.toml", "gateway": "gateway.toml", "agent": "agent.json"}
+    files = {"worker": "worker.toml", "gateway": "gateway.toml", "agent": "agent.json", "device": "device.toml"}
     checks = [f"braid {name} --config configurations/{file} --check -o json" for name, file in files.items()]
     # The flags of the programs that `braid` starts.
     flags = """
 braid-worker --config configurations/worker.toml --check --dev --allow-directory . --name w --exit-with-stdin >/dev/null
+braid-device --config configurations/device.toml --check >/dev/null
 braid-gateway --config configurations/gateway.toml --check --exit-with-stdin >/dev/null"""
     return [*(Step(check, [{"valid": True}]) for check in checks), Step(flags)]
+
+
+def limited_key_steps() -> list[Step]:
+    describe = "BRAID_KEY=$(cat limited.key) braid stream describe -o json"
+    return [Step(f"{describe} clicks", [{"stream": "clicks"}]), Step(f"{describe} logs || echo refused", ["refused"])]
+
+
+def operator_steps() -> list[Step]:
+    """Commands that never end, print no JSON, or need another one's output."""
+    first_change = [{"eventName": "kinesis:CreateStream", "node": 1, "userIdentity": {"accessKeyId": "TESTKEY"}}]
+    new_key = "$(braid access key create worker | cut -d: -f1)"
+    return [
+        Step("grep -m 1 CreateStream <(braid audit export)", first_change),
+        Step("grep -m 1 CreateStream <(exec braid audit tail --since 1d -o json)\nkill $! || true", first_change),
+        Step(f"braid access key delete {new_key} -o json | grep -o deleted_key", ["deleted_key"]),
+        Step("source <(braid completions bash)\ncomplete -p braid >/dev/null"),
+        Step("braid man manual >/dev/null\nls manual/braid.1", ["manual/braid.1"]),
+    ]
 
 
 def device_steps() -> list[Step]:

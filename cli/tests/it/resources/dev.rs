@@ -16,7 +16,7 @@ impl Dev {
     pub fn start(mut shell: Shell) -> Dev {
         let (process, port) = eventually(|| {
             // It needs a block of ports. The kernel gives none of these to other tests, and `braid dev` checks them.
-            let port = 21_000 + braid_env::random::below(10_000);
+            let port = 24_000 + braid_env::random::below(7_000);
             shell.run("rm -rf braid-data");
             let mut process = shell.spawn(&format!("braid dev --port {port}"), "dev.log");
             let ready = eventually(|| match (process.0.try_wait().unwrap(), shell.read("dev.log")) {

@@ -29,9 +29,20 @@ pub struct Manifest {
     settings: BTreeMap<String, Value>,
     /// Where it must be unpacked, if its data has absolute paths.
     directory: Option<PathBuf>,
+    /// The folder that is the node's object store.
+    bucket: Option<String>,
+    /// Where its specs expect PostgreSQL.
+    pub database_port: Option<u16>,
+    /// The variables in which its scripts expect free ports.
+    #[serde(default = "only_mqtt_port")]
+    pub ports: Vec<String>,
     /// The script that starts each program.
     #[serde(default)]
     pub programs: BTreeMap<String, String>,
+}
+
+fn only_mqtt_port() -> Vec<String> {
+    vec!["MQTT_PORT".to_owned()]
 }
 
 pub struct Fixture {
@@ -87,6 +98,9 @@ impl Fixture {
             let file = value.as_str().map(|name| self.path(name)).filter(|path| path.exists());
             text += &file.map_or_else(|| format!("{name} = {value}\n"), |path| format!("{name} = {path:?}\n"));
         }
+        if let Some(bucket) = &self.manifest.bucket {
+            text += &format!("object_store = 'file://{}'\n", self.path(bucket).display());
+        }
         (NodeConfig::from_sources(Some((Path::new("node.toml"), &text)), [], []).unwrap(), listeners)
     }
 
@@ -128,9 +142,16 @@ impl Fixture {
         for entry in fs::read_to_string(recording).unwrap().lines() {
             let (line, recorded): (String, Value) = serde_json::from_str(entry).unwrap();
             let output = self.run(node, &format!("braid {line} -o json")).await;
+            if recorded == Value::Array(Vec::new()) && output.status.success() {
+                continue; // The release printed no JSON, as for an empty list of errors.
+            }
             let text = String::from_utf8(if output.stdout.is_empty() { output.stderr } else { output.stdout }).unwrap();
             let documents: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-            if documents.is_empty() || !matches(&by_shard(recorded.clone()), &by_shard(documents.into())) {
+            let is_new_error = is_error(documents.first()) && !is_error(recorded.get(0));
+            if documents.is_empty()
+                || is_new_error
+                || !matches(&by_shard(recorded.clone()), &by_shard(documents.into()))
+            {
                 changed.push(format!("braid {line}\nrecorded: {recorded}\nnow: {text}"));
             }
         }
@@ -160,6 +181,10 @@ fn claim(directory: &Path) -> File {
     }
     fs::create_dir(directory).unwrap();
     lock
+}
+
+fn is_error(document: Option<&Value>) -> bool {
+    document.is_some_and(|document| document.pointer("/error/exit_code").is_some())
 }
 
 /// Records have an order only within their shard.

@@ -1,16 +1,16 @@
-//! Nothing that a release offered disappears from the protobuf schemas, the Rust APIs or the console's URLs.
+//! Nothing that a release offered disappears from the protobuf schemas, the Rust APIs, the Helm values, the golden bytes or
+//! the console's URLs.
 //!
 //! Each interface is flattened to a set of lines. A release's set must be a subset of today's.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
-use super::{ROOT, recorded, releases};
+use super::{ROOT, recorded, releases, run_tool};
 
 type Lines = BTreeSet<String>;
 
@@ -114,18 +114,43 @@ fn the_rust_api_keeps_all_that_was_released() {
     }
 }
 
-#[test]
-fn the_rust_api_of_pipelines_keeps_all_that_was_released() {
-    let mut lister = Command::new("python3");
-    let listed =
-        lister.args(["tests/releases/pipeline_api.py", "pipeline/spec/src"]).current_dir(ROOT).output().unwrap();
-    assert!(listed.status.success(), "{}", String::from_utf8_lossy(&listed.stderr));
-    let now = rust_api(&String::from_utf8(listed.stdout).unwrap());
-    for listing in recorded("pipeline-api.txt") {
-        let released = rust_api(&fs::read_to_string(&listing).unwrap());
-        assert!(released.iter().any(|line| line.starts_with("impl Schema: pub fn parse(text: &str)")));
+/// Compares `now` with this file of each release. A line that begins with `sample` shows that the file was understood.
+fn assert_kept(file: &str, flatten: fn(&str) -> Lines, now: &str, sample: &str) {
+    let now = flatten(now);
+    for listing in recorded(file) {
+        let released = flatten(&fs::read_to_string(&listing).unwrap());
+        assert!(released.iter().any(|line| line.starts_with(sample)), "{} lacks {sample}", listing.display());
         assert!(released.is_subset(&now), "{}: removed or changed: {:#?}", listing.display(), &released - &now);
     }
+}
+
+fn plain_lines(text: &str) -> Lines {
+    text.lines().map(str::to_owned).collect()
+}
+
+#[test]
+fn the_rust_api_of_pipelines_keeps_all_that_was_released() {
+    let now = run_tool("python3", &["tests/releases/rust_api.py", "pipeline/spec/src"]);
+    assert_kept("pipeline-api.txt", rust_api, &now, "impl Schema: pub fn parse(text: &str)");
+}
+
+#[test]
+fn the_rust_api_for_operators_keeps_all_that_was_released() {
+    let now = run_tool("python3", &["tests/releases/rust_api.py", "admin/library/src"]);
+    assert_kept("admin-api.txt", rust_api, &now, "impl ClusterView: pub async fn fetch(");
+}
+
+#[test]
+fn the_helm_chart_keeps_all_released_values() {
+    let now = run_tool("python3", &["tests/releases/helm_values.py", "packaging/helm/braid"]);
+    assert_kept("helm-values.txt", plain_lines, &now, ".Values.node.storage.size: string");
+}
+
+#[test]
+fn released_golden_bytes_are_not_edited() {
+    let files = files_below(&Path::new(ROOT).join("core/stream/golden"));
+    let now: String = files.iter().map(|file| fs::read_to_string(file).unwrap()).collect();
+    assert_kept("golden.txt", plain_lines, &now, "Append level=1 ");
 }
 
 /// The server answers every path with the same page, so this reads the table of routes and the pages' source.

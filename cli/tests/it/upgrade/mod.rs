@@ -41,6 +41,13 @@ fn recorded(name: &str) -> Vec<PathBuf> {
     found
 }
 
+/// Runs a program in the checkout. It must succeed. Returns what it printed.
+fn run_tool(program: &str, arguments: &[&str]) -> String {
+    let output = std::process::Command::new(program).args(arguments).current_dir(ROOT).output().unwrap();
+    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
 struct Cluster {
     _dir: tempfile::TempDir,
     configs: Vec<NodeConfig>,

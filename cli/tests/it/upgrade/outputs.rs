@@ -19,6 +19,7 @@ const VOLATILE: &[&str] = &[
     "consumers",
     "hottest_shard",
     "hottest_shard_write_percent",
+    "storage",
 ];
 
 /// Whether `now` has all of `recorded`'s values. It may have more keys.

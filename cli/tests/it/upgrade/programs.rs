@@ -1,19 +1,20 @@
 //! This version's worker, gateway and agent continue the work in which a release's were killed. The recording has the steps
-//! that check it; `tests/releases/scenario.py` explains them.
+//! that check it; `tests/releases/scenario*.py` explain them.
 
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Child;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use braid_jepsen::cluster::reserve_address;
+use braid_jepsen::cluster::{reserve_address, reserve_port};
 use braid_node::Node;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::fixture::Fixture;
 use super::outputs::{assert_metrics, has_keys, has_values};
-use super::{BOUND, recorded};
+use super::{BOUND, ROOT, recorded, run_tool};
 
 #[derive(Deserialize)]
 struct Step {
@@ -47,6 +48,25 @@ impl Drop for Program {
     }
 }
 
+/// An empty PostgreSQL server. A recording's scripts load their dump into it.
+struct Database(Child);
+
+impl Database {
+    fn start(port: u16) -> Database {
+        let mut script = Command::new(format!("{ROOT}/scripts/pipeline-server"));
+        script.arg("postgres").env("PIPELINE_SERVER_PORT", port.to_string());
+        let mut database = Database(script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
+        BufReader::new(database.0.stdout.as_mut().unwrap()).lines().next().expect("PostgreSQL starts").unwrap();
+        database
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        let _ = self.0.wait(); // closes its input, which ends it
+    }
+}
+
 impl Step {
     async fn take(&self, fixture: &Fixture, node: &Node, variables: &str) {
         let Step { script, prints, waits } = self;
@@ -65,12 +85,19 @@ impl Step {
     }
 }
 
-async fn continue_recording(recording: &Path) {
+/// `variables` has assignments that precede each script.
+async fn continue_recording(recording: &Path, mut variables: String) {
     let fixture = Fixture::unpack(recording);
+    let _database = fixture.manifest.database_port.map(Database::start);
+    if let Some(port) = fixture.manifest.database_port {
+        variables += &format!("export DATABASE=postgres://braid@127.0.0.1:{port}/postgres PGPASSWORD=secret\n");
+    }
     let _clock = fixture.clock().enter();
     let (config, listeners) = fixture.configure("data-1").await;
     let node = fixture.start(config, listeners).await;
-    let variables = format!("MQTT_PORT={}\n", reserve_address().unwrap().rsplit(':').next().unwrap());
+    for name in &fixture.manifest.ports {
+        variables += &format!("{name}={}\n", reserve_port(0).unwrap());
+    }
     let start = |(name, script): (&String, _)| Program::start(&fixture, &node, name, &format!("{variables}{script}"));
     let programs = Vec::from_iter(fixture.manifest.programs.iter().map(start));
 
@@ -79,7 +106,9 @@ async fn continue_recording(recording: &Path) {
     }
     fixture.replay(&node, &recording.join("keys.jsonl"), has_keys).await;
     for program in programs {
-        assert_metrics(&program.metrics, &recording.join(format!("{}-metrics.txt", program.name))).await;
+        if fixture.manifest.programs[&program.name].contains("$METRICS") {
+            assert_metrics(&program.metrics, &recording.join(format!("{}-metrics.txt", program.name))).await;
+        }
     }
     node.shutdown().await;
 }
@@ -88,6 +117,21 @@ async fn continue_recording(recording: &Path) {
 #[tokio::test]
 async fn released_deliveries_queries_mqtt_sessions_and_agents_continue_exactly_once() {
     for recording in recorded("programs") {
-        continue_recording(&recording).await;
+        continue_recording(&recording, String::new()).await;
+    }
+}
+
+#[tokio::test]
+async fn released_mqtt_identities_qos_2_jobs_lwm2m_and_container_logs_continue() {
+    for recording in recorded("fleet") {
+        continue_recording(&recording, String::new()).await;
+    }
+}
+
+#[tokio::test]
+async fn released_postgres_sources_upserts_and_lookbacks_continue_and_pyiceberg_reads_each_row_once() {
+    let tools = run_tool("bash", &["scripts/pipeline-tools", "iceberg"]);
+    for recording in recorded("tables") {
+        continue_recording(&recording, format!("ICEBERG_PYTHON='{}/python'\n", tools.trim())).await;
     }
 }

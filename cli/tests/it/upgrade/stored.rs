@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use braid_node::Node;
+use braid_node::tier::ObjectStore;
 use braid_stream::Level;
 use serde_json::Value;
 
@@ -85,11 +86,15 @@ fn released_data_directories_are_salvaged_whole() {
         let fixture = Fixture::unpack(release);
         let _clock = fixture.clock().enter();
         let (data_dirs, store) = ([fixture.path("data-1")], || braid_backup::Store::at(&fixture.path("salvaged")));
+        let (config, listeners) = fixture.configure("restored").await;
+        let bucket = match config.object_store_config() {
+            Some(bucket) => Some(ObjectStore::open(&bucket).await.unwrap()),
+            None => None,
+        };
         let salvaged =
-            braid_backup::salvage(&data_dirs, None, store(), braid_backup::Prefer::Newest, |_, _| ()).await.unwrap();
+            braid_backup::salvage(&data_dirs, bucket, store(), braid_backup::Prefer::Newest, |_, _| ()).await.unwrap();
         assert_eq!(salvaged.notes, [""; 0]);
         assert!(salvaged.shards.iter().all(|shard| shard.lost_before + shard.lost_after == 0 && !shard.may_lack_later));
-        let (config, listeners) = fixture.configure("restored").await;
         braid_backup::restore(config.clone(), &store(), &salvaged.backup, None).await.unwrap();
         let node = fixture.start(config, listeners).await;
         assert_whole(&fixture, &node, release, has_restored_values).await;

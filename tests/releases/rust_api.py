@@ -1,4 +1,4 @@
-"""Prints the public API of braid-pipeline, in the format of client/public-api.txt: pipeline_api.py SOURCE_DIRECTORY
+"""Prints the public API of a crate, in the format of client/public-api.txt: rust_api.py SOURCE_DIRECTORY
 
 It relies on rustfmt's layout, and so needs no build of a release. The protobuf schema describes the generated types.
 """
@@ -9,22 +9,33 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ITEM = re.compile(r"pub (?:const |async )*(?:const|static|fn|struct|enum|trait|type) (\w+)")
+HIDDEN_MODULE = re.compile(r"#\[doc\(hidden\)\]\npub mod (\w+);")
 IMPL = re.compile(r"impl(?:<.*?>)? (?:.* for )?(\w+)")
 
 
 def listing(source: Path) -> str:
     library = (source / "lib.rs").read_text()
-    names, text = set(exports(library)), ""
-    text += f"# braid_pipeline: {', '.join(sorted(names))}\n"
-    for module in re.findall(r"(?m)^pub mod (\w+);", library):
-        file = source / f"{module}.rs"
-        code = (file if file.exists() else source / module / "mod.rs").read_text()
+    names = set(exports(library))
+    text = f"# crate: {', '.join(sorted(names))}\n"
+    for module, code in public_modules(source, library):
         public = {found[1] for found in map(ITEM.match, code.splitlines()) if found} | set(exports(code))
         text += f"# {module}: {', '.join(f'{module}.{name}' for name in sorted(public))}\n"
         names |= public
+    hidden = HIDDEN_MODULE.findall(library)
     for file in sorted(source.rglob("*.rs")):
-        text += "".join(public_parts(file, source, names))
+        if file.relative_to(source).with_suffix("").parts[0] not in hidden:
+            text += "".join(public_parts(file, source, names))
     return text
+
+
+def public_modules(directory: Path, parent_code: str) -> Iterator[tuple[str, str]]:
+    """The path and the code of each documented module, nested ones included."""
+    for module in re.findall(r"(?m)^pub mod (\w+);", HIDDEN_MODULE.sub("", parent_code)):
+        file = directory / f"{module}.rs"
+        code = (file if file.exists() else directory / module / "mod.rs").read_text()
+        yield module, code
+        for child, child_code in public_modules(directory / module, code):
+            yield f"{module}.{child}", child_code
 
 
 def exports(code: str) -> Iterator[str]:
