@@ -13,11 +13,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from cluster import TIMEOUT_S, Cluster, wait_for
+from cluster import TIMEOUT_S, Cluster, has_command, wait_for
+from database import SCRIPTS, postgres
 from mosquitto import publish, shadow, subscribe
 
 OLD, NEW = Path(os.environ["OLD_PROGRAM"]), Path(os.environ["NEW_PROGRAM"])
 NAMES = {OLD: "old", NEW: "new"}
+HAS_SOURCES = has_command(OLD, "source")
+HAS_DEVICE_STORE = has_command(OLD, "thing", "migrate")
 SESSION = "-i pump -c -x 3600"
 MESSAGES = 10
 # Each tick has this many records, and is a window of the query.
@@ -31,6 +34,18 @@ braid delivery create lake --stream clicks --to "file://$PWD/lake" --prefix data
 braid delivery create warehouse --stream clicks --to $DATABASE --table clicks --password-env PGPASSWORD --every 200ms
 braid query create counts --stream clicks --into counts --tumble 1s --time-field at --late 10s --idle 1h \
   'SELECT tick, count(*) AS clicks FROM clicks GROUP BY ALL'
+"""
+# The source reads the table that `warehouse` writes. A serial key lets duplicates show.
+TABLES = """
+psql $DATABASE -c 'alter table clicks add row_id bigserial primary key'
+braid source create changes --from $DATABASE --table public.clicks --stream changes --password-env PGPASSWORD
+braid delivery create copy --stream changes --to $DATABASE --table copy --upsert row_id --create-table \
+  --password-env PGPASSWORD --every 200ms
+braid delivery create iceberg --stream clicks --to "file://$PWD/lake/iceberg" --format iceberg --every 2s
+"""
+READ_ICEBERG = """
+from pyiceberg.table import StaticTable
+print(StaticTable.from_metadata("lake/iceberg").scan().to_arrow()["id"].to_pylist())
 """
 RULE = """braid rule create hot "SELECT * FROM 'farm/+/commands'" --stream hot"""
 DEVICES = f"""
@@ -168,15 +183,14 @@ class Writer:
 
 @pytest.fixture
 def database():
-    server = [Path(__file__).parents[2] / "scripts/pipeline-server", "postgres"]
-    with subprocess.Popen(server, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-        yield f"postgres://braid@127.0.0.1:{int(process.stdout.readline())}/postgres"
+    with postgres() as variables:
+        yield variables
 
 
 @pytest.fixture
 def site(tmp_path, database):
     print(f"\nthe logs are in {tmp_path}")
-    with closing(Cluster(tmp_path, 1, {"DATABASE": database, "PGPASSWORD": "secret"})) as cluster:
+    with closing(Cluster(tmp_path, 1, database)) as cluster:
         (tmp_path / "cluster.key").write_text("A" * 43 + "=\n")
         cluster.configure(1, {"data_groups": 1, "cluster_key": "cluster.key"})
         cluster.start(1, OLD)
@@ -191,6 +205,8 @@ def test_workers_gateways_and_agents_of_two_versions(site):
         site.run_slot(slot, OLD)
     site.run_agent(OLD)
     cluster.shell(OLD, RESOURCES)
+    if HAS_SOURCES:
+        cluster.shell(OLD, TABLES)
 
     def upgrade_node():
         cluster.stop(1)
@@ -206,7 +222,7 @@ def test_workers_gateways_and_agents_of_two_versions(site):
         [lambda: site.run_slot("b", OLD), lambda: site.run_agent(OLD, kill=True)],
         [lambda: site.shell("braid cluster upgrade --finalize"), lambda: site.run_slot("a", NEW)],
         [lambda: site.shell(REWRITES), lambda: site.run_slot("b", OLD)],
-        [site.migrate_devices],
+        [lambda: site.run_slot("b", NEW)] if HAS_DEVICE_STORE else [site.migrate_devices],
     ]
     with closing(Writer(cluster)) as writer:
         for changes in phases:
@@ -219,6 +235,16 @@ def test_workers_gateways_and_agents_of_two_versions(site):
     verify(site, writer.ticks)
 
 
+def verify_tables(site, ids):
+    for delivery in ("delivery copy", "delivery iceberg"):
+        wait_for(delivery, lambda delivery=delivery: site.describe(delivery)["totals"]["delivered"] >= len(ids))
+    assert sorted(json.loads(event)["after"]["id"] for event in site.stored("changes")) == ids
+    assert site.shell("psql $DATABASE -Atc 'select id from copy order by id'") == list(map(str, ids))
+    tools = subprocess.check_output([SCRIPTS / "pipeline-tools", "iceberg"], text=True).strip()
+    read = f"'{tools}/python' -c '{READ_ICEBERG}'"
+    wait_for("each row once in Iceberg", lambda: sorted(json.loads(site.shell(read)[0])) == ids)
+
+
 def verify(site, ticks):
     ids = list(range(ticks * TICK_RECORDS))
     for delivery in ("delivery lake", "delivery warehouse"):
@@ -226,6 +252,8 @@ def verify(site, ticks):
         assert site.describe(delivery)["totals"]["delivered"] == len(ids)
     assert sorted(json.loads(line)["id"] for line in site.shell("cat lake/data/*")) == ids
     assert site.shell("psql $DATABASE -Atc 'select id from clicks order by id'") == list(map(str, ids))
+    if HAS_SOURCES:
+        verify_tables(site, ids)
 
     wait_for("the agent", lambda: site.stored("logs")[-1] == str(ids[-1]))
     assert site.stored("logs") == list(map(str, ids))

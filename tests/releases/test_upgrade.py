@@ -16,6 +16,8 @@ from load import STREAM, Load, grpc_call
 OLD, NEW = Path(os.environ["OLD_PROGRAM"]), Path(os.environ["NEW_PROGRAM"])
 # The release at feature level 1 has no mTLS, no access keys for gRPC, no consumer groups and no lease tables.
 LEGACY = not has_command(OLD, "cluster", "upgrade")
+# Such a release also moves shards, and its new clusters have the balancer on.
+HAS_TIERS = has_command(OLD, "cluster", "storage")
 NAMES = (f"name-{number}" for number in itertools.count())
 
 
@@ -39,8 +41,11 @@ def cluster(request, tmp_path):
     print(f"\n{request.param}: the nodes' logs are in {tmp_path}")
     with closing(Cluster(tmp_path, 3)) as cluster:
         settings = secure(cluster) if request.param == "secured" else {}
+        bucket = tmp_path / "bucket"
+        bucket.mkdir()
+        storage = {"object_store": bucket.as_uri()} if HAS_TIERS else {}
         for node in cluster.nodes:
-            cluster.configure(node, {"data_groups": 3, **settings.get(node, {})})
+            cluster.configure(node, {"data_groups": 3, **storage, **settings.get(node, {})})
             cluster.start(node, OLD)
         for node in cluster.nodes:
             cluster.wait_ready(node)
@@ -49,6 +54,8 @@ def cluster(request, tmp_path):
 
 def test_rolling_upgrade_and_rollback(cluster):
     cluster.braid(OLD, f"stream create {STREAM} --shards 6")
+    if HAS_TIERS:
+        cluster.braid(OLD, f"stream update {STREAM} --local-retention 0s")
     with closing(Load(cluster, {"old braid put": OLD, "new braid put": NEW})) as load:
         for step, (program, node) in enumerate(itertools.product([NEW, OLD, NEW], cluster.nodes)):
             restart(cluster, load, node, program)
@@ -58,15 +65,19 @@ def test_rolling_upgrade_and_rollback(cluster):
                 assert read_all(cluster, reader)
             if step == 0:
                 check_mixed(cluster, new=1, old=2)
+            if HAS_TIERS:
+                cluster.braid(program, f"shard move {STREAM} 0 --to-group {node}")
         [levels] = cluster.braid(NEW, "cluster upgrade --finalize")
         assert levels["feature_level"] == levels["known_level"]
-        assert not cluster.braid(NEW, "cluster balancer")[0]["automatic"]
+        assert cluster.braid(NEW, "cluster balancer")[0]["automatic"] == HAS_TIERS
         followed = move_shards_under_old_readers(cluster, load)
     assert all(len(set(records)) == len(records) and set(records) <= set(read_all(cluster, 2)) for records in followed)
     for program in (OLD, NEW):
         load.verify([record["data"] for record in cluster.braid(program, f"get {STREAM}")])
     load.verify(read_all(cluster, 1))
     assert not load.failures
+    if HAS_TIERS:
+        assert cluster.braid(NEW, "cluster check-bucket --deep")[0]["objects"] > 0
 
 
 def move_shards_under_old_readers(cluster, load):
