@@ -1,6 +1,7 @@
 //! Runs the commands of docs/operate/upgrade.md, as they are written there, while clients write. The "previous version" is this
 //! build with a lower feature level; `scripts/test-upgrade` uses real ones. The modules test against recordings of the releases.
 
+mod completeness;
 mod fixture;
 mod interfaces;
 mod outputs;

@@ -1,0 +1,71 @@
+"""Prints the feature levels, stored formats and commands that lack a recording: completeness.py BRAID
+
+What a release has must be in a recording. What is newer must be in the recorder, so that the next release records it.
+"""
+
+import json
+import re
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from entries import COMMANDS_LEFT_OUT, FORMATS_LEFT_OUT, STORED_BY
+from formats import levels_and_formats
+from record_interfaces import flags
+
+RELEASES = Path(__file__).resolve().parent
+
+
+def read(*patterns: str) -> str:
+    return "".join(file.read_text() for pattern in patterns for file in RELEASES.glob(pattern))
+
+
+def recorder() -> str:
+    return read("record_node.py", "scenario*.py")
+
+
+def missing_formats(names: set[str]) -> Iterator[str]:
+    released = read("*/formats.txt").splitlines()
+    history = read("**/history.txt")
+    for name in sorted(names - FORMATS_LEFT_OUT.keys()):
+        if name not in STORED_BY:
+            yield f"{name}: make the recorder store it, and name that command in tests/releases/entries.py"
+        elif STORED_BY[name] not in recorder():
+            yield f"{name}: the recorder does not run `{STORED_BY[name]}`"
+        elif name in released and STORED_BY[name] not in history:
+            yield f"{name}: it is released, but no recording has run `{STORED_BY[name]}`"
+
+
+def replayed_scripts() -> Iterator[str]:
+    """A command that has printed only an error does not count."""
+    for line in read("**/values.jsonl", "**/keys.jsonl").splitlines():
+        command, documents = json.loads(line)
+        if [list(document) for document in documents] != [["error"]]:
+            yield f"braid {command}"
+    for line in read("**/steps.jsonl").splitlines():
+        yield json.loads(line)["script"]
+
+
+def command_names(flags_listing: str) -> set[str]:
+    """Without those that only group others."""
+    names = set(re.findall(r"(?m)^braid ([^:]+):", flags_listing))
+    return names - {name.rpartition(" ")[0] for name in names}
+
+
+def missing_commands(names: set[str]) -> Iterator[str]:
+    released = command_names(read("*/flags.txt"))
+    replayed = "\n".join(replayed_scripts())
+    for name in sorted(names - COMMANDS_LEFT_OUT.keys()):
+        if name in released:
+            if not re.search(rf"braid {name}(?![\w-])", replayed):
+                yield f"braid {name}: it is released, but no recording has its output"
+        elif not re.search(rf'(?m)(^\d+ |^ +"|braid ){name}(?![\w-])', recorder()):
+            yield f"braid {name}: add it to OTHERS in tests/releases/record_node.py, or to a scenario"
+
+
+if __name__ == "__main__":
+    formats = set(levels_and_formats(RELEASES.parents[1]))
+    commands = command_names("".join(flags(Path(sys.argv[1]))))
+    assert {"level 14", "item shadow"} <= formats and "stream create" in commands, "the search has stopped working"
+    for problem in [*missing_formats(formats), *missing_commands(commands)]:
+        print(problem)
