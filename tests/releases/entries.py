@@ -16,6 +16,8 @@ STORED_BY = {
     "level 12": "put tiered",
     "level 13": "reference set sites",
     "level 14": "source create shop",
+    # A second replica's vouching and a redirected move of a replica need several nodes. golden.txt has their bytes.
+    "level 15": "put scaled --file lines --producer before-split",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
     "core/log/src/frame.rs 1": "put clicks",
@@ -69,6 +71,7 @@ FORMATS_LEFT_OUT = {
     "client/src/consumer/checkpoint.rs 1": "only a Rust program makes one; the file's tests have its text",
     "core/stream/src/iterator.rs 1": "a token that expires within minutes",
     "node/src/access/temporary.rs 1": "a key that expires, and needs an OpenID provider",
+    "node/src/replication/compare/protocol.rs 1": "messages between nodes",
     "node/src/replication/wire.rs 1": "messages between nodes, which test_upgrade.py mixes",
     "node/src/service/page.rs 1": "a token that expires within minutes",
 }

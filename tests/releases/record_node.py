@@ -90,6 +90,12 @@ stream delete deleted
     --token-file secret
 14 delivery create newest --stream orders --paused --to opensearch+https://search.invalid/orders --upsert id \
     --source-table public.orders
+15 stream create scaled --shards 1 --retention 8760h
+15 put scaled --file lines --producer before-split
+15 shard split scaled 0
+15 shard move scaled 1 2 --to-group 2
+15 put scaled --file lines --producer after-split
+15 shard move scaled 1 --to-group 1
 """
 
 # After the calls of the AWS APIs. `bulk` makes Raft group 1 write a checkpoint. Group 2 keeps its state in its log.
@@ -143,6 +149,9 @@ get clicks
 13 dashboard list
 13 dashboard export house
 14 source list
+15 put scaled --file lines --producer before-split
+15 put scaled --file lines --producer after-split
+15 get scaled
 """
 
 # A later version must print the same JSON keys.
@@ -253,6 +262,7 @@ cluster transfer-leader --group 1 --to 1
 13 dashboard import other dashboard.json
 13 dashboard delete other
 14 source create other --from postgres://braid@db.invalid/shop --table public.other --stream orders --paused
+15 cluster verify
 """
 
 
