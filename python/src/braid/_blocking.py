@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import functools
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Generic, TypeVar
 
@@ -97,7 +98,18 @@ class Producer(_Handle[AsyncProducer]):
 
 
 class _Consumer(_Handle[InnerConsumer_co]):
-    poll = _blocking(Consumer.poll)
+    def poll(self, timeout: float | None = None) -> Batch | None:
+        """Returns the next batch, or None after `timeout` seconds or once the consumer is closed.
+
+        The consumer outlasts any outage. It raises only errors that no retry can fix, such as a deleted stream.
+        A call that is interrupted consumes no batch.
+        """
+        _portal.check_not_forked()
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while offer := _portal.run(self._inner._next_offer(deadline)):
+            if offer.claim():
+                return offer.batch
+        return None
 
     def __iter__(self) -> Iterator[Batch]:
         return iter(self.poll, None)

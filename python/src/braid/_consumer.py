@@ -1,6 +1,9 @@
 """What readers and group members share: a task for each shard, and the batches that wait for the application.
 
-Invariant: a shard has at most one waiting batch, and none once it is stopped. So a slow application stops the reads.
+Invariants:
+- A shard has at most one waiting batch, and none once it is stopped. So a slow application stops the reads.
+- No position passes a batch until `poll` has claimed it, as its last step and in the application's thread. So after an
+  interrupt, the next `poll` finds the same batch.
 """
 
 from __future__ import annotations
@@ -31,6 +34,20 @@ class Offer:
     position: str
     end_of_shard: bool
     taken: asyncio.Event = field(default_factory=asyncio.Event)
+    _ticket: list[None] = field(default_factory=lambda: [None])
+
+    @property
+    def is_claimed(self) -> bool:
+        return not self._ticket
+
+    def claim(self) -> bool:
+        """Succeeds once, in any thread."""
+        try:
+            # `del` is atomic. A lock or `pop` would be a call into C, after which Python runs signal handlers.
+            del self._ticket[0]
+        except IndexError:
+            return False
+        return True
 
 
 class Consumer(Handle):
@@ -42,6 +59,8 @@ class Consumer(Handle):
         self._max_batch_records = max_batch_records
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._offers: dict[str, Offer] = {}
+        # The batch that the application has, or gets next if it is not claimed yet.
+        self._current: Offer | None = None
         self._changed = asyncio.Event()
         self._error: Exception | None = None
 
@@ -49,18 +68,26 @@ class Consumer(Handle):
         """Returns the next batch, or None after `timeout` seconds or once the consumer is closed.
 
         The consumer outlasts any outage. It raises only errors that no retry can fix, such as a deleted stream.
+        A call that is interrupted or cancelled consumes no batch.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
+        while offer := await self._next_offer(deadline):
+            if offer.claim():
+                return offer.batch
+        return None
+
+    async def _next_offer(self, deadline: float | None) -> Offer | None:
+        """Finishes the previous batch, and waits for one to claim. Concurrent callers get the same one."""
+        if not self._closed and self._error is None:
+            self._finish_claimed()
         while not self._closed:
             if self._error is not None:
                 raise self._error
-            self._on_poll()
-            if self._offers and self._may_deliver():
-                offer = self._offers.pop(next(iter(self._offers)))
-                offer.taken.set()
-                self._on_delivery(offer)
+            if self._may_deliver() and (offer := self._current or self._select()):
                 if offer.batch.records or offer.batch.missed:
-                    return offer.batch
+                    return offer
+                offer.claim()
+                self._finish_claimed()
                 continue
             self._changed.clear()
             if not await wait_for_event(self._changed, None if deadline is None else deadline - time.monotonic()):
@@ -76,14 +103,33 @@ class Consumer(Handle):
             raise StopAsyncIteration
         return batch
 
-    def _on_poll(self) -> None:
-        """The application has asked for another batch."""
+    def _select(self) -> Offer | None:
+        """Makes the oldest waiting batch the current one."""
+        offer = next(iter(self._offers.values()), None)
+        if offer is not None:
+            self._on_selected(offer)
+            self._current = offer
+            del self._offers[offer.batch.shard_id]
+            offer.taken.set()
+        return offer
+
+    def _finish_claimed(self) -> Offer | None:
+        """Counts the batch that the application has as processed, and returns it."""
+        offer = self._current
+        if offer is None or not offer.is_claimed:
+            return None
+        self._on_processed(offer)
+        self._current = None
+        return offer
 
     def _may_deliver(self) -> bool:
         return True
 
-    def _on_delivery(self, offer: Offer) -> None:
-        """The application receives this batch, unless it is empty."""
+    def _on_selected(self, offer: Offer) -> None:
+        """This batch becomes the current one."""
+
+    def _on_processed(self, offer: Offer) -> None:
+        """The application is done with the current batch, or that is empty."""
 
     async def _on_end(self, children: Sequence[str]) -> None:
         """A shard's last batch is about to be offered. A forgotten shard names no children."""
@@ -93,6 +139,9 @@ class Consumer(Handle):
 
     def _stop(self, shard_id: str) -> None:
         self._offers.pop(shard_id, None)
+        # The claim keeps the batch from a `poll` that is about to return it.
+        if self._current is not None and self._current.batch.shard_id == shard_id and self._current.claim():
+            self._current = None
         if task := self._tasks.pop(shard_id, None):
             task.cancel()
 

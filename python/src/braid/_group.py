@@ -47,7 +47,8 @@ class AsyncGroupConsumer(Consumer):
         self._template = join
         self._session = join.session_ms / 1000
         self._leases: dict[str, _Lease] = {}
-        self._in_progress: tuple[_Lease, Offer] | None = None
+        # The lease under which the last selected batch was read.
+        self._current_lease: _Lease | None = None
         self._last_heard = -math.inf
         self._sending = asyncio.Lock()
         self._urgent = asyncio.Event()
@@ -83,19 +84,18 @@ class AsyncGroupConsumer(Consumer):
             raise self._error
         # Under the lock: a background heartbeat would release the shard, which looks the same as losing it.
         async with self._sending:
-            in_progress = self._in_progress
-            self._on_poll()
+            lease = self._current_lease
+            offer = self._finish_claimed()
             held = self._leases
             await self._exchange(self._transport.settings.timeout, may_release=False)
-        if in_progress is not None:
-            lease, shard_id = in_progress[0], in_progress[1].batch.shard_id
+        if offer is not None and lease is not None:
+            shard_id = offer.batch.shard_id
             if (held if lease.finished else self._leases).get(shard_id) is not lease:
                 raise FencedError(f"{self.member} no longer holds {shard_id}", reason="LEASE_LOST")
 
-    def _on_poll(self) -> None:
-        if self._in_progress is None:
-            return
-        (lease, offer), self._in_progress = self._in_progress, None
+    def _on_processed(self, offer: Offer) -> None:
+        lease = self._current_lease
+        assert lease is not None
         lease.processed, lease.finished = offer.position or lease.processed, offer.end_of_shard
         if lease.finished or lease.release_wanted:
             self._urgent.set()
@@ -103,8 +103,8 @@ class AsyncGroupConsumer(Consumer):
     def _may_deliver(self) -> bool:
         return time.monotonic() - self._last_heard < self._session
 
-    def _on_delivery(self, offer: Offer) -> None:
-        self._in_progress = (self._leases[offer.batch.shard_id], offer)
+    def _on_selected(self, offer: Offer) -> None:
+        self._current_lease = self._leases[offer.batch.shard_id]
 
     async def _shut_down(self) -> None:
         await cancel(self._heartbeats)
@@ -169,7 +169,7 @@ class AsyncGroupConsumer(Consumer):
         return response.next_ms / 1000
 
     def _is_releasable(self, lease: _Lease) -> bool:
-        return lease.release_wanted and (self._in_progress is None or self._in_progress[0] is not lease)
+        return lease.release_wanted and (self._current is None or self._current_lease is not lease)
 
     def _follow(self, response: v1.ConsumerGroupHeartbeatResponse) -> None:
         """Starts and stops the shards' readers. Replaces `_leases`, which the application's thread may be reading."""

@@ -39,16 +39,18 @@ class AsyncReader(Consumer):
 
     def checkpoint(self) -> dict[str, str]:
         """The position after the last returned batch. Store it as JSON, and pass it as `start` to continue."""
-        return dict(self._positions)
+        # In this order, because the loop's thread may finish the batch in between.
+        offer = self._current
+        positions = dict(self._positions)
+        if offer is not None and offer.is_claimed:
+            _advance(positions, offer)
+        return positions
 
-    def _on_delivery(self, offer: Offer) -> None:
-        shard_id = offer.batch.shard_id
+    def _on_processed(self, offer: Offer) -> None:
+        _advance(self._positions, offer)
         if offer.end_of_shard:
-            del self._positions[shard_id]
-            self._stop(shard_id)
+            self._stop(offer.batch.shard_id)
             self._start_ready_shards()
-        else:
-            self._positions[shard_id] = offer.position
 
     async def _on_end(self, children: Sequence[str]) -> None:
         """Lists the shards until the children are among them: a node's listing may be slightly out of date."""
@@ -83,3 +85,12 @@ class AsyncReader(Consumer):
                         lag_name=self._lag_name,
                     )
                 )
+
+
+def _advance(positions: dict[str, str], offer: Offer) -> None:
+    """Moves a shard's position past the batch. A finished shard stays finished."""
+    shard_id = offer.batch.shard_id
+    if offer.end_of_shard:
+        positions.pop(shard_id, None)
+    elif shard_id in positions:
+        positions[shard_id] = offer.position
