@@ -194,7 +194,8 @@ impl Principal {
         let client_id = self.client_id.as_deref();
         let subject = Subject { thing: self.thing(), common_name, attributes, client_id, address: self.address };
         if policy.is_none() && attached.is_none() {
-            return owns(&subject, action, resource).then_some(true);
+            let bypasses_from = action == Action::Publish && rights.bypasses_from(resource);
+            return (owns(&subject, action, resource) && !bypasses_from).then_some(true);
         }
         let verdict = |name: &String| match name.as_str() {
             ALL_TOPICS => Some(true),

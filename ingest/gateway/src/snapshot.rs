@@ -14,7 +14,7 @@ use braid_devices::registry::{LEASE, Thing};
 use braid_devices::rule::{Rule, RuleSpec};
 use braid_devices::sql::outline::{self, Topics};
 use braid_devices::table::{Revision, Table, Tag};
-use braid_devices::topic::matches;
+use braid_devices::topic::{direct_to_rule, matches};
 use braid_tables::BATCH_MAX;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep_until, timeout};
@@ -40,6 +40,18 @@ pub struct Rights {
     /// Those that the rules append to.
     pub streams: BTreeSet<String>,
     pub revision: Option<Tag>,
+}
+
+impl Rights {
+    /// Whether this is `$aws/rules/RULE/TOPIC`, for a rule whose FROM does not select TOPIC. Only a policy can grant that,
+    /// because a rule trusts its FROM to limit the senders.
+    pub fn bypasses_from(&self, topic: &str) -> bool {
+        let Some((name, topic)) = direct_to_rule(topic) else { return false };
+        match self.rules.get(name) {
+            Some(rule) => rule.query.filter.as_ref().is_none_or(|filter| !matches(filter, topic)),
+            None => self.unparsable.get(name).is_some_and(|rule| !rule.may_select(topic)),
+        }
+    }
 }
 
 pub struct UnparsableRule {

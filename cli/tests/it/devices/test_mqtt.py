@@ -136,6 +136,30 @@ def a_device_keeps_to_its_own_topics():
     equal(forged.connack, "Not authorized")
 
 
+def only_a_policy_reaches_a_rule_outside_its_from():
+    def will(client):
+        client.will_set(outside, "{}", 1)
+
+    outside = "$aws/rules/gauges/x/gauge/other"
+    events = watcher("inspector", "$aws/events/presence/disconnected/gauge")
+    # Its will is older than the rule.
+    gauge = thing("gauge", prepare=will)
+    rule("gauges", "SELECT topic() AS source FROM 'gauges/+'")
+    run('braid rule create fromless "SELECT topic() AS source" --stream gauges')
+    https = fleet.iot_data(f"https://localhost:{second.https}", thing="gauge")
+    for topic in outside, "$aws/rules/gauges/gauges/other", "$aws/rules/fromless/gauges/gauge":
+        equal(gauge.publish(topic, {}), "Not authorized")
+        with refused("ForbiddenException"):
+            https.publish(topic=topic, qos=1, payload=b"{}")
+    equal(Device(fleet, "gauge", first, "gauge.2", v5=False).publish(outside, {}, qos=2), None)
+    equal(Device(fleet, "gauge", first, "gauge.3", prepare=will).connack, "Not authorized")
+    equal(gauge.publish("$aws/rules/gauges/gauges/gauge", {}), "Success")
+    gauge.drop()
+    equal(events.next_json()["disconnectReason"], "CONNECTION_LOST")
+    equal(events.publish("$aws/rules/gauges/granted", {}), "Success")
+    equal(sorted(record["source"] for record in fleet.records("gauges")), ["gauges/gauge", "granted"])
+
+
 def a_policy_replaces_the_default_at_once():
     def write(*topics):
         arn = "arn:aws:iot:us-east-1:000000000000"
@@ -532,6 +556,7 @@ TOGETHER = [
     the_quota_delays_and_drops_nothing,
     commands_show_and_refuse,
     a_device_keeps_to_its_own_topics,
+    only_a_policy_reaches_a_rule_outside_its_from,
     a_policy_replaces_the_default_at_once,
     messages_cross_gateways_with_their_properties,
     retained_messages_are_kept_within_a_quota,
