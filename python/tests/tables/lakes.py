@@ -5,6 +5,7 @@ from importlib.resources import files
 
 import duckdb
 from pyiceberg.table import StaticTable
+from pyiceberg.table.snapshots import ancestors_of
 
 
 def load(location, properties=None):
@@ -25,6 +26,13 @@ def ids(location):
     found = sorted(table.scan(selected_fields=["id"]).to_arrow()["id"].to_pylist())
     assert found == query(table.metadata_location, "SELECT id FROM lake ORDER BY id")["id"].to_pylist()
     return found
+
+
+def history_ids(table):
+    """The ids of all snapshots, oldest first. Checks that none is cut off from the current one."""
+    ancestors = list(ancestors_of(table.current_snapshot(), table.metadata))
+    assert len(ancestors) == len(table.snapshots()), "the history has a hole"
+    return [snapshot.snapshot_id for snapshot in reversed(ancestors)]
 
 
 def has_merged_files(table):

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 from cluster import wait_for
 from copies import deliver, expect, expect_processed, expect_waiting
-from lakes import has_merged_files, ids, load, query
+from lakes import has_merged_files, history_ids, ids, load, query
 from pipelines import put
 from servers import Server
 
@@ -99,6 +99,24 @@ def test_a_stream_that_is_created_again_does_not_inherit_positions(cli, stream, 
         cli("stream", "delete", stream.name, "--yes")
         stream.create(2)
     assert ids(lake) == [0, 1]
+
+
+def test_snapshots_of_deleted_deliveries_expire_in_order_by_their_own_retention(cli, stream, lake):
+    put(stream, [{"id": 0}])
+    for name, keep in ("first", "1s"), ("second", "1h"), ("third", "1s"):
+        deliver(cli, name, stream, lake.as_uri(), "--format=iceberg", f"--keep-snapshots={keep}")
+        expect_processed(cli, name, 1)
+        cli("delivery", "delete", name, "--yes")
+    deliver(cli, "last", stream, lake.as_uri(), "--format=iceberg", "--keep-snapshots=1s")
+    expect_processed(cli, "last", 1)
+    # An orphan's deletion shows that a cleanup has run. They are a second apart, so the last finds all snapshots old.
+    orphan = lake / "metadata" / load(lake).current_snapshot().manifest_list.rsplit("/", 1)[1]
+    orphan = orphan.with_name(f"{orphan.stem}0.avro")
+    for _ in range(3):
+        orphan.touch()
+        wait_for("a cleanup has run", lambda: not orphan.exists())
+    assert len(history_ids(load(lake))) == 3
+    assert ids(lake) == [0] * 4
 
 
 @pytest.mark.slow

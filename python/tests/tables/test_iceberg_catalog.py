@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 from cluster import wait_for
 from copies import deliver, expect, expect_processed, expect_waiting
-from lakes import has_merged_files, ids
+from lakes import has_merged_files, history_ids, ids
 from pipelines import put
 from pyiceberg.exceptions import CommitFailedException, CommitStateUnknownException
 from rest_catalog import TOKEN, RestCatalog
@@ -68,11 +68,12 @@ def test_no_outcome_of_a_commit_loses_or_repeats_a_row(catalog, append):
 
 
 def test_maintenance_keeps_what_others_have_written_deleted_and_tagged(cli, append, tmp_path):
-    table = append(old="a")
+    append(old="a")
+    table = append()
     tagged = table.current_snapshot().snapshot_id
     table.manage_snapshots().create_tag(tagged, "audit").commit()
     table.append(pa.table({"id": [-1]}))
-    append().delete("id = 1")
+    table.delete("id = 1")
     table.refresh().update_schema().rename_column("old", "new").commit()
     (tmp_path / "lake/data/uncommitted.parquet").touch()
     for _ in range(10):
@@ -80,14 +81,36 @@ def test_maintenance_keeps_what_others_have_written_deleted_and_tagged(cli, appe
     wait_for("files are merged", lambda: has_merged_files(table.refresh()))
     files = len(list(tmp_path.rglob("*.parquet")))
     cli("delivery", "update", "lake", "--keep-snapshots=1s")
-    # The tagged one, pyiceberg's two, and the current one.
-    expect(lambda: len(table.refresh().snapshots()), 4)
+    history = history_ids(table.refresh())
+    kept = history[history.index(tagged) :]
+    expect(lambda: history_ids(table.refresh())[: len(kept)], kept)
+    assert [table.scan(snapshot_id=old).to_arrow().num_rows for old in kept[:3]] == [2, 3, 2]
+    table.manage_snapshots().remove_tag("audit").commit()
+    expect(lambda: history_ids(table.refresh())[: len(kept) - 1], kept[1:])
+    # The next two are pyiceberg's.
+    table.maintenance.expire_snapshots().by_ids(kept[1:3]).commit()
+    expect(lambda: len(history_ids(table.refresh())), 1)
     wait_for("merged files are deleted", lambda: len(list(tmp_path.rglob("*.parquet"))) <= files - 8)
     assert ids(table.metadata_location) == [-1, 0, *range(2, 12)]
     assert table.scan().to_arrow().sort_by("id")["new"].to_pylist() == [None, "a", *"b" * 10]
-    rows = [table.scan(snapshot_id=old.snapshot_id).to_arrow().num_rows for old in table.snapshots()]
-    assert sorted(rows) == [1, 2, 2, 12]
     assert (tmp_path / "lake/data/uncommitted.parquet").exists()
+
+
+def test_snapshots_behind_a_hole_are_expired_or_named(cli, append, workers, capfd):
+    table = append()
+    table.append(pa.table({"id": [-1]}))
+    append()
+    _, foreign, hole, current = history_ids(append())
+    table.refresh().maintenance.expire_snapshots().by_id(hole).commit()
+    # `capfd` sees only the output of new processes.
+    workers.stop()
+    workers.add()
+    cli("delivery", "update", "lake", "--keep-snapshots=1s")
+    expect(lambda: {snapshot.snapshot_id for snapshot in table.refresh().snapshots()}, {foreign, current})
+    wait_for("the worker warns", lambda: f"history, such as [{foreign}]" in "".join(capfd.readouterr()))
+    table.maintenance.expire_snapshots().by_ids([foreign]).commit()
+    assert history_ids(table.refresh()) == [current]
+    assert ids(table.metadata_location) == [-1, 0, 1, 2]
 
 
 def test_a_rollback_stops_the_delivery_until_a_reset(cli, stream, append):

@@ -1,45 +1,20 @@
-//! Expires the delivery's old snapshots, and deletes those of its files that nothing needs.
+//! Deletes those of the delivery's files that nothing needs.
 //!
 //! Invariant: no clock decides whether a file is an orphan. Its name says which commit may add it, and these steps show that this
-//! commit is past: list the files, read the leases, load the table. Other writers' snapshots and files are never removed.
+//! commit is past: list the files, read the leases, load the table. Other writers' files are never removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_env::time::wall_ms;
 use iceberg::spec::ManifestContentType;
 
 use super::IcebergSink;
 use super::catalog::Table;
-use super::snapshot::WRITER;
 use super::storage::{DATA, FileName, METADATA, Purpose, base_name};
 use crate::batch::BatchId;
 use crate::sinks::files::store::concurrently;
 use crate::stall::Stall;
 
 impl IcebergSink {
-    /// A snapshot's age counts from its replacement: until then, a query could begin on it.
-    pub(super) async fn expire_snapshots(&self) -> Result<(), Stall> {
-        let _turn = self.committing.lock().await;
-        let Some(table) = self.load().await? else { return Ok(()) };
-        let replaced_ms = BTreeMap::from_iter(
-            table.metadata.history().windows(2).map(|pair| (pair[0].snapshot_id, pair[1].timestamp_ms)),
-        );
-        let mut expired = Vec::new();
-        for snapshot in table.metadata.snapshots() {
-            let (id, is_own) = (
-                snapshot.snapshot_id(),
-                snapshot.summary().additional_properties.get(WRITER) == Some(&self.context.uid),
-            );
-            let is_old = replaced_ms.get(&id).copied().unwrap_or(snapshot.timestamp_ms())
-                <= (wall_ms() - self.keep_snapshots_ms).cast_signed();
-            expired.extend((is_own && is_old && !table.referenced.contains(&id)).then_some(id));
-        }
-        if expired.is_empty() {
-            return Ok(());
-        }
-        self.catalog.commit(&table, table.update().remove_snapshots(&expired).build()?).await
-    }
-
     pub(super) async fn delete_orphans(&self, earlier: &Table) -> Result<(), Stall> {
         let (store, mut orphans) = (&self.storage.store, BTreeMap::new());
         let directories = [DATA, METADATA].map(|name| format!("{}/{name}", earlier.metadata.location()));

@@ -8,12 +8,13 @@
 //! |---|---|
 //! | `prepare` | rows to files, by `schema` and `partition`; `statistics` describes a file |
 //! | `publish` | the commit protocol, over `positions` and `snapshot` |
-//! | `maintenance` | `compaction`, which uses `merge`; and `cleanup` |
+//! | `maintenance` | `compaction`, which uses `merge`; `expiry`; and `cleanup` |
 //! | `catalog`, `storage` | where the current metadata is; the names and formats of files |
 
 mod catalog;
 mod cleanup;
 mod compaction;
+mod expiry;
 mod maintenance;
 mod merge;
 mod partition;

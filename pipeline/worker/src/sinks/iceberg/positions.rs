@@ -97,7 +97,10 @@ fn oldest_lost_arrival(metadata: &TableMetadata, kept: i64, last: i64) -> Option
     Timestamp::from_millisecond(ancestry(metadata, newest).take(count).filter_map(arrival_ms).min()?).ok()
 }
 
-fn ancestry<'a>(metadata: &'a TableMetadata, newest: Option<&'a SnapshotRef>) -> impl Iterator<Item = &'a SnapshotRef> {
+pub fn ancestry<'a>(
+    metadata: &'a TableMetadata,
+    newest: Option<&'a SnapshotRef>,
+) -> impl Iterator<Item = &'a SnapshotRef> {
     std::iter::successors(newest, |snapshot| metadata.snapshot_by_id(snapshot.parent_snapshot_id()?))
         .take(metadata.snapshots().len())
 }

@@ -14,6 +14,8 @@ use crate::stall::Stall;
 
 /// In the summary of the delivery's snapshots, with its uid.
 pub const WRITER: &str = "braid.delivery";
+/// Beside [`WRITER`]: the delivery's retention, for other deliveries that expire its snapshots.
+pub const KEEP_MS: &str = "braid.keep-snapshots-ms";
 /// A compaction rewrites each manifest that has one of its files.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -113,6 +115,7 @@ impl IcebergSink {
         let mut additional_properties =
             HashMap::from_iter(numbers.into_iter().filter_map(|(key, number)| Some((key, number?.to_string()))));
         additional_properties.insert(WRITER.into(), self.context.uid.clone());
+        additional_properties.insert(KEEP_MS.into(), self.keep_snapshots_ms.to_string());
         Summary { operation, additional_properties }
     }
 }
