@@ -16,6 +16,7 @@ use super::SourceRunner;
 use super::capture::Capture;
 use super::connection::{Connection, Mode};
 use super::event::{Event, Relation};
+use super::feedback::Feedback;
 use super::pgoutput::{self, Cell, Column, Malformed, Message, RowChange, Transaction};
 use super::slot::{Slot, lost};
 use crate::stall::Stall;
@@ -39,11 +40,23 @@ struct Follower<'a, 'c> {
 
 /// Returns when the stream has all transactions that committed before `until`, and no later one.
 pub async fn follow(capture: &mut Capture<'_>, until: u64) -> Result<(), Stall> {
+    loop {
+        follow_connection(capture, until).await?;
+        if capture.output.front.lsn >= until {
+            return Ok(());
+        }
+    }
+}
+
+/// Also returns, between two transactions, if only a new connection can advance the slot.
+async fn follow_connection(capture: &mut Capture<'_>, until: u64) -> Result<(), Stall> {
     let (runner, number) = (capture.runner, capture.output.front.number);
     let mut replication = runner.connect(Mode::Replication).await?;
     Slot::evict(&mut capture.sql, &runner.slot).await?;
     Slot::verify(&mut replication, &runner.slot, &mut capture.output.front).await?;
-    start(runner, &mut replication, capture.output.front.lsn).await?;
+    let command = start_command(runner, capture.output.front.lsn);
+    replication.start_replication(&command, capture.output.stored.lsn).await?;
+    let mut feedback = Feedback::new(capture.output.stored.lsn);
     let mut follower = Follower {
         capture,
         relations: BTreeMap::new(),
@@ -69,8 +82,12 @@ pub async fn follow(capture: &mut Capture<'_>, until: u64) -> Result<(), Stall> 
         };
         if is_due {
             follower.capture.flush().await?;
-            replication.confirm(follower.capture.output.stored.lsn).await?;
+            let stored_lsn = follower.capture.output.stored.lsn;
+            feedback.report(&mut follower.capture.sql, &mut replication, stored_lsn).await?;
             due = Instant::now() + IDLE_INTERVAL;
+        }
+        if follower.transaction.is_none() && feedback.needs_new_connection() {
+            break;
         }
     }
     follower.capture.output.drain().await
@@ -89,7 +106,7 @@ pub async fn verify_last_commit(
         return Ok(());
     }
     let repeats = slot.confirmed_lsn <= commit_lsn;
-    start(runner, &mut replication, slot.confirmed_lsn.max(commit_lsn)).await?;
+    replication.start(&start_command(runner, slot.confirmed_lsn.max(commit_lsn))).await?;
     let is_same = loop {
         match replication.buffered_copy_data()?.as_deref().map(Message::decode).transpose()? {
             Some(Message::Begin(first)) if repeats => {
@@ -100,7 +117,7 @@ pub async fn verify_last_commit(
             Some(_) => {}
             None => match timeout(LINGER, replication.receive()).await {
                 Ok(received) => received?,
-                Err(_) => replication.confirm(0).await?,
+                Err(_) => replication.report(0, 0).await?,
             },
         }
     };
@@ -111,14 +128,9 @@ pub async fn verify_last_commit(
     }
 }
 
-async fn start(runner: &SourceRunner<'_>, replication: &mut Connection, lsn: u64) -> Result<(), Stall> {
+fn start_command(runner: &SourceRunner<'_>, lsn: u64) -> String {
     let (slot, publication) = (&runner.slot, escape_identifier(runner.publication()).replace('\'', "''"));
-    replication
-        .start(&format!(
-            "START_REPLICATION SLOT {slot} LOGICAL {} (proto_version '1', publication_names '{publication}')",
-            Lsn(lsn)
-        ))
-        .await
+    format!("START_REPLICATION SLOT {slot} LOGICAL {} (proto_version '1', publication_names '{publication}')", Lsn(lsn))
 }
 
 impl Follower<'_, '_> {

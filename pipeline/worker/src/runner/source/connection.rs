@@ -27,7 +27,7 @@ const READ_BYTES: usize = 256 << 10;
 /// A message's type and length.
 const HEADER_BYTES: usize = 5;
 
-const SETTINGS: [(&str, &str); 14] = [
+const SETTINGS: [(&str, &str); 13] = [
     ("application_name", "braid source"),
     ("client_encoding", "UTF8"),
     ("DateStyle", "ISO"),
@@ -40,9 +40,9 @@ const SETTINGS: [(&str, &str); 14] = [
     ("row_security", "off"),
     ("lock_timeout", "30s"),
     // A throttled stream makes the worker pause for any time. A successor ends the sessions of a dead worker.
+    // `wal_sender_timeout` stays on: without it, the server's shutdown would wait for a frozen worker for ever.
     ("statement_timeout", "0"),
     ("idle_in_transaction_session_timeout", "0"),
-    ("wal_sender_timeout", "0"),
     ("tcp_keepalives_idle", "30"),
 ];
 
@@ -160,14 +160,22 @@ impl Connection {
         }
     }
 
-    /// Lets the server remove the WAL before `lsn`, and asks for its position. 0 confirms nothing.
-    pub async fn confirm(&mut self, lsn: u64) -> Result<(), Stall> {
-        let (mut status, mut request) = (vec![b'r'], BytesMut::new());
-        // Written, flushed, applied.
-        (0..3).for_each(|_| status.put_u64(lsn));
-        status.put_i64(braid_env::time::wall_ms().cast_signed() * 1000 - pgoutput::EPOCH_US);
-        status.put_u8(1);
-        frontend::CopyData::new(&status[..]).expect("it is short").write(&mut request);
+    /// Sends START_REPLICATION, and confirms `lsn` without acknowledging a commit that waits for a synchronous standby.
+    ///
+    /// The server counts a connection as a standby only once it has caught up, and only while it has a flush position. So one
+    /// write carries the command, the position and its withdrawal, and the server reads them all before it reads any WAL.
+    pub async fn start_replication(&mut self, command: &str, lsn: u64) -> Result<(), Stall> {
+        let mut request = BytesMut::new();
+        frontend::query(command, &mut request).map_err(|error| self.stall(error))?;
+        put_status(&mut request, lsn, lsn);
+        put_status(&mut request, lsn, 0);
+        self.send(&request).await
+    }
+
+    /// Reports positions, and asks for the server's. The server may remove the WAL before `flushed_lsn`. 0 means no position.
+    pub async fn report(&mut self, written_lsn: u64, flushed_lsn: u64) -> Result<(), Stall> {
+        let mut request = BytesMut::new();
+        put_status(&mut request, written_lsn, flushed_lsn);
         self.send(&request).await
     }
 
@@ -221,6 +229,17 @@ impl Connection {
     fn stall(&self, reason: impl std::fmt::Display) -> Stall {
         Stall(format!("PostgreSQL at {}: {reason}", self.address))
     }
+}
+
+/// Appends a standby status update that asks for a reply.
+fn put_status(request: &mut BytesMut, written_lsn: u64, flushed_lsn: u64) {
+    let mut status = vec![b'r'];
+    status.put_u64(written_lsn);
+    status.put_u64(flushed_lsn);
+    status.put_u64(flushed_lsn); // applied
+    status.put_i64(braid_env::time::wall_ms().cast_signed() * 1000 - pgoutput::EPOCH_US);
+    status.put_u8(1);
+    frontend::CopyData::new(&status[..]).expect("it is short").write(request);
 }
 
 async fn connect(config: &Config) -> Result<Box<dyn Socket>, Failure> {

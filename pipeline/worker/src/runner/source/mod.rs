@@ -5,6 +5,7 @@
 //! | `capture` | the order of the steps, and the periodic checks |
 //! | `snapshot`, `changes` | read the rows, and the replication stream |
 //! | `output` | the exactly-once protocol: checkpoints and numbered records |
+//! | `feedback` | which positions the database is told, and when |
 //! | `slot`, `catalog` | what the database must have, and whether it still is the one that was read |
 //! | `event`, `value` | Debezium's envelope |
 //! | `connection`, `pgoutput` | the wire formats |
@@ -14,6 +15,7 @@ mod catalog;
 mod changes;
 mod connection;
 mod event;
+mod feedback;
 mod output;
 mod pgoutput;
 mod slot;
