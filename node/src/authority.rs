@@ -164,19 +164,33 @@ impl Shown {
         host: &str,
         shared: &[String],
     ) -> Result<Shown, AuthorityError> {
+        Shown::decide_for_node(certificate, None, authorities, key, host, shared)
+    }
+
+    /// As [`Shown::decide_with_shared_names`]. It also renews the certificates of a CA that was replaced, which it recognizes by
+    /// the node's `peer_certificate`. Renewed certificates are only in memory, so the files outlast their CA.
+    pub(crate) fn decide_for_node(
+        certificate: &str,
+        peer_certificate: Option<&str>,
+        authorities: &str,
+        key: &str,
+        host: &str,
+        shared: &[String],
+    ) -> Result<Shown, AuthorityError> {
         let authority = Authority::open(authorities, key)?.with_shared_names(shared)?;
         let all = pems(certificate)?;
         let old = parse(&all[0])?;
         let signers = pems(authorities)?;
-        let signer = signers.iter().find_map(|pem| {
-            let ca = parse(pem).ok()?;
-            old.verify_signature(Some(ca.public_key())).is_ok().then(|| ca.public_key().raw.to_vec())
-        });
-        let Some(signer) = signer else { return Ok(Shown { renewed: None, until_ms: u64::MAX }) };
+        let signer = signer_key(&old, &signers);
+        let is_ours =
+            signer.is_some() || peer_certificate.map_or(Ok(false), |peer| is_from_replaced_ca(&old, peer, &signers))?;
+        if !is_ours {
+            return Ok(Shown { renewed: None, until_ms: u64::MAX });
+        }
         let ms = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or_default() * 1_000;
         let (from, to) = (ms(old.validity().not_before), ms(old.validity().not_after));
         let until_ms = from + to.saturating_sub(from) / 2;
-        let is_signer = signer == authority.issuer.key().subject_public_key_info();
+        let is_signer = signer == Some(authority.issuer.key().subject_public_key_info());
         let names = names_of(&old)?;
         let has_names = authority.shared_names.iter().chain([&san_of(host)?]).all(|name| names.contains(name));
         if wall_ms() < until_ms && is_signer && has_names {
@@ -185,6 +199,26 @@ impl Shown {
         let renewed = authority.renew(&old, host, RENEWED_VALID)?;
         Ok(Shown { renewed: Some(renewed), until_ms: wall_ms() + RENEWED_VALID.as_millis() as u64 / 2 })
     }
+}
+
+/// The public key of the CA that has signed the certificate, if it is among `authorities`.
+fn signer_key(certificate: &X509Certificate<'_>, authorities: &[Pem]) -> Option<Vec<u8>> {
+    authorities.iter().find_map(|pem| {
+        let ca = parse(pem).ok()?;
+        certificate.verify_signature(Some(ca.public_key())).is_ok().then(|| ca.public_key().raw.to_vec())
+    })
+}
+
+/// The issuer of a node's peer certificate was a CA of the cluster. It was replaced if that chain leads to none of `authorities`.
+fn is_from_replaced_ca(
+    certificate: &X509Certificate<'_>,
+    peer_certificate: &str,
+    authorities: &[Pem],
+) -> Result<bool, AuthorityError> {
+    let peer_pems = pems(peer_certificate)?;
+    let chain = peer_pems.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let is_trusted = chain.iter().any(|link| signer_key(link, authorities).is_some());
+    Ok(!is_trusted && certificate.issuer().as_raw() == chain[0].issuer().as_raw())
 }
 
 fn pems(text: &str) -> Result<Vec<Pem>, AuthorityError> {

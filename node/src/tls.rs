@@ -37,7 +37,8 @@ pub struct TlsFileError {
 /// Files that belong together, as they were when last used.
 pub struct Followed {
     port: &'static str,
-    /// The certificate and its key; then, if there are any, the CAs' certificates and the key of one of them.
+    /// The certificate and its key; then, if there are any, the CAs' certificates and the key of one of them. With that key,
+    /// the client port also follows the peer port's certificate.
     files: Vec<(&'static str, PathBuf)>,
     used: Vec<Bytes>,
     /// When another certificate has to be shown, although the files are the same: a time of [`wall_ms`].
@@ -64,6 +65,7 @@ pub async fn open_clients(config: &NodeConfig, files: &TlsFiles) -> Result<(Serv
     let mut files = vec![("tls_certificate", files.certificate.clone()), ("tls_key", files.key.clone())];
     if let (Some(peers), Some(key)) = (&config.peer_tls, &config.peer_tls_ca_key) {
         files.extend([("peer_tls_ca", peers.ca.clone()), ("peer_tls_ca_key", key.clone())]);
+        files.push(("peer_tls_certificate", peers.certificate.clone()));
     }
     let (used, hosts) = (read(&files).await?, Hosts::new(config));
     let (shown, until_ms) = shown(&used, &hosts).map_err(|e| unusable(&files, &e))?;
@@ -104,11 +106,13 @@ pub async fn open_peers(config: &NodeConfig, files: &PeerTlsFiles) -> Result<(No
 /// The files with the certificate and key to show now, and until when.
 fn shown(files: &[Bytes], hosts: &Hosts) -> Result<(Vec<Bytes>, u64), AuthorityError> {
     let mut files = files.to_vec();
-    let [certificate, key, authorities, ca_key] = &mut files[..] else { return Ok((files, u64::MAX)) };
+    let [certificate, key, authorities, ca_key, rest @ ..] = &mut files[..] else { return Ok((files, u64::MAX)) };
     // PEM is ASCII. What is not does not decode.
     let text = |file: &Bytes| String::from_utf8_lossy(file).into_owned();
-    let Shown { renewed, until_ms } = Shown::decide_with_shared_names(
+    let peer_certificate = text(rest.first().unwrap_or(&*certificate));
+    let Shown { renewed, until_ms } = Shown::decide_for_node(
         &text(certificate),
+        Some(&peer_certificate),
         &text(authorities),
         &text(ca_key),
         &hosts.own,
