@@ -63,6 +63,11 @@ impl TokenBucket {
         self.level -= i128::from(amount) * PARTS;
     }
 
+    /// Returns tokens that were taken and not used.
+    pub fn refund(&mut self, amount: u64) {
+        self.level = (self.level + i128::from(amount) * PARTS).min(self.capacity());
+    }
+
     /// How much of one second's allowance is used, in percent. Above 100 if there is a debt.
     pub fn used_percent(&self) -> u64 {
         let used = self.capacity() - self.level;

@@ -26,11 +26,35 @@ impl CopyLimit {
         CopyLimit { started: Instant::now(), bucket }
     }
 
-    /// Counts bytes that are sent at `now`. Returns when the next ones may follow.
-    fn charge(&self, bytes: u64, now: Instant) -> Option<Instant> {
-        let mut bucket = self.bucket.as_ref()?.lock().expect("no panic while locked");
-        bucket.take(now - self.started, bytes);
-        Some(now + bucket.wait(now - self.started, 0)).filter(|next| *next > now)
+    /// Counts bytes that are sent at `now`. `None` if there is no limit.
+    fn charge(&self, bytes: u64, now: Instant) -> Option<Charge<'_>> {
+        let bucket = self.bucket.as_ref()?;
+        let mut tokens = bucket.lock().expect("no panic while locked");
+        tokens.take(now - self.started, bytes);
+        let pause = tokens.wait(now - self.started, 0);
+        Some(Charge { bucket, refundable_bytes: bytes, paused_until: (!pause.is_zero()).then(|| now + pause) })
+    }
+}
+
+/// One request's share of the limit. It is refunded unless the learner responds: otherwise, retries to a dead learner
+/// would starve the copy that replaces it.
+pub struct Charge<'a> {
+    bucket: &'a Mutex<TokenBucket>,
+    refundable_bytes: u64,
+    /// When the next request may follow, if it has to wait.
+    pub paused_until: Option<Instant>,
+}
+
+impl Charge<'_> {
+    /// Keeps the charge, because the learner has received the request.
+    pub fn confirm(mut self) {
+        self.refundable_bytes = 0;
+    }
+}
+
+impl Drop for Charge<'_> {
+    fn drop(&mut self) {
+        self.bucket.lock().expect("no panic while locked").refund(self.refundable_bytes);
     }
 }
 
@@ -54,8 +78,8 @@ impl Copies {
         });
     }
 
-    /// Counts entries for `target`. Returns when it may get the next ones, if it has to wait.
-    pub fn charge(&self, target: NodeId, bytes: u64) -> Option<Instant> {
+    /// Counts entries for `target`, if the limit applies to it.
+    pub fn charge(&self, target: NodeId, bytes: u64) -> Option<Charge<'_>> {
         (bytes > 0 && self.is_learner.get()?(target)).then(|| self.limit.charge(bytes, Instant::now())).flatten()
     }
 }
@@ -68,9 +92,25 @@ mod tests {
     fn copies_share_the_limit_after_a_burst_of_one_second() {
         let limit = CopyLimit::new(1_000);
         let after = |ms| limit.started + Duration::from_millis(ms);
-        assert_eq!(limit.charge(1_000, after(0)), None);
-        assert_eq!(limit.charge(500, after(0)), Some(after(500)));
-        assert_eq!(limit.charge(500, after(100)), Some(after(1_000)));
-        assert_eq!(CopyLimit::new(0).charge(u64::MAX, after(0)), None);
+        assert_eq!(deliver(&limit, 1_000, after(0)), None);
+        assert_eq!(deliver(&limit, 500, after(0)), Some(after(500)));
+        assert_eq!(deliver(&limit, 500, after(100)), Some(after(1_000)));
+        assert!(CopyLimit::new(0).charge(u64::MAX, after(0)).is_none());
+    }
+
+    #[test]
+    fn requests_without_a_response_leave_the_limit_to_others() {
+        let limit = CopyLimit::new(1_000);
+        for _ in 0..10 {
+            drop(limit.charge(5_000, limit.started));
+        }
+        assert_eq!(deliver(&limit, 1_500, limit.started), Some(limit.started + Duration::from_millis(500)));
+    }
+
+    fn deliver(limit: &CopyLimit, bytes: u64, now: Instant) -> Option<Instant> {
+        let charge = limit.charge(bytes, now).unwrap();
+        let paused_until = charge.paused_until;
+        charge.confirm();
+        paused_until
     }
 }

@@ -364,10 +364,7 @@ where
             bytes: rpc.entries.iter().map(|entry| entry.as_log().wire_len() as u64).sum(),
             collected_for: now - std::mem::replace(&mut self.entries_sent_at, now),
         };
-        client
-            .copies
-            .charge(client.target, request.bytes)
-            .or_else(|| client.spare.pause_until(client.target, request, now))
+        client.spare.pause_until(client.target, request, now)
     }
 
     fn settle(&mut self, answer: Answer) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
@@ -394,8 +391,10 @@ where
         let prev = rpc.prev_log_id;
         let last = rpc.entries.last().map(|e| e.log_id()).or(prev);
         self.sent_up_to = last;
+        let bytes: usize = rpc.entries.iter().map(|entry| entry.as_log().wire_len()).sum();
+        let charge = client.copies.charge(client.target, bytes as u64);
+        self.paused_until = self.paused_until.max(charge.as_ref().and_then(|charge| charge.paused_until));
         if client.group != GroupId::CATALOG.0 {
-            let bytes = rpc.entries.iter().map(|entry| entry.as_log().wire_len()).sum();
             rpc.leader_commit = self.commit_lag.index_to_send(rpc.leader_commit, last, bytes, Instant::now());
         }
         let (term, began) = (to_log_vote(&rpc.vote).term, Moment::now());
@@ -413,6 +412,9 @@ where
                 return Ok((AppendEntriesResponse::Success.into_stream_result(prev, last), true));
             }
             let body = answer.map_err(|e| client.error(RPCTypes::AppendEntries, e))?;
+            if let Some(charge) = charge {
+                charge.confirm();
+            }
             let response = client.append_answer(&body, term, began)?;
             sometimes!(matches!(response, AppendEntriesResponse::Conflict), Mark::AppendConflict);
             let whole = !matches!(&response, AppendEntriesResponse::PartialSuccess(to) if *to != last);
