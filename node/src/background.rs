@@ -180,7 +180,7 @@ impl Background {
             Job::new("spread shards over the nodes", Scope::CatalogLeader, seconds(1), |_| service.spread(catalog)),
             Job::new("balance by load", Scope::CatalogLeader, rounds, |_| service.follow_load(catalog)),
             Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.heal(catalog, self.config.replace_after)),
-            Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| control.change_replicas(catalog, GroupId(group))),
+            Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| self.change_replicas(control, catalog, GroupId(group))),
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
             Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.learn_leaders()),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
@@ -290,6 +290,10 @@ impl Background {
                 retention_ms_max: c.retention_ceiling_hours * 3_600_000,
             },
         }
+    }
+
+    async fn change_replicas(&self, control: &Controller, catalog: &CatalogHandle, group: GroupId) {
+        control.change_replicas(catalog, group, |nodes| self.service.measure_rooms(group, nodes)).await;
     }
 
     async fn tend_consumers(&self, catalog: &CatalogHandle, group: GroupId) {

@@ -427,6 +427,8 @@ bugs! {
         "a zone that is lost for good";
     OffersToLearners "offers-to-learners" Raft "leaderships are offered to replicas that do not vote yet",
         "a move to the node that should lead, while another new replica of the group is lost and can't catch up";
+    DeadTargetAwaited "dead-target-awaited" Raft "a group waits for a copy to a node that has been evacuated",
+        "a node dies for good while a replica moves to it";
     MoveToItself "move-to-itself" Apply
         "if the target of a move is replaced by the move's source, the move continues from that node to itself",
         "a node is lost while a replica moves to it, and is replaced by the node from which the replica moves";

@@ -23,6 +23,7 @@ mod golden_tests;
 mod homes;
 mod members;
 mod missing_keys;
+mod move_steps;
 mod moving;
 mod packing;
 mod quotas;

@@ -50,6 +50,35 @@ pub struct Place {
     pub emptied: bool,
 }
 
+/// How well a replica fits on a node's disk, from best to worst. The steps are coarse, so that among nodes with enough
+/// space the number of replicas decides.
+#[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Room {
+    /// A tenth of the disk stays free. With less, the balancer would move shards off the node.
+    Ample,
+    /// The replica fits, but leaves less than that.
+    Tight,
+    /// The replica is larger than the free space.
+    Lacking,
+    /// The node has not responded.
+    #[default]
+    Unknown,
+}
+
+impl Room {
+    /// Rates a disk for a replica of `replica_bytes`.
+    pub fn new(replica_bytes: u64, free_bytes: u64, total_bytes: u64) -> Room {
+        match free_bytes.checked_sub(replica_bytes) {
+            Some(left) if left >= total_bytes / 10 => Room::Ample,
+            Some(_) => Room::Tight,
+            None => Room::Lacking,
+        }
+    }
+}
+
+/// The room that nodes have for one group's replica.
+pub type Rooms = BTreeMap<NodeId, Room>;
+
 /// A replica that must leave its node, although no other node can take it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NoPlace {
@@ -162,7 +191,7 @@ pub fn plan(nodes: &BTreeMap<NodeId, Place>, placement: &Placement, even: bool) 
 }
 
 /// The number of replicas on each node.
-fn loads(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> BTreeMap<NodeId, u32> {
+pub(crate) fn loads(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> BTreeMap<NodeId, u32> {
     let mut load: BTreeMap<NodeId, u32> = nodes.keys().map(|&node| (node, 0)).collect();
     let data = placement.iter().filter(|(group, _)| **group != GroupId::CATALOG);
     for node in data.flat_map(|(_, replicas)| replicas) {
@@ -172,7 +201,7 @@ fn loads(nodes: &BTreeMap<NodeId, Place>, placement: &Placement) -> BTreeMap<Nod
 }
 
 /// The nodes that can take the replica from `from`.
-fn takers<'a>(
+pub(crate) fn takers<'a>(
     nodes: &'a BTreeMap<NodeId, Place>,
     replicas: &'a [NodeId],
     from: NodeId,

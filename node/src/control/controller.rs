@@ -14,9 +14,10 @@ use braid_env::{disk, random, task, time, watch};
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::Level;
 use braid_stream::balance::leaders;
-use braid_stream::catalog::{Node, Settings, TokenKey, TopologyChange};
+use braid_stream::catalog::{Catalog, Node, Settings, TokenKey, TopologyChange};
 use braid_stream::catalog_command::{CatalogCommand, CreateGroup, Init, NameVoters, SetLevel, SetPacking};
 use braid_stream::ids::{ClusterId, GroupId, NodeId, Zone};
+use braid_stream::moves::Rooms;
 use braid_stream::placement::place_groups;
 
 use super::membership::Membership;
@@ -253,9 +254,14 @@ impl Controller {
     }
 
     /// Takes a group that this node leads one step towards the replicas that the catalog lists.
-    pub async fn change_replicas(&self, catalog: &CatalogHandle, group: GroupId) {
+    pub async fn change_replicas<F: Future<Output = Rooms>>(
+        &self,
+        catalog: &CatalogHandle,
+        group: GroupId,
+        measure: impl FnOnce(BTreeSet<NodeId>) -> F,
+    ) {
         if let Some(replica) = self.groups.replica(group) {
-            replicas::carry_out(catalog, &replica, &self.links).await;
+            replicas::carry_out(catalog, &replica, &self.links, measure).await;
         }
     }
 
@@ -296,19 +302,14 @@ impl Controller {
     async fn open(&self, catalog: &CatalogHandle, group: GroupId) {
         // A new group's membership contains the nodes' addresses.
         self.learn(catalog);
-        let Some(replicas) = self.placed_here(catalog).remove(&group) else { return };
+        if !self.placed_here(catalog).contains_key(&group) {
+            return;
+        }
         match self.open_replica(group).await {
             Ok(replica) => {
                 self.groups.insert(replica.clone());
                 let fresh = replica.log().last_id().is_none() && !replica.was_here();
-                // A replica that replaces another one, or was moved here, gets its membership from the group's leader.
-                let successor = catalog.state(|c| c.replaced().values().any(|by| *by == self.me()));
-                let moved = catalog.state(|c| c.was_moved(group)) && !planted(Bug::BegunOnceMoved);
-                let first = match catalog.state(|c| c.first_replicas(group).map(<[_]>::to_vec)) {
-                    Some(first) => first.contains(&self.me()).then_some(first),
-                    None => (!successor).then_some(replicas),
-                };
-                if let Some(first) = first.filter(|_| fresh && !moved) {
+                if fresh && let Some(first) = catalog.state(|c| first_membership(c, group, self.me())) {
                     self.begin(group, &first, catalog.state(leaders).get(&group) == Some(&self.me()));
                 }
             }
@@ -386,11 +387,11 @@ impl Controller {
         }
         self.name_voters(catalog).await?;
         self.keep_learners(catalog).await;
-        let (nodes, existing, replicas) = catalog.state(|c| {
+        let (nodes, existing, replicas, next_group) = catalog.state(|c| {
             let stay = c.places().into_iter().filter(|(_, place)| !place.emptied);
             let nodes: BTreeMap<NodeId, Zone> = stay.map(|(id, place)| (id, place.zone)).collect();
             let replicas = c.cluster().map_or(3, |cluster| cluster.settings.replicas);
-            (nodes, c.groups().clone(), usize::from(replicas))
+            (nodes, c.groups().clone(), usize::from(replicas), c.next_group())
         });
         let missing = (self.new_cluster.data_groups as usize).saturating_sub(existing.len());
         if missing == 0 {
@@ -398,11 +399,25 @@ impl Controller {
         }
         let placed =
             place_groups(&nodes, &existing, replicas, missing).ok_or(StepError::TooFewZones { needed: replicas })?;
-        for replicas in placed {
-            let group = catalog.state(|c| c.next_group());
+        // If an earlier proposal has been applied since, its id is taken. So no group is created twice.
+        for (group, replicas) in (next_group.0..).map(GroupId).zip(placed) {
             decide(catalog, CatalogCommand::CreateGroup(CreateGroup { group, replicas })).await?;
         }
         Ok(())
+    }
+}
+
+/// The membership with which the empty replica on `node` may start its group. A replica that replaces another one, or was
+/// moved there, gets its membership from the group's leader instead.
+fn first_membership(catalog: &Catalog, group: GroupId, node: NodeId) -> Option<Vec<NodeId>> {
+    let replicas = catalog.groups().get(&group)?;
+    if catalog.was_moved(group) && !planted(Bug::BegunOnceMoved) {
+        return None;
+    }
+    let is_successor = catalog.replaced().values().any(|by| *by == node);
+    match catalog.first_replicas(group) {
+        Some(first) => first.contains(&node).then(|| first.to_vec()),
+        None => (!is_successor).then(|| replicas.clone()),
     }
 }
 
@@ -412,13 +427,13 @@ const CATCH_UP: Duration = Duration::from_secs(2);
 impl Controller {
     /// Records the catalog's voters in the catalog, once, so that they can be moved like other groups' replicas.
     async fn name_voters(&self, catalog: &CatalogHandle) -> Result<(), StepError> {
-        let voters = catalog.replica().settled_voters().filter(|_| catalog.state(|c| c.voters().is_empty()));
-        let known = |voters: &BTreeSet<NodeId>| catalog.state(|c| voters.iter().all(|n| c.nodes().contains_key(n)));
-        match voters.filter(known) {
-            Some(voters) => {
-                let voters = voters.into_iter().map(|n| catalog.state(|c| c.holder(n))).collect();
-                decide(catalog, CatalogCommand::NameVoters(NameVoters { voters })).await
-            }
+        let Some(voters) = catalog.replica().settled_voters() else { return Ok(()) };
+        let holders = catalog.state(|c| {
+            let is_due = c.voters().is_empty() && voters.iter().all(|node| c.nodes().contains_key(node));
+            is_due.then(|| voters.iter().map(|node| c.holder(*node)).collect())
+        });
+        match holders {
+            Some(voters) => decide(catalog, CatalogCommand::NameVoters(NameVoters { voters })).await,
             None => Ok(()),
         }
     }
@@ -427,9 +442,14 @@ impl Controller {
     /// Removes the learners that left the cluster.
     async fn keep_learners(&self, catalog: &CatalogHandle) {
         let status = catalog.replica().status().replica;
-        let nodes = catalog.state(|c| {
+        let (nodes, left) = catalog.state(|c| {
             let present = c.places().into_keys();
-            present.map(|id| (id, c.nodes()[&id].addresses.peer.clone())).collect::<BTreeMap<NodeId, String>>()
+            let nodes: BTreeMap<NodeId, String> =
+                present.map(|id| (id, c.nodes()[&id].addresses.peer.clone())).collect();
+            // An unknown learner stays: a new leader may not have applied its registration yet.
+            let left: BTreeSet<NodeId> =
+                status.learners.iter().copied().filter(|node| c.departure(*node).is_some()).collect();
+            (nodes, left)
         });
         for (node, address) in &nodes {
             if status.voters.contains(node) || status.learners.contains(node) {
@@ -440,7 +460,6 @@ impl Controller {
                 tracing::info!(node = node.0, "not a learner of the catalog yet: {e}");
             }
         }
-        let left: BTreeSet<NodeId> = status.learners.into_iter().filter(|node| !nodes.contains_key(node)).collect();
         if !left.is_empty() {
             let removed = time::timeout(CATCH_UP, catalog.replica().remove_learners(left.clone())).await;
             if let Ok(Err(e)) = removed {

@@ -3,7 +3,8 @@
 //!
 //! Invariant: only its own leader changes a group's membership, one step at a time, and a replica votes only once it
 //! has the log up to the entry that named it. A new leader continues where the old one stopped: it compares the same
-//! two lists, after it has checked that its catalog is up to date.
+//! two lists, after it has checked that its catalog is up to date. Each step follows from one snapshot of the
+//! catalog.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,8 +12,10 @@ use std::time::Duration;
 
 use braid_env::time;
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::Catalog;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::moves::Rooms;
 
 use super::StepError;
 use super::remote::propose_to_catalog;
@@ -25,10 +28,16 @@ const STEP: Duration = Duration::from_secs(10);
 /// How long another voter may take to take over from a leader that leaves the group.
 const HAND_OVER: Duration = Duration::from_secs(2);
 
-/// Takes a group that this node leads one step towards the catalog's list of replicas.
-pub async fn carry_out(catalog: &CatalogHandle, replica: &Arc<GroupReplica>, links: &Links) {
+/// Takes a group that this node leads one step towards the catalog's list of replicas. `measure` asks nodes how much
+/// room they have for the group's replica.
+pub async fn carry_out<F: Future<Output = Rooms>>(
+    catalog: &CatalogHandle,
+    replica: &Arc<GroupReplica>,
+    links: &Links,
+    measure: impl FnOnce(BTreeSet<NodeId>) -> F,
+) {
     let group = replica.id();
-    match time::timeout(STEP, step(catalog, replica, links)).await {
+    match time::timeout(STEP, step(catalog, replica, links, measure)).await {
         Ok(Ok(Change::Nothing)) => {}
         Ok(Ok(Change::Made { from, to })) => {
             tracing::info!(group = group.0, "replicas are now {to:?}, were {from:?}");
@@ -50,45 +59,107 @@ enum Change {
     },
 }
 
-async fn step(catalog: &CatalogHandle, replica: &Arc<GroupReplica>, links: &Links) -> Result<Change, StepError> {
+/// A group's Raft membership, as its leader knows it.
+#[derive(PartialEq, Eq)]
+struct Members {
+    voters: BTreeSet<NodeId>,
+    learners: BTreeSet<NodeId>,
+    /// Whether the voters are committed, and no change is in progress.
+    is_settled: bool,
+}
+
+impl Members {
+    fn read(replica: &GroupReplica) -> Members {
+        let status = replica.status().replica;
+        let voters = BTreeSet::from_iter(status.voters);
+        let is_settled = replica.settled_voters().as_ref() == Some(&voters);
+        Members { voters, learners: BTreeSet::from_iter(status.learners), is_settled }
+    }
+}
+
+enum Action {
+    /// An interrupted change can leave a learner behind. When its node got a replica of the group again later, the leader
+    /// believed that it still had the old one's log, and sent it nothing (simulator, seed 920000155 of a0c7fad).
+    RemoveLearners(BTreeSet<NodeId>),
+    /// Begins or ends a move. The group's leader does this, not the catalog's: a group that has a leader can be changed,
+    /// and that leader knows first when the change is done.
+    Propose(CatalogCommand),
+    ChangeVoters(BTreeSet<NodeId>),
+}
+
+async fn step<F: Future<Output = Rooms>>(
+    catalog: &CatalogHandle,
+    replica: &Arc<GroupReplica>,
+    links: &Links,
+    measure: impl FnOnce(BTreeSet<NodeId>) -> F,
+) -> Result<Change, StepError> {
     let group = replica.id();
-    let now: BTreeSet<NodeId> = replica.status().replica.voters.into_iter().collect();
-    let mut shall = wanted(catalog, group, &now);
-    if now.is_empty() {
-        return Ok(Change::Nothing);
-    }
-    if now == shall {
-        if forget_learners(replica, &shall).await? {
-            return Ok(Change::Nothing);
-        }
-        return advance_move(catalog, replica, &shall, links).await.map(|()| Change::Nothing);
-    }
+    let failed = |error| StepError::Propose { group, error };
+    let members = Members::read(replica);
+    // This first look only tells whether the calls below are needed.
+    let targets = match catalog.state(|c| decide(c, group, &members, &Rooms::new())) {
+        None => return Ok(Change::Nothing),
+        Some(Action::Propose(CatalogCommand::BeginMove(next))) => catalog.state(|c| c.drain_targets(group, next.from)),
+        Some(_) => BTreeSet::new(),
+    };
+    let rooms = if targets.len() > 1 { measure(targets).await } else { Rooms::new() };
     // The voters may already follow a newer catalog than the one on this node. By the old catalog, a replica that left
     // would become a voter again while it deletes its data. So ask the catalog's leader, after the voters were read.
     if !planted(Bug::ChangedOnBelief) && !catalog.is_current().await {
         return Ok(Change::Awaited);
     }
-    shall = wanted(catalog, group, &now);
-    if now == shall {
-        return Ok(Change::Nothing);
+    match catalog.state(|c| decide(c, group, &members, &rooms)) {
+        None => {}
+        Some(Action::RemoveLearners(learners)) => {
+            replica.remove_learners(learners).await.map_err(failed)?;
+            reachable!(Mark::LearnerForgotten);
+        }
+        Some(Action::Propose(command)) => {
+            // A former leader may still have the voters of an earlier move. After a move ends, a replica is deleted.
+            replica.ensure_linearizable().await.map_err(failed)?;
+            if Members::read(replica) == members {
+                propose_to_catalog(catalog, links, command).await?;
+            }
+        }
+        Some(Action::ChangeVoters(wanted)) => {
+            let is_made = change(replica, &members.voters, &wanted, links.directory()).await?;
+            return Ok(if is_made { Change::Made { from: members.voters, to: wanted } } else { Change::Awaited });
+        }
     }
-    match change(replica, &now, &shall, links.directory()).await? {
-        true => Ok(Change::Made { from: now, to: shall }),
-        false => Ok(Change::Awaited),
+    Ok(Change::Nothing)
+}
+
+fn decide(catalog: &Catalog, group: GroupId, members: &Members, rooms: &Rooms) -> Option<Action> {
+    if members.voters.is_empty() {
+        return None;
     }
+    let wanted = wanted(catalog, group, &members.voters);
+    if members.is_settled {
+        let unwanted = &members.learners - &wanted;
+        // Every node has a copy of the catalog.
+        if !unwanted.is_empty() && group != GroupId::CATALOG {
+            return Some(Action::RemoveLearners(unwanted));
+        }
+        if let Some(command) = catalog.move_step(group, &members.voters, rooms) {
+            return Some(Action::Propose(command));
+        }
+    }
+    (wanted != members.voters).then_some(Action::ChangeVoters(wanted))
 }
 
 /// The nodes that should vote in a group whose voters are `now`.
-fn wanted(catalog: &CatalogHandle, group: GroupId, now: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    catalog.state(|c| match c.groups().get(&group) {
+fn wanted(catalog: &Catalog, group: GroupId, now: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+    match catalog.groups().get(&group) {
         Some(nodes) => nodes.iter().copied().collect(),
         // The group was removed.
         None if group != GroupId::CATALOG => now.clone(),
-        None if planted(Bug::ReplacedOnce) => now.iter().map(|n| c.replaced().get(n).copied().unwrap_or(*n)).collect(),
+        None if planted(Bug::ReplacedOnce) => {
+            now.iter().map(|n| catalog.replaced().get(n).copied().unwrap_or(*n)).collect()
+        }
         // The catalog's voters are not named yet: the founders vote, or the nodes that replaced them.
-        None if c.voters().is_empty() => now.iter().map(|n| c.holder(*n)).collect(),
-        None => c.voters().iter().copied().collect(),
-    })
+        None if catalog.voters().is_empty() => now.iter().map(|n| catalog.holder(*n)).collect(),
+        None => catalog.voters().iter().copied().collect(),
+    }
 }
 
 /// Changes the group's voters to `wanted`. Returns false while new voters still have to catch up.
@@ -118,45 +189,4 @@ async fn change(
         return Ok(false);
     }
     replica.set_voters(wanted).await.map(|()| true).map_err(failed)
-}
-
-/// Removes learners that shall not vote, and returns whether there were any. An interrupted change can leave one behind.
-/// When its node got a replica of the group again later, the leader believed that it still had the old one's log, and
-/// sent it nothing (simulator, seed 920000155 of a0c7fad).
-async fn forget_learners(replica: &GroupReplica, wanted: &BTreeSet<NodeId>) -> Result<bool, StepError> {
-    let group = replica.id();
-    let learners = replica.status().replica.learners.into_iter();
-    let left: BTreeSet<NodeId> = learners.filter(|node| !wanted.contains(node)).collect();
-    // Every node has a copy of the catalog.
-    if left.is_empty() || group == GroupId::CATALOG {
-        return Ok(false);
-    }
-    replica.remove_learners(left).await.map_err(|error| StepError::Propose { group, error })?;
-    reachable!(Mark::LearnerForgotten);
-    Ok(true)
-}
-
-/// Ends the move of one of this group's replicas, or begins the next move if it concerns this group.
-///
-/// The group's leader does this, not the catalog's: a group that has a leader can be changed, and that leader knows
-/// first when the change is done.
-async fn advance_move(
-    catalog: &CatalogHandle,
-    replica: &GroupReplica,
-    wanted: &BTreeSet<NodeId>,
-    links: &Links,
-) -> Result<(), StepError> {
-    let group = replica.id();
-    if replica.settled_voters().as_ref() != Some(wanted) {
-        return Ok(());
-    }
-    let (moving, next) = catalog.state(|c| (c.move_of(group), c.next_move()));
-    let command = match (moving, next) {
-        (_, Some(Ok(next))) if next.group == group => CatalogCommand::BeginMove(next),
-        (Some(moving), _) => CatalogCommand::EndMove(moving),
-        _ => return Ok(()),
-    };
-    // A former leader may still have the voters of an earlier move. After a move ends, a replica is deleted.
-    replica.ensure_linearizable().await.map_err(|error| StepError::Propose { group, error })?;
-    propose_to_catalog(catalog, links, command).await
 }

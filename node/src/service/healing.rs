@@ -2,7 +2,7 @@
 //!
 //! Invariant: silence counts only within one term of the catalog. A new leader waits the whole time again, so it can only be late.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -10,12 +10,14 @@ use braid_env::time::Instant;
 use braid_log::Term;
 use braid_stream::catalog::TopologyChange;
 use braid_stream::healing::dead_nodes;
-use braid_stream::ids::NodeId;
+use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::moves::{Room, Rooms};
 use braid_stream::{CatalogCommand, Level};
 
 use super::Service;
 use super::moves::{SILENT_TIMEOUTS, views};
 use super::upgrade::present;
+use crate::call::NodeReport;
 use crate::replication::CatalogHandle;
 
 #[derive(Default)]
@@ -48,6 +50,20 @@ impl Healer {
 }
 
 impl Service {
+    /// Asks `targets` how much room they have for a copy of this node's replica of the group.
+    pub async fn measure_rooms(&self, group: GroupId, targets: BTreeSet<NodeId>) -> Rooms {
+        let Ok(mine) = self.report() else { return Rooms::new() };
+        let replica_bytes = mine.groups.iter().find(|own| own.group == group).map_or(0, |own| own.log_bytes);
+        let mut nodes = self.in_catalog(present);
+        nodes.retain(|node, _| targets.contains(node));
+        let room = |report: &NodeReport| match report.space {
+            Some(space) => Room::new(replica_bytes, space.free, space.total),
+            // The node has only just started. New nodes are added to take replicas.
+            None => Room::Ample,
+        };
+        self.ask_all(&mine, &nodes).await.iter().map(|(node, report)| (*node, room(report))).collect()
+    }
+
     /// As the catalog's leader: evacuates nodes that have been silent for `replace_after`, and readmits those that have returned.
     pub async fn heal(&self, catalog: &CatalogHandle, replace_after: Option<Duration>) {
         let (level, nodes, evacuated) = catalog.state(|c| (c.level(), present(c), c.evacuated().clone()));

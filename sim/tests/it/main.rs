@@ -2,6 +2,7 @@
 
 mod failover;
 mod founding;
+mod healing;
 mod machine;
 mod runs;
 mod slow_disks;

@@ -9,7 +9,7 @@
 //! state: the group's leader changes the membership to match it and then proposes EndMove. Only after that may the old
 //! node delete its replica. If a group's list ever changed, an empty replica never starts the group anew.
 //!
-//! Not here: which move is next (`moves.rs`), and how a membership changes.
+//! Not here: which move is next (`moves.rs`), when it begins and ends (`move_steps.rs`), and how a membership changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +58,7 @@ impl Catalog {
     }
 
     /// The move that has to end before `next` can begin.
-    fn blocker(&self, next: Move) -> Option<Move> {
+    pub(super) fn blocker(&self, next: Move) -> Option<Move> {
         let is_serial = self.level() < Level::EXTENTS;
         self.replica_moves().find(|moving| is_serial || moving.group == next.group || moving.to == next.to)
     }
@@ -116,16 +116,8 @@ impl Catalog {
         placement.into_iter().filter(|(_, replicas)| replicas.contains(&node)).map(|(group, _)| group).collect()
     }
 
-    /// The next move to begin. If a move is in progress but its target is being drained too, this is the way back.
+    /// The next move to begin. [`Catalog::move_step`] may choose a target with more free space.
     pub fn next_move(&self) -> Option<Result<Move, NoPlace>> {
-        let turns_back = |moving: &Move| {
-            self.standing(moving.to) == Some(Standing::Draining)
-                && self.standing(moving.from).is_none()
-                && self.is_present(moving.from)
-        };
-        if let Some(moving) = self.replica_moves().find(turns_back) {
-            return Some(Ok(moving.reverse()));
-        }
         let (places, placement) = (self.places(), self.placement());
         let is_free = |next: Move| self.blocker(next).is_none();
         match moves::next_free_to_empty(&places, &placement, is_free) {

@@ -6,7 +6,7 @@ use braid_stream::catalog::{
     Addresses, CatalogError, CatalogReply, GroupError, NodeError, Settings, Standing, TokenKey,
 };
 use braid_stream::catalog_command::*;
-use braid_stream::moves::{Move, NoPlace};
+use braid_stream::moves::{Move, NoPlace, Room};
 use braid_stream::{Catalog, CatalogCommand, ClusterId, GroupId, Incarnation, NodeId, Zone};
 use proptest::prelude::*;
 
@@ -138,12 +138,71 @@ fn a_move_whose_end_is_to_leave_goes_back() {
     assert_eq!(apply(&mut catalog, CatalogCommand::EndMove(other)), busy);
     // Node 4 turns out to be no good, and node 1 stays after all.
     stand(&mut catalog, vote.to.0, Some(Standing::Draining)).unwrap();
-    assert_eq!(catalog.next_move(), None, "where it came from is to be left as well");
     stand(&mut catalog, 1, None).unwrap();
-    assert_eq!(catalog.next_move(), Some(Ok(vote.reverse())));
-    apply(&mut catalog, CatalogCommand::BeginMove(vote.reverse())).unwrap();
-    apply(&mut catalog, CatalogCommand::EndMove(vote.reverse())).unwrap();
+    let back = [CatalogCommand::BeginMove(vote.reverse()), CatalogCommand::EndMove(vote.reverse())];
+    assert_eq!(steps(&mut catalog, [1, 2, 3], &[]), back);
     assert_eq!(catalog.voters(), [1, 2, 3].map(NodeId));
+}
+
+/// Applies what the catalog's own leader proposes for as long as it has these voters.
+fn steps(catalog: &mut Catalog, voters: [u64; 3], rooms: &[(u64, Room)]) -> Vec<CatalogCommand> {
+    let rooms = rooms.iter().map(|&(node, room)| (NodeId(node), room)).collect();
+    let mut steps = Vec::new();
+    while let Some(step) = catalog.move_step(GroupId::CATALOG, &voters.map(NodeId).into(), &rooms) {
+        apply(catalog, step.clone()).unwrap();
+        steps.push(step);
+        assert!(steps.len() < 10, "they never end: {steps:?}");
+    }
+    steps
+}
+
+fn begin(from: u64, to: u64) -> CatalogCommand {
+    CatalogCommand::BeginMove(Move { group: GroupId::CATALOG, from: NodeId(from), to: NodeId(to) })
+}
+
+fn end(from: u64, to: u64) -> CatalogCommand {
+    CatalogCommand::EndMove(Move { group: GroupId::CATALOG, from: NodeId(from), to: NodeId(to) })
+}
+
+#[test]
+fn a_move_ends_only_when_its_target_has_the_sources_vote() {
+    let mut catalog = catalog(4, 0);
+    begin_to_drain(&mut catalog, 1);
+    assert_eq!(steps(&mut catalog, [1, 2, 3], &[]), []);
+    assert_eq!(steps(&mut catalog, [4, 2, 3], &[]), [end(1, 4)]);
+}
+
+#[test]
+fn a_replica_goes_to_a_third_node_if_its_target_is_drained_too() {
+    let mut catalog = catalog(7, 0);
+    begin_to_drain(&mut catalog, 1);
+    stand(&mut catalog, 4, Some(Standing::Draining)).unwrap();
+    assert_eq!(steps(&mut catalog.clone(), [1, 2, 3], &[]), [begin(4, 1), end(4, 1), begin(1, 7)]);
+    assert_eq!(steps(&mut catalog.clone(), [4, 2, 3], &[]), [end(1, 4), begin(4, 7)], "the copy was complete");
+    replace(&mut catalog, NodeId(1), NodeId(7));
+    assert_eq!(steps(&mut catalog, [1, 2, 3], &[]), [end(1, 4), begin(4, 7)], "there is no way back");
+}
+
+#[test]
+fn a_successor_that_is_drained_before_it_votes_holds_up_no_move() {
+    let mut catalog = catalog(8, 0);
+    begin_to_drain(&mut catalog, 1);
+    replace(&mut catalog, NodeId(2), NodeId(5));
+    stand(&mut catalog, 5, Some(Standing::Draining)).unwrap();
+    assert_eq!(steps(&mut catalog, [1, 2, 3], &[]), [begin(4, 1), end(4, 1), begin(5, 8)]);
+    assert_eq!(steps(&mut catalog, [1, 8, 3], &[]), [end(5, 8), begin(1, 4)]);
+}
+
+#[test]
+fn a_drain_prefers_a_target_that_responds_and_has_room() {
+    let mut catalog = catalog(7, 0);
+    stand(&mut catalog, 1, Some(Standing::Draining)).unwrap();
+    let room = |free_bytes| Room::new(200, free_bytes, 1_000);
+    for (free_on_4, free_on_7, target) in [(300, 900, 4), (299, 300, 7), (199, 200, 7)] {
+        let rooms = [(4, room(free_on_4)), (7, room(free_on_7))];
+        assert_eq!(steps(&mut catalog.clone(), [1, 2, 3], &rooms), [begin(1, target)], "{rooms:?}");
+    }
+    assert_eq!(steps(&mut catalog, [1, 2, 3], &[(7, room(200))]), [begin(1, 7)]);
 }
 
 #[test]
