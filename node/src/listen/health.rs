@@ -1,6 +1,6 @@
 //! HTTP health checks for load balancers and Kubernetes: `/livez` and `/readyz` on every port for clients.
 //!
-//! Invariant: the checks need no access key, reveal nothing about streams, and cause at most one call to another node per
+//! Invariant: the checks need no access key, reveal nothing about streams, and cause at most one check of a quorum per
 //! [`CHECK_INTERVAL`], however many arrive.
 //!
 //! Not here: the health of the whole cluster (`braid cluster health`).

@@ -74,8 +74,13 @@ impl Service {
     /// A stream's mode and attributes.
     pub async fn attributes(&self, call: &Call, name: &StreamName) -> Result<Carried, Error> {
         let stream = &self.stream(call, name, Freshness::Fresh).await?.stream;
-        let attributes = self.router.catalog()?.state(|c| c.attributes(stream.id));
+        let attributes = self.known_attributes(stream.id)?;
         Ok(Carried { mode: stream.mode, attributes })
+    }
+
+    /// A stream's attributes, in this node's copy of the catalog.
+    pub fn known_attributes(&self, stream: StreamId) -> Result<Attributes, Error> {
+        Ok(self.router.catalog()?.state(|c| c.attributes(stream)))
     }
 
     /// Whether a stream's new records are sealed, in this node's copy of the catalog.

@@ -55,6 +55,7 @@ mod page;
 mod producers;
 mod put;
 mod readers;
+mod readiness;
 mod reshard;
 mod resources;
 mod revocation;
@@ -93,7 +94,7 @@ use crate::index::RecordIndex;
 use crate::maintenance::space::{Ballast, DiskSpace};
 use crate::memory::{Memory, Unread};
 use crate::metrics::NodeMetrics;
-use crate::peer::{Dialer, LinkState};
+use crate::peer::Dialer;
 use crate::remote::Nodes;
 use crate::replication::{CatalogHandle, Groups};
 use crate::routing::Router;
@@ -271,22 +272,6 @@ impl Service {
     /// Waits until that replica is closed, because it ended.
     pub async fn closed(&self) {
         self.router.closed().await;
-    }
-
-    /// Whether the catalog's leader confirms, with a quorum, that this node's copy is up to date.
-    pub async fn reaches_quorum(&self) -> bool {
-        let Ok(catalog) = self.router.catalog() else { return false };
-        catalog.is_current().await
-    }
-
-    /// Whether probes show that this node can serve nothing that others could: no voter of the catalog answers it, or no
-    /// record gets through to any peer while the peers reach each other.
-    pub fn is_cut_off(&self) -> bool {
-        let Some((directory, groups)) = self.membership.joined() else { return false };
-        let (states, connectivity) = (directory.health().states(), directory.health().connectivity(Instant::now()));
-        let carries_records = states.values().any(|state| *state < LinkState::SmallOnly);
-        let has_better_peer = states.keys().any(|peer| connectivity.prefers(*peer));
-        self.router.is_cut_off(GroupId::CATALOG, &groups) || !carries_records && has_better_peer
     }
 
     /// Whether the node has begun to stop.

@@ -4,10 +4,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use braid_proto::v1;
+use braid_stream::moves::Move;
+use braid_stream::{CatalogCommand, GroupId, NodeId};
+use serde_json::{Value, json};
 
 use crate::doors::browse_at;
 use crate::support::sentinel::{client, create, detail, put, until};
-use crate::support::{BOUND, TestCluster};
+use crate::support::{BOUND, TestCluster, eventually, signed, zone};
 
 async fn wait_for_status(ports: [SocketAddr; 2], request: &str, status: u16) {
     let start = Instant::now();
@@ -63,5 +66,84 @@ async fn a_node_without_a_quorum_is_live_but_not_ready_and_says_why() {
     assert_eq!(detail(&refused).unwrap().outcome(), v1::Outcome::Refused);
     cluster.restart(1).await;
     wait_for_status(ports, "HEAD /readyz", 200).await;
+    cluster.stop_all().await;
+}
+
+/// Five nodes. The catalog's voters are nodes 1 to 3, and the only data group is on nodes 3 to 5.
+async fn cluster_with_data_beside_the_catalog() -> TestCluster {
+    let mut cluster = TestCluster::start_with(|config| config.data_groups = 1).await;
+    for from in [1, 2] {
+        cluster.add_node_with(from + 3, &zone(from - 1), |config| config.data_groups = 1).await;
+        cluster.ready().await;
+        let moving = Move { group: GroupId(1), from: NodeId(from as u64), to: NodeId(from as u64 + 3) };
+        let catalogs = || cluster.nodes.iter().flatten().map(|node| node.groups().catalog().unwrap());
+        let has_begun = || catalogs().any(|catalog| catalog.state(|c| !c.groups_on(moving.to).is_empty()));
+        until("the move to begin", || async {
+            let leader = catalogs().find(|catalog| catalog.is_leader())?;
+            let _ = leader.propose(CatalogCommand::BeginMove(moving)).await;
+            has_begun().then_some(())
+        })
+        .await;
+        let has_ended = || catalogs().all(|catalog| catalog.state(|c| c.has_left(moving.from, moving.group)));
+        eventually("the move to end", || has_ended().then_some(())).await;
+    }
+    cluster
+}
+
+async fn kinesis(cluster: &TestCluster, node: usize, operation: &str, input: &Value) -> (u16, String) {
+    let request =
+        signed::request(("any", "any"), operation, &input.to_string(), &["host", "x-amz-date", "x-amz-target"]);
+    signed::ask(cluster.node(node), request).await
+}
+
+async fn wait_for_kinesis(
+    cluster: &TestCluster,
+    node: usize,
+    operation: &str,
+    input: &Value,
+    expected: &str,
+) -> String {
+    until(operation, || async {
+        let (status, body) = kinesis(cluster, node, operation, input).await;
+        (status == 200 && body.contains(expected)).then_some(body)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_the_catalogs_quorum_nodes_are_ready_while_they_can_serve_a_shard() {
+    const SHARD: &str = "shardId-000000000000";
+    let mut cluster = cluster_with_data_beside_the_catalog().await;
+    create(&mut client(&cluster, 0), "clicks", 1).await;
+    let stream = json!({"StreamName": "clicks"});
+    let summary = wait_for_kinesis(&cluster, 0, "DescribeStreamSummary", &stream, "ACTIVE").await;
+    let summary: Value = serde_json::from_str(&summary).unwrap();
+    let consumer = json!({"StreamARN": summary["StreamDescriptionSummary"]["StreamARN"], "ConsumerName": "app"});
+    wait_for_kinesis(&cluster, 0, "RegisterStreamConsumer", &consumer, "app").await;
+    for node in 2..5 {
+        wait_for_kinesis(&cluster, node, "DescribeStreamConsumer", &consumer, "ACTIVE").await;
+    }
+    cluster.stop(0).await;
+    cluster.stop(1).await;
+
+    // The catalog's last voter, and a node that never was one.
+    let ports = [2, 3].map(|node| cluster.node(node).client_address());
+    for node in [2, 3] {
+        wait_for_kinesis(&cluster, node, "ListShards", &stream, SHARD).await;
+        let (status, body) = kinesis(&cluster, node, "ListShards", &json!({"StreamName": "unknown"})).await;
+        assert!(status >= 500, "only a quorum can say that a stream does not exist: {body}");
+        for operation in ["DescribeStream", "DescribeStreamSummary"] {
+            wait_for_kinesis(&cluster, node, operation, &stream, "ACTIVE").await;
+        }
+        wait_for_kinesis(&cluster, node, "ListStreams", &json!({}), "clicks").await;
+        let record = json!({"StreamName": "clicks", "PartitionKey": "key", "Data": "eA=="});
+        wait_for_kinesis(&cluster, node, "PutRecord", &record, SHARD).await;
+        let found = wait_for_kinesis(&cluster, node, "DescribeStreamConsumer", &consumer, "ACTIVE").await;
+        let found: Value = serde_json::from_str(&found).unwrap();
+        let arn = &found["ConsumerDescription"]["ConsumerARN"];
+        let subscription = json!({"ConsumerARN": arn, "ShardId": SHARD, "StartingPosition": {"Type": "LATEST"}});
+        wait_for_kinesis(&cluster, node, "SubscribeToShard", &subscription, "events").await;
+    }
+    wait_for_status(ports, "GET /readyz", 200).await;
     cluster.stop_all().await;
 }

@@ -45,9 +45,18 @@ impl KinesisCall<'_> {
 
     pub(super) async fn describe_consumer(&self, input: &Structure) -> Result<Structure, Fault> {
         let (stream, asked) = self.consumer(input)?;
-        let attributes = self.attributes(&stream).await?;
+        let attributes = self.attributes_with(&stream, &asked).await?;
         let description = consumer(&stream, asked.find(&attributes, &stream)?).with("StreamARN", stream.arn());
         Ok(Structure::new().with("ConsumerDescription", description))
+    }
+
+    /// The attributes in which to look a consumer up. Only a confirmed catalog may say that it does not exist.
+    pub(super) async fn attributes_with(&self, stream: &Named, consumer: &Consumer) -> Result<Attributes, Fault> {
+        let (_, attributes) = self.available_description(stream).await?;
+        if consumer.find(&attributes, stream).is_ok() {
+            return Ok(attributes);
+        }
+        self.attributes(stream).await
     }
 
     pub(super) async fn list_consumers(&self, input: &Structure) -> Result<Structure, Fault> {

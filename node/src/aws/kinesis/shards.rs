@@ -18,7 +18,7 @@ use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::value::Structure;
 use crate::call::{Error, Reason};
 use crate::routing::StreamRoutes;
-use crate::service::{Freshness, Scale, ShardFrom, ShardPage};
+use crate::service::{Scale, ShardFrom, ShardPage};
 
 /// The largest page, whatever the caller asks for, as in Kinesis.
 const PAGE: i64 = 1_000;
@@ -40,7 +40,8 @@ impl KinesisCall<'_> {
         };
         let from = token.map_or(ShardFrom::Start(filter), ShardFrom::Token);
         let limit = input.integer("MaxResults").unwrap_or(PAGE).min(PAGE) as usize;
-        let page = self.api.service.list_shards(&self.call, &stream.name, &from, limit, Freshness::Fresh).await;
+        let service = &self.api.service;
+        let page = service.list_shards(&self.call, &stream.name, &from, limit, service.available_freshness()).await;
         let page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         Ok(Structure::new()
             .with("Shards", shards(&page))

@@ -1,12 +1,13 @@
 //! Streams: created, described, listed, changed, deleted.
 //!
 //! Invariant: a description contains everything that was acknowledged before the call. So a client that changed a
-//! stream through one node sees the change through every other node.
+//! stream through one node sees the change through every other node. The exception is a node that serves shards
+//! without the catalog's quorum: it describes the streams that it knows.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use braid_stream::catalog::{StreamMode, StreamStatus};
+use braid_stream::catalog::{Attributes, StreamMode, StreamStatus};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::{KIB, LimitOverrides, SHARDS_ON_DEMAND};
 use braid_stream::listing::ShardFilter;
@@ -91,18 +92,29 @@ impl KinesisCall<'_> {
         found.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
+    /// The stream and its attributes, also while the catalog has no quorum.
+    pub(super) async fn available_description(&self, stream: &Named) -> Result<(Arc<StreamRoutes>, Attributes), Fault> {
+        let service = &self.api.service;
+        let fault = |error| of_call(&error, &Subject::stream(stream));
+        let routes = service.stream(&self.call, &stream.name, service.available_freshness()).await.map_err(fault)?;
+        let attributes = service.known_attributes(routes.stream.id).map_err(fault)?;
+        Ok((routes, attributes))
+    }
+
     pub(super) async fn describe_stream(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
         let limit = input.integer("Limit").unwrap_or(PAGE).min(PAGE) as usize;
         let filter = input.text("ExclusiveStartShardId").map(after_shard).transpose()?.unwrap_or(ShardFilter::All);
         let (from, service) = (ShardFrom::Start(filter), &self.api.service);
-        let page = service.list_shards(&self.call, &stream.name, &from, limit, Freshness::Fresh).await;
+        let page = service.list_shards(&self.call, &stream.name, &from, limit, service.available_freshness()).await;
         let mut page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         // A stream that is being created has shards that can't be used yet; Kinesis shows none.
         if page.routes.stream.status == StreamStatus::Creating {
             page.shards.clear();
         }
-        let description = attributes::describe(common(&stream, &page.routes), &self.attributes(&stream).await?)
+        let known = service.known_attributes(page.routes.stream.id);
+        let known = known.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
+        let description = attributes::describe(common(&stream, &page.routes), &known)
             .with("Shards", shards(&page))
             .with("HasMoreShards", page.next.is_some());
         Ok(Structure::new().with("StreamDescription", description))
@@ -110,8 +122,7 @@ impl KinesisCall<'_> {
 
     pub(super) async fn describe_stream_summary(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
-        let found = self.described(&stream).await?;
-        let it = self.attributes(&stream).await?;
+        let (found, it) = self.available_description(&stream).await?;
         let summary = attributes::describe(common(&stream, &found), &it)
             .with("OpenShardCount", open_shards(&found))
             .with("ConsumerCount", it.consumers.len() as u32)
@@ -133,7 +144,7 @@ impl KinesisCall<'_> {
             }
         };
         let (namespace, service) = (home.namespace(account, region).unwrap_or_default(), &self.api.service);
-        let page = service.list_streams(&self.call, Some(&namespace), from, limit, Freshness::Fresh).await;
+        let page = service.list_streams(&self.call, Some(&namespace), from, limit, service.available_freshness()).await;
         let page = page.map_err(|error| of_call(&error, &Subject::iterator(&self.caller)))?;
         let named = page.streams.iter().filter_map(|it| Some((home.of_name(it.stream.name.as_str())?, it)));
         let streams: Vec<(Named, &Arc<StreamRoutes>)> = named.collect();

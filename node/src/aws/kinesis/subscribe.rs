@@ -27,7 +27,7 @@ impl KinesisCall<'_> {
     pub(super) async fn subscribe(&self, input: &Structure, form: Form) -> Result<Frames, Fault> {
         let arn = input.needed("ConsumerARN");
         let (stream, consumer) = self.api.home.consumer(arn)?;
-        let attributes = self.attributes(&stream).await?;
+        let attributes = self.attributes_with(&stream, &consumer).await?;
         let (name, found) = consumer.find(&attributes, &stream)?;
         if found.status != ConsumerStatus::Active {
             let status = consumer_status(found.status);
