@@ -6,7 +6,7 @@
 //!   `watchman`: restarts nodes that gave up; replaces nodes that can't start
 //! ```
 //!
-//! Invariant: every fault ends. Only disks of the unlucky zone lose durable data, and only wall clocks there are wrong.
+//! Invariant: every fault ends, except a death. Only disks of the unlucky zone lose durable data, and only wall clocks there are wrong.
 
 pub mod apply;
 pub mod bucket;
@@ -339,6 +339,7 @@ impl Director {
             Kind::HalfOpen => self.world.network.half_open(self.host(a), self.host(b)) > 0,
             Kind::Reset => self.world.network.reset_between(self.host(a), self.host(b)) > 0,
             Kind::Kill => self.take_down(&[a], Effect::Killed, Left::Everything, for_ms),
+            Kind::Death => self.kill_for_good(fault.survive),
             Kind::Restart => self.restart(a),
             Kind::PowerLoss => self.take_down(&[a], Effect::PowerLost, fault.survive, for_ms),
             Kind::ZonePowerLoss => self.take_down(&self.of_zone(zone), Effect::PowerLost, fault.survive, for_ms),

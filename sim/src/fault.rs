@@ -39,6 +39,7 @@ kinds! {
     HalfOpen "connections half open",
     Reset "connections reset",
     Kill "node killed",
+    Death "node died for good",
     Restart "node restarted in good order",
     PowerLoss "node lost power",
     ZonePowerLoss "zone lost power",

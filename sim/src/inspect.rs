@@ -15,7 +15,8 @@ use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
-use crate::checkers::members::{self, Members};
+use crate::checkers::members::Members;
+use crate::checkers::operations::{self, ClusterFacts};
 use crate::checkers::replicas::{self, Observation};
 use crate::checkers::{bucket, counters, hand_over, kept, resources, rest, settings};
 use crate::payload::Payload;
@@ -163,19 +164,27 @@ async fn checkpoints(number: u64, node: Arc<Node>) -> Vec<Observation> {
 pub async fn members(world: &World, nodes: &[u64]) -> Vec<Violation> {
     let differing = || {
         let members = members_now(world, nodes);
-        let wrong: Vec<Violation> = members.iter().filter(|it| !it.agree()).map(Members::violation).collect();
-        wrong.into_iter().chain(moving_now(world, nodes)).collect()
+        members.iter().filter(|it| !it.agree()).map(Members::violation).collect()
     };
     carried_out(differing).await
 }
 
-/// A replica that is still moving between nodes that exist, or should exist.
-fn moving_now(world: &World, nodes: &[u64]) -> Option<Violation> {
-    let catalog = newest_catalog(&running(world, nodes))?;
-    let next = catalog.state(|c| c.moving().or(c.next_move()?.ok()))?;
-    let replicas = catalog.state(|c| c.placement().get(&next.group).cloned().unwrap_or_default());
-    let there = |node: &NodeId| nodes.contains(&node.0);
-    (there(&next.to) && replicas.iter().all(there)).then(|| members::on_its_way(&next.to_string()))
+/// Reports the operations that are still unfinished after two minutes. `heals`: whether the nodes have `replace_after`.
+pub async fn operations(world: &World, nodes: &[u64], heals: bool) -> Vec<Violation> {
+    let unfinished = || {
+        let running = running(world, nodes);
+        let Some(catalog) = newest_catalog(&running) else {
+            return vec![Violation::new(operations::NAME, "no node has opened the catalog")];
+        };
+        let leaders = running.iter().flat_map(|(_, node)| node.groups().all()).filter(|replica| replica.is_leader());
+        operations::unfinished(&ClusterFacts {
+            catalog: catalog.state(Catalog::clone),
+            alive: nodes.iter().copied().map(NodeId).collect(),
+            voters: leaders.map(|leader| (leader.id(), leader.voters())).collect(),
+            heals,
+        })
+    };
+    carried_out(unfinished).await
 }
 
 /// Reports shards without their stream's settings, and groups without the current feature level, if this is still so

@@ -67,8 +67,8 @@ struct Subject {
     /// Plant a bug. `cargo sim mutants --list` lists them.
     #[arg(long)]
     bug: Option<String>,
-    /// What to run: swarm, reference, idle, elastic, keyed, or the name of one kind of fault to run alone.
-    #[arg(long, default_value_t)]
+    /// What to run: mixed, small, swarm, reference, idle, elastic, keyed, or the name of one kind of fault to run alone.
+    #[arg(long, default_value_t = Profile::Mixed)]
     profile: Profile,
     /// Run the corpus's plan for this bug, which is planted only with `--bug`.
     #[arg(long, conflicts_with = "profile")]
@@ -94,8 +94,8 @@ struct MutantsArgs {
     /// Core-minutes to spend on each bug that the corpus does not find.
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// What to run: swarm, or the name of one kind of fault to run alone.
-    #[arg(long, default_value_t)]
+    /// What to run: mixed, small, swarm, or the name of one kind of fault to run alone.
+    #[arg(long, default_value_t = Profile::Mixed)]
     profile: Profile,
     /// The first seed [default: another one for each bug].
     #[arg(long)]

@@ -4,6 +4,9 @@
 //! Invariant: a plan contains only faults that the cluster promises to survive. Only one zone may lose disks or durable
 //! data. A plan without some of its faults is still a valid plan.
 
+mod small;
+
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
@@ -11,11 +14,15 @@ use std::time::Duration;
 use braid_probe::Mark;
 use serde::{Deserialize, Serialize};
 
+pub use self::small::Feature;
 use crate::director::apply::ApplyPace;
 use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
 use crate::rng::Rng;
 use crate::workload::WorkloadSpec;
 use crate::world::Topology;
+
+/// In the mixed profile, every Nth seed is the swarm's. Those still take about a third of the time.
+const SWARM_EVERY: u64 = 25;
 
 /// How a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +67,9 @@ impl DiskPace {
 pub struct Plan {
     /// The seed of the plan. It also decides everything that the plan leaves open.
     pub seed: u64,
+    /// What a small world turns on. Empty in all other plans.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub features: BTreeSet<Feature>,
     pub topology: Topology,
     pub disks: DiskPace,
     #[serde(default)]
@@ -83,6 +93,10 @@ pub enum Profile {
     /// Any cluster, load and faults.
     #[default]
     Swarm,
+    /// A few seconds of a small cluster with a few features.
+    Small,
+    /// Mostly `Small`, sometimes `Swarm`. The command line's default.
+    Mixed,
     /// Five nodes, sixteen groups, about fifty writes a second, and every fault. Speed is measured with it.
     Reference,
     /// One group, no load and no faults.
@@ -114,6 +128,8 @@ impl fmt::Display for Profile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Profile::Swarm => "swarm",
+            Profile::Small => "small",
+            Profile::Mixed => "mixed",
             Profile::Reference => "reference",
             Profile::Idle => "idle",
             Profile::Elastic => "elastic",
@@ -128,13 +144,24 @@ impl FromStr for Profile {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Profile, String> {
-        let known =
-            [Profile::Swarm, Profile::Reference, Profile::Idle, Profile::Elastic, Profile::Keyed, Profile::Tiered]
-                .into_iter();
+        let known = [
+            Profile::Mixed,
+            Profile::Small,
+            Profile::Swarm,
+            Profile::Reference,
+            Profile::Idle,
+            Profile::Elastic,
+            Profile::Keyed,
+            Profile::Tiered,
+        ]
+        .into_iter();
         let mut known = known.chain(Kind::ALL.iter().copied().map(Profile::Only));
         known.find(|it| it.to_string() == text).ok_or_else(|| {
             let kinds: Vec<String> = Kind::ALL.iter().map(|kind| format!("  {}", kind.name())).collect();
-            format!("swarm, reference, idle, elastic, keyed, tiered, or one kind of fault:\n{}", kinds.join("\n"))
+            format!(
+                "mixed, small, swarm, reference, idle, elastic, keyed, tiered, or one kind of fault:\n{}",
+                kinds.join("\n")
+            )
         })
     }
 }
@@ -142,6 +169,14 @@ impl FromStr for Profile {
 impl Plan {
     /// Draws the plan of `seed`.
     pub fn draw(seed: u64, profile: Profile) -> Plan {
+        match profile {
+            Profile::Mixed if seed.is_multiple_of(SWARM_EVERY) => Plan::draw_large(seed, Profile::Swarm),
+            Profile::Mixed | Profile::Small => Plan::draw_small(seed),
+            _ => Plan::draw_large(seed, profile),
+        }
+    }
+
+    fn draw_large(seed: u64, profile: Profile) -> Plan {
         if let Some(fits) = profile.filter() {
             let mut seeds = Rng::of(seed, "elastic");
             let plan = std::iter::repeat_with(|| Plan::draw(seeds.u64(), Profile::Swarm)).find(fits);
@@ -157,10 +192,8 @@ impl Plan {
         }
         let duration_ms = match profile {
             Profile::Swarm | Profile::Only(_) if rng.chance(30) => rng.within(120_000..=240_000),
-            Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {
-                rng.within(8_000..=45_000)
-            }
             Profile::Reference | Profile::Idle => 600_000,
+            _ => rng.within(8_000..=45_000),
         };
         let unlucky_zone = rng.below(3) as usize;
         let ending = match rng.chance(200) {
@@ -178,6 +211,7 @@ impl Plan {
         let delay_us = (rng.skewed(20..=500), rng.skewed(200..=5_000));
         let mut plan = Plan {
             seed,
+            features: BTreeSet::new(),
             topology,
             disks,
             apply: ApplyPace::default(),
@@ -189,11 +223,9 @@ impl Plan {
             faults: Vec::new(),
             triggers: Vec::new(),
             workload: match profile {
-                Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {
-                    WorkloadSpec::draw(rng.u64())
-                }
                 Profile::Reference => WorkloadSpec::reference(rng.u64()),
                 Profile::Idle => WorkloadSpec::default(),
+                _ => WorkloadSpec::draw(rng.u64()),
             },
         };
         plan.draw_faults(&mut Rng::of(seed, "faults"), profile);
@@ -334,6 +366,10 @@ impl Plan {
         if kind.is_alone() {
             self.topology.upgraded = false;
         }
+        if kind == Kind::Death {
+            // Stopping another zone would never be safe.
+            self.stops = None;
+        }
         if kind.awaits_forgetting() {
             self.topology.forget_grace_ms = 0;
             self.topology.trim_every_ms = 5_000;
@@ -374,7 +410,8 @@ impl Plan {
             Profile::Swarm => *rng.pick(&[100, 250, 500, 1000]).expect("not empty"),
             _ => 1000,
         };
-        let together = Kind::ALL.iter().copied().filter(|kind| !kind.is_alone());
+        // The supervisor would wait for ever for a successor that has died.
+        let together = Kind::ALL.iter().copied().filter(|kind| !kind.is_alone() && *kind != Kind::Death);
         let kinds: Vec<Kind> = together.filter(|_| rng.chance(share)).collect();
         if kinds.is_empty() {
             return;
@@ -479,7 +516,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
     match profile {
         Profile::Reference => return fixed([2, 2, 1], 16),
         Profile::Idle => return fixed([1, 1, 1], 1),
-        Profile::Swarm | Profile::Elastic | Profile::Keyed | Profile::Tiered | Profile::Only(_) => {}
+        _ => {}
     }
     let zones = *rng.pick(&[[1, 1, 1], [1, 1, 1], [1, 1, 1], [2, 1, 1], [2, 2, 1], [2, 2, 2]]).expect("not empty");
     let heartbeat_ms = *rng.pick(&[100, 250, 250, 250]).expect("not empty");
@@ -518,6 +555,9 @@ impl fmt::Display for Plan {
             t.election_ms.1,
             t.segment_bytes >> 10
         )?;
+        if self.is_small() {
+            writeln!(f, "features  {:?}", self.features)?;
+        }
         if t.mixed_timeouts {
             writeln!(f, "settings  every second node has a shorter election timeout")?;
         }

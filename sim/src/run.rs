@@ -218,6 +218,9 @@ fn run_here(options: Options, executor: Executor) -> Report {
 /// the other).
 const CLOCKS_MS: u64 = 2_000;
 
+/// The same in a small world without faults. With the wider margin, no trim of its short retentions could count as early.
+const UNDISTURBED_CLOCKS_MS: u64 = 200;
+
 /// If the clocks of two zones jump forward, nodes delete data by a time that is ahead by at most an hour.
 const DELETES_AHEAD_MS: u64 = 3_600_000;
 
@@ -233,12 +236,14 @@ fn bounds(plan: &Plan) -> Bounds {
     let drifted_ms = (plan.duration_ms + 200_000) * drift / 1_000_000 + 10;
     let zones = plan.faults.iter().filter(|s| s.fault.kind == Kind::ZonesAhead);
     let zones_ms: u64 = zones.map(|s| s.fault.amount).sum();
+    let is_undisturbed = plan.is_small() && plan.faults.is_empty() && plan.triggers.is_empty();
+    let deletion_clocks_ms = if is_undisturbed { UNDISTURBED_CLOCKS_MS } else { CLOCKS_MS };
     Bounds {
         epoch_ms: EPOCH_MS,
         // If only one zone's wall clocks are wrong, the other zones outvote them. But if two zones can't ask the third,
         // the earlier clock counts.
         ahead_ms: drifted_ms + CLOCKS_MS + zones_ms,
-        deletes_ahead_ms: drifted_ms + CLOCKS_MS + if zones_ms > 0 { DELETES_AHEAD_MS } else { 0 },
+        deletes_ahead_ms: drifted_ms + deletion_clocks_ms + if zones_ms > 0 { DELETES_AHEAD_MS } else { 0 },
         behind_ms: back_ms + drifted_ms + CLOCKS_MS,
         drift_ppm: drift,
         retention_ms: RETENTION_MS_DEFAULT,
@@ -441,7 +446,7 @@ impl Run {
     fn start_backups(&self, duration: Duration) -> Option<task::JoinHandle<()>> {
         let mut rng = Rng::of(self.plan.seed, "backups");
         let (disk, seed) = (SimDisk::new(rng.u64()), rng.u64());
-        if self.plan.workload.streams.is_empty() || !rng.chance(200) {
+        if self.plan.workload.streams.is_empty() || self.plan.is_small() || !rng.chance(200) {
             return None;
         }
         let (recorder, endpoints, executor) =
@@ -484,7 +489,10 @@ impl Run {
 
     async fn probe_liveness(&self) {
         let (recorder, answering) = (self.recorder.clone(), self.answering());
-        let _ = self.clients.spawn(|| async move { workload::liveness(&recorder, &answering, LIVENESS).await }).await;
+        // A small world has no consumer groups, whose sessions take long to expire.
+        let probes_groups = !self.plan.is_small();
+        let probe = || async move { workload::liveness(&recorder, &answering, LIVENESS, probes_groups).await };
+        let _ = self.clients.spawn(probe).await;
     }
 
     /// Reads every shard from its beginning to its end, and asks which shards were open at past moments.
@@ -502,7 +510,9 @@ impl Run {
 
     async fn inspect(&self) {
         let (world, director) = (&self.world, &self.director);
-        let mut wrong = inspect::members(world, &director.alive()).await;
+        let heals = self.plan.topology.replace_after_ms.is_some();
+        let mut wrong = inspect::operations(world, &director.alive(), heals).await;
+        wrong.extend(inspect::members(world, &director.alive()).await);
         wrong.extend(inspect::settings(world, &director.alive()).await);
         wrong.extend(inspect::resources(world, &director.alive()).await);
         wrong.extend(inspect::logs(world, &director.alive()).await);
@@ -515,7 +525,10 @@ impl Run {
         if self.plan.topology.tiered {
             wrong.extend(inspect::bucket(world, &director.alive()).await);
         }
-        wrong.extend(inspect::rest(world, &director.alive()).await);
+        // This alone would take longer than the rest of a small world.
+        if !self.plan.is_small() {
+            wrong.extend(inspect::rest(world, &director.alive()).await);
+        }
         self.found().extend(wrong);
     }
 

@@ -31,11 +31,6 @@ impl Members {
     }
 }
 
-/// The violation to report if a replica's move does not finish.
-pub fn on_its_way(what: &str) -> Violation {
-    Violation::new(NAME, format!("a replica is still on its way, or has to be: {what}"))
-}
-
 /// The violation to report if a node removed its data of a group in which it still votes.
 pub fn forgotten(node: u64, group: u32) -> Violation {
     Violation::new(NAME, format!("node {node} has forgotten group {group}, in which it votes as its leader says"))

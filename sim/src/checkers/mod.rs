@@ -30,6 +30,7 @@ pub mod liveness;
 pub mod members;
 mod numbered;
 mod only;
+pub mod operations;
 pub mod order;
 pub mod ranges;
 pub mod rates;
@@ -234,6 +235,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (leases::NAME, leases::PROMISE),
     (agreement::NAME, agreement::PROMISE),
     (members::NAME, members::PROMISE),
+    (operations::NAME, operations::PROMISE),
     (settings::NAME, settings::PROMISE),
     (levels::NAME, levels::PROMISE),
     (bucket::NAME, bucket::PROMISE),

@@ -2,6 +2,7 @@
 
 use std::process::{Command, Stdio};
 
+use braid_sim::plan::Profile;
 use braid_sim::run::{Options, run as simulate};
 
 use super::many;
@@ -10,7 +11,7 @@ use super::many;
 pub fn print(from: u64, seeds: u64) -> bool {
     let mut found = Vec::new();
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let make = |nth| (nth < seeds).then(|| Options { seed: from + nth, ..Options::default() });
+    let make = |nth| (nth < seeds).then(|| options(from + nth));
     many(jobs, make, |report| {
         found.push((report.options.seed, report.fingerprint, report.took, report.events, report.leaks));
         true
@@ -52,7 +53,7 @@ pub fn run(from: u64, seeds: u64) -> bool {
     }
     // This process has another state of its allocator and threads, and another order of runs.
     for (nth, line) in first.iter().take(3).enumerate() {
-        let report = simulate(Options { seed: from + nth as u64, ..Options::default() });
+        let report = simulate(options(from + nth as u64));
         let expected = format!("{} {:016x} {} ", report.options.seed, report.fingerprint.0, report.fingerprint.1);
         if !line.starts_with(&expected) {
             mismatches += 1;
@@ -61,4 +62,10 @@ pub fn run(from: u64, seeds: u64) -> bool {
     }
     println!("{seeds} seeds run twice, in two processes: {mismatches} mismatches");
     mismatches == 0
+}
+
+/// Small and large worlds take turns, because each reaches code that the other does not.
+fn options(seed: u64) -> Options {
+    let profile = if seed.is_multiple_of(2) { Profile::Small } else { Profile::Swarm };
+    Options { seed, profile, ..Options::default() }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use braid_probe::Bug;
+use braid_sim::plan::Profile;
 use braid_sim::run::{Options, Report};
 
 use super::{core_seconds, corpus, many};
@@ -121,6 +122,7 @@ pub fn canary() -> Result<bool, String> {
     let make = |nth| {
         (nth < CANARY_SEEDS).then(|| Options {
             seed: 77_000 + nth,
+            profile: Profile::Mixed,
             bug: Some(CANARY.name().into()),
             ..Options::default()
         })

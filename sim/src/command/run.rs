@@ -126,7 +126,7 @@ pub fn tell_failure(report: &Report) {
 fn profile(options: &Options) -> String {
     match (&options.scenario, options.profile) {
         (Some((bug, _)), _) => format!(" --scenario {}", bug.name()),
-        (None, Profile::Swarm) => String::new(),
+        (None, Profile::Mixed) => String::new(),
         (None, other) => format!(" --profile \"{other}\""),
     }
 }

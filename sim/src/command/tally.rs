@@ -60,8 +60,10 @@ impl Tally {
     pub fn summary(&self, core_seconds: f64) -> String {
         let (hours, minutes) = (self.simulated_ns as f64 / 3.6e12, core_seconds / 60.0);
         let mut text = format!(
-            "{hours:.1} simulated hours in {minutes:.1} core-minutes: {:.2} a core-minute\nfaults carried out:\n",
-            hours / minutes.max(1e-9)
+            "{hours:.1} simulated hours in {minutes:.1} core-minutes: {:.2} hours and {:.0} seeds a core-minute\n\
+             faults carried out:\n",
+            hours / minutes.max(1e-9),
+            self.runs as f64 / minutes.max(1e-9)
         );
         for (name, count) in &self.faults {
             let note = if *count == 0 { "   NEVER" } else { "" };

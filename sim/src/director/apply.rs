@@ -85,9 +85,10 @@ impl Stalls {
 impl Director {
     /// The running process will begin a background job after `pause`.
     pub fn on_job_scheduled(&self, pid: Pid, pause: Duration) {
-        if pause >= RARE_JOB
-            && let Teller::Node(node) = self.story.teller(pid)
-        {
+        // A small world shortens the period of the jobs that delete data.
+        let trims = Duration::from_millis(self.plan.topology.trim_every_ms);
+        let is_awaited = if self.plan.is_small() { pause == trims } else { pause >= RARE_JOB };
+        if is_awaited && let Teller::Node(node) = self.story.teller(pid) {
             let due = self.world.executor.now() + pause.as_nanos() as Nanos;
             self.state().stalls.jobs_due.entry(node).or_default().insert(pause, due);
         }

@@ -47,6 +47,20 @@ impl Director {
         any
     }
 
+    /// A node of the unlucky zone dies, and nobody replaces it. `left` decides whether its machine still refuses connections.
+    pub(super) fn kill_for_good(&self, left: Left) -> bool {
+        // A cluster needs all its initial members to form.
+        if self.state().terms.begun() <= self.plan.topology.groups as usize {
+            return false;
+        }
+        let Some(number) = self.any_node(|number| self.zone_of(number) == self.plan.unlucky_zone) else { return false };
+        self.tell(format!("node {number} dies for good"));
+        self.state().gone.insert(number);
+        let how = if left == Left::Nothing { Crash::PowerLost } else { Crash::Killed };
+        self.world.crash(number, how, left.survive());
+        true
+    }
+
     /// Stops a node gracefully. The watchman starts it again.
     pub(super) fn restart(&self, number: u64) -> bool {
         self.world.stop(number);

@@ -27,8 +27,8 @@ pub type Answering = Arc<dyn Fn() -> Vec<String> + Send + Sync>;
 const NO_STREAM: &str = "nobody-made-this";
 
 /// Probes everything at once, and records what worked and what did not within `bound`. Ends after `bound` plus the
-/// deadline of one call. Call it right after recording [`Note::Healed`].
-pub async fn liveness(recorder: &Recorder, answering: &Answering, bound: Duration) {
+/// deadline of one call. Call it right after recording [`Note::Healed`]. `probes_groups`: also probe consumer groups.
+pub async fn liveness(recorder: &Recorder, answering: &Answering, bound: Duration, probes_groups: bool) {
     let until = Instant::now() + bound;
     let probe = |id: u32| {
         let calls = NodeClient::new(recorder, ClientId(LIVENESS.0 + (id << 16)), &answering(), DEADLINE);
@@ -38,7 +38,9 @@ pub async fn liveness(recorder: &Recorder, answering: &Answering, bound: Duratio
     let mut tasks = Vec::new();
     let mut id = 0;
     for (stream, shards) in found {
-        tasks.push(task::spawn(member::inherit(recorder.clone(), answering(), stream.name.clone(), bound)));
+        if probes_groups {
+            tasks.push(task::spawn(member::inherit(recorder.clone(), answering(), stream.name.clone(), bound)));
+        }
         for shard in shards.into_iter().filter(|it| it.ending.is_none()) {
             id += 1;
             tasks.push(task::spawn(probe(id).shard(id as usize, stream.name.clone(), shard)));

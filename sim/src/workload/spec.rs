@@ -4,6 +4,7 @@
 
 mod keyed;
 mod limits;
+mod small;
 
 pub use keyed::{BookkeeperSpec, MigratorSpec};
 pub use limits::{CrowdSpec, ShrunkLimits};
@@ -338,17 +339,7 @@ impl WorkloadSpec {
         let mut dice = Dice::of(seed);
         let id = self.next_id();
         let client = ClientSpec { nodes: NodeChoice::Random, deadline_ms: 1_000, ..draw_client(&mut dice, id) };
-        let idle = AdminSpec {
-            client,
-            interval_ms: dice.between(200, 800),
-            transfer_percent: 0,
-            churn_percent: 0,
-            doom_percent: 0,
-            update_percent: 0,
-            reshard_percent: 0,
-            move_percent: 0,
-            encrypts: false,
-        };
+        let idle = idle_admin(client, dice.between(200, 800));
         match kind {
             Kind::StreamUnheard => self.admins.push(AdminSpec { churn_percent: 100, ..idle }),
             Kind::ControllerStalls => {
@@ -723,6 +714,21 @@ fn draw_consumer(dice: &mut Dice, client: ClientSpec) -> ConsumerSpec {
         poll_max: *dice.one_of(&[3, 100, 10_000]),
         poll_interval_ms: *dice.one_of(&[100, 250, 1_000]),
         keep_ms: dice.between(1_000, 120_000),
+    }
+}
+
+/// An admin that only describes and lists.
+fn idle_admin(client: ClientSpec, interval_ms: u64) -> AdminSpec {
+    AdminSpec {
+        client,
+        interval_ms,
+        transfer_percent: 0,
+        churn_percent: 0,
+        doom_percent: 0,
+        update_percent: 0,
+        reshard_percent: 0,
+        move_percent: 0,
+        encrypts: false,
     }
 }
 

@@ -25,6 +25,22 @@ fn nothing_is_violated_and_much_is_done() {
     assert!(acknowledged > 1_000, "{acknowledged} records");
 }
 
+/// A world that ended before its feature's last step would pass without testing it.
+#[cfg(feature = "probe")]
+#[test]
+fn small_worlds_reach_every_step_of_their_features() {
+    for feature in braid_sim::plan::Feature::ALL {
+        let mut missing = feature.steps().to_vec();
+        let mut seeds = (0..200).filter(|seed| Plan::draw(*seed, Profile::Small).features.contains(feature));
+        while !missing.is_empty() {
+            let seed = seeds.next().unwrap_or_else(|| panic!("{feature:?} never reaches {missing:?}"));
+            let report = run(Options { seed, profile: Profile::Small, ..Options::default() });
+            assert!(report.violations.is_empty(), "seed {seed}: {:?}", report.violations);
+            missing.retain(|step| !report.marks.contains_key(step));
+        }
+    }
+}
+
 #[test]
 fn what_is_left_out_of_a_plan_leaves_the_rest_as_it_was() {
     let mut plans = (0..100).map(|seed| Plan::draw(seed, Profile::Swarm));

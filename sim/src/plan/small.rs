@@ -1,0 +1,159 @@
+//! Small worlds: short runs of few nodes and clients, each with one to three features turned on.
+//!
+//! Segments, retentions and the periods of jobs are so small that a few seconds of light load reach the code that
+//! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption, upgrades and multi-step faults,
+//! which need the swarm's longer runs.
+
+use std::collections::BTreeSet;
+
+use braid_probe::Mark;
+use serde::{Deserialize, Serialize};
+
+use super::{DiskPace, Ending, Plan, Profile};
+use crate::director::apply::ApplyPace;
+use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
+use crate::rng::Rng;
+use crate::workload::WorkloadSpec;
+use crate::world::Topology;
+
+/// By this time, the cluster has formed and has its streams.
+const FORMED_MS: u64 = 1_200;
+
+/// Most of these make one replica lag, so that the jobs meet it while it catches up.
+const FAULTS: &[Kind] = &[
+    Kind::Kill,
+    Kind::PowerLoss,
+    Kind::ClusterPowerLoss,
+    Kind::Pause,
+    Kind::IsolateNode,
+    Kind::CutLink,
+    Kind::Reset,
+    Kind::StalledApply,
+    Kind::StuckDisk,
+    Kind::SlowDisk,
+    Kind::FsyncError,
+    Kind::IndexLost,
+];
+
+/// What a small world exercises.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Feature {
+    /// Streams with different retentions share a log, and one is deleted and created again.
+    Compaction,
+    /// Records expire, and logs are purged.
+    Trimming,
+    Tiering,
+    ShardMoves,
+    Resharding,
+    /// Tables and the device store move between groups.
+    Migrations,
+    /// Producers restart and exclude each other.
+    Fencing,
+    /// A zone has spare nodes, and some of its nodes die for good.
+    Healing,
+}
+
+impl Feature {
+    pub const ALL: &[Feature] = &[
+        Feature::Compaction,
+        Feature::Trimming,
+        Feature::Tiering,
+        Feature::ShardMoves,
+        Feature::Resharding,
+        Feature::Migrations,
+        Feature::Fencing,
+        Feature::Healing,
+    ];
+
+    /// The steps at which a trigger may strike.
+    pub fn steps(self) -> &'static [Mark] {
+        match self {
+            Feature::Compaction => &[Mark::SegmentHollowed, Mark::StreamBeforeDropped],
+            Feature::Trimming => &[Mark::TrimProposed, Mark::PurgeAsked, Mark::Purged],
+            Feature::Tiering => {
+                &[Mark::ObjectPrepared, Mark::ObjectUploaded, Mark::ObjectCommitted, Mark::ObjectEvicted]
+            }
+            Feature::ShardMoves => &[Mark::ShardMoveBegun, Mark::ExtentsSealed, Mark::ExtentsOpen],
+            Feature::Resharding => &[Mark::ParentsSealed, Mark::ChildrenOpen],
+            Feature::Migrations => {
+                &[Mark::SlotsFrozen, Mark::SlotsImported, Mark::MigrationCommitted, Mark::SlotsReleased]
+            }
+            Feature::Fencing => &[Mark::AppliedOpenProducer, Mark::ProducerFenced],
+            Feature::Healing => &[Mark::NodeEvacuated, Mark::MoveBegun, Mark::VotersChanged, Mark::MoveEnded],
+        }
+    }
+}
+
+impl Plan {
+    pub fn is_small(&self) -> bool {
+        !self.features.is_empty()
+    }
+
+    /// Shrinks the swarm's plan, so that the settings which are not named here vary in the same way.
+    pub(super) fn draw_small(seed: u64) -> Plan {
+        let mut rng = Rng::of(seed, "small");
+        let mut plan = Plan::draw(seed, Profile::Swarm);
+        plan.features = (0..rng.within(1..=3)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
+        plan.topology = shrink_topology(plan.topology, &plan.features, &mut rng);
+        plan.workload = WorkloadSpec::small(rng.u64(), &plan.features, plan.topology.groups);
+        plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
+        plan.duration_ms = FORMED_MS + rng.within(2_500..=4_500);
+        plan.stops = None;
+        plan.faults = (0..rng.within(0..=2)).map(|_| plan.draw_short_fault(&mut rng)).collect();
+        plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
+        if plan.features.contains(&Feature::Healing) {
+            plan.draw_deaths(&mut rng);
+        }
+        plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
+        plan.apply = ApplyPace::draw(&plan);
+        plan
+    }
+
+    fn draw_short_fault(&self, rng: &mut Rng) -> Scheduled {
+        let kind = *rng.pick(FAULTS).expect("not empty");
+        let fault = Fault { for_ms: rng.within(100..=1_500), ..Fault::draw(kind, self.topology.nodes(), rng) };
+        Scheduled { at_ms: rng.within(FORMED_MS..=self.duration_ms), fault }
+    }
+
+    fn draw_short_trigger(&self, rng: &mut Rng) -> Arming {
+        let mut arming = Trigger::draw(self.duration_ms, rng);
+        arming.from_ms = rng.within(FORMED_MS..=self.duration_ms);
+        arming.for_ms = rng.skewed(50..=1_000);
+        if rng.chance(700) {
+            let steps: Vec<Mark> = self.features.iter().flat_map(|feature| feature.steps()).copied().collect();
+            let step = rng.pick(&steps).expect("every feature has steps");
+            arming.trigger = Trigger::Mark { name: step.name().into(), skip: 0 };
+        }
+        arming
+    }
+
+    /// Each spare node allows one death, at any time: also during the repair of the previous one.
+    fn draw_deaths(&mut self, rng: &mut Rng) {
+        let spares = rng.within(1..=2) as u32;
+        self.topology.zones[self.unlucky_zone] += spares;
+        self.topology.replace_after_ms = Some(rng.within(200..=1_000));
+        self.ending = Ending::Healed;
+        for _ in 0..spares {
+            self.strike_at(rng.within(FORMED_MS..=self.duration_ms), Kind::Death, rng);
+        }
+    }
+}
+
+fn shrink_topology(swarm: Topology, features: &BTreeSet<Feature>, rng: &mut Rng) -> Topology {
+    let needs_second_group = features.contains(&Feature::ShardMoves) || features.contains(&Feature::Migrations);
+    Topology {
+        zones: [1, 1, 1],
+        groups: if needs_second_group { 2 } else { 1 },
+        heartbeat_ms: 150,
+        election_ms: (450, 750),
+        segment_bytes: rng.within(4..=12) * 4096,
+        cache_bytes: rng.skewed(16 << 10..=256 << 10),
+        retention_floor_ms: 1_000,
+        trim_every_ms: rng.within(150..=500),
+        balance_every_ms: features.contains(&Feature::Healing).then(|| rng.within(200..=500)),
+        replace_after_ms: None,
+        upgraded: false,
+        tiered: features.contains(&Feature::Tiering),
+        ..swarm
+    }
+}

@@ -1,0 +1,107 @@
+//! The clients of a small world: a light load, one reader, and the clients that its features need.
+
+use std::collections::BTreeSet;
+
+use super::{
+    AdminSpec, BookkeeperSpec, ClientSpec, ContenderSpec, Dice, Habit, ImporterSpec, KeeperSpec, MigratorSpec,
+    MoverSpec, NodeChoice, PaceSpec, PollerSpec, ProducerSpec, SizeSpec, StreamSpec, SubscriberSpec, WorkloadSpec,
+    WriterSpec, draw_client, draw_importer, draw_poller_of, draw_producer, draw_writer, idle_admin,
+};
+use crate::plan::Feature;
+
+/// A call costs far more than its bytes. So few, large records fill the segments, and span the blocks that compaction frees.
+const SIZES: SizeSpec = SizeSpec { usual_bytes: 12_000, large_permille: 0, huge_permyriad: 0 };
+const PACE: PaceSpec = PaceSpec { records_per_s: 8, burst: None };
+
+/// A run lasts until its last call has ended.
+const DEADLINE_MS: u64 = 1_000;
+
+impl WorkloadSpec {
+    /// `groups` is the number of data groups.
+    pub fn small(seed: u64, features: &BTreeSet<Feature>, groups: u32) -> WorkloadSpec {
+        let dice = &mut Dice::of(seed);
+        let mut spec = WorkloadSpec::default();
+        let retention_ms = if features.contains(&Feature::Trimming) { short_retention_ms(dice) } else { 0 };
+        spec.add_written_stream(dice, retention_ms, false);
+        let client = spec.small_client(dice);
+        if dice.percent(70) {
+            spec.pollers.push(PollerSpec { interval_ms: 250, ..draw_poller_of(dice, client, Habit::Any) });
+        } else {
+            spec.subscribers.push(SubscriberSpec { client, keep_ms: dice.between(500, 3_000) });
+        }
+        for feature in features {
+            spec.add_feature(dice, *feature, groups);
+        }
+        spec
+    }
+
+    fn add_feature(&mut self, dice: &mut Dice, feature: Feature, groups: u32) {
+        let client = self.small_client(dice);
+        let interval_ms = dice.between(300, 1_000);
+        match feature {
+            Feature::Compaction => {
+                self.admins.push(AdminSpec { churn_percent: 20, doom_percent: 40, ..idle_admin(client, interval_ms) });
+                let retention_ms = if dice.percent(50) { short_retention_ms(dice) } else { 0 };
+                self.add_written_stream(dice, retention_ms, true);
+            }
+            Feature::ShardMoves => {
+                self.movers.push(MoverSpec { client, interval_ms: interval_ms / 2, groups, resize_percent: 0 })
+            }
+            Feature::Resharding => {
+                self.admins.push(AdminSpec { reshard_percent: 100, ..idle_admin(client, interval_ms) })
+            }
+            Feature::Migrations => {
+                self.migrators.push(MigratorSpec { client, interval_ms, groups });
+                let client = self.small_client(dice);
+                let in_store = dice.percent(60);
+                self.bookkeepers.push(BookkeeperSpec { client, interval_ms: 150, in_store, padding_bytes: 100 });
+            }
+            Feature::Fencing => self.add_fenced_client(dice, client),
+            Feature::Healing if dice.percent(50) => {
+                self.admins.push(AdminSpec { move_percent: 60, ..idle_admin(client, interval_ms) });
+            }
+            Feature::Healing | Feature::Trimming | Feature::Tiering => {}
+        }
+    }
+
+    fn add_fenced_client(&mut self, dice: &mut Dice, client: ClientSpec) {
+        match dice.below(3) {
+            0 => self.contenders.push(ContenderSpec { client, interval_ms: 150 }),
+            1 => self.keepers.push(KeeperSpec { client, interval_ms: 100, steps: 4 }),
+            _ => {
+                let drawn = draw_importer(dice, client);
+                self.importers.push(ImporterSpec { pace: PACE, delivery_ms: DEADLINE_MS, restart_after: 5, ..drawn });
+            }
+        }
+    }
+
+    fn add_written_stream(&mut self, dice: &mut Dice, retention_ms: u64, doomed: bool) {
+        let stream = self.streams.len() as u32;
+        let shards = dice.between(1, 2) as u32;
+        self.streams.push(StreamSpec { name: format!("stream-{stream}"), shards, retention_ms, doomed, quiet_ms: 0 });
+        let client = ClientSpec { stream, ..self.small_client(dice) };
+        if dice.percent(50) {
+            let drawn = draw_writer(dice, client);
+            self.writers.push(WriterSpec {
+                sizes: SIZES,
+                pace: PACE,
+                batch_max: drawn.batch_max.min(3),
+                lanes: 1,
+                ..drawn
+            });
+        } else {
+            let drawn = draw_producer(dice, client);
+            self.producers.push(ProducerSpec { sizes: SIZES, pace: PACE, delivery_ms: DEADLINE_MS, ..drawn });
+        }
+    }
+
+    /// A client of the first stream. It has no time to pause, or to wait for one node.
+    fn small_client(&self, dice: &mut Dice) -> ClientSpec {
+        let drawn = draw_client(dice, self.next_id());
+        ClientSpec { stream: 0, nodes: NodeChoice::Random, deadline_ms: DEADLINE_MS, pause_percent: 0, ..drawn }
+    }
+}
+
+fn short_retention_ms(dice: &mut Dice) -> u64 {
+    dice.between(1_000, 3_000)
+}
