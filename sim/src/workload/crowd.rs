@@ -36,7 +36,10 @@ pub async fn work(mut actor: Actor, spec: CrowdSpec) {
             let node = actor.node();
             let _ = actor.calls.admin(node, scale).await;
         }
-        actor.rest_us(spec.interval_ms * 1_000).await;
+        // Even a run of a few seconds must reach the limits.
+        if opened < WAVE {
+            actor.rest_us(spec.interval_ms * 1_000).await;
+        }
     }
 }
 

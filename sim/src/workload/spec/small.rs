@@ -32,6 +32,10 @@ impl WorkloadSpec {
         for feature in features {
             spec.add_feature(dice, *feature, groups);
         }
+        let hands_over = features.contains(&Feature::ShardMoves) || features.contains(&Feature::Resharding);
+        if hands_over && dice.percent(60) {
+            spec.shrink_limits(dice.u64(), false);
+        }
         spec
     }
 
