@@ -292,6 +292,7 @@ async fn answer(
             service.refuse_departed(NodeId(frame.from_node)).map_err(|refused| refused.message)?;
             on_propose(groups, frame.group, frame.body.clone(), service.now_ms()).await
         }
+        Kind::MayLead if groups.disk_stalled_for().is_some() => Err("its disk has stalled".into()),
         Kind::CatalogIndex => {
             Ok(groups.catalog().ok_or("the catalog is not open here")?.index_told(&frame.body).await?)
         }

@@ -49,7 +49,7 @@ enum Inquiry {
     Balance,
     /// Whether it can lead.
     TakeOver,
-    /// Only that it responds after an fsync.
+    /// Only that it responds after an fsync, with the same body.
     Flush,
 }
 
@@ -198,19 +198,24 @@ impl GroupReplica {
     /// How long the replica on `node` takes to flush its log, the round trip included. `None`: it failed, or timed out.
     pub async fn time_flush_of(&self, node: NodeId) -> Option<Duration> {
         let began = Instant::now();
-        self.inquire(node, Inquiry::Flush).await.ok()?;
-        Some(began.elapsed())
+        let reply = self.inquire(node, Inquiry::Flush).await.ok()?;
+        // An older version responds at once, with an empty body. Its unknown disk is only better than a stalled one.
+        let counts = !reply.is_empty() || self.disk_stalled_for().is_some();
+        counts.then(|| began.elapsed())
     }
 
     /// Responds to a leader that looks for a successor.
-    pub(super) async fn answer_inquiry(&self, body: &[u8]) -> Result<(), Refusal> {
-        if self.disk_stalled_for().is_some() {
-            return Err("its disk has stalled".into());
-        }
+    pub(super) async fn answer_inquiry(&self, body: &[u8]) -> Result<Bytes, Refusal> {
         match Inquiry::decode(body) {
-            Inquiry::Flush => Ok(self.log().flush().await?),
+            Inquiry::Flush => {
+                self.log().flush().await?;
+                Ok(Inquiry::Flush.encode())
+            }
             Inquiry::Balance if self.is_disk_suspect() => Err("its disk was slower than the others' lately".into()),
-            Inquiry::Balance | Inquiry::TakeOver => Ok(self.may_lead()?),
+            Inquiry::Balance | Inquiry::TakeOver => {
+                self.may_lead()?;
+                Ok(Bytes::new())
+            }
         }
     }
 

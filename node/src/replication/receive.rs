@@ -18,12 +18,13 @@ use futures_util::StreamExt;
 use futures_util::future::poll_immediate;
 use futures_util::stream::FuturesOrdered;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::AppendEntriesRequest;
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use super::failover::LeaseGrants;
 use super::network::{APPEND_DEADLINE, SNAPSHOT_DEADLINE};
-use super::raft::to_log_vote;
+use super::raft::{TypeConfig, to_log_vote};
 use super::{GroupReplica, Groups, LogId, RaftHandle, Vote, amnesia, compare, install_snapshot, repair, wire};
 use crate::memory::Part;
 use crate::peer::{Directory, Refusal, Unanswered, error, reply};
@@ -97,19 +98,20 @@ async fn run_appends(
             }
         };
         let Some((mut frame, unanswered)) = frame else { break };
-        let entries = std::mem::take(&mut frame.entries);
+        let rpc = match admit_append(&replica, &mut frame) {
+            Ok(rpc) => rpc,
+            // A refusal must not queue behind appends that wait for the disk.
+            Err(refusal) => {
+                let answer = error(&frame, &refusal);
+                if replies.send(answer).await.is_err() {
+                    return;
+                }
+                continue;
+            }
+        };
         let (raft, grants) = (raft.clone(), grants.clone());
-        let replica = replica.clone();
         let mut work = Box::pin(async move {
             let _unanswered = unanswered;
-            let decoded = wire::decode_append(&frame.body, entries);
-            let rpc = match decoded.and_then(|rpc| wire::check_term(term(&raft), &rpc.vote).map(|()| rpc)) {
-                Ok(rpc) => rpc,
-                Err(e) => return error(&frame, &e),
-            };
-            if let Err(refusal) = admit_append(&replica, &rpc.vote) {
-                return error(&frame, &refusal);
-            }
             let leader_term = to_log_vote(&rpc.vote).term;
             match raft.append_entries(rpc).await {
                 Ok(response) => {
@@ -131,15 +133,21 @@ async fn run_appends(
     }
 }
 
-/// Notes who leads. Refuses the append if the leader has given up on earlier ones that still wait for the disk: its retries would
-/// fill this node's memory, and then block the stream for all groups.
-fn admit_append(replica: &Weak<GroupReplica>, vote: &Vote) -> Result<(), Refusal> {
+/// Decodes an append, and notes who leads. Refuses it if the leader has given up on earlier ones that still wait for the disk:
+/// its retries would fill this node's memory, and then block the stream for all groups.
+fn admit_append(
+    replica: &Weak<GroupReplica>,
+    frame: &mut PeerFrame,
+) -> Result<AppendEntriesRequest<TypeConfig>, Refusal> {
     let replica = replica.upgrade().ok_or("the replica has stopped")?;
-    replica.note_leader(vote);
+    let entries = std::mem::take(&mut frame.entries);
+    let rpc = wire::decode_append(&frame.body, entries)?;
+    wire::check_term(term(replica.raft()), &rpc.vote)?;
+    replica.note_leader(&rpc.vote);
     if replica.disk_stalled_for() > Some(APPEND_DEADLINE) {
         return Err("its disk has stalled".into());
     }
-    Ok(())
+    Ok(rpc)
 }
 
 /// The newest term that this replica knows.
@@ -187,10 +195,7 @@ pub async fn answer(replica: &GroupReplica, frame: &PeerFrame) -> Result<Bytes, 
             let r = replica.accept_transfer(req).await?;
             Ok(wire::encode_transfer_reply(&r))
         }
-        Kind::MayLead => {
-            replica.answer_inquiry(&frame.body).await?;
-            Ok(Bytes::new())
-        }
+        Kind::MayLead => replica.answer_inquiry(&frame.body).await,
         Kind::Amnesia => amnesia::testify(replica, NodeId(frame.from_node)).await,
         Kind::Compare => compare::answer(replica, &frame.body).await,
         Kind::Entries => repair::answer(replica.log(), &frame.body).await,
