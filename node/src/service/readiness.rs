@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use braid_env::random;
 use braid_env::time::Instant;
 use braid_stream::Catalog;
 use braid_stream::ids::{GroupId, NodeId};
@@ -19,17 +20,21 @@ use crate::peer::LinkState;
 /// Data groups that one check asks. More than one, because a group may be electing its leader.
 const PROBED_GROUPS: usize = 3;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Below the timeout of a health check.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(700);
 
 impl Service {
     /// Whether the catalog's leader confirms that this node's copy is up to date. If the catalog's quorum is
     /// unreachable, whether a data group's leader confirms that it leads.
     pub async fn reaches_quorum(&self) -> bool {
         let Ok(catalog) = self.router.catalog() else { return false };
-        let surviving = self.groups_surviving_catalog();
+        let mut surviving = Vec::from_iter(self.groups_surviving_catalog());
         if surviving.is_empty() {
             return catalog.is_current().await;
         }
+        // Each check asks other groups, so that a few broken ones don't hide the rest.
+        let first = random::u64() as usize % surviving.len();
+        surviving.rotate_left(first);
         let call = Call::of_node(Instant::now() + PROBE_TIMEOUT);
         let request = ExtentCall::Probe;
         let probe = |group| self.ask_group(&call, group, &request).boxed();
