@@ -17,7 +17,7 @@ use crate::batch::{Batch, Buffer, Header, Trailer};
 use crate::config::Flow;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
-use crate::run::Run;
+use crate::run::{Run, now_ns};
 use crate::tail::{FileState, Read};
 use crate::tracker::{History, Tracker};
 
@@ -184,6 +184,7 @@ impl Reader {
     /// The channel has room.
     fn commit(&mut self, batches: &mpsc::Sender<Batch>, stopping: &AtomicBool) {
         let (Buffer { bytes, count, keys, .. }, held) = self.assembler.take();
+        self.next_number = self.next_number.max(now_ns().unwrap_or(0));
         let header = Header {
             pattern: self.flow.pattern.text.clone(),
             destination: self.flow.destination.clone(),

@@ -4,8 +4,8 @@
 //! the journal must not: the cluster would take its new lines for stored ones. So half of a name is random, and the other half is a
 //! checksum that binds it to one directory, on one host, during one boot.
 //!
-//! Invariant: a name and a number always mean the same record. Each start counts from the time in nanoseconds, so a journal that
-//! was rolled back in place repeats no number either.
+//! Invariant: a name and a number always mean the same record. Each batch counts from the time in nanoseconds, so a journal or a
+//! machine that was rolled back repeats no number either.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -55,7 +55,7 @@ fn location(directory: &Path) -> Option<String> {
 }
 
 /// `None` if the clock is so wrong that the numbers could run out.
-fn now_ns() -> Option<u64> {
+pub fn now_ns() -> Option<u64> {
     nanoseconds(SystemTime::now()).filter(|now_ns| (1..NUMBER_MAX / 2).contains(now_ns))
 }
 
