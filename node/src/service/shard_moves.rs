@@ -260,9 +260,12 @@ impl Service {
 fn check_fits_one_message(group: &GroupHandle, seal: &SealExtents) -> Result<(), Error> {
     let hand_over = group.state(|state| state.hand_over(seal.stream, &seal.shards));
     let is_sealed = group.state(|state| hand_over.shards.iter().all(|moved| state.has_left(moved.shard.id)));
+    if is_sealed {
+        return Ok(()); // the move can only go forward, and a target on the same node takes any size
+    }
     let bytes = postcard::to_stdvec(&hand_over).expect("plain data always encodes").len();
     // The message also has tokens and readers, and producers go on writing until the seal.
-    let margin = if is_sealed { 0 } else { bytes / 8 };
+    let margin = bytes / 8;
     check_extents_size(bytes + margin).map_err(|too_long| {
         let why = format!(
             "the shards have too many producers for one message ({too_long}): the move continues at feature level {}, \
