@@ -56,13 +56,17 @@ pub enum ExtentCommand {
     /// Splits and merges use this command and the next one, too.
     ExportProducers(ExportProducers),
     StageProducers(StageProducers),
+    /// For a restore: staged pieces may have the numbers of records that the backup lacks.
+    DiscardStaged,
 }
 
 impl ExtentCommand {
     pub(crate) fn level(&self) -> Level {
         match self {
             ExtentCommand::Seal(_) | ExtentCommand::Open(_) | ExtentCommand::Trim { .. } => Level::EXTENTS,
-            ExtentCommand::ExportProducers(_) | ExtentCommand::StageProducers(_) => Level::PROOFS,
+            ExtentCommand::ExportProducers(_) | ExtentCommand::StageProducers(_) | ExtentCommand::DiscardStaged => {
+                Level::PROOFS
+            }
         }
     }
 }

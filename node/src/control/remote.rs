@@ -161,6 +161,7 @@ pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms:
         | GroupCommand::SetLevel(_)
         | GroupCommand::Tables(_)
         | GroupCommand::Extents(ExtentCommand::Seal(_) | ExtentCommand::Open(_) | ExtentCommand::Trim { .. })
+        | GroupCommand::Extents(ExtentCommand::DiscardStaged)
         | GroupCommand::ConsumerGroup(_) => {
             Err("a Raft group takes no such command from a node: its leader proposes it".into())
         }

@@ -10,6 +10,7 @@ use std::fmt;
 
 use super::{Catalog, Change, ChangeResource, ResourceChange, Stream, StreamMode, StreamShard, StreamStatus};
 use crate::command::{DropStream, ForgetShards, GroupCommand, SealShard, SetLevel};
+use crate::extent::ExtentCommand;
 use crate::group::{Applied, Group, Sealed};
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{GroupId, Offset, ShardId, StreamId};
@@ -113,6 +114,9 @@ impl Reconciler<'_> {
             replicas.next_group = replicas.next_group.max(id.0 + 1);
             if self.groups[&id].level() < level {
                 self.apply(id, GroupCommand::SetLevel(SetLevel { level }));
+            }
+            if self.groups[&id].has_staged_producers() {
+                self.apply(id, GroupCommand::Extents(ExtentCommand::DiscardStaged));
             }
         }
         Ok(())

@@ -50,6 +50,11 @@ impl Catalog {
     ) -> Result<BTreeMap<GroupId, Vec<GroupCommand>>, RolloverError> {
         let streams: Vec<StreamId> = self.streams().map(|stream| stream.id).collect();
         let mut commands = self.settle_slots(groups);
+        for (id, group) in groups.iter_mut().filter(|(_, group)| group.has_staged_producers()) {
+            let discard = GroupCommand::Extents(ExtentCommand::DiscardStaged);
+            group.apply_next(&discard);
+            commands.entry(*id).or_default().push(discard);
+        }
         for id in streams {
             let (at_ms, created_s) = (backup_ms.min(restore_ms), restore_ms / 1000);
             let mut rollover = Rollover { catalog: self, groups, commands: &mut commands, id, at_ms, created_s };

@@ -9,7 +9,7 @@ use braid_probe::{Bug, Mark, planted, sometimes};
 use serde::{Deserialize, Serialize};
 
 use super::areas::Keys;
-use super::inheritance::Origin;
+use super::inheritance::{Origin, Staged};
 use super::{Group, Violation};
 use crate::command::ShardTrim;
 use crate::extent::{
@@ -110,6 +110,10 @@ impl Group {
             ExtentCommand::Open(open) => self.open_extents(open),
             ExtentCommand::ExportProducers(export) => self.export_producers(export).map(ExtentsChanged::Exported),
             ExtentCommand::StageProducers(stage) => self.stage_producers(stage).map(|()| ExtentsChanged::Staged),
+            ExtentCommand::DiscardStaged => {
+                self.staged = Staged::default();
+                Ok(ExtentsChanged::Staged)
+            }
             ExtentCommand::Trim { revision, horizons } => {
                 for stream in BTreeSet::from_iter(horizons.iter().map(|horizon| horizon.shard.stream)) {
                     if self.level() >= Level::PROOFS && self.check_fence(stream, *revision).is_ok() {

@@ -38,6 +38,10 @@ pub(super) enum Origin {
 }
 
 impl Group {
+    pub(crate) fn has_staged_producers(&self) -> bool {
+        !self.staged.0.is_empty()
+    }
+
     pub(super) fn export_producers(&self, command: &ExportProducers) -> Result<ProducerPiece, ExtentRefused> {
         let range = |&index| {
             let shard = ShardId { stream: command.stream, index };

@@ -6,6 +6,7 @@ use braid_stream::extent::{ExtentCommand, ExtentRefused, ExtentsChanged, OpenExt
 use braid_stream::group::{OpenRefused, TrimRefused};
 use braid_stream::limits::DROPPED_MS;
 use braid_stream::producer::ProducerRefused;
+use braid_stream::producer::pieces::{StageProducers, Successor};
 use braid_stream::*;
 use proptest::prelude::*;
 
@@ -131,6 +132,21 @@ impl Cluster {
         assert_eq!(self.groups.values().filter_map(|group| group.shard(SHARD)).count(), 1);
         self.groups[&self.home()].shard(SHARD).unwrap().clone()
     }
+}
+
+#[test]
+fn a_restore_does_not_inherit_staged_numbers_of_records_that_it_lacks() {
+    let mut cluster = with_records(1);
+    let mut later = cluster.clone();
+    later.append(FIRST, 0, numbered("late", 1, 1)).unwrap();
+    let orders = cluster.begin(SECOND);
+    let successor = Successor { shard: SHARD, created_s: later.groups[&FIRST].shard(SHARD).unwrap().created_s };
+    let producers = later.groups[&FIRST].producers_of(SHARD);
+    let stage = StageProducers { successor, revision: Some(orders.seal.revision), producers };
+    cluster.extents(SECOND, ExtentCommand::StageProducers(stage)).unwrap();
+    cluster.seal(&orders);
+    cluster.restore();
+    assert_eq!(cluster.groups[&SECOND].producer_entries(STREAM), 0);
 }
 
 #[test]

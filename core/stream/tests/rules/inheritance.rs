@@ -194,7 +194,8 @@ impl World {
         let mut hand_over = self.seal(hop[0], seal);
         if in_pieces && self.has_pieces(hop) {
             hand_over.producers.clear();
-            self.copy(hop, &seal.shards, &hand_over.shards[0].shard.spec(), Some(seal.revision));
+            let (first, _) = self.home(hand_over.shards[0].shard.range.start());
+            self.copy(hop, &seal.shards, &first, Some(seal.revision));
         }
         self.arrive(hop[1], seal, hand_over);
     }
