@@ -281,6 +281,8 @@ pub enum Effect {
     Paused,
     /// The node hands over a group that it leads.
     HandsOver,
+    /// Some node of the unlucky zone dies for good.
+    Death,
 }
 
 /// A trigger that is armed from some time on. It strikes once.
@@ -342,6 +344,7 @@ impl fmt::Display for Arming {
                 Effect::PowerLost => "loses power",
                 Effect::Paused => "is paused",
                 Effect::HandsOver => "hands over",
+                Effect::Death => "sees a node die for good",
             },
             self.survive,
             self.for_ms

@@ -95,7 +95,7 @@ struct MutantsArgs {
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
     /// What to run: mixed, small, swarm, or the name of one kind of fault to run alone.
-    #[arg(long, default_value_t = Profile::Mixed)]
+    #[arg(long, default_value_t)]
     profile: Profile,
     /// The first seed [default: another one for each bug].
     #[arg(long)]

@@ -29,6 +29,7 @@ impl Director {
                     any |= self.pause(number, for_ms);
                     continue;
                 }
+                Effect::Death => return self.kill_for_good(left),
                 Effect::HandsOver => {
                     // Not now: the code at a mark may hold a lock that looking at groups needs.
                     self.after(0, move |d| d.hand_over_from(number));

@@ -11,13 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{DiskPace, Ending, Plan, Profile};
 use crate::director::apply::ApplyPace;
-use crate::fault::{Arming, Fault, Kind, Scheduled, Trigger};
+use crate::fault::{Arming, Blast, Effect, Fault, Kind, Scheduled, Trigger};
 use crate::rng::Rng;
 use crate::workload::WorkloadSpec;
 use crate::world::Topology;
 
 /// By this time, the cluster has formed and has its streams.
 const FORMED_MS: u64 = 1_200;
+
+/// About this long after a death, healing has moved the replicas.
+const REPAIR_MS: u64 = 4_500;
 
 /// Most of these make one replica lag, so that the jobs meet it while it catches up.
 const FAULTS: &[Kind] = &[
@@ -106,7 +109,17 @@ impl Plan {
         }
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
         plan.apply = ApplyPace::draw(&plan);
+        // Each replica compacts by itself, whereas leaders run the other jobs.
+        if plan.features.contains(&Feature::Compaction) && rng.chance(700) {
+            plan.let_followers_lag(&mut rng);
+        }
         plan
+    }
+
+    /// A stall lasts until the next trim. With this period, a follower falls several segments behind.
+    fn let_followers_lag(&mut self, rng: &mut Rng) {
+        self.topology.trim_every_ms = rng.within(800..=1_600);
+        self.apply.stalled_per_mille = rng.within(50..=300);
     }
 
     fn draw_short_fault(&self, rng: &mut Rng) -> Scheduled {
@@ -127,14 +140,20 @@ impl Plan {
         arming
     }
 
-    /// Each spare node allows one death, at any time: also during the repair of the previous one.
+    /// Each spare node allows one death. The second strikes at some step of a repair.
     fn draw_deaths(&mut self, rng: &mut Rng) {
         let spares = rng.within(1..=2) as u32;
         self.topology.zones[self.unlucky_zone] += spares;
         self.topology.replace_after_ms = Some(rng.within(200..=1_000));
         self.ending = Ending::Healed;
-        for _ in 0..spares {
-            self.strike_at(rng.within(FORMED_MS..=self.duration_ms), Kind::Death, rng);
+        let at_ms = rng.within(FORMED_MS..=self.duration_ms - 1_000);
+        self.strike_at(at_ms, Kind::Death, rng);
+        if spares > 1 {
+            self.duration_ms = self.duration_ms.max(at_ms + REPAIR_MS);
+            let step = rng.pick(Feature::Healing.steps()).expect("not empty");
+            let trigger = Trigger::Mark { name: step.name().into(), skip: 0 };
+            let drawn = Trigger::draw(self.duration_ms, rng);
+            self.triggers.push(Arming { from_ms: at_ms, trigger, blast: Blast::Node, effect: Effect::Death, ..drawn });
         }
     }
 }

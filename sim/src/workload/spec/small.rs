@@ -29,6 +29,7 @@ impl WorkloadSpec {
         } else {
             spec.subscribers.push(SubscriberSpec { client, keep_ms: dice.between(500, 3_000) });
         }
+        spec.limits.piece_entries = dice.percent(50).then(|| dice.between(2, 8) as usize);
         for feature in features {
             spec.add_feature(dice, *feature, groups);
         }
@@ -44,7 +45,12 @@ impl WorkloadSpec {
         let interval_ms = dice.between(300, 1_000);
         match feature {
             Feature::Compaction => {
-                self.admins.push(AdminSpec { churn_percent: 20, doom_percent: 40, ..idle_admin(client, interval_ms) });
+                self.admins.push(AdminSpec {
+                    churn_percent: 10,
+                    doom_percent: 30,
+                    reshard_percent: 40,
+                    ..idle_admin(client, interval_ms)
+                });
                 let retention_ms = if dice.percent(50) { short_retention_ms(dice) } else { 0 };
                 self.add_written_stream(dice, retention_ms, true);
             }
