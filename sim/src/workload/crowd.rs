@@ -17,7 +17,7 @@ use crate::history::{Admin, ClientId, Delivery, Order, PutCall};
 const WAVE: usize = 20;
 
 pub async fn work(mut actor: Actor, spec: CrowdSpec) {
-    let keys = KeySpec { count: 20, hot_percent: 0, explicit_percent: 0, shared: false };
+    let keys = KeySpec { count: 1, hot_percent: 0, explicit_percent: 0, shared: false };
     let sizes = SizeSpec { usual_bytes: 50, large_permille: 0, huge_permyriad: 0 };
     let records = Records::new(&actor.scene.recorder, ClientId(actor.spec.id), 0, keys, sizes);
     let Some(crowded) = actor.create(format!("crowded-{}", actor.spec.id), 1).await else { return };
@@ -58,11 +58,12 @@ impl Crowd {
             self.client.producer(stream, options)
         });
         let producers: Vec<_> = join_all(opening).await.into_iter().flatten().collect();
-        self.started += count;
         let mut outcomes = Vec::new();
-        for opened in &producers {
-            let (sent, data) = self.records.next(&mut actor.dice);
-            let record = PutRecord::new(sent.key.to_string(), data).explicit_hash_key(sent.explicit);
+        for (nth, opened) in (self.started..).zip(&producers) {
+            // Producers keep no order among each other, so each has its own key.
+            let key = actor.scene.recorder.intern(&format!("program-{nth}"));
+            let (sent, data) = self.records.make(key, None, 50);
+            let record = PutRecord::new(sent.key.to_string(), data);
             let call = PutCall {
                 stream: stream.clone(),
                 records: vec![sent],
@@ -71,6 +72,7 @@ impl Crowd {
             };
             outcomes.push(producer::put(&actor.scene.recorder, actor.calls.client, opened, call, record).await);
         }
+        self.started += count;
         join_all(outcomes).await;
         producers.len()
     }
