@@ -5,7 +5,7 @@
 
 use braid_env::disk::sim::Survive;
 use braid_stream::Level;
-use braid_stream::ids::GroupId;
+use braid_stream::ids::{GroupId, NodeId};
 
 use super::Director;
 use crate::checkers::kept;
@@ -29,7 +29,11 @@ impl Director {
                     any |= self.pause(number, for_ms);
                     continue;
                 }
-                Effect::Death => return self.kill_for_good(left),
+                Effect::Death => {
+                    // Not now: the code at a mark may hold the catalog's lock.
+                    self.after(0, move |d| _ = d.kill_for_good(left));
+                    return true;
+                }
                 Effect::HandsOver => {
                     // Not now: the code at a mark may hold a lock that looking at groups needs.
                     self.after(0, move |d| d.hand_over_from(number));
@@ -54,12 +58,21 @@ impl Director {
         if self.state().terms.begun() <= self.plan.topology.groups as usize {
             return false;
         }
-        let Some(number) = self.any_node(|number| self.zone_of(number) == self.plan.unlucky_zone) else { return false };
+        let is_unlucky = |number: u64| self.zone_of(number) == self.plan.unlucky_zone;
+        // The death of an idle node leaves nothing to repair.
+        let in_use = self.any_node(|number| is_unlucky(number) && self.has_placed_replica(number));
+        let Some(number) = in_use.or_else(|| self.any_node(is_unlucky)) else { return false };
         self.tell(format!("node {number} dies for good"));
         self.state().gone.insert(number);
         let how = if left == Left::Nothing { Crash::PowerLost } else { Crash::Killed };
         self.world.crash(number, how, left.survive());
         true
+    }
+
+    /// Whether some node's catalog places a replica on this one.
+    fn has_placed_replica(&self, number: u64) -> bool {
+        let mut catalogs = self.alive().into_iter().filter_map(|node| self.catalog_of(node));
+        catalogs.any(|catalog| catalog.state(|c| !c.groups_on(NodeId(number)).is_empty()))
     }
 
     /// Stops a node gracefully. The watchman starts it again.
