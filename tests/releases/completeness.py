@@ -5,13 +5,14 @@ What a release has must be in a recording. What is newer must be in the recorder
 
 import json
 import re
+import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 from entries import COMMANDS_LEFT_OUT, FORMATS_LEFT_OUT, STORED_BY
 from formats import levels_and_formats
-from record_interfaces import flags
 
 RELEASES = Path(__file__).resolve().parent
 
@@ -46,14 +47,17 @@ def replayed_scripts() -> Iterator[str]:
         yield json.loads(line)["script"]
 
 
-def command_names(flags_listing: str) -> set[str]:
-    """Without those that only group others."""
-    names = set(re.findall(r"(?m)^braid ([^:]+):", flags_listing))
+def command_names(program: Path) -> set[str]:
+    """From the synopses of the manual pages. Without the commands that only group others."""
+    with tempfile.TemporaryDirectory() as directory:
+        subprocess.run([program, "man", directory], check=True, capture_output=True)
+        pages = "".join(page.read_text() for page in Path(directory).iterdir())
+    names = set(re.findall(r"SYNOPSIS\n\\fBbraid ([\w -]+)\\fR", pages.replace("\\-", "-")))
     return names - {name.rpartition(" ")[0] for name in names}
 
 
 def missing_commands(names: set[str]) -> Iterator[str]:
-    released = command_names(read("*/flags.txt"))
+    released = re.findall(r"(?m)^braid ([^:]+):", read("*/flags.txt"))
     replayed = "\n".join(replayed_scripts())
     for name in sorted(names - COMMANDS_LEFT_OUT.keys()):
         if name in released:
@@ -65,7 +69,7 @@ def missing_commands(names: set[str]) -> Iterator[str]:
 
 if __name__ == "__main__":
     formats = set(levels_and_formats(RELEASES.parents[1]))
-    commands = command_names("".join(flags(Path(sys.argv[1]))))
+    commands = command_names(Path(sys.argv[1]))
     assert {"level 14", "item shadow"} <= formats and "stream create" in commands, "the search has stopped working"
     for problem in [*missing_formats(formats), *missing_commands(commands)]:
         print(problem)

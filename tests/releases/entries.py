@@ -16,7 +16,7 @@ STORED_BY = {
     "level 12": "put tiered",
     "level 13": "reference set sites",
     "level 14": "source create shop",
-    # A second replica's vouching and a redirected move of a replica need several nodes. golden.txt has their bytes.
+    # Vouching for an object stores nothing of its own, and needs a second replica: test_upgrade.py has one.
     "level 15": "put scaled --file lines --producer before-split",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
