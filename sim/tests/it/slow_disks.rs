@@ -35,6 +35,8 @@ fn play<F: Future<Output = ()> + Send>(script: impl FnOnce(Stage) -> F + Send + 
         let scene = Scene::new(1, Topology { segment_bytes: 4 << 20, ..Topology::production() });
         let world = scene.world.clone();
         world.configure(|config| config.max_queue_bytes = 256 << 10);
+        // A new leader begins with empty token buckets, and would refuse its first put.
+        world.configure(|config| config.throttle = false);
         let outcome = scene.play(900 * SECOND, async {}, async move {
             connect(&world).await.create_and_wait_active("s", 1, StreamSettings::default()).await.unwrap();
             time::sleep(12 * SECOND).await;
@@ -50,7 +52,7 @@ fn play<F: Future<Output = ()> + Send>(script: impl FnOnce(Stage) -> F + Send + 
 /// What a writer has experienced.
 #[derive(Debug, Default)]
 struct Writes {
-    failures: u32,
+    failures: Vec<String>,
     longest_pause: Duration,
 }
 
@@ -104,7 +106,7 @@ async fn write_to(address: String, duration: Duration, record_bytes: usize) -> W
         writes.longest_pause = writes.longest_pause.max(acknowledged.elapsed());
         match result {
             Ok(_) => acknowledged = Instant::now(),
-            Err(_) => writes.failures += 1,
+            Err(status) => writes.failures.push(status.message().into()),
         }
         time::sleep(SECOND / 10).await;
     }
@@ -117,7 +119,7 @@ fn a_leader_with_a_hung_disk_gives_way_and_fails_no_put() {
         let term = stage.term();
         stage.disk(LEADER).set_stuck(true);
         for writes in stage.write(30 * SECOND, 10).await {
-            assert!(writes.failures == 0 && writes.longest_pause < PAUSE_MAX, "{writes:?}");
+            assert!(writes.failures.is_empty() && writes.longest_pause < PAUSE_MAX, "{writes:?}");
         }
         assert_ne!(stage.leader(), LEADER);
         assert_eq!(stage.term(), term + 1);
@@ -139,7 +141,10 @@ fn a_slow_disk_gets_its_leadership_back_only_after_it_has_recovered() {
     play(async |stage| {
         let term = stage.term();
         stage.set_fsync_ms(LEADER, 400);
-        stage.write(330 * SECOND, 10).await;
+        stage.write(15 * SECOND, 10).await;
+        // The cooldown of five minutes ends during the next writes.
+        time::sleep(275 * SECOND).await;
+        stage.write(35 * SECOND, 10).await;
         assert_ne!(stage.leader(), LEADER);
         assert_eq!(stage.term(), term + 1);
         stage.set_fsync_ms(LEADER, 1);
