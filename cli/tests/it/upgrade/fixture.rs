@@ -138,6 +138,8 @@ impl Fixture {
 
     /// Repeats the commands of a recording, and compares their JSON documents with the recorded ones.
     pub async fn replay(&self, node: &Node, recording: &Path, matches: fn(&Value, &Value) -> bool) {
+        // The first release printed its errors as text, so its recording does not say which commands failed.
+        let has_json_errors = !recording.parent().unwrap().ends_with("c133759");
         let mut changed = Vec::new();
         for entry in fs::read_to_string(recording).unwrap().lines() {
             let (line, recorded): (String, Value) = serde_json::from_str(entry).unwrap();
@@ -147,7 +149,7 @@ impl Fixture {
             }
             let text = String::from_utf8(if output.stdout.is_empty() { output.stderr } else { output.stdout }).unwrap();
             let documents: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-            let is_new_error = is_error(documents.first()) && !is_error(recorded.get(0));
+            let is_new_error = has_json_errors && is_error(documents.first()) && !is_error(recorded.get(0));
             if documents.is_empty()
                 || is_new_error
                 || !matches(&by_shard(recorded.clone()), &by_shard(documents.into()))
