@@ -94,7 +94,9 @@ impl HandOvers {
         let parents = child.parents.iter().flatten().map(|&index| self.sealed.get(&ShardId { index, ..child.id }));
         let parents: Option<Vec<_>> = parents.collect();
         let parents = parents.ok_or_else(|| format!("shard {} has an open parent", child.id))?;
-        if parents.iter().all(|parent| before.producers_of(parent.shard.id) == parent.producers) {
+        // A parent in another group brings its producers, also those that have started since its seal.
+        let are_here = parents.iter().all(|parent| before.shard(parent.shard.id).is_some());
+        if are_here && parents.iter().all(|parent| before.producers_of(parent.shard.id) == parent.producers) {
             room::check_no_growth(before, group, child.id.stream)?;
         }
         check_producers(group, child, &parents)
