@@ -1,16 +1,18 @@
 //! Checks a backup without a cluster: reads every file and applies every entry, as the new cluster's nodes would.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use braid_log::{Entry, EntryKind};
 use braid_node::restore::RestoreError;
+use braid_node::tier::digest;
 use braid_stream::catalog::StreamStatus;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::Group;
-use braid_stream::ids::GroupId;
+use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::StreamName;
 use braid_stream::shard::Shard;
 use braid_stream::tables::Tables;
+use braid_stream::tier::Watermarks;
 use braid_stream::{Applied, BatchView, Catalog, Offset, ShardId, Stream};
 use bytes::Bytes;
 
@@ -24,6 +26,8 @@ pub struct Contents {
     /// Open and closed.
     pub shards: Vec<ShardCopy>,
     pub bytes: u64,
+    /// The streams with zeroes instead of readable records: a node had erased them, or they expired while the backup ran.
+    pub erased: BTreeSet<StreamName>,
 }
 
 /// A shard in a backup.
@@ -47,13 +51,16 @@ impl Contents {
 /// The first file that is missing or damaged, or the first rule of Braid that the backup breaks.
 pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupError> {
     let mut catalog = store.catalog(backup).await?;
-    let mut groups = replay_all(store, backup).await?;
-    check(backup, &catalog, &groups)?;
+    let mut groups = BTreeMap::new();
+    let mut erased = BTreeSet::new();
     for copy in &backup.groups {
-        for object in Vec::from_iter(groups[&GroupId(copy.group)].tier().evicted_objects()) {
-            store.object(copy, object).await?;
-        }
+        let (group, erased_in_log) = replay(store, copy).await?;
+        erased.extend(erased_in_log);
+        erased.extend(verify_objects(store, copy, &group).await?);
+        groups.insert(GroupId(copy.group), group);
     }
+    check(backup, &catalog, &groups)?;
+    let erased = erased.into_iter().filter_map(|stream| Some(catalog.stream_by_id(stream)?.name.clone())).collect();
     let departed = groups.values().flat_map(Group::departed).map(|moved| &moved.shard);
     let states = BTreeMap::from_iter(
         departed.chain(groups.values().flat_map(Group::shards)).map(|shard| (shard.id, shard.state.clone())),
@@ -65,7 +72,22 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
         let stream = catalog.stream_by_id(shard.id.stream)?.name.clone();
         Some(ShardCopy { stream, shard: Shard { state: states.get(&shard.id)?.clone(), ..shard.clone() } })
     });
-    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes() })
+    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes(), erased })
+}
+
+/// Returns the streams with zeroed records in their evicted objects.
+async fn verify_objects(store: &Store, copy: &GroupCopy, group: &Group) -> Result<BTreeSet<StreamId>, BackupError> {
+    let mut erased = BTreeSet::new();
+    for (&stream, tier) in &group.tier().streams {
+        let trimmed = Watermarks(group.stored_shards_of(stream).map(|shard| (shard.id.index, shard.trimmed)).collect());
+        for object in tier.evicted_objects() {
+            let bytes = store.object(copy, object).await?;
+            if digest::Contents::verify(object, &bytes, &trimmed).is_err() {
+                erased.insert(stream);
+            }
+        }
+    }
+    Ok(erased)
 }
 
 /// The lease tables at the backup's end.
@@ -76,7 +98,7 @@ pub async fn replay_tables(store: &Store, backup: &Backup) -> Result<Tables, Bac
     let (mut catalog, mut groups) = (store.catalog(backup).await?, BTreeMap::new());
     let keyed = catalog.keyed_groups();
     for copy in backup.groups.iter().filter(|copy| keyed.contains(&GroupId(copy.group))) {
-        groups.insert(GroupId(copy.group), replay(store, copy).await?);
+        groups.insert(GroupId(copy.group), replay(store, copy).await?.0);
     }
     catalog.settle_slots(&mut groups);
     let mut tables = Tables::default();
@@ -88,7 +110,7 @@ pub async fn replay_tables(store: &Store, backup: &Backup) -> Result<Tables, Bac
 pub(crate) async fn replay_all(store: &Store, backup: &Backup) -> Result<BTreeMap<GroupId, Group>, BackupError> {
     let mut groups = BTreeMap::new();
     for copy in &backup.groups {
-        groups.insert(GroupId(copy.group), replay(store, copy).await?);
+        groups.insert(GroupId(copy.group), replay(store, copy).await?.0);
     }
     Ok(groups)
 }
@@ -107,21 +129,22 @@ fn check(backup: &Backup, catalog: &Catalog, groups: &BTreeMap<GroupId, Group>) 
     settled.find_map(|stream| missing(stream, groups)).map_or(Ok(()), broken)
 }
 
-/// The group's state after all of its entries.
-async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
+/// The group's state after all of its entries, and the streams with zeroed records in them.
+async fn replay(store: &Store, copy: &GroupCopy) -> Result<(Group, BTreeSet<StreamId>), BackupError> {
     let broken = |what: String| BackupError::Refused(format!("Raft group {}: {what}", copy.group));
     let start = store.start(copy).await?;
     let mut next = start.as_ref().map_or(0, |(last, _)| last.index.0 + 1);
     let mut group = start.map_or_else(|| Group::new(GroupId(copy.group)), |(_, state)| state);
     // By shard: the end of the records that the copied log lacks.
     let mut absent = BTreeMap::from_iter(group.shards().map(|shard| (shard.id, shard.next)));
+    let mut zeroed = BTreeMap::new();
     for log in &copy.logs {
         for entry in store.entries(copy, log).await? {
             let index = entry.id().index.0;
             if index != next {
                 return Err(broken(format!("entry {index} follows instead of {next}")));
             }
-            apply(&mut group, &entry, &mut absent)
+            apply(&mut group, &entry, &mut zeroed)
                 .map_err(|why| broken(format!("entry {index} can't be applied: {why}")))?;
             next += 1;
         }
@@ -131,6 +154,7 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
             "items of the device store were compacted while they were copied: make a new backup".into(),
         ));
     }
+    absent.extend(&zeroed);
     let lacks_records = |shard: &&Shard| {
         let arrived = group.sealed_extents(shard.id).last().map(|sealed| sealed.end);
         absent.get(&shard.id).copied() > arrived.max(Some(group.first_local(shard)))
@@ -138,7 +162,9 @@ async fn replay(store: &Store, copy: &GroupCopy) -> Result<Group, BackupError> {
     if let Some(shard) = group.tier().last_eviction.and_then(|_| group.shards().find(lacks_records)) {
         return Err(broken(format!("records of shard {} are neither in the log nor in an object", shard.id)));
     }
-    Ok(group)
+    let is_erased = |shard: &&Shard| zeroed.get(&shard.id).is_some_and(|end| *end > group.first_local(shard));
+    let erased = group.stored_shards().filter(is_erased).map(|shard| shard.id.stream).collect();
+    Ok((group, erased))
 }
 
 fn apply(group: &mut Group, entry: &Entry, absent: &mut BTreeMap<ShardId, Offset>) -> Result<(), String> {

@@ -1,9 +1,11 @@
 //! Replicas whose records or state are wrong under valid checksums, as a faulty compaction leaves them.
 
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use braid_backup::Store;
 use braid_client::ReplicaFault::{self, Damaged, Diverged, Lost, Repaired, Unchecked};
 use braid_client::{GroupId, NodeId, Position, StreamSettings};
 use braid_env::disk::sim::Survive;
@@ -94,6 +96,20 @@ impl Stage {
         }
     }
 
+    /// Makes a backup on node 1's disk, in a new directory.
+    async fn erased_in_backup(&self) -> Vec<String> {
+        let back_up = |_, _| {
+            let client = self.client.clone();
+            async move {
+                let dir = PathBuf::from(format!("/backup-{}", time::wall_ms()));
+                let created = braid_backup::create(&client, Store::at(&dir), None, |_, _, _| ()).await.unwrap();
+                let contents = braid_backup::verify(&Store::at(&dir), &created.backup).await.unwrap();
+                contents.erased.iter().map(ToString::to_string).collect()
+            }
+        };
+        inspect::on_each(&self.world, &[1], back_up).await
+    }
+
     async fn evict_now(&self) {
         self.client.update_stream("s", StreamSettings::default().local_retention(Duration::ZERO)).await.unwrap();
     }
@@ -151,6 +167,7 @@ fn records_count_as_lost_only_if_every_replica_lacks_them() {
         stage.world.start(3);
         stage.until_repaired(1).await;
         stage.until_repaired(2).await;
+        assert!(stage.erased_in_backup().await.is_empty());
         stage.erase(&[1, 2, 3], 2..4, 0).await;
         assert_eq!(stage.verify().await, [(1, Lost), (2, Lost), (3, Lost)]);
         time::sleep(10 * SECOND).await;
@@ -158,7 +175,7 @@ fn records_count_as_lost_only_if_every_replica_lacks_them() {
         assert!(error.to_string().contains("lost on every replica"), "{error}");
         // The loss is reported, and stops neither backups nor changes of the leader.
         assert!(stage.replica(1).unwrap().inconsistency().is_some());
-        stage.client.read_log(GROUP, 0..u64::MAX, false).await.unwrap();
+        assert_eq!(stage.erased_in_backup().await, ["s"]);
         stage.lead(2).await;
         stage.client.delete_stream("s").await.unwrap();
         stage.client.wait_deleted("s").await.unwrap();

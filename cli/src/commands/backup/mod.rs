@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use super::node::Settings;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json, print_line, print_table, progress, table, waiting};
+use crate::output::{Format, print_json, print_line, print_table, print_warning, progress, table, waiting};
 use crate::units::size::bytes_text;
 use crate::units::time::{duration_text, utc};
 
@@ -134,12 +134,19 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let it = waiting("reading the backup".into(), verify(&store, &backup)).await?;
             let (name, bytes) = (backup.name(), it.bytes);
             let (streams, shards, records) = (it.streams, it.shards.len(), it.records());
+            let erased: Vec<&str> = it.erased.iter().map(|stream| stream.as_str()).collect();
+            for stream in &erased {
+                let advice = "unless they expired while the backup ran, see docs/operate/verify.md";
+                print_warning(&format!("stream {stream} has zeroes instead of some records: {advice}"), format);
+            }
+            let verdict = if erased.is_empty() { "is whole" } else { "lacks records" };
             match format {
                 Format::Json => print_json(&json!({
                     "backup": name, "streams": streams, "shards": shards, "records": records, "bytes": bytes,
+                    "erased_streams": erased,
                 }))?,
                 Format::Table => print_line(&format!(
-                    "{name} is whole: {streams} streams, {shards} shards, {records} records, {}",
+                    "{name} {verdict}: {streams} streams, {shards} shards, {records} records, {}",
                     bytes_text(bytes)
                 ))?,
             }
