@@ -371,6 +371,7 @@ fn rebuild(facts: &Facts, id: NodeId, groups: &[GroupId]) -> Vec<Step> {
     }
     let (successor, get_it) = successor(facts, id);
     steps.extend([
+        Step::run("Compare and repair the replicas. Go on only if this finding remains:", "braid cluster verify"),
         Step::run(format!("Look for errors of its disk, on the machine of node {id}:"), "dmesg --level=err,crit"),
         Step::run(
             capital(&format!("{get_it}move all replicas of node {id} to other nodes, such as node {successor}:")),

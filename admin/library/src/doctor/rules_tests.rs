@@ -263,7 +263,15 @@ const REPLICAS: &[Row] = &[
     (
         "a replica is damaged",
         |facts| drop(facts.report(1).running.insert(GroupId(3), Some("segment-2".into()))),
-        &[(Soon, &["Some data of Raft group 3 on node 1", "Reads and writes go on", "braid node drain 1"])],
+        &[(
+            Soon,
+            &[
+                "Some data of Raft group 3 on node 1",
+                "Reads and writes go on",
+                "braid cluster verify",
+                "braid node drain 1",
+            ],
+        )],
     ),
     (
         "two replicas of a group are damaged",

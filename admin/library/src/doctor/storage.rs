@@ -72,7 +72,7 @@ fn findings(status: &StorageStatus, full_in: Option<Duration>) -> Vec<Finding> {
         steps: vec![
             Step::manual(advice),
             Step::run("See all errors:", "braid cluster storage"),
-            Step::run("Look for lost objects:", "braid cluster check-bucket"),
+            Step::run("Look for lost objects:", "braid cluster check-bucket --deep"),
         ],
     }]
 }
