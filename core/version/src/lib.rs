@@ -4,7 +4,7 @@ use std::sync::LazyLock;
 
 use braid_stream::Level;
 
-/// Such as `0.2.0 (commit 0c94f23, feature level 10)`.
+/// Such as `0.3.0 (commit abc1234, feature level 15)`.
 pub fn text() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let (version, commit) = (env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"));
