@@ -1,6 +1,6 @@
 //! What a node does besides serving requests: it joins its cluster, opens its replicas, and then runs its jobs.
 //!
-//! [`Background::jobs`] is the table of all jobs: what, where, how often.
+//! [`Background::jobs`] is the table of jobs: what, where, how often. [`Background::watch_for_faults`] has the two that react to faults.
 
 use std::error::Error;
 use std::pin::pin;
@@ -13,7 +13,8 @@ use braid_log::LogOptions;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Settings;
 use braid_stream::ids::{GroupId, NodeId, StreamId};
-use futures_util::future::{Either, join, join3, join4, select};
+use futures_util::future::{Either, join, join3, select};
+use tokio::sync::oneshot;
 
 use crate::clock::{self, NodeClock};
 use crate::config::{DirectIo, NodeConfig};
@@ -135,13 +136,41 @@ impl Background {
         let settled = clock::settle(&self.clock, links, Duration::MAX);
         let ready = self.watch_ready(catalog, groups, links.directory().me().node);
         let scrub = Scrub::new(Duration::from_secs(self.config.scrub_hours * 3_600));
-        let (give_way, relocate) = (GiveWay::default(), Relocate::default());
-        let jobs = self.jobs(control, leader, &scrub, &give_way, &relocate);
-        let is_here = |replicas: &Vec<NodeId>| replicas.contains(&links.directory().me().node);
-        let neighbors = || catalog.state(|c| c.placement()).into_values().filter(is_here).flatten().collect();
-        let probes = probe_peers(links, Duration::from_millis(self.config.heartbeat_ms), neighbors);
-        let work = join4(jobs::run(jobs, catalog, groups), probes, settled, ready);
+        let give_way = GiveWay::default();
+        let jobs = self.jobs(control, leader, &scrub, &give_way);
+        let _watching = self.watch_for_faults(leader);
+        let work = join3(jobs::run(jobs, catalog, groups), settled, ready);
         select(pin!(work), pin!(ended)).await;
+    }
+
+    /// Probes the peers, and moves leaderships off faulty links and a slow disk, until the result is dropped.
+    ///
+    /// This has a task of its own. A job that reads the record index from a hung disk blocks the task of all other jobs.
+    fn watch_for_faults(&self, leader: &CatalogLeader) -> oneshot::Sender<()> {
+        let catalog = leader.catalog.clone();
+        let groups = leader.groups.clone();
+        let links = leader.links.clone();
+        let heartbeat = Duration::from_millis(self.config.heartbeat_ms);
+        let (stop, stopped) = oneshot::channel();
+        task::spawn_vital(async move {
+            let me = links.directory().me().node;
+            let health = links.directory().health();
+            let relocate = Relocate::default();
+            let often = When::Every(relocate::EVERY);
+            let jobs = vec![
+                Job::new("move leaderships off faulty links", Scope::EveryReplica, often, |group| {
+                    relocate.run(&groups, health, GroupId(group))
+                }),
+                Job::new("move leaderships off a slow disk", Scope::GroupLeader, often, |group| {
+                    slow_disk::give_way(&groups, health, GroupId(group))
+                }),
+            ];
+            let is_here = |replicas: &Vec<NodeId>| replicas.contains(&me);
+            let neighbors = || catalog.state(|c| c.placement()).into_values().filter(is_here).flatten().collect();
+            let work = join(jobs::run(jobs, &catalog, &groups), probe_peers(&links, heartbeat, neighbors));
+            select(stopped, pin!(work)).await;
+        });
+        stop
     }
 
     /// The table: each job's name, where it runs, when, and what it does.
@@ -152,7 +181,6 @@ impl Background {
         leader: &'a CatalogLeader,
         scrub: &'a Scrub,
         give_way: &'a GiveWay,
-        relocate: &'a Relocate,
     ) -> Vec<Job<'a>> {
         use Scope::{EveryNode, EveryReplica, GroupLeader};
         use When::Every;
@@ -184,8 +212,6 @@ impl Background {
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
             Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.learn_leaders()),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
-            Job::new("move leaderships off faulty links", EveryReplica, Every(relocate::EVERY), |group| relocate.run(groups, health, GroupId(group))),
-            Job::new("move leaderships off a slow disk", GroupLeader, Every(relocate::EVERY), |group| slow_disk::give_way(groups, health, GroupId(group))),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
             Job::new("trim old records", GroupLeader, trims, |group| service.trim(GroupId(group))),
             Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),
