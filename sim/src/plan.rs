@@ -256,6 +256,10 @@ impl Plan {
         self.topology.segment_bytes = self.topology.segment_bytes.min(512 << 10);
         self.topology.trim_every_ms = 2_000;
         self.crash_at(&STEPS, rng);
+        if rng.chance(800) {
+            self.workload.limits.manifest_fan_out = Some(rng.within(2..=3) as usize);
+            self.crash_at(&[Mark::ObjectsFolded, Mark::ManifestUnfolded, Mark::ReleasedManifestUnfolded], rng);
+        }
     }
 
     fn migrates(&self) -> bool {

@@ -11,7 +11,7 @@
 //! Records that are evicted after the cut may leave the log before it is copied, and the cut lacks their objects. So if a tiered
 //! log's copy lacks any records, another round continues it up to a later cut.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_client::{CatalogCopy, Client, GroupId, LogPosition};
@@ -189,10 +189,8 @@ impl Copy<'_> {
     /// Continues an earlier copy, if the cluster still has what follows it. Returns `false` if it needs a later cut.
     async fn run(&self, copy: &mut GroupCopy) -> Result<bool, BackupError> {
         let lacks_records = self.log(copy).await?;
-        let evicted = BTreeSet::from_iter(self.end.tier.evicted_objects().map(|object| object.id.0));
-        copy.objects.retain(|id, _| evicted.contains(id));
         copy.keyed_end = Some(self.end.keyed_index).filter(|index| *index < self.end.index);
-        Ok(self.objects.copy(&self.end.tier, self.writer, self.backup, &mut copy.objects).await?
+        Ok(self.objects.copy(&self.end.tier, self.writer, self.backup, copy).await?
             && copy.last().is_some_and(|last| last.index >= self.end.index)
             && !(lacks_records && self.objects.tier().await?.last_eviction.is_some()))
     }

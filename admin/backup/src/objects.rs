@@ -7,18 +7,23 @@ use std::ops::Range;
 
 use braid_client::{Client, GroupId, LogCopy};
 use braid_node::tier::digest::Contents;
-use braid_node::tier::format::ObjectIndex;
+use braid_node::tier::format::{ObjectIndex, decode_manifest};
+use braid_node::tier::tree::Tree;
 use braid_node::tier::{ObjectError, object_key};
+use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Tier, Watermarks};
-use braid_stream::{Catalog, ClusterId, StreamName};
+use braid_stream::{Catalog, ClusterId, StreamId, StreamName};
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 
 use crate::BackupError;
-use crate::store::{Part, Writer};
+use crate::store::{GroupCopy, Store, Writer};
 
 /// Objects that are read at once.
 const AT_ONCE: usize = 4;
+
+/// Why objects could not be read.
+type Errors = BTreeMap<ObjectId, ObjectError>;
 
 /// How much of an object is verified.
 #[derive(Copy, Clone, PartialEq, Eq)]
@@ -32,7 +37,7 @@ enum Depth {
 /// The result of [`check_bucket`].
 #[derive(Default)]
 pub struct BucketCheck {
-    /// The intact objects, and their size.
+    /// The intact objects with records, and their size.
     pub objects: u64,
     pub bytes: u64,
     pub lost: Vec<LostObject>,
@@ -57,31 +62,29 @@ pub async fn check_bucket(client: &Client, is_deep: bool) -> Result<BucketCheck,
     let depth = if is_deep { Depth::Records } else { Depth::Index };
     for &group in &copy.groups {
         let objects = GroupObjects::new(client, &copy.cluster_id, group)?;
-        // The listing comes first: an id is in the state before its upload begins.
-        let (mut unknown, tier) = (objects.list().await?, objects.tier().await?);
-        tier.ids().for_each(|id| _ = unknown.remove(&id));
-        if !unknown.is_empty() {
-            check.orphans.extend(objects.list().await?.intersection(&unknown).map(|id| objects.key(*id)));
-        }
-        let mut errors = BTreeMap::new();
-        let reads = stream::iter(tier.objects().copied()).map(|object| objects.read(object, depth));
-        let mut reads = reads.buffered(AT_ONCE);
-        while let Some(read) = reads.next().await {
-            match read? {
-                (object, Ok(_)) => (check.objects, check.bytes) = (check.objects + 1, check.bytes + object.bytes),
-                (object, Err(error)) => drop(errors.insert(object.id, error)),
-            }
-        }
-        for (stream, tier) in objects.tier().await?.streams {
-            let listed = tier.objects.iter().filter_map(|object| errors.remove_entry(&object.id));
-            lost.extend(listed.map(|(id, error)| (stream, objects.key(id), error, id > tier.last_evicted)));
-        }
+        let errors = objects.check(depth, &mut check).await?;
+        lost.extend(objects.still_needed(errors).await?);
     }
     let catalog = Catalog::decode(&client.read_catalog().await?.state).map_err(too_new)?;
-    check.lost.extend(lost.into_iter().filter_map(|(stream, key, error, is_local)| {
+    check.lost.extend(lost.into_iter().filter_map(|Needed { stream, key, error, is_local }| {
         Some(LostObject { stream: catalog.stream_by_id(stream)?.name.clone(), key, error, is_local })
     }));
     Ok(check)
+}
+
+/// The evicted objects of all streams.
+pub(crate) fn evicted(tier: &Tier) -> Listing {
+    Listing { objects: tier.evicted_objects().copied().collect(), manifests: tier.live_manifests().copied().collect() }
+}
+
+/// The objects and manifests in and below `root`, by the manifests in a backup.
+pub(crate) async fn files_in_backup(
+    store: &Store,
+    copy: &GroupCopy,
+    root: Listing,
+) -> Result<Vec<Object>, BackupError> {
+    let read = |manifest: Manifest| async move { store.listing(copy, &manifest).await.map(Ok) };
+    Ok(Tree::walk(root, read).await?.files)
 }
 
 pub(crate) fn tier_of(log: &LogCopy) -> Result<Tier, BackupError> {
@@ -90,6 +93,14 @@ pub(crate) fn tier_of(log: &LogCopy) -> Result<Tier, BackupError> {
 
 fn too_new(error: impl std::fmt::Display) -> BackupError {
     BackupError::Refused(format!("this version can't read the cluster's state: {error}"))
+}
+
+/// A lost object that its group still lists.
+struct Needed {
+    stream: StreamId,
+    key: String,
+    error: ObjectError,
+    is_local: bool,
 }
 
 /// One Raft group's objects.
@@ -112,36 +123,111 @@ impl<'a> GroupObjects<'a> {
         tier_of(&self.client.read_log_end(self.group).await?)
     }
 
-    /// Adds the evicted objects that `copies` lacks, oldest first. Returns `false` if some have expired since `tier`.
+    /// Adds the intact objects and the orphans to `check`, and returns the errors of the others.
+    async fn check(&self, depth: Depth, check: &mut BucketCheck) -> Result<Errors, BackupError> {
+        // The listing comes first: an id is in the state before its upload begins.
+        let mut unknown = self.list().await?;
+        let tier = self.tier().await?;
+        let root =
+            Listing { objects: tier.objects().copied().collect(), manifests: tier.live_manifests().copied().collect() };
+        let tree = Tree::walk(root, |manifest| self.listing(manifest)).await?;
+        for id in tier.ids().chain(tree.files.iter().map(|file| file.id)) {
+            unknown.remove(&id);
+        }
+        for unread in tree.lost.iter().map(|(manifest, _)| manifest).chain(&tier.manifests.released) {
+            unknown.retain(|id| !unread.ids().contains(id));
+        }
+        if !unknown.is_empty() {
+            check.orphans.extend(self.list().await?.intersection(&unknown).map(|id| self.key(*id)));
+        }
+        let mut errors = Errors::from_iter(tree.lost.into_iter().map(|(manifest, error)| (manifest.file.id, error)));
+        let objects = Vec::from_iter(tree.files.into_iter().filter(|file| !file.is_manifest()));
+        let mut reads = stream::iter(objects).map(|object| self.read(object, depth)).buffered(AT_ONCE);
+        while let Some(read) = reads.next().await {
+            match read? {
+                (object, Ok(_)) => {
+                    check.objects += 1;
+                    check.bytes += object.bytes;
+                }
+                (object, Err(error)) => drop(errors.insert(object.id, error)),
+            }
+        }
+        Ok(errors)
+    }
+
+    /// Makes `copy` have the evicted objects of `tier` and their manifests, and no others. Returns `false` if some have expired since.
     pub async fn copy(
         &self,
         tier: &Tier,
         writer: &Writer,
         backup: &str,
-        copies: &mut BTreeMap<u64, Part>,
+        copy: &mut GroupCopy,
     ) -> Result<bool, BackupError> {
-        let mut wanted =
-            Vec::from_iter(tier.evicted_objects().filter(|object| !copies.contains_key(&object.id.0)).copied());
-        wanted.sort_by_key(|object| object.id);
-        let (mut reads, mut errors) =
-            (stream::iter(wanted).map(|object| self.read(object, Depth::Checksums)).buffered(AT_ONCE), BTreeMap::new());
+        let earlier = &*copy;
+        let read = |manifest: Manifest| async move {
+            if earlier.objects.contains_key(&manifest.file.id.0) {
+                return writer.store().listing(earlier, &manifest).await.map(Ok);
+            }
+            self.listing(manifest).await
+        };
+        let Tree { files: mut wanted, lost } = Tree::walk(evicted(tier), read).await?;
+        // The objects below an expired manifest have expired too. The others are worth copying in this round.
+        let has_all_manifests = lost.is_empty();
+        self.refuse_if_needed(lost.into_iter().map(|(manifest, error)| (manifest.file.id, error)).collect()).await?;
+        copy.objects.retain(|id, _| wanted.binary_search_by_key(id, |file| file.id.0).is_ok());
+        wanted.retain(|file| !copy.objects.contains_key(&file.id.0));
+        let mut reads = stream::iter(wanted).map(|object| self.read(object, Depth::Checksums)).buffered(AT_ONCE);
+        let mut errors = Errors::new();
         while let Some(read) = reads.next().await {
             match read? {
                 (Object { id, .. }, Ok(bytes)) => {
                     let name = format!("{backup}-group-{}-{:012}.object", self.group, id.0);
-                    copies.insert(id.0, writer.whole(name, vec![bytes]).await?);
+                    copy.objects.insert(id.0, writer.whole(name, vec![bytes]).await?);
                 }
                 (object, Err(error)) => drop(errors.insert(object.id, error)),
             }
         }
-        if !errors.is_empty()
-            && let Some(error) = self.tier().await?.objects().find_map(|object| errors.remove(&object.id))
-        {
-            return Err(BackupError::Refused(format!(
-                "{error}; see docs/operate/tiered-storage.md, \"A lost object\""
-            )));
+        let is_complete = has_all_manifests && errors.is_empty();
+        self.refuse_if_needed(errors).await?;
+        Ok(is_complete)
+    }
+
+    async fn refuse_if_needed(&self, errors: Errors) -> Result<(), BackupError> {
+        match self.still_needed(errors).await?.first() {
+            Some(Needed { error, .. }) => {
+                Err(BackupError::Refused(format!("{error}; see docs/operate/tiered-storage.md, \"A lost object\"")))
+            }
+            None => Ok(()),
         }
-        Ok(errors.is_empty())
+    }
+
+    /// Leaves out the errors of the objects that the group no longer lists.
+    async fn still_needed(&self, errors: Errors) -> Result<Vec<Needed>, BackupError> {
+        let mut needed = Vec::new();
+        if errors.is_empty() {
+            return Ok(needed);
+        }
+        let tier = self.tier().await?;
+        let errors = &errors;
+        let read = |manifest: Manifest| async move {
+            let may_list_one = errors.range(manifest.ids()).next().is_some();
+            if may_list_one { self.listing(manifest).await } else { Ok(Ok(Listing::default())) }
+        };
+        for (&stream, objects) in &tier.streams {
+            let tree = Tree::walk(tier.rows(stream).to_listing(), read).await?;
+            for file in tree.files.iter().chain(tree.lost.iter().map(|(manifest, _)| &manifest.file)) {
+                let Some(error) = errors.get(&file.id) else { continue };
+                let is_local = !file.is_manifest() && file.id > objects.last_evicted;
+                needed.push(Needed { stream, key: self.key(file.id), error: error.clone(), is_local });
+            }
+        }
+        Ok(needed)
+    }
+
+    async fn listing(&self, manifest: Manifest) -> Result<Result<Listing, ObjectError>, BackupError> {
+        let (file, bytes) = self.read(manifest.file, Depth::Index).await?;
+        let corrupt = |why| ObjectError::corrupt(self.key(file.id), &file, why);
+        Ok(bytes.and_then(|bytes| decode_manifest(&file, &bytes).map_err(corrupt)))
     }
 
     /// Reads and verifies all of the object, or its index.

@@ -6,6 +6,7 @@ use braid_node::tier::ObjectStore;
 use braid_stream::ids::{ClusterId, GroupId};
 
 use crate::BackupError;
+use crate::objects::{evicted, files_in_backup};
 use crate::store::{Backup, Store};
 use crate::verify::replay_all;
 
@@ -47,7 +48,7 @@ pub async fn restore(
     let groups = restore.groups();
     for copy in backup.groups.iter().filter(|copy| groups.contains(&GroupId(copy.group))) {
         if let Some(folder) = bucket.as_ref().map(|bucket| bucket.folder(cluster, GroupId(copy.group))) {
-            for object in Vec::from_iter(states[&GroupId(copy.group)].tier().evicted_objects()) {
+            for object in &files_in_backup(store, copy, evicted(states[&GroupId(copy.group)].tier())).await? {
                 // Another replica's restore may have uploaded it.
                 if folder.download(object).await.is_err() {
                     folder.upload(object, vec![store.object(copy, object).await?]).await?;

@@ -23,9 +23,10 @@ use std::{fmt, io};
 
 use braid_env::disk::DirLock;
 use braid_log::{Entry, EntryKind, LogId, LogIndex, Term};
-use braid_node::tier::format::ObjectIndex;
+use braid_node::tier::format::{ObjectIndex, decode_manifest};
 use braid_stream::group::Group;
 use braid_stream::tier::Object;
+use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::{Catalog, GroupCommand};
 use bytes::Bytes;
 use chrono::{DateTime, NaiveDateTime};
@@ -289,6 +290,11 @@ impl Store {
         let bytes = self.read(part).await?;
         ObjectIndex::verify(object, &bytes).map_err(|why| self.malformed(part, &why))?;
         Ok(bytes)
+    }
+
+    pub(crate) async fn listing(&self, group: &GroupCopy, manifest: &Manifest) -> Result<Listing, BackupError> {
+        let bytes = self.object(group, &manifest.file).await?;
+        decode_manifest(&manifest.file, &bytes).map_err(|why| self.malformed(&group.objects[&manifest.file.id.0], &why))
     }
 
     fn malformed(&self, part: &Part, why: &dyn fmt::Display) -> BackupError {

@@ -17,6 +17,7 @@ use braid_stream::{Applied, BatchView, Catalog, Offset, ShardId, Stream};
 use bytes::Bytes;
 
 use crate::BackupError;
+use crate::objects::files_in_backup;
 use crate::store::{Backup, GroupCopy, Store};
 
 /// What a backup contains.
@@ -78,9 +79,9 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
 /// Returns the streams with zeroed records in their evicted objects.
 async fn verify_objects(store: &Store, copy: &GroupCopy, group: &Group) -> Result<BTreeSet<StreamId>, BackupError> {
     let mut erased = BTreeSet::new();
-    for (&stream, tier) in &group.tier().streams {
+    for &stream in group.tier().streams.keys() {
         let trimmed = Watermarks(group.stored_shards_of(stream).map(|shard| (shard.id.index, shard.trimmed)).collect());
-        for object in tier.evicted_objects() {
+        for object in &files_in_backup(store, copy, group.tier().evicted_rows(stream).to_listing()).await? {
             let bytes = store.object(copy, object).await?;
             if digest::Contents::verify(object, &bytes, &trimmed).is_err() {
                 erased.insert(stream);

@@ -206,6 +206,8 @@ bugs! {
         "a failed upload";
     OrphansKept "orphans-kept" Apply "nobody lists the bucket",
         "an upload that completes after its deletion";
+    SweepIgnoresManifests "sweep-ignores-manifests" Apply "the sweep takes the objects that manifests list for orphans",
+        "a sweep after a fold";
     ProducerForgottenEarly "producer-forgotten-early" Apply "a producer is forgotten after a second without records",
         "a trim between a producer's call and its repetition";
     OneParentsNumbers "one-parents-numbers" Lineage "a merged shard takes over its producers' numbers from one parent only",

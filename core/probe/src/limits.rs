@@ -9,6 +9,8 @@ pub enum Limit {
     PieceEntries,
     /// The bytes of a peer's request that opens shards.
     ProposalBytes,
+    /// The rows that one manifest replaces.
+    ManifestFanOut,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

@@ -240,6 +240,10 @@ marks! {
     ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
     ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";
     ObjectRead "tier.read" Reachable "a reader gets records from an object";
+    ObjectsFolded "tier.folded" Reachable "a manifest replaces rows of the state";
+    ManifestSearched "tier.manifest_searched" Reachable "a reader's object is listed in a manifest";
+    ManifestUnfolded "tier.unfolded" Reachable "a manifest's rows return to the state";
+    ReleasedManifestUnfolded "tier.released_unfolded" Reachable "a manifest's objects become garbage";
     ObjectExpired "tier.expired" Reachable "an object's records are all trimmed";
     ObjectDeleted "tier.deleted" Reachable "garbage was deleted, and is not forgotten yet";
     OrphanDeleted "tier.orphan_deleted" Reachable "an upload has completed after its deletion";

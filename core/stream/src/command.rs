@@ -161,7 +161,7 @@ impl GroupCommand {
             GroupCommand::Tables(command) => command.level(),
             GroupCommand::Extents(command) => command.level(),
             GroupCommand::Migration(_) | GroupCommand::DeviceStore(_) => Level::SLOTS,
-            GroupCommand::Tier(_) => Level::TIERS,
+            GroupCommand::Tier(command) => command.level(),
             GroupCommand::Append(batch) if batch.has_bookmarks() => Level::FENCING,
             GroupCommand::OpenShards(open) if open.producers.iter().any(Inherited::has_bookmark) => Level::FENCING,
             GroupCommand::Append(batch) if batch.has_terms() => Level::PRODUCERS,

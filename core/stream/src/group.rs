@@ -20,6 +20,7 @@ mod gone;
 mod head;
 mod horizon;
 mod inheritance;
+mod manifests;
 mod opening;
 mod producers;
 mod refused;

@@ -38,6 +38,7 @@
 //! | 14 | sources; the specs of deliveries with Iceberg tables, upserts, created tables or resets |
 //! | 15 | a second replica vouches for an object before its records are evicted |
 //! | 15 | producers' numbers are kept by hash key, and handed over in pieces; each stream has a share of their limit |
+//! | 16 | manifests list old objects; a shard may have 1,024 sealed extents |
 
 use std::fmt;
 
@@ -80,8 +81,10 @@ impl Level {
     pub const SOURCES: Level = Level(14);
     /// See the table above.
     pub const PROOFS: Level = Level(15);
+    /// See the table above.
+    pub const MANIFESTS: Level = Level(16);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::PROOFS;
+    pub const NEWEST: Level = Level::MANIFESTS;
 }
 
 impl Default for Level {

@@ -71,7 +71,7 @@ pub const RETENTION_MS_MIN: u64 = HOUR_MS;
 pub const RETENTION_MS_MAX: u64 = 168 * HOUR_MS;
 pub const RETENTION_MS_CEILING: u64 = 8_760 * HOUR_MS;
 
-/// Objects of one Raft group. Each of its checkpoints has about 35 bytes for each.
+/// Objects of one Raft group below feature level 16, where each of its checkpoints has about 35 bytes for each.
 pub const OBJECTS_PER_GROUP_MAX: usize = 400_000;
 
 /// Long enough for any polling loop, and short enough that a leaked token is of little use.

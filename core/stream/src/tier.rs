@@ -6,9 +6,12 @@
 //!                  └ Abandon └ Revert ───────────────────▲
 //! ```
 //! Invariant: an id is the log index of its `Prepare`, and garbage never comes back. So a delayed upload or deletion can't touch a
-//! live object. The state has a row for each object and two offsets for each shard; only an object's own index combines them.
+//! live object. The state has two offsets for each shard, and a row for each object that no [manifest] lists. Only an object's own
+//! index combines them.
 //!
 //! Not here: what the commands do (`group/tiering.rs`), and the objects' format (`node/src/tier/`).
+
+pub mod manifest;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,11 +19,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::ShardTrim;
 use crate::ids::{Offset, ShardId, StreamId};
+use crate::level::Level;
 use crate::versioned::{self, DecodeError};
+use manifest::{Listing, Manifest, Manifests, Rows};
 
 /// Unique within a data group. A stream's ids ascend with its records.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 pub struct ObjectId(pub u64);
+
+impl ObjectId {
+    /// The least id after this one.
+    pub fn next(self) -> ObjectId {
+        ObjectId(self.0 + 1)
+    }
+}
 
 /// One stream's records from a range of the group's log.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +50,13 @@ pub struct Object {
     pub index_crc: u32,
 }
 
+impl Object {
+    /// A [manifest] has no records, so all of it is its index.
+    pub fn is_manifest(&self) -> bool {
+        self.bytes == u64::from(self.index_bytes)
+    }
+}
+
 /// An offset for each of a stream's shards, by index. It is 0 for the others.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Watermarks(pub BTreeMap<u32, Offset>);
@@ -51,7 +70,7 @@ impl Watermarks {
 /// A stream's objects in one group.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct StreamTier {
-    /// Oldest first.
+    /// Oldest first, without those that manifests list.
     pub objects: Vec<Object>,
     /// The newest object whose records have left the log.
     pub last_evicted: ObjectId,
@@ -74,7 +93,7 @@ impl StreamTier {
 /// The section's state.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Tier {
-    /// Those with objects.
+    /// The streams that have objects.
     pub streams: BTreeMap<StreamId, StreamTier>,
     /// Uploads that may still be committed.
     pub prepared: BTreeSet<ObjectId>,
@@ -82,6 +101,9 @@ pub struct Tier {
     pub garbage: BTreeSet<ObjectId>,
     /// The log index of the last `Evict`.
     pub last_eviction: Option<u64>,
+    /// Stored in a section of its own.
+    #[serde(skip)]
+    pub manifests: Manifests,
 }
 
 impl Tier {
@@ -103,28 +125,61 @@ impl Tier {
         self.stream(stream).evicted_objects().last().map(|object| object.last_ms)
     }
 
-    /// The committed objects.
+    /// The stream's committed objects.
+    pub fn rows(&self, stream: StreamId) -> Rows<'_> {
+        let manifests = self.manifests.live.get(&stream).map_or(&[][..], Vec::as_slice);
+        Rows { objects: &self.stream(stream).objects, manifests }
+    }
+
+    /// The stream's objects that are the only copy of their records.
+    pub fn evicted_rows(&self, stream: StreamId) -> Rows<'_> {
+        Rows { objects: self.stream(stream).evicted_objects(), ..self.rows(stream) }
+    }
+
+    /// The committed objects that no manifest lists.
     pub fn objects(&self) -> impl Iterator<Item = &Object> {
         self.streams.values().flat_map(|stream| &stream.objects)
     }
 
-    /// The objects without which the log is incomplete.
+    /// The evicted objects that no manifest lists.
     pub fn evicted_objects(&self) -> impl Iterator<Item = &Object> {
         self.streams.values().flat_map(StreamTier::evicted_objects)
     }
 
-    /// All that the object store may hold for this group.
-    pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
-        self.objects().map(|object| object.id).chain(self.prepared.iter().chain(&self.garbage).copied())
+    /// The manifests of all streams, without those that other manifests list.
+    pub fn live_manifests(&self) -> impl Iterator<Item = &Manifest> {
+        self.manifests.live.values().flatten()
     }
 
+    /// The ids that the state names. The object store may hold only these, and those that their manifests list.
+    pub fn ids(&self) -> impl Iterator<Item = ObjectId> {
+        let manifests = self.live_manifests().chain(&self.manifests.released).map(|manifest| &manifest.file);
+        let pending = self.prepared.iter().chain(&self.garbage).copied();
+        let unfolded = self.manifests.unfolded.keys().map(|(_, id)| *id);
+        self.objects().chain(manifests).map(|object| object.id).chain(unfolded).chain(pending)
+    }
+
+    /// Manifests are appended if there are any. A release that does not know them then refuses the bytes, and can't miss an object.
     pub fn encode(&self) -> Vec<u8> {
-        versioned::encode(&[], self)
+        if self.manifests == Manifests::default() {
+            versioned::encode(&[], self)
+        } else {
+            versioned::encode(&[], &(self, &self.manifests))
+        }
     }
 
     /// A node below feature level 12 sends no bytes.
     pub fn decode(bytes: &[u8]) -> Result<Tier, DecodeError> {
-        if bytes.is_empty() { Ok(Tier::default()) } else { versioned::decode_body(bytes) }
+        if bytes.is_empty() {
+            return Ok(Tier::default());
+        }
+        match versioned::decode_body(bytes) {
+            Err(DecodeError::TrailingBytes { .. }) => {
+                let (tier, manifests) = versioned::decode_body(bytes)?;
+                Ok(Tier { manifests, ..tier })
+            }
+            without_manifests => without_manifests,
+        }
     }
 }
 
@@ -145,8 +200,32 @@ pub enum TierCommand {
     Expire { stream: StreamId, object: ObjectId, ends: Watermarks },
     /// This garbage was deleted.
     Forget(BTreeSet<ObjectId>),
-    /// For a salvage: these evicted objects are lost.
+    /// For a salvage: these evicted objects are lost. A lost manifest is named by its first object.
     Discard(BTreeSet<ObjectId>),
+    /// The manifest was read back, and replaces the rows that it lists.
+    Fold { stream: StreamId, manifest: Manifest },
+    /// Replaces a manifest with its rows.
+    Unfold { stream: StreamId, manifest: ObjectId, listing: Listing },
+    /// Turns a released manifest and its objects into garbage. Without a listing, it is lost, and a sweep finds its objects.
+    UnfoldReleased { manifest: ObjectId, listing: Option<Listing> },
+}
+
+impl TierCommand {
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            TierCommand::Prepare
+            | TierCommand::Abandon
+            | TierCommand::Commit { .. }
+            | TierCommand::Evict { .. }
+            | TierCommand::Revert(_)
+            | TierCommand::Expire { .. }
+            | TierCommand::Forget(_)
+            | TierCommand::Discard(_) => Level::TIERS,
+            TierCommand::Fold { .. } | TierCommand::Unfold { .. } | TierCommand::UnfoldReleased { .. } => {
+                Level::MANIFESTS
+            }
+        }
+    }
 }
 
 /// What a [`TierCommand`] did.

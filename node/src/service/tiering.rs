@@ -105,7 +105,7 @@ impl Service {
         let removed =
             catalog.state(|c| Vec::from_iter((1..c.next_group().0).map(GroupId).filter(|group| c.was_removed(*group))));
         for group in removed {
-            if let Err(error) = tiering.folder(catalog, group).delete_orphans(|_| true).await {
+            if let Err(error) = tiering.folder(catalog, group).delete_all().await {
                 return tracing::warn!(group = group.0, "a deletion failed: {error}");
             }
         }
@@ -125,10 +125,7 @@ impl Service {
             &tiering.store.metrics,
             Vec::from_iter(groups.all().iter().filter_map(|replica| self.tier_leader(replica.id()))),
         );
-        let stored = led
-            .iter()
-            .map(|leader| leader.group.state(|state| state.tier().objects().map(|object| object.bytes).sum::<u64>()));
-        metrics.stored_bytes.set(stored.sum::<u64>() as f64);
+        metrics.stored_bytes.set(led.iter().map(TierLeader::stored_bytes).sum::<u64>() as f64);
         metrics.upload_lag.set(led.iter().flat_map(|leader| leader.lags().into_values()).max().unwrap_or_default());
         metrics.cache_bytes.set(tiering.cache.bytes() as f64);
         metrics.is_up.set(u8::from(catalog.state(|c| c.is_tiered()) && self.probe(catalog).await.is_ok()));

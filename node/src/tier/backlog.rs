@@ -60,20 +60,16 @@ impl AddAssign for StreamUsage {
 
 /// Without the upload lag.
 pub async fn usage(group: &GroupHandle, stream: StreamId) -> Result<StreamUsage, IndexError> {
-    let (mut usage, shards) =
-        (StreamUsage::default(), group.state(|state| state.stored_shards_of(stream).cloned().collect()));
-    usage.local_bytes = Cursor::new(group, shards, &Watermarks::default()).await?.backlog.bytes;
-    group.state(|state| {
-        for object in &state.tier().stream(stream).objects {
-            usage += StreamUsage {
-                tiered_bytes: object.record_bytes,
-                stored_bytes: object.bytes,
-                objects: 1,
-                ..StreamUsage::default()
-            };
-        }
-    });
-    Ok(usage)
+    let shards = group.state(|state| state.stored_shards_of(stream).cloned().collect());
+    let local_bytes = Cursor::new(group, shards, &Watermarks::default()).await?.backlog.bytes;
+    let totals = group.state(|state| state.tier().rows(stream).totals());
+    Ok(StreamUsage {
+        local_bytes,
+        tiered_bytes: totals.record_bytes,
+        stored_bytes: totals.stored_bytes,
+        objects: totals.objects,
+        upload_lag: Duration::ZERO,
+    })
 }
 
 /// Merges the shards' slices, up to where the shards ended at one moment.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use braid_env::task;
 use braid_stream::GroupId;
+use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
@@ -23,7 +24,7 @@ const DOWNLOADS_MAX: usize = 128;
 /// An entry's memory besides its content.
 const ENTRY_BYTES: usize = 512;
 
-/// The frame's number; `None` for the index.
+/// The frame's number; `None` for the index, or for a manifest.
 type Key = (GroupId, ObjectId, Option<usize>);
 type Download = Shared<BoxFuture<'static, Result<Arc<dyn Any + Send + Sync>, ObjectError>>>;
 
@@ -76,6 +77,21 @@ impl Cache {
             Ok((index, bytes))
         };
         finish(self.start(key, object.index_bytes as usize, false, load)).await
+    }
+
+    pub(super) async fn listing(
+        self: &Arc<Self>,
+        folder: &Folder,
+        manifest: Manifest,
+    ) -> Result<Arc<Listing>, ObjectError> {
+        let key = (folder.group, manifest.file.id, None);
+        let folder = folder.clone();
+        let load = async move {
+            let listing = folder.listing(&manifest).await?;
+            let bytes = size_of_val(&listing.objects[..]) + size_of_val(&listing.manifests[..]);
+            Ok((listing, bytes))
+        };
+        finish(self.start(key, manifest.file.bytes as usize, false, load)).await
     }
 
     /// Starts the download at once.

@@ -2,33 +2,30 @@
 //!
 //! Invariant: it deletes only ids that the applied state has given up, which is final. So even a deposed leader does no harm.
 
-use std::collections::BTreeSet;
-
 use braid_env::time::Instant;
 use braid_probe::{Bug, Mark, planted, reachable};
 use braid_stream::tier::{Object, ObjectId, TierCommand, Watermarks};
 use braid_stream::{Offset, StreamId};
 use futures_util::{StreamExt, stream};
 
+use super::ObjectError;
 use super::leader::{Failure, TierLeader};
-use super::{Folder, ObjectError};
 
 /// Each object has a request of its own: S3's batch call has a limit, and fails for single keys.
 const DELETES_AT_ONCE: usize = 16;
 const DELETES_PER_COMMAND: usize = 1_000;
 
 impl TierLeader {
-    /// Intervals between two listings of the group's folder.
-    pub const SWEEP_INTERVALS: u32 = 60;
-
     pub async fn collect(&self) -> Result<(), Failure> {
         for stream in self.tiered_streams() {
             if let Some((object, ends)) = self.newest_expired(stream).await? {
                 self.propose(TierCommand::Expire { stream, object, ends }).await?;
             }
+            self.unfold_oldest(stream).await?;
         }
+        let unfolded = self.unfold_released().await;
         let deleted = self.delete_garbage().await;
-        deleted.and(self.sweep().await)
+        unfolded.and(deleted).and(self.sweep().await)
     }
 
     /// Bisects the objects that are old enough. Their times prove nothing: a shard's home decides what is trimmed.
@@ -80,41 +77,5 @@ impl TierLeader {
             result = result.and(outcomes.into_iter().try_for_each(|outcome| outcome.map(drop)));
         }
         Ok(result?)
-    }
-
-    /// An abandoned upload may complete after its deletion.
-    pub(super) fn sweep_soon(&self) {
-        let soon = Instant::now() + 5 * self.tiering.interval;
-        self.progress(|progress| progress.next_sweep = Some(progress.next_sweep.map_or(soon, |next| next.min(soon))));
-    }
-
-    async fn sweep(&self) -> Result<(), Failure> {
-        match self.progress(|progress| progress.next_sweep) {
-            None => self.sweep_soon(),
-            Some(next) if Instant::now() < next => {}
-            Some(_) => {
-                let (applied, known) = self.group.state(|state| (state.applied(), Vec::from_iter(state.tier().ids())));
-                let known = BTreeSet::from_iter(known);
-                self.folder.delete_orphans(|id| Some(id.0) <= applied && !known.contains(&id)).await?;
-                let next = Instant::now() + TierLeader::SWEEP_INTERVALS * self.tiering.interval;
-                self.progress(|progress| progress.next_sweep = Some(next));
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Folder {
-    pub(crate) async fn delete_orphans(&self, is_orphan: impl Fn(ObjectId) -> bool) -> Result<(), ObjectError> {
-        let mut page = self.list(ObjectId(0)).await?;
-        while let Some(&last) = page.last().filter(|_| !planted(Bug::OrphansKept)) {
-            page.retain(|id| is_orphan(*id));
-            for id in page {
-                reachable!(Mark::OrphanDeleted);
-                self.delete(id).await?;
-            }
-            page = self.list(last).await?;
-        }
-        Ok(())
     }
 }

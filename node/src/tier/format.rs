@@ -17,6 +17,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use braid_stream::tier::manifest::Listing;
 use braid_stream::tier::{Object, Watermarks};
 use braid_stream::{BatchView, Offset, Position};
 use bytes::{Buf, Bytes};
@@ -82,7 +83,14 @@ impl Frame {
     }
 }
 
-#[derive(Debug)]
+/// Checks and decodes a manifest.
+pub fn decode_manifest(manifest: &Object, bytes: &[u8]) -> Result<Listing, Corruption> {
+    check(bytes, manifest.bytes, manifest.index_crc)?;
+    Listing::decode(bytes).map_err(|_| MALFORMED)
+}
+
+/// It is empty for a manifest, so that backups can copy and verify a manifest like any other object.
+#[derive(Debug, Default)]
 pub struct ObjectIndex {
     pub blocks: Vec<Span>,
     /// One for each block, and then the timeline's.
@@ -107,6 +115,9 @@ impl ObjectIndex {
 
     pub fn decode(object: &Object, bytes: &[u8]) -> Result<ObjectIndex, Corruption> {
         check(bytes, object.index_bytes.into(), object.index_crc)?;
+        if object.is_manifest() {
+            return Ok(ObjectIndex::default());
+        }
         let Some((frame, [.., VERSION])) = bytes.split_last_chunk::<FOOTER_BYTES>() else { return Err(MALFORMED) };
         let (blocks, frames, ends) = parse(&zstd::decode_all(frame).map_err(|_| MALFORMED)?)?;
         let frames = to_rows(frames)?.scan(0, |end, [bytes, raw_bytes, crc]| {

@@ -9,13 +9,15 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_log::Term;
-use braid_stream::tier::{ObjectId, TierChanged, TierCommand};
+use braid_stream::tier::manifest::Manifest;
+use braid_stream::tier::{Object, ObjectId, Tier, TierChanged, TierCommand};
 use braid_stream::{Applied, ClusterId, GroupCommand, GroupId, StreamId};
 use tokio::sync::Semaphore;
 
 use super::backlog::Backlog;
 use super::digest::Digest;
 use super::lookup::Hints;
+use super::sweep::SweepSchedule;
 use super::{Cache, Folder, ObjectError, ObjectStore};
 use crate::config::NodeConfig;
 use crate::replication::{CatalogHandle, GroupHandle};
@@ -52,7 +54,7 @@ pub(super) struct Progress {
     pub verified: BTreeMap<ObjectId, (Instant, Digest)>,
     /// When this leader first saw them as garbage.
     pub garbage_since: BTreeMap<ObjectId, Instant>,
-    pub next_sweep: Option<Instant>,
+    pub sweep: SweepSchedule,
     /// When a replica last said that its disk runs short.
     short_of_space: Option<Instant>,
     /// By job: why its last round failed.
@@ -118,11 +120,19 @@ impl TierLeader {
         let mut errors: Vec<_> = self
             .progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect());
         if let Some(error @ ObjectError::Lost { object, .. }) = &self.folder.recent_loss()
-            && self.group.state(|state| state.tier().evicted_objects().any(|evicted| evicted == object))
+            && self.group.state(|state| may_need(state.tier(), object))
         {
             errors.push(format!("a recent read failed: {error}"));
         }
         errors
+    }
+
+    /// The size of the group's objects with records.
+    pub fn stored_bytes(&self) -> u64 {
+        self.group.state(|state| {
+            let tier = state.tier();
+            tier.streams.keys().map(|stream| tier.rows(*stream).totals().stored_bytes).sum()
+        })
     }
 
     /// For how long each stream's uploads have been behind.
@@ -175,4 +185,13 @@ impl TierLeader {
     fn is_leading(&self) -> bool {
         self.group.is_leader() && self.group.term() == self.term
     }
+}
+
+/// Whether readers may depend on this object.
+fn may_need(tier: &Tier, object: &Object) -> bool {
+    let may_list_it = |manifest: &Manifest| {
+        let times = manifest.file.first_ms..=manifest.file.last_ms;
+        manifest.ids().contains(&object.id) && times.contains(&object.first_ms) && times.contains(&object.last_ms)
+    };
+    tier.evicted_objects().any(|evicted| evicted == object) || tier.live_manifests().any(may_list_it)
 }

@@ -1,4 +1,5 @@
-//! Finds a shard's evicted records. The group's state has the objects' times. For an offset, this bisects their indexes.
+//! Finds a shard's evicted records. The group's state and its manifests have the objects' times. For an offset, this bisects the
+//! objects' indexes.
 //!
 //! Invariant: a lost object fails only the lookups whose record it may have, and none of those skips it.
 
@@ -7,18 +8,18 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use braid_env::task;
+use braid_probe::{Mark, reachable};
+use braid_stream::tier::manifest::{Listing, Manifest, Rows};
 use braid_stream::tier::{Object, ObjectId};
 use braid_stream::{GroupId, Offset, Position, ShardId};
 
 use super::format::{ObjectIndex, Span, Spans};
 use super::leader::Tiering;
+use super::search::{Search, Step, step_to_time};
 use super::{Folder, ObjectError};
 use crate::replication::GroupHandle;
 
 const READ_AHEAD_BLOCKS: usize = 4;
-
-/// Lost objects that one lookup steps around.
-const LOST_MAX: usize = 32;
 
 /// About 4 MB.
 const HINTS_MAX: usize = 65_536;
@@ -108,33 +109,45 @@ impl ColdShard {
         if offset >= self.group.state(|state| state.tier().evicted(self.shard)) {
             return Ok(None);
         }
-        let mut candidates = self.hint(offset)..ObjectId(u64::MAX);
-        let (mut found, mut lost, mut is_first) = (None, BTreeMap::new(), true);
-        while let Some(object) = self.pick(&candidates, std::mem::take(&mut is_first), &lost) {
-            let index = match self.index(object).await {
-                Err(error @ ObjectError::Lost { .. }) if lost.len() < LOST_MAX => {
-                    lost.insert(object.id, error);
+        let mut search = Search::new(self.hint(offset));
+        let mut found = None;
+        while let Some(step) = self.with_rows(|rows| search.next_step(rows)) {
+            let object = match step {
+                Step::Compare(object) => object,
+                Step::Open(manifest) => {
+                    match self.listing(manifest).await {
+                        Ok(listing) => search.note_listing(&manifest, listing),
+                        Err(error) => search.note_failure(manifest.last, error)?,
+                    }
                     continue;
                 }
-                index => index?,
+            };
+            let index = match self.index(object).await {
+                Ok(index) => index,
+                Err(error) => {
+                    search.note_failure(object.id, error)?;
+                    continue;
+                }
             };
             if index.ends.of(self.shard.index) <= offset {
-                candidates.start = ObjectId(object.id.0 + 1);
+                search.continue_after(object.id);
                 continue;
             }
-            candidates.end = object.id;
+            search.continue_before(object.id);
             found = self.block_in(object, &index, Position::Offset(offset)).or(found);
             if found.as_ref().is_some_and(|block| block.span().first <= offset) {
                 return Ok(found);
             }
         }
-        lost.range(candidates).next().map_or(Ok(found), |(_, error)| Err(error.clone()))
+        search.finish().map(|()| found)
     }
 
     async fn find_time(&self, ms: u64) -> Result<Option<BlockRef>, ObjectError> {
-        let object =
-            self.with_objects(|objects| objects.get(objects.partition_point(|object| object.last_ms < ms)).copied());
-        let Some(object) = object else { return Ok(None) };
+        let mut step = self.with_rows(|rows| step_to_time(rows, ms));
+        while let Some(Step::Open(manifest)) = step {
+            step = step_to_time(self.listing(manifest).await?.rows(), ms);
+        }
+        let Some(Step::Compare(object)) = step else { return Ok(None) };
         let index = self.index(object).await?;
         match self.block_in(object, &index, Position::Time(ms)) {
             Some(block) => Ok(Some(block)),
@@ -142,28 +155,13 @@ impl ColdShard {
         }
     }
 
-    /// The candidate to look at next: the oldest at first, then the one in the middle. Lost objects come in runs, so after one it
-    /// takes the middle of the longest run that is left.
-    fn pick(
-        &self,
-        candidates: &Range<ObjectId>,
-        is_first: bool,
-        lost: &BTreeMap<ObjectId, ObjectError>,
-    ) -> Option<Object> {
-        self.with_objects(|objects| {
-            let position = |id: u64| objects.partition_point(|object| object.id.0 < id);
-            let borders = || lost.range(candidates.clone()).map(|(id, _)| id.0);
-            let starts = [candidates.start.0].into_iter().chain(borders().map(|id| id + 1));
-            let runs = starts
-                .zip(borders().chain([candidates.end.0]))
-                .map(|(start, end)| &objects[position(start)..position(end)]);
-            let run = runs.max_by_key(|run| run.len())?;
-            run.get(if is_first { 0 } else { run.len() / 2 }).copied()
-        })
+    fn with_rows<T>(&self, look: impl FnOnce(Rows<'_>) -> T) -> T {
+        self.group.state(|state| look(state.tier().evicted_rows(self.shard.stream)))
     }
 
-    fn with_objects<T>(&self, look: impl FnOnce(&[Object]) -> T) -> T {
-        self.group.state(|state| look(state.tier().stream(self.shard.stream).evicted_objects()))
+    async fn listing(&self, manifest: Manifest) -> Result<Arc<Listing>, ObjectError> {
+        reachable!(Mark::ManifestSearched);
+        self.tiering.cache.listing(&self.folder, manifest).await
     }
 
     fn block_in(&self, object: Object, index: &Arc<ObjectIndex>, position: Position) -> Option<BlockRef> {
@@ -178,7 +176,7 @@ impl ColdShard {
         if current.len() >= HINTS_MAX / 2 {
             *older = std::mem::take(current);
         }
-        for (offset, id) in first.into_iter().chain([(index.ends.of(self.shard.index), ObjectId(object.id.0 + 1))]) {
+        for (offset, id) in first.into_iter().chain([(index.ends.of(self.shard.index), object.id.next())]) {
             current
                 .entry((self.group.id(), self.shard, offset))
                 .and_modify(|known| *known = id.max(*known))

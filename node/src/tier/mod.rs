@@ -10,10 +10,14 @@ mod cache;
 mod collect;
 pub mod digest;
 mod evict;
+mod fold;
 pub mod format;
 pub(crate) mod leader;
 pub(crate) mod lookup;
+mod search;
 mod store;
+mod sweep;
+pub mod tree;
 mod upload;
 pub(crate) mod vouch;
 

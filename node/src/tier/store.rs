@@ -15,13 +15,14 @@ use std::time::Duration;
 use braid_env::bucket::{self, Bucket, Directory};
 use braid_env::{disk, random, task, time};
 use braid_probe::{Bug, planted};
+use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Watermarks};
 use braid_stream::{ClusterId, GroupId};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
 
 use super::digest::{Contents, Digest};
-use super::format::{Corruption, ObjectIndex};
+use super::format::{Corruption, ObjectIndex, decode_manifest};
 use crate::config::ObjectStoreConfig;
 use crate::metrics::tier::{Method, TierMetrics};
 
@@ -40,7 +41,7 @@ pub enum ObjectError {
     /// A later request may succeed.
     #[error("the object store is unavailable: {0}")]
     Unavailable(String),
-    #[error("object {key} (records from {} to {}) is {cause}", utc(object.first_ms), utc(object.last_ms))]
+    #[error("{} {key} (records from {} to {}) is {cause}", noun(object), utc(object.first_ms), utc(object.last_ms))]
     Lost {
         key: String,
         object: Object,
@@ -204,6 +205,11 @@ impl Folder {
         self.read(object, ObjectIndex::range(object), move |bytes| ObjectIndex::decode(&row, &bytes)).await
     }
 
+    pub async fn listing(&self, manifest: &Manifest) -> Result<Listing, ObjectError> {
+        let file = manifest.file;
+        self.read(&file, 0..file.bytes, move |bytes| decode_manifest(&file, &bytes)).await
+    }
+
     pub(super) async fn read<T: Send + 'static>(
         &self,
         object: &Object,
@@ -282,6 +288,10 @@ fn name(id: ObjectId) -> String {
 
 fn marker_key(cluster: ClusterId) -> String {
     format!("{cluster}/marker")
+}
+
+fn noun(object: &Object) -> &'static str {
+    if object.is_manifest() { "manifest" } else { "object" }
 }
 
 fn utc(ms: u64) -> String {

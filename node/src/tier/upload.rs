@@ -9,8 +9,9 @@ use braid_env::time::Instant;
 use braid_log::LogIndex;
 use braid_probe::{Mark, reachable};
 use braid_stream::limits::OBJECTS_PER_GROUP_MAX;
+use braid_stream::tier::manifest::Rows;
 use braid_stream::tier::{Object, TierChanged, TierCommand, Watermarks};
-use braid_stream::{ShardId, StreamId};
+use braid_stream::{Level, ShardId, StreamId};
 
 use super::ObjectError;
 use super::backlog::{Backlog, Cursor};
@@ -23,7 +24,7 @@ const BLOCK_BYTES: u64 = 512 << 10;
 
 /// Each small object among a stream's last ones delays its next small one by 5 s, so by an hour at most. A trickle with a short
 /// local retention would otherwise make an object a second.
-const RECENT_OBJECTS: usize = 720;
+const RECENT_OBJECTS: u64 = 720;
 
 /// An object on its way, with the watermarks before it and the contents that were read back.
 type Upload = JoinHandle<Result<(Object, Watermarks, Contents), ObjectError>>;
@@ -39,6 +40,8 @@ impl TierLeader {
         if !due.is_empty() {
             self.folder.check_marker().await?;
         }
+        // A stream's uploads of one round fill at most one manifest. The further folds catch up after an upgrade.
+        let folds = due.len() + OBJECTS_PER_ROUND as usize;
         let mut result = Ok(());
         for (stream, objects) in due {
             let mut uploads = VecDeque::new();
@@ -51,7 +54,8 @@ impl TierLeader {
                 Err(error) => result = Err(error),
             }
         }
-        result
+        // Folds are part of this job, because each of its rounds abandons the ids that others have prepared.
+        result.and(self.fold(folds).await)
     }
 
     /// How many objects each stream should upload now.
@@ -89,10 +93,8 @@ impl TierLeader {
         let (size, age_ms) = (self.tiering.object_bytes, self.now_ms.saturating_sub(oldest.time_ms));
         let (is_sealed, full_objects) = (oldest.log_index < unsealed, backlog.bytes / size);
         let pause_ms = || {
-            self.group.state(|state| {
-                let recent = state.tier().stream(stream).objects.iter().rev().take(RECENT_OBJECTS);
-                recent.filter(|object| object.record_bytes < size / 2).count() as u64 * self.tiering.step_ms() / 3
-            })
+            let small = self.group.state(|state| count_recent_below(state.tier().rows(stream), size / 2));
+            small * self.tiering.step_ms() / 3
         };
         let is_ready = || is_sealed && full_objects > 0 || age_ms >= retention.local_ms && age_ms >= pause_ms();
         let is_due = is_sealed && self.is_short_of_space() || retention.local_ms < retention.total_ms && is_ready();
@@ -117,14 +119,7 @@ impl TierLeader {
         uploads: &mut VecDeque<Upload>,
     ) -> Result<(), Failure> {
         let (mut cursor, mut starts) = self.cursor(stream).await?;
-        let existing: usize =
-            self.group.state(|state| state.tier().streams.values().map(|tier| tier.objects.len()).sum());
-        if existing + objects as usize > OBJECTS_PER_GROUP_MAX {
-            return Err(format!(
-                "a Raft group may have {OBJECTS_PER_GROUP_MAX} objects: move shards away, and raise segment_bytes"
-            )
-            .into());
-        }
+        self.check_room(objects)?;
         for _ in 0..objects {
             let permit = self.tiering.transfers.clone().acquire_owned().await?;
             while uploads.front().is_some_and(Upload::is_finished)
@@ -152,6 +147,21 @@ impl TierLeader {
         Ok(())
     }
 
+    fn check_room(&self, objects: u64) -> Result<(), Failure> {
+        let is_full = self.group.state(|state| {
+            let rows = || state.tier().streams.values().map(|tier| tier.objects.len()).sum::<usize>();
+            state.level() < Level::MANIFESTS && rows() + objects as usize > OBJECTS_PER_GROUP_MAX
+        });
+        if is_full {
+            let level = Level::MANIFESTS;
+            let why = format!(
+                "below feature level {level}, a Raft group may have {OBJECTS_PER_GROUP_MAX} objects: run `braid cluster upgrade --finalize`"
+            );
+            return Err(why.into());
+        }
+        Ok(())
+    }
+
     async fn build(&self, cursor: &mut Cursor<'_>, starts: Watermarks) -> Result<Option<Built>, Failure> {
         let size = self.tiering.object_bytes;
         let mut builder = ObjectBuilder::new(starts, BLOCK_BYTES.min(size / 8) as usize, self.tiering.step_ms());
@@ -173,5 +183,48 @@ impl TierLeader {
         reachable!(Mark::ObjectUploaded);
         self.progress(|progress| progress.verified.insert(object.id, (Instant::now(), digest)));
         self.propose(TierCommand::Commit { stream, object, starts, ends }).await.map(drop)
+    }
+}
+
+/// How many of the last [`RECENT_OBJECTS`] have fewer than `record_bytes`. The objects in a manifest count with their mean size.
+fn count_recent_below(rows: Rows<'_>, record_bytes: u64) -> u64 {
+    let objects = rows.objects.iter().rev().take(RECENT_OBJECTS as usize);
+    let mut runs = Vec::from_iter(objects.map(|object| (object.id, 1, object.record_bytes)));
+    for manifest in rows.manifests {
+        runs.push((manifest.last, manifest.objects, manifest.file.record_bytes / manifest.objects));
+    }
+    runs.sort_unstable();
+    let mut left = RECENT_OBJECTS;
+    let mut small = 0;
+    for (_, objects, mean_bytes) in runs.into_iter().rev() {
+        let recent = objects.min(left);
+        left -= recent;
+        if mean_bytes < record_bytes {
+            small += recent;
+        }
+    }
+    small
+}
+
+#[cfg(test)]
+mod tests {
+    use braid_stream::tier::ObjectId;
+    use braid_stream::tier::manifest::Listing;
+
+    use super::*;
+
+    fn objects(ids: std::ops::Range<u64>, record_bytes: u64) -> Vec<Object> {
+        ids.map(|id| Object { id: ObjectId(id), record_bytes, ..Object::default() }).collect()
+    }
+
+    #[test]
+    fn small_objects_count_also_in_manifests_but_only_the_recent_ones() {
+        let folded = Listing { objects: objects(10..1_000, 1), manifests: Vec::new() };
+        let listing = Listing {
+            objects: [objects(1..10, 1), objects(1_000..1_020, 9), objects(1_020..1_025, 1)].concat(),
+            manifests: Vec::from_iter(folded.describe(ObjectId(2_000))),
+        };
+        assert_eq!(count_recent_below(listing.rows(), 5), RECENT_OBJECTS - 20);
+        assert_eq!(count_recent_below(listing.rows(), 1), 0);
     }
 }

@@ -1,9 +1,10 @@
-//! At rest, the object store holds exactly the committed objects, each intact, and each with a readable record.
+//! At rest, the object store holds exactly the committed objects and their manifests, each intact, and each with a readable record.
 
 use std::collections::BTreeMap;
 
-use braid_node::tier::format::ObjectIndex;
+use braid_node::tier::format::{ObjectIndex, decode_manifest};
 use braid_node::tier::object_key;
+use braid_stream::tier::manifest::Listing;
 use braid_stream::{ClusterId, Group};
 use bytes::Bytes;
 
@@ -17,8 +18,26 @@ pub fn check(cluster: ClusterId, groups: &[Group], mut bucket: BTreeMap<String, 
     let mut wrong = Vec::new();
     bucket.remove(&format!("{cluster}/marker"));
     for group in groups {
-        for (&stream, tier) in &group.tier().streams {
-            for object in &tier.objects {
+        for &(stream, id) in group.tier().manifests.unfolded.keys() {
+            let key = object_key(cluster, group.id(), id);
+            if bucket.remove(&key).is_none() || !group.tier().streams.contains_key(&stream) {
+                wrong.push(format!("the unfolded manifest {key} is missing, or has outlived its objects"));
+            }
+        }
+        for &stream in group.tier().streams.keys() {
+            let Listing { mut objects, mut manifests } = group.tier().rows(stream).to_listing();
+            while let Some(manifest) = manifests.pop() {
+                let key = object_key(cluster, group.id(), manifest.file.id);
+                match bucket.remove(&key).map(|bytes| decode_manifest(&manifest.file, &bytes)) {
+                    None => wrong.push(format!("manifest {key} is missing")),
+                    Some(Err(why)) => wrong.push(format!("manifest {key} is corrupt: {why}")),
+                    Some(Ok(listing)) => {
+                        objects.extend(listing.objects);
+                        manifests.extend(listing.manifests);
+                    }
+                }
+            }
+            for object in &objects {
                 let key = object_key(cluster, group.id(), object.id);
                 match bucket.remove(&key).map(|bytes| ObjectIndex::verify(object, &bytes)) {
                     None => wrong.push(format!("{key} is missing")),

@@ -1,13 +1,15 @@
 //! Tiered storage in scripted scenes. Comments name the reports of the same faults in other systems.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use braid_client::{Position, StreamSettings};
 use braid_env::bucket::sim::Faults;
 use braid_env::time;
-use braid_node::config::IndexKind;
+use braid_node::config::{IndexKind, NodeConfig};
+use braid_stream::tier::manifest::Listing;
 
-use crate::stage::{RECORD_BYTES, SECOND, play, record};
+use crate::stage::{RECORD_BYTES, SECOND, Stage, play, record};
 
 #[test]
 fn disks_take_ten_times_their_size() {
@@ -149,6 +151,76 @@ fn a_deleted_stream_leaves_nothing_although_some_deletions_fail() {
             stage.assert_reads(Position::TrimHorizon, 0..0).await;
         },
     );
+}
+
+/// Each object then has two records.
+fn tiny_objects(config: &mut NodeConfig) {
+    config.segment_bytes = 2 * RECORD_BYTES;
+}
+
+/// The keys of the manifests in the bucket, oldest first.
+fn manifests(stage: &Stage) -> Vec<String> {
+    stage.objects().into_iter().filter(|(_, bytes)| Listing::decode(bytes).is_ok()).map(|(key, _)| key).collect()
+}
+
+#[test]
+fn objects_in_manifests_are_found_counted_swept_around_and_expire_one_by_one() {
+    play(tiny_objects, async |stage| {
+        stage.put(0..50).await;
+        let middle = time::from_unix_ms(time::wall_ms() - 50);
+        stage.put(50..160).await;
+        stage.evicted().await;
+        stage.until(|_| manifests(&stage).len() >= 3).await;
+        let (first, bytes) = stage.objects().remove(0);
+        let orphan = format!("{}000000000001", &first[..first.len() - 12]);
+        stage.world.bucket.set(&orphan, Some(bytes));
+        stage.restart().await;
+        stage.until(|_| stage.objects()[0].0 != orphan).await;
+
+        stage.assert_reads(Position::TrimHorizon, 0..160).await;
+        stage.assert_reads(Position::AtTimestamp(middle), 50..160).await;
+        let check = braid_backup::check_bucket(&stage.client, true).await.unwrap();
+        let storage = stage.client.stream_storage("s").await.unwrap();
+        assert!(check.lost.is_empty() && check.orphans.is_empty());
+        assert_eq!(check.objects as usize, stage.objects().len() - manifests(&stage).len());
+        assert_eq!((storage.objects, storage.stored_bytes), (check.objects, check.bytes));
+
+        stage.client.update_stream("s", StreamSettings::of_retention(300 * SECOND)).await.unwrap();
+        let mut counts = BTreeSet::new();
+        while !stage.objects().is_empty() {
+            counts.insert(stage.client.stream_storage("s").await.unwrap().objects);
+            time::sleep(SECOND).await;
+        }
+        assert!(counts.len() >= 6, "{counts:?}");
+    });
+}
+
+#[test]
+fn a_lost_manifest_is_a_named_error_and_its_objects_stay_until_their_stream_is_deleted() {
+    play(tiny_objects, async |stage| {
+        stage.put(0..100).await;
+        let late = time::from_unix_ms(time::wall_ms() - 50);
+        stage.put(100..140).await;
+        stage.evicted().await;
+        stage.until(|_| manifests(&stage).len() >= 3).await;
+        let key = &manifests(&stage)[0];
+        let before = stage.objects();
+        stage.world.bucket.set(key, None);
+        stage.restart().await;
+        let error = stage.read(Position::TrimHorizon, false).await.map(drop).unwrap_err().to_string();
+        assert!(error.contains(key) && error.contains("missing"), "{error}");
+        stage.assert_reads(Position::AtTimestamp(late), 100..140).await;
+        let check = braid_backup::check_bucket(&stage.client, false).await.unwrap();
+        assert!(matches!(&check.lost[..], [lost] if lost.key == *key && !lost.is_local) && check.orphans.is_empty());
+
+        // Long enough for two sweeps.
+        time::sleep(150 * SECOND).await;
+        assert_eq!(stage.objects().len(), before.len() - 1);
+        stage.client.delete_stream("s").await.unwrap();
+        while !stage.objects().is_empty() {
+            time::sleep(SECOND).await;
+        }
+    });
 }
 
 /// Aiven tiered-storage#404.

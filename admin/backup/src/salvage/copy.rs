@@ -6,12 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use braid_log::{Entry, EntryKind, LogId};
 use braid_node::replication::State;
+use braid_node::tier::format::ObjectIndex;
+use braid_node::tier::tree::Tree;
 use braid_node::tier::{Folder, ObjectError};
 use braid_stream::batch::Slice;
 use braid_stream::catalog::SalvagedExtent;
 use braid_stream::group::Appended;
 use braid_stream::record::Stored;
-use braid_stream::tier::TierCommand;
+use braid_stream::tier::manifest::{Manifest, Rows};
+use braid_stream::tier::{Object, ObjectId, TierCommand};
 use braid_stream::{Applied, BatchView, Catalog, Group, GroupCommand, GroupId, ShardId};
 use bytes::{Bytes, BytesMut};
 
@@ -103,36 +106,74 @@ impl<'a> Copier<'a> {
         inventory: &mut Inventory,
         notes: &mut Vec<String>,
     ) -> Result<(), BackupError> {
-        let (mut blocks, mut lost) = (Inventory::default(), BTreeSet::new());
+        let mut blocks = Inventory::default();
+        let mut lost = BTreeSet::new();
         for (stream, tier) in group.tier().streams.clone() {
-            for object in tier.objects {
-                let is_local = object.id > tier.last_evicted;
-                let (index, bytes) = match folder.download(&object).await {
-                    Err(ObjectError::Lost { .. }) if is_local => break,
-                    Err(error @ ObjectError::Lost { .. }) => {
-                        notes.push(error.to_string());
-                        lost.insert(object.id);
+            let read = |manifest: Manifest| async move {
+                match folder.listing(&manifest).await {
+                    Err(error @ ObjectError::Unavailable(_)) => Err(error),
+                    listing => Ok(listing),
+                }
+            };
+            let tree = Tree::walk(group.tier().rows(stream).to_listing(), read).await?;
+            let mut lost_here = BTreeSet::new();
+            for (manifest, error) in &tree.lost {
+                notes.push(error.to_string());
+                lost_here.insert(manifest.first);
+            }
+            let mut has_local_gap = false;
+            for object in tree.files {
+                let is_local = !object.is_manifest() && object.id > tier.last_evicted;
+                if is_local && has_local_gap {
+                    continue;
+                }
+                let index = match self.copy_object(folder, &object).await? {
+                    Ok(index) => index,
+                    Err(_) if is_local => {
+                        has_local_gap = true;
                         continue;
                     }
-                    downloaded => downloaded?,
+                    Err(error) if object.is_manifest() => return Err(error.into()),
+                    Err(error) => {
+                        notes.push(error.to_string());
+                        lost_here.insert(object.id);
+                        continue;
+                    }
                 };
-                let name = format!("{}-{:012}.object", self.prefix, object.id.0);
-                self.copy.objects.insert(object.id.0, self.writer.whole(name, vec![bytes]).await?);
                 for block in index.blocks {
-                    let extent = SalvagedExtent {
-                        group: group.id(),
-                        offsets: block.first..block.end,
-                        last_time_ms: block.last_ms,
-                    };
+                    let offsets = block.first..block.end;
+                    let extent = SalvagedExtent { group: group.id(), offsets, last_time_ms: block.last_ms };
                     blocks.add_extent(ShardId { stream, index: block.shard }, extent);
                 }
                 if is_local {
                     self.apply(group, TierCommand::Evict { stream, object: object.id, ends: index.ends }).await?;
                 }
             }
+            let unreadable = Vec::from_iter(tree.lost.iter().map(|(manifest, _)| *manifest));
+            while let Some(manifest) = hiding(group.tier().rows(stream), &lost_here, &unreadable) {
+                let listing = folder.listing(&manifest).await?;
+                self.apply(group, TierCommand::Unfold { stream, manifest: manifest.file.id, listing }).await?;
+                assert!(!group.tier().rows(stream).manifests.contains(&manifest), "the unfold was refused");
+            }
+            lost.append(&mut lost_here);
         }
         inventory.replace_evicted(group, blocks);
         if lost.is_empty() { Ok(()) } else { self.apply(group, TierCommand::Discard(lost)).await }
+    }
+
+    /// The inner error says that the object is lost.
+    async fn copy_object(
+        &mut self,
+        folder: &Folder,
+        object: &Object,
+    ) -> Result<Result<ObjectIndex, ObjectError>, BackupError> {
+        let (index, bytes) = match folder.download(object).await {
+            Err(error @ ObjectError::Lost { .. }) => return Ok(Err(error)),
+            downloaded => downloaded?,
+        };
+        let name = format!("{}-{:012}.object", self.prefix, object.id.0);
+        self.copy.objects.insert(object.id.0, self.writer.whole(name, vec![bytes]).await?);
+        Ok(Ok(index))
     }
 
     async fn apply(&mut self, group: &mut Group, command: TierCommand) -> Result<(), BackupError> {
@@ -173,6 +214,14 @@ impl<'a> Copier<'a> {
         self.copy.logs.push(LogPart { last, entries });
         Ok(())
     }
+}
+
+/// A manifest that must be unfolded before the `lost` objects can be discarded: it lists one of them, or is followed by one.
+fn hiding(rows: Rows<'_>, lost: &BTreeSet<ObjectId>, unreadable: &[Manifest]) -> Option<Manifest> {
+    rows.manifests.iter().copied().filter(|manifest| !unreadable.contains(manifest)).find(|manifest| {
+        let follower = rows.objects.iter().map(|object| object.id).find(|id| *id > manifest.last);
+        lost.range(manifest.first..=follower.unwrap_or(manifest.last)).next().is_some()
+    })
 }
 
 impl Inventory {

@@ -3,6 +3,7 @@
 
 mod continuing;
 mod keyed;
+mod manifests;
 mod moved;
 mod resources;
 mod s3;

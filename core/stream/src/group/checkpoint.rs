@@ -24,6 +24,7 @@ use crate::ids::{GroupId, ShardId, StreamId};
 use crate::level::Level;
 use crate::sections::{self, Sections};
 use crate::tables::Tables;
+use crate::tier::Tier;
 use crate::versioned::{self, DecodeError};
 
 const VERSION: u8 = 4;
@@ -52,7 +53,8 @@ const SLOTS: u8 = 16;
 const DEVICE_STORE: u8 = 17;
 const TIER: u8 = 18;
 const STAGED_PRODUCERS: u8 = 19;
-const TAGS: RangeInclusive<u8> = HEAD..=STAGED_PRODUCERS;
+const MANIFESTS: u8 = 20;
+const TAGS: RangeInclusive<u8> = HEAD..=MANIFESTS;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -118,6 +120,7 @@ impl Group {
         sections::write(&mut out, DEVICE_STORE, device_store);
         sections::write(&mut out, TIER, tier);
         sections::write(&mut out, STAGED_PRODUCERS, staged);
+        sections::write(&mut out, MANIFESTS, &tier.manifests);
         Bytes::from(out)
     }
 
@@ -169,7 +172,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         extents: found.read(EXTENTS)?,
         slots: found.read(SLOTS)?,
         device_store: found.read(DEVICE_STORE)?,
-        tier: found.read(TIER)?,
+        tier: Tier { manifests: found.read(MANIFESTS)?, ..found.read(TIER)? },
     })
 }
 

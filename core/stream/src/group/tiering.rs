@@ -71,6 +71,11 @@ impl Group {
                     self.release_objects(stream, |id| lost.contains(&id));
                 }
             }
+            TierCommand::Fold { stream, manifest } => self.fold(stream, manifest)?,
+            TierCommand::Unfold { stream, manifest, ref listing } => self.unfold(stream, manifest, listing)?,
+            TierCommand::UnfoldReleased { manifest, ref listing } => {
+                self.unfold_released(manifest, listing.as_ref())?
+            }
         }
         Ok(TierChanged::Done)
     }
@@ -139,10 +144,12 @@ impl Group {
 
     /// Turns some of the stream's objects into garbage.
     pub(super) fn release_objects(&mut self, stream: StreamId, is_released: impl Fn(ObjectId) -> bool) {
+        self.release_manifests(stream, &is_released);
         let Some(tier) = self.tier.streams.get_mut(&stream) else { return };
         self.tier.garbage.extend(tier.objects.extract_if(.., |object| is_released(object.id)).map(|object| object.id));
-        if tier.objects.is_empty() {
+        if tier.objects.is_empty() && !self.tier.manifests.live.contains_key(&stream) {
             self.tier.streams.remove(&stream);
+            self.release_manifests(stream, |_| true);
         }
     }
 
@@ -150,6 +157,7 @@ impl Group {
         for (&stream, tier) in &self.tier.streams {
             let is_sound = tier.objects.is_sorted_by(|a, b| a.id < b.id)
                 && tier.objects.iter().all(|object| !self.tier.garbage.contains(&object.id))
+                && self.has_sound_manifests(stream)
                 && self.stored_shards_of(stream).all(|shard| ascend(shard, [&tier.evicted, &tier.uploaded]));
             found.extend((!is_sound).then_some(Violation::BrokenTier { stream }));
         }

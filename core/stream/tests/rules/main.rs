@@ -17,6 +17,7 @@ mod keyed_balance;
 mod lifetimes;
 mod listing;
 mod load;
+mod manifests;
 mod migration;
 mod moves;
 mod name;

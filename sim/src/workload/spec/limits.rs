@@ -11,6 +11,7 @@ pub struct ShrunkLimits {
     pub producer_entries: Option<usize>,
     pub piece_entries: Option<usize>,
     pub proposal_bytes: Option<usize>,
+    pub manifest_fan_out: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -19,6 +20,7 @@ impl ShrunkLimits {
             Limit::ProducerEntries => self.producer_entries,
             Limit::PieceEntries => self.piece_entries,
             Limit::ProposalBytes => self.proposal_bytes,
+            Limit::ManifestFanOut => self.manifest_fan_out,
         }
     }
 
@@ -48,6 +50,7 @@ impl WorkloadSpec {
             producer_entries: Some(dice.between(140, 220) as usize),
             piece_entries: Some(dice.between(16, 32) as usize),
             proposal_bytes: (!is_upgraded).then(|| dice.between(13 << 10, 16 << 10) as usize),
+            ..self.limits
         };
         let drawn = draw_client(&mut dice, self.next_id());
         let client = ClientSpec { nodes: NodeChoice::Random, deadline_ms: 1_000, ..drawn };

@@ -37,6 +37,9 @@ impl WorkloadSpec {
         if hands_over && dice.percent(60) {
             spec.shrink_limits(dice.u64(), false);
         }
+        if features.contains(&Feature::Tiering) && dice.percent(80) {
+            spec.limits.manifest_fan_out = Some(2);
+        }
         spec
     }
 
