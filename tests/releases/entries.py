@@ -18,6 +18,7 @@ STORED_BY = {
     "level 14": "source create shop",
     # Vouching for an object stores nothing of its own, and needs a second replica: test_upgrade.py has one.
     "level 15": "put scaled --file lines --producer before-split",
+    "level 16": "shard move wanderer",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
     "core/log/src/frame.rs 1": "put clicks",
@@ -70,6 +71,7 @@ STORED_BY = {
 FORMATS_LEFT_OUT = {
     "client/src/consumer/checkpoint.rs 1": "only a Rust program makes one; the file's tests have its text",
     "core/stream/src/iterator.rs 1": "a token that expires within minutes",
+    "core/stream/src/tier/manifest.rs 1": "the first one takes a GB of records; core/stream/golden/ has its bytes",
     "node/src/access/temporary.rs 1": "a key that expires, and needs an OpenID provider",
     "node/src/replication/compare/protocol.rs 1": "messages between nodes",
     "node/src/replication/wire.rs 1": "messages between nodes, which test_upgrade.py mixes",

@@ -96,7 +96,10 @@ stream delete deleted
 15 shard move scaled 1 2 --to-group 2
 15 put scaled --file lines --producer after-split
 15 shard move scaled 1 --to-group 1
+16 stream create wanderer --shards 1 --retention 8760h
 """
+# More sealed extents than lower levels allow.
+WRITES += "".join(f"16 put wanderer {n}\n16 shard move wanderer 0 --to-group {1 + n % 2}\n" for n in range(20))
 
 # After the calls of the AWS APIs. `bulk` makes Raft group 1 write a checkpoint. Group 2 keeps its state in its log.
 LAST_WRITES = """
@@ -152,6 +155,7 @@ get clicks
 15 put scaled --file lines --producer before-split
 15 put scaled --file lines --producer after-split
 15 get scaled
+16 get wanderer
 """
 
 # A later version must print the same JSON keys.

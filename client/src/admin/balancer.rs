@@ -135,7 +135,7 @@ impl Client {
     /// Not cancel-safe: if it is dropped, the shards may still move.
     ///
     /// # Errors
-    /// Refused: no such stream, shard or group, a closed shard, or one with 16 sealed extents. `TimedOut`: the move has begun, and
+    /// Refused: no such stream, shard or group, a closed shard, or too many sealed extents. `TimedOut`: the move has begun, and
     /// the cluster will complete it.
     pub async fn move_shards(&self, stream: &str, shards: &[ShardId], to: GroupId) -> Result<(), Error> {
         let (client, shard_ids) = (self.bounded(), shards.iter().map(ShardId::to_string).collect());

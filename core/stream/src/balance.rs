@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::catalog::{HomeChange, Hop, Hops, TopologyChange};
 use crate::catalog_command::CreateGroup;
-use crate::extent::SEALED_EXTENTS_MAX;
+use crate::extent::sealed_extents_max;
 use crate::ids::{GroupId, NodeId, ShardId, StreamId};
 use crate::limits::{GROUPS_MAX, Limits};
 use crate::load::Rates;
@@ -52,6 +52,9 @@ pub struct GroupLoad {
     /// Whether it has no shard and no sealed extent.
     pub is_empty: bool,
     pub keyed: SlotUsage,
+    /// The number of sealed extents of each shard that has more than 16. Sent beside the report, because older nodes don't know it.
+    #[serde(skip)]
+    pub long_chains: BTreeMap<ShardId, usize>,
 }
 
 /// What the balancer knows beside the catalog. The catalog must have been read before the reports.
@@ -234,8 +237,9 @@ pub fn stranded(catalog: &Catalog, survey: &Survey) -> Vec<String> {
             load.pinned.iter().filter_map(|shard| Some((shard.name(), &catalog.stream_by_id(shard.stream)?.name)));
         if let Some((shard, stream)) = named.next() {
             reasons.push(format!(
-                "Raft group {group} keeps shards with {SEALED_EXTENTS_MAX} sealed extents until retention removes one, \
-                 such as {shard} of stream {stream}"
+                "Raft group {group} keeps shards with {} sealed extents until retention removes one, \
+                 such as {shard} of stream {stream}",
+                sealed_extents_max(catalog.level())
             ));
         }
         if is_settled && !catalog.slots_in(group).is_empty() {

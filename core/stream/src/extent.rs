@@ -20,8 +20,20 @@ use crate::producer::Inherited;
 use crate::producer::pieces::{ExportProducers, ProducerPiece, StageProducers};
 use crate::shard::Shard;
 
-/// A shard with this many sealed extents does not move until retention has removed one.
+/// Below feature level 16, a shard with this many sealed extents does not move until retention has removed one. A hand-over has room
+/// for this many for each shard of a stream.
 pub const SEALED_EXTENTS_MAX: usize = 16;
+
+/// The same limit from feature level 16 on. Two moves a day for the longest retention take 730.
+pub const LONG_CHAIN_EXTENTS_MAX: usize = 1_024;
+
+/// The extents of long chains that one hand-over carries. They take at most 12 MiB of the 32 MiB of its message.
+pub const HAND_OVER_EXTENTS_MAX: usize = 500 * LONG_CHAIN_EXTENTS_MAX;
+
+/// The number of sealed extents with which a shard can't move.
+pub fn sealed_extents_max(level: Level) -> usize {
+    if level >= Level::MANIFESTS { LONG_CHAIN_EXTENTS_MAX } else { SEALED_EXTENTS_MAX }
+}
 
 /// Consecutive records of a shard in a former home. They begin where the extent before ends.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

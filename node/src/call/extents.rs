@@ -39,6 +39,8 @@ pub enum ExtentReply {
     Storage(GroupStorage),
     /// As `Sealed`, but without the producers, which are too many for one message. From feature level 15 on.
     SealedWithoutProducers(Transit),
+    /// As `Load`, with its `long_chains`. From feature level 16 on.
+    LoadWithLongChains(GroupLoad, BTreeMap<ShardId, usize>),
 }
 
 /// Shards on their way: their replicated state, and what only their leader knew.

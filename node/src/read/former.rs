@@ -62,7 +62,7 @@ pub struct Located {
 impl Extent {
     /// The sealed extent that has the first record at or after `position`, unless this group's log has it.
     pub fn sealed_at(&self, position: Position) -> Option<SealedExtent> {
-        self.sealed.iter().copied().find(|extent| extent.reaches(position))
+        self.sealed.get(self.sealed.partition_point(|extent| !extent.reaches(position))).copied()
     }
 }
 

@@ -3,6 +3,7 @@
 //! Invariant: the catalog is read before the survey. So a retired group that reports nothing stored can't get anything later.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -11,9 +12,9 @@ use braid_env::time::Instant;
 use braid_log::Term;
 use braid_stream::balance::{self, GroupLoad, History, Survey};
 use braid_stream::catalog::TopologyChange;
-use braid_stream::extent::SEALED_EXTENTS_MAX;
+use braid_stream::extent::{SEALED_EXTENTS_MAX, sealed_extents_max};
 use braid_stream::ids::{GroupId, NodeId};
-use braid_stream::{Catalog, CatalogCommand, Group, Level};
+use braid_stream::{Catalog, CatalogCommand, Level};
 use bytes::Bytes;
 use futures_util::future::{join, join_all};
 
@@ -108,27 +109,35 @@ impl Service {
     pub(super) async fn load_of_group(&self, call: &Call, group: GroupId) -> Result<GroupLoad, Error> {
         match self.ask_group(call, group, &ExtentCall::Load).await? {
             ExtentReply::Load(load) => Ok(load),
+            ExtentReply::LoadWithLongChains(load, long_chains) => Ok(GroupLoad { long_chains, ..load }),
             _ => Err(wrong_reply(group)),
         }
     }
 
     /// As the group's confirmed leader.
-    pub(super) fn measure_group(&self, group: &GroupHandle) -> GroupLoad {
+    pub(super) fn measure_group(&self, group: &GroupHandle) -> ExtentReply {
         let mut loads = self.throttle.admit(group, |rates| rates.loads());
-        let (pinned, is_empty) = group.state(|state| {
+        let mut report = GroupLoad::default();
+        let mut long_chains = BTreeMap::new();
+        group.state(|state| {
             loads.retain(|(shard, load)| *load > 0 && state.shard(*shard).is_some());
-            let pinned = state.moved_in().filter(|(_, sealed)| sealed.len() >= SEALED_EXTENTS_MAX);
-            let is_empty = state.stored_shards().next().is_none() && state.tier().ids().next().is_none();
-            (pinned.map(|(shard, _)| shard.id).collect(), is_empty)
+            for (shard, sealed) in state.moved_in() {
+                if sealed.len() >= sealed_extents_max(state.level()) {
+                    report.pinned.insert(shard.id);
+                } else if sealed.len() > SEALED_EXTENTS_MAX {
+                    long_chains.insert(shard.id, sealed.len());
+                }
+            }
+            report.is_empty = state.stored_shards().next().is_none() && state.tier().ids().next().is_none();
+            report.keyed = state.slot_usage();
         });
         loads.sort_unstable_by_key(|&(shard, load)| (Reverse(load), shard));
-        let total = loads.iter().map(|(_, load)| load).sum();
-        GroupLoad {
-            total,
-            busiest: loads.into_iter().take(BUSIEST).collect(),
-            pinned,
-            is_empty,
-            keyed: group.state(Group::slot_usage),
+        report.total = loads.iter().map(|(_, load)| load).sum();
+        report.busiest = loads.into_iter().take(BUSIEST).collect();
+        if long_chains.is_empty() {
+            ExtentReply::Load(report)
+        } else {
+            ExtentReply::LoadWithLongChains(report, long_chains)
         }
     }
 

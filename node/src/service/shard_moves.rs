@@ -12,9 +12,12 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_probe::{Mark, reachable};
+use braid_stream::balance::GroupLoad;
 use braid_stream::catalog::{CatalogError, Hop, HopOrders, Hops, TopologyChange};
 use braid_stream::command::{SetSettings, ShardTrim};
-use braid_stream::extent::{ExtentCommand, ExtentsChanged, OpenExtents, SEALED_EXTENTS_MAX, SealExtents};
+use braid_stream::extent::{
+    ExtentCommand, ExtentsChanged, HAND_OVER_EXTENTS_MAX, OpenExtents, SealExtents, sealed_extents_max,
+};
 use braid_stream::ids::{GroupId, ShardId, StreamId};
 use braid_stream::producer::pieces::{Successor, fit_one_piece};
 use braid_stream::{Applied, CatalogCommand, GroupCommand, Level, Shard, StreamName};
@@ -44,6 +47,7 @@ impl Service {
     pub async fn move_shards(&self, call: &Call, name: &StreamName, shards: &[u32], to: GroupId) -> Result<(), Error> {
         self.in_force(Level::EXTENTS).await?;
         self.current_catalog(call).await?.state(|c| c.check_takes_shards(to)).map_err(CatalogError::from)?;
+        let level = self.router.catalog()?.state(|c| c.level());
         let routes = self.router.serving_stream(name).await?;
         let mut hops = Hops::new();
         for &index in shards {
@@ -53,14 +57,9 @@ impl Service {
         hops.retain(|hop, _| hop.from != to);
         self.ask_group(call, to, &ExtentCall::Probe).await.map_err(Error::not_done)?;
         for (hop, shards) in &hops {
-            let pinned = self.load_of_group(call, hop.from).await.map_err(Error::not_done)?.pinned;
-            if let Some(&index) = shards.iter().find(|index| pinned.contains(&routes.stream.shard_id(**index))) {
-                let why = format!(
-                    "{} has {SEALED_EXTENTS_MAX} sealed extents, which is the most: it can move again when retention has removed one",
-                    ShardId::name_of(index)
-                );
-                return Err(Error::new(Reason::LimitExceeded, why));
-            }
+            let load = self.load_of_group(call, hop.from).await.map_err(Error::not_done)?;
+            let shards = Vec::from_iter(shards.iter().map(|index| routes.stream.shard_id(*index)));
+            check_extents(&shards, &load, level)?;
         }
         self.change_topology(call, TopologyChange::BeginShardMoves { stream: routes.stream.id, hops }).await
     }
@@ -172,7 +171,7 @@ impl Service {
                     .filter_map(|&shard| Some(ShardTrim { shard, below: state.shard(shard)?.trimmed }))
                     .collect()
             }))),
-            ExtentCall::Load => Ok(ExtentReply::Load(self.measure_group(group))),
+            ExtentCall::Load => Ok(self.measure_group(group)),
             ExtentCall::Storage(only) => self
                 .measure_storage(group, *only)
                 .await
@@ -255,6 +254,27 @@ impl Service {
             other => panic!("a command for extents was answered with {other:?}"),
         }
     }
+}
+
+/// Refuses to move shards with too many sealed extents. `load` is their group's report.
+fn check_extents(shards: &[ShardId], load: &GroupLoad, level: Level) -> Result<(), Error> {
+    if let Some(shard) = shards.iter().find(|shard| load.pinned.contains(shard)) {
+        let most = sealed_extents_max(level);
+        let upgrade = if level < Level::MANIFESTS { ", or after `braid cluster upgrade --finalize`" } else { "" };
+        let why = format!(
+            "{} has {most} sealed extents, which is the most: it can move again when retention has removed one{upgrade}",
+            shard.name()
+        );
+        return Err(Error::new(Reason::LimitExceeded, why));
+    }
+    let extents: usize = shards.iter().filter_map(|shard| load.long_chains.get(shard)).sum();
+    if extents > HAND_OVER_EXTENTS_MAX {
+        let why = format!(
+            "these shards have {extents} sealed extents, and one move carries {HAND_OVER_EXTENTS_MAX}: move fewer shards at once"
+        );
+        return Err(Error::new(Reason::LimitExceeded, why));
+    }
+    Ok(())
 }
 
 fn check_fits_one_message(group: &GroupHandle, seal: &SealExtents) -> Result<(), Error> {

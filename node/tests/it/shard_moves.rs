@@ -84,8 +84,26 @@ async fn iterators_subscriptions_and_lags_cross_every_border_of_an_encrypted_sha
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_moves_more_often_than_older_levels_allow_and_each_extent_is_read() {
+    let cluster = TestCluster::start_nodes(3, |_| {}).await;
+    let (admin, stream) = create(&cluster, 1).await;
+    let mut written = Vec::new();
+    for nth in 0..2 * SEALED_EXTENTS_MAX as u32 {
+        written.push(put(&stream, 1, 1).await);
+        admin.move_shards("s", SHARDS, GroupId(2 + nth % 2)).await.unwrap();
+    }
+    let mut leases = join(&stream, "a").await;
+    let mut reader = next(&mut leases).await.reader(Position::TrimHorizon);
+    let mut found = Vec::new();
+    while found.len() < written.len() {
+        found.extend(read(&mut reader, 1 << 20).await.records.iter().map(|record| record.sequence_number));
+    }
+    assert_eq!(found, written);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lease_is_read_across_moves_until_the_shard_has_too_many_extents() {
-    let cluster = TestCluster::start_nodes(1, |_| {}).await;
+    let cluster = TestCluster::start_nodes(1, |config| config.level = braid_stream::Level::PROOFS).await;
     let (admin, stream) = create(&cluster, 1).await;
     let mut leases = join(&stream, "a").await;
     let lease = next(&mut leases).await;

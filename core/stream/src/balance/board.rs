@@ -7,11 +7,15 @@ use std::collections::BTreeMap;
 
 use super::{Cause, Step, Survey, capacity, final_leaders};
 use crate::catalog::Hop;
+use crate::extent::{HAND_OVER_EXTENTS_MAX, LONG_CHAIN_EXTENTS_MAX};
 use crate::ids::{GroupId, NodeId, ShardId};
 use crate::{Catalog, Stream, StreamStatus};
 
 /// Shards that one plan moves. This bounds the size of a hand-over, and so the pause of its writers.
 const MOVES_MAX: usize = 2_000;
+
+/// Packing only saves CPU time. It leaves a shard's last extents for the moves that relieve a hot or full node.
+const PACKED_EXTENTS_MAX: usize = LONG_CHAIN_EXTENTS_MAX - 128;
 
 pub(super) struct Board {
     groups: BTreeMap<GroupId, Bin>,
@@ -20,6 +24,9 @@ pub(super) struct Board {
     packs: bool,
     moves: BTreeMap<(Hop, Cause), Vec<ShardId>>,
     moved: usize,
+    /// The number of sealed extents of the shards that have many, and their sum over the moved shards.
+    long_chains: BTreeMap<ShardId, usize>,
+    moved_extents: usize,
 }
 
 /// A group that reports.
@@ -76,7 +83,16 @@ impl Board {
         let scatter = |id: &ShardId| id.index.wrapping_add(id.stream.0.wrapping_mul(10_007)).wrapping_mul(0x9e37_79b9);
         groups.values_mut().for_each(|bin| bin.movable.sort_by_key(|(id, _)| scatter(id)));
         let packs = catalog.shards_per_group() > 0;
-        Board { groups, capacity: capacity(catalog), packs, moves: BTreeMap::new(), moved: 0 }
+        let long_chains = survey.groups.values().flat_map(|load| load.long_chains.clone()).collect();
+        Board {
+            groups,
+            capacity: capacity(catalog),
+            packs,
+            moves: BTreeMap::new(),
+            moved: 0,
+            long_chains,
+            moved_extents: 0,
+        }
     }
 
     pub fn is_unchanged(&self) -> bool {
@@ -158,10 +174,11 @@ impl Board {
                 && target.size.limit + source.size.limit <= self.capacity
                 && loads[&target.leader] + source.size.load <= self.capacity / 4
         };
-        let is_free =
-            |bin: &Bin| (1..=MOVES_MAX).contains(&bin.movable.len()) && bin.movable.len() as u64 == bin.size.shards;
-        let mut sources =
-            self.groups.iter().rev().filter(|(group, bin)| is_idle(**group) && bin.size.load > 0 && is_free(bin));
+        let mut sources = self
+            .groups
+            .iter()
+            .rev()
+            .filter(|(group, bin)| is_idle(**group) && bin.size.load > 0 && self.can_move_whole(bin));
         let hop = sources.find_map(|(&from, source)| {
             let targets = self.groups.iter().filter(|(to, target)| **to != from && fits(source, target));
             targets.min_by_key(|(_, target)| Reverse(target.size.load)).map(|(&to, _)| Hop { from, to })
@@ -169,6 +186,20 @@ impl Board {
         if let Some(hop) = hop.filter(|_| self.packs) {
             (0..self.groups[&hop.from].movable.len()).rev().for_each(|nth| self.shift(hop, nth, Cause::Idle));
         }
+    }
+
+    /// Whether packing may move all of the group's shards at once.
+    fn can_move_whole(&self, bin: &Bin) -> bool {
+        let chains = || bin.movable.iter().filter_map(|(shard, _)| self.long_chains.get(shard).copied());
+        let are_all_movable = bin.movable.len() as u64 == bin.size.shards;
+        let fit_one_plan =
+            (1..=MOVES_MAX).contains(&bin.movable.len()) && chains().sum::<usize>() <= HAND_OVER_EXTENTS_MAX;
+        are_all_movable && fit_one_plan && chains().all(|extents| extents < PACKED_EXTENTS_MAX)
+    }
+
+    /// Whether the plan can take any further shard.
+    fn has_room(&self) -> bool {
+        self.moved < MOVES_MAX && self.moved_extents + LONG_CHAIN_EXTENTS_MAX <= HAND_OVER_EXTENTS_MAX
     }
 
     fn by_node(&self, measure: fn(&Size) -> u64) -> BTreeMap<NodeId, u64> {
@@ -179,7 +210,7 @@ impl Board {
 
     /// A group of the node with the least sum, and that sum. A node fills one group before it uses another.
     fn target(&self, sums: &BTreeMap<NodeId, u64>) -> Option<(GroupId, u64)> {
-        let takers = self.groups.iter().filter(|(_, bin)| bin.takes_shards && self.moved < MOVES_MAX);
+        let takers = self.groups.iter().filter(|(_, bin)| bin.takes_shards && self.has_room());
         let fill = |limit: u64| (limit >= self.capacity, limit.abs_diff(self.capacity));
         let (&group, bin) = takers.min_by_key(|(_, bin)| (sums[&bin.leader], bin.leader, fill(bin.size.limit)))?;
         Some((group, sums[&bin.leader]))
@@ -192,5 +223,6 @@ impl Board {
         self.groups.get_mut(&hop.to).expect("a group of the board").size.combine(size, u64::saturating_add);
         self.moves.entry((hop, why)).or_default().push(shard);
         self.moved += 1;
+        self.moved_extents += self.long_chains.get(&shard).copied().unwrap_or(0);
     }
 }

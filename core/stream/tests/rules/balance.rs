@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use braid_stream::balance::{self, COOLDOWN_ROUNDS, Cause, GroupLoad, History, IDLE_ROUNDS, Step, Survey};
 use braid_stream::catalog::TopologyChange;
 use braid_stream::catalog_command::{SetRebalancing, SetStanding};
+use braid_stream::extent::{HAND_OVER_EXTENTS_MAX, LONG_CHAIN_EXTENTS_MAX};
 use braid_stream::{CatalogCommand, GroupId, NodeId, ShardId};
 use proptest::prelude::*;
 
@@ -146,7 +147,7 @@ fn groups_that_fewer_nodes_do_not_need_are_retired_and_removed_once_empty() {
         .take(7)
         .for_each(|report| report.pinned.extend(balanced.shards().map(|(shard, _)| shard)));
     let reasons = balance::stranded(&balanced.cluster.catalog, &pinned);
-    assert!(matches!(&reasons[..], [only] if only.starts_with("Raft group 7 keeps shards with 16")), "{reasons:?}");
+    assert!(matches!(&reasons[..], [only] if only.starts_with("Raft group 7 keeps shards with 1024")), "{reasons:?}");
     balanced.cluster.create_stream(1_000);
     assert!(balanced.shards().all(|(_, group)| group <= GroupId(6)));
     let emptied = |balanced: &Balanced| {
@@ -181,6 +182,46 @@ fn a_hot_group_is_spread_soon_and_packed_again_after_an_idle_hour() {
         "{packed:?}"
     );
     assert_eq!(balanced.led(), [100]);
+}
+
+/// Each shard has this load, and this many sealed extents.
+fn with_chains(load: u64, extents: usize) -> impl Fn(&Balanced) -> Survey {
+    move |balanced| {
+        let mut survey = each(load)(balanced);
+        for report in survey.groups.values_mut() {
+            report.long_chains = report.busiest.keys().map(|shard| (*shard, extents)).collect();
+        }
+        survey
+    }
+}
+
+#[test]
+fn packing_goes_on_for_a_year_and_leaves_the_last_extents_to_hot_nodes() {
+    for (extents, led_at_night) in [(2 * 365, vec![100]), (LONG_CHAIN_EXTENTS_MAX - 100, vec![26, 26, 48])] {
+        let mut balanced = Balanced::new(&[100]);
+        balanced.run(COOLDOWN_ROUNDS, with_chains(1_000, extents));
+        assert_eq!(balanced.led(), [26, 26, 48]);
+        balanced.run(IDLE_ROUNDS + COOLDOWN_ROUNDS, with_chains(10, extents));
+        assert_eq!(balanced.led(), led_at_night);
+    }
+}
+
+#[test]
+fn shards_with_long_chains_leave_in_several_hand_overs() {
+    let extents = LONG_CHAIN_EXTENTS_MAX - 1;
+    let mut balanced = Balanced::new(&[3_000]);
+    balanced.cluster.grow_to(12);
+    balanced.cluster.change(TopologyChange::SetSpreading { on: true }).unwrap();
+    let mut moved = Vec::new();
+    for _ in 0..10 {
+        let shards = balanced.run(1, with_chains(0, extents)).into_iter().map(|step| match step {
+            Step::MoveShards { shards, .. } => shards.len(),
+            _ => 0,
+        });
+        moved.push(shards.sum::<usize>());
+    }
+    assert!(moved.iter().all(|shards| shards * extents <= HAND_OVER_EXTENTS_MAX), "{moved:?}");
+    assert_eq!(balanced.led(), [250; 12]);
 }
 
 #[test]

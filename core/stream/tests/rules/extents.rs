@@ -2,7 +2,9 @@
 
 use braid_stream::catalog::{Hop, HopOrders, TopologyChange};
 use braid_stream::command::{DropStream, ForgetShards, OpenProducer, OpenShards, SealShard, ShardTrim, Trim};
-use braid_stream::extent::{ExtentCommand, ExtentRefused, ExtentsChanged, OpenExtents};
+use braid_stream::extent::{
+    ExtentCommand, ExtentRefused, ExtentsChanged, HAND_OVER_EXTENTS_MAX, OpenExtents, SealedExtent, sealed_extents_max,
+};
 use braid_stream::group::{OpenRefused, TrimRefused};
 use braid_stream::limits::DROPPED_MS;
 use braid_stream::producer::ProducerRefused;
@@ -132,6 +134,25 @@ impl Cluster {
         assert_eq!(self.groups.values().filter_map(|group| group.shard(SHARD)).count(), 1);
         self.groups[&self.home()].shard(SHARD).unwrap().clone()
     }
+}
+
+#[test]
+fn a_shard_moves_twice_a_day_for_a_year() {
+    const MOVES: u64 = 2 * 365;
+    let mut cluster = with_records(0);
+    for nth in 0..MOVES {
+        cluster.append(cluster.home(), 1_800_000_000_000 + nth * 12 * 3_600_000, Terms::default()).unwrap();
+        assert!(cluster.chain().len() < sealed_extents_max(Level::NEWEST));
+        cluster.move_to(if cluster.home() == FIRST { SECOND } else { FIRST });
+    }
+    assert_eq!(cluster.chain(), Vec::from_iter((0..MOVES).map(|nth| ([FIRST, SECOND][nth as usize % 2], nth + 1))));
+    assert!(cluster.groups[&cluster.home()].encode().len() < 8_000);
+}
+
+#[test]
+fn the_long_chains_of_a_hand_over_take_at_most_12_mib() {
+    let largest = SealedExtent { group: GroupId(u32::MAX), end: Offset(u64::MAX), last_time_ms: 1 << 48 };
+    assert!(postcard::to_stdvec(&largest).unwrap().len() * HAND_OVER_EXTENTS_MAX <= 12 << 20);
 }
 
 #[test]
