@@ -278,6 +278,7 @@ impl Background {
                 // The catalog's replica gets a share, too.
                 cache_bytes: (c.cache_bytes / (u64::from(c.data_groups) + 1)) as usize,
                 queue_bytes: c.max_queue_bytes as usize,
+                preallocate: c.preallocate,
                 direct_io: c.direct_io != DirectIo::Off,
                 read_ahead: self.service.memory().read_ahead.clone(),
                 mark_delay: MARK_DELAY,

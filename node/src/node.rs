@@ -450,11 +450,10 @@ fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets:
     let (home, Secrets { keys, provider, .. }) = (Home::of(config), secrets);
     let sts = provider.zip(keys.clone()).map(|(provider, keys)| Sts { provider, keys });
     let identity = match keys {
-        None => Identity::development(home.clone()),
-        Some(keys) => Identity::verified(home.clone(), keys, Duration::from_secs(config.kinesis_clock_skew_s)),
+        None => Identity::development(home),
+        Some(keys) => Identity::verified(home, keys, Duration::from_secs(config.kinesis_clock_skew_s)),
     };
-    let origins = config.kinesis_allowed_origins.clone();
-    AwsApi::new(service.clone(), intake, home, identity, sts, origins, config.kinesis_call_limits)
+    AwsApi::new(service.clone(), intake, identity, sts, config)
 }
 
 /// The tasks that run until the node stops.

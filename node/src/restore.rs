@@ -190,7 +190,11 @@ impl Restore {
         let dir = config.data_dir.join("groups").join(group.0.to_string());
         disk::create_dir_all(&dir).await?;
         let identity = LogIdentity { cluster: self.cluster.0, node: config.node_id.0, group: group.0 };
-        let options = LogOptions { segment_bytes: config.segment_bytes, ..LogOptions::default() };
+        let options = LogOptions {
+            segment_bytes: config.segment_bytes,
+            preallocate: config.preallocate,
+            ..LogOptions::default()
+        };
         RestoredLog::create(&dir, identity, options, voters, start).await
     }
 

@@ -37,6 +37,8 @@ use crate::writer;
 pub struct LogOptions {
     /// Size of a segment file in bytes. An entry that is larger gets a segment of its own size.
     pub segment_bytes: u64,
+    /// Reserve a segment's disk space when it is created. Otherwise its file is sparse, and a write may find the disk full.
+    pub preallocate: bool,
     /// Bytes of entries kept in memory: the newest ones, and some that were read from files. Entries that are not durable
     /// yet are kept in any case.
     pub cache_bytes: usize,
@@ -58,6 +60,7 @@ impl Default for LogOptions {
     fn default() -> LogOptions {
         LogOptions {
             segment_bytes: 64 << 20,
+            preallocate: true,
             cache_bytes: 32 << 20,
             queue_bytes: 32 << 20,
             check_all: false,

@@ -265,7 +265,7 @@ impl Opening<'_> {
             prev_end: 0,
             state: HardState::default(),
         };
-        let created = segment::create(self.dir, &header).await;
+        let created = segment::create(self.dir, &header, options.preallocate).await;
         let file = created.map_err(|error| OpenError::Io { path: self.dir.to_path_buf(), error })?;
         let ledger = Ledger::starting_at(&header);
         let end = Position { seq: header.seq, offset: HEADER_BLOCK };

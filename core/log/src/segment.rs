@@ -225,11 +225,15 @@ impl Control {
 }
 
 /// Creates the segment's file and makes it durable under its final name. Until then, the segment does not exist.
-pub(crate) async fn create(dir: &Path, header: &SegmentHeader) -> io::Result<File> {
+pub(crate) async fn create(dir: &Path, header: &SegmentHeader, preallocate: bool) -> io::Result<File> {
     let path = dir.join(header.seq.file_name());
     let temporary = dir.join(header.seq.file_name() + TEMPORARY_SUFFIX);
     let file = File::open(&temporary, Open::CreateNew).await?;
-    file.allocate(header.capacity).await?;
+    if preallocate {
+        file.allocate(header.capacity).await?;
+    } else {
+        file.set_len(header.capacity).await?;
+    }
     file.write_at_sync(0, vec![Bytes::from(header.encode())]).await?;
     disk::rename(&temporary, &path).await?;
     reachable!(Mark::SegmentRenamed);

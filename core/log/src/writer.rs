@@ -148,7 +148,7 @@ impl Writer {
         let Roll { summary, header } = roll;
         assert_eq!(self.synced, self.end, "a segment is synced whole before its successor is made");
         assert_eq!(header.prev_end, self.end.offset);
-        let new = segment::create(&core.dir, header).await?;
+        let new = segment::create(&core.dir, header, core.options.preallocate).await?;
         reachable!(Mark::RollBeforeSeal);
         let seal_len = seal::write(&self.file, self.salt, self.end.offset, header.seq, summary.as_ref()).await?;
         let old = self.end.seq;

@@ -43,6 +43,7 @@ pub use self::{AwsApi as Face, HttpHandler as Door, HttpLayer as DoorLayer, dyna
 
 use self::http::{HttpCall, Reply};
 use self::kinesis::rates::Rates;
+use crate::config::NodeConfig;
 use crate::intake::Intake;
 use crate::metrics::NodeMetrics;
 use crate::service::Service;
@@ -85,6 +86,8 @@ struct Shared {
     origins: Vec<String>,
     /// `None`: an account's calls are not limited.
     rates: Option<Rates>,
+    /// How long a stream's description waits for the stream to be ACTIVE or gone.
+    describe_wait: Duration,
     /// Shared with the gRPC API.
     intake: Intake,
     deadline: Duration,
@@ -100,20 +103,20 @@ impl Shared {
 }
 
 impl AwsApi {
-    /// The AWS APIs over `service`. `origins`: the web pages that may call it. `limited`: accounts are held to Kinesis'
-    /// limits on calls per second, streams and shards.
-    pub fn new(
-        service: Service,
-        intake: Intake,
-        home: Home,
-        identity: Identity,
-        sts: Option<Sts>,
-        origins: Vec<String>,
-        limited: bool,
-    ) -> AwsApi {
-        let (deadline, metrics) = (service.deadline(), service.metrics());
-        let rates = limited.then(Rates::new);
-        AwsApi(Arc::new(Shared { service, home, identity, sts, origins, rates, intake, deadline, metrics }))
+    /// The AWS APIs over `service`.
+    pub fn new(service: Service, intake: Intake, identity: Identity, sts: Option<Sts>, config: &NodeConfig) -> AwsApi {
+        AwsApi(Arc::new(Shared {
+            home: Home::of(config),
+            identity,
+            sts,
+            origins: config.kinesis_allowed_origins.clone(),
+            rates: config.kinesis_call_limits.then(Rates::new),
+            describe_wait: Duration::from_millis(config.kinesis_describe_wait_ms),
+            intake,
+            deadline: service.deadline(),
+            metrics: service.metrics(),
+            service,
+        }))
     }
 
     /// Answers a request that came to the client port and is not gRPC.

@@ -37,6 +37,7 @@ pub use object_store::ObjectStoreConfig;
 pub(crate) use parse::{is_account, is_region};
 pub use settings::{A_FILE, Alike, DefaultValue, Kind, SETTINGS, Setting, find};
 use sources::Texts;
+pub use sources::setting_of_variable;
 
 /// A founding node, as listed in every node's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -153,6 +154,8 @@ pub struct NodeConfig {
     pub read_lease: bool,
     /// Size of a log segment.
     pub segment_bytes: u64,
+    /// Whether segments and the ballast take their disk space in advance.
+    pub preallocate: bool,
     /// Whether log writes and read-ahead bypass the page cache.
     pub direct_io: DirectIo,
     /// The longest pause between the log entries of a busy group.
@@ -240,6 +243,8 @@ pub struct NodeConfig {
     pub kinesis_clock_skew_s: u64,
     /// Whether accounts have the limits of the Kinesis service: calls per second, streams and shards.
     pub kinesis_call_limits: bool,
+    /// How long DescribeStream waits for a change of the stream to end.
+    pub kinesis_describe_wait_ms: u64,
     /// The origins of web pages whose scripts may call the Kinesis API.
     pub kinesis_allowed_origins: Vec<String>,
     /// Deadline for requests that set none, and the maximum for those that do.

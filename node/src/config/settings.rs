@@ -109,6 +109,9 @@ pub const SETTINGS: &[Setting] = &[
         .alike(|c| on_or_off(c.read_lease)),
     setting("segment_bytes", Kind::Size { min: 32 * MIB, max: GIB }, Text("64MiB"),
         "Size of a log segment, and of the records in an object"),
+    setting("preallocate", SWITCH, Text("on"),
+        "Whether log segments, and a reserve for starting on a full disk, take their space in advance")
+        .note("`off` suits tests: an empty node takes a few MB, but a full disk then stops its replicas until there is space again."),
     setting("direct_io", DIRECT_IO, Text("auto"),
         "Whether log writes and read-ahead bypass the page cache; off takes more CPU time, but consumers that lag read from memory")
         .note("On a file system without direct I/O, `auto` logs that it is off, and with `on` the node does not start."),
@@ -219,6 +222,9 @@ pub const SETTINGS: &[Setting] = &[
         "Whether to enforce Kinesis' limits for an account: control-plane calls a second, shards, on-demand streams")
         .note("See [the limits](../use/kinesis.md#operations). Each node counts only the calls it receives.")
         .alike(|c| on_or_off(c.kinesis_call_limits)),
+    setting("kinesis_describe_wait_ms", milliseconds(0, 5_000), Text("0"),
+        "How long DescribeStream and DescribeStreamSummary wait for a stream's creation, change or deletion to end")
+        .note("The SDKs' waiters sleep for ten seconds unless their first call sees the end. `braid dev` sets 2000."),
     setting("kinesis_allowed_origins", ORIGINS, Text("none"),
         "The origins of web pages whose scripts may call the Kinesis API")
         .note("See [browsers](../use/kinesis.md#browsers).")

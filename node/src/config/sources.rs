@@ -21,6 +21,7 @@ const OTHERS: &[&str] = &[
     "BRAID_KEY_FILE",
     "BRAID_KINESIS_ENDPOINT",
     "BRAID_DUCKDB",
+    "BRAID_LIBJQ",
 ];
 
 /// The text of every setting that was given, with its source.
@@ -75,11 +76,11 @@ impl Texts {
     /// Adds environment variables. Skips those that are not node settings; an empty variable counts as not set.
     pub fn env(&mut self, variables: impl IntoIterator<Item = (String, String)>) {
         for (variable, text) in variables {
-            let Some(name) = variable.strip_prefix(PREFIX) else { continue };
-            if text.is_empty() || OTHERS.contains(&variable.as_str()) || is_service_link(&variable) {
-                continue;
+            if let Some(name) = setting_of_variable(&variable)
+                && !text.is_empty()
+            {
+                self.set(&name, text, Source::Env(variable));
             }
-            self.set(&name.to_lowercase(), text, Source::Env(variable.clone()));
         }
     }
 
@@ -89,6 +90,13 @@ impl Texts {
             self.set(name, text, Source::Flag(format!("--{}", name.replace('_', "-"))));
         }
     }
+}
+
+/// The setting that an environment variable names, which may not exist. `None` if the variable is not meant for a node.
+pub fn setting_of_variable(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix(PREFIX)?;
+    let is_for_others = OTHERS.contains(&variable) || is_service_link(variable);
+    (!is_for_others).then(|| name.to_lowercase())
 }
 
 /// Kubernetes sets `BRAID_PORT_7070_TCP_ADDR`, `BRAID_SERVICE_HOST` and similar variables in every pod if there is a

@@ -222,7 +222,8 @@ impl Service {
             marker_error: Mutex::default(),
             clock,
             space: {
-                let ballast = (config.index == IndexKind::RocksDb).then(|| Ballast::of(&config.data_dir));
+                let has_ballast = config.preallocate && config.index == IndexKind::RocksDb;
+                let ballast = has_ballast.then(|| Ballast::of(&config.data_dir));
                 DiskSpace::new(config.data_dir.clone(), config.disk_reserve_bytes, ballast)
             },
             memory: Memory::new(config),

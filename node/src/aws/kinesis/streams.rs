@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use braid_env::time::Instant;
 use braid_stream::catalog::{Attributes, StreamMode, StreamStatus};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::limits::{KIB, LimitOverrides, SHARDS_ON_DEMAND};
@@ -92,6 +93,18 @@ impl KinesisCall<'_> {
         found.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
+    /// Waits for up to `kinesis_describe_wait_ms`, until the stream is ACTIVE or gone. The caller then meets any error itself.
+    async fn wait_for_change(&self, stream: &Named) {
+        let now = Instant::now();
+        let until = now + self.api.describe_wait.min((self.call.deadline - now) / 2);
+        while Instant::now() < until
+            && let Ok((routes, _)) = self.available_description(stream).await
+            && routes.stream.status != StreamStatus::Active
+        {
+            braid_env::time::sleep(CREATING_POLL).await;
+        }
+    }
+
     /// The stream and its attributes, also while the catalog has no quorum.
     pub(super) async fn available_description(&self, stream: &Named) -> Result<(Arc<StreamRoutes>, Attributes), Fault> {
         let service = &self.api.service;
@@ -103,6 +116,7 @@ impl KinesisCall<'_> {
 
     pub(super) async fn describe_stream(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
+        self.wait_for_change(&stream).await;
         let limit = input.integer("Limit").unwrap_or(PAGE).min(PAGE) as usize;
         let filter = input.text("ExclusiveStartShardId").map(after_shard).transpose()?.unwrap_or(ShardFilter::All);
         let (from, service) = (ShardFrom::Start(filter), &self.api.service);
@@ -122,6 +136,7 @@ impl KinesisCall<'_> {
 
     pub(super) async fn describe_stream_summary(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
+        self.wait_for_change(&stream).await;
         let (found, it) = self.available_description(&stream).await?;
         let summary = attributes::describe(common(&stream, &found), &it)
             .with("OpenShardCount", open_shards(&found))
