@@ -13,6 +13,7 @@
 mod commands;
 mod connect;
 mod exit;
+mod help;
 mod input;
 mod interrupt;
 mod output;
@@ -30,7 +31,7 @@ use commands::{
     scale, schema, shard, source, sql, stream, tail, thing, trigger, tunnel, worker,
 };
 use connect::Endpoints;
-use exit::{EXIT_CODES, Exit, Failure};
+use exit::{Exit, Failure};
 use interrupt::unless_interrupted;
 use output::Format;
 
@@ -44,27 +45,10 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 #[unsafe(export_name = "malloc_conf")]
 static MALLOC_CONF: &[u8; 28] = b"oversize_threshold:67108864\0";
 
-const START_HERE: &str = "\
-Start here:
-  braid dev                      three nodes and a web console
-  braid stream create clicks --shards 4
-  braid put clicks 'hello' --key me
-  braid tail clicks --from trim-horizon
-
-Something is wrong:
-  braid doctor                   what it is, and how to fix it
-
-Exit codes:";
-
-fn after_help() -> String {
-    let codes = EXIT_CODES.iter().map(|(exit, text)| format!("\n  {:>3}  {text}", *exit as u8));
-    codes.fold(START_HERE.to_string(), |help, line| help + &line)
-}
-
 /// Braid: a durable, replicated stream store with the contract of Amazon Kinesis.
 #[derive(Parser)]
 #[command(name = "braid", version = braid_version::text())]
-#[command(after_help = after_help(), max_term_width = 100, arg_required_else_help = true)]
+#[command(after_help = help::exit_codes(), arg_required_else_help = true)]
 struct Cli {
     #[command(flatten)]
     endpoints: Endpoints,
@@ -185,7 +169,7 @@ fn main() -> std::process::ExitCode {
 
 /// The arguments. Prints help and mistakes as text and ends the process, unless a mistake has to be told as JSON.
 fn parse() -> Result<Cli, Failure> {
-    let matches = flowing(Cli::command()).try_get_matches();
+    let matches = help::lay_out(Cli::command(), None).try_get_matches();
     let cli = matches.and_then(|it| Cli::from_arg_matches(&it).map_err(|e| e.format(&mut Cli::command())));
     let error = match cli {
         Ok(cli) => return Ok(cli),
@@ -204,27 +188,6 @@ fn parse() -> Result<Cli, Failure> {
     }
     let text = error.render().to_string();
     Err(Failure::usage(text.trim().trim_start_matches("error: ").to_string()))
-}
-
-/// The command, with descriptions that fit any terminal: clap wraps each paragraph anew. Indented lines stay.
-fn flowing(command: clap::Command) -> clap::Command {
-    let about = command.get_long_about().map(|text| flow(&text.to_string()));
-    let command = if let Some(about) = about { command.long_about(about) } else { command };
-    command.mut_subcommands(flowing)
-}
-
-fn flow(text: &str) -> String {
-    let mut flowing = String::new();
-    let mut breaks = true;
-    for line in text.lines() {
-        let stays = line.is_empty() || line.starts_with(' ');
-        if !flowing.is_empty() {
-            flowing.push(if breaks || stays { '\n' } else { ' ' });
-        }
-        flowing.push_str(line);
-        breaks = stays;
-    }
-    flowing
 }
 
 impl Command {
@@ -248,7 +211,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             Some(command) => members::run(command, &endpoints, output).await,
             None => node::run(*args, output).await,
         },
-        Command::Dev(args) => dev::run(args).await,
+        Command::Dev(args) => dev::run(args, output).await,
         Command::Console(args) => console::run(args, &endpoints, output).await,
         Command::Stream(command) => stream::run(command, &endpoints, output).await,
         Command::Shard(command) => shard::run(command, &endpoints, output).await,
@@ -296,6 +259,7 @@ mod tests {
     use braid_node::config::NodeConfig;
 
     use super::*;
+    use crate::exit::EXIT_CODES;
 
     #[test]
     fn the_arguments_fit_together() {
@@ -313,7 +277,7 @@ mod tests {
 
     #[test]
     fn help_fits_into_80_columns() {
-        let mut command = flowing(Cli::command()).term_width(80);
+        let mut command = help::lay_out(Cli::command(), Some(80));
         command.build();
         all(&mut command, "", &mut |name, command| {
             // Examples are not wrapped by hand: a longer line would be broken where nobody can copy it.
@@ -343,12 +307,6 @@ mod tests {
         let variables = names.iter().map(|name| (name.clone(), "x".to_string()));
         let error = NodeConfig::from_sources(None, variables, []).unwrap_err().to_string();
         assert!(error.contains("node_id") && !error.contains("not a setting"), "{error}");
-    }
-
-    #[test]
-    fn paragraphs_flow_and_examples_stay() {
-        let text = "One\ntwo.\n\nExamples:\n  a b\n  c";
-        assert_eq!(flow(text), "One two.\n\nExamples:\n  a b\n  c");
     }
 
     #[test]

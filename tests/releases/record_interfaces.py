@@ -26,7 +26,7 @@ def flags(program: Path, *command: str) -> Iterator[str]:
     options = re.findall(r"^(?:  (-\w),? | {6})(--[\w-]+)?", text, re.MULTILINE)
     names = [name for option in options for name in option if name] + re.findall(r"\[env:\s+(\w+)=", text)
     yield f"{' '.join(['braid', *command])}: {' '.join(sorted(set(names)))}\n"
-    listing = text.partition("Commands:\n")[2].partition("\n\n")[0]
+    listing = "\n".join(group.partition("\n\n")[0] for group in text.split("Commands:\n")[1:])
     for name in re.findall(r"^  (\S+)", listing, re.MULTILINE):
         if name != "help":
             yield from flags(program, *command, name)

@@ -29,7 +29,7 @@ const ROWS_MAX: usize = 20;
 /// A busy Raft group's followers may lack this many entries.
 const LAG_USUAL: u64 = 64;
 
-/// Look at the cluster
+/// Inspect, set up, rebalance and upgrade the cluster
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// Show nodes, zones, leaders and how far replicas lag

@@ -112,11 +112,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     }
     let (found, _) = preflight::machine(&config).await;
     found.refuse()?;
-    tracing_subscriber::fmt()
-        .with_env_filter(EnvFilter::new(&config.log_level))
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
-        .init();
+    start_logging(&config);
     found.log();
     // Do this before anything that could need stopping: a signal in the first milliseconds counts too.
     let mut stop = pin!(stop_asked(args.while_stdin_open)?);
@@ -142,6 +138,15 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     };
     tracing::info!("stopping: {why}; handing over leaderships");
     end(node).await
+}
+
+/// Logs to stderr.
+pub fn start_logging(config: &NodeConfig) {
+    tracing_subscriber::fmt()
+        .with_env_filter(EnvFilter::new(&config.log_level))
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr()))
+        .init();
 }
 
 /// Stops the node; at once if asked again, or if it takes too long.

@@ -295,8 +295,9 @@ fn no_command_is_left_out() {
         let args: Vec<&str> = command.iter().map(String::as_str).collect();
         let help = run(&[&args, ["--help"].as_slice()].concat());
         let help = String::from_utf8(help.stdout).expect("text");
-        // `Commands:`, and then a line for each, until an empty one.
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        // Each heading that ends with `Commands:` has a line for each, until an empty one.
+        let listed =
+            help.split("Commands:\n").skip(1).flat_map(|group| group.lines().take_while(|line| !line.is_empty()));
         let names = listed.filter(|line| line.starts_with("  ") && !line.starts_with("   "));
         let names = names.filter_map(|line| line.split_whitespace().next()).filter(|name| *name != "help");
         let subcommands: Vec<Vec<String>> =

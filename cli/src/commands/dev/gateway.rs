@@ -36,7 +36,7 @@ pub fn prepare(args: &GatewayArgs, layout: &Layout) -> Result<Option<Service>, F
         Some(file) => return Err(Failure::usage(format!("--gateway-config: there is no file {}", file.display()))),
         None => write_config(layout)?,
     };
-    Service::new("gateway", Command::new(program), config, layout).map(Some)
+    Service::new("gateway", Command::new(program), config, &layout.dir, &layout.endpoints()).map(Some)
 }
 
 fn write_config(layout: &Layout) -> Result<PathBuf, Failure> {

@@ -14,9 +14,15 @@ use braid_node::ClusterKeys;
 use braid_node::config::ObjectStoreConfig;
 use braid_node::tier::ObjectStore;
 
+use super::settings::Settings;
 use crate::exit::{Exit, Failure};
 
 pub const NODES: u64 = 3;
+
+pub const DEFAULT_PORT: u16 = 4570;
+
+/// The other ports lie above the first one.
+const FIRST_PORT_MAX: u16 = 65_000;
 
 /// Peer ports are this far above client ports, metrics ports twice as far.
 const STEP: u16 = 10;
@@ -31,18 +37,22 @@ pub struct Layout {
     /// An absolute path.
     pub dir: PathBuf,
     port: u16,
-    throttle: String,
-    log_level: String,
+    pub settings: Settings,
     /// Lines of settings.
     object_store: String,
 }
 
 impl Layout {
-    pub fn new(dir: &Path, port: u16, throttle: &str, log_level: &str) -> Result<Layout, Failure> {
+    pub fn new(dir: &Path, port: u16, settings: Settings) -> Result<Layout, Failure> {
+        if port > FIRST_PORT_MAX {
+            return Err(Failure::usage(format!(
+                "--port {port} is too high: three nodes need one up to {FIRST_PORT_MAX}"
+            )));
+        }
         let failed = |e: std::io::Error| Failure::failed(format!("can't use {}: {e}", dir.display()));
         fs::create_dir_all(dir).map_err(failed)?;
         let dir = fs::canonicalize(dir).map_err(failed)?;
-        Ok(Layout { dir, port, throttle: throttle.into(), log_level: log_level.into(), object_store: String::new() })
+        Ok(Layout { dir, port, settings, object_store: String::new() })
     }
 
     /// Without one, the nodes keep that of their last start: it may have the only copy of records.
@@ -80,7 +90,11 @@ impl Layout {
     }
 
     pub fn client(&self, node: u64) -> String {
-        self.address(node, 0)
+        self.settings.listen.local(self.client_port(node))
+    }
+
+    fn client_port(&self, node: u64) -> u16 {
+        self.port + (node as u16 - 1)
     }
 
     pub fn peer(&self, node: u64) -> String {
@@ -158,7 +172,8 @@ impl Layout {
     /// Checks that every port is free. Otherwise a second cluster would talk to the first.
     pub fn check_free(&self) -> Result<(), Failure> {
         for node in 1..=NODES {
-            for address in [self.client(node), self.peer(node), self.metrics(node)] {
+            let client = self.settings.listen.socket(self.client_port(node)).to_string();
+            for address in [client, self.peer(node), self.metrics(node)] {
                 if let Err(e) = TcpListener::bind(&address) {
                     return Err(Failure::failed(format!("{address} can't be listened on: {e}"))
                         .hint("Is another `braid dev` running? Stop it, or use another --port and --data-dir."));
@@ -170,50 +185,41 @@ impl Layout {
 
     fn check_port(&self) -> Result<(), Failure> {
         let Ok(before) = braid_env::text::read_blocking(self.config(1)) else { return Ok(()) };
-        let ours = format!("client_listen = {:?}", self.client(1));
-        match before.lines().find(|line| line.starts_with("client_listen")) {
-            Some(line) if line != ours => {
-                let address = line.split('"').nth(1).unwrap_or(line);
-                let port = address.rsplit(':').next().unwrap_or(address);
-                Err(Failure::new(
-                    Exit::Usage,
-                    format!("the cluster in {} was made with --port {port}, not {}", self.dir.display(), self.port),
-                )
-                .hint(format!("Use --port {port}, or another --data-dir.")))
-            }
+        let address = before.lines().find(|line| line.starts_with("client_listen"));
+        match address.and_then(|line| line.trim_end_matches('"').rsplit(':').next()) {
+            Some(port) if port != self.port.to_string() => Err(Failure::new(
+                Exit::Usage,
+                format!("the cluster in {} was made with --port {port}, not {}", self.dir.display(), self.port),
+            )
+            .hint(format!("Use --port {port}, or another --data-dir."))),
             _ => Ok(()),
         }
     }
 
-    fn toml(&self, node: u64) -> String {
+    pub fn toml(&self, node: u64) -> String {
         let mut text = format!(
             "# Written by `braid dev` at every start; changes are lost.\n\
              node_id = {node}\n\
              zone = {:?}\n\
              data_dir = {:?}\n\
-             client_listen = {:?}\n\
              peer_listen = {:?}\n\
              metrics_listen = {:?}\n\
-             cluster_key = {:?}\n\
-             memory_bytes = \"1GiB\"\n\
-             throttle = {:?}\n\
-             log_level = {:?}\n",
+             cluster_key = {:?}\n",
             self.zone(node),
             self.data_dir(node),
-            self.client(node),
             self.peer(node),
             self.metrics(node),
             self.cluster_key(),
-            self.throttle,
-            self.log_level,
         );
+        text.push_str(&self.settings.listen.toml(self.client_port(node)));
+        text.push_str(&self.settings.toml());
         text.push_str(&self.object_store);
         for seed in 1..=NODES {
             text.push_str(&format!(
                 "\n[[cluster]]\nid = {seed}\nzone = {:?}\npeer = {:?}\nclient = {:?}\n",
                 self.zone(seed),
                 self.peer(seed),
-                self.client(seed)
+                self.settings.listen.advertised(self.client_port(seed))
             ));
         }
         text
@@ -223,7 +229,12 @@ impl Layout {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::dev::settings::SettingArgs;
     use braid_node::config::NodeConfig;
+
+    fn layout(dir: &Path, port: u16, flags: &[&str]) -> Layout {
+        Layout::new(dir, port, Settings::new(&SettingArgs::parse(flags), &[], []).unwrap()).unwrap()
+    }
 
     #[tokio::test]
     async fn the_object_store_is_remembered_and_not_replaced() {
@@ -235,7 +246,7 @@ mod tests {
             key_file: None,
         };
         for name in [Some("a"), None, Some("a"), Some("b")] {
-            let mut layout = Layout::new(dir.path(), 4570, "on", "info").unwrap();
+            let mut layout = layout(dir.path(), 4570, &[]);
             assert_eq!(layout.set_object_store(name.map(store)).await.is_ok(), name != Some("b"));
             layout.write().unwrap();
             assert!(layout.toml(3).contains(&store("a").url));
@@ -245,7 +256,7 @@ mod tests {
     #[test]
     fn every_node_gets_a_valid_configuration() {
         let dir = tempfile::tempdir().unwrap();
-        let layout = Layout::new(dir.path(), 4570, "off", "info").unwrap();
+        let layout = layout(dir.path(), 4570, &["--throttle", "off"]);
         for node in 1..=NODES {
             let path = layout.config(node);
             let config = NodeConfig::from_sources(Some((&path, &layout.toml(node))), [], []).unwrap();
@@ -255,11 +266,21 @@ mod tests {
     }
 
     #[test]
+    fn only_the_client_port_is_opened_to_containers() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = layout(dir.path(), 4570, &["--listen", "0.0.0.0", "--advertise", "host.docker.internal"]);
+        let config = NodeConfig::from_sources(Some((&layout.config(2), &layout.toml(2))), [], []).unwrap();
+        assert_eq!(Vec::from_iter(config.open_ports().iter().map(|open| open.address.to_string())), ["0.0.0.0:4571"]);
+        assert_eq!(config.client_advertise, "host.docker.internal:4571");
+        assert_eq!(layout.client(2), "127.0.0.1:4571");
+    }
+
+    #[test]
     fn a_directory_is_bound_to_its_port() {
         let dir = tempfile::tempdir().unwrap();
-        Layout::new(dir.path(), 4570, "on", "info").unwrap().write().unwrap();
-        Layout::new(dir.path(), 4570, "off", "info").unwrap().write().unwrap();
-        let other = Layout::new(dir.path(), 5570, "on", "info").unwrap().write();
+        layout(dir.path(), 4570, &[]).write().unwrap();
+        layout(dir.path(), 4570, &["--listen", "::"]).write().unwrap();
+        let other = layout(dir.path(), 5570, &[]).write();
         assert!(other.unwrap_err().to_string().contains("--port 4570"));
     }
 }

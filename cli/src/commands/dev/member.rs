@@ -77,8 +77,9 @@ pub fn isolate(command: &mut Command) {
     // Ctrl-C in a terminal signals a whole process group. Only `braid dev` should get it: it stops
     // the nodes gracefully, and a second Ctrl-C must not end them at once.
     command.process_group(0);
-    // A variable in the environment would override the file, with one value for all three nodes.
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("BRAID_")) {
+    // The nodes' files have the variables' settings, and a key or a CA is for another cluster.
+    let is_passed_on = |name: &str| !name.starts_with("BRAID_") || ["BRAID_DUCKDB", "BRAID_LIBJQ"].contains(&name);
+    for (name, _) in super::variables().filter(|(name, _)| !is_passed_on(name)) {
         command.env_remove(name);
     }
 }

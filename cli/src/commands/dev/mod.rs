@@ -11,6 +11,8 @@ mod gateway;
 mod layout;
 mod member;
 mod service;
+mod settings;
+mod throwaway;
 mod worker;
 
 use std::path::{Path, PathBuf};
@@ -18,15 +20,18 @@ use std::time::{Duration, Instant};
 
 use braid_admin::cluster::ClusterView;
 use braid_client::{Client, ClientOptions, NodeId};
+use braid_node::config::NodeConfig;
 
 use super::storage::ObjectStoreArgs;
 use crate::exit::{Exit, Failure};
+use crate::output::{Format, print_json};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
 use gateway::GatewayArgs;
-use layout::{Layout, NODES};
+use layout::{DEFAULT_PORT, Layout, NODES};
 use member::Member;
 use service::Service;
+use settings::{SettingArgs, Settings};
 use worker::WorkerArgs;
 
 /// Run a whole cluster on this machine: three nodes in three zones
@@ -40,9 +45,13 @@ use worker::WorkerArgs;
 /// Ports, with --port 4570: clients 4570-4572, devices 4575-4577, the web console 4579, nodes among themselves 4580-4582,
 /// metrics 4590-4592.
 ///
+/// BRAID_* variables change the nodes' settings, except for their files, addresses and keys.
+///
 /// Examples:
 ///   braid dev
 ///   braid dev --data-dir /tmp/braid --port 5570
+///   BRAID_RETENTION_CEILING_HOURS=720 braid dev
+///   braid dev --throwaway -o json
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Args {
@@ -50,21 +59,24 @@ pub struct Args {
     #[arg(long, value_name = "DIR", default_value = "./braid-data")]
     data_dir: PathBuf,
 
-    /// The first node's client port; the other ports follow from it
-    #[arg(long, default_value_t = 4570, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
-    port: u16,
+    /// The first node's client port; the other ports follow from it [default: 4570; with --throwaway, a free one]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1024..))]
+    port: Option<u16>,
+
+    /// For tests: run one node without gateway and console, and delete its data when it stops
+    #[arg(long, conflicts_with_all = ["data_dir", "object_store", "gateway_config", "console_port"])]
+    throwaway: bool,
+
+    /// Stop when standard input ends, so that nothing outlives the process that started this one
+    #[arg(long)]
+    exit_with_stdin: bool,
 
     /// Give up if the cluster isn't ready after this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "60s")]
     ready_within: Duration,
 
-    /// Whether shards' rates are enforced, as in production: on or off
-    #[arg(long, value_name = "SWITCH", default_value = "on", value_parser = ["on", "off"])]
-    throttle: String,
-
-    /// What the nodes write to their logs
-    #[arg(long, value_name = "LEVEL", default_value = "info")]
-    log_level: String,
+    #[command(flatten)]
+    settings: SettingArgs,
 
     #[command(flatten)]
     object_store: ObjectStoreArgs,
@@ -82,16 +94,22 @@ pub struct Args {
 /// Interval between readiness checks: too short for a person to notice.
 const READY_POLL: Duration = Duration::from_millis(100);
 
-pub async fn run(args: Args) -> Result<(), Failure> {
-    let mut layout = Layout::new(&args.data_dir, args.port, &args.throttle, &args.log_level)?;
+pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
+    if args.throwaway {
+        return throwaway::run(args, format).await;
+    }
+    let settings = Settings::new(&args.settings, &[], variables())?;
+    let mut layout = Layout::new(&args.data_dir, args.port.unwrap_or(DEFAULT_PORT), settings)?;
     layout.check_free()?;
     layout.set_object_store(args.object_store.config()?).await?;
-    let worker = worker::prepare(&args.worker, &layout)?;
+    check_config(&layout.toml(1))?;
+    let worker = worker::prepare(&args.worker, &layout.dir, &layout.endpoints())?;
     let has_worker = worker.is_some();
     let mut services = Vec::from_iter(worker.into_iter().chain(gateway::prepare(&args.gateway, &layout)?));
     let console = console::prepare(&args.console, &layout).await?;
     layout.write()?;
-    let mut interrupts = Interrupts::watch()?;
+    layout.settings.listen.warn_if_open();
+    let mut interrupts = Interrupts::watch(args.exit_with_stdin)?;
     let mut members = Vec::new();
     for node in 1..=NODES {
         members.push(Member::start(&layout, node).await?);
@@ -112,7 +130,11 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         tokio::spawn(console.serve());
         url
     });
-    welcome(&layout, &members, &mut services, has_worker, console_url.as_deref(), started.elapsed());
+    if format == Format::Json {
+        print_ready_json(&layout.endpoints(), &layout.dir)?;
+    } else {
+        welcome(&layout, &members, &mut services, has_worker, console_url.as_deref(), started.elapsed());
+    }
 
     let outcome = watch(&layout, &mut members, &mut services, &mut interrupts).await;
     eprintln!("\nStopping …");
@@ -121,6 +143,25 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         () = interrupts.next() => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
     }
     outcome
+}
+
+/// The environment. `std::env::vars` would panic at a variable that is not UTF-8.
+fn variables() -> impl Iterator<Item = (String, String)> {
+    std::env::vars_os().filter_map(|(name, text)| Some((name.into_string().ok()?, text.to_string_lossy().into_owned())))
+}
+
+/// Parses a node's file as the node will.
+fn check_config(toml: &str) -> Result<NodeConfig, Failure> {
+    NodeConfig::from_sources(Some((Path::new("made by `braid dev`"), toml)), [], [])
+        .map_err(|error| Failure::usage(error.to_string()).hint("Check the flags, and the BRAID_* variables."))
+}
+
+fn print_ready_json(endpoints: &[String], dir: &Path) -> Result<(), Failure> {
+    let kinesis_endpoint = format!("http://{}", endpoints[0]);
+    let data_dir = dir.to_string_lossy();
+    Ok(print_json(
+        &serde_json::json!({ "endpoints": endpoints, "kinesis_endpoint": kinesis_endpoint, "data_dir": data_dir }),
+    )?)
 }
 
 /// Waits until every node is ready and every group has a leader.
@@ -261,17 +302,26 @@ fn last_lines(log: &Path) -> String {
     lines[lines.len().saturating_sub(6)..].join("\n")
 }
 
-/// Ctrl-C and SIGTERM.
+/// Ctrl-C, SIGTERM, and perhaps the end of standard input.
 struct Interrupts {
     interrupt: tokio::signal::unix::Signal,
     terminate: tokio::signal::unix::Signal,
+    stdin_ended: tokio::sync::mpsc::Receiver<()>,
 }
 
 impl Interrupts {
-    fn watch() -> Result<Interrupts, Failure> {
+    fn watch(includes_stdin: bool) -> Result<Interrupts, Failure> {
         use tokio::signal::unix::{SignalKind, signal};
         let cant = |e: std::io::Error| Failure::failed(format!("can't watch for signals: {e}"));
+        let (ended, stdin_ended) = tokio::sync::mpsc::channel(1);
+        if includes_stdin {
+            std::thread::spawn(move || {
+                let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+                let _ = ended.try_send(());
+            });
+        }
         Ok(Interrupts {
+            stdin_ended,
             interrupt: signal(SignalKind::interrupt()).map_err(cant)?,
             terminate: signal(SignalKind::terminate()).map_err(cant)?,
         })
@@ -281,6 +331,7 @@ impl Interrupts {
         tokio::select! {
             _ = self.interrupt.recv() => {}
             _ = self.terminate.recv() => {}
+            Some(()) = self.stdin_ended.recv() => {}
         }
     }
 }

@@ -1,14 +1,13 @@
 //! The worker or the gateway of a development cluster. Unlike a node, it is restarted when it ends, as a service manager would do.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use tokio::process::{Child, Command};
 
 use super::last_lines;
-use super::layout::Layout;
 use super::member::{STOP_MAX, isolate};
 use crate::exit::{Exit, Failure};
 use crate::output::{print_line, print_stderr};
@@ -28,14 +27,20 @@ pub struct Service {
 }
 
 impl Service {
-    /// Starts nothing yet.
-    pub fn new(name: &'static str, mut command: Command, config: PathBuf, layout: &Layout) -> Result<Service, Failure> {
+    /// Starts nothing yet. Its log is in `dir`.
+    pub fn new(
+        name: &'static str,
+        mut command: Command,
+        config: PathBuf,
+        dir: &Path,
+        endpoints: &[String],
+    ) -> Result<Service, Failure> {
         command.args(["--exit-with-stdin", "--config"]).arg(&config);
-        let log = layout.dir.join(format!("{name}.log"));
+        let log = dir.join(format!("{name}.log"));
         let file = File::options().create(true).append(true).open(&log);
         let file = file.map_err(|error| Failure::failed(format!("can't open {}: {error}", log.display())))?;
         isolate(&mut command);
-        command.env("BRAID_ENDPOINT", layout.endpoints().join(","));
+        command.env("BRAID_ENDPOINT", endpoints.join(","));
         command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file);
         Ok(Service {
             name,
@@ -44,7 +49,8 @@ impl Service {
             log,
             child: None,
             started: Instant::now(),
-            announced: false,
+            // Unless it is restarted, only `announce` prints it: stdout may be for JSON.
+            announced: true,
             reported: String::new(),
         })
     }
@@ -95,6 +101,12 @@ impl Service {
         if problem != self.reported {
             print_stderr(&format!("\n*** The {} {problem}", self.name));
             self.reported = problem;
+        }
+    }
+
+    pub async fn kill(self) {
+        if let Some(mut child) = self.child {
+            let _ = child.kill().await;
         }
     }
 

@@ -1,10 +1,9 @@
 //! The worker of a development cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::process::Command;
 
-use super::layout::Layout;
 use super::service::Service;
 use crate::commands::worker::program;
 use crate::exit::Failure;
@@ -26,7 +25,7 @@ pub struct WorkerArgs {
 }
 
 /// Starts nothing yet. `None` if no worker is to run.
-pub fn prepare(args: &WorkerArgs, layout: &Layout) -> Result<Option<Service>, Failure> {
+pub fn prepare(args: &WorkerArgs, dir: &Path, endpoints: &[String]) -> Result<Option<Service>, Failure> {
     let program = match program() {
         _ if args.no_worker => return Ok(None),
         Err(missing) if args.worker_config.is_none() && args.allow_directory.is_empty() => {
@@ -44,5 +43,5 @@ pub fn prepare(args: &WorkerArgs, layout: &Layout) -> Result<Option<Service>, Fa
     for directory in &args.allow_directory {
         command.arg("--allow-directory").arg(directory);
     }
-    Service::new("worker", command, config, layout).map(Some)
+    Service::new("worker", command, config, dir, endpoints).map(Some)
 }
