@@ -1,0 +1,68 @@
+"""The code whose mutants the simulator judges: by area, a glob and a regular expression for the functions' names."""
+
+from workspace import Sources
+
+ALL = ".*"
+
+AREAS: dict[str, Sources] = {
+    "compaction": {
+        "core/log/src/hollow.rs": ALL,
+        "core/log/src/pack.rs": ALL,
+        "core/log/src/rewrite.rs": ALL,
+        "core/stream/src/group/horizon.rs": ALL,
+        "node/src/replication/reclaim.rs": ALL,
+        "node/src/service/device_store.rs": "tend_device_store|compact",
+    },
+    "trimming": {
+        "core/log/src/core.rs": "purge",
+        "core/log/src/ledger.rs": "purge",
+        "core/log/src/log.rs": "purge",
+        "core/stream/src/catalog/forgetting.rs": ALL,
+        "core/stream/src/device_store.rs": "limit_purge",
+        "core/stream/src/group.rs": "trim|forget|drop_stream",
+        "core/stream/src/group/gone.rs": ALL,
+        "core/stream/src/group/shards.rs": "may_trim|trim|remove_stream|remove_closed",
+        "node/src/control/forget.rs": ALL,
+        "node/src/maintenance/trim.rs": ALL,
+        "node/src/replication/group.rs": "purge_before",
+        "node/src/replication/log_store.rs": "purge",
+    },
+    "tiering": {
+        "core/stream/src/**/tier*.rs": ALL,
+        "node/src/read/cold.rs": ALL,
+        "node/src/service/tiering.rs": ALL,
+        "node/src/tier/**/*.rs": ALL,
+    },
+    "shard moves": {
+        "core/stream/src/**/extent*.rs": ALL,
+        "core/stream/src/catalog/shard_moves.rs": ALL,
+        "core/stream/src/group/inheritance.rs": ALL,
+        "core/stream/src/group/opening.rs": ALL,
+        "node/src/control/producer_copy.rs": ALL,
+        "node/src/read/former.rs": ALL,
+        "node/src/service/sealed_extents.rs": ALL,
+        "node/src/service/shard_moves.rs": ALL,
+    },
+    "replica moves": {
+        "core/stream/src/catalog/move_steps.rs": ALL,
+        "core/stream/src/catalog/moving.rs": ALL,
+        "core/stream/src/healing.rs": ALL,
+        "core/stream/src/moves.rs": ALL,
+        "node/src/control/moved_away.rs": ALL,
+        "node/src/control/replicas.rs": ALL,
+        "node/src/service/healing.rs": ALL,
+    },
+    "migrations": {
+        "core/stream/src/*/slots.rs": ALL,
+        "core/stream/src/catalog/homes.rs": ALL,
+        "core/stream/src/migration.rs": ALL,
+        "node/src/service/homes.rs": ALL,
+        "node/src/service/migrations.rs": ALL,
+    },
+    "fencing": {
+        "core/stream/src/consumer_group/incarnations.rs": ALL,
+        "core/stream/src/group/producers.rs": ALL,
+        "node/src/service/groups/fencing.rs": ALL,
+        "node/src/service/producers.rs": ALL,
+    },
+}
