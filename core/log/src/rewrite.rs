@@ -19,7 +19,7 @@ use std::path::PathBuf;
 
 use braid_env::disk::{self, File, Open};
 use braid_env::random;
-use braid_probe::{Bug, Mark, planted, reachable};
+use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
 use bytes::Bytes;
 
 use crate::check::PART_BYTES;
@@ -83,7 +83,7 @@ impl Rewrite {
 
     /// Whether there is enough for a write.
     pub(crate) fn is_due(&self) -> bool {
-        self.out.len() >= PART_BYTES as u64
+        self.out.len() >= limit(Limit::RewriteBytes, PART_BYTES) as u64
     }
 
     pub(crate) async fn write(&mut self) -> io::Result<()> {

@@ -11,6 +11,12 @@ pub enum Limit {
     ProposalBytes,
     /// The rows that one manifest replaces.
     ManifestFanOut,
+    /// The bytes in one piece of a migration, or of the device store's compaction.
+    PieceBytes,
+    /// The segments that one run of compaction looks at.
+    CompactionSegments,
+    /// The bytes that the rewrite of a segment collects for one write.
+    RewriteBytes,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

@@ -9,6 +9,7 @@
 //!
 //! Not here: what the commands do (`group/slots.rs`), and the queue of migrations (`catalog/homes.rs`).
 
+use braid_probe::{Limit, limit};
 use serde::{Deserialize, Serialize};
 
 use crate::device_store::{Row, RowKey};
@@ -17,6 +18,10 @@ use crate::versioned::as_bytes;
 
 /// A piece shares its target's log with records, and must not hold them up for long.
 pub const PIECE_BYTES: usize = 512 << 10;
+
+pub(crate) fn piece_bytes() -> usize {
+    limit(Limit::PieceBytes, PIECE_BYTES)
+}
 
 /// The catalog's revision that began a migration.
 pub type MigrationId = u64;

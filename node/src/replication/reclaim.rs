@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use braid_env::time::Instant;
 use braid_env::{task, time};
 use braid_log::{Entry, EntryKind, LogIndex, SegmentInfo, SegmentSeq, Unread};
-use braid_probe::{Bug, Mark, always, planted};
+use braid_probe::{Bug, Limit, Mark, always, limit, planted};
 use braid_stream::Level;
 use braid_stream::batch::Slice;
 use braid_stream::command::GroupCommand;
@@ -157,8 +157,9 @@ impl Reclaim {
         seen.tried.retain(|seq, _| *seq >= first);
         let full = segments.windows(2).filter(|pair| pair[0].sealed).map(|pair| (pair[0].clone(), pair[1].clone()));
         let covered = full.take_while(|(segment, _)| segment.last_index.is_none_or(|last| horizon.covers(last.0)));
-        let due: Vec<_> = covered.filter(|(it, _)| Some(it.seq) > seen.last).take(SEGMENTS).collect();
-        if due.len() < SEGMENTS {
+        let most = limit(Limit::CompactionSegments, SEGMENTS);
+        let due: Vec<_> = covered.filter(|(it, _)| Some(it.seq) > seen.last).take(most).collect();
+        if due.len() < most {
             (seen.last, seen.ended) = (None, seen.began);
         } else if let Some((last, _)) = due.last() {
             seen.last = Some(last.seq);

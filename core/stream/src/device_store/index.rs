@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Purpose, Replaced, Row, RowChange, RowKey, StoreWrite};
 use crate::command::GroupCommand;
 use crate::group::Applied;
-use crate::migration::{Export, Migrated, MigrationCommand, MigrationStep, PIECE_BYTES, Piece};
+use crate::migration::{Export, Migrated, MigrationCommand, MigrationStep, Piece, piece_bytes};
 use crate::slot::Slot;
 use crate::versioned;
 
@@ -114,7 +114,7 @@ impl Rows<'_> {
 
     /// Writes the next rows again; without `after`, it begins a compaction. Also returns where to go on, if rows may follow.
     pub fn compact(&self, slot: Slot, after: Option<&RowKey>) -> Result<(StoreWrite, Option<RowKey>), RowsError> {
-        let mut room = PIECE_BYTES;
+        let mut room = piece_bytes();
         let rows = self.take(slot, after, &mut room)?;
         let next = rows.last().filter(|_| room == 0).map(|(key, _)| key.clone());
         let changes = rows.into_iter().map(|(key, old)| RowChange::new(Some(&old), key, Some(old.row.clone())));
@@ -130,7 +130,7 @@ impl Rows<'_> {
 
     /// Completes a migration's piece.
     pub fn export(&self, Export { from, snapshot, partitions }: Export) -> Result<Piece, RowsError> {
-        let (mut rows, mut room) = (Vec::new(), PIECE_BYTES - snapshot.len());
+        let (mut rows, mut room) = (Vec::new(), piece_bytes() - snapshot.len());
         let last = from.last_row.as_ref();
         for &(slot, _) in partitions.iter().filter(|(slot, _)| last.is_none_or(|(last, _)| last <= slot)) {
             let after = last.filter(|(last, _)| *last == slot).map(|(_, key)| key);

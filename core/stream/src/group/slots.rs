@@ -11,7 +11,7 @@ use crate::command::GroupCommand;
 use crate::ids::GroupId;
 use crate::level::Level;
 use crate::migration::{
-    Cursor, Export, Migrated, MigrationCommand, MigrationId, MigrationRefused, MigrationStep, PIECE_BYTES, Piece,
+    Cursor, Export, Migrated, MigrationCommand, MigrationId, MigrationRefused, MigrationStep, Piece, piece_bytes,
 };
 use crate::slot::{Slot, SlotSet, SlotUsage, StateKind};
 use crate::versioned::as_bytes;
@@ -64,7 +64,7 @@ impl Group {
     /// As the source of a migration: prepares a piece. `None` unless its slots are frozen.
     pub fn begin_export(&self, id: MigrationId, from: &Cursor) -> Option<Export> {
         let (slots, snapshot) = self.frozen().filter(|_| self.slots.fence == id)?;
-        let snapshot = snapshot.get(from.bytes as usize..)?.chunks(PIECE_BYTES).next().unwrap_or_default().to_vec();
+        let snapshot = snapshot.get(from.bytes as usize..)?.chunks(piece_bytes()).next().unwrap_or_default().to_vec();
         let partitions = self.device_store.partitions().filter(|(slot, _)| slots.contains(*slot));
         Some(Export {
             from: from.clone(),

@@ -12,6 +12,9 @@ pub struct ShrunkLimits {
     pub piece_entries: Option<usize>,
     pub proposal_bytes: Option<usize>,
     pub manifest_fan_out: Option<usize>,
+    pub piece_bytes: Option<usize>,
+    pub compaction_segments: Option<usize>,
+    pub rewrite_bytes: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -21,6 +24,9 @@ impl ShrunkLimits {
             Limit::PieceEntries => self.piece_entries,
             Limit::ProposalBytes => self.proposal_bytes,
             Limit::ManifestFanOut => self.manifest_fan_out,
+            Limit::PieceBytes => self.piece_bytes,
+            Limit::CompactionSegments => self.compaction_segments,
+            Limit::RewriteBytes => self.rewrite_bytes,
         }
     }
 
