@@ -15,6 +15,7 @@ use crate::checkers::Violation;
 use crate::checkers::hand_over::HandOvers;
 use crate::checkers::replicas::{Observation, Replicas};
 use crate::checkers::terms::Terms;
+use crate::checkers::transitions::Transitions;
 use crate::director::Director;
 use crate::executor::{self, Nanos};
 use crate::rng::Rng;
@@ -40,6 +41,9 @@ struct Inner {
     replicas: Replicas,
     terms: Terms,
     hand_overs: HandOvers,
+    transitions: Transitions,
+    /// A checker is applying commands to its own copy of a state, and no node passes these marks.
+    is_checking: bool,
     /// States and entries that differ between replicas.
     differing: Vec<Violation>,
 }
@@ -74,6 +78,9 @@ impl Heard {
 
     /// Records a mark. Returns whether a trigger may strike at it.
     pub fn pass(&self, mark: Mark, holds: bool) -> bool {
+        if self.inner().is_checking {
+            return false;
+        }
         if holds && mark.kind() != Kind::Always {
             *self.inner().passed.entry(mark).or_default() += 1;
         }
@@ -94,13 +101,24 @@ impl Heard {
         // Without the lock: decoding a state asks which bug is planted.
         let mut hand_overs = std::mem::take(&mut self.inner().hand_overs);
         let lost = hand_overs.applied(entry, state);
+        let wrong_steps = self.check_transition(entry, state);
         let mut inner = self.inner();
         inner.hand_overs = hand_overs;
         let differs = inner.replicas.observe(Observation { at_ns, node, group, index, digest });
         let changed = inner.terms.applied(at_ns, node, group, index, term, payload.map(crc32fast::hash));
         if inner.differing.len() < KEPT {
-            inner.differing.extend(differs.into_iter().chain(changed).chain(lost));
+            inner.differing.extend(differs.into_iter().chain(changed).chain(lost).chain(wrong_steps));
         }
+    }
+
+    fn check_transition(&self, entry: &AppliedEntry<'_>, state: &[u8]) -> Vec<Violation> {
+        let mut transitions = std::mem::take(&mut self.inner().transitions);
+        self.inner().is_checking = true;
+        let wrong = transitions.applied(entry, state);
+        let mut inner = self.inner();
+        inner.is_checking = false;
+        inner.transitions = transitions;
+        wrong
     }
 }
 

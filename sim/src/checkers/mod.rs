@@ -32,12 +32,15 @@ mod numbered;
 mod only;
 pub mod operations;
 pub mod order;
+mod proofs;
 pub mod ranges;
 pub mod rates;
 pub mod refused;
+mod repeats;
 pub mod replicas;
 pub mod resources;
 pub mod rest;
+mod restores;
 pub mod retention;
 pub mod routing;
 mod sealed;
@@ -49,6 +52,7 @@ mod shared;
 pub mod streams;
 pub mod terms;
 pub mod timestamps;
+pub mod transitions;
 
 #[cfg(test)]
 mod model;
@@ -229,6 +233,9 @@ pub const ALL: &[Checker] = &[
 pub const INSIDE: &[(&str, &str)] = &[
     (replicas::NAME, replicas::PROMISE),
     (hand_over::NAME, hand_over::PROMISE),
+    (proofs::NAME, proofs::PROMISE),
+    (repeats::NAME, repeats::PROMISE),
+    (restores::NAME, restores::PROMISE),
     (terms::NAME, terms::PROMISE),
     (durable::NAME, durable::PROMISE),
     (kept::NAME, kept::PROMISE),

@@ -1,0 +1,79 @@
+//! A backup from the middle of a migration has all keyed state: its restore gives each slot one home, with what the slot held.
+//!
+//! Few backups meet a migration. So after each freeze and import, this checker restores a copy of the newest states. It does so again
+//! with a later catalog, and with the source before its freeze: the logs of a backup or a salvage end at different moments.
+
+use std::collections::BTreeMap;
+
+use braid_stream::catalog::{HomeChange, TopologyChange};
+use braid_stream::migration::{MigrationId, MigrationStep};
+use braid_stream::slot::SlotUsage;
+use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, GroupId};
+
+use super::transitions::GroupStep;
+
+pub const NAME: &str = "restores";
+pub const PROMISE: &str = "a restore from the middle of a migration gives each slot one home, with all of its state";
+
+#[derive(Default)]
+pub struct Restores {
+    /// The source of each migration that is not imported yet, just before its freeze.
+    sources: BTreeMap<MigrationId, Group>,
+}
+
+impl Restores {
+    /// `groups` are the newest states before the step.
+    pub fn check(
+        &mut self,
+        step: &GroupStep<'_>,
+        catalog: &Catalog,
+        groups: &BTreeMap<GroupId, Group>,
+    ) -> Result<(), String> {
+        let GroupCommand::Migration(command) = step.command else { return Ok(()) };
+        let has_changed_slots = step.before.slots() != step.after.slots();
+        if command.step == MigrationStep::Freeze && has_changed_slots {
+            self.sources.insert(command.id, step.before.clone());
+        }
+        let Some(source) = self.sources.get(&command.id) else { return Ok(()) };
+        let mut held = source.slot_usage();
+        held.retain(|slot, _| command.slots.contains(*slot));
+
+        let mut backup = groups.clone();
+        backup.retain(|id, _| catalog.groups().contains_key(id));
+        backup.insert(step.after.id(), step.after.clone());
+        check_restore(catalog.clone(), backup.clone(), &held)?;
+        let mut committed = catalog.clone();
+        let commit = CatalogCommand::ChangeTopology(TopologyChange::Homes(HomeChange::Commit(command.id)));
+        committed.apply(&commit).map_err(|refused| refused.to_string())?;
+        check_restore(committed, backup.clone(), &held)?;
+        backup.insert(source.id(), source.clone());
+        check_restore(catalog.clone(), backup, &held)?;
+
+        // From now on, clients change the slots again.
+        if matches!(command.step, MigrationStep::Import(_)) && has_changed_slots {
+            self.sources.remove(&command.id);
+        }
+        Ok(())
+    }
+}
+
+fn check_restore(mut catalog: Catalog, mut groups: BTreeMap<GroupId, Group>, held: &SlotUsage) -> Result<(), String> {
+    catalog.settle_slots(&mut groups);
+    if !catalog.migrations().is_empty() {
+        return Err("a migration outlasts a restore".to_owned());
+    }
+    let mut restored = SlotUsage::new();
+    for group in groups.values() {
+        if group.is_migrating() || group.slots() != catalog.slots_in(group.id()) {
+            return Err(format!("after a restore, group {} and the catalog disagree on its slots", group.id()));
+        }
+        if let Some(broken) = group.check().first() {
+            return Err(format!("after a restore, group {} breaks an invariant: {broken}", group.id()));
+        }
+        restored.extend(group.slot_usage());
+    }
+    match held.iter().find(|(slot, usage)| restored.get(slot) != Some(usage)) {
+        Some((slot, usage)) => Err(format!("slot {slot} held {usage:?}, and after a restore {:?}", restored.get(slot))),
+        None => Ok(()),
+    }
+}
