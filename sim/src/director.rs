@@ -11,7 +11,7 @@
 pub mod apply;
 pub mod bucket;
 mod combined;
-mod disks;
+pub(crate) mod disks;
 mod forgetful;
 mod gray;
 mod links;

@@ -1,5 +1,7 @@
 //! Inspects the replicas at the end of a run: do log, index, checkpoints and state agree?
 
+mod cleanup;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +15,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
+pub use self::cleanup::{cleanup, removable};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::Members;
@@ -307,6 +310,11 @@ fn settings_now(world: &World, nodes: &[u64]) -> Vec<Violation> {
 /// Those of `nodes` that are running.
 fn running(world: &World, nodes: &[u64]) -> Vec<(u64, Arc<Node>)> {
     nodes.iter().filter_map(|n| Some((*n, world.node(*n)?))).collect()
+}
+
+pub fn has_stream(world: &World, nodes: &[u64], name: &str) -> bool {
+    let has = |catalog: &Catalog| catalog.streams().any(|stream| stream.name.as_str() == name);
+    newest_catalog(&running(world, nodes)).is_some_and(|catalog| catalog.state(has))
 }
 
 /// For each stream, the most recent moments at which shards were closed, in milliseconds since the epoch.

@@ -515,7 +515,9 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         trim_every_ms: 20_000,
         forget_grace_ms: 3_600_000,
         upgraded: false,
+        upgraded_by_one: false,
         tiered: false,
+        evicts_late: false,
     };
     match profile {
         Profile::Reference => return fixed([2, 2, 1], 16),
@@ -540,7 +542,9 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         trim_every_ms: *rng.pick(&[5_000, 5_000, 10_000, 60_000]).expect("not empty"),
         forget_grace_ms: *rng.pick(&[0, 0, 5_000, 3_600_000]).expect("not empty"),
         tiered: false,
+        evicts_late: false,
         upgraded: profile == Profile::Swarm && rng.chance(120),
+        upgraded_by_one: false,
         shards_per_group: *rng.pick(&[0, 1, 2, 4, 128]).expect("not empty"),
     }
 }

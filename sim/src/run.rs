@@ -7,6 +7,8 @@
 //! Invariant: a run depends only on its options. It has its own thread, because libraries keep random numbers and
 //! counters for each thread.
 
+mod aftermath;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,7 +38,7 @@ use crate::network::{HostId, Network, NetworkCounters};
 use crate::plan::{Drops, Ending, Plan, Profile};
 use crate::rng::Rng;
 use crate::story::{Line, Listener, Story, Teller};
-use crate::workload;
+use crate::workload::{self, UpgradePace};
 use crate::world::{EPOCH_MS, World};
 
 /// Once faults are over, everything must serve again within this simulated time.
@@ -236,7 +238,8 @@ fn bounds(plan: &Plan) -> Bounds {
     let drifted_ms = (plan.duration_ms + 200_000) * drift / 1_000_000 + 10;
     let zones = plan.faults.iter().filter(|s| s.fault.kind == Kind::ZonesAhead);
     let zones_ms: u64 = zones.map(|s| s.fault.amount).sum();
-    let is_undisturbed = plan.is_small() && plan.faults.is_empty() && plan.triggers.is_empty();
+    let is_undisturbed =
+        plan.is_small() && plan.faults.is_empty() && plan.triggers.is_empty() && !plan.topology.upgraded;
     let deletion_clocks_ms = if is_undisturbed { UNDISTURBED_CLOCKS_MS } else { CLOCKS_MS };
     Bounds {
         epoch_ms: EPOCH_MS,
@@ -435,10 +438,12 @@ impl Run {
         let (recorder, director) = (self.recorder.clone(), self.director.clone());
         let (nodes, endpoints) = (self.world.nodes(), self.world.endpoints());
         let seed = Rng::of(self.plan.seed, "operator").u64();
+        let older = self.plan.topology.older_version();
+        let pace = if self.plan.is_small() { UpgradePace::QUICK } else { UpgradePace::SLOW };
         self.clients.spawn(|| async move {
             let until = Instant::now() + duration;
             let restart = |it: workload::Restart| director.restart_as(nodes[it.node], it.version, it.for_ms);
-            workload::upgrade(&recorder, endpoints, seed, restart, until).await;
+            workload::upgrade(&recorder, endpoints, seed, older, pace, restart, until).await;
         });
     }
 
@@ -489,7 +494,7 @@ impl Run {
 
     async fn probe_liveness(&self) {
         let (recorder, answering) = (self.recorder.clone(), self.answering());
-        // A small world has no consumer groups, whose sessions take long to expire.
+        // The sessions of consumer groups take too long to expire for a small world.
         let probes_groups = !self.plan.is_small();
         let probe = || async move { workload::liveness(&recorder, &answering, LIVENESS, probes_groups).await };
         let _ = self.clients.spawn(probe).await;
@@ -515,6 +520,9 @@ impl Run {
         wrong.extend(inspect::members(world, &director.alive()).await);
         wrong.extend(inspect::settings(world, &director.alive()).await);
         wrong.extend(inspect::resources(world, &director.alive()).await);
+        if self.plan.is_small() && wrong.is_empty() {
+            wrong.extend(self.clean_up().await);
+        }
         wrong.extend(inspect::logs(world, &director.alive()).await);
         if self.plan.workload.admins.iter().any(|it| it.encrypts) {
             self.recorder.note(Note::InClear { values: inspect::in_clear(world, &director.alive()).await });
@@ -525,9 +533,11 @@ impl Run {
         if self.plan.topology.tiered {
             wrong.extend(inspect::bucket(world, &director.alive()).await);
         }
-        // This alone would take longer than the rest of a small world.
         if !self.plan.is_small() {
+            // This alone would take longer than the rest of a small world.
             wrong.extend(inspect::rest(world, &director.alive()).await);
+        } else if wrong.is_empty() {
+            wrong.extend(self.tear_down().await);
         }
         self.found().extend(wrong);
     }

@@ -39,7 +39,7 @@ pub const EPOCH_MS: u64 = 1_750_000_000_000;
 
 /// An older version, given by the highest feature level that it supports. An upgrade from a later one would meet none of
 /// the clients' fallbacks.
-pub const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
+const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
 /// The recorded reason if a node stopped because it was told to.
 pub const STOPPED: &str = "stopped";
@@ -76,8 +76,11 @@ pub struct Topology {
     pub trim_every_ms: u64,
     /// How long a closed shard is remembered after its last record has expired, in milliseconds.
     pub forget_grace_ms: u64,
-    /// Whether nodes begin as [`OLDER_VERSION`] and are upgraded during the run.
+    /// Whether nodes begin as [an older version](Topology::older_version) and are upgraded during the run.
     pub upgraded: bool,
+    /// Whether that version is only one feature level behind.
+    #[serde(default)]
+    pub upgraded_by_one: bool,
     /// Time between two rounds of the balancer, in milliseconds, if it is not the default.
     #[serde(default)]
     pub balance_every_ms: Option<u64>,
@@ -87,6 +90,9 @@ pub struct Topology {
     /// Whether the nodes have an object store, and evict records as soon as they can.
     #[serde(default)]
     pub tiered: bool,
+    /// Whether uploaded records stay in the logs instead, until the faults are over.
+    #[serde(default)]
+    pub evicts_late: bool,
 }
 
 impl Topology {
@@ -109,8 +115,15 @@ impl Topology {
             trim_every_ms: 60_000,
             forget_grace_ms: 3_600_000,
             upgraded: false,
+            upgraded_by_one: false,
             tiered: false,
+            evicts_late: false,
         }
+    }
+
+    /// The highest feature level that the nodes support before their upgrade.
+    pub fn older_version(&self) -> Level {
+        if self.upgraded_by_one { Level(Level::NEWEST.0 - 1) } else { OLDER_VERSION }
     }
 
     /// Number of founding nodes.
@@ -220,7 +233,7 @@ impl World {
         for (number, zone) in machines {
             world.add_machine(number, zone, &world.founders);
             if world.topology.upgraded {
-                world.install(number, OLDER_VERSION);
+                world.install(number, world.topology.older_version());
             }
         }
         world
@@ -264,7 +277,7 @@ impl World {
             balance_every_ms: t.balance_every_ms.unwrap_or(config.balance_every_ms),
             replace_after: t.replace_after_ms.map(std::time::Duration::from_millis),
             object_store: t.tiered.then(|| "file:///bucket".into()),
-            default_local_retention_hours: 0,
+            default_local_retention_hours: t.evicts_late.into(),
             object_cache_bytes: t.cache_bytes,
             metrics_listen: None,
             ..config

@@ -15,6 +15,7 @@ mod backups;
 mod begin;
 pub mod behind;
 pub mod bucket;
+pub mod cleanup;
 mod commits;
 pub mod counters;
 pub mod durable;
@@ -243,6 +244,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (agreement::NAME, agreement::PROMISE),
     (members::NAME, members::PROMISE),
     (operations::NAME, operations::PROMISE),
+    (cleanup::NAME, cleanup::PROMISE),
     (settings::NAME, settings::PROMISE),
     (levels::NAME, levels::PROMISE),
     (bucket::NAME, bucket::PROMISE),

@@ -31,3 +31,17 @@ pub async fn trouble_bucket(bucket: SimBucket, seed: u64, duration: Duration) {
     bucket.set_faults(Faults::default());
     bucket.complete_delayed();
 }
+
+/// Deletes an object, or flips one of its bits. The cluster survives this only while no record is evicted.
+pub fn spoil_object(bucket: &SimBucket, seed: u64) {
+    let mut rng = Rng::of(seed, "spoiled object");
+    let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("/marker")));
+    let Some((key, content)) = rng.pick(&objects) else { return };
+    let mut content = content.to_vec();
+    if content.is_empty() || rng.chance(500) {
+        return bucket.set(key, None);
+    }
+    let byte = rng.below(content.len() as u64) as usize;
+    content[byte] ^= 1;
+    bucket.set(key, Some(content.into()));
+}

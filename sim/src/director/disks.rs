@@ -165,7 +165,7 @@ impl Director {
 }
 
 /// The directory of a group's replica on a node.
-pub(super) fn dir_of(group: GroupId) -> PathBuf {
+pub(crate) fn dir_of(group: GroupId) -> PathBuf {
     Path::new(GROUPS_DIR).join(group.0.to_string())
 }
 

@@ -1,7 +1,7 @@
-//! Small worlds: short runs of few nodes and clients, each with one to three features turned on.
+//! Small worlds: short runs of few nodes and clients, each with one to four features turned on.
 //!
 //! Segments, retentions and the periods of jobs are so small that a few seconds of light load reach the code that
-//! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption, upgrades and multi-step faults,
+//! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption and multi-step faults,
 //! which need the swarm's longer runs.
 
 use std::collections::BTreeSet;
@@ -21,6 +21,9 @@ const FORMED_MS: u64 = 1_200;
 
 /// About this long after a death, healing has moved the replicas.
 const REPAIR_MS: u64 = 4_500;
+
+/// The restarts of an upgrade keep clients waiting for about this long.
+const UPGRADE_MS: u64 = 1_500;
 
 /// Most of these make one replica lag, so that the jobs meet it while it catches up.
 const FAULTS: &[Kind] = &[
@@ -52,7 +55,7 @@ pub enum Feature {
     Migrations,
     /// Producers restart and exclude each other.
     Fencing,
-    /// A zone has spare nodes, and some of its nodes die for good.
+    /// A zone has spare nodes, and some of its nodes die for good, or are replaced.
     Healing,
 }
 
@@ -96,16 +99,19 @@ impl Plan {
     pub(super) fn draw_small(seed: u64) -> Plan {
         let mut rng = Rng::of(seed, "small");
         let mut plan = Plan::draw(seed, Profile::Swarm);
-        plan.features = (0..rng.within(1..=3)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
+        plan.features = (0..rng.within(1..=4)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
         plan.topology = shrink_topology(plan.topology, &plan.features, &mut rng);
-        plan.workload = WorkloadSpec::small(rng.u64(), &plan.features, plan.topology.groups);
+        plan.workload = WorkloadSpec::small(rng.u64(), &plan.features, &plan.topology);
         plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
         plan.duration_ms = FORMED_MS + rng.within(2_500..=4_500);
+        if plan.topology.upgraded {
+            plan.duration_ms += UPGRADE_MS;
+        }
         plan.stops = None;
         plan.faults = (0..rng.within(0..=2)).map(|_| plan.draw_short_fault(&mut rng)).collect();
         plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
         if plan.features.contains(&Feature::Healing) {
-            plan.draw_deaths(&mut rng);
+            if rng.chance(750) { plan.draw_deaths(&mut rng) } else { plan.draw_replacement(&mut rng) }
         }
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
         plan.apply = ApplyPace::draw(&plan);
@@ -140,6 +146,13 @@ impl Plan {
         arming
     }
 
+    /// An operator replaces a lost node, perhaps while a replica moves to or from it.
+    fn draw_replacement(&mut self, rng: &mut Rng) {
+        self.topology.zones[self.unlucky_zone] += rng.within(0..=1) as u32;
+        self.ending = Ending::Healed;
+        self.strike_at(rng.within(FORMED_MS..=self.duration_ms - 1_000), Kind::Replace, rng);
+    }
+
     /// Each spare node allows one death. The second strikes at some step of a repair.
     fn draw_deaths(&mut self, rng: &mut Rng) {
         let spares = rng.within(1..=2) as u32;
@@ -160,9 +173,11 @@ impl Plan {
 
 fn shrink_topology(swarm: Topology, features: &BTreeSet<Feature>, rng: &mut Rng) -> Topology {
     let needs_second_group = features.contains(&Feature::ShardMoves) || features.contains(&Feature::Migrations);
+    // Then a rebalance has replicas to move, and a split may cross groups.
+    let uses_second_group = features.contains(&Feature::Healing) || features.contains(&Feature::Resharding);
     Topology {
         zones: [1, 1, 1],
-        groups: if needs_second_group { 2 } else { 1 },
+        groups: if needs_second_group || uses_second_group && rng.chance(500) { 2 } else { 1 },
         heartbeat_ms: 150,
         election_ms: (450, 750),
         segment_bytes: rng.within(4..=12) * 4096,
@@ -171,8 +186,11 @@ fn shrink_topology(swarm: Topology, features: &BTreeSet<Feature>, rng: &mut Rng)
         trim_every_ms: rng.within(150..=500),
         balance_every_ms: features.contains(&Feature::Healing).then(|| rng.within(200..=500)),
         replace_after_ms: None,
-        upgraded: false,
+        forget_grace_ms: *rng.pick(&[0, 0, 1_000, 3_600_000]).expect("not empty"),
+        upgraded: rng.chance(150),
+        upgraded_by_one: true,
         tiered: features.contains(&Feature::Tiering),
+        evicts_late: features.contains(&Feature::Tiering) && rng.chance(300),
         ..swarm
     }
 }

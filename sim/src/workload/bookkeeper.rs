@@ -4,8 +4,9 @@
 //! repeats old ones, which must change nothing. All bookkeepers share the partitions and the tables.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use braid_env::time;
+use braid_env::time::{self, Instant};
 use braid_stream::device_store;
 use serde_json::{Value, json};
 
@@ -13,6 +14,7 @@ use super::lessee::{Answer, Tables};
 use super::spec::BookkeeperSpec;
 use super::{Actor, RETRY};
 use crate::history::Note;
+use crate::run::LIVENESS;
 
 /// Partition keys of the store, or tables.
 const BOOKS: usize = 3;
@@ -48,7 +50,7 @@ impl Bookkeeper {
             });
             let _ = self.call("CreateTable", &table).await?; // it may exist
         }
-        loop {
+        while !self.actor.is_over() {
             self.actor.rest_us(self.spec.interval_ms * 1_000).await;
             match self.actor.dice.below(10) {
                 0 if !self.committed.is_empty() => {
@@ -61,6 +63,8 @@ impl Bookkeeper {
                 _ => self.write().await?,
             }
         }
+        self.write().await?;
+        self.audit("Scan").await
     }
 
     async fn write(&mut self) -> Option<()> {
@@ -153,12 +157,17 @@ impl Bookkeeper {
 
     /// Repeats the call until its outcome is certain.
     async fn call(&mut self, operation: &str, request: &Value) -> Option<Result<Value, String>> {
-        while !self.actor.is_over() {
+        let until = self.actor.scene.until + if self.spec.must_finish { LIVENESS } else { Duration::ZERO };
+        while Instant::now() < until {
             match self.tables.call(&mut self.actor, operation, request).await {
                 Answer::Done(response) => return Some(Ok(response)),
                 Answer::Refused(why) | Answer::Full(why) => return Some(Err(why)),
+                Answer::Unknown if self.spec.must_finish && self.actor.is_over() => time::sleep(RETRY).await,
                 Answer::Unknown => self.actor.rest(RETRY).await,
             }
+        }
+        if self.spec.must_finish {
+            self.record(Err(format!("{operation} does not succeed after the faults")));
         }
         None
     }

@@ -33,10 +33,13 @@ mod poller;
 mod producer;
 mod records;
 mod round_trips;
+mod seeks;
 mod spec;
 mod subscriber;
 mod transformer;
+mod trials;
 mod upgrade;
+mod upkeep;
 mod writer;
 
 use std::sync::Arc;
@@ -54,8 +57,10 @@ pub use liveness::{Answering, liveness};
 pub use moments::open_at;
 pub use outage::may_stop;
 pub use round_trips::round_trips;
+pub use seeks::seek;
 pub use spec::*;
-pub use upgrade::{Restart, upgrade};
+pub use upgrade::{Restart, UpgradePace, upgrade};
+pub use upkeep::{Chore, do_chore};
 
 use crate::history::{Admin, ClientId, Reason, Recorder};
 use knowledge::Knowledge;

@@ -4,6 +4,7 @@
 //! Invariant: once the newer feature level may be in force, no node is restarted with the older version, which could
 //! not read the new formats. A finalizing call without an answer may have raised the level.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
@@ -12,13 +13,25 @@ use braid_stream::Level;
 use super::node_client::NodeClient;
 use super::{Dice, OWN, RETRY};
 use crate::history::{Admin, AdminDone, ClientId, Recorder};
-use crate::world::OLDER_VERSION;
 
 /// Its client id.
 const OPERATOR: ClientId = ClientId(OWN + 4);
 
 /// The deadline of one call.
 const DEADLINE: Duration = Duration::from_secs(5);
+
+/// The ranges from which the operator draws its times.
+pub struct UpgradePace {
+    /// The mean pause between two restarts.
+    pause_us: RangeInclusive<u64>,
+    down_ms: RangeInclusive<u64>,
+}
+
+impl UpgradePace {
+    pub const SLOW: UpgradePace = UpgradePace { pause_us: 200_000..=2_000_000, down_ms: 100..=3_000 };
+    /// For a run of a few seconds.
+    pub const QUICK: UpgradePace = UpgradePace { pause_us: 300_000..=900_000, down_ms: 10..=100 };
+}
 
 /// A node to restart, by its index in the endpoints.
 pub struct Restart {
@@ -44,25 +57,28 @@ pub async fn upgrade(
     recorder: &Recorder,
     endpoints: Vec<String>,
     seed: u64,
+    older: Level,
+    pace: UpgradePace,
     restart: impl Fn(Restart) -> bool,
     until: Instant,
 ) {
     let calls = NodeClient::new(recorder, OPERATOR, &endpoints, DEADLINE);
     let mut dice = Dice::of(seed);
-    let pace_us = dice.between(200_000, 2_000_000);
+    let pace_us = dice.between(*pace.pause_us.start(), *pace.pause_us.end());
     wait_for_cluster(&calls, until).await;
     let mut may_go_back = true;
-    let mut installed = vec![OLDER_VERSION; endpoints.len()];
+    let mut installed = vec![older; endpoints.len()];
     for turn in 0.. {
         time::sleep(Duration::from_micros(dice.about(pace_us))).await;
         if Instant::now() >= until {
             return;
         }
         let node = turn % endpoints.len();
-        let version = if may_go_back && dice.percent(30) { OLDER_VERSION } else { Level::NEWEST };
+        let version = if may_go_back && dice.percent(30) { older } else { Level::NEWEST };
         // Restarting the older version with itself also happens: the new package was not there yet.
-        if installed[node] == OLDER_VERSION || version == OLDER_VERSION {
-            let done = restart(Restart { node, version, for_ms: dice.between(100, 3_000) });
+        if installed[node] == older || version == older {
+            let done =
+                restart(Restart { node, version, for_ms: dice.between(*pace.down_ms.start(), *pace.down_ms.end()) });
             installed[node] = if done { version } else { installed[node] };
         }
         for _ in 0..dice.between(0, 2) {

@@ -20,6 +20,9 @@ pub struct BookkeeperSpec {
     pub in_store: bool,
     /// The size of its first items. Large ones make a migration take several pieces.
     pub padding_bytes: usize,
+    /// Whether its last calls must succeed after the faults.
+    #[serde(default)]
+    pub must_finish: bool,
 }
 
 impl WorkloadSpec {
@@ -34,7 +37,7 @@ impl WorkloadSpec {
         for in_store in [true, true, false] {
             let (client, interval_ms) = (client(&mut dice, self.next_id()), *dice.one_of(&[50, 150, 500]));
             let padding_bytes = if is_large && in_store { 80_000 } else { 100 };
-            self.bookkeepers.push(BookkeeperSpec { client, interval_ms, in_store, padding_bytes });
+            self.bookkeepers.push(BookkeeperSpec { client, interval_ms, in_store, padding_bytes, must_finish: false });
         }
     }
 }

@@ -43,6 +43,13 @@ pub struct CrowdSpec {
 }
 
 impl WorkloadSpec {
+    /// Shrinks the steps of migrations and compaction, so that a few records take several.
+    pub(super) fn shrink_batches(&mut self, dice: &mut Dice) {
+        self.limits.piece_bytes = dice.percent(70).then(|| dice.between(200, 2_000) as usize);
+        self.limits.compaction_segments = dice.percent(50).then(|| dice.between(1, 4) as usize);
+        self.limits.rewrite_bytes = dice.percent(50).then(|| dice.between(1, 16 << 10) as usize);
+    }
+
     /// Shrinks the limits of producers, for most seeds. `is_upgraded`: the cluster begins at a feature level without pieces.
     pub fn shrink_limits(&mut self, seed: u64, is_upgraded: bool) {
         let mut dice = Dice::of(seed);

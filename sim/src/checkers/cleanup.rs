@@ -1,0 +1,151 @@
+//! Once faults are over, the background jobs finish: they trim, evict, forget and delete all that is due.
+//!
+//! Runs at the end of a small world, whose clocks are right. No client notices a job that has stopped, until a disk is full.
+
+mod nodes;
+pub mod space;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use braid_log::Log;
+use braid_node::index::RecordIndex;
+use braid_stream::catalog::{Stream, StreamStatus};
+use braid_stream::command::Trim;
+use braid_stream::limits::RETENTION_MS_CEILING;
+use braid_stream::{Catalog, Group, GroupCommand, GroupId, NodeId, Offset, Shard, ShardId, ShardState};
+
+pub use self::nodes::Chores;
+use super::Violation;
+use crate::director::disks::dir_of;
+
+pub const NAME: &str = "cleanup";
+pub const PROMISE: &str =
+    "after the faults, expired records and shards go, records are evicted, and disk space is freed";
+
+/// The cluster at one moment.
+pub struct ClusterFacts {
+    pub catalog: Catalog,
+    /// Each data group's state at its leader.
+    pub groups: BTreeMap<GroupId, Group>,
+    /// The nodes that are not dead for good.
+    pub alive: BTreeSet<NodeId>,
+    pub chores: Chores,
+    /// The jobs must have done what was due at this time.
+    pub due_ms: u64,
+    pub forget_grace_ms: u64,
+    /// Whether the nodes have an object store.
+    pub has_object_store: bool,
+}
+
+impl ClusterFacts {
+    /// Reports what the leaders' jobs have left undone.
+    pub fn undone(&self) -> Vec<Violation> {
+        let mut undone = Vec::from_iter(self.check_nodes().err());
+        for stream in self.catalog.streams() {
+            if stream.status != StreamStatus::Active {
+                undone.push(format!("stream {} stays {:?}", stream.name, stream.status));
+            }
+            undone.extend(self.unforgotten(stream));
+        }
+        for group in self.groups.values() {
+            let in_group = |what| format!("group {}: {what}", group.id());
+            undone.extend(group.stored_shards().filter_map(|shard| self.check_shard(group, shard).err()).map(in_group));
+        }
+        undone.into_iter().map(|what| Violation::new(NAME, what)).collect()
+    }
+
+    /// A child waits for its parents, so only a shard without any is certainly due.
+    fn unforgotten(&self, stream: &Stream) -> Option<String> {
+        stream.shards.iter().find_map(|(index, shard)| {
+            let ShardState::Closed { at_ms, .. } = shard.state else { return None };
+            let has_parent = shard.parents.iter().flatten().any(|parent| stream.shards.contains_key(parent));
+            let is_due = at_ms + stream.retention_ms + self.forget_grace_ms < self.due_ms;
+            (is_due && !has_parent).then(|| format!("the closed shard {index} of {} is not forgotten", stream.name))
+        })
+    }
+
+    fn check_shard(&self, group: &Group, shard: &Shard) -> Result<(), String> {
+        let id = shard.id;
+        let home = self.home(id).ok_or_else(|| format!("it stores shard {id}, which no other state has"))?;
+        if group.has_left(id) {
+            let is_behind = shard.trimmed < home.trimmed.min(shard.next) || shard.trimmed == shard.next;
+            if is_behind {
+                return Err(format!("it keeps records of the departed shard {id}, which its home has trimmed"));
+            }
+        } else {
+            let is_expired = |time_ms: u64| time_ms + shard.retention_ms < self.due_ms;
+            let has_expired_extent = group.sealed_extents(id).iter().any(|extent| is_expired(extent.last_time_ms));
+            if has_expired_extent || shard.trimmed < shard.next && is_expired(shard.last_time_ms) {
+                return Err(format!("shard {id} has expired records from offset {}", shard.trimmed));
+            }
+        }
+        Ok(())
+    }
+
+    /// The shard in the group where the catalog has it.
+    fn home(&self, shard: ShardId) -> Option<&Shard> {
+        let listed = self.catalog.stream_by_id(shard.stream)?.shards.get(&shard.index)?;
+        self.groups.get(&listed.group)?.shard(shard)
+    }
+
+    /// Checks the oldest record of each shard in a replica's log.
+    pub fn check_oldest(&self, group: &Group, index: &dyn RecordIndex) -> Option<Violation> {
+        group.stored_shards().find_map(|shard| {
+            let oldest = index.scan(group.id(), shard.id, group.first_local(shard), 1).ok()?.pop()?;
+            // By now, every stream's local retention is 0.
+            let what = if self.evicts() {
+                "is not evicted"
+            } else if oldest.time_ms + shard.retention_ms < self.due_ms {
+                "is not trimmed"
+            } else {
+                return None;
+            };
+            Some(Violation::new(NAME, format!("group {}: {oldest:?} {what}", group.id())))
+        })
+    }
+
+    /// Tiering begins only when all nodes have read the marker.
+    fn evicts(&self) -> bool {
+        self.catalog.is_tiered() || self.has_object_store && self.are_all_alive()
+    }
+
+    /// Checks that a node keeps nothing of the groups that have left it. `files` are all files on its disk.
+    pub fn check_moved_away(&self, node: NodeId, files: &[PathBuf], index: &dyn RecordIndex) -> Option<Violation> {
+        let mut left = self.groups.values().filter(|group| self.catalog.has_left(node, group.id()));
+        let kept = left.find(|group| {
+            let dir = dir_of(group.id());
+            let has_files =
+                files.iter().any(|file| file.starts_with(&dir) || file.starts_with(dir.with_extension("gone")));
+            let is_indexed =
+                |shard: &Shard| index.scan(group.id(), shard.id, Offset::ZERO, 1).is_ok_and(|found| !found.is_empty());
+            has_files || group.stored_shards().any(is_indexed)
+        })?;
+        Some(Violation::new(NAME, format!("node {node} keeps data of group {}, which has left it", kept.id())))
+    }
+}
+
+/// Checks that a group forgets silent producers. No run lasts long enough, so this trims a copy of it two years later.
+pub fn check_ageing(group: &Group) -> Option<Violation> {
+    let at_ms = group.last_time_ms() + 2 * RETENTION_MS_CEILING;
+    let is_noticed =
+        group.has_expired_producers(at_ms) || group.shards().all(|shard| group.producer_entries(shard.id.stream) == 0);
+    let mut aged = group.clone();
+    aged.apply_next(&GroupCommand::Trim(Trim { at_ms, through: None, shards: Vec::new() }));
+    let is_forgotten = is_noticed && aged.streams_with_producers() == 0;
+    (!is_forgotten).then(|| Violation::new(NAME, format!("group {} never forgets its producers", group.id())))
+}
+
+/// Checks that a replica's directory has no more segments and checkpoints than its log.
+pub fn check_files(node: NodeId, group: GroupId, log: &Log, files: &[PathBuf]) -> Option<Violation> {
+    let dir = dir_of(group);
+    let own = files.iter().filter(|file| file.parent() == Some(&dir));
+    let mut names: Vec<&str> = own.filter_map(|file| file.file_name()?.to_str()).collect();
+    // A checkpoint whose write has failed stays until the next start.
+    names.retain(|name| !name.starts_with("checkpoint-") || !name.ends_with(".tmp"));
+    let count = |prefix: &str| names.iter().filter(|name| name.starts_with(prefix)).count();
+    if count("segment-") > log.segments().len() || count("checkpoint-0") > log.checkpoints().len() {
+        return Some(Violation::new(NAME, format!("node {node} keeps unused files of group {group}: {names:?}")));
+    }
+    None
+}

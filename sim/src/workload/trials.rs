@@ -1,0 +1,83 @@
+//! Requests that must succeed and take effect once the faults are over.
+//!
+//! During the faults, any call may fail. So a cluster that refused every move, producer or member would pass all other checks.
+
+use std::time::Duration;
+
+use braid_client::{Client, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason};
+use braid_env::time::{self, Instant};
+use bytes::Bytes;
+
+use super::RETRY;
+use super::upkeep::Failure;
+
+/// After this time without an effect, the request is sent again: the balancer may have undone it.
+const EFFECT: Duration = Duration::from_secs(3);
+
+/// Moves one of the stream's shards between the groups 1 and 2.
+pub(super) async fn move_shard(client: &Client, stream: &str) -> Result<(), Failure> {
+    let shards = client.list_shards(stream).await?;
+    let shard = shards.iter().find(|shard| shard.is_open()).ok_or("no shard is open")?;
+    let to = other_group(shard.group);
+    client.move_shards(stream, &[shard.id], to).await?;
+    let until = Instant::now() + EFFECT;
+    while Instant::now() < until {
+        time::sleep(RETRY).await;
+        if client.list_shards(stream).await?.iter().any(|listed| listed.id == shard.id && listed.group == to) {
+            return Ok(());
+        }
+    }
+    Err(format!("shard {} is not in group {to}", shard.id).into())
+}
+
+/// Moves all keyed state of one group to group 1 or 2.
+pub(super) async fn migrate(client: &Client) -> Result<(), Failure> {
+    let homes = client.keyed_state().await?;
+    let from = homes.iter().find(|home| home.slots > 0).ok_or("no group has a slot")?.group;
+    client.move_keyed_state(from, other_group(from), 100).await?;
+    let until = Instant::now() + EFFECT;
+    while Instant::now() < until {
+        time::sleep(RETRY).await;
+        if client.keyed_state().await?.iter().all(|home| home.group != from || home.slots == 0) {
+            return Ok(());
+        }
+    }
+    Err(format!("group {from} still has slots").into())
+}
+
+fn other_group(group: GroupId) -> GroupId {
+    if group == GroupId(1) { GroupId(2) } else { GroupId(1) }
+}
+
+/// Two runs of an idempotent producer each store two records.
+pub(super) async fn produce(client: &Client, stream: &str) -> Result<(), Failure> {
+    for _ in 0..2 {
+        let producer = client.producer(stream, ProducerOptions::default().exactly_once("trial")).await?;
+        for key in ["a", "b"] {
+            let record = PutRecord::new(key.to_owned(), Bytes::from_static(b"trial"));
+            producer.reserve(&record).await?.put(record).await?;
+        }
+        producer.close().await;
+    }
+    Ok(())
+}
+
+/// A member gets a shard and commits. Then a second process takes its name and its shard, and the first one is fenced.
+pub(super) async fn consume(client: &Client, stream: &str) -> Result<(), Failure> {
+    let stream = client.stream(stream);
+    let options = GroupOptions::default().member("trial").session(Duration::from_secs(5));
+    let mut older = stream.leases("trial", options.clone()).await?;
+    let lease = older.next().await?;
+    lease.commit(None, false, Bytes::from_static(b"trial")).await?;
+    let mut newer = stream.leases("trial", options).await?;
+    newer.next().await?;
+    loop {
+        match older.next().await {
+            Ok(_) => {}
+            Err(error) if error.reason() == Some(Reason::MemberFenced) => break,
+            Err(error) => return Err(error.into()),
+        }
+    }
+    newer.leave().await;
+    Ok(())
+}
