@@ -1,0 +1,1 @@
+"""The logic of scripts/test-extended and scripts/check-tiers (docs/internals/testing.md)."""
