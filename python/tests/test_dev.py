@@ -73,7 +73,9 @@ def test_an_empty_cluster_takes_under_100_mb_and_has_the_variables_settings(tmp_
 def test_a_variable_that_cannot_be_applied_is_refused(tmp_path, mode, variable, cause):
     command = [PROGRAM, "dev", f"--port={first_of_free_ports()}", *mode]
     environment = {**os.environ, variable: "x"}
-    ended = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=BOUND_S, check=False)
+    ended = subprocess.run(
+        command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=BOUND_S, check=False
+    )
     assert (ended.returncode, cause in ended.stderr) == (2, True), ended.stderr
 
 
@@ -107,7 +109,9 @@ time.sleep(600)
 
 
 def children(pid):
-    return [int(child) for task in Path(f"/proc/{pid}/task").iterdir() for child in (task / "children").read_text().split()]
+    return [
+        int(child) for task in Path(f"/proc/{pid}/task").iterdir() for child in (task / "children").read_text().split()
+    ]
 
 
 def test_a_killed_parent_leaves_no_process_and_no_file(tmp_path):

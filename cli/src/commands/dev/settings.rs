@@ -25,7 +25,7 @@ pub struct SettingArgs {
     #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
     throttle: Option<String>,
 
-    /// What the nodes write to their logs [default: info; with --throwaway, warn]
+    /// What the nodes write to their logs [default: info; with --throwaway, error]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
 }

@@ -17,8 +17,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_line};
 
 /// One Raft group starts soonest. A temporary directory may be smaller than the usual reserve.
-const DEFAULTS: &[(&str, &str)] =
-    &[("data_groups", "1"), ("disk_reserve_bytes", "0"), ("log_level", "warn,openraft=error")];
+const DEFAULTS: &[(&str, &str)] = &[("data_groups", "1"), ("disk_reserve_bytes", "0"), ("log_level", "error")];
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let settings = Settings::new(&args.settings, DEFAULTS, super::variables())?;

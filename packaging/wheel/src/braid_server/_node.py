@@ -108,7 +108,9 @@ class Node:
         unknown = [name[len("BRAID_") :].lower() for name in self._variables if f"{name} is not a setting" in messages]
         if unknown or not ready:
             self._stop()
-            raise BraidError(f"unknown settings: {', '.join(unknown)}" if unknown else f"the node did not start: {messages}")
+            raise BraidError(
+                f"unknown settings: {', '.join(unknown)}" if unknown else f"the node did not start: {messages}"
+            )
         self.endpoint = json.loads(ready)["endpoints"][0]
 
     def _stop(self) -> None:

@@ -23,7 +23,9 @@ SYSTEM_LIBRARY = re.compile(r"(libc|libm|libdl|librt|libpthread|libgcc_s|libstdc
 def platform_tag(files: list[Path]) -> str:
     """manylinux with the newest glibc that a file needs; plain linux if one needs any other library."""
     headers = subprocess.check_output(
-        ["readelf", "--file-header", "--dynamic", "--version-info", *files], text=True, env={**os.environ, "LC_ALL": "C"}
+        ["readelf", "--file-header", "--dynamic", "--version-info", *files],
+        text=True,
+        env={**os.environ, "LC_ALL": "C"},
     )
     machines = set(re.findall(r"Machine: +(.+)", headers))
     if len(machines) != 1 or not machines <= MACHINES.keys():
