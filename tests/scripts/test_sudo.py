@@ -39,15 +39,15 @@ class Sudo(CheckoutTest):
     def test_without_a_terminal_the_command_is_printed_and_not_run(self) -> None:
         output = self.run_script("check-tools", "jq", "curl", status=1)
         self.assertIn("sudo apt-get install jq curl", output)
-        self.assertIn("BRAID_SUDO=yes", output)
+        self.assertIn("USE_SUDO=yes", output)
         self.assertIn("missing: jq", output)
         self.assertEqual(self.calls("sudo"), [])
 
     def test_the_variable_answers_in_advance(self) -> None:
-        self.assertIn("use yes or no", self.run_script("check-tools", "jq", status=1, BRAID_SUDO="1"))
-        self.run_script("check-tools", "jq", status=1, BRAID_SUDO="no")
+        self.assertIn("use yes or no", self.run_script("check-tools", "jq", status=1, USE_SUDO="1"))
+        self.run_script("check-tools", "jq", status=1, USE_SUDO="no")
         self.assertEqual(self.calls("sudo"), [])
-        self.run_script("check-tools", "jq", BRAID_SUDO="yes")
+        self.run_script("check-tools", "jq", USE_SUDO="yes")
         self.assertEqual(len(self.calls("sudo -n flock")), 1)
 
     def test_a_terminal_gets_one_question_for_all_packages(self) -> None:
@@ -68,5 +68,5 @@ class Sudo(CheckoutTest):
         self.assertEqual(self.run_script("check-tools", "jq"), "")
 
     def test_a_tool_that_debian_lacks_is_named(self) -> None:
-        self.assertIn("missing: micromamba", self.run_script("check-tools", "micromamba", status=1, BRAID_SUDO="yes"))
+        self.assertIn("missing: micromamba", self.run_script("check-tools", "micromamba", status=1, USE_SUDO="yes"))
         self.assertEqual(self.calls("sudo"), [])
