@@ -65,9 +65,12 @@ impl Group {
     /// Releases the stream's manifests along with their objects.
     pub(super) fn release_manifests(&mut self, stream: StreamId, is_released: impl Fn(ObjectId) -> bool) {
         let manifests = &mut self.tier.manifests;
-        let of_stream = (stream, ObjectId(0))..=(stream, ObjectId(u64::MAX));
-        let unfolded = manifests.unfolded.extract_if(of_stream, |_, last| is_released(*last));
-        self.tier.garbage.extend(unfolded.map(|((_, id), _)| id));
+        let unfolded = manifests.unfolded.range((stream, ObjectId(0))..=(stream, ObjectId(u64::MAX)));
+        let expired = Vec::from_iter(unfolded.filter(|(_, last)| is_released(**last)).map(|((_, id), _)| *id));
+        for id in expired {
+            manifests.unfolded.remove(&(stream, id));
+            self.tier.garbage.insert(id);
+        }
         let Some(live) = manifests.live.get_mut(&stream) else { return };
         manifests.released.extend(live.extract_if(.., |manifest| is_released(manifest.first)));
         if live.is_empty() {

@@ -92,7 +92,7 @@ impl Leader {
     /// Expires the objects up to the state's `nth` row, and unfolds the oldest ones that are left.
     fn expire(&mut self, nth: usize) {
         let Some(object) = self.group.tier().rows(STREAM).objects.get(nth).map(|object| object.id) else { return };
-        while self.live.pop_front_if(|id| *id <= object).is_some() {}
+        self.live.drain(..self.live.partition_point(|id| *id <= object));
         let below = self.uploads - self.live.len() as u64;
         let shards = vec![ShardTrim { shard: SHARD, below: Offset(below) }];
         self.apply(&GroupCommand::Trim(Trim { at_ms: 0, through: None, shards }));
