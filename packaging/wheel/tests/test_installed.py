@@ -10,7 +10,11 @@ from braid_server import BraidError, Node
 
 @pytest.fixture(scope="session")
 def braid_settings():
-    return {"retention_ceiling_hours": 720, "shard_count_limit": False}
+    return {
+        "retention_ceiling_hours": 720,
+        "shard_count_limit": False,
+        "kinesis_allowed_origins": ["http://a", "http://b"],
+    }
 
 
 @pytest.fixture(scope="session")

@@ -152,6 +152,7 @@ impl Layout {
     /// Writes the nodes' configuration files.
     pub fn write(&self) -> Result<(), Failure> {
         self.check_port()?;
+        self.check_plain_names()?;
         let (path, key) = (self.cluster_key(), format!("{}\n", ClusterKeys::create()));
         let failed = |e: std::io::Error| Failure::failed(format!("can't write {}: {e}", path.display()));
         // Kept for ever: without it, encrypted streams can't be read again.
@@ -194,6 +195,22 @@ impl Layout {
             .hint(format!("Use --port {port}, or another --data-dir."))),
             _ => Ok(()),
         }
+    }
+
+    /// With another account or region, the same names would mean other streams.
+    fn check_plain_names(&self) -> Result<(), Failure> {
+        let Ok(before) = braid_env::text::read_blocking(self.config(1)) else { return Ok(()) };
+        let now = self.settings.toml();
+        for name in ["kinesis_account", "kinesis_region"] {
+            let [before, now] = [&before, &now].map(|toml| toml.lines().find(|line| line.starts_with(name)));
+            if before != now {
+                let made_with = before.map_or_else(|| format!("the default {name}"), str::to_owned);
+                let hint = format!("Set BRAID_{} as it was then, or use another --data-dir.", name.to_uppercase());
+                let why = format!("the cluster in {} was made with {made_with}", self.dir.display());
+                return Err(Failure::usage(why).hint(hint));
+            }
+        }
+        Ok(())
     }
 
     pub fn toml(&self, node: u64) -> String {
@@ -273,6 +290,17 @@ mod tests {
         assert_eq!(Vec::from_iter(config.open_ports().iter().map(|open| open.address.to_string())), ["0.0.0.0:4571"]);
         assert_eq!(config.client_advertise, "host.docker.internal:4571");
         assert_eq!(layout.client(2), "127.0.0.1:4571");
+    }
+
+    #[test]
+    fn a_directory_is_bound_to_its_region() {
+        let dir = tempfile::tempdir().unwrap();
+        let variables = [("BRAID_KINESIS_REGION".to_owned(), "eu-west-1".to_owned())];
+        let settings = Settings::new(&SettingArgs::parse(&[]), &[], variables).unwrap();
+        for _ in 0..2 {
+            Layout::new(dir.path(), 4570, settings.clone()).unwrap().write().unwrap();
+        }
+        assert!(layout(dir.path(), 4570, &[]).write().unwrap_err().to_string().contains("eu-west-1"));
     }
 
     #[test]

@@ -22,6 +22,8 @@ pub struct Service {
     child: Option<Child>,
     started: Instant,
     announced: bool,
+    /// Whether stdout has a list of processes, and not JSON.
+    is_listed: bool,
     /// The last problem that was printed, so that a broken configuration doesn't flood the terminal.
     reported: String,
 }
@@ -49,8 +51,8 @@ impl Service {
             log,
             child: None,
             started: Instant::now(),
-            // Unless it is restarted, only `announce` prints it: stdout may be for JSON.
-            announced: true,
+            announced: false,
+            is_listed: false,
             reported: String::new(),
         })
     }
@@ -66,6 +68,7 @@ impl Service {
     /// Prints its line in the list of processes.
     pub fn announce(&mut self) {
         self.announced = true;
+        self.is_listed = true;
         if let Some(pid) = self.child.as_ref().and_then(Child::id) {
             let _ = print_line(&format!("  {}  configuration {}  pid {pid}", self.name, self.config.display()));
         }
@@ -84,7 +87,10 @@ impl Service {
             // Only now is it clear that it accepts its configuration.
             if !self.announced && self.started.elapsed() >= RESTART_AFTER {
                 self.reported.clear();
-                self.announce();
+                self.announced = true;
+                if self.is_listed {
+                    self.announce();
+                }
             }
             return;
         };

@@ -18,7 +18,7 @@ pub struct SettingArgs {
     listen: IpAddr,
 
     /// The host name by which Braid's own clients reach the nodes [default: --listen, or loopback]
-    #[arg(long, value_name = "HOST")]
+    #[arg(long, value_name = "HOST", requires = "listen", value_parser = parse_host)]
     advertise: Option<String>,
 
     /// Whether shards' rates are enforced, as in production: on or off [default: on]
@@ -28,6 +28,13 @@ pub struct SettingArgs {
     /// What the nodes write to their logs [default: info; with --throwaway, error]
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
+}
+
+fn parse_host(text: &str) -> Result<String, String> {
+    if text.contains(':') && !text.ends_with(']') {
+        return Err("give a host without a port; an IPv6 address needs brackets".into());
+    }
+    Ok(text.to_owned())
 }
 
 const DEFAULTS: &[(&str, &str)] =
@@ -125,6 +132,9 @@ impl Settings {
 
 /// The setting that the variable changes, if it is meant for a node.
 fn accepted_setting(variable: &str) -> Result<Option<&'static str>, Failure> {
+    if variable == "BRAID_CONFIG" {
+        print_stderr("Warning: BRAID_CONFIG is for `braid node`, so it has no effect.");
+    }
     let Some(name) = setting_of_variable(variable) else { return Ok(None) };
     let Some(setting) = find(&name) else {
         print_stderr(&format!("Warning: {variable} is not a setting of a node, so it has no effect."));

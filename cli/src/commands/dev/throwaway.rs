@@ -4,6 +4,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use braid_env::net;
 use braid_node::config::NodeConfig;
@@ -18,6 +19,8 @@ use crate::output::{Format, print_line};
 
 /// One Raft group starts soonest. A temporary directory may be smaller than the usual reserve.
 const DEFAULTS: &[(&str, &str)] = &[("data_groups", "1"), ("disk_reserve_bytes", "0"), ("log_level", "error")];
+
+const REMOVED_WITHIN: Duration = Duration::from_secs(10);
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let settings = Settings::new(&args.settings, DEFAULTS, super::variables())?;
@@ -54,7 +57,21 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
         worker.kill().await;
     }
     node.shutdown().await;
-    outcome
+    outcome.and(remove(directory.path()).await)
+}
+
+/// The record index may still write files while the node's last tasks end.
+async fn remove(directory: &Path) -> Result<(), Failure> {
+    let deadline = Instant::now() + REMOVED_WITHIN;
+    while let Err(error) = std::fs::remove_dir_all(directory)
+        && directory.exists()
+    {
+        if Instant::now() >= deadline {
+            return Err(Failure::failed(format!("can't delete {}: {error}", directory.display())));
+        }
+        tokio::time::sleep(READY_POLL).await;
+    }
+    Ok(())
 }
 
 async fn listen(address: SocketAddr) -> Result<net::Listener, Failure> {
@@ -83,7 +100,7 @@ fn welcome(endpoint: &str) -> Result<(), Failure> {
     Ok(print_line(&format!(
         "Braid is ready: one node, whose data is deleted when it stops.\n\n  \
          export BRAID_ENDPOINT={endpoint}\n  \
-         export AWS_ENDPOINT_URL_KINESIS=http://{endpoint}\n  \
+         export AWS_ENDPOINT_URL_KINESIS=http://{endpoint} AWS_ENDPOINT_URL_FIREHOSE=http://{endpoint}\n  \
          export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=us-east-1"
     ))?)
 }

@@ -49,6 +49,7 @@ class Node:
         return {
             "BRAID_ENDPOINT": self.endpoint,
             "AWS_ENDPOINT_URL_KINESIS": self.kinesis_endpoint,
+            "AWS_ENDPOINT_URL_FIREHOSE": self.kinesis_endpoint,
             "AWS_ACCESS_KEY_ID": "test",
             "AWS_SECRET_ACCESS_KEY": "test",
             "AWS_DEFAULT_REGION": "us-east-1",
@@ -129,4 +130,6 @@ class Node:
 def _as_text(value: object) -> str:
     if isinstance(value, bool):
         return "on" if value else "off"
+    if isinstance(value, (list, tuple)):
+        return ",".join(map(str, value))
     return str(value)
