@@ -35,7 +35,7 @@ impl Run {
             self.do_chore(Chore::Rebalance(self.director.alive())).await;
             chores.has_rebalanced = true;
         }
-        let undone = inspect::cleanup(&self.world, &self.director.alive(), &self.plan.topology, &chores).await;
+        let undone = inspect::cleanup(&self.world, &self.director, &self.plan.topology, &chores).await;
         self.seek(rng.u64()).await;
         undone
     }
@@ -87,7 +87,7 @@ impl Run {
 
     async fn await_chore(&self, chore: Chore) -> Vec<Violation> {
         self.do_chore(chore).await;
-        inspect::cleanup(&self.world, &self.director.alive(), &self.plan.topology, &Chores::default()).await
+        inspect::cleanup(&self.world, &self.director, &self.plan.topology, &Chores::default()).await
     }
 
     /// The dead nodes, and by mistake those of the other zones, which have replicas.

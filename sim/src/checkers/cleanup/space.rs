@@ -16,6 +16,8 @@ pub struct LogFacts<'a> {
     pub segments: &'a [SegmentInfo],
     pub entries: &'a [Entry],
     pub index: &'a dyn RecordIndex,
+    /// It has asked for a purge as its group's leader, and now follows.
+    pub is_former_leader: bool,
 }
 
 impl LogFacts<'_> {
@@ -41,12 +43,24 @@ impl LogFacts<'_> {
     fn check_purged(&self, readable: &[IndexEntry]) -> Result<(), String> {
         let oldest = readable.iter().map(|slice| slice.log_index).min().unwrap_or(LogIndex::MAX);
         let useless = self.full_segments().take_while(|segment| segment.last_index < Some(oldest)).skip(1);
+        // A known leak: openraft postpones a leader's purge while it sends those entries to a follower. If the leader steps down
+        // meanwhile, the purge waits until a later trim frees another segment.
+        let useless = useless.filter(|segment| !(self.is_former_leader && self.is_trimmed(segment)));
         let useless_bytes: u64 = useless.map(|segment| segment.bytes + segment.freed).sum();
         // The device store writes its rows again only if that frees twice their size.
         if useless_bytes > 2 * self.state.device_store().usage().bytes {
             return Err(format!("{useless_bytes} bytes before its oldest readable record are not purged"));
         }
         Ok(())
+    }
+
+    fn is_trimmed(&self, segment: &SegmentInfo) -> bool {
+        segment.last_index <= self.state.trimmed_through().map(LogIndex)
+    }
+
+    /// A known leak: compaction needs the checkpoint of the very next segment, and a segment without entries has none.
+    fn precedes_empty_segment(&self, segment: &SegmentInfo) -> bool {
+        self.segments.iter().find(|next| next.seq > segment.seq).is_some_and(|next| next.last_index.is_none())
     }
 
     /// Otherwise records expire in the log's order, and purges suffice.
@@ -58,7 +72,7 @@ impl LogFacts<'_> {
     /// A shard with a readable record in the segment may keep its other records there too.
     fn check_compacted(&self, segment: &SegmentInfo, readable: &[IndexEntry]) -> Result<(), String> {
         let is_inside = |index: LogIndex| segment.first_index <= index && Some(index) <= segment.last_index;
-        if segment.last_index <= self.state.trimmed_through().map(LogIndex) {
+        if self.is_trimmed(segment) || self.precedes_empty_segment(segment) {
             return Ok(());
         }
         let needed = readable.iter().filter(|slice| is_inside(slice.log_index));
