@@ -49,6 +49,9 @@ struct Earlier {
 
 impl Repeats {
     pub fn remember(&mut self, step: &GroupStep<'_>) {
+        if may_forget_members(step.command) {
+            self.groups.remove(&(step.after.id(), Kind::Join));
+        }
         if let Some(kind) = repeatable_kind(step.command)
             && has_taken_effect(step)
         {
@@ -139,6 +142,15 @@ fn repeatable_kind(command: &GroupCommand) -> Option<Kind> {
             join.expired.is_empty().then_some(Kind::Join)
         }
         _ => None,
+    }
+}
+
+/// A late join rightly adds a name again that its consumer group has forgotten.
+fn may_forget_members(command: &GroupCommand) -> bool {
+    let GroupCommand::ConsumerGroup(ConsumerGroupCommand { change, .. }) = command else { return false };
+    match change {
+        Change::Join(join) => !join.expired.is_empty(),
+        _ => matches!(change, Change::Delete | Change::Expire { .. } | Change::Reset { .. }),
     }
 }
 
