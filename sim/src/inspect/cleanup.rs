@@ -14,14 +14,16 @@ use crate::checkers::Violation;
 use crate::checkers::cleanup::space::LogFacts;
 use crate::checkers::cleanup::{self, Chores, ClusterFacts};
 use crate::director::Director;
-use crate::world::{Topology, World};
+use crate::executor;
+use crate::world::{EPOCH_MS, Topology, World};
 
 const LOOK_AGAIN: Duration = Duration::from_millis(300);
 
 /// Reports the work that is due now, and is still undone after two minutes.
 pub async fn cleanup(world: &World, director: &Director, topology: &Topology, chores: &Chores) -> Vec<Violation> {
     let nodes = &director.alive();
-    let due_ms = time::wall_ms();
+    // This task has no simulated wall clock.
+    let due_ms = EPOCH_MS + executor::current().0 / 1_000_000;
     let until = Instant::now() + CARRIED_OUT;
     loop {
         let undone = match cluster_facts(world, nodes, topology, chores, due_ms) {
