@@ -42,7 +42,8 @@ use crate::workload::{self, UpgradePace};
 use crate::world::{EPOCH_MS, World};
 
 /// Once faults are over, everything must serve again within this simulated time.
-pub const LIVENESS: Duration = Duration::from_secs(30);
+/// A node may wait 30 s before it reopens a failed replica, and an election may follow.
+pub const LIVENESS: Duration = Duration::from_secs(40);
 
 /// The stack size of a run's thread. openraft's futures are deep.
 const STACK: usize = 64 << 20;
