@@ -181,7 +181,7 @@ async fn serve(node: &Node) -> GaveUp {
 }
 
 /// Resolves, with the reason, when this process should stop.
-fn stop_asked(at_end_of_stdin: bool) -> Result<impl Future<Output = &'static str>, Failure> {
+pub fn stop_asked(at_end_of_stdin: bool) -> Result<impl Future<Output = &'static str>, Failure> {
     let cant = |e: std::io::Error| Failure::failed(format!("can't watch for signals: {e}"));
     let mut terminate = signal(SignalKind::terminate()).map_err(cant)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(cant)?;

@@ -16,12 +16,14 @@ mod throwaway;
 mod worker;
 
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use braid_admin::cluster::ClusterView;
 use braid_client::{Client, ClientOptions, NodeId};
 use braid_node::config::NodeConfig;
 
+use super::node::stop_asked;
 use super::storage::ObjectStoreArgs;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json};
@@ -110,7 +112,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let console = console::prepare(&args.console, &layout).await?;
     layout.write()?;
     layout.settings.listen.warn_if_open();
-    let mut interrupts = Interrupts::watch(args.exit_with_stdin)?;
+    let mut interrupted = pin!(stop_asked(args.exit_with_stdin)?);
     let mut members = Vec::new();
     for node in 1..=NODES {
         members.push(Member::start(&layout, node).await?);
@@ -119,7 +121,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     eprintln!("Starting three nodes in {} …", layout.dir.display());
     let up = tokio::select! {
         up = until_ready(&layout, &mut members, args.ready_within) => up,
-        () = interrupts.next() => Err(Failure::failed("interrupted before the cluster was ready")),
+        _ = &mut interrupted => Err(Failure::failed("interrupted before the cluster was ready")),
     };
     if let Err(failure) = up {
         stop(members, services).await;
@@ -137,11 +139,15 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
         welcome(&layout, &members, &mut services, has_worker, console_url.as_deref(), started.elapsed());
     }
 
-    let outcome = watch(&layout, &mut members, &mut services, &mut interrupts).await;
+    let outcome = tokio::select! {
+        failure = watch(&layout, &mut members, &mut services) => Err(failure),
+        _ = interrupted => Ok(()),
+    };
+    let interrupted_again = stop_asked(false)?;
     eprintln!("\nStopping …");
     tokio::select! {
         () = stop(members, services) => eprintln!("Stopped. Data is kept in {}.", layout.dir.display()),
-        () = interrupts.next() => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
+        _ = interrupted_again => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
     }
     outcome
 }
@@ -260,18 +266,10 @@ fn welcome(
     let _ = std::io::stdout().flush();
 }
 
-/// Returns when the user wants to stop, or when no node is left. Reports each node that dies.
-async fn watch(
-    layout: &Layout,
-    members: &mut [Member],
-    services: &mut [Service],
-    interrupts: &mut Interrupts,
-) -> Result<(), Failure> {
+/// Reports each node that dies, and returns when none is left.
+async fn watch(layout: &Layout, members: &mut [Member], services: &mut [Service]) -> Failure {
     loop {
-        tokio::select! {
-            () = interrupts.next() => return Ok(()),
-            () = tokio::time::sleep(READY_POLL) => {}
-        }
+        tokio::time::sleep(READY_POLL).await;
         for member in members.iter_mut() {
             let Some(how) = member.ended() else { continue };
             let node = member.node;
@@ -282,8 +280,8 @@ async fn watch(
         services.iter_mut().for_each(Service::keep_running);
         let left = members.iter().filter(|member| member.runs()).count();
         if left == 0 {
-            return Err(Failure::failed("all three nodes have died")
-                .hint("What was acknowledged is on disk: `braid dev` starts them again."));
+            return Failure::failed("all three nodes have died")
+                .hint("What was acknowledged is on disk: `braid dev` starts them again.");
         }
     }
 }
@@ -301,38 +299,4 @@ fn last_lines(log: &Path) -> String {
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
     lines[lines.len().saturating_sub(6)..].join("\n")
-}
-
-/// Ctrl-C, SIGTERM, and perhaps the end of standard input.
-struct Interrupts {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    stdin_ended: tokio::sync::mpsc::Receiver<()>,
-}
-
-impl Interrupts {
-    fn watch(includes_stdin: bool) -> Result<Interrupts, Failure> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let cant = |e: std::io::Error| Failure::failed(format!("can't watch for signals: {e}"));
-        let (ended, stdin_ended) = tokio::sync::mpsc::channel(1);
-        if includes_stdin {
-            std::thread::spawn(move || {
-                let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
-                let _ = ended.try_send(());
-            });
-        }
-        Ok(Interrupts {
-            stdin_ended,
-            interrupt: signal(SignalKind::interrupt()).map_err(cant)?,
-            terminate: signal(SignalKind::terminate()).map_err(cant)?,
-        })
-    }
-
-    async fn next(&mut self) {
-        tokio::select! {
-            _ = self.interrupt.recv() => {}
-            _ = self.terminate.recv() => {}
-            Some(()) = self.stdin_ended.recv() => {}
-        }
-    }
 }

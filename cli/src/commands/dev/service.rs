@@ -110,17 +110,11 @@ impl Service {
         }
     }
 
-    pub async fn kill(self) {
-        if let Some(mut child) = self.child {
-            let _ = child.kill().await;
-        }
-    }
-
-    /// Lets it finish its work, for which it needs the nodes.
-    pub async fn stop(self, has_quorum: bool) {
+    /// Lets it finish its work, for which it needs the nodes. Without them, it is killed.
+    pub async fn stop(self, nodes_serve: bool) {
         let Some(mut child) = self.child else { return };
         drop(child.stdin.take());
-        if !has_quorum || tokio::time::timeout(STOP_MAX, child.wait()).await.is_err() {
+        if !nodes_serve || tokio::time::timeout(STOP_MAX, child.wait()).await.is_err() {
             let _ = child.kill().await;
         }
     }

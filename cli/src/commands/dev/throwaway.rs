@@ -12,8 +12,8 @@ use braid_node::{ClusterKeys, Listeners, Node};
 
 use super::service::Service;
 use super::settings::{Settings, line};
-use super::{Args, Interrupts, READY_POLL, check_config, print_ready_json, worker};
-use crate::commands::node::start_logging;
+use super::{Args, READY_POLL, check_config, print_ready_json, worker};
+use crate::commands::node::{start_logging, stop_asked};
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_line};
 
@@ -24,7 +24,7 @@ const REMOVED_WITHIN: Duration = Duration::from_secs(10);
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let settings = Settings::new(&args.settings, DEFAULTS, super::variables())?;
-    let mut interrupts = Interrupts::watch(args.exit_with_stdin)?;
+    let interrupted = stop_asked(args.exit_with_stdin)?;
     let directory = tempfile::Builder::new().prefix("braid-").tempdir();
     let directory =
         directory.map_err(|error| Failure::failed(format!("can't create a temporary directory: {error}")))?;
@@ -51,10 +51,10 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let outcome = tokio::select! {
         failure = serve => failure,
         gave_up = node.failed() => Err(Failure::failed(gave_up.why)),
-        () = interrupts.next() => Ok(()),
+        _ = interrupted => Ok(()),
     };
     if let Some(worker) = worker {
-        worker.kill().await;
+        worker.stop(false).await;
     }
     node.shutdown().await;
     outcome.and(remove(directory.path()).await)
