@@ -162,7 +162,7 @@ fn is_one_numbered_slice(batch: &BatchView) -> bool {
 
 /// A refused command only advances the group's time, and may rightly succeed later.
 fn has_taken_effect(step: &GroupStep<'_>) -> bool {
-    let (before, after) = (step.before, step.after);
+    let &GroupStep { before, after, .. } = step;
     if !before.stored_shards().eq(after.stored_shards()) || !before.departed().eq(after.departed()) {
         return true;
     }

@@ -99,7 +99,8 @@ impl Run {
     }
 
     async fn do_chore(&self, chore: Chore) {
-        let (recorder, answering) = (self.recorder.clone(), self.answering());
+        let recorder = self.recorder.clone();
+        let answering = self.answering();
         let _ = self
             .clients
             .spawn(|| async move { workload::do_chore(&recorder, &answering, chore, LIVENESS).await })
@@ -107,7 +108,8 @@ impl Run {
     }
 
     async fn seek(&self, seed: u64) {
-        let (recorder, answering) = (self.recorder.clone(), self.answering());
+        let recorder = self.recorder.clone();
+        let answering = self.answering();
         let _ = self.clients.spawn(|| async move { workload::seek(&recorder, &answering, seed, LIVENESS).await }).await;
     }
 }
