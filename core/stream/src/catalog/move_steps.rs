@@ -14,6 +14,7 @@ use braid_probe::{Bug, planted};
 
 use super::{Catalog, Standing};
 use crate::CatalogCommand;
+use crate::catalog_command::SetRebalancing;
 use crate::ids::{GroupId, NodeId};
 use crate::moves::{self, Move, Rooms};
 
@@ -32,6 +33,9 @@ impl Catalog {
             }
             return Some(CatalogCommand::EndMove(moving));
         }
+        if group == GroupId::CATALOG && self.has_needless_rebalance() {
+            return Some(CatalogCommand::SetRebalancing(SetRebalancing { on: false }));
+        }
         let next = match abandoned {
             Some(node) => self.move_off(group, node, rooms),
             None => self.next_move_of(group, rooms),
@@ -46,6 +50,11 @@ impl Catalog {
         }
         let replicas = self.placement().remove(&group).unwrap_or_default();
         moves::takers(&self.places(), &replicas, from).collect()
+    }
+
+    /// A rebalance ends with its last move. If a replaced or drained node has evened the others out, there is no such move.
+    fn has_needless_rebalance(&self) -> bool {
+        self.is_rebalancing() && self.moving().is_none() && !self.could_be_more_even()
     }
 
     fn abandons_copy(&self, group: GroupId, target: NodeId) -> bool {

@@ -194,6 +194,17 @@ fn a_successor_that_is_drained_before_it_votes_holds_up_no_move() {
 }
 
 #[test]
+fn a_rebalance_ends_if_a_replacement_leaves_it_nothing_to_move() {
+    let mut catalog = catalog(4, 4);
+    let set = |on| CatalogCommand::SetRebalancing(SetRebalancing { on });
+    apply(&mut catalog, set(true)).unwrap();
+    assert!(catalog.is_rebalancing());
+    replace(&mut catalog, NodeId(1), NodeId(4));
+    assert_eq!(steps(&mut catalog, [4, 2, 3], &[]), [set(false)]);
+    assert!(!catalog.is_rebalancing());
+}
+
+#[test]
 fn a_drain_prefers_a_target_that_responds_and_has_room() {
     let mut catalog = catalog(7, 0);
     stand(&mut catalog, 1, Some(Standing::Draining)).unwrap();
