@@ -15,7 +15,7 @@ pub fn start(is_node: bool) -> Result<Runtime, Failure> {
         Some(text) => parse_threads(&text).map_err(Failure::usage)?,
         None => default_threads(std::thread::available_parallelism().map_or(1, NonZero::get), is_node),
     };
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
     if is_node {
         braid_env::huge_text::request();
     }

@@ -42,7 +42,7 @@ pub mod backoff;
 pub mod bucket;
 pub mod disk;
 pub mod host;
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
+#[cfg(all(target_os = "linux", target_env = "gnu", target_pointer_width = "64"))]
 pub mod huge_text;
 pub mod net;
 pub mod pause;

@@ -51,8 +51,6 @@ const NEXT_BYTES: usize = 8;
 /// Without the producer's name.
 const NUMBERED_BYTES: usize = 3 * 8 + 2 * HASH_BYTES + 4;
 
-/// With 64-bit `usize`, sums of 32-bit lengths cannot overflow below.
-const _: () = assert!(usize::BITS >= 64);
 const _: () = assert!(BATCH_HEADER == 1 + 1 + 1 + 1 + 4 + 8);
 const _: () = assert!(SLICE_HEADER == 4 + 4 + 4 + 4 + 1 + 1 + 2);
 const _: () = assert!(NEXT_BYTES + NUMBERED_BYTES + Bookmark::BYTES + STREAM_NAME_CHARS_MAX <= u8::MAX as usize);

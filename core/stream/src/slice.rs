@@ -196,7 +196,8 @@ impl Spans {
         let data_bytes = u32_at(region, at + 4) as usize;
         let key = at + RECORD_HEADER + hash_bytes;
         let data = key + key_bytes;
-        let end = data + data_bytes;
+        // With a 32-bit `usize`, a damaged length could overflow.
+        let end = data.saturating_add(data_bytes);
         if end > region.len() { Err(BatchError::Truncated { at }) } else { Ok(Spans { flags, key, data, end }) }
     }
 

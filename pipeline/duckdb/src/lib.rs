@@ -14,6 +14,7 @@ mod parse;
 mod program;
 mod quote;
 mod rewrite;
+mod rlimits;
 mod session;
 #[cfg(test)]
 mod tests;

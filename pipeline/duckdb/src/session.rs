@@ -14,14 +14,14 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::process::{Pid, Resource, Rlimit, Signal, prlimit};
+use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::task::JoinHandle;
 
-use crate::{Error, Program, SqlError, literal};
+use crate::{Error, Program, SqlError, literal, rlimits};
 
 const MIB: u64 = 1 << 20;
 /// The most output that [`Session::run`] keeps in memory, unless [`Session::limit_output`] says otherwise.
@@ -109,13 +109,12 @@ impl Session {
         let mut command = Command::new(program.path());
         command.args(["-no-init", "-no-agent", "-batch", "-bail", "-jsonlines"]).kill_on_drop(true);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        if access == Access::Sandbox {
+        let mut child = if access == Access::Sandbox {
             command.env_clear().env("HOME", directory.path()).current_dir(directory.path());
-        }
-        let mut child = command.spawn()?;
-        if access == Access::Sandbox {
-            limit_process(&child, &limits)?;
-        }
+            rlimits::spawn(&mut command, data_bytes(&limits))?
+        } else {
+            command.spawn()?
+        };
         let stderr = child.stderr.take().map(|stderr| tokio::spawn(read_stderr(stderr)));
         let (stdin, stdout) = (child.stdin.take(), child.stdout.take().expect("stdout is piped"));
         let settings = settings(&limits, access, directory.path(), zone);
@@ -226,15 +225,9 @@ fn closed() -> Error {
     Error::Stopped("its session is closed".to_owned())
 }
 
-/// The process has read no script yet, so it is not too late.
-fn limit_process(child: &Child, limits: &Limits) -> io::Result<()> {
-    let process = child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)).expect("the child was not awaited");
-    let data_bytes = limits.memory_bytes.saturating_mul(2).saturating_add((256 + 64 * limits.threads as u64) * MIB);
-    for (resource, limit) in [(Resource::Core, 0), (Resource::Data, data_bytes)] {
-        let limit = Some(limit.min(rustix::process::getrlimit(resource).maximum.unwrap_or(u64::MAX)));
-        prlimit(Some(process), resource, Rlimit { current: limit, maximum: limit })?;
-    }
-    Ok(())
+/// The most memory that the process may have: twice what DuckDB counts, and room for its code and threads.
+fn data_bytes(limits: &Limits) -> u64 {
+    limits.memory_bytes.saturating_mul(2).saturating_add((256 + 64 * limits.threads as u64) * MIB)
 }
 
 fn settings(limits: &Limits, access: Access, directory: &Path, zone: &str) -> String {

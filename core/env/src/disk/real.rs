@@ -4,10 +4,8 @@
 //!
 //! It does not buffer, count, or retry after a failure. The functions in `disk` document its guarantees.
 
-use std::ffi::CString;
 use std::fs;
 use std::io::{self, Read};
-use std::mem::MaybeUninit;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -278,13 +276,7 @@ pub(super) async fn is_dir(path: PathBuf) -> io::Result<bool> {
 
 pub(super) async fn space(path: PathBuf) -> io::Result<Space> {
     let ask = move || {
-        let path = CString::new(path.into_os_string().into_encoded_bytes())?;
-        let mut answer = MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: the path ends with a zero byte, and the call fills in the answer if it returns 0.
-        let answer = match unsafe { libc::statvfs(path.as_ptr(), answer.as_mut_ptr()) } {
-            0 => unsafe { answer.assume_init() },
-            _ => return Err(io::Error::last_os_error()),
-        };
+        let answer = rustix::fs::statvfs(path)?;
         // As `df` computes its percentage: what is reserved for root is neither used nor free.
         let usable = answer.f_blocks - answer.f_bfree + answer.f_bavail;
         Ok(Space { total: usable * answer.f_frsize, free: answer.f_bavail * answer.f_frsize })
