@@ -27,8 +27,7 @@ pub struct Args {
 }
 
 pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
-    let hint = "The package and the tarball have it. From a checkout: cargo install --locked --path ingest/remote";
-    let mut command = Command::new(find_program("device").map_err(|missing| missing.hint(hint))?);
+    let mut command = Command::new(find_program("device", "ingest/remote")?);
     command.arg("--config").arg(args.config);
     become_program(command, args.check, endpoints, format)
 }

@@ -36,5 +36,5 @@ pub fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<(), Fail
 }
 
 pub fn program() -> Result<PathBuf, Failure> {
-    find_program("gateway")
+    find_program("gateway", "ingest/gateway")
 }

@@ -83,14 +83,15 @@ pub fn become_program(mut command: Command, check: bool, endpoints: &Endpoints, 
 }
 
 pub fn program() -> Result<PathBuf, Failure> {
-    find_program("worker")
+    find_program("worker", "pipeline/worker")
 }
 
-/// Finds `braid-NAME`.
-pub fn find_program(name: &str) -> Result<PathBuf, Failure> {
+/// Finds `braid-NAME`. `source` is its crate's directory in the repository.
+pub fn find_program(name: &str, source: &str) -> Result<PathBuf, Failure> {
     programs::find(name).map_err(|error| {
-        Failure::failed(error.to_string())
-            .hint(format!("The package and the tarball have it. From a checkout: cargo install --locked --path {name}"))
+        Failure::failed(error.to_string()).hint(format!(
+            "The package and the tarball have it. From a checkout: ./scripts/build, or cargo install --locked --path {source}"
+        ))
     })
 }
 
