@@ -26,7 +26,7 @@ use braid_node::config::NodeConfig;
 use super::node::stop_asked;
 use super::storage::ObjectStoreArgs;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json};
+use crate::output::{Format, print_json, print_line};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
 use gateway::GatewayArgs;
@@ -215,6 +215,11 @@ async fn readiness(layout: &Layout) -> Result<(), String> {
     }
 }
 
+/// The cluster runs on if nobody reads this, as after `braid dev | head -1`.
+fn tell(line: &str) {
+    let _ = print_line(line);
+}
+
 fn welcome(
     layout: &Layout,
     members: &[Member],
@@ -223,47 +228,45 @@ fn welcome(
     console_url: Option<&str>,
     took: Duration,
 ) {
-    println!(
+    tell(&format!(
         "Braid is ready ({:.1} s): three nodes, three zones. Every acknowledged record is on two disks.\n",
         took.as_secs_f64()
-    );
+    ));
     for member in members {
         let node = member.node;
-        println!(
+        tell(&format!(
             "  node {node}  zone {}  clients {}  metrics http://{}/metrics  pid {}",
             layout.zone(node),
             layout.client(node),
             layout.metrics(node),
             member.pid
-        );
+        ));
     }
     services.iter_mut().for_each(Service::announce);
     if let Some(url) = console_url {
-        println!("\nIn a browser:\n\n  {url}");
+        tell(&format!("\nIn a browser:\n\n  {url}"));
     }
     // The user may have started this as target/release/braid. Then the examples must say so too.
     let braid = std::env::args().next().unwrap_or_else(|| "braid".into());
-    println!("\nIn another terminal:\n");
+    tell("\nIn another terminal:\n");
     if !layout.has_default_ports() {
-        println!("  export BRAID_ENDPOINT={}", layout.endpoints().join(","));
+        tell(&format!("  export BRAID_ENDPOINT={}", layout.endpoints().join(",")));
     }
-    println!("  {braid} stream create clicks --shards 4");
-    println!("  {braid} put clicks 'hello' --key me");
-    println!("  {braid} tail clicks --from trim-horizon");
+    tell(&format!("  {braid} stream create clicks --shards 4"));
+    tell(&format!("  {braid} put clicks 'hello' --key me"));
+    tell(&format!("  {braid} tail clicks --from trim-horizon"));
     if has_worker && let Ok(here) = std::env::current_dir() {
-        println!(
+        tell(&format!(
             "  {braid} delivery create lake --stream clicks --format lines --to \"file://{}\"",
             here.join("lake").display()
-        );
+        ));
     }
-    println!("  {braid} cluster status");
-    println!("\nOr with any Kinesis client, such as the AWS CLI (any key will do):\n");
-    println!("  export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=us-east-1");
-    println!("  aws kinesis list-streams --endpoint-url http://{}", layout.client(1));
-    println!("\nTo see what a lost machine does:  kill -9 {}", members[0].pid);
-    println!("Data and logs: {}   Stop: Ctrl-C", layout.dir.display());
-    use std::io::Write;
-    let _ = std::io::stdout().flush();
+    tell(&format!("  {braid} cluster status"));
+    tell("\nOr with any Kinesis client, such as the AWS CLI (any key will do):\n");
+    tell("  export AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=us-east-1");
+    tell(&format!("  aws kinesis list-streams --endpoint-url http://{}", layout.client(1)));
+    tell(&format!("\nTo see what a lost machine does:  kill -9 {}", members[0].pid));
+    tell(&format!("Data and logs: {}   Stop: Ctrl-C", layout.dir.display()));
 }
 
 /// Reports each node that dies, and returns when none is left.
