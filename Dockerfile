@@ -1,7 +1,7 @@
 # An image with the programs braid, braid-worker, braid-gateway, braid-device, DuckDB and libjq, on Debian. There are two ways to build it:
 #
 #   ./scripts/package                 uses the program that this script has just compiled for the other packages
-#   docker build -t braid .           compiles braid in a container, without BOLT: about 20 minutes on two cores
+#   docker build -t braid .           compiles a plain build in a container (docs/operate/platforms.md)
 #
 # Needs BuildKit, which skips the stage that is not used.
 ARG PROGRAM=compiled
@@ -11,10 +11,12 @@ FROM rust:1-bookworm AS compiled
 ARG BUILD_COMMIT
 WORKDIR /src
 COPY . .
-RUN bash -c 'source scripts/setup && cargo build --profile dist --locked --workspace --bin braid --bin braid-worker --bin braid-gateway --bin braid-device' && \
-    install -D -t /program/usr/bin target/dist/braid target/dist/braid-worker target/dist/braid-gateway target/dist/braid-device && \
+RUN bash -c 'source scripts/setup && cargo build --profile plain --locked --workspace --bin braid --bin braid-worker --bin braid-gateway --bin braid-device' && \
+    install -D -t /program/usr/bin target/plain/braid target/plain/braid-worker target/plain/braid-gateway target/plain/braid-device && \
     install -D -t /program/usr/lib/braid "$(scripts/duckdb)" "$(scripts/libjq)" && \
-    install -Dm644 -t /program/usr/share/doc/braid packaging/duckdb-LICENSE packaging/jq-LICENSE
+    install -Dm644 -t /program/usr/share/doc/braid packaging/duckdb-LICENSE packaging/jq-LICENSE && \
+    scripts/licences "$(rustc --print host-tuple)" >/program/usr/share/doc/braid/third-party-LICENSE && \
+    scripts/ca-bundle /program
 
 FROM scratch AS packaged
 COPY dist/image /program
