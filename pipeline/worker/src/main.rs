@@ -5,6 +5,8 @@
 //! ```
 //! Start with `runner/commit/`, which has the exactly-once protocol.
 
+// Some code outside of the Iceberg sink serves only that sink.
+#![cfg_attr(not(feature = "iceberg"), allow(unused))]
 // Nested futures exceed the default in optimized builds first, which the tests would not show.
 #![recursion_limit = "256"]
 // The worker never runs in the simulator.

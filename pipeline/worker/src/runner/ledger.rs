@@ -10,7 +10,7 @@ use super::commit::{Advance, Failures, Ledger};
 use super::error_stream::{ErrorStream, Start};
 use super::health::Part;
 use crate::batch::BatchId;
-use crate::sinks::iceberg::{Leases, ShardProgress};
+use crate::sinks::{Leases, ShardProgress};
 use crate::stall::Stall;
 
 pub(super) fn decode_progress(metadata: Bytes) -> Result<Progress, Stall> {

@@ -188,6 +188,12 @@ impl Runner {
         }
     }
 
+    #[cfg(not(feature = "iceberg"))]
+    async fn maintain_table(&self) {
+        std::future::pending().await
+    }
+
+    #[cfg(feature = "iceberg")]
     async fn maintain_table(&self) {
         let Some(table) = &self.pipeline.iceberg else { return std::future::pending().await };
         let mut maintenance = table.maintenance();

@@ -6,13 +6,17 @@ use std::time::Duration;
 use braid_pipeline::{Delivery, Destination, Resolutions, Spec, Trigger, limits};
 
 use crate::context::Context;
-use crate::sinks::iceberg::{IcebergSink, Leases};
+#[cfg(feature = "iceberg")]
+use crate::sinks::iceberg::IcebergSink;
 use crate::sinks::postgres::PostgresSink;
-use crate::sinks::{self, Sink};
+use crate::sinks::{self, Leases, Sink};
 use crate::stall::Stall;
 use crate::transforms::Transforms;
 use crate::transforms::decode::typed_files;
 use crate::transforms::split::Splitter;
+
+#[cfg(not(feature = "iceberg"))]
+type IcebergSink = std::convert::Infallible;
 
 /// The names of the outputs. They are stored with their receipts.
 pub const DATA: &str = "data";
@@ -67,6 +71,11 @@ impl Pipeline {
     fn delivery(context: &Context, spec: &Delivery, leases: Arc<dyn Leases>) -> Result<Pipeline, Stall> {
         let (mut postgres, mut iceberg) = (None, None);
         let (data, step) = match spec.destination.as_ref().expect("the spec is checked") {
+            #[cfg(not(feature = "iceberg"))]
+            Destination::Files(files) if files.iceberg.is_some() => {
+                return Err(Stall("this worker was built without Iceberg: ./scripts/build builds one with it".into()));
+            }
+            #[cfg(feature = "iceberg")]
             Destination::Files(files) if files.iceberg.is_some() => {
                 let sink = sinks::iceberg::open(context, &typed_files(spec, files)?, spec.interval_ms(), leases)?;
                 (iceberg.insert(sink).clone() as Arc<dyn Sink>, sinks::iceberg::STEP)

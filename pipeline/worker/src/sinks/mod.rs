@@ -13,7 +13,9 @@ mod claim;
 pub mod conformance;
 pub mod files;
 pub mod http;
+#[cfg(feature = "iceberg")]
 pub mod iceberg;
+mod leases;
 pub mod opensearch;
 pub mod postgres;
 mod requests;
@@ -28,6 +30,7 @@ use futures_util::future::BoxFuture;
 use crate::batch::{Attempt, Batch, BatchId, Rejection};
 use crate::stall::Stall;
 pub use claim::Claim;
+pub use leases::{Leases, ShardProgress};
 
 /// One destination of one resource. All of a worker's shards share it; each has one batch in progress at most.
 #[async_trait]

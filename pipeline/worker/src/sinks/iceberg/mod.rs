@@ -31,14 +31,14 @@ mod tests;
 use std::sync::{Arc, Mutex, Weak};
 
 use async_trait::async_trait;
-use braid_pipeline::{Files, Progress};
+use braid_pipeline::Files;
 use tokio::sync::Semaphore;
 
 use self::catalog::{Catalog, Table};
 use self::prepare::Settings;
 use self::storage::Storage;
 use super::files::store::SINK_CALLS_MAX;
-use super::{Claim, Continuation, Prepared, Recovered, Sink};
+use super::{Claim, Continuation, Leases, Prepared, Recovered, ShardProgress, Sink};
 use crate::batch::{Attempt, Batch, BatchId};
 use crate::context::Context;
 use crate::stall::Stall;
@@ -47,22 +47,6 @@ use crate::stall::Stall;
 pub const STEP: &str = "iceberg-failed";
 /// Each lost race means that another writer has committed.
 const COMMIT_ATTEMPTS_MAX: usize = 20;
-
-/// The progress of a delivery's shards on all workers.
-#[async_trait]
-pub trait Leases: Send + Sync {
-    /// Includes everything that was stored before the call.
-    async fn read(&self) -> Result<Vec<ShardProgress>, Stall>;
-}
-
-#[derive(Clone)]
-pub struct ShardProgress {
-    pub replay: bool,
-    pub index: u32,
-    /// `None` if no worker holds it.
-    pub is_held_here: Option<bool>,
-    pub progress: Progress,
-}
 
 pub struct IcebergSink {
     this: Weak<IcebergSink>,
