@@ -30,9 +30,7 @@ impl ClusterFacts {
 
     /// With three zones, a replica can only move within its zone.
     fn check_rebalanced(&self) -> Result<(), String> {
-        // A known bug: if a node's replacement leaves a rebalance nothing to move, the catalog does not end that rebalance.
-        let is_overtaken = !self.catalog.replaced().is_empty() && self.catalog.planned_moves(true).moves.is_empty();
-        if self.catalog.is_rebalancing() && !is_overtaken || self.catalog.moving().is_some() {
+        if self.catalog.is_rebalancing() || self.catalog.moving().is_some() {
             return Err("the moves of replicas don't end".to_owned());
         }
         let mut by_zone = BTreeMap::<_, Vec<usize>>::new();
