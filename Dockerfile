@@ -15,7 +15,7 @@ RUN bash -c 'source scripts/setup && cargo build --profile plain --locked --work
     install -D -t /program/usr/bin target/plain/braid target/plain/braid-worker target/plain/braid-gateway target/plain/braid-device && \
     install -D -t /program/usr/lib/braid "$(scripts/duckdb)" "$(scripts/libjq)" && \
     install -Dm644 -t /program/usr/share/doc/braid packaging/duckdb-LICENSE packaging/jq-LICENSE && \
-    scripts/licences "$(rustc --print host-tuple)" >/program/usr/share/doc/braid/third-party-LICENSE && \
+    scripts/licences >/program/usr/share/doc/braid/third-party-LICENSE && \
     scripts/ca-bundle /program
 
 FROM scratch AS packaged

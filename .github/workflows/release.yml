@@ -10,7 +10,7 @@ permissions:
 
 jobs:
   build:
-    # Debian 12 with rustup, as root. BOLT needs 20 GiB of memory, more than GitHub's standard runners have.
+    # See docs/internals/releasing.md. BOLT needs 20 GiB of memory, more than GitHub's standard runners have.
     runs-on: [self-hosted, linux, x64]
     timeout-minutes: 480
     steps:

@@ -9,7 +9,7 @@ RELEASE_RUST = (ROOT / "scripts/toolchain").read_text().split("RELEASE_RUST=")[1
 
 
 def rustc(version: str) -> str:
-    return f'[ "$1" = -vV ] && echo "release: {version}" || echo "rustc {version}"'
+    return f'case $1 in -vV) echo "release: {version}" ;; --print) echo "${{STD:-/}}" ;; *) echo "rustc {version}" ;; esac'
 
 
 class Release(CheckoutTest):
@@ -22,7 +22,9 @@ class Release(CheckoutTest):
         self.write_script("scripts/check-tools", "")
         self.write_script("scripts/with-arm64", "")
         self.write_script("scripts/test-package", "exit 3")
+        self.write_script("scripts/with-engine", "")
         self.stand_in("cargo")
+        self.stand_in("mkdir")
         self.stand_in("rustc", rustc(RELEASE_RUST))
         self.stand_in("uname", "echo Linux x86_64")
         self.commit()
@@ -50,6 +52,7 @@ class Release(CheckoutTest):
     def test_the_toolchain_must_be_the_stated_one(self) -> None:
         self.assert_refused("RUSTFLAGS would change", RUSTFLAGS="-Ctarget-cpu=native")
         self.assert_refused("CARGO_PROFILE_RELEASE_LTO would change", CARGO_PROFILE_RELEASE_LTO="off")
+        self.assert_refused("rustup target add", STD="/missing")
         self.stand_in("rustc", rustc("9.99.0"))
         self.assert_refused(f"built with Rust {RELEASE_RUST}")
 

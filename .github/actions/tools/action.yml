@@ -7,7 +7,7 @@ runs:
       shell: bash
       run: |
         source scripts/toolchain
-        rustup toolchain install "$RELEASE_RUST" --profile default
+        rustup toolchain install "$RELEASE_RUST" --profile default --target aarch64-unknown-linux-gnu
         echo "RUSTUP_TOOLCHAIN=$RELEASE_RUST" >>"$GITHUB_ENV"
     - uses: taiki-e/install-action@v2
       with:
