@@ -1,6 +1,7 @@
 """The scripts that make packages and releases refuse what they can't do, before they build anything."""
 
 import runpy
+import shutil
 import unittest
 
 from checkout import ROOT, CheckoutTest
@@ -24,7 +25,8 @@ class Release(CheckoutTest):
         self.write_script("scripts/test-package", "exit 3")
         self.write_script("scripts/with-engine", "")
         self.stand_in("cargo")
-        self.stand_in("mkdir")
+        for tool in ["head", "mkdir", "mv", "sha256sum", "tee"]:
+            (self.bin / tool).symlink_to(shutil.which(tool))
         self.stand_in("rustc", rustc(RELEASE_RUST))
         self.stand_in("uname", "echo Linux x86_64")
         self.commit()
@@ -36,6 +38,19 @@ class Release(CheckoutTest):
     def test_a_release_is_tuned_and_ends_at_the_first_failure(self) -> None:
         self.run_script("release", "--tag", "v1.2.3", status=3)
         self.assertEqual(self.calls("test-package"), ["test-package --tuned"])
+
+    def test_the_files_of_both_processors_end_up_together_with_checksums(self) -> None:
+        package = "rm -rf dist; mkdir -p dist/image; touch dist/{0}.tar.gz dist/{0}.deb dist/{0}.whl dist/SHA256SUMS"
+        self.write_script("scripts/test-package", package.format("x86"))
+        self.write_script("scripts/test-arm64", package.format("arm"))
+        self.write_script("scripts/python-package", 'touch "$1/client.whl"')
+        self.commit()
+        self.run_script("release")
+        packages = {f"{name}.{kind}" for name in ["x86", "arm"] for kind in ["tar.gz", "deb", "whl"]}
+        summed = {line.split()[1] for line in (self.root / "dist/SHA256SUMS").read_text().splitlines()}
+        self.assertEqual(summed, packages | {"client.whl", "BUILD.txt"})
+        self.assertEqual({file.name for file in (self.root / "dist").iterdir()}, summed | {"SHA256SUMS"})
+        self.assertIn(self.git("rev-parse", "HEAD"), (self.root / "dist/BUILD.txt").read_text())
 
     def test_only_a_rehearsal_accepts_stale_suites(self) -> None:
         self.assert_refused("faults stale", SUITES="faults stale")
