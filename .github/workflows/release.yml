@@ -12,7 +12,7 @@ jobs:
   build:
     # See docs/internals/releasing.md. BOLT needs 20 GiB of memory, more than GitHub's standard runners have.
     runs-on: [self-hosted, linux, x64]
-    timeout-minutes: 480
+    timeout-minutes: 720
     steps:
       - uses: actions/checkout@v4
         with:
