@@ -38,8 +38,11 @@ impl ClusterFacts {
             let data_groups = self.catalog.groups_on(node).into_iter().filter(|group| *group != GroupId::CATALOG);
             by_zone.entry(place.zone).or_default().push(data_groups.count());
         }
+        // The balancer may remove an unused group after the rebalance, and takes a replica from one node of each zone.
+        let removed = (0..self.catalog.next_group().0).filter(|group| self.catalog.was_removed(GroupId(*group)));
+        let tolerance = 1 + removed.count();
         let is_even =
-            |loads: &Vec<usize>| loads.iter().all(|load| loads.iter().all(|other| load.abs_diff(*other) <= 1));
+            |loads: &Vec<usize>| loads.iter().all(|load| loads.iter().all(|other| load.abs_diff(*other) <= tolerance));
         if self.chores.has_rebalanced && !by_zone.values().all(is_even) {
             return Err(format!("after a rebalance, the zones' nodes have {by_zone:?} replicas"));
         }
