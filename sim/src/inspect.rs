@@ -15,7 +15,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
-pub use self::cleanup::{cleanup, removable};
+pub use self::cleanup::{cleanup, data_groups, removable};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::Members;

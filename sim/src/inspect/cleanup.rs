@@ -7,7 +7,7 @@ use std::time::Duration;
 use braid_env::time::{self, Instant};
 use braid_node::Node;
 use braid_node::index::ordered::OrderedIndex;
-use braid_stream::{Catalog, Group, NodeId};
+use braid_stream::{Catalog, Group, GroupId, NodeId};
 
 use super::{CARRIED_OUT, at_leaders, newest_catalog, on_each, read_log, running};
 use crate::checkers::Violation;
@@ -45,6 +45,12 @@ pub fn removable(world: &World, nodes: &[u64]) -> Vec<NodeId> {
         drained.retain(|node, place| place.emptied && !nodes.contains(&node.0) && catalog.groups_on(*node).is_empty());
         drained.into_keys().filter(|node| catalog.replica_moves().all(|moving| moving.from != *node)).collect()
     })
+}
+
+/// The data groups that the catalog has now.
+pub fn data_groups(world: &World, nodes: &[u64]) -> Vec<GroupId> {
+    let Some(catalog) = newest_catalog(&running(world, nodes)) else { return Vec::new() };
+    catalog.state(|catalog| catalog.groups().keys().copied().collect())
 }
 
 fn cluster_facts(

@@ -32,8 +32,8 @@ impl Run {
             self.do_chore(Chore::Remove(self.nodes_to_remove())).await;
         }
         if self.plan.features.contains(&Feature::Healing) && rng.chance(500) {
+            chores.rebalanced = Some(inspect::data_groups(&self.world, &self.director.alive()));
             self.do_chore(Chore::Rebalance(self.director.alive())).await;
-            chores.has_rebalanced = true;
         }
         let undone = inspect::cleanup(&self.world, &self.director, &self.plan.topology, &chores).await;
         self.seek(rng.u64()).await;

@@ -11,7 +11,8 @@ use super::ClusterFacts;
 pub struct Chores {
     /// The dead nodes without replicas, whose removal the cluster must accept.
     pub removed: Vec<NodeId>,
-    pub has_rebalanced: bool,
+    /// The data groups at the time of a rebalance, if there was one.
+    pub rebalanced: Option<Vec<GroupId>>,
 }
 
 impl ClusterFacts {
@@ -33,17 +34,17 @@ impl ClusterFacts {
         if self.catalog.is_rebalancing() || self.catalog.moving().is_some() {
             return Err("the moves of replicas don't end".to_owned());
         }
+        let Some(rebalanced) = &self.chores.rebalanced else { return Ok(()) };
         let mut by_zone = BTreeMap::<_, Vec<usize>>::new();
         for (node, place) in self.catalog.places().into_iter().filter(|(_, place)| !place.emptied) {
             let data_groups = self.catalog.groups_on(node).into_iter().filter(|group| *group != GroupId::CATALOG);
             by_zone.entry(place.zone).or_default().push(data_groups.count());
         }
         // The balancer may remove an unused group after the rebalance, and takes a replica from one node of each zone.
-        let removed = (0..self.catalog.next_group().0).filter(|group| self.catalog.was_removed(GroupId(*group)));
-        let tolerance = 1 + removed.count();
+        let tolerance = 1 + rebalanced.iter().filter(|group| self.catalog.was_removed(**group)).count();
         let is_even =
             |loads: &Vec<usize>| loads.iter().all(|load| loads.iter().all(|other| load.abs_diff(*other) <= tolerance));
-        if self.chores.has_rebalanced && !by_zone.values().all(is_even) {
+        if !by_zone.values().all(is_even) {
             return Err(format!("after a rebalance, the zones' nodes have {by_zone:?} replicas"));
         }
         Ok(())
