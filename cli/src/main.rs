@@ -211,7 +211,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
             Some(command) => members::run(command, &endpoints, output).await,
             None => node::run(*args, output).await,
         },
-        Command::Dev(args) => dev::run(args, output).await,
+        Command::Dev(args) => dev::run(args, &endpoints, output).await,
         Command::Console(args) => console::run(args, &endpoints, output).await,
         Command::Stream(command) => stream::run(command, &endpoints, output).await,
         Command::Shard(command) => shard::run(command, &endpoints, output).await,

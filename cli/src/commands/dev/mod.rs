@@ -25,8 +25,9 @@ use braid_node::config::NodeConfig;
 
 use super::node::stop_asked;
 use super::storage::ObjectStoreArgs;
+use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
-use crate::output::{Format, print_json, print_line};
+use crate::output::{Format, print_json, print_line, print_stderr};
 use crate::units::time::parse_duration;
 use console::ConsoleArgs;
 use gateway::GatewayArgs;
@@ -97,9 +98,9 @@ pub struct Args {
 /// Interval between readiness checks: too short for a person to notice.
 const READY_POLL: Duration = Duration::from_millis(100);
 
-pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
+pub async fn run(args: Args, given: &Endpoints, format: Format) -> Result<(), Failure> {
     if args.throwaway {
-        return throwaway::run(args, format).await;
+        return throwaway::run(args, given, format).await;
     }
     let settings = Settings::new(&args.settings, &[], variables())?;
     let mut layout = Layout::new(&args.data_dir, args.port.unwrap_or(DEFAULT_PORT), settings)?;
@@ -112,6 +113,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let console = console::prepare(&args.console, &layout).await?;
     layout.write()?;
     layout.settings.listen.warn_if_open();
+    warn_of_other_endpoint(given, &layout.endpoints());
     let mut interrupted = pin!(stop_asked(args.exit_with_stdin)?);
     let mut members = Vec::new();
     for node in 1..=NODES {
@@ -150,6 +152,20 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
         _ = interrupted_again => eprintln!("Not waiting for the nodes to stop; what was acknowledged is on disk."),
     }
     outcome
+}
+
+/// A `BRAID_ENDPOINT` that is left in a shell would send the user's experiments to another cluster.
+fn warn_of_other_endpoint(given: &Endpoints, own: &[String]) {
+    let is_own = |address: &str| {
+        let address = address.trim_start_matches("http://").trim_end_matches('/');
+        own.contains(&address.replace("localhost", "127.0.0.1"))
+    };
+    if let Some(other) = given.given.iter().find(|address| !address.is_empty() && !is_own(address)) {
+        print_stderr(&format!(
+            "Note: --endpoint or BRAID_ENDPOINT names {other}, but this cluster is at {}. --port chooses its port.",
+            own[0]
+        ));
+    }
 }
 
 /// The environment. `std::env::vars` would panic at a variable that is not UTF-8.

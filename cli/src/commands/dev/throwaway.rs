@@ -12,8 +12,9 @@ use braid_node::{ClusterKeys, Listeners, Node};
 
 use super::service::Service;
 use super::settings::{Settings, line};
-use super::{Args, READY_POLL, check_config, print_ready_json, worker};
+use super::{Args, READY_POLL, check_config, print_ready_json, warn_of_other_endpoint, worker};
 use crate::commands::node::{start_logging, stop_asked};
+use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_line};
 
@@ -22,7 +23,7 @@ const DEFAULTS: &[(&str, &str)] = &[("data_groups", "1"), ("disk_reserve_bytes",
 
 const REMOVED_WITHIN: Duration = Duration::from_secs(10);
 
-pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
+pub async fn run(args: Args, given: &Endpoints, format: Format) -> Result<(), Failure> {
     let settings = Settings::new(&args.settings, DEFAULTS, super::variables())?;
     let interrupted = stop_asked(args.exit_with_stdin)?;
     let directory = tempfile::Builder::new().prefix("braid-").tempdir();
@@ -37,6 +38,7 @@ pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let mut worker = worker::prepare(&args.worker, directory.path(), &endpoints)?;
     start_logging(&config);
     settings.listen.warn_if_open();
+    warn_of_other_endpoint(given, &endpoints);
 
     let node = Node::start_on(config, listeners).await.map_err(|error| Failure::failed(error.to_string()))?;
     let serve = async {

@@ -50,3 +50,13 @@ impl Drop for Dev {
         self.stop();
     }
 }
+
+#[test]
+fn dev_says_when_the_shell_names_another_cluster() {
+    let mut shell = Shell::new();
+    shell.variables.insert("BRAID_ENDPOINT", "127.0.0.1:1".into());
+    let mut process = shell.spawn("braid dev --throwaway --no-worker --exit-with-stdin", "dev.log");
+    shell.until("cat dev.log", &["Braid is ready", "names 127.0.0.1:1, but this cluster is at 127.0.0.1:"]);
+    drop(process.0.stdin.take());
+    assert!(process.0.wait().unwrap().success(), "{}", shell.read("dev.log"));
+}
