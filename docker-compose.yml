@@ -67,7 +67,7 @@ services:
       interval: 5s
     volumes:
       - ./packaging/compose-worker.toml:/etc/braid/worker.toml:ro
-      - /etc/ssl/certs:/etc/ssl/certs:ro # the image has no CAs of its own
+      - /etc/ssl/certs:/etc/ssl/certs:ro # the host's CAs, which may include a private one
       - worker:/var/lib/braid-worker
 
   gateway:
