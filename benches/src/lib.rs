@@ -1,6 +1,6 @@
 //! Input for the benchmarks: records like those of many sensors.
 //!
-//! `braid bench` measures a whole cluster; `docs/operate/performance.md` has the figures and the commands.
+//! `braid bench` measures a whole cluster; `docs/reference/performance.md` has the figures and the commands.
 
 use braid_stream::hash::HashRange;
 use braid_stream::ids::{ShardId, StreamId};

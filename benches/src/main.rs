@@ -1,4 +1,4 @@
-//! Benchmarks of three real nodes. docs/operate/performance.md has their results.
+//! Benchmarks of three real nodes. docs/reference/performance.md has their results.
 
 // This program runs outside the nodes, on the machine's own clock and files.
 #![allow(clippy::disallowed_methods)]

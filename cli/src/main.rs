@@ -35,7 +35,7 @@ use exit::{Exit, Failure};
 use interrupt::unless_interrupted;
 use output::Format;
 
-/// A node allocates many small, short-lived buffers, and so does RocksDB. docs/operate/performance.md shows what jemalloc
+/// A node allocates many small, short-lived buffers, and so does RocksDB. docs/reference/performance.md shows what jemalloc
 /// saves compared with the system's allocator.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

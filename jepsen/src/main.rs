@@ -1,4 +1,4 @@
-//! Runs on real processes. docs/internals/testing.md and docs/operate/performance.md have their results.
+//! Runs on real processes. docs/internals/testing.md and docs/reference/performance.md have their results.
 
 // This program runs outside the nodes, on the machine's own clock and files.
 #![allow(clippy::disallowed_methods)]
