@@ -46,6 +46,20 @@ def test_limited_batches_take_the_oldest_records_of_all_shards(stream, limit):
     assert sorted(end) == sorted(open_shards(stream))
 
 
+def test_no_record_of_a_limited_batch_arrived_after_one_of_the_next(new_stream):
+    stream = new_stream(shards=4)
+    start = checkpoint(stream)
+    with stream.producer() as producer:
+        for number in range(400):
+            producer.put(f"key-{number}", str(number)).result()
+    table = stream.to_arrow().to_pydict()
+    arrival = {int(data): time for data, time in zip(table["data"], table["arrival_time"])}
+    batches, _ = micro_batches(stream, start, 80)
+    assert [len(batch) for batch in batches] == [80] * 5
+    for earlier, later in zip(batches, batches[1:]):
+        assert max(arrival[number] for number in earlier) <= min(arrival[number] for number in later)
+
+
 def test_a_bound_keeps_out_later_records_and_shards(stream):
     start = checkpoint(stream)
     write(stream, range(100))

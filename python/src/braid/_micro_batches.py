@@ -59,7 +59,7 @@ def up_to(start: Positions, end: Positions, bound: Positions) -> dict[str, str]:
 async def limit_offset(
     transport: Transport, stream: str, start: Positions, end: Positions, limit: int
 ) -> dict[str, str]:
-    """Moves `end` back until at most `limit` records follow `start`. These are the oldest, to within a tenth."""
+    """Moves `end` back until at most `limit` records follow `start`. These are the oldest, to the millisecond."""
     low = {shard_id: start.get(shard_id) or position_before(0, tip) for shard_id, tip in end.items()}
     high = dict(end)
     if _count(low, high) <= limit:
@@ -69,7 +69,7 @@ async def limit_offset(
     low_ms, middle_ms = 0, min(second_of(low[shard_id]) for shard_id in behind) * 1000 - 1
     high_ms = max(second_of(high[shard_id]) for shard_id in behind) * 1000 + 1000
     # Bisects the arrival time. `low` is within the limit, and `high` beyond it.
-    while high_ms - low_ms > 1 and _count(low, high) > limit // 10:
+    while high_ms - low_ms > 1 and _count(start, low) < limit:
         undecided = {found.shard_id: found.position for found in ranges_between(low, high)}
         middle = dict(low)
         for shard_id, position in (await resolve(transport, stream, undecided, at_timestamp(middle_ms))).items():
