@@ -103,3 +103,8 @@ class Licences(unittest.TestCase):
         }.items():
             with self.subTest(expression):
                 self.assertEqual(is_allowed(expression), allowed)
+
+    def test_the_notices_of_duckdbs_libraries_belong_to_the_packaged_version(self) -> None:
+        version = (ROOT / "scripts/duckdb").read_text().split("\nversion=")[1].split()[0]
+        listed = [line for line in (ROOT / "packaging/duckdb-LICENSE").read_text().splitlines() if line.startswith("DuckDB ")]
+        self.assertEqual(listed, [f"DuckDB {version} contains the following libraries and data."])
