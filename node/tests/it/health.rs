@@ -125,6 +125,9 @@ async fn without_the_catalogs_quorum_nodes_are_ready_while_they_can_serve_a_shar
     }
     cluster.stop(0).await;
     cluster.stop(1).await;
+    // If the last voter leads, it rightly answers for the quorum until its lease ends.
+    let catalog = cluster.node(2).groups().catalog().unwrap();
+    until("the lease to end", || async { (!catalog.is_current().await).then_some(()) }).await;
 
     // The catalog's last voter, and a node that never was one.
     let ports = [2, 3].map(|node| cluster.node(node).client_address());
