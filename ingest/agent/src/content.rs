@@ -145,6 +145,8 @@ impl Content {
             let size = self.size()?;
             return self.position(size);
         }
+        // A decoder reads the header when it is made, and keeps its error although the file has been written since.
+        self.decompress(true)?;
         let mut position = Position::default();
         loop {
             let chunk = self.read_at(&position, STEP)?.ok_or(io::ErrorKind::UnexpectedEof)?;
@@ -221,4 +223,27 @@ impl Position {
 /// 0 for no bytes, so that the default position is the start of every file.
 fn hash(window: &[u8]) -> u64 {
     if window.is_empty() { 0 } else { XxHash64::oneshot(0, window) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use flate2::Compression;
+    use flate2::write::GzEncoder;
+
+    use super::*;
+
+    #[test]
+    fn an_archive_that_was_opened_before_its_compressor_wrote_has_an_end() {
+        let file = tempfile::Builder::new().suffix(".gz").tempfile().unwrap();
+        let mut content = Content::open_text(file.path()).unwrap();
+
+        let mut compressor = GzEncoder::new(file.as_file(), Compression::default());
+        compressor.write_all(b"one\ntwo\n").unwrap();
+        compressor.finish().unwrap();
+
+        assert_eq!(content.end().unwrap().offset, 8);
+        assert_eq!(content.read(4, 10).unwrap(), b"two\n");
+    }
 }

@@ -218,8 +218,12 @@ impl Tracker {
             Some((size, _, Some(end))) if *size == metadata.len() => return Ok(end.clone()),
             Some((size, tried, None)) if *size == metadata.len() || tried.elapsed() < ARCHIVE_RETRY => {}
             _ => {
-                // The decoder takes an empty file for an empty archive.
-                let end = content.end().ok().filter(|_| metadata.len() > 0);
+                let end = match content.end() {
+                    // An error of the system says nothing about the archive, so it is not remembered.
+                    Err(error) if error.raw_os_error().is_some() => return Err(error),
+                    // The decoder takes an empty file for an empty archive.
+                    end => end.ok().filter(|_| metadata.len() > 0),
+                };
                 self.archives.insert(id(&file.metadata), (metadata.len(), Instant::now(), end.clone()));
                 if let Some(end) = end {
                     return Ok(end);
