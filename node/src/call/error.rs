@@ -150,7 +150,7 @@ pub enum Reason {
     NotLeader(Option<String>),
     /// The group has no leader at the moment.
     NoLeader,
-    /// The replica or the node is stopping.
+    /// The replica or the node is stopping, or the node has left the cluster.
     Stopping,
     /// There is no such group.
     GroupNotFound,
@@ -204,6 +204,11 @@ impl Error {
             None => (format!("this node does not lead Raft group {group}"), ELECTION_RETRY),
         };
         Error::new(Reason::NotLeader(leader), text).of_group(group).retry(after)
+    }
+
+    /// The node that asks has left the cluster. It passes this on to its clients, who must try another node: `Denied` would end them.
+    pub fn departed(why: impl std::fmt::Display) -> Error {
+        Error::new(Reason::Stopping, why.to_string()).retry(ELECTION_RETRY)
     }
 
     /// Converts a failed proposal to `group`. `leader` is the address where the leader serves clients, if known.

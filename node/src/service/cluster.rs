@@ -238,7 +238,7 @@ impl Service {
     pub fn refuse_departed(&self, node: NodeId) -> Result<(), Error> {
         let catalog = self.router.catalog()?;
         match catalog.state(|c| c.departure(node)) {
-            Some(why) => Err(Error::new(Reason::Denied, why.to_string())),
+            Some(why) => Err(Error::departed(why)),
             None => Ok(()),
         }
     }
