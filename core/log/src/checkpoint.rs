@@ -178,9 +178,16 @@ async fn write_file(core: &Core, name: &str, last: LogId, state: Bytes) -> io::R
         disk::remove_file(&temporary).await?;
     }
     let file = File::open(&temporary, Open::CreateNew).await?;
-    file.write_at_sync(0, encode(core.identity, last, state)).await?;
-    reachable!(Mark::CheckpointBeforeRename);
-    disk::rename(&temporary, core.dir.join(name)).await?;
+    let fill_and_rename = async {
+        file.write_at_sync(0, encode(core.identity, last, state)).await?;
+        reachable!(Mark::CheckpointBeforeRename);
+        disk::rename(&temporary, core.dir.join(name)).await
+    };
+    if let Err(error) = fill_and_rename.await {
+        // If this fails too, the next start removes the file.
+        let _ = disk::remove_file(&temporary).await;
+        return Err(error);
+    }
     disk::fsync_dir(&core.dir).await
 }
 

@@ -141,7 +141,7 @@ pub fn check_files(node: NodeId, group: GroupId, log: &Log, files: &[PathBuf]) -
     let dir = dir_of(group);
     let own = files.iter().filter(|file| file.parent() == Some(&dir));
     let mut names: Vec<&str> = own.filter_map(|file| file.file_name()?.to_str()).collect();
-    // A checkpoint whose write has failed stays until the next start.
+    // A checkpoint that a failing disk could neither finish nor remove stays until the next start.
     names.retain(|name| !name.starts_with("checkpoint-") || !name.ends_with(".tmp"));
     let count = |prefix: &str| names.iter().filter(|name| name.starts_with(prefix)).count();
     if count("segment-") > log.segments().len() || count("checkpoint-0") > log.checkpoints().len() {

@@ -222,6 +222,27 @@ fn a_checkpoint_waits_for_the_entries_that_it_covers() {
 }
 
 #[test]
+fn a_checkpoint_that_fails_leaves_no_file() {
+    for fail in [SimDisk::fail_next_write, SimDisk::fail_next_rename] {
+        let mut trial = Trial::new(12);
+        trial.process(async |trial| {
+            let (log, _) = trial.open().await.unwrap();
+            for index in 0..100 {
+                log.append(vec![entry(id(1, index), 1_000)], Box::new(|r| r.unwrap())).unwrap();
+            }
+            log.flush().await.unwrap();
+            let newest = log.segments().pop().unwrap();
+            let last = log.id_at(newest.first_index.previous().unwrap()).unwrap();
+            let files = trial.disk.files();
+
+            fail(&trial.disk);
+            log.write_checkpoint(newest.seq, last, crate::support::checkpoint_state(last)).await.unwrap_err();
+            assert_eq!(trial.disk.files(), files);
+        });
+    }
+}
+
+#[test]
 fn committed_costs_no_fsync_and_is_clamped() {
     let mut trial = Trial::new(6);
     trial.process(async |trial| {
