@@ -103,8 +103,6 @@ struct State {
     reading: BTreeSet<(Pid, GroupId)>,
     /// When groups elected a leader.
     elections: Vec<At>,
-    /// Each node that has asked for a purge, with each group that it led then.
-    purging_leaders: BTreeSet<(u64, GroupId)>,
     /// The gray failures that have struck.
     outages: Vec<Outage>,
 }
@@ -194,7 +192,6 @@ impl Director {
             only_monotonic: BTreeMap::new(),
             reading: BTreeSet::new(),
             elections: Vec::new(),
-            purging_leaders: BTreeSet::new(),
             outages: Vec::new(),
         };
         Director { world, story, plan, state: Arc::new(Mutex::new(state)) }
@@ -247,11 +244,6 @@ impl Director {
     /// When groups elected a new leader, as far as marks report it.
     pub fn elections(&self) -> Vec<At> {
         self.state().elections.clone()
-    }
-
-    /// Whether the node has asked for a purge while it led the group.
-    pub fn has_purged_as_leader(&self, node: u64, group: GroupId) -> bool {
-        self.state().purging_leaders.contains(&(node, group))
     }
 
     /// The nodes that were not removed for good. Clients may use them at the end.

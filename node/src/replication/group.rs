@@ -447,12 +447,25 @@ impl GroupReplica {
                 Ok(_) => {
                     reachable!(Mark::PurgeAsked);
                     self.trim.set(at.seq);
-                    return self.raft.trigger().snapshot().await.map_err(io::Error::other);
+                    return self.trigger_purge(at.last.index).await;
                 }
                 Err(e) => tracing::error!(group = self.id().0, "the log is not purged up to this checkpoint: {e}"),
             }
         }
         Ok(())
+    }
+
+    /// openraft purges after each new snapshot. But a leader postpones that while it sends those entries, and forgets it if it
+    /// steps down. Only a request to purge more than the snapshot has makes it try again, and that purges no more.
+    async fn trigger_purge(&self, upto: LogIndex) -> io::Result<()> {
+        let snapshot = self.raft.metrics().borrow_watched().snapshot;
+        let trigger = self.raft.trigger();
+        let triggered = if snapshot.is_some_and(|last| last.index == upto.0) {
+            trigger.purge_log(u64::MAX).await
+        } else {
+            trigger.snapshot().await
+        };
+        triggered.map_err(io::Error::other)
     }
 
     /// Repairs the segments of its log that were found damaged.

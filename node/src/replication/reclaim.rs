@@ -25,11 +25,11 @@ use braid_env::time::Instant;
 use braid_env::{task, time};
 use braid_log::{Entry, EntryKind, LogIndex, SegmentInfo, SegmentSeq, Unread};
 use braid_probe::{Bug, Limit, Mark, always, limit, planted};
-use braid_stream::Level;
 use braid_stream::batch::Slice;
 use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Group, Horizon};
 use braid_stream::ids::{Offset, ShardId};
+use braid_stream::{Level, Shard};
 use tokio::sync::mpsc;
 
 use super::open::GroupOptions;
@@ -149,12 +149,14 @@ impl Reclaim {
         })
     }
 
-    /// The next full segments that the horizon covers, each with its successor.
+    /// The next full segments that the horizon covers, each with the segment that has the next entry.
     fn due(&self, horizon: &Horizon) -> Vec<(SegmentInfo, SegmentInfo)> {
-        let segments = self.replica.log.segments();
+        let mut segments = self.replica.log.segments();
         let mut seen = self.seen.lock().expect("no panic while locked");
         let first = segments[0].seq;
         seen.tried.retain(|seq, _| *seq >= first);
+        // A segment without entries has nothing to free, and no checkpoint.
+        segments.retain(|segment| segment.last_index.is_some());
         let full = segments.windows(2).filter(|pair| pair[0].sealed).map(|pair| (pair[0].clone(), pair[1].clone()));
         let covered = full.take_while(|(segment, _)| segment.last_index.is_none_or(|last| horizon.covers(last.0)));
         let most = limit(Limit::CompactionSegments, SEGMENTS);
@@ -226,9 +228,8 @@ impl Reclaim {
 /// The size of the records between two states that may still be readable. Counts a shard whole if one of them is.
 fn readable_bytes(before: &Group, after: &Group, horizon: &Horizon) -> u64 {
     let last_index = after.applied().unwrap_or_default();
-    let ends_later = |shard: &&braid_stream::Shard| !horizon.is_dead(last_index, shard.id, shard.next);
-    let bytes = after.stored_shards().filter(ends_later);
-    bytes.map(|shard| shard.bytes.saturating_sub(before.stored_shard(shard.id).map_or(0, |it| it.bytes))).sum()
+    let ends_later = |shard: &&Shard| !horizon.is_dead(last_index, shard.id, shard.next);
+    after.stored_shards().filter(ends_later).map(|shard| after.appended_bytes(shard, before)).sum()
 }
 
 /// Where the segment's unreadable records are. `group` is the state before its first entry.

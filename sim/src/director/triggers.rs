@@ -66,13 +66,6 @@ impl Director {
             let now = self.world.executor.now();
             self.state().elections.push(At { ns: now, nth: 0 });
         }
-        if mark == Mark::PurgeAsked.name()
-            && let Some(node) = self.world.node(number)
-        {
-            let led = node.groups().all().into_iter().filter(|replica| replica.is_leader());
-            let led: Vec<_> = led.map(|replica| (number, replica.id())).collect();
-            self.state().purging_leaders.extend(led);
-        }
         // What a node reads in the moment in which it loses power is no damage (seed 71217).
         let is_powered = self.world.machines()[&number].disk.is_powered();
         if mark == Mark::DamageFound.name() && is_powered && !self.state().is_tampered(number) {

@@ -27,7 +27,7 @@ pub async fn cleanup(world: &World, director: &Director, topology: &Topology, ch
     let until = Instant::now() + CARRIED_OUT;
     loop {
         let undone = match cluster_facts(world, nodes, topology, chores, due_ms) {
-            Some(facts) => undone(world, director, nodes, Arc::new(facts)).await,
+            Some(facts) => undone(world, nodes, Arc::new(facts)).await,
             None => vec![Violation::new(cleanup::NAME, "a group has no leader")],
         };
         if undone.is_empty() || Instant::now() >= until {
@@ -74,14 +74,14 @@ fn cluster_facts(
     })
 }
 
-async fn undone(world: &World, director: &Director, nodes: &[u64], facts: Arc<ClusterFacts>) -> Vec<Violation> {
+async fn undone(world: &World, nodes: &[u64], facts: Arc<ClusterFacts>) -> Vec<Violation> {
     let undone = facts.undone();
     if !undone.is_empty() {
         return undone;
     }
     let look = |number: u64, node: Arc<Node>| {
         let machine = &world.machines()[&number];
-        undone_on(NodeId(number), node, director.clone(), facts.clone(), machine.disk.files(), machine.index.clone())
+        undone_on(NodeId(number), node, facts.clone(), machine.disk.files(), machine.index.clone())
     };
     on_each(world, nodes, look).await
 }
@@ -89,7 +89,6 @@ async fn undone(world: &World, director: &Director, nodes: &[u64], facts: Arc<Cl
 async fn undone_on(
     id: NodeId,
     node: Arc<Node>,
-    director: Director,
     facts: Arc<ClusterFacts>,
     files: Vec<PathBuf>,
     index: Arc<OrderedIndex>,
@@ -106,11 +105,8 @@ async fn undone_on(
         if !undone.is_empty() {
             break;
         }
-        let is_former_leader = director.has_purged_as_leader(id.0, group.id()) && !group.is_leader();
         let checked = match read_log(log).await {
-            Some(entries) => {
-                LogFacts { state: &state, segments: &segments, entries: &entries, index, is_former_leader }.check()
-            }
+            Some(entries) => LogFacts { state: &state, segments: &segments, entries: &entries, index }.check(),
             None => Err("its log can't be read".to_owned()),
         };
         undone.extend(

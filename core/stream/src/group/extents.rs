@@ -99,6 +99,17 @@ impl Group {
         self.shard(id).or_else(|| self.extents.departed.get(&id).map(|moved| &moved.shard))
     }
 
+    /// The size of the records that this group has appended to `shard` since it was `before`.
+    /// It is an estimate if the shard has arrived meanwhile, because a shard's size includes what its former homes have appended.
+    pub fn appended_bytes(&self, shard: &Shard, before: &Group) -> u64 {
+        let earlier = before.stored_shard(shard.id);
+        let earlier_next = earlier.map_or(Offset::ZERO, |earlier| earlier.next);
+        match self.sealed_extents(shard.id).last() {
+            Some(extent) if extent.end > earlier_next => shard.estimate_bytes(shard.next.0 - extent.end.0),
+            _ => shard.bytes.saturating_sub(earlier.map_or(0, |earlier| earlier.bytes)),
+        }
+    }
+
     /// The streams whose revision the group remembers. They include all with a shard that has moved in or out.
     pub fn fenced_streams(&self) -> impl Iterator<Item = StreamId> {
         self.settings.revisions.keys().copied()

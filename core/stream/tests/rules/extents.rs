@@ -137,6 +137,22 @@ impl Cluster {
 }
 
 #[test]
+fn a_group_counts_only_the_bytes_that_it_has_appended_itself() {
+    let mut cluster = with_records(1);
+    let record_bytes = cluster.groups[&FIRST].shard(SHARD).unwrap().bytes;
+    // The shard arrives, returns, and then stays.
+    for (home, records) in [(SECOND, 5), (FIRST, 3), (FIRST, 2)] {
+        let before = cluster.groups[&home].clone();
+        if cluster.home() != home {
+            cluster.move_to(home);
+        }
+        cluster.fill(records);
+        let after = &cluster.groups[&home];
+        assert_eq!(after.appended_bytes(after.shard(SHARD).unwrap(), &before), records * record_bytes);
+    }
+}
+
+#[test]
 fn a_shard_moves_twice_a_day_for_a_year() {
     const MOVES: u64 = 2 * 365;
     let mut cluster = with_records(0);

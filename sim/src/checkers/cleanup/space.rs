@@ -16,8 +16,6 @@ pub struct LogFacts<'a> {
     pub segments: &'a [SegmentInfo],
     pub entries: &'a [Entry],
     pub index: &'a dyn RecordIndex,
-    /// It has asked for a purge as its group's leader, and now follows.
-    pub is_former_leader: bool,
 }
 
 impl LogFacts<'_> {
@@ -34,18 +32,15 @@ impl LogFacts<'_> {
         Ok(())
     }
 
-    /// All but the newest, whose checkpoint may wait for the group's next entry.
+    /// The segments with entries that end before the newest entry. The checkpoint after a segment waits for the next entry.
     fn full_segments(&self) -> impl Iterator<Item = &SegmentInfo> {
-        let older = &self.segments[..self.segments.len().saturating_sub(2)];
-        older.iter().filter(|segment| segment.sealed && segment.last_index.is_some())
+        let newest = self.segments.iter().filter_map(|segment| segment.last_index).max();
+        self.segments.iter().filter(move |segment| segment.last_index.is_some() && segment.last_index < newest)
     }
 
     fn check_purged(&self, readable: &[IndexEntry]) -> Result<(), String> {
         let oldest = readable.iter().map(|slice| slice.log_index).min().unwrap_or(LogIndex::MAX);
         let useless = self.full_segments().take_while(|segment| segment.last_index < Some(oldest)).skip(1);
-        // A known leak: openraft postpones a leader's purge while it sends those entries to a follower. If the leader steps down
-        // meanwhile, the purge waits until a later trim frees another segment.
-        let useless = useless.filter(|segment| !(self.is_former_leader && self.is_trimmed(segment)));
         let useless_bytes: u64 = useless.map(|segment| segment.bytes + segment.freed).sum();
         // The device store writes its rows again only if that frees twice their size.
         if useless_bytes > 2 * self.state.device_store().usage().bytes {
@@ -58,11 +53,6 @@ impl LogFacts<'_> {
         segment.last_index <= self.state.trimmed_through().map(LogIndex)
     }
 
-    /// A known leak: compaction needs the checkpoint of the very next segment, and a segment without entries has none.
-    fn precedes_empty_segment(&self, segment: &SegmentInfo) -> bool {
-        self.segments.iter().find(|next| next.seq > segment.seq).is_some_and(|next| next.last_index.is_none())
-    }
-
     /// Otherwise records expire in the log's order, and purges suffice.
     fn has_mixed_lifetimes(&self) -> bool {
         let retentions: BTreeSet<u64> = self.state.stored_shards().map(|shard| shard.retention_ms).collect();
@@ -72,7 +62,7 @@ impl LogFacts<'_> {
     /// A shard with a readable record in the segment may keep its other records there too.
     fn check_compacted(&self, segment: &SegmentInfo, readable: &[IndexEntry]) -> Result<(), String> {
         let is_inside = |index: LogIndex| segment.first_index <= index && Some(index) <= segment.last_index;
-        if self.is_trimmed(segment) || self.precedes_empty_segment(segment) {
+        if self.is_trimmed(segment) {
             return Ok(());
         }
         let needed = readable.iter().filter(|slice| is_inside(slice.log_index));
@@ -81,7 +71,7 @@ impl LogFacts<'_> {
         for entry in self.entries.iter().filter(|entry| is_inside(entry.id().index)) {
             let batch = match GroupCommand::decode(entry.payload().clone()) {
                 Ok(GroupCommand::Append(batch)) => batch,
-                // Compaction counts all earlier records of an arriving shard as this segment's, and so finds it not worth the work.
+                // Compaction only estimates how many bytes of the segment an arriving shard has.
                 Ok(GroupCommand::Extents(ExtentCommand::Open(_))) => return Ok(()),
                 _ => continue,
             };
