@@ -24,7 +24,7 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/group/shards.rs": "may_trim|trim|remove_stream|remove_closed",
         "node/src/control/forget.rs": ALL,
         "node/src/maintenance/trim.rs": ALL,
-        "node/src/replication/group.rs": "purge_before",
+        "node/src/replication/group.rs": "purge_before|trigger_purge",
         "node/src/replication/log_store.rs": "purge",
     },
     "tiering": {
