@@ -332,7 +332,7 @@ async fn the_certificate_of_a_replaced_node_opens_nothing() {
     let replace = v1::ReplaceNodeRequest { from_node: 3, to_node: 4, force: true };
     client(&cluster, 0).await.replace_node(replace).await.unwrap();
     let refused = ask().await.unwrap_err();
-    // A node that still runs passes the refusal on to its clients, so it must be one that they retry.
+    // A replaced node that is still running passes this error on to its clients, so it must be retryable.
     assert_eq!(refused.code(), tonic::Code::Unavailable, "{refused:?}");
     assert!(refused.message().contains("node 3 was replaced"), "{refused:?}");
     // It could once delete records.

@@ -219,10 +219,12 @@ impl Tracker {
             Some((size, tried, None)) if *size == metadata.len() || tried.elapsed() < ARCHIVE_RETRY => {}
             _ => {
                 let end = match content.end() {
-                    // An error of the system says nothing about the archive, so it is not remembered.
-                    Err(error) if error.raw_os_error().is_some() => return Err(error),
                     // The decoder takes an empty file for an empty archive.
-                    end => end.ok().filter(|_| metadata.len() > 0),
+                    Ok(_) if metadata.len() == 0 => None,
+                    Ok(end) => Some(end),
+                    // An I/O error says nothing about the archive, so it is not remembered.
+                    Err(error) if error.raw_os_error().is_some() => return Err(error),
+                    Err(_) => None,
                 };
                 self.archives.insert(id(&file.metadata), (metadata.len(), Instant::now(), end.clone()));
                 if let Some(end) = end {
