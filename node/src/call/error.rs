@@ -206,7 +206,7 @@ impl Error {
         Error::new(Reason::NotLeader(leader), text).of_group(group).retry(after)
     }
 
-    /// The node that asks has left the cluster. It passes this on to its clients, who must try another node: `Denied` would end them.
+    /// Refuses a peer that has left the cluster. The peer relays this error to its clients. It is retryable, so they try another node.
     pub fn departed(why: impl std::fmt::Display) -> Error {
         Error::new(Reason::Stopping, why.to_string()).retry(ELECTION_RETRY)
     }
