@@ -4,8 +4,8 @@
 
 use braid_env::time::Instant;
 use braid_probe::{Bug, Mark, planted, reachable};
+use braid_stream::StreamId;
 use braid_stream::tier::{Object, ObjectId, TierCommand, Watermarks};
-use braid_stream::{Offset, StreamId};
 use futures_util::{StreamExt, stream};
 
 use super::ObjectError;
@@ -39,8 +39,7 @@ impl TierLeader {
             }
             let is_old = |object: &&Object| until_ms > if is_early { object.first_ms } else { object.last_ms };
             // The oldest may have been trimmed under a shorter retention.
-            let has_trims = state.stored_shards_of(stream).any(|shard| shard.trimmed > Offset::ZERO);
-            let count = tier.objects.iter().take_while(is_old).count().max((has_trims && !is_early).into());
+            let count = tier.objects.iter().take_while(is_old).count().max(usize::from(!is_early));
             (None, tier.objects.iter().take(count).copied().collect())
         });
         while let Some(&object) = candidates.get(candidates.len() / 2) {

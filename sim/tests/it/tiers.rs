@@ -153,6 +153,31 @@ fn a_deleted_stream_leaves_nothing_although_some_deletions_fail() {
     );
 }
 
+/// No shard that is left has been trimmed, and by the new retention no object is old.
+#[test]
+fn the_objects_of_a_forgotten_shard_go_although_the_retention_has_grown_since() {
+    play(
+        |config| config.forget_grace_ms = 0,
+        async |stage| {
+            stage.put(0..4).await;
+            stage.evicted().await;
+            let parents = stage.objects();
+            stage.client.update_shard_count("s", 2).await.unwrap();
+            time::sleep(30 * SECOND).await;
+            stage.put(4..8).await;
+            stage.evicted().await;
+
+            stage.world.bucket.set_faults(Faults { refused: 1_000, ..Faults::default() });
+            stage.client.update_stream("s", StreamSettings::of_retention(30 * SECOND)).await.unwrap();
+            time::sleep(10 * SECOND).await;
+            stage.client.update_stream("s", StreamSettings::of_retention(3_600 * SECOND)).await.unwrap();
+            stage.world.bucket.set_faults(Faults::default());
+            stage.until(|_| !stage.objects().iter().any(|object| parents.contains(object))).await;
+            stage.assert_reads(Position::TrimHorizon, 4..8).await;
+        },
+    );
+}
+
 /// Each object then has two records.
 fn tiny_objects(config: &mut NodeConfig) {
     config.segment_bytes = 2 * RECORD_BYTES;
