@@ -12,6 +12,7 @@ pub mod apply;
 pub mod bucket;
 mod combined;
 pub(crate) mod disks;
+pub mod erase;
 mod forgetful;
 mod gray;
 mod links;

@@ -1,5 +1,6 @@
 //! Inspects the replicas at the end of a run: do log, index, checkpoints and state agree?
 
+mod aftermath;
 mod cleanup;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
+pub use self::aftermath::{drainable, drained, evicted, restarted, trimmed};
 pub use self::cleanup::{cleanup, data_groups, removable};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use braid_probe::{AppliedEntry, Bug, Kind, Mark};
+use braid_stream::{Offset, ShardId};
 
 use crate::checkers::Violation;
 use crate::checkers::hand_over::HandOvers;
@@ -36,6 +37,8 @@ struct Inner {
     passed: BTreeMap<Mark, u64>,
     /// `always!` conditions that did not hold.
     broken: Vec<String>,
+    /// The conditions that a fault has broken on purpose.
+    excused: Vec<Mark>,
     /// How often the code reached the place of the planted bug.
     planted: u64,
     replicas: Replicas,
@@ -66,6 +69,16 @@ impl Heard {
         self.inner().broken.clone()
     }
 
+    /// From now on, this `always!` condition need not hold.
+    pub fn excuse(&self, mark: Mark) {
+        self.inner().excused.push(mark);
+    }
+
+    /// When a shard's record was appended. `None` if there is no such record.
+    pub fn arrival_ms(&self, shard: ShardId, offset: Offset) -> Option<u64> {
+        self.inner().transitions.arrival_ms(shard, offset)
+    }
+
     /// Replicas that differ at the same applied index, in their state or in the entry applied.
     pub fn differing(&self) -> Vec<Violation> {
         self.inner().differing.clone()
@@ -90,7 +103,7 @@ impl Heard {
     fn held(&self, at: Nanos, teller: Teller, mark: Mark, holds: bool, why: &dyn std::fmt::Display) {
         let mut inner = self.inner();
         *inner.passed.entry(mark).or_default() += 1;
-        if !holds && inner.broken.len() < KEPT {
+        if !holds && !inner.excused.contains(&mark) && inner.broken.len() < KEPT {
             inner.broken.push(format!("{} at {:.6} s on {teller}: {why}", mark.name(), at as f64 / 1e9));
         }
     }
@@ -98,24 +111,24 @@ impl Heard {
     fn applied(&self, at_ns: Nanos, node: u64, entry: &AppliedEntry<'_>, state: &[u8]) {
         let AppliedEntry { group, index, term, payload } = *entry;
         let digest = u64::from(crc32fast::hash(state)) << 32 | state.len() as u64;
-        // Without the lock: decoding a state asks which bug is planted.
-        let mut hand_overs = std::mem::take(&mut self.inner().hand_overs);
-        let lost = hand_overs.applied(entry, state);
-        let wrong_steps = self.check_transition(entry, state);
+        let wrong_steps = self.check_step(entry, state);
         let mut inner = self.inner();
-        inner.hand_overs = hand_overs;
         let differs = inner.replicas.observe(Observation { at_ns, node, group, index, digest });
         let changed = inner.terms.applied(at_ns, node, group, index, term, payload.map(crc32fast::hash));
         if inner.differing.len() < KEPT {
-            inner.differing.extend(differs.into_iter().chain(changed).chain(lost).chain(wrong_steps));
+            inner.differing.extend(differs.into_iter().chain(changed).chain(wrong_steps));
         }
     }
 
-    fn check_transition(&self, entry: &AppliedEntry<'_>, state: &[u8]) -> Vec<Violation> {
+    /// Runs the checkers without the lock: decoding a state asks which bug is planted.
+    fn check_step(&self, entry: &AppliedEntry<'_>, state: &[u8]) -> Vec<Violation> {
+        let mut hand_overs = std::mem::take(&mut self.inner().hand_overs);
         let mut transitions = std::mem::take(&mut self.inner().transitions);
         self.inner().is_checking = true;
-        let wrong = transitions.applied(entry, state);
+        let mut wrong = Vec::from_iter(hand_overs.applied(entry, state));
+        wrong.extend(transitions.applied(entry, state));
         let mut inner = self.inner();
+        inner.hand_overs = hand_overs;
         inner.is_checking = false;
         inner.transitions = transitions;
         wrong

@@ -8,6 +8,7 @@
 //! counters for each thread.
 
 mod aftermath;
+mod teardown;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -522,7 +523,7 @@ impl Run {
         wrong.extend(inspect::settings(world, &director.alive()).await);
         wrong.extend(inspect::resources(world, &director.alive()).await);
         if self.plan.is_small() && wrong.is_empty() {
-            wrong.extend(self.clean_up().await);
+            wrong = self.clean_up().await.err().unwrap_or_default();
         }
         wrong.extend(inspect::logs(world, &director.alive()).await);
         if self.plan.workload.admins.iter().any(|it| it.encrypts) {
@@ -538,7 +539,7 @@ impl Run {
             // This alone would take longer than the rest of a small world.
             wrong.extend(inspect::rest(world, &director.alive()).await);
         } else if wrong.is_empty() {
-            wrong.extend(self.tear_down().await);
+            wrong = self.tear_down().await.err().unwrap_or_default();
         }
         self.found().extend(wrong);
     }

@@ -41,6 +41,9 @@ pub const EPOCH_MS: u64 = 1_750_000_000_000;
 /// the clients' fallbacks.
 const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
+/// The newest release, given in the same way.
+const NEWEST_RELEASE: Level = Level::SOURCES;
+
 /// The recorded reason if a node stopped because it was told to.
 pub const STOPPED: &str = "stopped";
 
@@ -78,9 +81,9 @@ pub struct Topology {
     pub forget_grace_ms: u64,
     /// Whether nodes begin as [an older version](Topology::older_version) and are upgraded during the run.
     pub upgraded: bool,
-    /// Whether that version is only one feature level behind.
+    /// Whether that version is the newest release.
     #[serde(default)]
-    pub upgraded_by_one: bool,
+    pub upgraded_from_release: bool,
     /// Time between two rounds of the balancer, in milliseconds, if it is not the default.
     #[serde(default)]
     pub balance_every_ms: Option<u64>,
@@ -115,7 +118,7 @@ impl Topology {
             trim_every_ms: 60_000,
             forget_grace_ms: 3_600_000,
             upgraded: false,
-            upgraded_by_one: false,
+            upgraded_from_release: false,
             tiered: false,
             evicts_late: false,
         }
@@ -123,7 +126,7 @@ impl Topology {
 
     /// The highest feature level that the nodes support before their upgrade.
     pub fn older_version(&self) -> Level {
-        if self.upgraded_by_one { Level(Level::NEWEST.0 - 1) } else { OLDER_VERSION }
+        if self.upgraded_from_release { NEWEST_RELEASE } else { OLDER_VERSION }
     }
 
     /// Number of founding nodes.

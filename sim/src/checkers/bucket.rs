@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use braid_node::tier::format::{ObjectIndex, decode_manifest};
 use braid_node::tier::object_key;
-use braid_stream::tier::manifest::Listing;
-use braid_stream::{ClusterId, Group};
+use braid_probe::{Limit, limit};
+use braid_stream::tier::manifest::{FAN_OUT, Listing};
+use braid_stream::{ClusterId, Group, Level, StreamId};
 use bytes::Bytes;
 
 use super::Violation;
@@ -18,6 +19,7 @@ pub fn check(cluster: ClusterId, groups: &[Group], mut bucket: BTreeMap<String, 
     let mut wrong = Vec::new();
     bucket.remove(&format!("{cluster}/marker"));
     for group in groups {
+        wrong.extend(check_rows(group).err().map(|what| format!("group {}: {what}", group.id())));
         for &(stream, id) in group.tier().manifests.unfolded.keys() {
             let key = object_key(cluster, group.id(), id);
             if bucket.remove(&key).is_none() || !group.tier().streams.contains_key(&stream) {
@@ -52,4 +54,18 @@ pub fn check(cluster: ClusterId, groups: &[Group], mut bucket: BTreeMap<String, 
     }
     wrong.extend(bucket.keys().map(|key| format!("{key} is not a committed object")));
     wrong.into_iter().map(|what| Violation::new(NAME, what)).collect()
+}
+
+/// The state stays small: it has no ids that wait for a job, and no rows that a manifest should list.
+fn check_rows(group: &Group) -> Result<(), String> {
+    let tier = group.tier();
+    if !tier.prepared.is_empty() || !tier.garbage.is_empty() || !tier.manifests.released.is_empty() {
+        return Err(format!("it keeps the ids {:?} and {:?}, or released manifests", tier.prepared, tier.garbage));
+    }
+    let fan_out = limit(Limit::ManifestFanOut, FAN_OUT);
+    let is_unfolded = |stream: &&StreamId| tier.evicted_rows(**stream).next_fold(fan_out).is_some();
+    match tier.streams.keys().find(is_unfolded) {
+        Some(stream) if group.level() >= Level::MANIFESTS => Err(format!("stream {stream} needs another manifest")),
+        _ => Ok(()),
+    }
 }

@@ -36,6 +36,8 @@ pub struct ClusterFacts {
     pub forget_grace_ms: u64,
     /// Whether the nodes have an object store.
     pub has_object_store: bool,
+    /// Whether the cluster began at a lower feature level.
+    pub is_upgraded: bool,
 }
 
 impl ClusterFacts {
@@ -51,6 +53,7 @@ impl ClusterFacts {
         for group in self.groups.values() {
             let in_group = |what| format!("group {}: {what}", group.id());
             undone.extend(group.stored_shards().filter_map(|shard| self.check_shard(group, shard).err()).map(in_group));
+            undone.extend(self.check_departures(group).err().map(in_group));
         }
         undone.into_iter().map(|what| Violation::new(NAME, what)).collect()
     }
@@ -83,6 +86,19 @@ impl ClusterFacts {
         Ok(())
     }
 
+    /// What a group has kept for the shards' next homes goes once they have arrived.
+    fn check_departures(&self, group: &Group) -> Result<(), String> {
+        if let Some(moved) = group.departed().find(|moved| !moved.extents.is_empty()) {
+            return Err(format!("it keeps the hand-over of the departed shard {}", moved.shard.id));
+        }
+        let has_left = |stream: &&Stream| group.shards_of(stream.id).next().is_none();
+        match self.catalog.streams().filter(has_left).find(|stream| group.producer_entries(stream.id) > 0) {
+            // Below feature level 15, producers only go by their age.
+            Some(stream) if !self.is_upgraded => Err(format!("it keeps producers of {}, which has left", stream.name)),
+            _ => Ok(()),
+        }
+    }
+
     /// The shard in the group where the catalog has it.
     fn home(&self, shard: ShardId) -> Option<&Shard> {
         let listed = self.catalog.stream_by_id(shard.stream)?.shards.get(&shard.index)?;
@@ -92,9 +108,11 @@ impl ClusterFacts {
     /// Checks the oldest record of each shard in a replica's log.
     pub fn check_oldest(&self, group: &Group, index: &dyn RecordIndex) -> Option<Violation> {
         group.stored_shards().find_map(|shard| {
-            let oldest = index.scan(group.id(), shard.id, group.first_local(shard), 1).ok()?.pop()?;
-            // By now, every stream's local retention is 0.
-            let what = if self.evicts() {
+            let oldest = index.scan(group.id(), shard.id, Offset::ZERO, 1).ok()?.pop()?;
+            let what = if oldest.end() <= group.first_local(shard) {
+                "stays in the record index"
+            } else if self.evicts() {
+                // By now, every stream's local retention is 0.
                 "is not evicted"
             } else if oldest.time_ms + shard.retention_ms < self.due_ms {
                 "is not trimmed"
@@ -112,7 +130,8 @@ impl ClusterFacts {
 
     /// Checks that a node keeps nothing of the groups that have left it. `files` are all files on its disk.
     pub fn check_moved_away(&self, node: NodeId, files: &[PathBuf], index: &dyn RecordIndex) -> Option<Violation> {
-        let mut left = self.groups.values().filter(|group| self.catalog.has_left(node, group.id()));
+        let has_left = |group| !self.catalog.groups_on(node).contains(&group) && self.catalog.move_of(group).is_none();
+        let mut left = self.groups.values().filter(|group| has_left(group.id()));
         let kept = left.find(|group| {
             let dir = dir_of(group.id());
             let has_files =
@@ -125,15 +144,29 @@ impl ClusterFacts {
     }
 }
 
-/// Checks that a group forgets silent producers. No run lasts long enough, so this trims a copy of it two years later.
-pub fn check_ageing(group: &Group) -> Option<Violation> {
+/// Checks that a group forgets silent producers and what it has lost. No run lasts long enough, so this trims a copy of it two years later.
+pub fn check_ageing(group: &Group, catalog: &Catalog) -> Option<Violation> {
     let at_ms = group.last_time_ms() + 2 * RETENTION_MS_CEILING;
     let is_noticed =
         group.has_expired_producers(at_ms) || group.shards().all(|shard| group.producer_entries(shard.id.stream) == 0);
     let mut aged = group.clone();
     aged.apply_next(&GroupCommand::Trim(Trim { at_ms, through: None, shards: Vec::new() }));
-    let is_forgotten = is_noticed && aged.streams_with_producers() == 0;
-    (!is_forgotten).then(|| Violation::new(NAME, format!("group {} never forgets its producers", group.id())))
+    let mut shards = catalog.streams().flat_map(|stream| stream.shards.keys().map(|index| stream.shard_id(*index)));
+    // Its numbers are gone, so it could store its records again.
+    let admits_old_run = |shard: &Shard| {
+        let known = group.producers_of(shard.id);
+        known.iter().any(|run| aged.may_write(shard.id.stream, &run.producer, run.epoch).is_ok())
+    };
+    let what = if !is_noticed || aged.streams_with_producers() > 0 {
+        "never forgets its producers"
+    } else if aged.has_lost_shards() || shards.any(|id| aged.has_left(id) && aged.stored_shard(id).is_none()) {
+        "never forgets the shards that it has lost"
+    } else if group.shards().any(admits_old_run) {
+        "would admit a run of a producer that it has forgotten"
+    } else {
+        return None;
+    };
+    Some(Violation::new(NAME, format!("group {} {what}", group.id())))
 }
 
 /// Checks that a replica's directory has no more segments and checkpoints than its log.

@@ -9,7 +9,7 @@ mod slots;
 use std::collections::BTreeMap;
 
 use braid_probe::AppliedEntry;
-use braid_stream::extent::ExtentCommand;
+use braid_stream::extent::{ExtentCommand, OpenExtents};
 use braid_stream::producer::{Area, Inherited};
 use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, Shard, ShardId, ShardState, batch};
 use bytes::Bytes;
@@ -54,14 +54,15 @@ impl HandOvers {
                 command @ (GroupCommand::OpenShards(_) | GroupCommand::Extents(ExtentCommand::Open(_))) => {
                     let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
                     let mut new = after.shards().filter(|shard| before.shard(shard.id).is_none());
-                    let has_moved = matches!(command, GroupCommand::Extents(_));
-                    new.try_for_each(|shard| {
-                        if has_moved {
-                            self.check_moved(&after, shard)
-                        } else {
-                            self.check_child(&before, &after, shard)
-                        }
+                    new.try_for_each(|shard| match &command {
+                        GroupCommand::Extents(ExtentCommand::Open(open)) => self.check_moved(&after, shard, open),
+                        _ => self.check_child(&before, &after, shard),
                     })
+                }
+                GroupCommand::SetLevel(_) => check_upgrade(&Group::decode(&before).ok()?, &Group::decode(state).ok()?),
+                GroupCommand::Tables(command) => {
+                    self.migrations.note_transaction(command);
+                    Ok(())
                 }
                 GroupCommand::OpenProducer(command) => room::check_share(&command, &Group::decode(state).ok()?),
                 GroupCommand::Migration(command) => {
@@ -82,10 +83,13 @@ impl HandOvers {
         }
     }
 
-    fn check_moved(&mut self, group: &Group, shard: &Shard) -> Result<(), String> {
+    fn check_moved(&mut self, group: &Group, shard: &Shard, open: &OpenExtents) -> Result<(), String> {
         let known = self.sealed.remove(&shard.id).ok_or_else(|| format!("shard {} has two open extents", shard.id))?;
         if *shard != (Shard { retention_ms: shard.retention_ms, limits: shard.limits, ..known.shard.clone() }) {
             return Err(format!("{:?} has become {shard:?}", known.shard));
+        }
+        if group.only_producers().get(shard.id.stream) != open.settings.only_producer.as_ref() {
+            return Err(format!("shard {} has arrived without its stream's exclusive producer", shard.id));
         }
         check_producers(group, shard, &[&known])
     }
@@ -114,6 +118,14 @@ impl HandOvers {
         }
         Ok(())
     }
+}
+
+/// A new feature level may store the producers in another way, but the open shards know the same of them.
+fn check_upgrade(before: &Group, after: &Group) -> Result<(), String> {
+    before.shards().filter(|shard| shard.is_open()).try_for_each(|shard| {
+        let known = Knowledge { shard: shard.clone(), producers: before.producers_of(shard.id) };
+        check_producers(after, shard, &[&known])
+    })
 }
 
 fn check_producers(group: &Group, successor: &Shard, predecessors: &[&Knowledge]) -> Result<(), String> {

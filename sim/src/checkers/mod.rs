@@ -19,6 +19,7 @@ pub mod cleanup;
 mod commits;
 pub mod counters;
 pub mod durable;
+mod effects;
 mod fencing;
 pub mod final_reads;
 pub mod hand_over;
@@ -236,6 +237,7 @@ pub const INSIDE: &[(&str, &str)] = &[
     (hand_over::NAME, hand_over::PROMISE),
     (proofs::NAME, proofs::PROMISE),
     (repeats::NAME, repeats::PROMISE),
+    (effects::NAME, effects::PROMISE),
     (restores::NAME, restores::PROMISE),
     (terms::NAME, terms::PROMISE),
     (durable::NAME, durable::PROMISE),

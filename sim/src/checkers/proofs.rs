@@ -76,6 +76,10 @@ impl Proofs {
         }
     }
 
+    pub fn arrival_ms(&self, shard: ShardId, offset: Offset) -> Option<u64> {
+        self.appends_of(shard).iter().find(|append| offset < append.end).map(|append| append.time_ms)
+    }
+
     fn note_appends(&mut self, step: &GroupStep<'_>) {
         for shard in step.after.shards() {
             let first = step.before.shard(shard.id).map_or(shard.next, |before| before.next);

@@ -67,6 +67,9 @@ fn check_restore(mut catalog: Catalog, mut groups: BTreeMap<GroupId, Group>, hel
         if group.is_migrating() || group.slots() != catalog.slots_in(group.id()) {
             return Err(format!("after a restore, group {} and the catalog disagree on its slots", group.id()));
         }
+        if group.last_migration() > catalog.revision() {
+            return Err(format!("after a restore, group {} would refuse the next migration", group.id()));
+        }
         if let Some(broken) = group.check().first() {
             return Err(format!("after a restore, group {} breaks an invariant: {broken}", group.id()));
         }

@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use braid_probe::AppliedEntry;
-use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, GroupId};
+use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, GroupId, Offset, ShardId};
 use bytes::Bytes;
 
 use super::proofs::{self, Proofs};
 use super::repeats::{self, Repeats};
 use super::restores::{self, Restores};
-use super::{Violation, agreement};
+use super::{Violation, agreement, effects};
 
 /// One entry, with the states around it.
 pub struct Step<'a, Command, State> {
@@ -56,6 +56,10 @@ impl Transitions {
         findings.into_iter().filter_map(violation).collect()
     }
 
+    pub fn arrival_ms(&self, shard: ShardId, offset: Offset) -> Option<u64> {
+        self.proofs.arrival_ms(shard, offset)
+    }
+
     fn check_catalog(&mut self, entry: &AppliedEntry<'_>, state: &[u8]) -> Result<Vec<Finding>, String> {
         let after = Catalog::decode(state).map_err(|error| error.to_string())?;
         let mut findings = vec![(agreement::NAME, first_broken(after.check()))];
@@ -64,6 +68,8 @@ impl Transitions {
             let step = Step { index: entry.index, command, before, after: &after };
             findings.push((proofs::NAME, self.proofs.check_catalog(&step)));
             findings.push((repeats::NAME, self.repeats.check_catalog(&step)));
+            findings.push((effects::NAME, effects::nodes::check(&step)));
+            findings.push((effects::NAME, effects::shards::check(&step)));
         }
         self.catalog = Some(after);
         Ok(findings)
@@ -79,10 +85,12 @@ impl Transitions {
             if let Some(catalog) = &self.catalog {
                 findings.push((restores::NAME, self.restores.check(&step, catalog, &self.groups)));
             }
+            findings.push((effects::NAME, effects::groups::check(&step)));
             self.repeats.remember(&step);
             if !is_frequent(command) {
                 findings.push((agreement::NAME, first_broken(after.check())));
                 findings.push((repeats::NAME, self.repeats.check_group(&step)));
+                findings.push((effects::NAME, effects::groups::check_deletion(&step)));
             }
         }
         self.groups.insert(after.id(), after);

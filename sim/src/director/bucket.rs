@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use braid_env::bucket::sim::{Faults, SimBucket};
 use braid_env::time;
+use bytes::Bytes;
 
 use crate::rng::Rng;
 
@@ -32,16 +33,33 @@ pub async fn trouble_bucket(bucket: SimBucket, seed: u64, duration: Duration) {
     bucket.complete_delayed();
 }
 
-/// Deletes an object, or flips one of its bits. The cluster survives this only while no record is evicted.
-pub fn spoil_object(bucket: &SimBucket, seed: u64) {
+/// Deletes an object, or flips one of its bits. Returns its key, and what it held.
+pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
     let mut rng = Rng::of(seed, "spoiled object");
-    let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("/marker")));
-    let Some((key, content)) = rng.pick(&objects) else { return };
-    let mut content = content.to_vec();
+    let (key, content) = any_object(bucket, &mut rng)?;
     if content.is_empty() || rng.chance(500) {
-        return bucket.set(key, None);
+        bucket.set(&key, None);
+    } else {
+        let mut spoiled = content.to_vec();
+        spoiled[rng.below(content.len() as u64) as usize] ^= 1;
+        bucket.set(&key, Some(spoiled.into()));
     }
-    let byte = rng.below(content.len() as u64) as usize;
-    content[byte] ^= 1;
-    bucket.set(key, Some(content.into()));
+    Some((key, content))
+}
+
+/// Adds an object that no state lists, as an upload does that completes after it was given up. Its id is just below that of another.
+pub fn add_orphan(bucket: &SimBucket, seed: u64) {
+    let Some((key, content)) = any_object(bucket, &mut Rng::of(seed, "orphan")) else { return };
+    let (folder, name) = key.rsplit_once('/').expect("a key has a folder");
+    let id: u64 = name.parse().expect("a name is an id");
+    let objects = bucket.objects();
+    let mut earlier = (1..id).rev().map(|id| format!("{folder}/{id:0width$}", width = name.len()));
+    if let Some(orphan) = earlier.find(|key| !objects.contains_key(key)) {
+        bucket.set(&orphan, Some(content));
+    }
+}
+
+fn any_object(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {
+    let objects = Vec::from_iter(bucket.objects().into_iter().filter(|(key, _)| !key.ends_with("/marker")));
+    rng.pick(&objects).cloned()
 }

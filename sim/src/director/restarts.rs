@@ -132,6 +132,19 @@ impl Director {
         state.damaged.keys().any(|it| !nodes.contains(it) && !state.gone.contains(it))
     }
 
+    /// Cuts the nodes' power after the faults are over. They stay down until [`Director::power_on`].
+    pub fn power_off(&self, nodes: &[u64]) {
+        for &number in nodes {
+            self.tell(format!("node {number} is switched off"));
+            self.state().down.insert(number);
+            self.world.crash(number, Crash::PowerLost, Survive::Nothing);
+        }
+    }
+
+    pub fn power_on(&self, nodes: &[u64]) {
+        nodes.iter().for_each(|number| self.bring_back(*number));
+    }
+
     /// Kills these nodes for good.
     pub fn stop_for_good(&self, nodes: &[u64]) {
         self.tell(format!("nodes {nodes:?} are stopped for good, which is said to be safe"));

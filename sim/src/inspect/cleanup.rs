@@ -65,6 +65,7 @@ fn cluster_facts(
     let groups = at_leaders(&running, catalog.groups().keys().copied())?;
     Some(ClusterFacts {
         has_object_store: topology.tiered,
+        is_upgraded: topology.upgraded,
         alive: nodes.iter().copied().map(NodeId).collect(),
         groups: groups.into_iter().map(|group| (group.id(), group)).collect(),
         catalog,
@@ -100,7 +101,7 @@ async fn undone_on(
         let state = group.state(Group::clone);
         let segments = log.segments();
         undone.extend(facts.check_oldest(&state, index));
-        undone.extend(cleanup::check_ageing(&state));
+        undone.extend(cleanup::check_ageing(&state, &facts.catalog));
         undone.extend(cleanup::check_files(id, group.id(), log, &files));
         if !undone.is_empty() {
             break;

@@ -55,8 +55,10 @@ pub enum Feature {
     Migrations,
     /// Producers restart and exclude each other.
     Fencing,
-    /// A zone has spare nodes, and some of its nodes die for good, or are replaced.
+    /// A zone has spare nodes, and some of its nodes die for good.
     Healing,
+    /// Zones have spare nodes. An operator drains nodes, rebalances, and may replace one.
+    ReplicaMoves,
 }
 
 impl Feature {
@@ -69,6 +71,7 @@ impl Feature {
         Feature::Migrations,
         Feature::Fencing,
         Feature::Healing,
+        Feature::ReplicaMoves,
     ];
 
     /// The steps at which a trigger may strike.
@@ -86,6 +89,7 @@ impl Feature {
             }
             Feature::Fencing => &[Mark::AppliedOpenProducer, Mark::ProducerFenced],
             Feature::Healing => &[Mark::NodeEvacuated, Mark::MoveBegun, Mark::VotersChanged, Mark::MoveEnded],
+            Feature::ReplicaMoves => &[Mark::MoveBegun, Mark::VotersChanged, Mark::MoveEnded, Mark::GroupRenamed],
         }
     }
 }
@@ -99,7 +103,8 @@ impl Plan {
     pub(super) fn draw_small(seed: u64) -> Plan {
         let mut rng = Rng::of(seed, "small");
         let mut plan = Plan::draw(seed, Profile::Swarm);
-        plan.features = (0..rng.within(1..=4)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
+        plan.topology.upgraded = rng.chance(150);
+        plan.features = draw_features(plan.topology.upgraded, &mut rng);
         plan.topology = shrink_topology(plan.topology, &plan.features, &mut rng);
         plan.workload = WorkloadSpec::small(rng.u64(), &plan.features, &plan.topology);
         plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
@@ -111,7 +116,10 @@ impl Plan {
         plan.faults = (0..rng.within(0..=2)).map(|_| plan.draw_short_fault(&mut rng)).collect();
         plan.triggers = (0..rng.within(0..=2)).map(|_| plan.draw_short_trigger(&mut rng)).collect();
         if plan.features.contains(&Feature::Healing) {
-            if rng.chance(750) { plan.draw_deaths(&mut rng) } else { plan.draw_replacement(&mut rng) }
+            plan.draw_deaths(&mut rng);
+        }
+        if plan.features.contains(&Feature::ReplicaMoves) {
+            plan.draw_spares(&mut rng);
         }
         plan.faults.sort_by_key(|scheduled| scheduled.at_ms);
         plan.apply = ApplyPace::draw(&plan);
@@ -146,11 +154,18 @@ impl Plan {
         arming
     }
 
-    /// An operator replaces a lost node, perhaps while a replica moves to or from it.
-    fn draw_replacement(&mut self, rng: &mut Rng) {
-        self.topology.zones[self.unlucky_zone] += rng.within(0..=1) as u32;
+    /// Adds nodes to which replicas can move. Unless nodes die, an operator may replace one, perhaps in the middle of a move.
+    fn draw_spares(&mut self, rng: &mut Rng) {
         self.ending = Ending::Healed;
-        self.strike_at(rng.within(FORMED_MS..=self.duration_ms - 1_000), Kind::Replace, rng);
+        if rng.chance(300) {
+            self.topology.zones[(self.unlucky_zone + 1) % 3] += 1;
+        }
+        if !self.features.contains(&Feature::Healing) {
+            self.topology.zones[self.unlucky_zone] += 1;
+            if rng.chance(400) {
+                self.strike_at(rng.within(FORMED_MS..=self.duration_ms - 1_000), Kind::Replace, rng);
+            }
+        }
     }
 
     /// Each spare node allows one death. The second strikes at some step of a repair.
@@ -171,26 +186,51 @@ impl Plan {
     }
 }
 
+fn draw_features(is_upgraded: bool, rng: &mut Rng) -> BTreeSet<Feature> {
+    let mut features: BTreeSet<Feature> =
+        (0..rng.within(1..=3)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
+    // It has far more code than any other.
+    if rng.chance(150) {
+        features.insert(Feature::Tiering);
+    }
+    // The newest release hands producers over in another way.
+    if is_upgraded && rng.chance(600) {
+        features.extend(rng.pick(&[Feature::ShardMoves, Feature::Resharding]));
+    }
+    features
+}
+
+fn draw_groups(features: &BTreeSet<Feature>, rng: &mut Rng) -> u32 {
+    let has = |feature| features.contains(&feature);
+    if has(Feature::ReplicaMoves) {
+        // With fewer, the groups that a rebalance adds even the nodes out, and no replica moves.
+        return 3;
+    }
+    let needs_second = has(Feature::ShardMoves) || has(Feature::Migrations);
+    // Then a dead node has several replicas, and a split may cross groups.
+    let uses_second = has(Feature::Healing) || has(Feature::Resharding);
+    if needs_second || uses_second && rng.chance(500) { 2 } else { 1 }
+}
+
 fn shrink_topology(swarm: Topology, features: &BTreeSet<Feature>, rng: &mut Rng) -> Topology {
-    let needs_second_group = features.contains(&Feature::ShardMoves) || features.contains(&Feature::Migrations);
-    // Then a rebalance has replicas to move, and a split may cross groups.
-    let uses_second_group = features.contains(&Feature::Healing) || features.contains(&Feature::Resharding);
+    let is_tiered = features.contains(&Feature::Tiering);
+    let moves_replicas = features.contains(&Feature::Healing) || features.contains(&Feature::ReplicaMoves);
     Topology {
         zones: [1, 1, 1],
-        groups: if needs_second_group || uses_second_group && rng.chance(500) { 2 } else { 1 },
+        groups: draw_groups(features, rng),
         heartbeat_ms: 150,
         election_ms: (450, 750),
-        segment_bytes: rng.within(4..=12) * 4096,
-        cache_bytes: rng.skewed(16 << 10..=256 << 10),
+        // An object is as large as a segment. There must be enough of them to fill manifests, and the cache.
+        segment_bytes: rng.within(if is_tiered { 4..=6 } else { 4..=12 }) * 4096,
+        cache_bytes: rng.skewed(if is_tiered { 32 << 10..=128 << 10 } else { 16 << 10..=256 << 10 }),
         retention_floor_ms: 1_000,
         trim_every_ms: rng.within(150..=500),
-        balance_every_ms: features.contains(&Feature::Healing).then(|| rng.within(200..=500)),
+        balance_every_ms: moves_replicas.then(|| rng.within(200..=500)),
         replace_after_ms: None,
         forget_grace_ms: *rng.pick(&[0, 0, 1_000, 3_600_000]).expect("not empty"),
-        upgraded: rng.chance(150),
-        upgraded_by_one: true,
-        tiered: features.contains(&Feature::Tiering),
-        evicts_late: features.contains(&Feature::Tiering) && rng.chance(300),
+        upgraded_from_release: true,
+        tiered: is_tiered,
+        evicts_late: is_tiered && rng.chance(300),
         ..swarm
     }
 }

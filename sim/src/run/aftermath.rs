@@ -1,104 +1,152 @@
-//! The end of a small world: an operator's chores, the background jobs, reads of what these have moved, and the removal of all records.
+//! The end of a small world: an operator's chores, the background jobs, a restart, and reads of what the jobs have moved.
 //!
 //! The swarm has no such phase, because its wrong clocks and corrupt disks leave open what is due.
 
 use std::time::Duration;
 
 use braid_env::time;
+use braid_probe::Mark;
+use braid_stream::{GroupId, NodeId};
 
 use super::{LIVENESS, Run};
 use crate::checkers::Violation;
 use crate::checkers::cleanup::Chores;
-use crate::director::bucket::spoil_object;
+use crate::director::bucket::{add_orphan, spoil_object};
 use crate::inspect;
-use crate::plan::Feature;
+use crate::plan::{Ending, Feature};
 use crate::rng::Rng;
 use crate::workload::{self, Chore};
 
+/// Above the nodes' reserve, but so close to it that records must leave early.
+const SHORT_DISK_BYTES: u64 = (1 << 30) + (128 << 20);
+
+/// The violations of the first step that has any. Later steps would only add their consequences.
+pub(super) type Checked = Result<(), Vec<Violation>>;
+
+pub(super) fn none(violations: Vec<Violation>) -> Checked {
+    if violations.is_empty() { Ok(()) } else { Err(violations) }
+}
+
 impl Run {
     /// Call it when all operations have finished.
-    pub(super) async fn clean_up(&self) -> Vec<Violation> {
+    pub(super) async fn clean_up(&self) -> Checked {
         let mut rng = Rng::of(self.plan.seed, "aftermath");
-        let mut chores = Chores::default();
-        if self.plan.topology.evicts_late {
-            spoil_object(&self.world.bucket, rng.u64());
-            // A leader trusts what it has read for a sixth of this time.
-            time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms)).await;
-            self.do_chore(Chore::EndLocalRetention).await;
+        let has = |feature| self.plan.features.contains(&feature);
+        // A replica that dies or moves could take the only intact copy with it.
+        let has_three_copies =
+            self.plan.ending == Ending::Healed && !has(Feature::Healing) && !has(Feature::ReplicaMoves);
+        let erases = has_three_copies && rng.chance(200);
+        if erases {
+            self.erase_and_verify(&mut rng).await;
         }
-        // Only the worlds with deaths have this setting.
-        if self.plan.topology.replace_after_ms.is_some() {
+        if self.plan.topology.evicts_late {
+            self.evict_now(&mut rng).await?;
+        }
+        if has(Feature::ReplicaMoves) {
+            self.drain(&mut rng).await?;
+        }
+        let chores = self.tidy_nodes(&mut rng).await;
+        // A repair undoes its segment's compaction, until the node restarts.
+        if !erases {
+            self.await_jobs(&chores).await?;
+        }
+        let samples = self.sample(rng.u64()).await;
+        if self.plan.topology.tiered {
+            add_orphan(&self.world.bucket, rng.u64());
+        }
+        if erases || self.plan.topology.tiered || rng.chance(300) {
+            self.cycle_power().await?;
+            self.await_jobs(&chores).await?;
+        }
+        self.seek(rng.u64(), samples).await;
+        Ok(())
+    }
+
+    /// Erases records on the replicas of one or two zones. The inspection of the logs later shows whether they are back.
+    async fn erase_and_verify(&self, rng: &mut Rng) {
+        let group = GroupId(rng.within(1..=u64::from(self.plan.topology.groups)) as u32);
+        let first = rng.below(10) as usize;
+        let appends = first..first + rng.within(1..=10) as usize;
+        let mut nodes = self.director.alive();
+        for _ in 0..rng.within(1..=2) {
+            nodes.swap_remove(rng.below(nodes.len() as u64) as usize);
+        }
+        self.heard.excuse(Mark::ReplicasAgree);
+        self.director.erase(&nodes, group, appends).await;
+        self.do_chore(Chore::Verify(group)).await;
+    }
+
+    /// Spoils an object whose records are still in the logs, and then lets all records leave them.
+    async fn evict_now(&self, rng: &mut Rng) -> Checked {
+        spoil_object(&self.world.bucket, rng.u64());
+        // A leader trusts what it has read for a sixth of this time.
+        time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms)).await;
+        if rng.chance(500) {
+            let node = *rng.pick(&self.director.alive()).expect("some nodes are alive");
+            let zone = self.world.machines()[&node].zone;
+            let limit_disks = |capacity| {
+                let machines = self.world.machines();
+                machines.values().filter(|it| it.zone == zone).for_each(|it| it.disk.set_capacity(capacity));
+            };
+            limit_disks(Some(SHORT_DISK_BYTES));
+            none(inspect::evicted(&self.world, &self.director.alive()).await)?;
+            limit_disks(None);
+        }
+        self.do_chore(Chore::EndLocalRetention).await;
+        Ok(())
+    }
+
+    /// Empties a node, which may be without power meanwhile.
+    async fn drain(&self, rng: &mut Rng) -> Checked {
+        let alive = self.director.alive();
+        let Some(&node) = rng.pick(&inspect::drainable(&self.world, &alive)) else { return Ok(()) };
+        self.do_chore(Chore::Drain { node, members: alive.clone() }).await;
+        let away = Vec::from_iter(rng.chance(400).then_some(node));
+        self.director.power_off(&away);
+        none(inspect::drained(&self.world, &alive, NodeId(node)).await)?;
+        self.director.power_on(&away);
+        none(inspect::restarted(&self.world, &away).await)?;
+        self.await_jobs(&Chores::default()).await
+    }
+
+    /// Removes the dead nodes, and spreads the replicas over the others.
+    async fn tidy_nodes(&self, rng: &mut Rng) -> Chores {
+        let has = |feature| self.plan.features.contains(&feature);
+        let mut chores = Chores::default();
+        if has(Feature::Healing) {
             chores.removed = inspect::removable(&self.world, &self.director.alive());
             self.do_chore(Chore::Remove(self.nodes_to_remove())).await;
         }
-        if self.plan.features.contains(&Feature::Healing) && rng.chance(500) {
+        if has(Feature::ReplicaMoves) || has(Feature::Healing) && rng.chance(300) {
             chores.rebalanced = Some(inspect::data_groups(&self.world, &self.director.alive()));
             self.do_chore(Chore::Rebalance(self.director.alive())).await;
         }
-        let undone = inspect::cleanup(&self.world, &self.director, &self.plan.topology, &chores).await;
-        self.seek(rng.u64()).await;
-        undone
+        chores
     }
 
-    /// Uses each of the world's features once more. Call it after the last recorded read: the history lacks these records.
-    async fn try_features(&self) -> Vec<Violation> {
-        let workload = &self.plan.workload;
-        let has = |feature| self.plan.features.contains(&feature);
-        // If faults kept the cluster from forming in time, no client has created the stream.
-        let Some(stream) = workload.streams.first().map(|stream| &stream.name) else { return Vec::new() };
-        if !inspect::has_stream(&self.world, &self.director.alive(), stream) {
-            return Vec::new();
-        }
-        if has(Feature::ShardMoves) {
-            self.do_chore(Chore::MoveShard(stream.clone())).await;
-        }
-        if has(Feature::Migrations) {
-            self.do_chore(Chore::Migrate).await;
-        }
-        // A crowd may have used up the room for producers.
-        if workload.crowds.is_empty() && (has(Feature::Fencing) || !workload.importers.is_empty()) {
-            self.do_chore(Chore::Produce(stream.clone())).await;
-        }
-        if has(Feature::Fencing) || has(Feature::Migrations) {
-            self.do_chore(Chore::Consume(stream.clone())).await;
-        }
-        inspect::operations(&self.world, &self.director.alive(), self.plan.topology.replace_after_ms.is_some()).await
-    }
-
-    /// Call it last. It lets the older records expire, and then all, wherever the run has moved them.
-    pub(super) async fn tear_down(&self) -> Vec<Violation> {
-        let mut rng = Rng::of(self.plan.seed, "teardown");
-        let shortest = Duration::from_millis(self.plan.topology.retention_floor_ms);
-        let mut wrong = self.try_features().await;
-        if wrong.is_empty() && rng.chance(500) {
-            let age_ms = self.world.executor.now() / 1_000_000 - rng.below(self.plan.duration_ms);
-            wrong.extend(self.await_chore(Chore::SetRetention(Duration::from_millis(age_ms).max(shortest))).await);
-            wrong.extend(inspect::logs(&self.world, &self.director.alive()).await);
-        }
-        if wrong.is_empty() {
-            let last = if rng.chance(500) { Chore::SetRetention(shortest) } else { Chore::DeleteStreams };
-            wrong.extend(self.await_chore(last).await);
-        }
-        if wrong.is_empty() && self.plan.topology.tiered {
-            wrong.extend(inspect::bucket(&self.world, &self.director.alive()).await);
-        }
-        wrong
-    }
-
-    async fn await_chore(&self, chore: Chore) -> Vec<Violation> {
-        self.do_chore(chore).await;
-        inspect::cleanup(&self.world, &self.director, &self.plan.topology, &Chores::default()).await
-    }
-
-    /// The dead nodes, and by mistake those of the other zones, which have replicas.
+    /// The dead nodes, and by mistake those that are alone in their zone.
     fn nodes_to_remove(&self) -> Vec<u64> {
         let alive = self.director.alive();
         let mut nodes = self.world.nodes();
-        nodes.retain(|node| !alive.contains(node) || self.world.machines()[node].zone != self.plan.unlucky_zone);
+        let is_alone = |node: &u64| self.plan.topology.zones[self.world.machines()[node].zone] == 1;
+        nodes.retain(|node| !alive.contains(node) || is_alone(node));
         nodes
     }
 
-    async fn do_chore(&self, chore: Chore) {
+    /// All nodes lose their power. They come back with only what is durable, and with empty caches.
+    pub(super) async fn cycle_power(&self) -> Checked {
+        let alive = self.director.alive();
+        self.director.power_off(&alive);
+        time::sleep(Duration::from_millis(100)).await;
+        self.director.power_on(&alive);
+        none(inspect::restarted(&self.world, &alive).await)
+    }
+
+    pub(super) async fn await_jobs(&self, chores: &Chores) -> Checked {
+        none(inspect::cleanup(&self.world, &self.director, &self.plan.topology, chores).await)
+    }
+
+    pub(super) async fn do_chore(&self, chore: Chore) {
         let recorder = self.recorder.clone();
         let answering = self.answering();
         let _ = self
@@ -107,9 +155,17 @@ impl Run {
             .await;
     }
 
-    async fn seek(&self, seed: u64) {
+    async fn sample(&self, seed: u64) -> Vec<workload::Sample> {
         let recorder = self.recorder.clone();
         let answering = self.answering();
-        let _ = self.clients.spawn(|| async move { workload::seek(&recorder, &answering, seed, LIVENESS).await }).await;
+        let read = || async move { workload::sample(&recorder, &answering, seed, LIVENESS).await };
+        self.clients.spawn(read).await.unwrap_or_default()
+    }
+
+    async fn seek(&self, seed: u64, samples: Vec<workload::Sample>) {
+        let recorder = self.recorder.clone();
+        let answering = self.answering();
+        let read = || async move { workload::seek(&recorder, &answering, seed, LIVENESS, &samples).await };
+        let _ = self.clients.spawn(read).await;
     }
 }

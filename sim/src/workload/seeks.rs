@@ -21,11 +21,17 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const SHARDS_MAX: usize = 6;
 const SEEKS: usize = 12;
 
-/// Reads some shards from their beginning, and then from the numbers and times of their records. Ends after `bound`.
-pub async fn seek(recorder: &Recorder, answering: &Answering, seed: u64, bound: Duration) {
+/// A record that a reader has seen.
+pub struct Sample {
+    shard: ShardName,
+    record: Seen,
+}
+
+/// Reads some shards from their beginning. Ends after `bound`.
+pub async fn sample(recorder: &Recorder, answering: &Answering, seed: u64, bound: Duration) -> Vec<Sample> {
     let until = Instant::now() + bound;
     let calls = NodeClient::new(recorder, SEEKER, &answering(), DEADLINE);
-    let Some((calls, streams)) = settled(&calls, answering, until).await else { return };
+    let Some((calls, streams)) = settled(&calls, answering, until).await else { return Vec::new() };
     let mut seeker = Seeker { calls, dice: Dice::of(seed), until };
     let mut shards = Vec::new();
     for (stream, listed) in streams {
@@ -34,13 +40,20 @@ pub async fn seek(recorder: &Recorder, answering: &Answering, seed: u64, bound: 
     while shards.len() > SHARDS_MAX {
         shards.swap_remove(seeker.dice.below(shards.len()));
     }
-    let mut records = Vec::new();
+    let mut samples = Vec::new();
     for shard in &shards {
         let Some(page) = seeker.read(shard, IteratorKind::TrimHorizon, 0).await else { continue };
-        records.extend(page.records.iter().map(|record| (shard, record.clone())));
+        samples.extend(page.records.iter().map(|record| Sample { shard: shard.clone(), record: record.clone() }));
     }
-    for _ in 0..SEEKS.min(records.len()) {
-        let (shard, record) = seeker.dice.one_of(&records);
+    samples
+}
+
+/// Reads from the numbers and times of some samples. Ends after `bound`.
+pub async fn seek(recorder: &Recorder, answering: &Answering, seed: u64, bound: Duration, samples: &[Sample]) {
+    let calls = NodeClient::new(recorder, SEEKER, &answering(), DEADLINE);
+    let mut seeker = Seeker { calls, dice: Dice::of(seed), until: Instant::now() + bound };
+    for _ in 0..SEEKS.min(samples.len()) {
+        let Sample { shard, record } = seeker.dice.one_of(samples);
         let kind = seeker.position_near(record);
         let limit = seeker.dice.between(1, 3) as u32;
         seeker.read(shard, kind, limit).await;

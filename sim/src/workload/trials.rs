@@ -49,16 +49,26 @@ fn other_group(group: GroupId) -> GroupId {
     if group == GroupId(1) { GroupId(2) } else { GroupId(1) }
 }
 
-/// Two runs of an idempotent producer each store two records.
+/// A producer stores a few records.
+pub(super) async fn put(client: &Client, stream: &str) -> Result<(), Failure> {
+    put_as(client, stream, ProducerOptions::default()).await
+}
+
+/// Two runs of an idempotent producer do the same.
 pub(super) async fn produce(client: &Client, stream: &str) -> Result<(), Failure> {
     for _ in 0..2 {
-        let producer = client.producer(stream, ProducerOptions::default().exactly_once("trial")).await?;
-        for key in ["a", "b"] {
-            let record = PutRecord::new(key.to_owned(), Bytes::from_static(b"trial"));
-            producer.reserve(&record).await?.put(record).await?;
-        }
-        producer.close().await;
+        put_as(client, stream, ProducerOptions::default().exactly_once("trial")).await?;
     }
+    Ok(())
+}
+
+async fn put_as(client: &Client, stream: &str, options: ProducerOptions) -> Result<(), Failure> {
+    let producer = client.producer(stream, options).await?;
+    for key in ["a", "b"] {
+        let record = PutRecord::new(key.to_owned(), Bytes::from_static(b"trial"));
+        producer.reserve(&record).await?.put(record).await?;
+    }
+    producer.close().await;
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, Error, NodeId, StreamSettings};
+use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StreamSettings};
 use braid_env::time::{self, Instant};
 
 use super::liveness::Answering;
@@ -29,7 +29,20 @@ pub enum Chore {
     Remove(Vec<u64>),
     /// Cancels the drains of these nodes, and spreads the replicas.
     Rebalance(Vec<u64>),
+    /// Cancels the drains of all members, and drains this one.
+    Drain {
+        node: u64,
+        members: Vec<u64>,
+    },
+    /// Compares a group's replicas, which must repair what they lack.
+    Verify(GroupId),
+    /// Asks for the streams' storage, which must add up to these objects.
+    CountObjects {
+        objects: u64,
+        bytes: u64,
+    },
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
+    Put(String),
     MoveShard(String),
     Migrate,
     Produce(String),
@@ -38,21 +51,40 @@ pub enum Chore {
 
 /// Tries until `bound` is over, and then records the failure.
 pub async fn do_chore(recorder: &Recorder, answering: &Answering, chore: Chore, bound: Duration) {
+    persist(recorder, answering, &format!("{chore:?}"), bound, |client| attempt(client, &chore)).await;
+}
+
+/// Calls `attempt` with a new client until it succeeds. After `bound`, it records the failure instead.
+pub(super) async fn persist<T, Attempt: Future<Output = Result<T, Failure>>>(
+    recorder: &Recorder,
+    answering: &Answering,
+    what: &str,
+    bound: Duration,
+    attempt: impl Fn(Client) -> Attempt,
+) -> Option<T> {
     let since_ns = recorder.now_ns();
     let until = Instant::now() + bound;
     loop {
-        let attempted = time::timeout(ATTEMPT, Box::pin(attempt(answering(), &chore))).await;
-        let Err(error) = attempted.unwrap_or_else(|_| Err("it did not end".into())) else { return };
+        let attempted = async {
+            let mut options = producer::options(DEADLINE_MS);
+            // Then an attempt ends with the cluster's last error, and not with its own timeout.
+            options.call_timeout = options.request_timeout;
+            attempt(Client::connect(answering(), options).await?).await
+        };
+        let last = match time::timeout(ATTEMPT, Box::pin(attempted)).await {
+            Ok(Ok(result)) => return Some(result),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "it did not end".to_owned(),
+        };
         if Instant::now() >= until {
-            let what = format!("{chore:?} after the faults");
-            return recorder.note(Note::Probe { what, since_ns, done: false, last: error.to_string() });
+            recorder.note(Note::Probe { what: format!("{what} after the faults"), since_ns, done: false, last });
+            return None;
         }
         time::sleep(RETRY).await;
     }
 }
 
-async fn attempt(endpoints: Vec<String>, chore: &Chore) -> Result<(), Failure> {
-    let client = Client::connect(endpoints, producer::options(DEADLINE_MS)).await?;
+async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
     match chore {
         Chore::EndLocalRetention => {
             for stream in client.list_streams().await? {
@@ -75,15 +107,39 @@ async fn attempt(endpoints: Vec<String>, chore: &Chore) -> Result<(), Failure> {
             }
         }
         Chore::Rebalance(nodes) => {
-            for &node in nodes {
-                allow_refusal(client.cancel_drain(NodeId(node)).await)?;
-            }
+            cancel_drains(&client, nodes).await?;
             client.rebalance().await?;
         }
+        Chore::Drain { node, members } => {
+            cancel_drains(&client, members).await?;
+            client.drain_node(NodeId(*node)).await?;
+        }
+        Chore::Verify(group) => {
+            let findings = client.verify_replicas(*group, ATTEMPT / 2).await?.findings;
+            if let Some(finding) = findings.iter().find(|finding| finding.fault != ReplicaFault::Repaired) {
+                return Err(format!("{finding:?}").into());
+            }
+        }
+        Chore::CountObjects { objects, bytes } => {
+            let streams = client.storage().await?.streams;
+            let counted: u64 = streams.iter().map(|stream| stream.objects).sum();
+            let stored_bytes: u64 = streams.iter().map(|stream| stream.stored_bytes).sum();
+            if counted != *objects || stored_bytes != *bytes {
+                return Err(format!("the cluster reports {streams:?}").into());
+            }
+        }
+        Chore::Put(stream) => trials::put(&client, stream).await?,
         Chore::MoveShard(stream) => trials::move_shard(&client, stream).await?,
         Chore::Migrate => trials::migrate(&client).await?,
         Chore::Produce(stream) => trials::produce(&client, stream).await?,
         Chore::Consume(stream) => trials::consume(&client, stream).await?,
+    }
+    Ok(())
+}
+
+async fn cancel_drains(client: &Client, nodes: &[u64]) -> Result<(), Error> {
+    for &node in nodes {
+        allow_refusal(client.cancel_drain(NodeId(node)).await)?;
     }
     Ok(())
 }

@@ -10,12 +10,11 @@ use braid_client::ReplicaFault::{self, Damaged, Diverged, Lost, Repaired, Unchec
 use braid_client::{GroupId, NodeId, Position, StreamSettings};
 use braid_env::disk::sim::Survive;
 use braid_env::time;
-use braid_log::{LogIndex, Unread};
 use braid_node::config::NodeConfig;
 use braid_node::replication::GroupReplica;
+use braid_sim::director::erase::erase_records;
 use braid_sim::inspect;
 use braid_sim::world::Crash;
-use braid_stream::BatchView;
 use futures_util::future::join;
 
 use crate::stage::{SECOND, Stage, play};
@@ -51,21 +50,7 @@ impl Stage {
     async fn erase(&self, nodes: &[u64], records: Range<usize>, kept_bytes: usize) {
         let freed = inspect::on_each(&self.world, nodes, |_, node| {
             let records = records.clone();
-            async move {
-                let log = node.groups().replica(GROUP).unwrap().log().clone();
-                let entries = log.read(log.first_index()..LogIndex::MAX, usize::MAX).await.unwrap();
-                let slices = entries.iter().filter_map(|entry| {
-                    let mut bytes = BatchView::decode(entry.payload().clone()).ok()?.slices().next()?.records();
-                    bytes.start += kept_bytes;
-                    Some((entry.id().index, vec![bytes]))
-                });
-                let unread: Unread = slices.take(records.end).skip(records.start).collect();
-                let mut freed = 0;
-                for segment in log.segments() {
-                    freed += log.hollow(segment.seq, &unread).await.unwrap();
-                }
-                vec![freed > 0]
-            }
+            async move { vec![erase_records(&node, GROUP, records, kept_bytes).await.unwrap() > 0] }
         });
         assert_eq!(freed.await, vec![true; nodes.len()]);
     }

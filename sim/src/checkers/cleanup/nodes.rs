@@ -1,10 +1,9 @@
 //! The part of the cleanup checker for nodes: those that return are readmitted, and an operator's removals and rebalances take effect.
 
-use std::collections::BTreeMap;
-
 use braid_stream::{GroupId, NodeId};
 
 use super::ClusterFacts;
+use crate::checkers::effects::nodes::{imbalance, loads_by_zone};
 
 /// What the operator has asked for after the faults.
 #[derive(Clone, Default)]
@@ -29,23 +28,18 @@ impl ClusterFacts {
         Ok(())
     }
 
-    /// With three zones, a replica can only move within its zone.
     fn check_rebalanced(&self) -> Result<(), String> {
         if self.catalog.is_rebalancing() || self.catalog.moving().is_some() {
             return Err("the moves of replicas don't end".to_owned());
         }
         let Some(rebalanced) = &self.chores.rebalanced else { return Ok(()) };
-        let mut by_zone = BTreeMap::<_, Vec<usize>>::new();
-        for (node, place) in self.catalog.places().into_iter().filter(|(_, place)| !place.emptied) {
-            let data_groups = self.catalog.groups_on(node).into_iter().filter(|group| *group != GroupId::CATALOG);
-            by_zone.entry(place.zone).or_default().push(data_groups.count());
-        }
         // The balancer may remove an unused group after the rebalance, and takes a replica from one node of each zone.
         let tolerance = 1 + rebalanced.iter().filter(|group| self.catalog.was_removed(**group)).count();
-        let is_even =
-            |loads: &Vec<usize>| loads.iter().all(|load| loads.iter().all(|other| load.abs_diff(*other) <= tolerance));
-        if !by_zone.values().all(is_even) {
-            return Err(format!("after a rebalance, the zones' nodes have {by_zone:?} replicas"));
+        if imbalance(&self.catalog) > tolerance {
+            return Err(format!(
+                "after a rebalance, the zones' nodes have {:?} replicas",
+                loads_by_zone(&self.catalog)
+            ));
         }
         Ok(())
     }

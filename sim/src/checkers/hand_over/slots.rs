@@ -1,32 +1,76 @@
 //! The part of the hand-over checker for migrations: a slot's new home knows what the former one knew just before its freeze.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
-use braid_stream::Group;
 use braid_stream::migration::{MigrationCommand, MigrationId};
 use braid_stream::slot::{Slot, SlotSet};
-use braid_stream::tables::{Condition, Scan, TableAnswer, TableRead};
+use braid_stream::tables::{Condition, Scan, TableAnswer, TableCommand, TableRead};
+use braid_stream::{Group, GroupCommand};
 
-/// The slots that have left a group and not arrived yet: their state in words, and the last incarnation.
+const TRANSACTIONS_KEPT: usize = 4;
+
 #[derive(Default)]
-pub(super) struct Migrations(BTreeMap<MigrationId, (Vec<String>, u64)>);
+pub(super) struct Migrations {
+    /// The slots that have left a group, and not arrived yet.
+    frozen: BTreeMap<MigrationId, Frozen>,
+    /// The newest transactions with a token.
+    transactions: VecDeque<TableCommand>,
+}
+
+struct Frozen {
+    /// Their state in words.
+    description: Vec<String>,
+    last_incarnation: u64,
+    /// The transactions that a client could have repeated without an effect.
+    settled: Vec<TableCommand>,
+}
 
 impl Migrations {
-    pub fn applied(&mut self, command: &MigrationCommand, before: &Group, after: &Group) -> Result<(), String> {
-        let (left, arrived) = (&before.slots() - &after.slots(), &after.slots() - &before.slots());
-        if !left.is_empty() {
-            self.0.insert(command.id, (describe(before, &left), before.last_incarnation()));
+    pub fn note_transaction(&mut self, command: TableCommand) {
+        if matches!(command, TableCommand::WriteOnce { .. }) {
+            self.transactions.push_front(command);
+            self.transactions.truncate(TRANSACTIONS_KEPT);
         }
+    }
+
+    pub fn applied(&mut self, command: &MigrationCommand, before: &Group, after: &Group) -> Result<(), String> {
+        let left = &before.slots() - &after.slots();
+        if !left.is_empty() {
+            let description = describe(before, &left);
+            let leaving = self.transactions.iter().filter(|transaction| transaction.slots().is_subset(&left));
+            let settled = leaving.filter(|transaction| describe(&repeat(before, transaction), &left) == description);
+            let settled = settled.cloned().collect();
+            self.frozen
+                .insert(command.id, Frozen { description, last_incarnation: before.last_incarnation(), settled });
+        }
+        let arrived = &after.slots() - &before.slots();
         if arrived.is_empty() {
             return Ok(());
         }
-        let (known, incarnation) = self.0.remove(&command.id).ok_or("slots have two homes")?;
-        if after.last_incarnation() < incarnation {
-            return Err(format!("incarnations go on at {} after {incarnation}", after.last_incarnation()));
+        let frozen = self.frozen.remove(&command.id).ok_or("slots have two homes")?;
+        if after.last_incarnation() < frozen.last_incarnation {
+            return Err(format!(
+                "incarnations go on at {} after {}",
+                after.last_incarnation(),
+                frozen.last_incarnation
+            ));
         }
-        let differing = known.into_iter().zip(describe(after, &arrived)).find(|(known, found)| known != found);
-        differing.map_or(Ok(()), |(known, found)| Err(format!("{known:.300} has become {found:.300}")))
+        let description = describe(after, &arrived);
+        if let Some((known, found)) = frozen.description.iter().zip(&description).find(|(known, found)| known != found)
+        {
+            return Err(format!("{known:.300} has become {found:.300}"));
+        }
+        if frozen.settled.iter().any(|transaction| describe(&repeat(after, transaction), &arrived) != description) {
+            return Err("a repeated transaction would count again in the slots' new home".to_owned());
+        }
+        Ok(())
     }
+}
+
+fn repeat(group: &Group, transaction: &TableCommand) -> Group {
+    let mut after = group.clone();
+    after.apply_next(&GroupCommand::Tables(transaction.clone()));
+    after
 }
 
 /// The first line counts the others.

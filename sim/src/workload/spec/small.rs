@@ -57,13 +57,12 @@ impl WorkloadSpec {
         let interval_ms = dice.between(300, 1_000);
         match feature {
             Feature::Compaction => {
-                self.admins.push(AdminSpec {
-                    churn_percent: 10,
-                    doom_percent: 30,
-                    reshard_percent: 40,
-                    ..idle_admin(client, interval_ms)
-                });
-                let retention_ms = if dice.percent(50) { short_retention_ms(dice) } else { 0 };
+                let deletes = dice.percent(70);
+                if deletes {
+                    let idle = idle_admin(client, interval_ms);
+                    self.admins.push(AdminSpec { churn_percent: 10, doom_percent: 30, reshard_percent: 40, ..idle });
+                }
+                let retention_ms = if deletes && dice.percent(60) { 0 } else { short_retention_ms(dice) };
                 self.add_written_stream(dice, retention_ms, true);
             }
             Feature::ShardMoves => {
@@ -91,16 +90,17 @@ impl WorkloadSpec {
                 }
             }
             Feature::Fencing => self.add_fenced_client(dice, client),
-            Feature::Healing if dice.percent(50) => {
+            Feature::ReplicaMoves if dice.percent(70) => {
                 let move_percent = *dice.one_of(&[60, 100]);
                 self.admins.push(AdminSpec { move_percent, ..idle_admin(client, interval_ms / 2) });
             }
-            // Small records share the blocks of an object.
-            Feature::Tiering if dice.percent(60) => {
+            Feature::Tiering => {
+                // Small records share the blocks of an object, and large ones make many objects.
+                let sizes = *dice.one_of(&[SMALL_SIZES, SIZES]);
                 let drawn = draw_writer(dice, client);
-                self.writers.push(WriterSpec { sizes: SMALL_SIZES, pace: PACE, batch_max: 2, lanes: 1, ..drawn });
+                self.writers.push(WriterSpec { sizes, pace: PACE, batch_max: 2, lanes: 1, ..drawn });
             }
-            Feature::Healing | Feature::Trimming | Feature::Tiering => {}
+            Feature::Healing | Feature::ReplicaMoves | Feature::Trimming => {}
         }
     }
 

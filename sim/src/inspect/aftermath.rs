@@ -1,0 +1,96 @@
+//! Waits for the effects of what an operator does at the end of a small world.
+
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_stream::{Group, NodeId, Shard};
+
+use super::{at_leaders, carried_out, newest_catalog, running};
+use crate::checkers::{Violation, cleanup, operations};
+use crate::executor;
+use crate::marks::Heard;
+use crate::world::{EPOCH_MS, World};
+
+const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// Reports the nodes that have not opened all of their replicas after two minutes.
+pub async fn restarted(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let is_whole = |number: u64| {
+        let groups = world.node(number)?.groups().clone();
+        let placed = groups.catalog()?.state(|catalog| catalog.groups_on(NodeId(number)));
+        Some(placed.into_iter().all(|group| groups.replica(group).is_some()))
+    };
+    let violation = |number| Violation::new("start-up", format!("node {number} does not open its replicas"));
+    carried_out(|| nodes.iter().filter(|number| is_whole(**number) != Some(true)).map(violation).collect()).await
+}
+
+/// The nodes with replicas whose zone has another live node. None if a replica waits for a dead node.
+pub fn drainable(world: &World, nodes: &[u64]) -> Vec<u64> {
+    let Some(catalog) = newest_catalog(&running(world, nodes)) else { return Vec::new() };
+    catalog.state(|catalog| {
+        if !catalog.placement().values().flatten().all(|node| nodes.contains(&node.0)) {
+            return Vec::new();
+        }
+        let mut places = catalog.places();
+        places.retain(|node, _| nodes.contains(&node.0));
+        let has_spare = |node: &NodeId| places.iter().any(|(other, it)| other != node && it.zone == places[node].zone);
+        let in_use = places.keys().filter(|node| !catalog.groups_on(**node).is_empty());
+        in_use.filter(|node| has_spare(node)).map(|node| node.0).collect()
+    })
+}
+
+/// Reports a drain that has not emptied its node after two minutes.
+pub async fn drained(world: &World, nodes: &[u64], node: NodeId) -> Vec<Violation> {
+    let unfinished = || {
+        let is_empty = newest_catalog(&running(world, nodes))
+            .is_some_and(|catalog| catalog.state(|it| it.groups_on(node).is_empty() && it.moving().is_none()));
+        let violation = || Violation::new(operations::NAME, format!("the drain of node {node} does not finish"));
+        Vec::from_iter((!is_empty).then(violation))
+    };
+    carried_out(unfinished).await
+}
+
+/// Reports uploaded records that are still in a log after two minutes.
+pub async fn evicted(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let keeps_objects = |group: &Group| group.tier().streams.values().any(|tier| !tier.local_objects().is_empty());
+    let kept = || {
+        let is_done = data_states(world, nodes).is_some_and(|groups| !groups.iter().any(keeps_objects));
+        let violation = || Violation::new(cleanup::NAME, "uploaded records stay on a disk that runs short");
+        Vec::from_iter((!is_done).then(violation))
+    };
+    carried_out(kept).await
+}
+
+/// Reports records that are older than `retention` now, and still readable after `bound`, wherever they are.
+///
+/// A longer wait would hide a trim that is stuck until younger records expire too.
+pub async fn trimmed(
+    world: &World,
+    nodes: &[u64],
+    heard: &Heard,
+    retention: Duration,
+    bound: Duration,
+) -> Vec<Violation> {
+    let expired_ms = EPOCH_MS + executor::current().0 / 1_000_000 - retention.as_millis() as u64;
+    let is_late = |shard: &&Shard| heard.arrival_ms(shard.id, shard.trimmed).is_some_and(|ms| ms < expired_ms);
+    let until = Instant::now() + bound;
+    loop {
+        let what = match data_states(world, nodes) {
+            Some(groups) => match groups.iter().flat_map(Group::shards).find(is_late) {
+                Some(shard) => format!("shard {} is not trimmed beyond offset {} in time", shard.id, shard.trimmed),
+                None => return Vec::new(),
+            },
+            None => "a group has no leader".to_owned(),
+        };
+        if Instant::now() >= until {
+            return vec![Violation::new(cleanup::NAME, what)];
+        }
+        time::sleep(LOOK_AGAIN).await;
+    }
+}
+
+fn data_states(world: &World, nodes: &[u64]) -> Option<Vec<Group>> {
+    let running = running(world, nodes);
+    let groups = newest_catalog(&running)?.state(|catalog| catalog.groups().clone());
+    at_leaders(&running, groups.into_keys())
+}
