@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use braid_env::time;
 use braid_stream::tier::manifest::Listing;
 
 use super::aftermath::{Checked, none};
@@ -24,6 +25,9 @@ const TRIM_DELAY: Duration = Duration::from_secs(3);
 impl Run {
     pub(super) async fn tear_down(&self) -> Checked {
         let mut rng = Rng::of(self.plan.seed, "teardown");
+        if self.plan.features.contains(&Feature::Compaction) && !self.plan.topology.tiered {
+            self.try_compaction(&mut rng).await?;
+        }
         self.try_features().await?;
         if self.plan.topology.tiered || rng.chance(500) {
             self.expire_older_records(&mut rng).await?;
@@ -35,6 +39,15 @@ impl Run {
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
         self.await_removals().await
+    }
+
+    /// Most records of some full segments end, after a round of compaction has found nothing to free there.
+    async fn try_compaction(&self, rng: &mut Rng) -> Checked {
+        self.do_chore(Chore::Interleave).await;
+        time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms).max(self.shortest_retention())).await;
+        self.do_chore(Chore::EndLargerStream(rng.chance(500).then(|| self.shortest_retention()))).await;
+        self.await_jobs(&Chores::default()).await?;
+        none(inspect::logs(&self.world, &self.director.alive()).await)
     }
 
     async fn try_features(&self) -> Checked {

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason};
+use braid_client::{Client, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason, ShardId, StreamSettings};
 use braid_env::time::{self, Instant};
 use bytes::Bytes;
 
@@ -14,20 +14,28 @@ use super::upkeep::Failure;
 /// After this time without an effect, the request is sent again: the balancer may have undone it.
 const EFFECT: Duration = Duration::from_secs(3);
 
+pub(super) const LARGER_STREAM: &str = "larger";
+
+/// The records of each interleaved stream. They fill three of a small world's largest segments.
+const INTERLEAVED: usize = 14;
+
 /// Moves one of the stream's shards between the groups 1 and 2.
 pub(super) async fn move_shard(client: &Client, stream: &str) -> Result<(), Failure> {
     let shards = client.list_shards(stream).await?;
     let shard = shards.iter().find(|shard| shard.is_open()).ok_or("no shard is open")?;
-    let to = other_group(shard.group);
-    client.move_shards(stream, &[shard.id], to).await?;
+    move_to(client, stream, shard.id, other_group(shard.group)).await
+}
+
+async fn move_to(client: &Client, stream: &str, shard: ShardId, to: GroupId) -> Result<(), Failure> {
+    client.move_shards(stream, &[shard], to).await?;
     let until = Instant::now() + EFFECT;
     while Instant::now() < until {
         time::sleep(RETRY).await;
-        if client.list_shards(stream).await?.iter().any(|listed| listed.id == shard.id && listed.group == to) {
+        if client.list_shards(stream).await?.iter().any(|listed| listed.id == shard && listed.group == to) {
             return Ok(());
         }
     }
-    Err(format!("shard {} is not in group {to}", shard.id).into())
+    Err(format!("shard {shard} is not in group {to}").into())
 }
 
 /// Moves all keyed state of one group to group 1 or 2.
@@ -69,6 +77,27 @@ async fn put_as(client: &Client, stream: &str, options: ProducerOptions) -> Resu
         producer.reserve(&record).await?.put(record).await?;
     }
     producer.close().await;
+    Ok(())
+}
+
+/// Creates two streams in one group, and fills some segments with their records. Most of the bytes are those of [`LARGER_STREAM`].
+pub(super) async fn interleave(client: &Client) -> Result<(), Failure> {
+    let mut producers = Vec::new();
+    for (stream, bytes) in [("smaller", 1 << 10), (LARGER_STREAM, 10 << 10)] {
+        if !client.list_streams().await?.iter().any(|listed| listed.name == stream) {
+            client.create_stream(stream, 1, StreamSettings::default()).await?;
+        }
+        client.wait_active(stream).await?;
+        for shard in client.list_shards(stream).await?.iter().filter(|shard| shard.group != GroupId(1)) {
+            move_to(client, stream, shard.id, GroupId(1)).await?;
+        }
+        producers.push((client.producer(stream, ProducerOptions::default()).await?, Bytes::from(vec![1; bytes])));
+    }
+    for _ in 0..INTERLEAVED {
+        for (producer, data) in &producers {
+            producer.put(PutRecord::new("key", data.clone())).await?;
+        }
+    }
     Ok(())
 }
 

@@ -25,6 +25,8 @@ pub enum Chore {
     /// Gives all streams this retention.
     SetRetention(Duration),
     DeleteStreams,
+    /// Ends the records of the larger interleaved stream: by this retention, or else by its deletion.
+    EndLargerStream(Option<Duration>),
     /// Asks to remove these nodes. The cluster refuses those with replicas.
     Remove(Vec<u64>),
     /// Cancels the drains of these nodes, and spreads the replicas.
@@ -43,6 +45,7 @@ pub enum Chore {
     },
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
     Put(String),
+    Interleave,
     MoveShard(String),
     Migrate,
     Produce(String),
@@ -101,6 +104,10 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
                 allow_refusal(client.delete_stream(&stream.name).await)?;
             }
         }
+        Chore::EndLargerStream(Some(retention)) => {
+            client.update_stream(trials::LARGER_STREAM, StreamSettings::of_retention(*retention)).await?;
+        }
+        Chore::EndLargerStream(None) => allow_refusal(client.delete_stream(trials::LARGER_STREAM).await)?,
         Chore::Remove(nodes) => {
             for &node in nodes {
                 allow_refusal(client.remove_node(NodeId(node)).await)?;
@@ -129,6 +136,7 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
             }
         }
         Chore::Put(stream) => trials::put(&client, stream).await?,
+        Chore::Interleave => trials::interleave(&client).await?,
         Chore::MoveShard(stream) => trials::move_shard(&client, stream).await?,
         Chore::Migrate => trials::migrate(&client).await?,
         Chore::Produce(stream) => trials::produce(&client, stream).await?,
