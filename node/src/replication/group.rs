@@ -485,7 +485,8 @@ impl GroupReplica {
 
     /// Frees disk space of records that nobody can read any more.
     pub async fn reclaim(&self) {
-        self.reclaim.run().await;
+        let (repaired, _) = self.repairs.done();
+        self.reclaim.run(repaired).await;
     }
 
     /// Stops Raft, then writes the log's remaining data to disk. After that, nothing of this replica writes to the

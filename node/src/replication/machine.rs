@@ -21,7 +21,7 @@ use braid_log::{Entry as LogEntry, EntryKind, LogId, LogIndex, SegmentSeq};
 use braid_probe::{AppliedEntry, Bug, Mark, always, planted, reachable};
 use braid_stream::Level;
 use braid_stream::catalog_command::CatalogCommand;
-use braid_stream::command::GroupCommand;
+use braid_stream::command::{GroupCommand, ShardTrim};
 use braid_stream::device_store::IndexUpdate;
 use braid_stream::extent::ExtentsChanged;
 use braid_stream::group::{Applied, Trimmed};
@@ -243,16 +243,29 @@ impl Machine {
             Applied::Opened(Ok(shards)) | Applied::Dropped(shards) => {
                 self.truncate_index(shards.iter().map(|shard| (*shard, Offset::ZERO)).collect()).await
             }
-            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => self.truncate_index(arrived.clone()).await,
+            Applied::Extents(Ok(ExtentsChanged::Opened(arrived))) => {
+                self.truncate_index(arrived.clone()).await?;
+                // A shard that returns may have been trimmed meanwhile.
+                self.trim_index(self.trim_horizons(arrived.iter().map(|(shard, _)| *shard))).await
+            }
             Applied::Trimmed(Ok(Trimmed { shards, .. }))
             | Applied::Extents(Ok(ExtentsChanged::Trimmed(shards)))
-            | Applied::Tier(Ok(TierChanged::Evicted(shards))) => {
-                let trims = shards.clone();
-                task::blocking(move || trims.iter().try_for_each(|trim| records.trim(group, trim.shard, trim.below)))
-                    .await
-            }
+            | Applied::Tier(Ok(TierChanged::Evicted(shards))) => self.trim_index(shards.clone()).await,
             _ => Ok(()),
         }
+    }
+
+    fn trim_horizons(&self, shards: impl Iterator<Item = ShardId>) -> Vec<ShardTrim> {
+        self.replica.with_state(|state| {
+            let State::Data(group) = state else { return Vec::new() };
+            shards.filter_map(|shard| Some(ShardTrim { shard, below: group.shard(shard)?.trimmed })).collect()
+        })
+    }
+
+    async fn trim_index(&self, trims: Vec<ShardTrim>) -> Result<(), IndexError> {
+        let group = self.replica.group;
+        let index = self.replica.index.clone();
+        task::blocking(move || trims.iter().try_for_each(|trim| index.trim(group, trim.shard, trim.below))).await
     }
 
     async fn truncate_index(&self, cuts: Vec<(ShardId, Offset)>) -> Result<(), IndexError> {

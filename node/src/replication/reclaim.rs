@@ -72,6 +72,8 @@ struct Seen {
     /// How many bytes of each segment were useless when it was written anew last. Some of them can't be freed: slices have
     /// headers.
     tried: BTreeMap<SegmentSeq, u64>,
+    /// The number of segments that the replica had repaired by then.
+    repaired: u64,
 }
 
 impl Reclaim {
@@ -91,10 +93,10 @@ impl Reclaim {
         self.stopping.store(true, Relaxed);
     }
 
-    /// Looks at the next full segments, and frees what is worth it.
-    pub async fn run(self: &Arc<Self>) {
+    /// Looks at the next full segments, and frees what is worth it. `repaired` counts the replica's repaired segments.
+    pub async fn run(self: &Arc<Self>, repaired: u64) {
         let Some(working) = self.working.upgrade() else { return };
-        let Some(horizon) = self.horizon() else { return };
+        let Some(horizon) = self.horizon(repaired) else { return };
         let this = self.clone();
         // In a task of its own, because the caller may stop waiting. Nobody else may write to the log's directory before
         // this has ended.
@@ -125,8 +127,12 @@ impl Reclaim {
 
     /// The records that are dead now. `None`: there is nothing to look for, or the cluster's feature level does not
     /// allow to free anything.
-    fn horizon(&self) -> Option<Horizon> {
+    fn horizon(&self, repaired: u64) -> Option<Horizon> {
         let mut seen = self.seen.lock().expect("no panic while locked");
+        // A repair gives a segment its full size again.
+        if seen.repaired != repaired {
+            *seen = Seen { repaired, ..Seen::default() };
+        }
         self.replica.with_state(|state| {
             let State::Data(group) = state else { return None };
             if group.level() < Level::KEYS || seen.ended.is_some() && seen.ended == group.applied() {
