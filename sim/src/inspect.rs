@@ -16,7 +16,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
-pub use self::aftermath::{drainable, drained, evicted, restarted, trimmed};
+pub use self::aftermath::{drainable, drained, evicted, restarted, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
@@ -243,13 +243,17 @@ fn at_leaders(running: &[(u64, Arc<Node>)], groups: impl IntoIterator<Item = Gro
 
 /// Returns no violations as soon as there are none, or those that remain after two minutes.
 async fn carried_out(wrong_now: impl Fn() -> Vec<Violation>) -> Vec<Violation> {
-    let until = time::Instant::now() + CARRIED_OUT;
+    poll(wrong_now, CARRIED_OUT, Duration::from_secs(1)).await
+}
+
+async fn poll(wrong_now: impl Fn() -> Vec<Violation>, bound: Duration, pause: Duration) -> Vec<Violation> {
+    let until = time::Instant::now() + bound;
     loop {
         let wrong = wrong_now();
         if wrong.is_empty() || time::Instant::now() >= until {
             return wrong;
         }
-        time::sleep(Duration::from_secs(1)).await;
+        time::sleep(pause).await;
     }
 }
 

@@ -515,7 +515,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         trim_every_ms: 20_000,
         forget_grace_ms: 3_600_000,
         upgraded: false,
-        upgraded_from_release: false,
+        upgraded_from: None,
         tiered: false,
         evicts_late: false,
     };
@@ -544,7 +544,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         tiered: false,
         evicts_late: false,
         upgraded: profile == Profile::Swarm && rng.chance(120),
-        upgraded_from_release: false,
+        upgraded_from: None,
         shards_per_group: *rng.pick(&[0, 1, 2, 4, 128]).expect("not empty"),
     }
 }

@@ -41,9 +41,6 @@ pub const EPOCH_MS: u64 = 1_750_000_000_000;
 /// the clients' fallbacks.
 const OLDER_VERSION: Level = Level::ONLY_PRODUCERS;
 
-/// The newest release, given in the same way.
-const NEWEST_RELEASE: Level = Level::SOURCES;
-
 /// The recorded reason if a node stopped because it was told to.
 pub const STOPPED: &str = "stopped";
 
@@ -81,9 +78,9 @@ pub struct Topology {
     pub forget_grace_ms: u64,
     /// Whether nodes begin as [an older version](Topology::older_version) and are upgraded during the run.
     pub upgraded: bool,
-    /// Whether that version is the newest release.
+    /// The feature level of that version, if it is a recent one.
     #[serde(default)]
-    pub upgraded_from_release: bool,
+    pub upgraded_from: Option<Level>,
     /// Time between two rounds of the balancer, in milliseconds, if it is not the default.
     #[serde(default)]
     pub balance_every_ms: Option<u64>,
@@ -118,7 +115,7 @@ impl Topology {
             trim_every_ms: 60_000,
             forget_grace_ms: 3_600_000,
             upgraded: false,
-            upgraded_from_release: false,
+            upgraded_from: None,
             tiered: false,
             evicts_late: false,
         }
@@ -126,7 +123,7 @@ impl Topology {
 
     /// The highest feature level that the nodes support before their upgrade.
     pub fn older_version(&self) -> Level {
-        if self.upgraded_from_release { NEWEST_RELEASE } else { OLDER_VERSION }
+        self.upgraded_from.unwrap_or(OLDER_VERSION)
     }
 
     /// Number of founding nodes.

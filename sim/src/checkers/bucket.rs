@@ -63,8 +63,8 @@ fn check_rows(group: &Group) -> Result<(), String> {
         return Err(format!("it keeps the ids {:?} and {:?}, or released manifests", tier.prepared, tier.garbage));
     }
     let fan_out = limit(Limit::ManifestFanOut, FAN_OUT);
-    let is_unfolded = |stream: &&StreamId| tier.evicted_rows(**stream).next_fold(fan_out).is_some();
-    match tier.streams.keys().find(is_unfolded) {
+    let needs_fold = |stream: &&StreamId| tier.evicted_rows(**stream).next_fold(fan_out).is_some();
+    match tier.streams.keys().find(needs_fold) {
         Some(stream) if group.level() >= Level::MANIFESTS => Err(format!("stream {stream} needs another manifest")),
         _ => Ok(()),
     }

@@ -13,7 +13,7 @@ use braid_node::index::RecordIndex;
 use braid_stream::catalog::{Stream, StreamStatus};
 use braid_stream::command::Trim;
 use braid_stream::limits::RETENTION_MS_CEILING;
-use braid_stream::{Catalog, Group, GroupCommand, GroupId, NodeId, Offset, Shard, ShardId, ShardState};
+use braid_stream::{Catalog, Group, GroupCommand, GroupId, NodeId, Offset, Shard, ShardId, ShardState, StreamId};
 
 pub use self::nodes::Chores;
 use super::Violation;
@@ -91,11 +91,14 @@ impl ClusterFacts {
         if let Some(moved) = group.departed().find(|moved| !moved.extents.is_empty()) {
             return Err(format!("it keeps the hand-over of the departed shard {}", moved.shard.id));
         }
-        let has_left = |stream: &&Stream| group.shards_of(stream.id).next().is_none();
-        match self.catalog.streams().filter(has_left).find(|stream| group.producer_entries(stream.id) > 0) {
-            // Below feature level 15, producers only go by their age.
-            Some(stream) if !self.is_upgraded => Err(format!("it keeps producers of {}, which has left", stream.name)),
-            _ => Ok(()),
+        // Below feature level 15, producers only go by their age. After a shard is forgotten, they wait for a departed one's next trim.
+        if self.is_upgraded || group.has_lost_shards() && group.departed().next().is_some() {
+            return Ok(());
+        }
+        match self.catalog.streams().find(|stream| group.producer_entries(stream.id) > needed_entries(group, stream.id))
+        {
+            Some(stream) => Err(format!("it keeps producers' numbers for shards of {} that have left", stream.name)),
+            None => Ok(()),
         }
     }
 
@@ -130,6 +133,7 @@ impl ClusterFacts {
 
     /// Checks that a node keeps nothing of the groups that have left it. `files` are all files on its disk.
     pub fn check_moved_away(&self, node: NodeId, files: &[PathBuf], index: &dyn RecordIndex) -> Option<Violation> {
+        // Not by `Catalog::has_left`, on which the node's own removal rests.
         let has_left = |group| !self.catalog.groups_on(node).contains(&group) && self.catalog.move_of(group).is_none();
         let mut left = self.groups.values().filter(|group| has_left(group.id()));
         let kept = left.find(|group| {
@@ -144,6 +148,13 @@ impl ClusterFacts {
     }
 }
 
+/// The most entries that the producers of the group's own shards can take.
+fn needed_entries(group: &Group, stream: StreamId) -> usize {
+    let known = Vec::from_iter(group.shards_of(stream).flat_map(|shard| group.producers_of(shard.id)));
+    let names = BTreeSet::from_iter(known.iter().map(|run| &run.producer));
+    names.len() + known.iter().map(|run| run.areas.len()).sum::<usize>()
+}
+
 /// Checks that a group forgets silent producers and what it has lost. No run lasts long enough, so this trims a copy of it two years later.
 pub fn check_ageing(group: &Group, catalog: &Catalog) -> Option<Violation> {
     let at_ms = group.last_time_ms() + 2 * RETENTION_MS_CEILING;
@@ -152,7 +163,7 @@ pub fn check_ageing(group: &Group, catalog: &Catalog) -> Option<Violation> {
     let mut aged = group.clone();
     aged.apply_next(&GroupCommand::Trim(Trim { at_ms, through: None, shards: Vec::new() }));
     let mut shards = catalog.streams().flat_map(|stream| stream.shards.keys().map(|index| stream.shard_id(*index)));
-    // Its numbers are gone, so it could store its records again.
+    // A forgotten run could store its records twice.
     let admits_old_run = |shard: &Shard| {
         let known = group.producers_of(shard.id);
         known.iter().any(|run| aged.may_write(shard.id.stream, &run.producer, run.epoch).is_ok())
@@ -161,6 +172,8 @@ pub fn check_ageing(group: &Group, catalog: &Catalog) -> Option<Violation> {
         "never forgets its producers"
     } else if aged.has_lost_shards() || shards.any(|id| aged.has_left(id) && aged.stored_shard(id).is_none()) {
         "never forgets the shards that it has lost"
+    } else if !aged.check().is_empty() {
+        "would break an invariant when it forgets"
     } else if group.shards().any(admits_old_run) {
         "would admit a run of a producer that it has forgotten"
     } else {

@@ -1,11 +1,11 @@
 //! A command has its documented effect and no other, and the state refuses it where it would do harm.
 //!
-//! Few runs send a drain, a removal or a deletion at the one moment when it is dangerous. So this checker tries such commands on a copy of
-//! each state that a run reaches. Its expectations come from the manual, and not from the code that plans these operations.
+//! Few runs send a drain, a removal or a deletion at the one moment when it is dangerous. So this checker tries such commands on copies of
+//! the states that a run reaches. Its expectations come from the manual, and not from the code that plans these operations.
 
 pub mod groups;
 pub mod nodes;
 pub mod shards;
 
 pub const NAME: &str = "effects";
-pub const PROMISE: &str = "in every state, a command has its documented effect and no other, or is refused";
+pub const PROMISE: &str = "a command has its documented effect and no other, or is refused";

@@ -5,6 +5,7 @@
 
 mod room;
 mod slots;
+mod upgrade;
 
 use std::collections::BTreeMap;
 
@@ -48,8 +49,9 @@ impl HandOvers {
         } else {
             match GroupCommand::decode(Bytes::copy_from_slice(payload)).ok()? {
                 GroupCommand::SealShard(_) | GroupCommand::Extents(ExtentCommand::Seal(_)) => {
-                    self.note_sealed(&Group::decode(&before).ok()?, &Group::decode(state).ok()?);
-                    Ok(())
+                    let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
+                    self.note_sealed(&before, &after);
+                    upgrade::check_while_sealed(&before, &after)
                 }
                 command @ (GroupCommand::OpenShards(_) | GroupCommand::Extents(ExtentCommand::Open(_))) => {
                     let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
@@ -59,7 +61,7 @@ impl HandOvers {
                         _ => self.check_child(&before, &after, shard),
                     })
                 }
-                GroupCommand::SetLevel(_) => check_upgrade(&Group::decode(&before).ok()?, &Group::decode(state).ok()?),
+                GroupCommand::SetLevel(_) => upgrade::check(&Group::decode(&before).ok()?, &Group::decode(state).ok()?),
                 GroupCommand::Tables(command) => {
                     self.migrations.note_transaction(command);
                     Ok(())
@@ -118,14 +120,6 @@ impl HandOvers {
         }
         Ok(())
     }
-}
-
-/// A new feature level may store the producers in another way, but the open shards know the same of them.
-fn check_upgrade(before: &Group, after: &Group) -> Result<(), String> {
-    before.shards().filter(|shard| shard.is_open()).try_for_each(|shard| {
-        let known = Knowledge { shard: shard.clone(), producers: before.producers_of(shard.id) };
-        check_producers(after, shard, &[&known])
-    })
 }
 
 fn check_producers(group: &Group, successor: &Shard, predecessors: &[&Knowledge]) -> Result<(), String> {

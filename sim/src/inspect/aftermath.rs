@@ -1,17 +1,19 @@
 //! Waits for the effects of what an operator does at the end of a small world.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use braid_env::time::{self, Instant};
-use braid_stream::{Group, NodeId, Shard};
+use braid_stream::limits::HOUR_MS;
+use braid_stream::{Catalog, Group, NodeId, Shard, StreamId};
 
-use super::{at_leaders, carried_out, newest_catalog, running};
+use super::{CARRIED_OUT, at_leaders, carried_out, newest_catalog, poll, running};
 use crate::checkers::{Violation, cleanup, operations};
 use crate::executor;
 use crate::marks::Heard;
 use crate::world::{EPOCH_MS, World};
 
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The pause between two looks, if the next step must follow before the nodes' jobs run again.
+const PROMPTLY: Duration = Duration::from_millis(50);
 
 /// Reports the nodes that have not opened all of their replicas after two minutes.
 pub async fn restarted(world: &World, nodes: &[u64]) -> Vec<Violation> {
@@ -39,7 +41,7 @@ pub fn drainable(world: &World, nodes: &[u64]) -> Vec<u64> {
     })
 }
 
-/// Reports a drain that has not emptied its node after two minutes.
+/// Reports a drain that has not emptied its node after two minutes, by the catalogs of `nodes`.
 pub async fn drained(world: &World, nodes: &[u64], node: NodeId) -> Vec<Violation> {
     let unfinished = || {
         let is_empty = newest_catalog(&running(world, nodes))
@@ -47,7 +49,25 @@ pub async fn drained(world: &World, nodes: &[u64], node: NodeId) -> Vec<Violatio
         let violation = || Violation::new(operations::NAME, format!("the drain of node {node} does not finish"));
         Vec::from_iter((!is_empty).then(violation))
     };
-    carried_out(unfinished).await
+    poll(unfinished, CARRIED_OUT, PROMPTLY).await
+}
+
+/// Reports streams that still have more than `backlog_bytes` to upload after two minutes, although their records outlive the local retention.
+pub async fn uploaded(world: &World, nodes: &[u64], backlog_bytes: u64) -> Vec<Violation> {
+    let has_backlog = |group: &Group| {
+        let mut backlogs = BTreeMap::<StreamId, u64>::new();
+        for shard in group.shards().filter(|shard| shard.retention_ms > HOUR_MS) {
+            let first = group.tier().stream(shard.id.stream).uploaded.of(shard.id.index);
+            *backlogs.entry(shard.id.stream).or_default() += shard.estimate_bytes(shard.next.0 - first.0);
+        }
+        backlogs.values().any(|bytes| *bytes > backlog_bytes)
+    };
+    let behind = || {
+        let is_tiered = newest_catalog(&running(world, nodes)).is_some_and(|catalog| catalog.state(Catalog::is_tiered));
+        let is_behind = is_tiered && data_states(world, nodes).is_none_or(|groups| groups.iter().any(has_backlog));
+        Vec::from_iter(is_behind.then(|| Violation::new(cleanup::NAME, "full segments are not uploaded")))
+    };
+    carried_out(behind).await
 }
 
 /// Reports uploaded records that are still in a log after two minutes.
@@ -73,20 +93,17 @@ pub async fn trimmed(
 ) -> Vec<Violation> {
     let expired_ms = EPOCH_MS + executor::current().0 / 1_000_000 - retention.as_millis() as u64;
     let is_late = |shard: &&Shard| heard.arrival_ms(shard.id, shard.trimmed).is_some_and(|ms| ms < expired_ms);
-    let until = Instant::now() + bound;
-    loop {
+    let late = || {
         let what = match data_states(world, nodes) {
-            Some(groups) => match groups.iter().flat_map(Group::shards).find(is_late) {
-                Some(shard) => format!("shard {} is not trimmed beyond offset {} in time", shard.id, shard.trimmed),
-                None => return Vec::new(),
-            },
+            Some(groups) => {
+                let shard = groups.iter().flat_map(Group::shards).find(is_late)?;
+                format!("shard {} is not trimmed beyond offset {} in time", shard.id, shard.trimmed)
+            }
             None => "a group has no leader".to_owned(),
         };
-        if Instant::now() >= until {
-            return vec![Violation::new(cleanup::NAME, what)];
-        }
-        time::sleep(LOOK_AGAIN).await;
-    }
+        Some(Violation::new(cleanup::NAME, what))
+    };
+    poll(|| Vec::from_iter(late()), bound, PROMPTLY).await
 }
 
 fn data_states(world: &World, nodes: &[u64]) -> Option<Vec<Group>> {

@@ -1,4 +1,4 @@
-//! Small worlds: short runs of few nodes and clients, each with one to four features turned on.
+//! Small worlds: short runs of few nodes and clients, each with one to five features turned on.
 //!
 //! Segments, retentions and the periods of jobs are so small that a few seconds of light load reach the code that
 //! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption and multi-step faults,
@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use braid_probe::Mark;
+use braid_stream::Level;
 use serde::{Deserialize, Serialize};
 
 use super::{DiskPace, Ending, Plan, Profile};
@@ -24,6 +25,9 @@ const REPAIR_MS: u64 = 4_500;
 
 /// The restarts of an upgrade keep clients waiting for about this long.
 const UPGRADE_MS: u64 = 1_500;
+
+/// Most upgrades begin at the level of release 0.2.0.
+const UPGRADED_FROM: &[Level] = &[Level::SOURCES, Level::SOURCES, Level::PROOFS];
 
 /// Most of these make one replica lag, so that the jobs meet it while it catches up.
 const FAULTS: &[Kind] = &[
@@ -189,11 +193,11 @@ impl Plan {
 fn draw_features(is_upgraded: bool, rng: &mut Rng) -> BTreeSet<Feature> {
     let mut features: BTreeSet<Feature> =
         (0..rng.within(1..=3)).map(|_| *rng.pick(Feature::ALL).expect("not empty")).collect();
-    // It has far more code than any other.
+    // Tiering has far more code than any other feature.
     if rng.chance(150) {
         features.insert(Feature::Tiering);
     }
-    // The newest release hands producers over in another way.
+    // Release 0.2.0 hands producers over in another way.
     if is_upgraded && rng.chance(600) {
         features.extend(rng.pick(&[Feature::ShardMoves, Feature::Resharding]));
     }
@@ -228,7 +232,7 @@ fn shrink_topology(swarm: Topology, features: &BTreeSet<Feature>, rng: &mut Rng)
         balance_every_ms: moves_replicas.then(|| rng.within(200..=500)),
         replace_after_ms: None,
         forget_grace_ms: *rng.pick(&[0, 0, 1_000, 3_600_000]).expect("not empty"),
-        upgraded_from_release: true,
+        upgraded_from: rng.pick(UPGRADED_FROM).copied(),
         tiered: is_tiered,
         evicts_late: is_tiered && rng.chance(300),
         ..swarm

@@ -12,18 +12,22 @@ use super::{LIVENESS, Run};
 use crate::checkers::Violation;
 use crate::checkers::cleanup::Chores;
 use crate::director::bucket::{add_orphan, spoil_object};
+use crate::history::Recorder;
 use crate::inspect;
 use crate::plan::{Ending, Feature};
 use crate::rng::Rng;
-use crate::workload::{self, Chore};
+use crate::workload::{self, Answering, Chore};
 
 /// Above the nodes' reserve, but so close to it that records must leave early.
 const SHORT_DISK_BYTES: u64 = (1 << 30) + (128 << 20);
 
+/// An upload waits for a segment's worth of records, and for the end of their segment. Their size is an estimate.
+const BACKLOG_SEGMENTS: u64 = 4;
+
 /// The violations of the first step that has any. Later steps would only add their consequences.
 pub(super) type Checked = Result<(), Vec<Violation>>;
 
-pub(super) fn none(violations: Vec<Violation>) -> Checked {
+pub(super) fn require_none(violations: Vec<Violation>) -> Checked {
     if violations.is_empty() { Ok(()) } else { Err(violations) }
 }
 
@@ -35,8 +39,7 @@ impl Run {
         // A replica that dies or moves could take the only intact copy with it.
         let has_three_copies =
             self.plan.ending == Ending::Healed && !has(Feature::Healing) && !has(Feature::ReplicaMoves);
-        let erases = has_three_copies && rng.chance(200);
-        if erases {
+        if has_three_copies && rng.chance(200) {
             self.erase_and_verify(&mut rng).await;
         }
         if self.plan.topology.evicts_late {
@@ -46,15 +49,12 @@ impl Run {
             self.drain(&mut rng).await?;
         }
         let chores = self.tidy_nodes(&mut rng).await;
-        // A repair undoes its segment's compaction, until the node restarts.
-        if !erases {
-            self.await_jobs(&chores).await?;
-        }
+        self.await_jobs(&chores).await?;
         let samples = self.sample(rng.u64()).await;
         if self.plan.topology.tiered {
             add_orphan(&self.world.bucket, rng.u64());
         }
-        if erases || self.plan.topology.tiered || rng.chance(300) {
+        if self.plan.topology.tiered || rng.chance(300) {
             self.cycle_power().await?;
             self.await_jobs(&chores).await?;
         }
@@ -78,19 +78,22 @@ impl Run {
 
     /// Spoils an object whose records are still in the logs, and then lets all records leave them.
     async fn evict_now(&self, rng: &mut Rng) -> Checked {
+        // The size of a shard's records in one group is unknown after a move.
+        if !self.plan.features.contains(&Feature::ShardMoves) {
+            let backlog_bytes = BACKLOG_SEGMENTS * self.plan.topology.segment_bytes;
+            require_none(inspect::uploaded(&self.world, &self.director.alive(), backlog_bytes).await)?;
+        }
         spoil_object(&self.world.bucket, rng.u64());
         // A leader trusts what it has read for a sixth of this time.
         time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms)).await;
-        if rng.chance(500) {
+        // A replica that moves would leave the short disk.
+        let has_fixed_replicas = self.plan.topology.nodes() == 3;
+        if has_fixed_replicas && rng.chance(500) {
             let node = *rng.pick(&self.director.alive()).expect("some nodes are alive");
-            let zone = self.world.machines()[&node].zone;
-            let limit_disks = |capacity| {
-                let machines = self.world.machines();
-                machines.values().filter(|it| it.zone == zone).for_each(|it| it.disk.set_capacity(capacity));
-            };
-            limit_disks(Some(SHORT_DISK_BYTES));
-            none(inspect::evicted(&self.world, &self.director.alive()).await)?;
-            limit_disks(None);
+            let disk = self.world.machines()[&node].disk.clone();
+            disk.set_capacity(Some(SHORT_DISK_BYTES));
+            require_none(inspect::evicted(&self.world, &self.director.alive()).await)?;
+            disk.set_capacity(None);
         }
         self.do_chore(Chore::EndLocalRetention).await;
         Ok(())
@@ -103,9 +106,15 @@ impl Run {
         self.do_chore(Chore::Drain { node, members: alive.clone() }).await;
         let away = Vec::from_iter(rng.chance(400).then_some(node));
         self.director.power_off(&away);
-        none(inspect::drained(&self.world, &alive, NodeId(node)).await)?;
+        require_none(inspect::drained(&self.world, &alive, NodeId(node)).await)?;
         self.director.power_on(&away);
-        none(inspect::restarted(&self.world, &away).await)?;
+        if !away.is_empty() && rng.chance(500) {
+            // It then starts with replicas that its own catalog no longer gives it.
+            require_none(inspect::drained(&self.world, &away, NodeId(node)).await)?;
+            self.director.power_off(&away);
+            self.director.power_on(&away);
+        }
+        require_none(inspect::restarted(&self.world, &away).await)?;
         self.await_jobs(&Chores::default()).await
     }
 
@@ -139,33 +148,39 @@ impl Run {
         self.director.power_off(&alive);
         time::sleep(Duration::from_millis(100)).await;
         self.director.power_on(&alive);
-        none(inspect::restarted(&self.world, &alive).await)
+        require_none(inspect::restarted(&self.world, &alive).await)
     }
 
     pub(super) async fn await_jobs(&self, chores: &Chores) -> Checked {
-        none(inspect::cleanup(&self.world, &self.director, &self.plan.topology, chores).await)
+        require_none(inspect::cleanup(&self.world, &self.director, &self.plan.topology, chores).await)
     }
 
     pub(super) async fn do_chore(&self, chore: Chore) {
-        let recorder = self.recorder.clone();
-        let answering = self.answering();
-        let _ = self
-            .clients
-            .spawn(|| async move { workload::do_chore(&recorder, &answering, chore, LIVENESS).await })
-            .await;
+        self.as_client(move |recorder, answering| async move {
+            workload::do_chore(&recorder, &answering, chore, LIVENESS).await
+        })
+        .await;
     }
 
     async fn sample(&self, seed: u64) -> Vec<workload::Sample> {
-        let recorder = self.recorder.clone();
-        let answering = self.answering();
-        let read = || async move { workload::sample(&recorder, &answering, seed, LIVENESS).await };
-        self.clients.spawn(read).await.unwrap_or_default()
+        let read =
+            move |recorder, answering| async move { workload::sample(&recorder, &answering, seed, LIVENESS).await };
+        self.as_client(read).await.unwrap_or_default()
     }
 
     async fn seek(&self, seed: u64, samples: Vec<workload::Sample>) {
-        let recorder = self.recorder.clone();
-        let answering = self.answering();
-        let read = || async move { workload::seek(&recorder, &answering, seed, LIVENESS, &samples).await };
-        let _ = self.clients.spawn(read).await;
+        self.as_client(move |recorder, answering| async move {
+            workload::seek(&recorder, &answering, seed, LIVENESS, &samples).await
+        })
+        .await;
+    }
+
+    /// Runs `work` on the clients' machine. `None` if it panics, which the run reports.
+    pub(super) async fn as_client<Work>(&self, work: impl FnOnce(Recorder, Answering) -> Work) -> Option<Work::Output>
+    where
+        Work: Future + Send + 'static,
+        Work::Output: Send + 'static,
+    {
+        self.clients.spawn(|| work(self.recorder.clone(), self.answering())).await.ok()
     }
 }

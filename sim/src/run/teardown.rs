@@ -7,7 +7,7 @@ use std::time::Duration;
 use braid_env::time;
 use braid_stream::tier::manifest::Listing;
 
-use super::aftermath::{Checked, none};
+use super::aftermath::{Checked, require_none};
 use super::{LIVENESS, Run};
 use crate::checkers::cleanup::Chores;
 use crate::director::bucket::spoil_object;
@@ -47,7 +47,7 @@ impl Run {
         time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms).max(self.shortest_retention())).await;
         self.do_chore(Chore::EndLargerStream(rng.chance(500).then(|| self.shortest_retention()))).await;
         self.await_jobs(&Chores::default()).await?;
-        none(inspect::logs(&self.world, &self.director.alive()).await)
+        require_none(inspect::logs(&self.world, &self.director.alive()).await)
     }
 
     async fn try_features(&self) -> Checked {
@@ -76,7 +76,7 @@ impl Run {
             self.do_chore(Chore::Consume(stream.clone())).await;
         }
         let heals = self.plan.topology.replace_after_ms.is_some();
-        none(inspect::operations(&self.world, &self.director.alive(), heals).await)
+        require_none(inspect::operations(&self.world, &self.director.alive(), heals).await)
     }
 
     /// Shortens the retention until the older records are trimmed. The others then stay, so the jobs must free what lies between them.
@@ -86,10 +86,10 @@ impl Run {
         let retention = Duration::from_millis(age_ms).max(self.shortest_retention());
         self.do_chore(Chore::SetRetention(retention)).await;
         let bound = 2 * Duration::from_millis(self.plan.topology.trim_every_ms) + TRIM_DELAY;
-        none(inspect::trimmed(&self.world, &alive, &self.heard, retention, bound).await)?;
+        require_none(inspect::trimmed(&self.world, &alive, &self.heard, retention, bound).await)?;
         self.do_chore(Chore::SetRetention(LONG_RETENTION)).await;
         self.await_removals().await?;
-        none(inspect::logs(&self.world, &alive).await)
+        require_none(inspect::logs(&self.world, &alive).await)
     }
 
     async fn count_objects(&self) {
@@ -101,26 +101,23 @@ impl Run {
 
     /// The object store loses the only copy of some records, and gets it back.
     async fn lose_object(&self, seed: u64) -> Checked {
-        let recorder = self.recorder.clone();
-        let answering = self.answering();
-        let read = || async move { workload::read_all(&recorder, &answering, LIVENESS).await };
-        let Ok(Some(expected)) = self.clients.spawn(read).await else { return Ok(()) };
+        let read = |recorder, answering| async move { workload::read_all(&recorder, &answering, LIVENESS).await };
+        let Some(expected) = self.as_client(read).await.flatten() else { return Ok(()) };
         let Some((key, content)) = spoil_object(&self.world.bucket, seed) else { return Ok(()) };
         self.cycle_power().await?;
-        let recorder = self.recorder.clone();
-        let answering = self.answering();
         let lost = key.clone();
-        let read =
-            || async move { workload::read_despite_loss(&recorder, &answering, LIVENESS, &lost, &expected).await };
-        let _ = self.clients.spawn(read).await;
+        let read = |recorder, answering| async move {
+            workload::read_despite_loss(&recorder, &answering, LIVENESS, &lost, &expected).await
+        };
+        self.as_client(read).await;
         self.world.bucket.set(&key, Some(content));
-        none(inspect::bucket(&self.world, &self.director.alive()).await)
+        require_none(inspect::bucket(&self.world, &self.director.alive()).await)
     }
 
     async fn await_removals(&self) -> Checked {
         self.await_jobs(&Chores::default()).await?;
         if self.plan.topology.tiered {
-            none(inspect::bucket(&self.world, &self.director.alive()).await)?;
+            require_none(inspect::bucket(&self.world, &self.director.alive()).await)?;
         }
         Ok(())
     }

@@ -8,16 +8,16 @@ use braid_client::{Client, ConsumerOptions, Error, Position};
 use bytes::Bytes;
 
 use super::liveness::Answering;
-use super::upkeep::{Failure, persist};
+use super::upkeep::{Failure, retry_until_done};
 use crate::history::Recorder;
 
 /// A consumer tries again after any error, also after this one.
-const PATIENCE: Duration = Duration::from_secs(2);
+const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// The data of all readable records, sorted. `None` if they can't be read within `bound`, which it records.
 pub async fn read_all(recorder: &Recorder, answering: &Answering, bound: Duration) -> Option<Vec<Bytes>> {
     let read = |client| async move { Ok(read_streams(&client).await?) };
-    persist(recorder, answering, "a read of all streams", bound, read).await
+    retry_until_done(recorder, answering, "a read of all streams", bound, read).await
 }
 
 /// Reads again after the loss of `key`. `expected` is what [`read_all`] has returned, and no record has expired since.
@@ -29,7 +29,7 @@ pub async fn read_despite_loss(
     expected: &[Bytes],
 ) {
     let read = |client| async move { check_read(&client, key, expected).await };
-    persist(recorder, answering, &format!("a read without object {key}"), bound, read).await;
+    retry_until_done(recorder, answering, &format!("a read without object {key}"), bound, read).await;
 }
 
 async fn check_read(client: &Client, key: &str, expected: &[Bytes]) -> Result<(), Failure> {
@@ -49,7 +49,7 @@ async fn read_streams(client: &Client) -> Result<Vec<Bytes>, Error> {
     for stream in client.list_streams().await? {
         let mut options = ConsumerOptions::default().until_tip(true);
         options.start = Position::TrimHorizon;
-        options.give_up_after = Some(PATIENCE);
+        options.give_up_after = Some(GIVE_UP_AFTER);
         let mut consumer = client.consumer(&stream.name, options).await?;
         while let Some(batch) = consumer.next().await {
             records.extend(batch?.records.iter().map(|record| record.data.clone()));

@@ -54,11 +54,11 @@ pub enum Chore {
 
 /// Tries until `bound` is over, and then records the failure.
 pub async fn do_chore(recorder: &Recorder, answering: &Answering, chore: Chore, bound: Duration) {
-    persist(recorder, answering, &format!("{chore:?}"), bound, |client| attempt(client, &chore)).await;
+    retry_until_done(recorder, answering, &format!("{chore:?}"), bound, |client| attempt(client, &chore)).await;
 }
 
 /// Calls `attempt` with a new client until it succeeds. After `bound`, it records the failure instead.
-pub(super) async fn persist<T, Attempt: Future<Output = Result<T, Failure>>>(
+pub(super) async fn retry_until_done<T, Attempt: Future<Output = Result<T, Failure>>>(
     recorder: &Recorder,
     answering: &Answering,
     what: &str,

@@ -26,7 +26,7 @@ struct Holdings {
 }
 
 impl Holdings {
-    fn of(group: &Group, stream: StreamId) -> Holdings {
+    fn new(group: &Group, stream: StreamId) -> Holdings {
         let ids = (0..SHARD_INDEXES).map(|index| ShardId { stream, index });
         Holdings {
             shards: group.stored_shards_of(stream).cloned().collect(),
@@ -63,10 +63,11 @@ pub fn check_deletion(step: &GroupStep<'_>) -> Result<(), String> {
     let mut after = group.clone();
     after.apply_next(&GroupCommand::DropStream(DropStream { at_ms: group.last_time_ms(), stream: deleted }));
     for stream in streams {
-        let expected = if stream == deleted { Holdings::default() } else { Holdings::of(group, stream) };
-        let found = Holdings::of(&after, stream);
+        let expected = if stream == deleted { Holdings::default() } else { Holdings::new(group, stream) };
+        let found = Holdings::new(&after, stream);
         if found != expected {
-            return Err(format!("the deletion of stream {deleted} would leave stream {stream} with {found:.300?}"));
+            let found = format!("{found:?}");
+            return Err(format!("the deletion of stream {deleted} would leave stream {stream} with {found:.300}"));
         }
     }
     if BTreeSet::from_iter(after.tier().ids()) != BTreeSet::from_iter(group.tier().ids()) {
