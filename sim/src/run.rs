@@ -477,6 +477,15 @@ impl Run {
         Arc::new(move || world.endpoints_of(&director.answering()))
     }
 
+    /// Runs `work` on the clients' machine. `None` if it panics, which the run reports.
+    async fn as_client<Work>(&self, work: impl FnOnce(Recorder, workload::Answering) -> Work) -> Option<Work::Output>
+    where
+        Work: Future + Send + 'static,
+        Work::Output: Send + 'static,
+    {
+        self.clients.spawn(|| work(self.recorder.clone(), self.answering())).await.ok()
+    }
+
     /// Stops the nodes that the plan names, as soon as the cluster says that this is safe.
     async fn stop_for_good(&self) {
         let Some(stop) = self.plan.stops else { return };
@@ -495,24 +504,24 @@ impl Run {
     }
 
     async fn probe_liveness(&self) {
-        let (recorder, answering) = (self.recorder.clone(), self.answering());
         // The sessions of consumer groups take too long to expire for a small world.
         let probes_groups = !self.plan.is_small();
-        let probe = || async move { workload::liveness(&recorder, &answering, LIVENESS, probes_groups).await };
-        let _ = self.clients.spawn(probe).await;
+        let probe = |recorder, answering| async move {
+            workload::liveness(&recorder, &answering, LIVENESS, probes_groups).await
+        };
+        self.as_client(probe).await;
     }
 
     /// Reads every shard from its beginning to its end, and asks which shards were open at past moments.
     async fn read_everything(&self) {
-        let (recorder, answering) = (self.recorder.clone(), self.answering());
         // Twice as long as it takes to read, at the read limit, everything that a shard may accept in that time.
         let bound = Duration::from_secs(120) + Duration::from_millis(self.plan.duration_ms * 3 / 2);
         let closed = inspect::closed(&self.world, &self.director.alive());
-        let reading = self.clients.spawn(|| async move {
+        let read = |recorder, answering| async move {
             workload::final_read(&recorder, &answering, bound).await;
             workload::open_at(&recorder, &answering, closed).await;
-        });
-        let _ = reading.await;
+        };
+        self.as_client(read).await;
     }
 
     async fn inspect(&self) {

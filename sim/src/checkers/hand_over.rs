@@ -49,12 +49,14 @@ impl HandOvers {
         } else {
             match GroupCommand::decode(Bytes::copy_from_slice(payload)).ok()? {
                 GroupCommand::SealShard(_) | GroupCommand::Extents(ExtentCommand::Seal(_)) => {
-                    let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
+                    let before = Group::decode(&before).ok()?;
+                    let after = Group::decode(state).ok()?;
                     self.note_sealed(&before, &after);
                     upgrade::check_while_sealed(&before, &after)
                 }
                 command @ (GroupCommand::OpenShards(_) | GroupCommand::Extents(ExtentCommand::Open(_))) => {
-                    let (before, after) = (Group::decode(&before).ok()?, Group::decode(state).ok()?);
+                    let before = Group::decode(&before).ok()?;
+                    let after = Group::decode(state).ok()?;
                     let mut new = after.shards().filter(|shard| before.shard(shard.id).is_none());
                     new.try_for_each(|shard| match &command {
                         GroupCommand::Extents(ExtentCommand::Open(open)) => self.check_moved(&after, shard, open),

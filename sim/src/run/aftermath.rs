@@ -12,11 +12,10 @@ use super::{LIVENESS, Run};
 use crate::checkers::Violation;
 use crate::checkers::cleanup::Chores;
 use crate::director::bucket::{add_orphan, spoil_object};
-use crate::history::Recorder;
 use crate::inspect;
 use crate::plan::{Ending, Feature};
 use crate::rng::Rng;
-use crate::workload::{self, Answering, Chore};
+use crate::workload::{self, Chore};
 
 /// Above the nodes' reserve, but so close to it that records must leave early.
 const SHORT_DISK_BYTES: u64 = (1 << 30) + (128 << 20);
@@ -173,14 +172,5 @@ impl Run {
             workload::seek(&recorder, &answering, seed, LIVENESS, &samples).await
         })
         .await;
-    }
-
-    /// Runs `work` on the clients' machine. `None` if it panics, which the run reports.
-    pub(super) async fn as_client<Work>(&self, work: impl FnOnce(Recorder, Answering) -> Work) -> Option<Work::Output>
-    where
-        Work: Future + Send + 'static,
-        Work::Output: Send + 'static,
-    {
-        self.clients.spawn(|| work(self.recorder.clone(), self.answering())).await.ok()
     }
 }
