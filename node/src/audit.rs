@@ -10,7 +10,7 @@
 //! Invariant: a line that was changed, added or left out shows, because the next one names it, and because only a node can
 //! sign. A call never waits for the audit log. If the queue is full, events are lost, and the next one says how many.
 //!
-//! Not here: sending (`service/audit.rs`), and checking (`braid audit verify`).
+//! Not here: sending (`service/controllers/audit_log.rs`), and checking (`braid audit verify`).
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard};

@@ -27,7 +27,7 @@ use crate::maintenance::scrub::{self, Scrub};
 use crate::maintenance::{slow_disk, trim};
 use crate::peer::{Links, probe_peers};
 use crate::replication::{CatalogHandle, CopyLimit, GroupOptions, Groups};
-use crate::service::Service;
+use crate::service::{Round, Service};
 use crate::tier::leader::{ROUND, TierLeader};
 
 /// How long a node that hears from no other zone tries to agree on the time before it opens its replicas.
@@ -201,48 +201,48 @@ impl Background {
             Job::new("make the cluster", Scope::CatalogLeader, CHANGED, |_| control.make_cluster(catalog)),
             Job::new("carry streams on", Scope::CatalogLeader, CHANGED, |stream| leader.carry_stream_on(StreamId(stream)))
                 .for_each(|| leader.streams_under_way()),
-            Job::new("move shards", Scope::CatalogLeader, CHANGED, |stream| service.complete_moves(catalog, StreamId(stream)))
+            Job::new("move shards", Scope::CatalogLeader, CHANGED, |stream| service.shard_mover.complete_moves(StreamId(stream)))
                 .for_each(|| catalog.state(|c| c.shard_moves().keys().map(|stream| stream.0).collect())),
-            Job::new("migrate keyed state", Scope::CatalogLeader, CHANGED, |source| service.complete_migrations(catalog, GroupId(source)))
+            Job::new("migrate keyed state", Scope::CatalogLeader, CHANGED, |source| service.migrator.complete_migrations(GroupId(source)))
                 .for_each(|| catalog.state(|c| c.due_migrations().map(|(_, due)| due.hop.from.0).collect())),
-            Job::new("spread shards over the nodes", Scope::CatalogLeader, seconds(1), |_| service.spread(catalog)),
-            Job::new("balance by load", Scope::CatalogLeader, rounds, |_| service.follow_load(catalog)),
-            Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.heal(catalog, self.config.replace_after)),
+            Job::new("spread shards over the nodes", Scope::CatalogLeader, seconds(1), |_| service.balancer.run(Round::Rebalance)),
+            Job::new("balance by load", Scope::CatalogLeader, rounds, |_| service.balancer.run(Round::Load)),
+            Job::new("evacuate dead nodes", Scope::CatalogLeader, rounds, |_| service.healer.run()),
             Job::new("bring replicas to their nodes", GroupLeader, CHANGED, |group| self.change_replicas(control, catalog, GroupId(group))),
             Job::new("tell groups the feature level", GroupLeader, CHANGED, |group| control.tell_level(catalog, GroupId(group))),
-            Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.learn_leaders()),
+            Job::new("learn the leaders of other groups", EveryNode, CHANGED, |_| service.cluster.learn_leaders()),
             Job::new("bring leaderships to their nodes", EveryNode, seconds(5), move |_| balance::move_one(catalog, groups, health, me)),
             Job::new("hand over what others can lead better", GroupLeader, seconds(2), |group| give_way.run(groups, GroupId(group))),
-            Job::new("trim old records", GroupLeader, trims, |group| service.trim(GroupId(group))),
-            Job::new("trim sealed extents", GroupLeader, trims, |group| service.trim_departed(catalog, GroupId(group))),
+            Job::new("trim old records", GroupLeader, trims, |group| service.retention.trim(GroupId(group))),
+            Job::new("trim sealed extents", GroupLeader, trims, |group| service.retention.trim_departed(catalog, GroupId(group))),
             Job::new("free unreadable records", EveryReplica, trims, |group| trim::reclaim(groups, GroupId(group))),
             Job::new("read stored records", EveryNode, Every(scrub.pause()), |_| scrub.run(groups)),
             Job::new("compare replicas", EveryNode, Every(scrub.pause() * 5), |_| scrub.compare.run(groups)),
             Job::new("repair damaged segments", EveryReplica, seconds(1), |group| scrub::repair(groups, GroupId(group))),
             Job::new("forget closed shards", Scope::CatalogLeader, trims, move |_| leader.forget_shards(grace)),
-            Job::new("scale streams by load", Scope::CatalogLeader, seconds(10), |stream| service.scale_by_load(StreamId(stream)))
-                .for_each(|| service.scaled_by_load()),
-            Job::new("measure the disk's space", EveryNode, seconds(1), |_| service.measure_space()),
-            Job::new("measure the data directory", EveryNode, seconds(5), |_| service.measure_data_dir()),
+            Job::new("scale streams by load", Scope::CatalogLeader, seconds(10), |stream| service.scaler.scale_by_load(StreamId(stream)))
+                .for_each(|| service.scaler.scaled_by_load()),
+            Job::new("measure the disk's space", EveryNode, seconds(1), |_| service.status.measure_space()),
+            Job::new("measure the data directory", EveryNode, seconds(5), |_| service.status.measure_data_dir()),
             Job::new("count this disk's age", EveryNode, seconds(10), move |_| self.past.count(groups, lease)),
             Job::new("tell this disk's age", EveryNode, seconds(1), move |_| self.tell_age(links)),
             Job::new("set the clock", EveryNode, seconds(10), move |_| clock::correct(clock, links)),
-            Job::new("notice leaderships", EveryNode, Every(Duration::from_millis(100)), |_| service.notice_leaderships(groups)),
-            Job::new("tell where readers are", GroupLeader, seconds(10), |group| service.tell_readers(catalog, links, GroupId(group))),
+            Job::new("notice leaderships", EveryNode, Every(Duration::from_millis(100)), |_| service.writes.notice_leaderships(groups)),
+            Job::new("tell where readers are", GroupLeader, seconds(10), |group| service.stats.tell_readers(catalog, links, GroupId(group))),
             Job::new("tend consumer groups and resources", GroupLeader, seconds(1), |group| self.tend_consumers(catalog, GroupId(group))),
-            Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.tell_consumer_groups(catalog, links, GroupId(group))),
-            Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.expire_items(GroupId(group))),
-            Job::new("expire and compact the device store", GroupLeader, trims, |group| service.tend_device_store(GroupId(group))),
-            Job::new("learn arrival times in sealed extents", GroupLeader, seconds(5), |group| service.learn_arrivals(GroupId(group))),
-            Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.measure_readers()),
-            Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.clear_counts(catalog)),
+            Job::new("tell how far consumer groups are", GroupLeader, seconds(5), |group| service.consumer_groups.tell_consumer_groups(catalog, links, GroupId(group))),
+            Job::new("delete expired table items", GroupLeader, seconds(5), |group| service.tables.expire_items(GroupId(group))),
+            Job::new("expire and compact the device store", GroupLeader, trims, |group| service.tables.tend_device_store(GroupId(group))),
+            Job::new("learn arrival times in sealed extents", GroupLeader, seconds(5), |group| service.stats.learn_arrivals(GroupId(group))),
+            Job::new("measure how far readers are behind", EveryNode, seconds(5), |_| service.stats.measure_readers()),
+            Job::new("clear deleted streams' counts", EveryNode, seconds(10), |_| service.writes.clear_counts(catalog)),
         ];
-        if service.has_audit_log() {
-            jobs.push(Job::new("create the audit log", Scope::CatalogLeader, seconds(2), |_| service.create_audit(catalog)));
-            jobs.push(Job::new("write the audit log", EveryNode, Every(AUDIT), |_| service.write_audit()));
+        if service.audit.has_audit_log() {
+            jobs.push(Job::new("create the audit log", Scope::CatalogLeader, seconds(2), |_| service.audit_writer.create_audit(catalog)));
+            jobs.push(Job::new("write the audit log", EveryNode, Every(AUDIT), |_| service.audit_writer.write_audit()));
         }
-        if service.asks_for_keys() {
-            jobs.push(Job::new("learn access keys", EveryNode, CHANGED, move |_| service.learn_keys(catalog)));
+        if service.access.asks_for_keys() {
+            jobs.push(Job::new("learn access keys", EveryNode, CHANGED, move |_| service.access.learn_keys(catalog)));
         }
         jobs.into_iter().chain(self.storage_jobs(catalog, groups)).collect()
     }
@@ -255,16 +255,16 @@ impl Background {
         let (is_tiered, ceiling_ms) = (self.config.object_store.is_some(), self.new_cluster().settings.retention_ms_max);
         let always = [
             Job::new("purge the log", EveryReplica, Every(if is_tiered { ROUND } else { trims }), |group| trim::purge(groups, GroupId(group))),
-            Job::new("raise the retention ceiling", EveryNode, When::Changed(trims / 12), move |_| service.raise_retention_ceiling(catalog, ceiling_ms)),
+            Job::new("raise the retention ceiling", EveryNode, When::Changed(trims / 12), move |_| service.retention.raise_retention_ceiling(catalog, ceiling_ms)),
         ];
         let tiered = [
-            Job::new("turn tiering on", Scope::CatalogLeader, Every(ROUND), |_| service.enable_tiering(catalog)),
-            Job::new("upload records", GroupLeader, Every(ROUND), |group| service.upload_objects(GroupId(group))),
-            Job::new("evict uploaded records", GroupLeader, Every(ROUND), |group| service.evict_objects(GroupId(group))),
-            Job::new("ask leaders for disk space", EveryReplica, Every(ROUND), |group| service.ask_for_space(GroupId(group))),
-            Job::new("delete objects", GroupLeader, Every(trims / 4), |group| service.collect_objects(GroupId(group))),
-            Job::new("delete removed groups' objects", Scope::CatalogLeader, Every(trims * TierLeader::SWEEP_INTERVALS), |_| service.sweep_removed_groups(catalog)),
-            Job::new("measure tiered storage", EveryNode, Every(trims / 4), |_| service.measure_tier(catalog, groups)),
+            Job::new("turn tiering on", Scope::CatalogLeader, Every(ROUND), |_| service.tiering.enable_tiering()),
+            Job::new("upload records", GroupLeader, Every(ROUND), |group| service.tiering.upload_objects(GroupId(group))),
+            Job::new("evict uploaded records", GroupLeader, Every(ROUND), |group| service.tiering.evict_objects(GroupId(group))),
+            Job::new("ask leaders for disk space", EveryReplica, Every(ROUND), |group| service.tiering.ask_for_space(GroupId(group))),
+            Job::new("delete objects", GroupLeader, Every(trims / 4), |group| service.tiering.collect_objects(GroupId(group))),
+            Job::new("delete removed groups' objects", Scope::CatalogLeader, Every(trims * TierLeader::SWEEP_INTERVALS), |_| service.tiering.sweep_removed_groups(catalog)),
+            Job::new("measure tiered storage", EveryNode, Every(trims / 4), |_| service.tiering.measure_tier(catalog, groups)),
         ];
         always.into_iter().chain(tiered.into_iter().filter(|_| is_tiered)).collect()
     }
@@ -280,7 +280,7 @@ impl Background {
                 queue_bytes: c.max_queue_bytes as usize,
                 preallocate: c.preallocate,
                 direct_io: c.direct_io != DirectIo::Off,
-                read_ahead: self.service.memory().read_ahead.clone(),
+                read_ahead: self.service.memory.read_ahead.clone(),
                 mark_delay: MARK_DELAY,
                 ..LogOptions::default()
             },
@@ -320,11 +320,15 @@ impl Background {
     }
 
     async fn change_replicas(&self, control: &Controller, catalog: &CatalogHandle, group: GroupId) {
-        control.change_replicas(catalog, group, |nodes| self.service.measure_rooms(group, nodes)).await;
+        control.change_replicas(catalog, group, |nodes| self.service.status.measure_rooms(group, nodes)).await;
     }
 
     async fn tend_consumers(&self, catalog: &CatalogHandle, group: GroupId) {
-        join(self.service.tend_consumer_groups(catalog, group), self.service.tend_resources(group)).await;
+        join(
+            self.service.consumer_groups.tend_consumer_groups(catalog, group),
+            self.service.resources.tend_resources(group),
+        )
+        .await;
     }
 
     /// Tells the other nodes how old this data directory is. If it is an older copy, [`Past::is_older_copy`] ends the node.

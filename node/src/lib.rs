@@ -32,6 +32,7 @@ pub mod metrics;
 mod node;
 pub mod peer;
 mod read;
+mod reconcile;
 mod remote;
 pub mod replication;
 pub mod restore;

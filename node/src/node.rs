@@ -185,10 +185,10 @@ impl Node {
         let (members, known) = (membership.clone(), secrets.clone());
         let storage = (index.clone(), open_tiering(&config, &metrics).await?);
         let service = Service::new(&config, members, storage, clock.clone(), metrics.clone(), dialer, known);
-        crate::metrics::memory::follow(&metrics, &config, service.memory().clone(), groups.clone());
+        crate::metrics::memory::follow(&metrics, &config, service.memory.clone(), groups.clone());
         let stopping = tasks.stopping.clone();
         let peers = PeerService::new(membership.clone(), past.clone(), clock.clone(), service.clone(), stopping);
-        let intake = Intake::new(config.max_concurrent_requests, service.memory().requests.clone(), metrics.clone());
+        let intake = Intake::new(config.max_concurrent_requests, service.memory.requests.clone(), metrics.clone());
         let edge = listen::edge(&service, intake.clone());
         tasks.serve_peers(listeners.peer, peers, edge.clone(), certificate.map(|it| it.server()));
         // `kinesis_credentials` does not cover gRPC.
@@ -202,7 +202,7 @@ impl Node {
             Some(address) => Some(serve_metrics(address, metrics, &config).await?),
             None => None,
         };
-        let told_to_stop = service.told_to_stop();
+        let told_to_stop = service.status.told_to_stop();
         let functions = service.clone();
         let background = Background { config, membership, past, index, clock, service, readiness };
         tasks.running.push(task::spawn_vital(background.run(wait_stop(tasks.stopping))));
@@ -332,7 +332,7 @@ impl Node {
     /// Boxed for the same reason as [`Node::start_boxed`].
     #[inline(never)]
     fn write_last_events(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.service.write_audit())
+        Box::pin(self.service.audit_writer.write_audit())
     }
 }
 

@@ -11,7 +11,7 @@ AREAS: dict[str, Sources] = {
         "core/log/src/rewrite.rs": ALL,
         "core/stream/src/group/horizon.rs": ALL,
         "node/src/replication/reclaim.rs": ALL,
-        "node/src/service/device_store.rs": "tend_device_store|compact",
+        "node/src/service/tables/device_store.rs": "tend_device_store|compact",
     },
     "trimming": {
         "core/log/src/core.rs": "purge",
@@ -30,7 +30,7 @@ AREAS: dict[str, Sources] = {
     "tiering": {
         "core/stream/src/**/tier*.rs": ALL,
         "node/src/read/cold.rs": ALL,
-        "node/src/service/tiering.rs": ALL,
+        "node/src/service/controllers/tiering.rs": ALL,
         "node/src/tier/**/*.rs": ALL,
     },
     "shard moves": {
@@ -40,8 +40,10 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/group/opening.rs": ALL,
         "node/src/control/producer_copy.rs": ALL,
         "node/src/read/former.rs": ALL,
-        "node/src/service/sealed_extents.rs": ALL,
-        "node/src/service/shard_moves.rs": ALL,
+        "node/src/service/cluster/extents.rs": ALL,
+        "node/src/service/controllers/retention.rs": "(?!raise_retention_ceiling).*",
+        "node/src/service/controllers/shard_moves.rs": ALL,
+        "node/src/service/group_readers.rs": "ask_former|serve_former",
     },
     "replica moves": {
         "core/stream/src/catalog/move_steps.rs": ALL,
@@ -50,19 +52,20 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/moves.rs": ALL,
         "node/src/control/moved_away.rs": ALL,
         "node/src/control/replicas.rs": ALL,
-        "node/src/service/healing.rs": ALL,
+        "node/src/service/controllers/healing.rs": ALL,
+        "node/src/service/status/mod.rs": "measure_rooms",
     },
     "migrations": {
         "core/stream/src/*/slots.rs": ALL,
         "core/stream/src/catalog/homes.rs": ALL,
         "core/stream/src/migration.rs": ALL,
         "node/src/service/homes.rs": ALL,
-        "node/src/service/migrations.rs": ALL,
+        "node/src/service/controllers/migrations.rs": ALL,
     },
     "fencing": {
         "core/stream/src/consumer_group/incarnations.rs": ALL,
         "core/stream/src/group/producers.rs": ALL,
         "node/src/service/groups/fencing.rs": ALL,
-        "node/src/service/producers.rs": ALL,
+        "node/src/service/write/producers.rs": ALL,
     },
 }

@@ -77,7 +77,7 @@ pub use resources::{
 pub use restoring::{NewCluster, longer_ms};
 pub use rollover::RolloverError;
 pub use scaling::{Progress, Scaling};
-pub use shard_moves::{Hop, HopOrders, Hops, ShardMoves};
+pub use shard_moves::{Hop, HopOrders, Hops, PendingMoves, ShardMoves};
 use storage::Storage;
 pub use storage::StorageChange;
 pub use stream::{Stream, StreamMode, StreamShard, StreamStatus};

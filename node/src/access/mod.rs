@@ -1,7 +1,7 @@
 //! Who makes a call, and whether they may: deny by default, with the rules of IAM.
 //!
 //! ```text
-//!  service/authorization.rs ─▶ authorize(principal, action, resource, policy) ─▶ Ok, or Denied: the API words it
+//!  service/access/ ─▶ authorize(principal, action, resource, policy) ─▶ Ok, or Denied: the API words it
 //! ```
 //! Invariant: one function decides. It knows no API's messages, and not how a caller has proved its identity.
 //!

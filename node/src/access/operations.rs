@@ -3,7 +3,7 @@
 //! Invariant: an operation that two APIs serve has one row, so they can't treat it differently. Policies, the audit log,
 //! admission control, the labels of metrics and docs/reference/actions.md all follow from this table.
 //!
-//! Not here: the actions that depend on a request's content (`service/intent.rs`).
+//! Not here: the actions that depend on a request's content (`service/access/intent.rs`).
 
 use std::sync::LazyLock;
 

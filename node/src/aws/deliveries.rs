@@ -119,7 +119,8 @@ impl<'a> Listing<'a> {
     ) -> Result<(Vec<ResourceView>, bool), Error> {
         let (mut found, mut next) = (Vec::new(), Some(StreamFrom::After(after.to_owned())));
         while let Some(from) = next.filter(|_| found.len() <= limit) {
-            let page = self.api.service.list_resources(call, self.kind, Some(&self.namespace), from, PAGE).await?;
+            let page =
+                self.api.service.resources.list_resources(call, self.kind, Some(&self.namespace), from, PAGE).await?;
             found.extend(page.resources.into_iter().filter(&filter));
             next = page.next.map(StreamFrom::Token);
         }

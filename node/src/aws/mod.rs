@@ -96,8 +96,9 @@ struct Shared {
 
 impl Shared {
     async fn wait_until_open(&self, until: Instant) {
-        if self.service.opened().now_or_never().is_none() {
-            let _ = time::timeout_at(until.min(Instant::now() + OPENING_WAIT), self.service.opened()).await;
+        if self.service.cluster.router.opened().now_or_never().is_none() {
+            let _ =
+                time::timeout_at(until.min(Instant::now() + OPENING_WAIT), self.service.cluster.router.opened()).await;
         }
     }
 }
@@ -113,8 +114,8 @@ impl AwsApi {
             rates: config.kinesis_call_limits.then(Rates::new),
             describe_wait: Duration::from_millis(config.kinesis_describe_wait_ms),
             intake,
-            deadline: service.deadline(),
-            metrics: service.metrics(),
+            deadline: service.cluster.deadline(),
+            metrics: service.cluster.metrics.clone(),
             service,
         }))
     }

@@ -67,7 +67,7 @@ pub(super) async fn serve(api: &Shared, call: HttpCall) -> Reply {
 /// Only a token exchange is unsigned, so a node that offers none takes no body from an unknown sender.
 async fn serve_request(api: &Shared, HttpCall { request, until, .. }: HttpCall) -> Result<String, Refused> {
     let (head, body) = request.into_parts();
-    let claim = match api.identity.claim(&head, api.service.now_ms()) {
+    let claim = match api.identity.claim(&head, api.service.cluster.now_ms()) {
         Err(fault) if api.sts.is_none() => {
             drain(body, BODY_BYTES_MAX, until).await;
             return Err(fault.into());
@@ -159,7 +159,7 @@ impl Sts {
             TokenError::Invalid(_) => refused("InvalidIdentityToken", &why.to_string()),
         })?;
         // The provider speaks for the cluster's own account only.
-        let (account, role) = (service.home_account().to_string(), field("RoleArn").unwrap_or_default());
+        let (account, role) = (service.streams.home_account().to_string(), field("RoleArn").unwrap_or_default());
         let own = format!("arn:aws:iam::{account}:role/{name}");
         if role != own {
             let why = format!("this token is for the role {own}, not for {role:?}");
@@ -180,7 +180,7 @@ impl Sts {
                 Refused(StatusCode::FORBIDDEN, "AccessDenied", why)
             }
         })?;
-        service.note_event(Event {
+        service.audit.note_event(Event {
             principal: Principal { who: Who::User(made.user), from },
             action: format!("sts:{ACTION}"),
             request: Parameters::new().with("roleArn", role).with("durationSeconds", seconds),

@@ -14,6 +14,7 @@ mod report;
 mod resources;
 mod slices;
 mod storage;
+mod streams;
 mod tables;
 
 use braid_env::time::Instant;
@@ -30,13 +31,14 @@ pub use report::{
     FailedReplica, GroupReport, LoadReport, Measured, NodeDetails, NodeReport, ReplicaReport, ShardLoads, SplitAdvice,
 };
 
-pub use resources::{CoordinatorCall, CoordinatorReply, WorkerReport};
+pub use resources::{CoordinatorCall, CoordinatorReply, WorkerReport, resource_kind};
 pub use slices::{Run, Slice, SlicesAppended};
 pub use storage::{GroupStorage, StorageView};
+pub use streams::{Carried, Freshness, NewStream, StreamChange};
 pub use tables::{TableCall, TableReply, TableResult};
 
 use crate::access::Principal;
-use crate::memory::Unread;
+use crate::memory::{Memory, Unread};
 
 /// Who makes a call, where it came from, its deadline, and what its answer holds. Every function takes one.
 #[derive(Clone, Debug)]
@@ -61,6 +63,12 @@ impl Call {
     /// A call that this node makes on its own behalf.
     pub fn of_node(deadline: Instant) -> Call {
         Call { principal: Principal::NODE, origin: Origin::Client, deadline, unread: Unread::default() }
+    }
+
+    /// Counts `bytes` of the answer against the node's memory, until the caller has read them.
+    pub fn hold(&self, memory: &Memory, bytes: u64) -> Result<(), Error> {
+        self.unread.hold(memory.answers.hold(bytes).ok_or_else(Error::unread)?);
+        Ok(())
     }
 
     /// Whether its deadline has passed.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use braid_pipeline::{KINDS, Kind};
 use braid_stream::catalog::{ResourceKey, ResourceUid};
 use serde::{Deserialize, Serialize};
+
+use super::Error;
 
 /// What one worker says about one resource.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,3 +35,11 @@ pub enum CoordinatorCall {
 
 /// Empty, except for [`CoordinatorCall::GetReports`].
 pub type CoordinatorReply = BTreeMap<ResourceUid, Vec<WorkerReport>>;
+
+/// The kind of this name.
+pub fn resource_kind(name: &str) -> Result<&'static Kind, Error> {
+    Kind::named(name).ok_or_else(|| {
+        let known: Vec<_> = KINDS.iter().map(|kind| kind.name).collect();
+        Error::invalid("kind", format!("must be one of {}", known.join(", ")))
+    })
+}

@@ -16,14 +16,14 @@ pub async fn change(
 ) -> Result<v1::ChangeAccessResponse, Error> {
     let user = |account, name| user_id(service, account, name);
     match message.change.ok_or_else(|| Error::invalid("change", "none is given"))? {
-        Change::PutUser(it) => service.put_user(call, user(it.account, it.name), it.policy).await?,
-        Change::DeleteUser(it) => service.delete_user(call, user(it.account, it.name)).await?,
+        Change::PutUser(it) => service.access.put_user(call, user(it.account, it.name), it.policy).await?,
+        Change::DeleteUser(it) => service.access.delete_user(call, user(it.account, it.name)).await?,
         Change::CreateKey(it) => {
             let valid = (it.valid_ms != 0).then(|| Duration::from_millis(it.valid_ms));
-            let made = service.create_key(call, user(it.account, it.user), valid).await?;
+            let made = service.access.create_key(call, user(it.account, it.user), valid).await?;
             return Ok(v1::ChangeAccessResponse { key_id: made.id, secret: made.secret });
         }
-        Change::DeleteKey(it) => service.delete_key(call, it.id).await?,
+        Change::DeleteKey(it) => service.access.delete_key(call, it.id).await?,
     }
     Ok(v1::ChangeAccessResponse::default())
 }
@@ -33,7 +33,7 @@ pub async fn describe(
     call: &Call,
     _: v1::DescribeAccessRequest,
 ) -> Result<v1::DescribeAccessResponse, Error> {
-    let table = service.users(call).await?;
+    let table = service.access.users(call).await?;
     let users = table.users.iter().map(|(id, user)| v1::User {
         account: id.account.clone(),
         name: id.name.clone(),
@@ -54,8 +54,8 @@ pub async fn describe(
         |(UserId { account, name }, action): (UserId, &str)| v1::UnscopedUser { account, name, action: action.into() };
     Ok(v1::DescribeAccessResponse {
         users: users.collect(),
-        home_account: service.home_account().into(),
-        unscoped_users: service.unscoped_users().into_iter().map(unscoped).collect(),
+        home_account: service.streams.home_account().into(),
+        unscoped_users: service.access.unscoped_users().into_iter().map(unscoped).collect(),
     })
 }
 
@@ -69,7 +69,7 @@ pub async fn explain(
         "" => None,
         text => Some(text.parse().map_err(|e| Error::invalid("source_address", e))?),
     };
-    let decided = service.explain_access(call, &user, &message.action, &message.stream_name, from).await?;
+    let decided = service.access.explain_access(call, &user, &message.action, &message.stream_name, from).await?;
     Ok(v1::ExplainAccessResponse {
         allowed: decided.is_ok(),
         reason: decided.unwrap_or_else(|denied| denied.to_string()),
@@ -78,6 +78,6 @@ pub async fn explain(
 
 /// Without an account, the one to which the cluster belongs.
 fn user_id(service: &Service, account: String, name: String) -> UserId {
-    let account = if account.is_empty() { service.home_account().into() } else { account };
+    let account = if account.is_empty() { service.streams.home_account().into() } else { account };
     UserId { account, name }
 }

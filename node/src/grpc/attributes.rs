@@ -8,8 +8,8 @@ use braid_stream::catalog_command::AttributeChange;
 use braid_stream::name::{ConsumerName, ProducerName};
 
 use super::streams::{from_mode, from_tags, stream_name, to_mode, to_tags};
-use crate::call::{Call, Error};
-use crate::service::{Carried, Service};
+use crate::call::{Call, Carried, Error};
+use crate::service::Service;
 
 pub async fn change(
     service: &Service,
@@ -17,10 +17,10 @@ pub async fn change(
     message: v1::ChangeAttributesRequest,
 ) -> Result<v1::ChangeAttributesResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    let changed = service.change_attributes(call, &name, from_change(message)?).await?;
+    let changed = service.streams.change_attributes(call, &name, from_change(message)?).await?;
     Ok(v1::ChangeAttributesResponse {
-        attributes: Some(to_attributes(service.visible_attributes(call, &name, changed.after))),
-        before: Some(to_attributes(service.visible_attributes(call, &name, changed.before))),
+        attributes: Some(to_attributes(service.access.visible_attributes(call, &name, changed.after))),
+        before: Some(to_attributes(service.access.visible_attributes(call, &name, changed.before))),
     })
 }
 
@@ -30,7 +30,7 @@ pub async fn describe(
     message: v1::DescribeAttributesRequest,
 ) -> Result<v1::DescribeAttributesResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    let attributes = service.visible_attributes(call, &name, service.attributes(call, &name).await?);
+    let attributes = service.access.visible_attributes(call, &name, service.streams.attributes(call, &name).await?);
     Ok(v1::DescribeAttributesResponse { attributes: Some(to_attributes(attributes)) })
 }
 
@@ -41,9 +41,9 @@ pub async fn account(
 ) -> Result<v1::UpdateAccountResponse, Error> {
     let namespace = namespace(service, &message)?;
     if let Some(v1::Quota { streams, shards }) = message.quota {
-        service.set_quota(call, &namespace, Quota { streams, shards }).await?;
+        service.streams.set_quota(call, &namespace, Quota { streams, shards }).await?;
     }
-    let it = service.account(call, &namespace, message.committed).await?;
+    let it = service.streams.account(call, &namespace, message.committed).await?;
     Ok(v1::UpdateAccountResponse {
         quota: Some(v1::Quota { streams: it.quota.streams, shards: it.quota.shards }),
         streams: it.usage.streams,
@@ -58,7 +58,7 @@ pub async fn account(
 pub fn namespace(service: &Service, message: &v1::UpdateAccountRequest) -> Result<String, Error> {
     match message.account.as_str() {
         "" => Ok(message.namespace.clone()),
-        account => service.namespace_of(account, &message.region),
+        account => service.streams.namespace_of(account, &message.region),
     }
 }
 

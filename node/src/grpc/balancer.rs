@@ -27,7 +27,7 @@ pub async fn move_shards(
     let stream = stream_name(&message.stream_name)?;
     let shards: Vec<u32> =
         message.shard_ids.iter().map(|name| shard_index("shard_ids", name)).collect::<Result<_, _>>()?;
-    service.move_shards(call, &stream, &shards, GroupId(message.to_group)).await?;
+    service.shard_mover.move_shards(call, &stream, &shards, GroupId(message.to_group)).await?;
     Ok(v1::MoveShardsResponse {})
 }
 
@@ -36,7 +36,10 @@ pub async fn configure(
     call: &Call,
     message: v1::ConfigureBalancerRequest,
 ) -> Result<v1::ConfigureBalancerResponse, Error> {
-    service.configure_balancer(call, message.automatic, message.maintenance_ms.map(Duration::from_millis)).await?;
+    service
+        .balancer
+        .configure_balancer(call, message.automatic, message.maintenance_ms.map(Duration::from_millis))
+        .await?;
     Ok(v1::ConfigureBalancerResponse {})
 }
 
@@ -45,7 +48,7 @@ pub async fn describe(
     call: &Call,
     message: v1::DescribeBalancerRequest,
 ) -> Result<v1::DescribeBalancerResponse, Error> {
-    let view = service.describe_balancer(call, message.rebalance).await?;
+    let view = service.balancer.describe_balancer(call, message.rebalance).await?;
     let step = |step: &Step| v1::BalancerStep { action: step.to_string(), reason: step.reason() };
     Ok(v1::DescribeBalancerResponse {
         automatic: view.automatic,

@@ -12,18 +12,18 @@ use crate::wire::report::{to_group, to_node};
 
 pub async fn node_status(
     service: &Service,
-    call: &Call,
+    _: &Call,
     _: v1::NodeStatusRequest,
 ) -> Result<v1::NodeStatusResponse, Error> {
-    service.node_status(call).map(to_node)
+    service.status.node_status().map(to_node)
 }
 
 pub async fn status(
     service: &Service,
-    call: &Call,
+    _: &Call,
     _: v1::ClusterStatusRequest,
 ) -> Result<v1::ClusterStatusResponse, Error> {
-    let it = service.cluster_status(call).await?;
+    let it = service.admin.cluster_status().await?;
     Ok(v1::ClusterStatusResponse {
         cluster_id: it.answered_by.cluster,
         version: it.answered_by.version,
@@ -47,7 +47,7 @@ pub async fn replace(
     call: &Call,
     message: v1::ReplaceNodeRequest,
 ) -> Result<v1::ReplaceNodeResponse, Error> {
-    service.replace_node(call, NodeId(message.from_node), NodeId(message.to_node), message.force).await?;
+    service.admin.replace_node(call, NodeId(message.from_node), NodeId(message.to_node), message.force).await?;
     Ok(v1::ReplaceNodeResponse {})
 }
 
@@ -57,7 +57,7 @@ pub async fn plan_replacement(
     message: v1::PlanReplacementRequest,
 ) -> Result<v1::PlanReplacementResponse, Error> {
     let (from, to) = (NodeId(message.from_node), NodeId(message.to_node));
-    let (moves, from_answers) = service.plan_replacement(call, from, to).await?;
+    let (moves, from_answers) = service.admin.plan_replacement(call, from, to).await?;
     Ok(v1::PlanReplacementResponse { moves: to_moves(moves), from_answers })
 }
 
@@ -67,7 +67,7 @@ pub async fn drain(
     message: v1::DrainNodeRequest,
 ) -> Result<v1::DrainNodeResponse, Error> {
     let moving = moving(message.dry_run, message.cancel);
-    let planned = service.drain_node(call, NodeId(message.node_id), moving).await?;
+    let planned = service.admin.drain_node(call, NodeId(message.node_id), moving).await?;
     Ok(v1::DrainNodeResponse { planned_moves: to_moves(planned) })
 }
 
@@ -76,7 +76,7 @@ pub async fn remove(
     call: &Call,
     message: v1::RemoveNodeRequest,
 ) -> Result<v1::RemoveNodeResponse, Error> {
-    service.remove_node(call, NodeId(message.node_id)).await?;
+    service.admin.remove_node(call, NodeId(message.node_id)).await?;
     Ok(v1::RemoveNodeResponse {})
 }
 
@@ -85,7 +85,7 @@ pub async fn rebalance(
     call: &Call,
     message: v1::RebalanceRequest,
 ) -> Result<v1::RebalanceResponse, Error> {
-    let planned = service.rebalance(call, moving(message.dry_run, message.cancel)).await?;
+    let planned = service.admin.rebalance(call, moving(message.dry_run, message.cancel)).await?;
     Ok(v1::RebalanceResponse { planned_moves: to_moves(planned) })
 }
 
@@ -99,7 +99,7 @@ pub async fn safe_to_stop(
         "" => None,
         text => Some(Zone::parse(text).map_err(|e| Error::invalid("zone", e))?),
     };
-    let (reasons, asked) = service.reasons_not_to_stop(call, &nodes, zone.as_ref()).await?;
+    let (reasons, asked) = service.admin.reasons_not_to_stop(call, &nodes, zone.as_ref()).await?;
     Ok(v1::SafeToStopResponse {
         safe: reasons.is_empty(),
         reasons: reasons.iter().map(ToString::to_string).collect(),
@@ -108,7 +108,7 @@ pub async fn safe_to_stop(
 }
 
 pub async fn stop(service: &Service, call: &Call, message: v1::StopNodeRequest) -> Result<v1::StopNodeResponse, Error> {
-    service.stop_node(call, NodeId(message.node_id)).await?;
+    service.admin.stop_node(call, NodeId(message.node_id)).await?;
     Ok(v1::StopNodeResponse {})
 }
 
@@ -117,14 +117,14 @@ pub async fn accept_time(
     _: &Call,
     message: v1::AcceptTimeRequest,
 ) -> Result<v1::AcceptTimeResponse, Error> {
-    service.accept_time(NodeId(message.node_id))?;
+    service.admin.accept_time(NodeId(message.node_id))?;
     Ok(v1::AcceptTimeResponse {})
 }
 
 pub async fn debug(service: &Service, _: &Call, _: v1::DebugNodeRequest) -> Result<v1::DebugNodeResponse, Error> {
     let setting = |(name, value): (&String, &String)| v1::NodeSetting { name: name.clone(), value: value.clone() };
-    let settings = service.settings().iter().map(setting).collect();
-    Ok(v1::DebugNodeResponse { settings, metrics: service.metrics().render() })
+    let settings = service.status.settings().iter().map(setting).collect();
+    Ok(v1::DebugNodeResponse { settings, metrics: service.cluster.metrics.clone().render() })
 }
 
 pub async fn upgrade(
@@ -132,7 +132,7 @@ pub async fn upgrade(
     call: &Call,
     message: v1::UpgradeClusterRequest,
 ) -> Result<v1::UpgradeClusterResponse, Error> {
-    let it = service.upgrade(call, message.finalize).await?;
+    let it = service.admin.upgrade(call, message.finalize).await?;
     let nodes = it.nodes.into_iter().map(|it| {
         let (version, level) = it.says.map_or((String::new(), 0), |(version, level)| (version, level.0));
         v1::NodeLevel { node_id: it.node.0, version, feature_level: level }
@@ -150,7 +150,7 @@ pub async fn join(
     message: v1::JoinClusterRequest,
 ) -> Result<v1::JoinClusterResponse, Error> {
     let zone = Zone::parse(&message.zone).map_err(|e| Error::invalid("zone", e))?;
-    let it = service.take_in(call, &zone, &message.host, message.new_zone).await?;
+    let it = service.admin.take_in(call, &zone, &message.host, message.new_zone).await?;
     let founders = it.founders.into_iter().map(|it| v1::FoundingNode {
         node_id: it.id.0,
         zone: it.zone.as_str().to_string(),
@@ -171,7 +171,7 @@ pub async fn transfer_leader(
     call: &Call,
     message: v1::TransferLeaderRequest,
 ) -> Result<v1::TransferLeaderResponse, Error> {
-    let (leader, term) = service.transfer_leader(call, GroupId(message.group), NodeId(message.to_node)).await?;
+    let (leader, term) = service.admin.transfer_leader(call, GroupId(message.group), NodeId(message.to_node)).await?;
     Ok(v1::TransferLeaderResponse { leader_node: leader.0, term: term.0 })
 }
 
@@ -180,7 +180,7 @@ pub async fn read_catalog(
     call: &Call,
     _: v1::ReadCatalogRequest,
 ) -> Result<v1::ReadCatalogResponse, Error> {
-    service.read_catalog(call).await.map(to_catalog)
+    service.admin.read_catalog(call).await.map(to_catalog)
 }
 
 pub async fn read_log(
@@ -190,7 +190,7 @@ pub async fn read_log(
 ) -> Result<v1::ReadLogResponse, Error> {
     let v1::ReadLogRequest { group, from_index, to_index, with_state, with_objects } = message;
     let request = LogRequest { range: LogIndex(from_index)..LogIndex(to_index), with_state, with_objects };
-    service.read_log(call, GroupId(group), &request).await.map(to_log)
+    service.admin.read_log(call, GroupId(group), &request).await.map(to_log)
 }
 
 fn moving(dry_run: bool, cancel: bool) -> Moving {

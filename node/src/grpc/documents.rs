@@ -17,7 +17,7 @@ pub async fn change(
     message: v1::ChangeDocumentRequest,
 ) -> Result<v1::ChangeDocumentResponse, Error> {
     let v1::ChangeDocumentRequest { kind, name, if_revision, body } = message;
-    service.change_document(call, key(&kind, &name)?, if_revision, body.map(Vec::from)).await?;
+    service.documents.change_document(call, key(&kind, &name)?, if_revision, body.map(Vec::from)).await?;
     Ok(v1::ChangeDocumentResponse {})
 }
 
@@ -27,7 +27,7 @@ pub async fn get(
     message: v1::GetDocumentRequest,
 ) -> Result<v1::GetDocumentResponse, Error> {
     let v1::GetDocumentRequest { kind, name, version, known_revision } = message;
-    let versions = service.document(call, key(&kind, &name)?, version, known_revision).await?;
+    let versions = service.documents.document(call, key(&kind, &name)?, version, known_revision).await?;
     let to_wire = |DocumentVersion { version, revision, created_ms, body }| v1::DocumentVersion {
         version,
         revision,
@@ -43,7 +43,8 @@ pub async fn list(
     message: v1::ListDocumentsRequest,
 ) -> Result<v1::ListDocumentsResponse, Error> {
     let kind = parse_kind(&message.kind)?;
-    let names = service.document_names(call, kind, Operation::get(DocumentActions::new(kind).list).action).await?;
+    let names =
+        service.documents.document_names(call, kind, Operation::get(DocumentActions::new(kind).list).action).await?;
     Ok(v1::ListDocumentsResponse { names: names.into_iter().map(String::from).collect() })
 }
 

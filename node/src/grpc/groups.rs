@@ -48,7 +48,7 @@ pub async fn heartbeat(
         session_ms: u64::from(message.session_ms),
         leaves: message.leaves,
     };
-    let request = match service.heartbeat_call(beat, message.incarnation)? {
+    let request = match service.consumer_groups.heartbeat_call(beat, message.incarnation)? {
         request if message.metadata_shard_ids.is_empty() => request,
         GroupCall::HeartbeatAs { incarnation, beat } => {
             let shards = message.metadata_shard_ids.iter().map(|name| shard_index("metadata_shard_ids", name));
@@ -56,8 +56,8 @@ pub async fn heartbeat(
         }
         _ => return Err(Error::invalid("metadata_shard_ids", "needs an incarnation")),
     };
-    let home = service.consumer_group_home(&stream, &name);
-    match service.consumer_group(call, &stream, Some(name), &request).await? {
+    let home = service.consumer_groups.consumer_group_home(&stream, &name);
+    match service.consumer_groups.call(call, &stream, Some(name), &request).await? {
         GroupReply::Incarnation(issued) => {
             Ok(v1::ConsumerGroupHeartbeatResponse { incarnation: Some(issued), ..Default::default() })
         }
@@ -91,7 +91,7 @@ pub async fn commit(
         place: if message.finished { Some(Place::End) } else { after.map(Place::After) },
         metadata: message.metadata.to_vec(),
     };
-    service.consumer_group(call, &stream, Some(name), &GroupCall::Commit(commit)).await?;
+    service.consumer_groups.call(call, &stream, Some(name), &GroupCall::Commit(commit)).await?;
     Ok(v1::CommitLeaseResponse {})
 }
 
@@ -108,7 +108,7 @@ fn start(service: &Service, position: Option<&v1::StartingPosition>, field: &'st
     let Some(position) = position else { return Ok(Start::Horizon) };
     match from_start(position, StartFields { kind: field, number: field })? {
         IteratorKind::TrimHorizon => Ok(Start::Horizon),
-        IteratorKind::Latest => Ok(Start::At(service.agreed_ms()?)),
+        IteratorKind::Latest => Ok(Start::At(service.cluster.agreed_ms()?)),
         IteratorKind::AtTimestamp(ms) => Ok(Start::At(ms)),
         IteratorKind::AtSequence(_) | IteratorKind::AfterSequence(_) => {
             Err(Error::invalid(field, "a consumer group begins at TRIM_HORIZON, LATEST or AT_TIMESTAMP"))
@@ -151,8 +151,8 @@ pub async fn describe(
         "" => None,
         name => Some(group_name(name)?),
     };
-    let request = if name.is_some() { service.describe_group_call()? } else { GroupCall::Describe };
-    let found = match service.consumer_group(call, &stream, name.clone(), &request).await? {
+    let request = if name.is_some() { service.consumer_groups.describe_group_call()? } else { GroupCall::Describe };
+    let found = match service.consumer_groups.call(call, &stream, name.clone(), &request).await? {
         GroupReply::Described(found) => found.iter().map(|group| to_description(group, Metadata::new())).collect(),
         GroupReply::DescribedWithMetadata(group, metadata) => vec![to_description(&group, metadata)],
         other => return Err(unexpected(&other)),
@@ -194,12 +194,12 @@ pub async fn change(
             let number = SequenceNumber::parse(&to.sequence_number);
             let after = number.map_err(|e| Error::invalid("reset_to.sequence_number", e))?;
             // The shard's leader knows whether it has such a record.
-            service.iterator(call, &stream, after.shard_index, IteratorKind::AfterSequence(after)).await?;
+            service.reads.iterator(call, &stream, after.shard_index, IteratorKind::AfterSequence(after)).await?;
             GroupCall::GoOn { after, forced }
         }
         (false, Some(to)) => GroupCall::Reset { start: start(service, Some(to), "reset_to.type")?, forced },
         _ => return Err(Error::invalid("delete", "either delete or reset_to is needed")),
     };
-    service.consumer_group(call, &stream, Some(name), &asked).await?;
+    service.consumer_groups.call(call, &stream, Some(name), &asked).await?;
     Ok(v1::ChangeConsumerGroupResponse {})
 }

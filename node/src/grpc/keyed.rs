@@ -13,7 +13,7 @@ pub async fn describe(
     call: &Call,
     _: v1::DescribeKeyedStateRequest,
 ) -> Result<v1::DescribeKeyedStateResponse, Error> {
-    let homes = service.describe_homes(call).await?.into_iter().map(|home| v1::KeyedStateHome {
+    let homes = service.migrator.describe_homes(call).await?.into_iter().map(|home| v1::KeyedStateHome {
         group: home.group.0,
         slots: home.slots as u32,
         migrations: home.migrations as u32,
@@ -46,7 +46,9 @@ pub async fn migrate(
     if from_group == to_group {
         return Err(Error::invalid("to_group", "it is also the source"));
     }
-    let slots =
-        service.move_slots(call, Hop { from: GroupId(from_group), to: GroupId(to_group) }, percent as usize).await?;
+    let slots = service
+        .migrator
+        .move_slots(call, Hop { from: GroupId(from_group), to: GroupId(to_group) }, percent as usize)
+        .await?;
     Ok(v1::MoveKeyedStateResponse { slots: slots as u32 })
 }

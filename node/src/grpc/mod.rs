@@ -80,24 +80,25 @@ impl Api {
         let mut call = Call {
             principal: request.extensions().get::<Principal>().expect("the edge has identified the caller").clone(),
             origin: self.origin,
-            deadline: deadline.unwrap_or_else(|| Instant::now() + self.service.deadline()),
+            deadline: deadline.unwrap_or_else(|| Instant::now() + self.service.cluster.deadline()),
             unread: request.extensions().get::<Unread>().cloned().unwrap_or_default(),
         };
         if request.metadata().contains_key(FORWARDED) && self.service.accepts_legacy_forward(&call.principal) {
             call.origin = Origin::Peer;
         }
         if let Some(name) = request.extensions().get::<OtherEnd>().and_then(OtherEnd::node) {
-            self.service.refuse_departed(NodeId(name.node)).map_err(to_status)?;
+            self.service.cluster.refuse_departed(NodeId(name.node)).map_err(to_status)?;
         }
         let (service, message) = (&self.service, request.into_inner());
         let operation = message.specific_operation().unwrap_or_else(M::operation);
         let verdict = match call.principal.is_user().then(|| message.intent(service)) {
             None => Ok(()),
-            Some(Ok(intent)) => Box::pin(service.authorize(&call, operation, intent)).await,
+            Some(Ok(intent)) => Box::pin(service.access.authorize(&call, operation, intent)).await,
             Some(Err(malformed)) => Err(malformed.into()),
         };
         let is_denied = matches!(verdict, Err(AuthorizationError::Denied { is_probe: false, .. }));
         let event = service
+            .audit
             .audits(&call, operation, is_denied)
             .then(|| Event::new(&call.principal, operation, message.parameters()));
         let served = match verdict {
@@ -105,7 +106,7 @@ impl Api {
             Err(error) => Err(error.into()),
         };
         if let Some(event) = event {
-            service.note_event(match &served {
+            service.audit.note_event(match &served {
                 Ok(response) => Event { response: audited.map(|choose| choose(response)).unwrap_or_default(), ..event },
                 Err(error) => event.failed(to_detail(error).reason().as_str_name(), &error.message),
             });

@@ -38,12 +38,13 @@ pub async fn put_one(
             .map_err(|e| Error::invalid("sequence_number_for_ordering", e))?;
     }
     let record = from_record("", message.data, message.partition_key, &message.explicit_hash_key)?;
-    let verdicts =
-        service.put(call, &name, vec![record], &PutOptions::default()).await.map_err(|error| match error.reason {
+    let verdicts = service.writes.put(call, &name, vec![record], &PutOptions::default()).await.map_err(|error| {
+        match error.reason {
             // PutRecord has one record and no list: name its own field.
             Reason::Records(RequestError::Record { error, .. }) => Error::invalid("data", error),
             _ => error,
-        })?;
+        }
+    })?;
     let verdict = verdicts.into_iter().next().expect("one record has one verdict");
     let sequence_number = verdict.outcome?.to_string();
     reachable!(Mark::PutRecordAcknowledged);
@@ -73,7 +74,7 @@ pub async fn put(
         from_record(format_args!("records[{nth}]."), it.data, it.partition_key, &it.explicit_hash_key)
     });
     let records = records.collect::<Result<_, _>>()?;
-    let verdicts = service.put(call, &name, records, &options).await?;
+    let verdicts = service.writes.put(call, &name, records, &options).await?;
     let failed = verdicts.iter().filter(|verdict| verdict.outcome.is_err()).count();
     if options.is_whole() && options.numbers.is_none() && !call.is_forwarded() && failed > 0 {
         return Err(verdicts.into_iter().find_map(|verdict| verdict.outcome.err()).expect("some failed"));
@@ -94,8 +95,8 @@ pub async fn append_slices(
     let name = stream_name(&message.stream_name)?;
     let slices = from_slices(std::mem::take(&mut message.slices))?;
     let appended = match numbers_of(message, &slices)? {
-        Some(numbers) => Box::pin(service.append_numbered(call, &name, &slices, numbers)).await,
-        None => service.append_slices(call, &name, &slices).await,
+        Some(numbers) => Box::pin(service.writes.append_numbered(call, &name, &slices, numbers)).await,
+        None => service.writes.append_slices(call, &name, &slices).await,
     };
     appended.map(to_appended)
 }
@@ -121,7 +122,7 @@ pub async fn open_producer(
 ) -> Result<v1::OpenProducerResponse, Error> {
     let name = stream_name(&message.stream_name)?;
     let producer = ProducerName::parse(&message.producer).map_err(|e| Error::invalid("producer", e))?;
-    let opened = service.open_producer(call, &name, &producer).await?;
+    let opened = service.writes.open_producer(call, &name, &producer).await?;
     Ok(to_opened(opened))
 }
 
@@ -147,7 +148,7 @@ pub async fn iterator(
     };
     let start = from_start(&start, ITERATOR_START)?;
     let shard = shard_index("shard_id", &message.shard_id)?;
-    let begun = service.iterator(call, &name, shard, start).await;
+    let begun = service.reads.iterator(call, &name, shard, start).await;
     begun.map(to_begun).map_err(|error| named(error, ITERATOR_START))
 }
 
@@ -165,7 +166,7 @@ pub async fn get(
         }
     };
     let reader = reader_name(&message.reader)?;
-    service.records(call, &message.shard_iterator, limit, reader).await.map(to_read)
+    service.reads.records(call, &message.shard_iterator, limit, reader).await.map(to_read)
 }
 
 /// Checks the name that a reader gives itself.
@@ -182,7 +183,7 @@ pub async fn subscribe(service: &Service, call: &Call, message: v1::SubscribeToS
     let from = from_start(&start, SUBSCRIPTION_START)?;
     let shard = shard_index("shard_id", &message.shard_id)?;
     let (consumer, reader) = (message.consumer, reader_name(&message.reader)?.to_string());
-    let events = service.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
+    let events = service.reads.subscribe(call, &Subscribe { stream, shard, from, consumer, reader }).await;
     let events = events.map_err(|error| named(error, SUBSCRIPTION_START))?;
     let encoded = message.accept_encoded;
     Ok(Box::pin(events.map(move |event| event.map(|event| to_event(event, encoded)).map_err(to_status))))
@@ -195,7 +196,7 @@ pub async fn fetch(
 ) -> Result<v1::FetchRecordsResponse, Error> {
     let encoded = message.accept_encoded;
     let fetch = from_fetch(stream_name(&message.stream_name)?, message)?;
-    let fetched = service.fetch(call, &fetch).await.map_err(|error| named(error, SUBSCRIPTION_START))?;
+    let fetched = service.reads.fetch(call, &fetch).await.map_err(|error| named(error, SUBSCRIPTION_START))?;
     Ok(to_fetched(fetched, encoded))
 }
 
@@ -203,6 +204,6 @@ pub async fn fetch(
 pub type WatchEvents = tonic::codegen::BoxStream<v1::WatchShardsEvent>;
 
 pub async fn watch(service: &Service, call: &Call, message: v1::WatchShardsRequest) -> Result<WatchEvents, Error> {
-    let events = service.watch(call, &from_watch(stream_name(&message.stream_name)?, &message)?).await?;
+    let events = service.reads.watch(call, &from_watch(stream_name(&message.stream_name)?, &message)?).await?;
     Ok(Box::pin(events.map(|tips| tips.map(to_tips).map_err(to_status))))
 }

@@ -9,10 +9,8 @@ use braid_stream::name::StreamName;
 pub use requests::{created, updated};
 
 use super::streams::{STREAMS, from_tags, to_tags};
-use crate::call::{Call, Error, WorkerReport};
-use crate::service::{
-    Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, Service, StreamFrom, resource_kind,
-};
+use crate::call::{Call, Error, WorkerReport, resource_kind};
+use crate::service::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, Service, StreamFrom};
 
 pub async fn create(
     service: &Service,
@@ -21,7 +19,7 @@ pub async fn create(
 ) -> Result<v1::CreateResourceResponse, Error> {
     let v1::CreateResourceRequest { kind, name, spec, secrets, tags, paused, token } = message;
     let new = NewResource { spec, secrets: from_secrets(secrets), tags: from_tags(tags), paused, token };
-    let view = service.create_resource(call, &key(&kind, &name)?, new).await?;
+    let view = service.resources.create_resource(call, &key(&kind, &name)?, new).await?;
     Ok(v1::CreateResourceResponse { resource: Some(to_resource(view)) })
 }
 
@@ -32,7 +30,7 @@ pub async fn update(
 ) -> Result<v1::UpdateResourceResponse, Error> {
     let v1::UpdateResourceRequest { kind, name, if_version, spec, secrets, token } = message;
     let update = ResourceUpdate { if_version, spec, secrets: from_secrets(secrets), token };
-    let view = service.update_resource(call, &key(&kind, &name)?, update).await?;
+    let view = service.resources.update_resource(call, &key(&kind, &name)?, update).await?;
     // The caller has just written the definition, and the audit log takes it from here.
     let v1::Resource { tags, state, workers, .. } = to_visible(service, call, view.clone());
     Ok(v1::UpdateResourceResponse { resource: Some(v1::Resource { tags, state, workers, ..to_resource(view) }) })
@@ -43,7 +41,7 @@ pub async fn describe(
     call: &Call,
     message: v1::DescribeResourceRequest,
 ) -> Result<v1::DescribeResourceResponse, Error> {
-    let view = service.describe_resource(call, &key(&message.kind, &message.name)?).await?;
+    let view = service.resources.describe_resource(call, &key(&message.kind, &message.name)?).await?;
     Ok(v1::DescribeResourceResponse { resource: Some(to_visible(service, call, view)) })
 }
 
@@ -54,7 +52,7 @@ pub async fn list(
 ) -> Result<v1::ListResourcesResponse, Error> {
     let v1::ListResourcesRequest { kind, limit, next_token } = message;
     let from = if next_token.is_empty() { StreamFrom::After(String::new()) } else { StreamFrom::Token(next_token) };
-    let page = service.list_resources(call, &kind, None, from, STREAMS.of("limit", limit)?).await?;
+    let page = service.resources.list_resources(call, &kind, None, from, STREAMS.of("limit", limit)?).await?;
     Ok(v1::ListResourcesResponse {
         resources: page.resources.into_iter().map(|view| to_visible(service, call, view)).collect(),
         next_token: page.next.unwrap_or_default(),
@@ -66,7 +64,7 @@ pub async fn pause(
     call: &Call,
     message: v1::PauseResourceRequest,
 ) -> Result<v1::PauseResourceResponse, Error> {
-    let view = service.pause_resource(call, &key(&message.kind, &message.name)?, true).await?;
+    let view = service.resources.pause_resource(call, &key(&message.kind, &message.name)?, true).await?;
     Ok(v1::PauseResourceResponse { resource: Some(to_visible(service, call, view)) })
 }
 
@@ -75,7 +73,7 @@ pub async fn resume(
     call: &Call,
     message: v1::ResumeResourceRequest,
 ) -> Result<v1::ResumeResourceResponse, Error> {
-    let view = service.pause_resource(call, &key(&message.kind, &message.name)?, false).await?;
+    let view = service.resources.pause_resource(call, &key(&message.kind, &message.name)?, false).await?;
     Ok(v1::ResumeResourceResponse { resource: Some(to_visible(service, call, view)) })
 }
 
@@ -84,7 +82,7 @@ pub async fn delete(
     call: &Call,
     message: v1::DeleteResourceRequest,
 ) -> Result<v1::DeleteResourceResponse, Error> {
-    service.delete_resource(call, &key(&message.kind, &message.name)?).await?;
+    service.resources.delete_resource(call, &key(&message.kind, &message.name)?).await?;
     Ok(v1::DeleteResourceResponse {})
 }
 
@@ -94,7 +92,7 @@ pub async fn tag(
     message: v1::ChangeResourceTagsRequest,
 ) -> Result<v1::ChangeResourceTagsResponse, Error> {
     let v1::ChangeResourceTagsRequest { kind, name, set, remove } = message;
-    service.tag_resource(call, &key(&kind, &name)?, from_tags(set), remove.into_iter().collect()).await?;
+    service.resources.tag_resource(call, &key(&kind, &name)?, from_tags(set), remove.into_iter().collect()).await?;
     Ok(v1::ChangeResourceTagsResponse {})
 }
 
@@ -104,7 +102,7 @@ pub async fn store_state(
     message: v1::StoreResourceStateRequest,
 ) -> Result<v1::StoreResourceStateResponse, Error> {
     let (key, uid) = (key(&message.kind, &message.name)?, uid(&message.uid)?);
-    let stored = service.store_resource_state(call, &key, uid, message.if_version, message.state).await?;
+    let stored = service.resources.store_resource_state(call, &key, uid, message.if_version, message.state).await?;
     Ok(v1::StoreResourceStateResponse { stored })
 }
 
@@ -115,7 +113,7 @@ pub async fn heartbeat(
 ) -> Result<v1::WorkerHeartbeatResponse, Error> {
     let reports = message.reports.into_iter().map(from_report).collect::<Result<_, _>>()?;
     let known = message.known_digests.into_iter().collect();
-    let changes = service.worker_heartbeat(call, message.worker, reports, known).await?;
+    let changes = service.resources.worker_heartbeat(call, message.worker, reports, known).await?;
     let assignment = |Assignment { digest, view, secrets }| v1::Assignment {
         digest,
         resource: Some(to_resource(view)),
@@ -150,7 +148,7 @@ fn from_report(report: v1::WorkerReport) -> Result<(ResourceUid, WorkerReport), 
 
 /// Leaves out what the AWS APIs would not show to the caller.
 fn to_visible(service: &Service, call: &Call, view: ResourceView) -> v1::Resource {
-    match service.resource_visibility(call, &view.key) {
+    match service.access.resource_visibility(call, &view.key) {
         Ok(true) => to_resource(view),
         Ok(false) => v1::Resource { tags: Vec::new(), ..to_resource(view) },
         Err(denied) => v1::Resource {

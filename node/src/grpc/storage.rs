@@ -14,7 +14,7 @@ pub async fn describe(
     _: &Call,
     _: v1::DescribeStorageRequest,
 ) -> Result<v1::DescribeStorageResponse, Error> {
-    let view = service.describe_storage().await?;
+    let view = service.admin.describe_storage().await?;
     let is_complete = view.silent_groups.is_empty();
     let nodes =
         view.node_errors.into_iter().map(|(node, message)| v1::StorageFault { node: node.0, group: 0, message });
@@ -34,7 +34,7 @@ pub async fn describe_stream(
     message: v1::DescribeStreamStorageRequest,
 ) -> Result<v1::DescribeStreamStorageResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    let view = service.describe_stream_storage(call, &name).await?;
+    let view = service.admin.describe_stream_storage(call, &name).await?;
     let usage = view.streams.get(&name).copied().unwrap_or_default();
     Ok(v1::DescribeStreamStorageResponse { stream: Some(to_usage(&name, usage, view.silent_groups.is_empty())) })
 }
@@ -46,7 +46,7 @@ pub async fn read_object(
 ) -> Result<v1::ReadObjectResponse, Error> {
     let (group, object) = (GroupId(message.group), ObjectId(message.object));
     Ok(v1::ReadObjectResponse {
-        data: service.read_object(call, group, object, message.from_byte..message.to_byte).await?,
+        data: service.admin.read_object(call, group, object, message.from_byte..message.to_byte).await?,
     })
 }
 
@@ -55,7 +55,7 @@ pub async fn list_objects(
     _: &Call,
     message: v1::ListObjectsRequest,
 ) -> Result<v1::ListObjectsResponse, Error> {
-    let objects = service.list_objects(GroupId(message.group), ObjectId(message.after)).await?;
+    let objects = service.admin.list_objects(GroupId(message.group), ObjectId(message.after)).await?;
     Ok(v1::ListObjectsResponse { objects: objects.into_iter().map(|id| id.0).collect() })
 }
 

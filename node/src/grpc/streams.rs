@@ -14,9 +14,9 @@ use braid_stream::scale::Shares;
 use braid_stream::sequence::SequenceNumber;
 use braid_stream::shard::ShardState;
 
-use crate::call::{Call, Error, Reason};
+use crate::call::{Call, Error, Freshness, NewStream, Reason, StreamChange};
 use crate::routing::StreamRoutes;
-use crate::service::{Freshness, NewStream, SHARDS_MAX, Scale, Service, ShardFrom, StreamChange, StreamFrom};
+use crate::service::{SHARDS_MAX, Scale, Service, ShardFrom, StreamFrom};
 use crate::wire::contents::to_contents;
 use crate::wire::error::stream_status;
 use crate::wire::report::to_loads;
@@ -57,7 +57,7 @@ pub async fn create(
     call: &Call,
     message: v1::CreateStreamRequest,
 ) -> Result<v1::CreateStreamResponse, Error> {
-    service.create_stream(call, new_stream(message)?).await?;
+    service.streams.create_stream(call, new_stream(message)?).await?;
     Ok(v1::CreateStreamResponse {})
 }
 
@@ -66,7 +66,7 @@ pub async fn delete(
     call: &Call,
     message: v1::DeleteStreamRequest,
 ) -> Result<v1::DeleteStreamResponse, Error> {
-    service.delete_stream(call, &stream_name(&message.stream_name)?).await?;
+    service.streams.delete_stream(call, &stream_name(&message.stream_name)?).await?;
     Ok(v1::DeleteStreamResponse {})
 }
 
@@ -76,7 +76,7 @@ pub async fn update(
     message: v1::UpdateStreamRequest,
 ) -> Result<v1::UpdateStreamResponse, Error> {
     let name = stream_name(&message.stream_name)?;
-    service.update_stream(call, &name, stream_change(&message)?).await?;
+    service.streams.update_stream(call, &name, stream_change(&message)?).await?;
     Ok(v1::UpdateStreamResponse {})
 }
 
@@ -85,7 +85,7 @@ pub async fn describe(
     call: &Call,
     message: v1::DescribeStreamRequest,
 ) -> Result<v1::DescribeStreamResponse, Error> {
-    let routes = service.stream(call, &stream_name(&message.stream_name)?, Freshness::Known).await?;
+    let routes = service.cluster.stream(call, &stream_name(&message.stream_name)?, Freshness::Known).await?;
     Ok(v1::DescribeStreamResponse { stream: Some(to_stream(service, call, &routes)) })
 }
 
@@ -100,7 +100,7 @@ pub async fn list(
         (name, token) if name.is_empty() => StreamFrom::Token(token),
         _ => return Err(Error::invalid("next_token", "is not allowed together with exclusive_start_stream_name")),
     };
-    let page = service.list_streams(call, message.namespace.as_deref(), from, limit, Freshness::Known).await?;
+    let page = service.streams.list_streams(call, message.namespace.as_deref(), from, limit, Freshness::Known).await?;
     Ok(v1::ListStreamsResponse {
         streams: page.streams.iter().map(|it| to_stream(service, call, it)).collect(),
         next_token: page.next.unwrap_or_default(),
@@ -119,10 +119,10 @@ pub async fn list_shards(
         true => ShardFrom::Start(shard_filter(&message.shard_filter.unwrap_or_default())?),
         false => ShardFrom::Token(message.next_token),
     };
-    let page = service.list_shards(call, &name, &from, limit, Freshness::Known).await?;
+    let page = service.streams.list_shards(call, &name, &from, limit, Freshness::Known).await?;
     let shards = page.shards.iter().map(|index| {
         let shard = &page.routes.stream.shards[index];
-        to_shard(*index, shard, service.leader_of(shard.group))
+        to_shard(*index, shard, service.cluster.leader_of(shard.group))
     });
     Ok(v1::ListShardsResponse { shards: shards.collect(), next_token: page.next.unwrap_or_default() })
 }
@@ -137,7 +137,7 @@ pub async fn split(
         "" => None,
         text => Some(HashKey::parse(text).map_err(|e| Error::invalid("new_starting_hash_key", e))?),
     };
-    service.split(call, &name, shard_index("shard_to_split", &message.shard_to_split)?, at).await?;
+    service.streams.split(call, &name, shard_index("shard_to_split", &message.shard_to_split)?, at).await?;
     Ok(v1::SplitShardResponse {})
 }
 
@@ -149,7 +149,7 @@ pub async fn merge(
     let name = stream_name(&message.stream_name)?;
     let shard = shard_index("shard_to_merge", &message.shard_to_merge)?;
     let adjacent = shard_index("adjacent_shard_to_merge", &message.adjacent_shard_to_merge)?;
-    service.merge(call, &name, shard, adjacent).await?;
+    service.streams.merge(call, &name, shard, adjacent).await?;
     Ok(v1::MergeShardsResponse {})
 }
 
@@ -166,7 +166,7 @@ pub async fn scale(
     };
     let scale = Scale { shards: message.target_shard_count, shares, unbounded: message.unbounded };
     Ok(v1::UpdateShardCountResponse {
-        current_shard_count: service.scale(call, &name, scale).await?,
+        current_shard_count: service.streams.scale(call, &name, scale).await?,
         target_shard_count: message.target_shard_count,
     })
 }
@@ -182,7 +182,7 @@ pub async fn loads(
         "" => None,
         shard => Some(shard_index("shard_id", shard)?),
     };
-    service.shard_loads(call, &name, only, most).await.map(to_loads)
+    service.stats.shard_loads(call, &name, only, most).await.map(to_loads)
 }
 
 pub async fn contents(
@@ -195,7 +195,7 @@ pub async fn contents(
         "" => None,
         shard => Some(shard_index("shard_id", shard)?),
     };
-    service.contents(call, &name, only).await.map(to_contents)
+    service.stats.contents(call, &name, only).await.map(to_contents)
 }
 
 // ---------------------------------------------------------------- from messages
@@ -316,14 +316,14 @@ fn to_shard(index: u32, shard: &StreamShard, leader: Option<(NodeId, Option<Stri
 
 /// A stream and its settings.
 fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::StreamDescription {
-    let (it, now_ms) = (&routes.stream, service.now_ms());
+    let (it, now_ms) = (&routes.stream, service.cluster.now_ms());
     let count = |n: usize| u32::try_from(n).expect("a stream has at most 2^32 shards, and steps");
     v1::StreamDescription {
         stream_name: it.name.as_str().to_string(),
         status: stream_status(it.status) as i32,
         created_ms: it.created_ms,
         retention_ms: it.retention_ms,
-        local_retention_ms: service.local_retention_ms(it.id),
+        local_retention_ms: service.streams.local_retention_ms(it.id),
         open_shard_count: count(it.shards.values().filter(|shard| shard.is_open()).count()),
         shard_count: count(it.listed(ShardFilter::All, now_ms).count()),
         max_record_bytes: u32::try_from(routes.limits.record_bytes_max).unwrap_or(u32::MAX),
@@ -332,10 +332,10 @@ fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::Strea
         scaling_steps_left: routes.scaling.map_or(0, |it| count(it.left)),
         autoscale: routes.autoscale.map(|it| v1::Autoscale { min_shards: it.min, max_shards: it.max }),
         mode: to_mode(it.mode) as i32,
-        arn: service.arn(&it.name).unwrap_or_default(),
-        tags: to_tags(service.visible_tags(call, &it.name)),
-        encrypted: service.has_key(it.id),
-        only_producer: service.only_producer(it.id).map(String::from).unwrap_or_default(),
+        arn: service.streams.arn(&it.name).unwrap_or_default(),
+        tags: to_tags(service.access.visible_tags(call, &it.name)),
+        encrypted: service.streams.has_key(it.id),
+        only_producer: service.streams.only_producer(it.id).map(String::from).unwrap_or_default(),
         limits: Some(v1::StreamLimits {
             write_bytes_per_s: routes.limits.write_bytes_per_s,
             write_records_per_s: routes.limits.write_records_per_s,

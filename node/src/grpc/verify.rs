@@ -16,7 +16,7 @@ pub async fn verify_replicas(
         return Err(Error::invalid("to_index", "must not be less than from_index"));
     }
     let entries = (message.to_index > 0).then_some(message.from_index..message.to_index);
-    let comparison = service.verify_replicas(call, GroupId(message.group), entries).await?;
+    let comparison = service.admin.verify_replicas(call, GroupId(message.group), entries).await?;
     Ok(v1::VerifyReplicasResponse {
         from_index: comparison.rest.start,
         to_index: comparison.rest.end,
@@ -32,7 +32,7 @@ fn to_finding(service: &Service, finding: Finding) -> v1::ReplicaFinding {
         Fault::Diverged => v1::ReplicaFault::Diverged,
         Fault::Unchecked => v1::ReplicaFault::Unchecked,
     };
-    let stream = finding.stream.and_then(|stream| service.name_of_stream(stream));
+    let stream = finding.stream.and_then(|stream| service.cluster.name_of_stream(stream));
     v1::ReplicaFinding {
         node_id: finding.node.0,
         fault: fault.into(),

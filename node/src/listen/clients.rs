@@ -74,12 +74,13 @@ pub async fn serve(
     };
     says(health.clone(), ServingStatus::NotServing).await;
     let api = Api::for_clients(service.clone());
-    let (here, serving) = (service.clone(), health.clone());
+    let router = service.cluster.router.clone();
+    let serving = health.clone();
     let health_follows = async move {
         loop {
-            here.opened().await;
+            router.opened().await;
             says(serving.clone(), ServingStatus::Serving).await;
-            here.closed().await;
+            router.closed().await;
             says(serving.clone(), ServingStatus::NotServing).await;
         }
     };
@@ -88,7 +89,7 @@ pub async fn serve(
         stop.await;
         // From now on load balancers choose other nodes, and subscribers continue at another node.
         says(health, ServingStatus::NotServing).await;
-        service.end_subscriptions();
+        service.reads.end_subscriptions();
     };
     let others = Routes::new(health_service)
         .add_service(reflection().build_v1().expect(described))

@@ -90,13 +90,13 @@ impl Readiness {
         if self.service.is_shutting_down() {
             return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node is stopping\n");
         }
-        if self.service.is_cut_off() {
+        if self.service.status.is_cut_off() {
             return (StatusCode::SERVICE_UNAVAILABLE, "not ready: the node is cut off from the others\n");
         }
         let mut contact = self.contact.lock().await;
         if contact.tried.is_none_or(|at| at.elapsed() >= CHECK_INTERVAL) {
             contact.tried = Some(Instant::now());
-            if time::timeout(CHECK_TIMEOUT, self.service.reaches_quorum()).await.unwrap_or(false) {
+            if time::timeout(CHECK_TIMEOUT, self.service.status.reaches_quorum()).await.unwrap_or(false) {
                 contact.succeeded = Some(Instant::now());
             }
         }

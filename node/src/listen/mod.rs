@@ -22,6 +22,6 @@ const OPERATORS_MAX: usize = 64;
 
 /// What surrounds the calls of the gRPC API on both ports: they share their places. It lets in other nodes.
 pub fn edge(service: &Service, intake: Intake) -> EdgeLayer {
-    let operators = Intake::new(OPERATORS_MAX, service.memory().operators.clone(), service.metrics());
-    EdgeLayer::new(intake, operators, REQUEST_BYTES_MAX, service.deadline(), service.metrics())
+    let operators = Intake::new(OPERATORS_MAX, service.memory.operators.clone(), service.cluster.metrics.clone());
+    EdgeLayer::new(intake, operators, REQUEST_BYTES_MAX, service.cluster.deadline(), service.cluster.metrics.clone())
 }

@@ -140,7 +140,7 @@ impl Peer for PeerService {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SnapshotReply>, Status> {
         let (directory, groups) = self.member()?;
-        let memory = &self.service.memory().snapshots;
+        let memory = &self.service.memory.snapshots;
         let other_end = other_end(&request);
         let body = receive::receive_snapshot(request.into_inner(), &other_end, &directory, &groups, memory).await?;
         Ok(Response::new(SnapshotReply { body }))
@@ -273,7 +273,7 @@ async fn for_member(
     frame: &PeerFrame,
     serve: impl Future<Output = Result<Bytes, Error>>,
 ) -> Result<Bytes, Refusal> {
-    Ok(to_tables(match service.refuse_departed(NodeId(frame.from_node)) {
+    Ok(to_tables(match service.cluster.refuse_departed(NodeId(frame.from_node)) {
         Ok(()) => serve.await,
         Err(refused) => Err(refused),
     }))
@@ -289,30 +289,30 @@ async fn answer(
     let home = GroupId(frame.group).max(GroupId::PLACES);
     match frame.kind() {
         Kind::Propose => {
-            service.refuse_departed(NodeId(frame.from_node)).map_err(|refused| refused.message)?;
-            on_propose(groups, frame.group, frame.body.clone(), service.now_ms()).await
+            service.cluster.refuse_departed(NodeId(frame.from_node)).map_err(|refused| refused.message)?;
+            on_propose(groups, frame.group, frame.body.clone(), service.cluster.now_ms()).await
         }
         Kind::MayLead if groups.disk_stalled_for().is_some() => Err("its disk has stalled".into()),
         Kind::CatalogIndex => {
             Ok(groups.catalog().ok_or("the catalog is not open here")?.index_told(&frame.body).await?)
         }
         Kind::Readers => {
-            service.learn_readers(GroupId(frame.group), from_places(&frame.body)?);
+            service.stats.learn_readers(GroupId(frame.group), from_places(&frame.body)?);
             Ok(Bytes::new())
         }
-        Kind::CatalogChange => Ok(to_change(match service.refuse_departed(NodeId(frame.from_node)) {
-            Ok(()) => service.on_change(&frame.body).await,
+        Kind::CatalogChange => Ok(to_change(match service.cluster.refuse_departed(NodeId(frame.from_node)) {
+            Ok(()) => service.cluster.on_change(&frame.body).await,
             Err(refused) => Err(refused),
         })),
-        Kind::Tables => for_member(service, frame, service.on_tables(home, &frame.body)).await,
-        Kind::ConsumerGroups => for_member(service, frame, service.on_groups(home, &frame.body)).await,
-        Kind::Resources => for_member(service, frame, service.on_resources(home, &frame.body)).await,
+        Kind::Tables => for_member(service, frame, service.tables.on_tables(home, &frame.body)).await,
+        Kind::ConsumerGroups => for_member(service, frame, service.consumer_groups.on_groups(home, &frame.body)).await,
+        Kind::Resources => for_member(service, frame, service.resources.on_resources(home, &frame.body)).await,
         Kind::Slots => for_member(service, frame, service.on_slots(home, &frame.body)).await,
         Kind::Extents => for_member(service, frame, service.on_extents(GroupId(frame.group), &frame.body)).await,
         Kind::Vouch => vouch::answer(&groups.get(replica.id()).ok_or("the replica is closed")?, &frame.body).await,
-        Kind::Verify => for_member(service, frame, service.on_verify(replica.id(), &frame.body)).await,
-        Kind::Marker => for_member(service, frame, service.on_marker(&frame.body)).await,
-        Kind::Balancer => for_member(service, frame, service.on_balancer(&frame.body)).await,
+        Kind::Verify => for_member(service, frame, service.admin.on_verify(replica.id(), &frame.body)).await,
+        Kind::Marker => for_member(service, frame, service.tiering.on_marker(&frame.body)).await,
+        Kind::Balancer => for_member(service, frame, service.balancer.on_balancer(&frame.body)).await,
         _ => receive::answer(replica, frame).await,
     }
 }

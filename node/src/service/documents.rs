@@ -2,14 +2,29 @@
 //!
 //! Invariant: a read includes every change that was acknowledged before it.
 
+use std::sync::Arc;
+
 use braid_pipeline::check_document;
 use braid_stream::catalog::{ChangeDocument, DocumentError, DocumentKey, DocumentKind, DocumentVersion};
 use braid_stream::{CatalogCommand, Level, StreamName};
 
-use super::Service;
+use super::access::AccessControl;
+use super::cluster::Cluster;
 use crate::call::{Call, Error};
+use crate::memory::Memory;
 
-impl Service {
+/// The documents in the catalog.
+pub struct Documents {
+    cluster: Arc<Cluster>,
+    access: Arc<AccessControl>,
+    memory: Memory,
+}
+
+impl Documents {
+    pub fn new(cluster: Arc<Cluster>, access: Arc<AccessControl>, memory: Memory) -> Documents {
+        Documents { cluster, access, memory }
+    }
+
     /// Stores a new version of a document, or deletes the document if `body` is `None`.
     pub async fn change_document(
         &self,
@@ -18,13 +33,13 @@ impl Service {
         if_revision: u64,
         body: Option<Vec<u8>>,
     ) -> Result<(), Error> {
-        self.in_force(Level::DOCUMENTS).await?;
-        let change = ChangeDocument { at_ms: self.agreed_ms()?, key, if_revision, body };
+        self.cluster.in_force(Level::DOCUMENTS).await?;
+        let change = ChangeDocument { at_ms: self.cluster.agreed_ms()?, key, if_revision, body };
         change.check_size()?;
         if let Some(body) = &change.body {
             check_document(change.key.kind, body).map_err(|reason| Error::invalid("body", reason))?;
         }
-        self.at_catalog(call, CatalogCommand::ChangeDocument(change)).await
+        self.cluster.at_catalog(call, CatalogCommand::ChangeDocument(change)).await
     }
 
     /// A document's versions, the newest last. Only the requested version has a body, and only if the caller lacks it.
@@ -35,12 +50,12 @@ impl Service {
         version: Option<u64>,
         known_revision: u64,
     ) -> Result<Vec<DocumentVersion>, Error> {
-        let found = self.current_catalog(call).await?.state(|catalog| catalog.documents().get(&key).cloned());
+        let found = self.cluster.current_catalog(call).await?.state(|catalog| catalog.documents().get(&key).cloned());
         let mut versions = found.ok_or(DocumentError::NotFound(key))?;
         let wanted = version.or(versions.last().map(|newest| newest.version));
         for kept in &mut versions {
             if Some(kept.version) == wanted && kept.revision != known_revision {
-                self.hold(&call.unread, kept.body.len() as u64)?;
+                call.hold(&self.memory, kept.body.len() as u64)?;
             } else {
                 kept.body.clear();
             }
@@ -55,11 +70,11 @@ impl Service {
         kind: DocumentKind,
         action: &str,
     ) -> Result<Vec<StreamName>, Error> {
-        let namespace = self.visible_namespace(call, action);
+        let namespace = self.access.visible_namespace(call, action);
         let is_listed = |key: &&DocumentKey| {
             key.kind == kind && namespace.as_ref().is_none_or(|only| key.name.namespace().unwrap_or_default() == only)
         };
-        let catalog = self.current_catalog(call).await?;
+        let catalog = self.cluster.current_catalog(call).await?;
         Ok(catalog.state(|state| state.documents().keys().filter(is_listed).map(|key| key.name.clone()).collect()))
     }
 }

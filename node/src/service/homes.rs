@@ -4,6 +4,8 @@
 //! done nothing, and the node that the client asked repeats it at the new home.
 
 use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
@@ -14,12 +16,11 @@ use braid_stream::ids::GroupId;
 use braid_stream::migration::MigrationId;
 use braid_stream::slot::{Slot, SlotSet, SlotUsage};
 use braid_stream::{Applied, Catalog, Group, GroupCommand, Level};
-use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 
-use super::Service;
-use super::leader::{Effect, Leader, late, serve_encoded};
-use super::shard_moves::wrong_reply;
+use super::cluster::{Cluster, Effect, Leader, Serve, late, wrong_reply};
+use super::group_loads::GroupLoads;
 use crate::call::{Call, Error, Reason, SlotCall, SlotReply};
 use crate::remote::ask_slots;
 use crate::replication::GroupHandle;
@@ -34,27 +35,36 @@ const SEARCH_AGAIN: Duration = Duration::from_secs(1);
 /// How often a call is repeated after a full budget. Other callers may take the new room first.
 const ROOM_RETRIES: usize = 3;
 
-/// Held during a search for room. Has the time of the last one that found none.
-pub type RoomSearch = tokio::sync::Mutex<Option<Instant>>;
+/// Knows which group is the home of a slot.
+pub struct Homes {
+    cluster: Arc<Cluster>,
+    loads: Arc<GroupLoads>,
+    /// Held during a search for room. It has the time of the last search that found none.
+    room_search: tokio::sync::Mutex<Option<Instant>>,
+}
 
-impl Service {
-    pub(super) fn slot_home(&self, slot: Slot) -> Result<GroupId, Error> {
-        Ok(self.router.catalog()?.state(|catalog| catalog.home(slot)))
+impl Homes {
+    pub fn new(cluster: Arc<Cluster>, loads: Arc<GroupLoads>) -> Homes {
+        Homes { cluster, loads, room_search: tokio::sync::Mutex::default() }
     }
 
-    pub(super) fn homes(&self, slots: &SlotSet) -> Result<BTreeMap<GroupId, SlotSet>, Error> {
-        Ok(self.router.catalog()?.state(|catalog| catalog.homes(slots)))
+    pub fn of_slot(&self, slot: Slot) -> Result<GroupId, Error> {
+        Ok(self.cluster.catalog()?.state(|catalog| catalog.home(slot)))
+    }
+
+    pub fn of_slots(&self, slots: &SlotSet) -> Result<BTreeMap<GroupId, SlotSet>, Error> {
+        Ok(self.cluster.catalog()?.state(|catalog| catalog.homes(slots)))
     }
 
     /// Repeats `attempt` while it fails with [`elsewhere`].
-    pub(super) async fn across_migrations<'a, R>(
+    pub async fn across_migrations<'a, R>(
         &self,
         call: &Call,
         attempt: impl Fn() -> BoxFuture<'a, Result<R, Error>>,
     ) -> Result<R, Error> {
         let until = call.deadline.min(Instant::now() + LEADER_WAIT);
         loop {
-            let mut changed = self.router.catalog()?.applied();
+            let mut changed = self.cluster.catalog()?.applied();
             match attempt().await {
                 Err(error) if error.has_moved() && Instant::now() + LOOK_AGAIN >= until => {
                     // Clients of all versions retry after this reason.
@@ -67,7 +77,7 @@ impl Service {
     }
 
     /// The same for a change that a full budget may refuse. Then it does the balancer's work at once, and tries again.
-    pub(super) async fn with_room<'a, R>(
+    pub async fn with_room<'a, R>(
         &self,
         call: &Call,
         slot: Slot,
@@ -75,16 +85,18 @@ impl Service {
         attempt: impl Fn() -> BoxFuture<'a, Result<R, Error>>,
     ) -> Result<R, Error> {
         for _ in 0..ROOM_RETRIES {
-            let revision = self.in_catalog(Catalog::revision);
+            let revision = self.cluster.in_catalog(Catalog::revision);
             let result = self.across_migrations(call, &attempt).await;
-            if !is_full(&result) || !self.in_catalog(|c| c.level() >= Level::SLOTS && c.balances_automatically()) {
+            if !is_full(&result)
+                || !self.cluster.in_catalog(|c| c.level() >= Level::SLOTS && c.balances_automatically())
+            {
                 return result;
             }
             let spare = (call.deadline - Instant::now()) / 2;
             if let Ok(Err(error)) = time::timeout(spare, Box::pin(self.make_room(call, slot, revision))).await {
                 tracing::debug!("no room was made for keyed state: {}", error.message);
             }
-            if self.in_catalog(Catalog::revision) == revision {
+            if self.cluster.in_catalog(Catalog::revision) == revision {
                 return result;
             }
         }
@@ -93,11 +105,11 @@ impl Service {
 
     /// Moves slots out of the slot's home, unless the catalog has changed since `revision`, and waits until they have left.
     async fn make_room(&self, call: &Call, slot: Slot, revision: u64) -> Result<(), Error> {
-        let (mut futile, handle) = (self.room_search.lock().await, self.current_catalog(call).await?);
-        let home = self.slot_home(slot)?;
+        let (mut futile, handle) = (self.room_search.lock().await, self.cluster.current_catalog(call).await?);
+        let home = self.of_slot(slot)?;
         if handle.state(Catalog::revision) == revision && futile.is_none_or(|since| since.elapsed() >= SEARCH_AGAIN) {
             let catalog = handle.state(Catalog::clone);
-            let mut steps = keyed::plan(&catalog, &self.survey(&catalog).await);
+            let mut steps = keyed::plan(&catalog, &self.loads.collect(&catalog).await);
             steps.retain(|step| matches!(step, Step::MoveSlots { hop, .. } if hop.from == home));
             *futile = steps.is_empty().then(Instant::now);
             for step in &steps {
@@ -111,8 +123,8 @@ impl Service {
     }
 
     /// Begins to give the slots one home, unless some are migrating. Returns false if no group has room for all of them.
-    pub(super) async fn colocate(&self, call: &Call, slots: &SlotSet) -> Result<bool, Error> {
-        let catalog = self.current_catalog(call).await?;
+    pub async fn colocate(&self, call: &Call, slots: &SlotSet) -> Result<bool, Error> {
+        let catalog = self.cluster.current_catalog(call).await?;
         let (revision, mut homes, migrating) = catalog.state(|c| (c.revision(), c.homes(slots), c.migrating_slots()));
         if homes.len() == 1 || !slots.is_disjoint(&migrating) {
             return Ok(true);
@@ -131,7 +143,7 @@ impl Service {
     /// Skips those that another node has forestalled.
     async fn begin_migrations(&self, call: &Call, changes: Vec<TopologyChange>) -> Result<(), Error> {
         for change in changes {
-            match self.change_topology(call, change).await {
+            match self.cluster.change_topology(call, change).await {
                 Err(error) if error.reason == Reason::NotPossible => {}
                 begun => begun?,
             }
@@ -139,82 +151,68 @@ impl Service {
         Ok(())
     }
 
-    pub(super) async fn slot_usage(&self, call: &Call, group: GroupId) -> Result<SlotUsage, Error> {
-        let SlotReply::Usage(usage) = self.ask_home(call, group, &SlotCall::Usage).await? else {
+    pub async fn slot_usage(&self, call: &Call, group: GroupId) -> Result<SlotUsage, Error> {
+        let measure = |group: GroupHandle| ready(Ok(SlotReply::Usage(group.state(Group::slot_usage)))).boxed();
+        let SlotReply::Usage(usage) = self.ask_home(call, group, &SlotCall::Usage, &measure).await? else {
             return Err(wrong_reply(group));
         };
         Ok(usage)
     }
 
-    /// Has a group's leader serve `request`.
-    pub(super) async fn ask_home(&self, call: &Call, group: GroupId, request: &SlotCall) -> Result<SlotReply, Error> {
-        let catalog = &self.router.catalog()?;
+    /// Has a group's leader serve `request`. If that is this node, `serve` does the work.
+    pub async fn ask_home(
+        &self,
+        call: &Call,
+        group: GroupId,
+        request: &SlotCall,
+        serve: Serve<'_, SlotReply>,
+    ) -> Result<SlotReply, Error> {
+        let catalog = &self.cluster.catalog()?;
+        let here = || async { serve(self.lead_slots(group).await?).await };
         let there = |leader: Leader| ask_slots(catalog, leader.node, group, request, call.deadline);
-        let served = self.at_leader(group, Effect::Reads, call, || self.serve_slots(group, request), there);
+        let served = self.cluster.at_leader(group, Effect::Reads, call, here, there);
         time::timeout_at(call.deadline, Box::pin(served)).await.map_err(|_| late(group))?
     }
 
-    /// Serves another node's request.
-    pub async fn on_slots(&self, group: GroupId, request: &[u8]) -> Result<Bytes, Error> {
-        serve_encoded(request, |request| async move { self.serve_slots(group, &request).await }).await
+    /// This node's replica of the group, if it is the confirmed leader and the group knows slots.
+    pub async fn lead_slots(&self, group: GroupId) -> Result<GroupHandle, Error> {
+        let group = self.cluster.group(group)?;
+        self.cluster.confirm_leader(&group).await?;
+        self.cluster.needs_level(&group, Level::SLOTS).await?;
+        Ok(group)
     }
 
-    async fn serve_slots(&self, id: GroupId, request: &SlotCall) -> Result<SlotReply, Error> {
-        let group = &self.router.group(id)?;
-        self.confirm_leader(group).await?;
-        self.needs_level(group, Level::SLOTS).await?;
-        let progress = |id: MigrationId| SlotReply::Progress(group.state(|state| state.import_cursor(id)));
-        match request {
-            SlotCall::Usage => Ok(SlotReply::Usage(group.state(Group::slot_usage))),
-            SlotCall::CheckSpace => self.space.full().map_or(Ok(SlotReply::HasSpace), |why| Err(Error::disk_full(why))),
-            SlotCall::Progress(id) => Ok(progress(*id)),
-            SlotCall::Migrate(command) => self.take_step(group, command).await.map(|()| progress(command.id)),
-            SlotCall::Export { id, from } => self.export(group, *id, from).await.map(SlotReply::Piece),
-            SlotCall::ListConsumerGroups { slots, stream } => {
-                self.described(group, slots, *stream, None).map(SlotReply::ConsumerGroups)
-            }
-            SlotCall::ListTables { slots, list } => super::tables::read(group, slots, list).map(SlotReply::Tables),
-            SlotCall::FillPage { slots, scan, page } => {
-                self.fill_page(group, slots, scan, page).await.map(SlotReply::Page)
-            }
-        }
-    }
-
-    /// Returns the applied log index, which includes all that was acknowledged before the call.
-    pub(super) async fn confirm_leader(&self, group: &GroupHandle) -> Result<u64, Error> {
-        group.ensure_linearizable().await.map(|applied| applied.0).map_err(|error| self.not_proposed(group.id(), error))
-    }
-
-    pub(super) async fn propose_keyed(&self, group: &GroupHandle, command: GroupCommand) -> Result<Applied, Error> {
-        match group.propose(command).await.map_err(|error| self.not_proposed(group.id(), error))? {
+    /// Runs on the group's leader: proposes a command for keyed state. Fails with [`elsewhere`] if its slot has left.
+    pub async fn propose_keyed(&self, group: &GroupHandle, command: GroupCommand) -> Result<Applied, Error> {
+        match group.propose(command).await.map_err(|error| self.cluster.not_proposed(group.id(), error))? {
             Applied::SlotElsewhere => Err(elsewhere()),
             applied => Ok(applied),
         }
     }
 
     /// The group's [`tenure`]. A replica that is merely behind says that it does not lead.
-    pub(super) async fn enter(&self, group: &GroupHandle, slots: &SlotSet) -> Result<MigrationId, Error> {
+    pub async fn enter(&self, group: &GroupHandle, slots: &SlotSet) -> Result<MigrationId, Error> {
         if let Ok(tenure) = group.state(|state| tenure(state, slots)) {
             return Ok(tenure);
         }
-        self.confirm_leader(group).await?;
+        self.cluster.confirm_leader(group).await?;
         group.state(|state| tenure(state, slots))
     }
 }
 
 /// Fails unless the group serves the slots. If it returns the same number twice, the group has served them in between.
-pub(super) fn tenure(group: &Group, slots: &SlotSet) -> Result<MigrationId, Error> {
+pub fn tenure(group: &Group, slots: &SlotSet) -> Result<MigrationId, Error> {
     let serves = slots.is_subset(&group.slots()) || planted(Bug::SlotOnBelief) && group.frozen().is_some();
     if serves { Ok(group.last_migration()) } else { Err(elsewhere()) }
 }
 
 /// The error for a call whose slot is migrating, or has done so.
-pub(super) fn elsewhere() -> Error {
+pub fn elsewhere() -> Error {
     Error::new(Reason::WrongRange, "this consumer group or table is migrating to another Raft group: try again")
         .retry(LOOK_AGAIN)
 }
 
-/// For [`Service::with_room`].
-pub(super) fn exceeds_limit<R>(result: &Result<R, Error>) -> bool {
+/// For [`Homes::with_room`].
+pub fn exceeds_limit<R>(result: &Result<R, Error>) -> bool {
     result.as_ref().is_err_and(|error| error.reason == Reason::LimitExceeded)
 }

@@ -1,356 +1,187 @@
 //! The functions of the node, below both APIs: domain types in, domain types out.
 //!
-//! ```text
-//!  grpc/ ───┐
-//!  kinesis/ ┴▶ Service ─┬─ put ─▶ routing ─▶ throttle ─▶ replication
-//!                       ├─ get ─▶ routing ─▶ throttle ─▶ read
-//!                       ├─ streams, reshard, attributes, moves, upgrade, access: a command to the catalog
-//!                       ├─ on_terms, producers: records that their producer numbers
-//!                       ├─ shard_moves, sealed_extents, following: shards that change their group
-//!                       ├─ balancer, healing: what the catalog's leader decides by itself
-//!                       ├─ storage, tiering: records in the object store
-//!                       ├─ groups: who reads which shard, for consumer groups
-//!                       ├─ documents: schemas, reference tables, dashboards
-//!                       ├─ resources: deliveries and triggers, and what workers are to run
-//!                       ├─ intent, authorization, revocation: whether the caller may
-//!                       ├─ admission: what a new machine needs to become a node
-//!                       ├─ tables, device_store: leases of consumer applications, and devices' items
-//!                       ├─ homes, migrations: which group holds a consumer group, a table or an item
-//!                       ├─ devices: the authors of rules, and the key of the devices' CA
-//!                       ├─ cluster, load, readers: reports from the other nodes
-//!                       └─ copies: the catalog and the groups' logs, for backups
-//! ```
-//! Invariant: every function takes a [`Call`](crate::call::Call). If only a group's leader can serve a call, the leader
-//! serves it (`leader.rs`). What the catalog knows is read from this node's own copy; `streams.rs` says when that copy
-//! must be current.
+//! The service consists of parts. Each part owns its state in private fields, and reaches only the parts that its constructor is
+//! given. [`Service::new`] builds them in order, so they can't form a cycle.
 //!
-//! Deliberately absent: any API's messages, and the rules of access (`access/`).
+//! Invariant: if only a group's leader can serve a call, the leader serves it (`cluster/leader.rs`). What the catalog knows is read
+//! from this node's own copy; `streams/` says when that copy must be current.
+//!
+//! Deliberately absent: any API's messages, and the rules of access (`crate::access`).
 
 mod access;
-mod admission;
-mod attributes;
+mod admin;
 mod audit;
-mod authorization;
-mod autoscale;
-mod balancer;
 mod cluster;
-mod copies;
-mod device_store;
+mod controllers;
 mod devices;
 mod documents;
-mod fetch;
-mod following;
-mod get;
+mod group_loads;
+mod group_readers;
 mod groups;
-mod healing;
 mod homes;
-mod intent;
-mod leader;
-mod leaders;
-mod load;
-mod migrations;
-mod moves;
-mod on_terms;
+mod managed_groups;
 mod page;
-mod producers;
-mod put;
-mod readers;
-mod readiness;
-mod reshard;
+mod peers;
+mod read;
 mod resources;
-mod revocation;
-mod sealed_extents;
-mod seats;
-mod shard_moves;
-mod shedding;
-mod slices;
-mod storage;
+mod stats;
+mod status;
 mod streams;
 mod tables;
-mod tiering;
-mod upgrade;
-mod verify;
+mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::Arc;
 
-use braid_env::time::Instant;
-use braid_env::watch;
-use braid_probe::{Bug, planted};
-use braid_stream::catalog::Stream;
-use braid_stream::ids::{GroupId, StreamId};
-use tokio::sync::Semaphore;
-
-use crate::access::{Home, Keys, Secrets};
+use crate::access::Secrets;
 use crate::audit::AuditLog;
-use crate::call::{Error, Reason};
 use crate::clock::NodeClock;
-use crate::config::{IndexKind, NodeConfig, OpenPort};
+use crate::config::{IndexKind, NodeConfig};
 use crate::control::Membership;
 use crate::index::RecordIndex;
 use crate::maintenance::space::{Ballast, DiskSpace};
-use crate::memory::{Memory, Unread};
+use crate::memory::Memory;
 use crate::metrics::NodeMetrics;
 use crate::peer::Dialer;
-use crate::remote::Nodes;
-use crate::replication::{CatalogHandle, Groups};
-use crate::routing::Router;
 use crate::sealing::Sealing;
 use crate::throttle::ThrottleTable;
-use crate::tier::ObjectError;
 use crate::tier::leader::Tiering;
+use access::AccessControl;
+use admin::Admin;
+use audit::AuditTrail;
+use cluster::Cluster;
+use controllers::audit_log::AuditWriter;
+use controllers::autoscale::StreamScaler;
+use controllers::balancer::Balancer;
+use controllers::healing::Healer;
+use controllers::migrations::Migrator;
+use controllers::retention::Retention;
+use controllers::shard_moves::ShardMover;
+use controllers::tiering::TieredStorage;
+use devices::Devices;
+use documents::Documents;
+use group_loads::GroupLoads;
+use group_readers::GroupReaders;
+use groups::ConsumerGroups;
+use homes::Homes;
+use read::Reads;
+use resources::Resources;
+use stats::{Positions, ShardStats};
+use status::Status;
+use streams::Streams;
+use tables::Tables;
+use write::Writes;
 
-use admission::Gifts;
-pub use attributes::{AccountUse, Carried, Changed};
-pub use authorization::AuthorizationError;
-use autoscale::Scalers;
-use balancer::Balancer;
-pub use cluster::NodeSummary;
-use device_store::PartitionLocks;
-use groups::Members;
-use healing::Healer;
-use homes::RoomSearch;
-pub use intent::{Intent, TableTarget, Target};
-pub use load::SHARDS_MAX;
-pub use moves::{Moving, NodeStanding};
-use readers::Readers;
-pub use reshard::Scale;
-use resources::Coordinator;
-pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView, resource_kind};
-use sealed_extents::Arrivals;
-use seats::Seats;
-use shedding::Shedder;
-pub use streams::{Freshness, NewStream, ShardFrom, ShardPage, StreamChange, StreamFrom};
+pub use access::{AuthorizationError, Intent, TableTarget, Target};
+pub use admin::{Moving, NodeStanding, NodeSummary};
+pub use controllers::balancer::Round;
+pub use resources::{Assignment, NewResource, ResourceSecrets, ResourceUpdate, ResourceView};
+pub use stats::SHARDS_MAX;
+pub use streams::{AccountUse, Changed, Scale, ShardFrom, ShardPage, StreamFrom};
 
-/// The functions of one node. Cheap to clone.
+/// The parts of one node, for the APIs and the background jobs. Cheap to clone.
 #[derive(Clone)]
-pub struct Service(Arc<Shared>);
+pub struct Service(Arc<Parts>);
 
-/// What all functions share.
-pub struct Shared {
-    membership: Arc<Membership>,
-    router: Router,
-    nodes: Nodes,
-    dialer: Dialer,
-    /// Ports that other machines can use without protection.
-    open_ports: Vec<OpenPort>,
-    throttle: ThrottleTable,
-    shedder: Shedder,
-    index: Arc<dyn RecordIndex>,
-    /// `None`: it has no object store.
-    tiering: Option<Arc<Tiering>>,
-    /// Why it could not write the object store's marker.
-    marker_error: Mutex<Option<ObjectError>>,
-    clock: NodeClock,
-    space: DiskSpace,
-    memory: Memory,
-    metrics: Arc<NodeMetrics>,
-    subscriptions: Arc<Semaphore>,
-    seats: Seats,
-    readers: Readers,
-    /// For each group that this node has led.
-    members: Mutex<BTreeMap<GroupId, Arc<Members>>>,
-    room_search: RoomSearch,
-    partition_locks: PartitionLocks,
-    scalers: Scalers,
-    balancer: Balancer,
-    healer: Healer,
-    arrivals: Arrivals,
-    coordinator: Coordinator,
-    home: Home,
-    /// `None`: it can't take new nodes in.
-    gifts: Option<Gifts>,
-    /// `None`: everybody may call.
-    keys: Option<Keys>,
-    /// Whether clients reach this node over TLS.
-    serves_tls: bool,
-    sealing: Sealing,
-    /// `None`: nobody writes down who did what.
-    audit: Option<AuditLog>,
-    /// Turns true when the node stops. Without it, subscriptions would outlast any grace period.
-    stopping: watch::Sender<bool>,
-    /// Turns true when an operator stops the node.
-    told_to_stop: watch::Sender<bool>,
-    /// An operator stops the node, or asks whether that is possible.
-    leaving: AtomicBool,
-    /// All settings with their values, by name.
-    settings: BTreeMap<String, String>,
-    started: Instant,
-    zone: String,
-    client_advertise: String,
-    default_retention_ms: u64,
-    /// How long a consumer group stays without members; 0: for ever.
-    group_expiry_hours: u64,
-    shard_count_limit: bool,
-    election_timeout_ms: u64,
-    deadline: Duration,
+/// No part has a reference to this.
+pub struct Parts {
+    pub cluster: Arc<Cluster>,
+    pub memory: Memory,
+    pub status: Arc<Status>,
+    pub access: Arc<AccessControl>,
+    pub audit: Arc<AuditTrail>,
+    pub writes: Arc<Writes>,
+    pub reads: Arc<Reads>,
+    pub streams: Arc<Streams>,
+    pub stats: Arc<ShardStats>,
+    pub consumer_groups: Arc<ConsumerGroups>,
+    pub tables: Arc<Tables>,
+    pub devices: Devices,
+    pub documents: Documents,
+    pub resources: Resources,
+    pub admin: Admin,
+
+    pub audit_writer: AuditWriter,
+    pub balancer: Balancer,
+    pub healer: Arc<Healer>,
+    pub migrator: Migrator,
+    pub retention: Arc<Retention>,
+    pub scaler: StreamScaler,
+    pub shard_mover: ShardMover,
+    pub tiering: Arc<TieredStorage>,
+
+    homes: Arc<Homes>,
+    loads: Arc<GroupLoads>,
+    readers: Arc<GroupReaders>,
 }
 
 impl std::ops::Deref for Service {
-    type Target = Shared;
+    type Target = Parts;
 
-    fn deref(&self) -> &Shared {
+    fn deref(&self) -> &Parts {
         &self.0
     }
 }
 
 impl Service {
-    /// Creates the functions. The node may join its cluster (`membership`) later. `dialer` connects to other nodes.
+    /// Creates the parts. The node may join its cluster (`membership`) later. `dialer` connects to other nodes.
+    #[rustfmt::skip] // one line per part
     pub fn new(
         config: &NodeConfig,
         membership: Arc<Membership>,
-        (index, tiering): (Arc<dyn RecordIndex>, Option<Arc<Tiering>>),
+        (index, bucket): (Arc<dyn RecordIndex>, Option<Arc<Tiering>>),
         clock: NodeClock,
         metrics: Arc<NodeMetrics>,
         dialer: Dialer,
         secrets: Secrets,
     ) -> Service {
-        let router = Router::new(membership.clone());
-        Service(Arc::new(Shared {
-            nodes: Nodes::new(dialer.clone(), router.clone()),
-            router,
-            open_ports: config.open_ports(),
-            dialer,
-            membership,
-            throttle: ThrottleTable::new(config.throttle, metrics.clone()),
-            shedder: Shedder::default(),
-            index,
-            tiering,
-            marker_error: Mutex::default(),
-            clock,
-            space: {
-                let has_ballast = config.preallocate && config.index == IndexKind::RocksDb;
-                let ballast = has_ballast.then(|| Ballast::of(&config.data_dir));
-                DiskSpace::new(config.data_dir.clone(), config.disk_reserve_bytes, ballast)
-            },
-            memory: Memory::new(config),
-            metrics,
-            subscriptions: Arc::new(Semaphore::new(config.max_subscriptions)),
-            seats: Seats::default(),
-            readers: Readers::default(),
-            members: Mutex::default(),
-            room_search: RoomSearch::default(),
-            partition_locks: PartitionLocks::default(),
-            scalers: Scalers::default(),
-            balancer: Balancer::default(),
-            healer: Healer::default(),
-            arrivals: Arrivals::default(),
-            coordinator: Coordinator::default(),
-            home: Home::of(config),
-            gifts: Gifts::of(config),
-            audit: config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone())),
-            keys: secrets.keys,
-            serves_tls: config.tls.is_some(),
-            sealing: Sealing::new(secrets.cluster_keys),
-            stopping: watch::channel(false).0,
-            told_to_stop: watch::channel(false).0,
-            leaving: AtomicBool::new(false),
-            settings: config.values(),
-            started: Instant::now(),
-            zone: config.zone.as_str().to_string(),
-            client_advertise: config.client_advertise.clone(),
-            default_retention_ms: config.default_retention_hours * 3_600_000,
-            group_expiry_hours: config.group_expiry_hours,
-            shard_count_limit: config.shard_count_limit,
-            election_timeout_ms: config.election_timeout_max_ms,
-            deadline: Duration::from_millis(config.request_deadline_ms),
+        let memory = Memory::new(config);
+        let space = Arc::new(disk_space(config));
+        let throttle = Arc::new(ThrottleTable::new(config.throttle, metrics.clone()));
+        let positions = Arc::new(Positions::default());
+        let audit_log = config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone()));
+        let sealing = Sealing::new(secrets.cluster_keys);
+
+        let cluster = Arc::new(Cluster::new(config, membership.clone(), dialer.clone(), clock, metrics));
+        let audit = Arc::new(AuditTrail::new(cluster.clone(), audit_log));
+        let status = Arc::new(Status::new(config, cluster.clone(), membership, dialer.clone(), sealing.clone(), space.clone()));
+        let loads = Arc::new(GroupLoads::new(cluster.clone(), status.clone(), throttle.clone()));
+        let homes = Arc::new(Homes::new(cluster.clone(), loads.clone()));
+        let tables = Arc::new(Tables::new(cluster.clone(), homes.clone(), space.clone()));
+        let access = Arc::new(AccessControl::new(config, cluster.clone(), tables.clone(), audit.clone(), secrets.keys));
+        let streams = Arc::new(Streams::new(config, cluster.clone(), access.clone(), sealing.clone(), bucket.as_deref()));
+        let writes = Arc::new(Writes::new(config, cluster.clone(), throttle.clone(), sealing.clone(), space.clone(), audit.clone()));
+        let readers = Arc::new(GroupReaders::new(cluster.clone(), index.clone(), sealing.clone(), bucket.clone(), memory.clone()));
+        let stats = Arc::new(ShardStats::new(cluster.clone(), readers.clone(), index, throttle.clone(), positions.clone()));
+        let reads = Arc::new(Reads::new(config, cluster.clone(), readers.clone(), throttle.clone(), positions, access.clone(), audit.clone(), memory.clone()));
+        let consumer_groups = Arc::new(ConsumerGroups::new(config, cluster.clone(), homes.clone(), access.clone(), stats.clone()));
+        let devices = Devices::new(cluster.clone(), access.clone(), audit.clone(), sealing.clone());
+        let documents = Documents::new(cluster.clone(), access.clone(), memory.clone());
+        let resources = Resources::new(cluster.clone(), homes.clone(), access.clone(), audit.clone(), streams.clone(), consumer_groups.clone(), sealing, memory.clone());
+
+        let audit_writer = AuditWriter::new(cluster.clone(), audit.clone(), writes.clone(), streams.clone());
+        let healer = Arc::new(Healer::new(config, cluster.clone(), status.clone()));
+        let balancer = Balancer::new(cluster.clone(), loads.clone(), healer.clone());
+        let migrator = Migrator::new(cluster.clone(), homes.clone(), tables.clone(), consumer_groups.clone(), space.clone());
+        let retention = Arc::new(Retention::new(cluster.clone(), readers.clone()));
+        let scaler = StreamScaler::new(cluster.clone(), stats.clone());
+        let shard_mover = ShardMover::new(cluster.clone(), loads.clone(), throttle, reads.clone(), stats.clone());
+        let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space, bucket));
+        let admin = Admin::new(config, cluster.clone(), status.clone(), loads.clone(), tiering.clone(), dialer, memory.clone());
+
+        Service(Arc::new(Parts {
+            cluster, memory, status, access, audit, writes, reads, streams, stats, consumer_groups, tables, devices, documents,
+            resources, admin, audit_writer, balancer, healer, migrator, retention, scaler, shard_mover, tiering, homes, loads, readers,
         }))
-    }
-
-    /// The longest that a call may take.
-    pub fn deadline(&self) -> Duration {
-        self.deadline
-    }
-
-    /// Waits until this node's replica of the catalog is open: before that, the node knows no streams.
-    pub async fn opened(&self) {
-        self.router.opened().await;
-    }
-
-    /// Waits until that replica is closed, because it ended.
-    pub async fn closed(&self) {
-        self.router.closed().await;
     }
 
     /// Whether the node has begun to stop.
     pub fn is_shutting_down(&self) -> bool {
-        *self.told_to_stop.borrow() || *self.stopping.borrow()
+        *self.status.told_to_stop().borrow() || self.reads.has_ended_subscriptions()
     }
+}
 
-    /// What the node holds for others.
-    pub fn memory(&self) -> &Memory {
-        &self.memory
-    }
-
-    /// Counts `bytes` of an answer until the caller has read them.
-    fn hold(&self, unread: &Unread, bytes: u64) -> Result<(), Error> {
-        unread.hold(self.memory.answers.hold(bytes).ok_or_else(Error::unread)?);
-        Ok(())
-    }
-
-    /// The metrics that count calls.
-    pub fn metrics(&self) -> Arc<NodeMetrics> {
-        self.metrics.clone()
-    }
-
-    /// All settings with their values, by name.
-    pub fn settings(&self) -> &BTreeMap<String, String> {
-        &self.settings
-    }
-
-    /// Ends all subscriptions, because the node stops: subscribers continue at another node.
-    pub fn end_subscriptions(&self) {
-        self.stopping.send_replace(true);
-    }
-
-    /// Measures the disk's free space.
-    pub async fn measure_space(&self) {
-        self.space.measure().await;
-        self.membership.groups().disk_full().store(self.space.full().is_some(), Relaxed);
-        let Some(space) = self.space.now() else { return };
-        self.metrics.disk_free.set(space.free as f64);
-        self.metrics.disk_size.set(space.total as f64);
-    }
-
-    /// Measures the node's own files, if space is short.
-    pub async fn measure_data_dir(&self) {
-        self.space.measure_data_dir().await;
-    }
-
-    /// This node's clock.
-    pub fn now_ms(&self) -> u64 {
-        self.clock.now_ms()
-    }
-
-    /// The time, for what lasts. The clock of a node that has just started may be wrong by hours: then it refuses, and another
-    /// node may know.
-    pub fn agreed_ms(&self) -> Result<u64, Error> {
-        if self.clock.is_settled() || planted(Bug::UnsettledTimeTaken) {
-            return Ok(self.clock.now_ms());
-        }
-        let why = "this node has just started, and does not know yet what time it is";
-        Err(Error::new(Reason::NoLeader, why).retry(Duration::from_millis(100)))
-    }
-
-    /// Notices which groups this node has started to lead: their shards' token buckets fill from then on.
-    pub async fn notice_leaderships(&self, groups: &Groups) {
-        self.throttle.notice(groups);
-    }
-
-    /// Drops the counters of deleted streams and forgotten shards.
-    pub async fn clear_counts(&self, catalog: &CatalogHandle) {
-        // Copied first, so that only one lock is held at a time.
-        let indexes = |it: &Stream| it.shards.keys().copied().collect();
-        let streams: BTreeMap<StreamId, (u32, BTreeSet<u32>)> =
-            catalog.state(|c| c.streams().map(|it| (it.id, (it.next_shard, indexes(it)))).collect());
-        self.sealing.retain(|stream| streams.contains_key(&stream));
-        self.throttle.retain(|shard| {
-            // An index that this node does not know yet belongs to a new child shard: keep its counters.
-            let known = streams.get(&shard.stream);
-            known.is_some_and(|(next, indexes)| shard.index >= *next || indexes.contains(&shard.index))
-        });
-    }
+fn disk_space(config: &NodeConfig) -> DiskSpace {
+    let has_ballast = config.preallocate && config.index == IndexKind::RocksDb;
+    let ballast = has_ballast.then(|| Ballast::of(&config.data_dir));
+    DiskSpace::new(config.data_dir.clone(), config.disk_reserve_bytes, ballast)
 }

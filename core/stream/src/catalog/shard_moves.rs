@@ -42,6 +42,27 @@ pub struct HopOrders {
     pub settings: SetSettings,
 }
 
+/// A copy of all that the catalog knows about one stream's moves.
+#[derive(Clone, Debug)]
+pub struct PendingMoves {
+    stream: StreamId,
+    moves: ShardMoves,
+    settings: SetSettings,
+}
+
+impl PendingMoves {
+    /// The orders for each hop.
+    pub fn orders(&self, at_ms: u64) -> Vec<HopOrders> {
+        let revision = self.moves.revision;
+        let orders = self.moves.hops.iter().map(|(&hop, shards)| HopOrders {
+            hop,
+            seal: SealExtents { at_ms, stream: self.stream, revision, shards: shards.iter().copied().collect() },
+            settings: self.settings.clone(),
+        });
+        orders.collect()
+    }
+}
+
 impl Catalog {
     /// The moves in progress.
     pub fn shard_moves(&self) -> &BTreeMap<StreamId, ShardMoves> {
@@ -55,13 +76,14 @@ impl Catalog {
 
     /// What is left to do of a stream's moves.
     pub fn hop_orders(&self, id: StreamId, at_ms: u64) -> Vec<HopOrders> {
-        let Some((moves, stream)) = self.shard_moves.get(&id).zip(self.stream_by_id(id)) else { return Vec::new() };
-        let orders = moves.hops.iter().map(|(&hop, shards)| HopOrders {
-            hop,
-            seal: SealExtents { at_ms, stream: id, revision: moves.revision, shards: shards.iter().copied().collect() },
-            settings: self.settings_of(stream, moves.revision),
-        });
-        orders.collect()
+        self.pending_moves(id).map(|pending| pending.orders(at_ms)).unwrap_or_default()
+    }
+
+    /// The stream's moves that are not committed yet, if it has any.
+    pub fn pending_moves(&self, id: StreamId) -> Option<PendingMoves> {
+        let moves = self.shard_moves.get(&id)?.clone();
+        let settings = self.settings_of(self.stream_by_id(id)?, moves.revision);
+        Some(PendingMoves { stream: id, moves, settings })
     }
 
     pub(super) fn begin_shard_moves(&mut self, id: StreamId, hops: &Hops) -> Result<(), CatalogError> {

@@ -66,7 +66,7 @@ impl TableRequest<'_> {
         }
         let Some(Value::S(document)) = item.get_mut(DOCUMENT) else { return Ok(()) };
         let Some(stored) = ca_key(document) else { return Ok(()) };
-        if let Some(key) = self.api.service.reveal_ca_key(&self.call, table, &stored).await? {
+        if let Some(key) = self.api.service.devices.reveal_ca_key(&self.call, table, &stored).await? {
             set_ca_key(document, key);
         }
         Ok(())
@@ -76,12 +76,12 @@ impl TableRequest<'_> {
         let service = &self.api.service;
         let Some(document) = new_document(what)? else { return Ok(()) };
         // Otherwise any account could make the nodes, and a restore, report a missing cluster key.
-        if service.lacks_cluster_key_for(document) {
+        if service.devices.lacks_cluster_key_for(document) {
             return Err(TableFault::invalid("the CA's key is encrypted with a cluster key that this node lacks"));
         }
         if let Some(key) = ca_key(document).filter(|key| !key.starts_with(ENCRYPTED_KEY))
-            && let Some(encrypted) = service.encrypt_ca_key(table, &key)
-            && service.guards_devices().await?
+            && let Some(encrypted) = service.devices.encrypt_ca_key(table, &key)
+            && service.devices.guards_devices().await?
         {
             set_ca_key(document, encrypted);
         }
@@ -95,12 +95,12 @@ impl TableRequest<'_> {
         }
         if let Some(document) = new_document(what)? {
             for (stream, delivery) in outputs(document)? {
-                self.api.service.authorize_rule_output(&self.call, &stream, delivery).await?;
+                self.api.service.devices.authorize_rule_output(&self.call, &stream, delivery).await?;
             }
         } else if matches!(what, What::Update(..)) {
             return Ok(());
         }
-        if self.api.service.guards_devices().await? {
+        if self.api.service.devices.guards_devices().await? {
             let author = Value::S(user.arn());
             match what {
                 What::Put(item) => drop(item.insert(AUTHOR.into(), author)),

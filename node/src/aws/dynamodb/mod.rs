@@ -201,11 +201,11 @@ impl Shared {
         let answer = asked.carry_out(operation, Input::of(&raw)?).boxed().await;
         let is_denied = answer.as_ref().is_err_and(|fault| fault.kind.ends_with("AccessDeniedException"));
         let row = Operation::find(SIGNED_FOR, operation);
-        if let Some(row) = row.filter(|row| self.service.audits(&asked.call, row, is_denied)) {
+        if let Some(row) = row.filter(|row| self.service.audit.audits(&asked.call, row, is_denied)) {
             let event = Event::new(&asked.call.principal, row, Parameters::from_json(body, AUDITED));
             // A transaction has no action of its own.
             let event = Event { action: row.id.into(), ..event };
-            self.service.note_event(match &answer {
+            self.service.audit.note_event(match &answer {
                 Ok(_) => event,
                 Err(fault) => event.failed(&fault.kind, &fault.message),
             });
@@ -294,11 +294,11 @@ impl TableRequest<'_> {
 
     async fn allows(&self, operation: &str, table: TableTarget) -> Result<(), TableFault> {
         let operation = Operation::find(SIGNED_FOR, operation).expect("every served operation has a row");
-        Ok(self.api.service.authorize(&self.call, operation, Intent::On(Target::Table(table))).await?)
+        Ok(self.api.service.access.authorize(&self.call, operation, Intent::On(Target::Table(table))).await?)
     }
 
     async fn read(&self, read: TableRead) -> Result<TableAnswer, TableFault> {
-        match self.api.service.tables(&self.call, &TableCall::Read(read)).await?? {
+        match self.api.service.tables.call(&self.call, &TableCall::Read(read)).await?? {
             TableResult::Read(answer) => Ok(answer),
             TableResult::Written(_) => Err(TableFault::internal("a question was answered as a change")),
         }
@@ -308,7 +308,7 @@ impl TableRequest<'_> {
         if let TableCommand::Write(writes) | TableCommand::WriteOnce { writes, .. } = &mut change {
             self.guard(writes).boxed().await?;
         }
-        match self.api.service.tables(&self.call, &TableCall::Change(change)).await? {
+        match self.api.service.tables.call(&self.call, &TableCall::Change(change)).await? {
             Ok(TableResult::Written(written)) => Ok(Ok(written)),
             Ok(TableResult::Read(_)) => Err(TableFault::internal("a change was answered as a question")),
             Err(refused) => Ok(Err(refused)),

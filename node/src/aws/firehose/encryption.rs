@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 use super::FirehoseCall;
 use crate::aws::wire::fault::Fault;
 use crate::aws::wire::members::{Member, word};
-use crate::call::Error;
-use crate::service::Freshness;
+use crate::call::{Error, Freshness};
 
 pub(super) const MEMBER: &str = "DeliveryStreamEncryptionConfigurationInput";
 
@@ -59,7 +58,7 @@ impl FirehoseCall<'_> {
         for stream in streams {
             if self.key_id(stream).await? != key_id {
                 let change = AttributeChange::Encryption { key: key_id.clone() };
-                self.api.service.change_attributes(&self.call, stream, change).await?;
+                self.api.service.streams.change_attributes(&self.call, stream, change).await?;
             }
         }
         self.wait_until_active(streams).await
@@ -67,7 +66,7 @@ impl FirehoseCall<'_> {
 
     async fn wait_until_active(&self, streams: [&StreamName; 2]) -> Result<(), Error> {
         for stream in streams {
-            while self.api.service.stream(&self.call, stream, Freshness::Fresh).await?.stream.status
+            while self.api.service.cluster.stream(&self.call, stream, Freshness::Fresh).await?.stream.status
                 != StreamStatus::Active
             {
                 time::sleep(UPDATING_POLL).await;
@@ -88,6 +87,6 @@ impl FirehoseCall<'_> {
     }
 
     async fn key_id(&self, stream: &StreamName) -> Result<Option<String>, Error> {
-        Ok(self.api.service.attributes(&self.call, stream).await?.attributes.encryption_key)
+        Ok(self.api.service.streams.attributes(&self.call, stream).await?.attributes.encryption_key)
     }
 }

@@ -31,8 +31,8 @@ use super::wire::fault::{Fault, FaultKind};
 use super::wire::members::{self, Member, without_nulls};
 use crate::access::Operation;
 use crate::audit::{Event, Parameters};
-use crate::call::{Call, Origin};
-use crate::service::{AuthorizationError, Freshness, Intent, Target};
+use crate::call::{Call, Freshness, Origin};
+use crate::service::{AuthorizationError, Intent, Target};
 
 const TARGET: &str = "Firehose_20150804.";
 const SERVICE: &str = "firehose";
@@ -119,7 +119,7 @@ impl FirehoseCall<'_> {
             }
             _ => Intent::On(Target::Resource(self.key()?)),
         };
-        self.api.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
+        self.api.service.access.authorize(&self.call, operation, intent).await.map_err(|error| match error {
             AuthorizationError::Denied { denied: why, .. } => denied(*why),
             AuthorizationError::Unresolved(error) => self.fault(error),
         })
@@ -127,12 +127,12 @@ impl FirehoseCall<'_> {
 
     fn audit(&self, operation: &'static Operation, fault: Option<&Fault>) {
         let is_denied = fault.is_some_and(|fault| fault.kind == FaultKind::AccessDenied);
-        if !self.api.service.audits(&self.call, operation, is_denied) {
+        if !self.api.service.audit.audits(&self.call, operation, is_denied) {
             return;
         }
         let parameters = AUDITED.iter().fold(Parameters::new(), |chosen, name| chosen.with(name, &self.input[name]));
         let event = Event::new(&self.call.principal, operation, parameters);
-        self.api.service.note_event(match fault {
+        self.api.service.audit.note_event(match fault {
             None => event,
             Some(fault) => event.failed(fault.kind.name(), fault.message.as_deref().unwrap_or_default()),
         });
@@ -158,7 +158,12 @@ impl FirehoseCall<'_> {
     }
 
     async fn resource(&self, freshness: Freshness) -> Result<Resource, Fault> {
-        self.api.service.stored_resource(&self.call, &self.key()?, freshness).await.map_err(|error| self.fault(error))
+        self.api
+            .service
+            .resources
+            .stored_resource(&self.call, &self.key()?, freshness)
+            .await
+            .map_err(|error| self.fault(error))
     }
 
     /// The resource, for an operation that only DirectPut has.

@@ -19,8 +19,7 @@ use serde_json::{Value, json};
 use super::{BODY_BYTES_MAX, FirehoseCall};
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::members::Member;
-use crate::call::{Certainty, Error, PutOptions, Reason};
-use crate::service::Freshness;
+use crate::call::{Certainty, Error, Freshness, PutOptions, Reason};
 
 /// Firehose's limits.
 pub(super) const BATCH_BYTES_MAX: usize = 4 << 20;
@@ -65,7 +64,7 @@ impl FirehoseCall<'_> {
             Reason::StreamNotFound | Reason::StreamNotActive(_) => Error { reason: Reason::ResourceNotFound, ..error },
             _ => error,
         });
-        Ok((outcomes.map_err(|error| self.fault(error))?, self.api.service.is_encrypted(&stream)))
+        Ok((outcomes.map_err(|error| self.fault(error))?, self.api.service.streams.is_encrypted(&stream)))
     }
 
     async fn spread(&self, stream: &StreamName, records: &[Bytes]) -> Result<Vec<Outcome>, Error> {
@@ -97,7 +96,7 @@ impl FirehoseCall<'_> {
         let key = PartitionKey::new(Bytes::from(format!("{:08x}", hash >> 96))).expect("eight digits are a key");
         let record = |data| Record { partition_key: key.clone(), explicit_hash: Some(HashKey(hash)), data };
         let records = records.into_iter().map(record).collect();
-        let verdicts = self.api.service.put(&self.call, stream, records, &PutOptions::default()).await?;
+        let verdicts = self.api.service.writes.put(&self.call, stream, records, &PutOptions::default()).await?;
         Ok(verdicts.into_iter().map(|verdict| verdict.outcome).collect())
     }
 }

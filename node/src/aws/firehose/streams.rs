@@ -11,7 +11,8 @@ use super::{FirehoseCall, NAME_CHARS_MAX, encryption, tags};
 use crate::aws::deliveries::{spec, waiting_reason};
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::members::{Member, consume, word};
-use crate::service::{Freshness, NewResource, ResourceSecrets, ResourceUpdate, ResourceView};
+use crate::call::Freshness;
+use crate::service::{NewResource, ResourceSecrets, ResourceUpdate, ResourceView};
 
 /// Whether a type owns its source.
 const TYPES: &[(&str, bool)] = &[("DirectPut", true), ("KinesisStreamAsSource", false)];
@@ -29,12 +30,13 @@ impl FirehoseCall<'_> {
         draft.check_destination()?;
         let (spec, secrets) = (draft.spec.encode_to_vec().into(), ResourceSecrets(draft.secrets));
         let new = NewResource { spec, secrets, tags, ..NewResource::default() };
-        let created = service.create_resource(&self.call, &key, new).await.map_err(|error| self.fault(error))?;
+        let created =
+            service.resources.create_resource(&self.call, &key, new).await.map_err(|error| self.fault(error))?;
         if key_id.is_some()
             && let Err(error) = self.set_encryption(&created.resource, key_id).await
         {
             // Otherwise producers would find it, and their records would be stored unencrypted.
-            service.delete_resource(&self.call, &key).await.map_err(|error| self.fault(error))?;
+            service.resources.delete_resource(&self.call, &key).await.map_err(|error| self.fault(error))?;
             return Err(self.fault(error));
         }
         Ok(json!({"DeliveryStreamARN": created.arn}))
@@ -72,14 +74,24 @@ impl FirehoseCall<'_> {
         draft.check_destination()?;
         let (spec, secrets) = (draft.spec.encode_to_vec().into(), ResourceSecrets(draft.secrets));
         let update = ResourceUpdate { if_version, spec, secrets, ..ResourceUpdate::default() };
-        self.api.service.update_resource(&self.call, &self.key()?, update).await.map_err(|error| self.fault(error))?;
+        self.api
+            .service
+            .resources
+            .update_resource(&self.call, &self.key()?, update)
+            .await
+            .map_err(|error| self.fault(error))?;
         Ok(json!({}))
     }
 
     pub(super) async fn delete(&self) -> Result<Value, Fault> {
         // The flag overrides a KMS grant that can't be retired. Here, there are no grants.
         self.read(|request| request.get("AllowForceDelete").flag())?;
-        self.api.service.delete_resource(&self.call, &self.key()?).await.map_err(|error| self.fault(error))?;
+        self.api
+            .service
+            .resources
+            .delete_resource(&self.call, &self.key()?)
+            .await
+            .map_err(|error| self.fault(error))?;
         Ok(json!({}))
     }
 
@@ -89,9 +101,10 @@ impl FirehoseCall<'_> {
             Ok(request.get("ExclusiveStartDestinationId").text(1..=100)? < Some(destination::ID))
         })?;
         let (service, fault) = (&self.api.service, |error| self.fault(error));
-        let view = service.describe_resource(&self.call, &self.key()?).await.map_err(fault)?;
+        let view = service.resources.describe_resource(&self.call, &self.key()?).await.map_err(fault)?;
         let (resource, spec) = (&view.resource, spec(&view.resource)?);
-        let source = service.stream(&self.call, &resource.source.name, Freshness::Known).await.map_err(fault)?;
+        let source =
+            service.cluster.stream(&self.call, &resource.source.name, Freshness::Known).await.map_err(fault)?;
         let encryption = self.describe_encryption(resource).await.map_err(fault)?;
         Ok(json!({"DeliveryStreamDescription": {
             "DeliveryStreamName": self.name(),

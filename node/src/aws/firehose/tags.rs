@@ -10,7 +10,7 @@ use super::FirehoseCall;
 use crate::aws::names::is_tag_text;
 use crate::aws::wire::fault::Fault;
 use crate::aws::wire::members::Member;
-use crate::service::Freshness;
+use crate::call::Freshness;
 
 const KEY_CHARS: RangeInclusive<usize> = 1..=128;
 
@@ -31,6 +31,7 @@ impl FirehoseCall<'_> {
     async fn change_tags(&self, set: BTreeMap<String, String>, remove: BTreeSet<String>) -> Result<Value, Fault> {
         self.api
             .service
+            .resources
             .tag_resource(&self.call, &self.key()?, set, remove)
             .await
             .map_err(|error| self.fault(error))?;

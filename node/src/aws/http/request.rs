@@ -47,7 +47,7 @@ pub(in crate::aws) async fn receive_signed(
     may_begin: impl Fn(&[u8]) -> bool,
 ) -> Result<SignedRequest, Fault> {
     let (head, body) = request.into_parts();
-    let claim = match api.identity.claim(&head, api.service.now_ms()) {
+    let claim = match api.identity.claim(&head, api.service.cluster.now_ms()) {
         Ok(claim) => claim,
         Err(fault) => {
             let body = drain(body, bytes_max, until).await;

@@ -42,12 +42,12 @@ const WARM_MIBPS_MAX: i64 = 10_240;
 
 impl KinesisCall<'_> {
     pub(super) async fn attributes(&self, stream: &Named) -> Result<Attributes, Fault> {
-        let found = self.api.service.attributes(&self.call, &stream.name).await;
+        let found = self.api.service.streams.attributes(&self.call, &stream.name).await;
         found.map(|it| it.attributes).map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
     pub(super) async fn change(&self, stream: &Named, change: AttributeChange) -> Result<Changed, Fault> {
-        let changed = self.api.service.change_attributes(&self.call, &stream.name, change).await;
+        let changed = self.api.service.streams.change_attributes(&self.call, &stream.name, change).await;
         changed.map_err(|error| match error.field.as_str() {
             "policy" => Fault::argument(format!("Policy is not valid: {}.", error.without_field())),
             _ => of_call(&error, &Subject::stream(stream)),
@@ -173,7 +173,7 @@ impl KinesisCall<'_> {
     /// The EncryptionType in answers about records that are put into or read from a stream; `None` if the stream is not
     /// encrypted.
     pub(super) fn encryption(&self, stream: &StreamName) -> Option<&'static str> {
-        self.api.service.is_encrypted(stream).then_some(KMS)
+        self.api.service.streams.is_encrypted(stream).then_some(KMS)
     }
 
     pub(super) async fn set_monitoring(&self, input: &Structure, on: bool) -> Result<Structure, Fault> {
@@ -226,7 +226,7 @@ impl KinesisCall<'_> {
 
     async fn account(&self, committed: Option<bool>) -> Result<AccountUse, Fault> {
         let namespace = self.api.home.namespace(&self.caller.account, &self.caller.region).unwrap_or_default();
-        let found = self.api.service.account(&self.call, &namespace, committed).await;
+        let found = self.api.service.streams.account(&self.call, &namespace, committed).await;
         found.map_err(|error| of_call(&error, &Subject::iterator(&self.caller)))
     }
 

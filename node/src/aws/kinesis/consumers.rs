@@ -62,7 +62,7 @@ impl KinesisCall<'_> {
     pub(super) async fn list_consumers(&self, input: &Structure) -> Result<Structure, Fault> {
         let stream = self.stream(input)?;
         let (service, subject, name) = (&self.api.service, Subject::stream(&stream), stream.name.as_str());
-        let after = input.text("NextToken").map(|token| service.consumer_page(name, token)).transpose();
+        let after = input.text("NextToken").map(|token| service.streams.consumer_page(name, token)).transpose();
         let after = after.map_err(|error| of_call(&error, &subject))?.unwrap_or_default();
         let limit = input.integer("MaxResults").unwrap_or(PAGE) as usize;
         let Attributes { consumers, .. } = self.attributes(&stream).await?;
@@ -70,7 +70,7 @@ impl KinesisCall<'_> {
         let more = later.len() > limit;
         later.truncate(limit);
         let next = match later.last() {
-            Some((last, _)) if more => Some(service.consumer_token(name, last.as_str())),
+            Some((last, _)) if more => Some(service.streams.consumer_token(name, last.as_str())),
             _ => None,
         };
         let next = next.transpose().map_err(|error| of_call(&error, &subject))?;

@@ -1,6 +1,6 @@
 //! What a Kinesis request says about itself: its intent, for authorization, and its members for the audit log.
 //!
-//! Not here: the decision (`service/authorization.rs`).
+//! Not here: the decision (`service/access/`).
 
 use futures_util::FutureExt;
 
@@ -66,7 +66,7 @@ impl KinesisCall<'_> {
         let resource = if on_channel.is_some() { None } else { self.addressed(operation, input).boxed().await? };
         if is_user {
             let intent = on_channel.map_or_else(|| self.intent(operation, input, resource.clone()), Ok)?;
-            self.api.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
+            self.api.service.access.authorize(&self.call, operation, intent).await.map_err(|error| match error {
                 AuthorizationError::Denied { denied: why, .. } => denied(*why),
                 AuthorizationError::Unresolved(error) => of_call(&error, &Subject::iterator(&self.caller)),
             })?;

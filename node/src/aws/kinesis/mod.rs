@@ -100,7 +100,7 @@ impl Shared {
         let call = Call { principal, origin: Origin::Client, deadline, unread };
         let asked = KinesisCall { api: self, caller, reader, producer, is_dry_run: input.is_set("DryRun"), call };
         let audits = |fault: Option<&Fault>| {
-            self.service.audits(
+            self.service.audit.audits(
                 &asked.call,
                 operation,
                 fault.is_some_and(|fault| fault.kind == FaultKind::AccessDenied),
@@ -114,7 +114,7 @@ impl Shared {
         };
         if audits(served.as_ref().err()) {
             let event = Event::new(&asked.call.principal, operation, request.unwrap_or_default());
-            self.service.note_event(match &served {
+            self.service.audit.note_event(match &served {
                 Ok(_) => event,
                 Err(fault) => event.failed(fault.kind.name(), fault.message.as_deref().unwrap_or_default()),
             });

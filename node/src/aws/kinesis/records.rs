@@ -33,7 +33,7 @@ impl KinesisCall<'_> {
     pub(super) async fn put_record(&self, mut input: Structure) -> Result<Structure, Fault> {
         let stream = self.stream(&input)?;
         if let Some(number) = input.text("SequenceNumberForOrdering") {
-            numbers::check_ordering(number, self.api.service.now_ms() / 1000, &Subject::stream(&stream))?;
+            numbers::check_ordering(number, self.api.service.cluster.now_ms() / 1000, &Subject::stream(&stream))?;
         }
         let record = record(&mut input)?;
         let verdict = self.put(&stream, vec![record], "data").await?.pop().expect("one record has one verdict");
@@ -83,10 +83,10 @@ impl KinesisCall<'_> {
             _ => of_record(&error, &Subject::stream(stream)),
         };
         if self.is_dry_run {
-            self.api.service.check_put(&stream.name, &records, &options).await.map_err(fault)?;
+            self.api.service.writes.check_put(&stream.name, &records, &options).await.map_err(fault)?;
         }
         self.end_dry_run()?;
-        self.api.service.put(&self.call, &stream.name, records, &options).await.map_err(fault)
+        self.api.service.writes.put(&self.call, &stream.name, records, &options).await.map_err(fault)
     }
 
     /// The records' numbers, if the caller gives them any: they follow the first one's.
@@ -120,7 +120,7 @@ impl KinesisCall<'_> {
         let subject = Subject::shard(&stream, shard);
         // Kinesis looks for the shard before it checks the other parameters. If the stream does not exist, it says that
         // the shard does not.
-        let created_s = self.api.service.shard_created_s(&stream.name, shard).await;
+        let created_s = self.api.service.cluster.shard_created_s(&stream.name, shard).await;
         let created_s = created_s.map_err(|error| match error.reason {
             Reason::StreamNotFound => subject.no_shard(),
             _ => of_record(&error, &subject),
@@ -129,10 +129,10 @@ impl KinesisCall<'_> {
             rates.count_iterator(&stream, shard)?;
         }
         let start = Start::of(input, "ShardIteratorType", "StartingSequenceNumber")?;
-        start.not_in_the_future(self.api.service.now_ms())?;
+        start.not_in_the_future(self.api.service.cluster.now_ms())?;
         let beginning = start.beginning("GetShardIterator", &subject);
         let from = start.read(beginning.as_ref(), created_s)?;
-        let begun = self.api.service.iterator(&self.call, &stream.name, shard, from).await;
+        let begun = self.api.service.reads.iterator(&self.call, &stream.name, shard, from).await;
         let begun = begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
         self.end_dry_run()?;
         Ok(Structure::new().with("ShardIterator", iterator::encode(&begun.iterator, stream.name.as_str())))
@@ -146,9 +146,9 @@ impl KinesisCall<'_> {
         let (service, home) = (&self.api.service, &self.api.home);
         let invalid = || Fault::argument("Invalid ShardIterator.");
         let given = iterator::decode(input.needed("ShardIterator")).ok_or_else(invalid)?;
-        let token = service.read_iterator(&given.token);
+        let token = service.cluster.read_iterator(&given.token);
         let token = token.map_err(|error| of_record(&error, &Subject::iterator(&self.caller)))?;
-        let stream = match service.stream_with(token.shard).await {
+        let stream = match service.cluster.stream_with(token.shard).await {
             // No account owns the stream if this API did not create its namespace.
             Ok(name) => home.of_name(name.as_str()).ok_or_else(invalid)?,
             Err(error) => {
@@ -165,14 +165,16 @@ impl KinesisCall<'_> {
         let service = &self.api.service;
         let (stream, text, token) = self.opened_iterator(input).await?;
         if self.is_dry_run {
-            token.check_age(service.now_ms()).map_err(|_| expired(token.issued_ms, service.now_ms()))?;
+            token
+                .check_age(service.cluster.now_ms())
+                .map_err(|_| expired(token.issued_ms, service.cluster.now_ms()))?;
         }
         self.end_dry_run()?;
         let subject = Subject::shard(&stream, token.shard.index);
         let limit = input.integer("Limit").map_or(GET_RECORDS_MAX, |it| it as usize);
-        let read = service.records(&self.call, &text, limit, &self.reader).await;
+        let read = service.reads.records(&self.call, &text, limit, &self.reader).await;
         let read = read.map_err(|error| match of_record(&error, &subject) {
-            Fault { kind: FaultKind::ExpiredIterator, .. } => expired(token.issued_ms, service.now_ms()),
+            Fault { kind: FaultKind::ExpiredIterator, .. } => expired(token.issued_ms, service.cluster.now_ms()),
             fault => fault,
         })?;
         let encryption = self.encryption(&stream.name);

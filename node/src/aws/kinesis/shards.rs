@@ -41,7 +41,10 @@ impl KinesisCall<'_> {
         let from = token.map_or(ShardFrom::Start(filter), ShardFrom::Token);
         let limit = input.integer("MaxResults").unwrap_or(PAGE).min(PAGE) as usize;
         let service = &self.api.service;
-        let page = service.list_shards(&self.call, &stream.name, &from, limit, service.available_freshness()).await;
+        let page = service
+            .streams
+            .list_shards(&self.call, &stream.name, &from, limit, service.status.available_freshness())
+            .await;
         let page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         Ok(Structure::new()
             .with("Shards", shards(&page))
@@ -74,7 +77,7 @@ impl KinesisCall<'_> {
         let stream = self.stream(input)?;
         let (shard, at) = (stream.shard(input.needed("ShardToSplit"))?, input.needed("NewStartingHashKey"));
         let at = self.check_split(&stream, shard, at).await?;
-        let split = self.api.service.split(&self.call, &stream.name, shard, at).await;
+        let split = self.api.service.streams.split(&self.call, &stream.name, shard, at).await;
         split.map_err(|error| not_changed(&error, &stream, shard))
     }
 
@@ -130,7 +133,7 @@ impl KinesisCall<'_> {
         {
             return Err(not_adjacent());
         }
-        let merged = self.api.service.merge(&self.call, &stream.name, shard, adjacent).await;
+        let merged = self.api.service.streams.merge(&self.call, &stream.name, shard, adjacent).await;
         merged.map_err(|error| match error.reason {
             Reason::Invalid => not_adjacent(),
             _ => not_changed(&error, &stream, shard),
@@ -144,7 +147,7 @@ impl KinesisCall<'_> {
         self.check_account(false, (target - i64::from(open)).max(0)).await?;
         let shards = u32::try_from(target).unwrap_or(u32::MAX);
         let scale = Scale { shards, shares: Shares::Equal, unbounded: false };
-        let before = self.api.service.scale(&self.call, &stream.name, scale).await;
+        let before = self.api.service.streams.scale(&self.call, &stream.name, scale).await;
         let before = before.map_err(|error| match of_call(&error, &Subject::stream(&stream)) {
             // The number of shards is the only argument, and Kinesis reports a number above its maximum as an exceeded
             // limit.

@@ -19,9 +19,9 @@ use super::shards::{after_shard, shards};
 use super::{KinesisCall, attributes};
 use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::value::{Structure, time};
-use crate::call::status_name;
+use crate::call::{Freshness, NewStream, StreamChange, status_name};
 use crate::routing::StreamRoutes;
-use crate::service::{Freshness, NewStream, ShardFrom, StreamChange, StreamFrom};
+use crate::service::{ShardFrom, StreamFrom};
 
 const HOUR_MS: u64 = 3_600_000;
 /// Kinesis' bounds, in hours; the cluster's maximum may be lower.
@@ -62,7 +62,7 @@ impl KinesisCall<'_> {
         let (stream, new) = (self.stream(input)?, self.new_stream(input)?);
         let warm = input.integer("WarmThroughputMiBps").map(attributes::warm).transpose()?;
         self.check_account(new.mode == StreamMode::OnDemand, new.shards.into()).await?;
-        let created = self.api.service.create_stream(&self.call, new).await;
+        let created = self.api.service.streams.create_stream(&self.call, new).await;
         created.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         if let Some(mibps) = warm {
             // The catalog takes this attribute only once the shards are open.
@@ -84,12 +84,12 @@ impl KinesisCall<'_> {
             );
             return Err(Fault::new(FaultKind::ResourceInUse, text));
         }
-        let deleted = self.api.service.delete_stream(&self.call, &stream.name).await;
+        let deleted = self.api.service.streams.delete_stream(&self.call, &stream.name).await;
         deleted.map_err(|error| of_call(&error, &Subject::stream(&stream)))
     }
 
     pub(super) async fn described(&self, stream: &Named) -> Result<Arc<StreamRoutes>, Fault> {
-        let found = self.api.service.stream(&self.call, &stream.name, Freshness::Fresh).await;
+        let found = self.api.service.cluster.stream(&self.call, &stream.name, Freshness::Fresh).await;
         found.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 
@@ -109,8 +109,12 @@ impl KinesisCall<'_> {
     pub(super) async fn available_description(&self, stream: &Named) -> Result<(Arc<StreamRoutes>, Attributes), Fault> {
         let service = &self.api.service;
         let fault = |error| of_call(&error, &Subject::stream(stream));
-        let routes = service.stream(&self.call, &stream.name, service.available_freshness()).await.map_err(fault)?;
-        let attributes = service.known_attributes(routes.stream.id).map_err(fault)?;
+        let routes = service
+            .cluster
+            .stream(&self.call, &stream.name, service.status.available_freshness())
+            .await
+            .map_err(fault)?;
+        let attributes = service.streams.known_attributes(routes.stream.id).map_err(fault)?;
         Ok((routes, attributes))
     }
 
@@ -120,13 +124,16 @@ impl KinesisCall<'_> {
         let limit = input.integer("Limit").unwrap_or(PAGE).min(PAGE) as usize;
         let filter = input.text("ExclusiveStartShardId").map(after_shard).transpose()?.unwrap_or(ShardFilter::All);
         let (from, service) = (ShardFrom::Start(filter), &self.api.service);
-        let page = service.list_shards(&self.call, &stream.name, &from, limit, service.available_freshness()).await;
+        let page = service
+            .streams
+            .list_shards(&self.call, &stream.name, &from, limit, service.status.available_freshness())
+            .await;
         let mut page = page.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         // A stream that is being created has shards that can't be used yet; Kinesis shows none.
         if page.routes.stream.status == StreamStatus::Creating {
             page.shards.clear();
         }
-        let known = service.known_attributes(page.routes.stream.id);
+        let known = service.streams.known_attributes(page.routes.stream.id);
         let known = known.map_err(|error| of_call(&error, &Subject::stream(&stream)))?;
         let description = attributes::describe(common(&stream, &page.routes), &known)
             .with("Shards", shards(&page))
@@ -159,7 +166,10 @@ impl KinesisCall<'_> {
             }
         };
         let (namespace, service) = (home.namespace(account, region).unwrap_or_default(), &self.api.service);
-        let page = service.list_streams(&self.call, Some(&namespace), from, limit, service.available_freshness()).await;
+        let page = service
+            .streams
+            .list_streams(&self.call, Some(&namespace), from, limit, service.status.available_freshness())
+            .await;
         let page = page.map_err(|error| of_call(&error, &Subject::iterator(&self.caller)))?;
         let named = page.streams.iter().filter_map(|it| Some((home.of_name(it.stream.name.as_str())?, it)));
         let streams: Vec<(Named, &Arc<StreamRoutes>)> = named.collect();
@@ -220,7 +230,7 @@ impl KinesisCall<'_> {
     }
 
     async fn update(&self, stream: &Named, change: StreamChange) -> Result<(), Fault> {
-        let updated = self.api.service.update_stream(&self.call, &stream.name, change).await;
+        let updated = self.api.service.streams.update_stream(&self.call, &stream.name, change).await;
         updated.map_err(|error| of_call(&error, &Subject::stream(stream)))
     }
 }

@@ -39,7 +39,7 @@ impl KinesisCall<'_> {
         let shard = stream.shard(input.needed("ShardId"))?;
         let subject = Subject::shard(&stream, shard);
         let beginning = start.beginning("SubscribeToShard", &subject);
-        let created_s = self.api.service.shard_created_s(&stream.name, shard).await;
+        let created_s = self.api.service.cluster.shard_created_s(&stream.name, shard).await;
         let created_s = created_s.map_err(|error| of_record(&error, &subject))?;
         let it = Subscribe {
             stream: stream.name.clone(),
@@ -50,11 +50,11 @@ impl KinesisCall<'_> {
             reader: String::new(),
         };
         if self.is_dry_run {
-            let begun = self.api.service.iterator(&self.call, &stream.name, shard, it.from).await;
+            let begun = self.api.service.reads.iterator(&self.call, &stream.name, shard, it.from).await;
             begun.map_err(|error| begin_fault(&error, &subject, beginning.as_ref()))?;
         }
         self.end_dry_run()?;
-        let events = self.api.service.subscribe(&self.call, &it).await;
+        let events = self.api.service.reads.subscribe(&self.call, &it).await;
         let events = events.map_err(|error| match begin_fault(&error, &subject, beginning.as_ref()) {
             fault if fault.kind == FaultKind::ResourceInUse => {
                 let shard = subject.shard_name();
@@ -70,7 +70,7 @@ impl KinesisCall<'_> {
         let (service, name, on) = (self.api.service.clone(), stream.name.clone(), subject.clone());
         let rest = events.map(move |event| match event {
             Ok(event) => {
-                let event = to_event(event, first_number, service.is_encrypted(&name).then_some(KMS));
+                let event = to_event(event, first_number, service.streams.is_encrypted(&name).then_some(KMS));
                 Some(frame("event", "SubscribeToShardEvent", form, &event))
             }
             Err(error) => {

@@ -37,14 +37,14 @@ impl LambdaCall<'_> {
     pub async fn serve(&self, operation: &'static Operation) -> Result<Value, Fault> {
         let result = self.run(operation).await;
         let is_denied = result.as_ref().is_err_and(|fault| fault.kind == FaultKind::AccessDenied);
-        if self.api.service.audits(&self.call, operation, is_denied) {
+        if self.api.service.audit.audits(&self.call, operation, is_denied) {
             let uuid = result.as_ref().ok().and_then(|output| output["UUID"].as_str()).unwrap_or(&self.subject);
             let event = Event::new(
                 &self.call.principal,
                 operation,
                 Parameters::new().with("UUID", uuid).with("request", &self.input),
             );
-            self.api.service.note_event(match &result {
+            self.api.service.audit.note_event(match &result {
                 Ok(_) => event,
                 Err(fault) => event.failed(fault.kind.name(), fault.message.as_deref().unwrap_or_default()),
             });
@@ -59,7 +59,7 @@ impl LambdaCall<'_> {
             _ => self.find().await?,
         };
         self.authorize(operation, Intent::On(Target::Resource(view.key.clone()))).await?;
-        let tag = |set, remove| self.api.service.tag_resource(&self.call, &view.key, set, remove);
+        let tag = |set, remove| self.api.service.resources.tag_resource(&self.call, &view.key, set, remove);
         let tagged = match operation.name() {
             "DescribeTrigger" => return self.describe(&view),
             "UpdateTrigger" => return self.update(view.clone()).await,
@@ -98,7 +98,10 @@ impl LambdaCall<'_> {
             paused: enabled == Some(false),
             ..NewResource::default()
         };
-        mapping::describe(&self.api.service.create_resource(&self.call, &key, new).await.map_err(fault)?, &self.caller)
+        mapping::describe(
+            &self.api.service.resources.create_resource(&self.call, &key, new).await.map_err(fault)?,
+            &self.caller,
+        )
     }
 
     async fn update(&self, mut view: ResourceView) -> Result<Value, Fault> {
@@ -117,17 +120,17 @@ impl LambdaCall<'_> {
                 spec: spec.encode_to_vec().into(),
                 ..ResourceUpdate::default()
             };
-            view = service.update_resource(&self.call, &key, update).await.map_err(fault)?;
+            view = service.resources.update_resource(&self.call, &key, update).await.map_err(fault)?;
         }
         if let Some(paused) = paused {
-            view = service.pause_resource(&self.call, &key, paused).await.map_err(fault)?;
+            view = service.resources.pause_resource(&self.call, &key, paused).await.map_err(fault)?;
         }
         self.describe(&view)
     }
 
     async fn delete(&self, view: &ResourceView) -> Result<Value, Fault> {
         let mut described = self.describe(view)?;
-        self.api.service.delete_resource(&self.call, &view.key).await.map_err(fault)?;
+        self.api.service.resources.delete_resource(&self.call, &view.key).await.map_err(fault)?;
         described["State"] = "Deleting".into();
         Ok(described)
     }
@@ -152,7 +155,7 @@ impl LambdaCall<'_> {
 
     /// A caller who may not describe the trigger sees only its UUID.
     fn describe(&self, view: &ResourceView) -> Result<Value, Fault> {
-        match self.api.service.resource_visibility(&self.call, &view.key) {
+        match self.api.service.access.resource_visibility(&self.call, &view.key) {
             Ok(_) => mapping::describe(view, &self.caller),
             Err(_) => Ok(json!({"UUID": mapping::uuid(view)})),
         }
@@ -185,7 +188,7 @@ impl LambdaCall<'_> {
     }
 
     async fn authorize(&self, operation: &Operation, intent: Intent) -> Result<(), Fault> {
-        self.api.service.authorize(&self.call, operation, intent).await.map_err(|error| match error {
+        self.api.service.access.authorize(&self.call, operation, intent).await.map_err(|error| match error {
             AuthorizationError::Denied { denied: why, .. } => denied(*why),
             AuthorizationError::Unresolved(error) => fault(error),
         })

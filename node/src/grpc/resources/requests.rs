@@ -6,10 +6,10 @@ use braid_proto::v1;
 use super::key;
 use crate::access::Operation;
 use crate::audit::Parameters;
-use crate::call::Error;
+use crate::call::{Error, resource_kind};
 use crate::grpc::requests::ApiRequest;
 use crate::grpc::streams::from_tags;
-use crate::service::{Intent, Service, Target, resource_kind};
+use crate::service::{Intent, Service, Target};
 
 /// Messages that do what their name says to one resource, each with its verb and its other audited fields.
 macro_rules! on_a_resource {

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use braid_stream::Level;
 use braid_stream::consumer_group::{Change, Commit};
 
+use super::ConsumerGroups;
 use crate::call::{Described, Error, GroupCall, GroupName, GroupReply, Leases, Metadata};
 use crate::replication::GroupHandle;
-use crate::service::Service;
 
-impl Service {
+impl ConsumerGroups {
     /// The call that describes one group. Below level 7 there is no metadata, and the leader may not know how to ask for it.
     pub fn describe_group_call(&self) -> Result<GroupCall, Error> {
-        let has_metadata = self.router.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
+        let has_metadata = self.cluster.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
         Ok(if has_metadata { GroupCall::DescribeWithMetadata } else { GroupCall::Describe })
     }
 
@@ -24,7 +24,7 @@ impl Service {
         name: &GroupName,
         commit: &Commit,
     ) -> Result<GroupReply, Error> {
-        self.needs_level(group, Level::FENCING).await?;
+        self.cluster.needs_level(group, Level::FENCING).await?;
         self.change(group, name, Change::Commit(commit.clone())).await.map(|()| GroupReply::Done)
     }
 
@@ -34,7 +34,7 @@ impl Service {
         group: &GroupHandle,
         name: &GroupName,
     ) -> Result<GroupReply, Error> {
-        self.confirm_leader(group).await?;
+        self.cluster.confirm_leader(group).await?;
         let found = group.state(|state| {
             let found = state.consumers().get(name.stream, &name.name)?;
             let metadata =

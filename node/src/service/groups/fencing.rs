@@ -8,9 +8,9 @@ use braid_stream::consumer_group::{Change, ConsumerGroup, ConsumerGroupCommand, 
 use braid_stream::group::Applied;
 use braid_stream::name::MemberName;
 
+use super::ConsumerGroups;
 use crate::call::{Error, GroupCall, GroupName, Heartbeat};
 use crate::replication::GroupHandle;
-use crate::service::Service;
 
 /// The process that sent a heartbeat.
 pub(super) struct Sender<'a> {
@@ -39,11 +39,11 @@ impl Sender<'_> {
     }
 }
 
-impl Service {
+impl ConsumerGroups {
     /// The call for a heartbeat. Incarnation 0 asks for one. Below level 7 the leader may not know incarnations: then the
     /// member works without one, and asks again with each heartbeat.
     pub fn heartbeat_call(&self, beat: Heartbeat, incarnation: Option<u64>) -> Result<GroupCall, Error> {
-        let can_fence = self.router.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
+        let can_fence = self.cluster.catalog()?.state(|catalog| catalog.level()) >= Level::FENCING;
         Ok(match incarnation {
             Some(0) if can_fence => GroupCall::IssueIncarnation(beat.member),
             Some(0) | None => GroupCall::Heartbeat(beat),
@@ -57,10 +57,10 @@ impl Service {
         name: GroupName,
         member: MemberName,
     ) -> Result<u64, Error> {
-        self.needs_level(group, Level::FENCING).await?;
+        self.cluster.needs_level(group, Level::FENCING).await?;
         let command =
             ConsumerGroupCommand { stream: name.stream, name: name.name, change: Change::IssueIncarnation { member } };
-        match self.propose_keyed(group, GroupCommand::ConsumerGroup(command)).await? {
+        match self.homes.propose_keyed(group, GroupCommand::ConsumerGroup(command)).await? {
             Applied::Incarnation(incarnation) => Ok(incarnation),
             other => panic!("a request for an incarnation was answered with {other:?}"),
         }
@@ -75,9 +75,9 @@ impl Service {
         {
             return Ok(());
         }
-        self.needs_level(group, Level::FENCING).await?;
+        self.cluster.needs_level(group, Level::FENCING).await?;
         // A new leader must know all holders of shards before it decides who is alive.
-        self.confirm_leader(group).await?;
+        self.cluster.confirm_leader(group).await?;
         let term = group.term();
         let alive = sender.read(group, |found| self.members(group).alive(term, sender.name, found))?;
         let expired = group.state(|state| state.consumers().incarnations().expired(*stream, name, &alive));

@@ -13,8 +13,8 @@ use braid_stream::consumer_group::ConsumerGroup;
 use braid_stream::name::MemberName;
 use braid_stream::slot::SlotSet;
 
-use super::TELL_ALL;
 use crate::call::{GroupName, Heartbeat, ReaderAt};
+use crate::service::stats::TELL_ALL;
 
 /// The members that this node has heard as the leader.
 #[derive(Default)]
@@ -22,8 +22,6 @@ pub struct Members {
     heard: Mutex<Heard>,
     /// Held while the shards of a consumer group are spread over its members.
     pub(super) balancing: Arc<tokio::sync::Mutex<()>>,
-    /// Keeps a round with an older catalog from undoing or repeating the work of a newer one on resources' consumer groups.
-    pub reconciling: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]

@@ -2,6 +2,8 @@
 //!
 //! Invariant: a consumer group that has migrated is never reported as missing.
 
+use std::future::ready;
+
 use braid_stream::ids::{GroupId, StreamId};
 use braid_stream::name::{ConsumerName, StreamName};
 use braid_stream::slot::{Slot, SlotSet};
@@ -9,34 +11,35 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::try_join_all;
 
+use super::ConsumerGroups;
 use crate::call::{Call, Certainty, Error, GroupCall, GroupReply, SlotCall, SlotReply};
 use crate::remote::ask_groups;
-use crate::service::Service;
+use crate::service::cluster::{Effect, Leader, serve_encoded, wrong_reply};
 use crate::service::homes::{elsewhere, exceeds_limit, tenure};
-use crate::service::leader::{Effect, Leader, serve_encoded};
-use crate::service::shard_moves::wrong_reply;
 
-impl Service {
+impl ConsumerGroups {
     /// Describes or changes a consumer group. Only [`GroupCall::Describe`] needs no name.
-    pub async fn consumer_group(
+    pub async fn call(
         &self,
         call: &Call,
         stream: &StreamName,
         name: Option<ConsumerName>,
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        self.check_group_call(call, stream, name.as_ref(), request)?;
-        let (stream, name) = (self.router.serving_stream(stream).await?.stream.id, name.as_ref());
+        self.access.check_group_call(call, stream, name.as_ref(), request)?;
+        let (stream, name) = (self.cluster.router.serving_stream(stream).await?.stream.id, name.as_ref());
         let attempt = || self.call_homes(call, stream, name, request).boxed();
         match name {
-            Some(name) => self.with_room(call, Slot::of_consumer_group(stream, name), exceeds_limit, attempt).await,
-            None => self.across_migrations(call, attempt).await,
+            Some(name) => {
+                self.homes.with_room(call, Slot::of_consumer_group(stream, name), exceeds_limit, attempt).await
+            }
+            None => self.homes.across_migrations(call, attempt).await,
         }
     }
 
     /// As far as this node knows.
     pub fn consumer_group_home(&self, stream: &StreamName, name: &ConsumerName) -> Option<GroupId> {
-        self.in_catalog(|catalog| Some(catalog.home(Slot::of_consumer_group(catalog.stream(stream)?.id, name))))
+        self.cluster.in_catalog(|catalog| Some(catalog.home(Slot::of_consumer_group(catalog.stream(stream)?.id, name))))
     }
 
     async fn call_homes(
@@ -46,18 +49,22 @@ impl Service {
         name: Option<&ConsumerName>,
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        let homes = Vec::from_iter(self.homes(&slots(stream, name))?);
+        let homes = Vec::from_iter(self.homes.of_slots(&slots(stream, name))?);
         if let [(home, _)] = homes[..] {
             let is_read = matches!(request, GroupCall::Describe | GroupCall::DescribeWithMetadata);
-            let (catalog, message) = (&self.router.catalog()?, &(stream, name.cloned(), request));
+            let (catalog, message) = (&self.cluster.catalog()?, &(stream, name.cloned(), request));
             let there = |leader: Leader| ask_groups(catalog, (leader.node, home), message, call.deadline);
             let here = || self.consumer_group_here(home, stream, name, request);
             return self
+                .cluster
                 .at_leader(home, if is_read { Effect::Reads } else { Effect::Changes }, call, here, there)
                 .await;
         }
         let parts = homes.into_iter().map(|(home, slots)| async move {
-            match self.ask_home(call, home, &SlotCall::ListConsumerGroups { slots, stream }).await? {
+            let request = SlotCall::ListConsumerGroups { slots: slots.clone(), stream };
+            let serve =
+                |group| ready(self.described(&group, &slots, stream, None).map(SlotReply::ConsumerGroups)).boxed();
+            match self.homes.ask_home(call, home, &request, &serve).await? {
                 SlotReply::ConsumerGroups(part) => Ok(part),
                 _ => Err(wrong_reply(home)),
             }
@@ -82,8 +89,8 @@ impl Service {
         name: Option<&ConsumerName>,
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        let (group, slots) = (self.router.group(home)?, slots(stream, name));
-        let entered = self.enter(&group, &slots).await?;
+        let (group, slots) = (self.cluster.group(home)?, slots(stream, name));
+        let entered = self.homes.enter(&group, &slots).await?;
         let result = self.serve_group_call(&group, stream, name, request).await;
         let is_from_log = matches!(
             result,

@@ -3,31 +3,32 @@
 //!
 //! Invariant: they compare with the catalog every second, so a call that ends half-way leaves nothing undone.
 
-use std::sync::Mutex;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_log::Term;
-use braid_pipeline::{Kind, Reset};
+use braid_pipeline::Kind;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::{Catalog, Resource, ResourceKey, ResourceUid};
 use braid_stream::catalog_command::AttributeChange;
 use braid_stream::consumer_group::{Change, Start};
-use braid_stream::ids::{GroupId, StreamId};
-use braid_stream::name::ConsumerName;
+use braid_stream::ids::GroupId;
 use braid_stream::slot::{Slot, SlotSet};
 use braid_stream::{Group, Level};
 use bytes::Bytes;
 use futures_util::FutureExt;
 
+use super::Resources;
 use super::reports::Reports;
 use crate::call::{Call, CoordinatorCall, CoordinatorReply, Error, GroupName, Reason};
 use crate::metrics::resources::ResourceSeries;
 use crate::remote::ask_coordinator;
 use crate::replication::GroupHandle;
-use crate::service::Service;
+use crate::service::cluster::{Effect, Leader, serve_encoded};
 use crate::service::homes::{elsewhere, exceeds_limit};
-use crate::service::leader::{Effect, Leader, serve_encoded};
+use crate::service::managed_groups::{find_owner, joins, last_reset, managing_resource, source_group};
 
 const GROUP: GroupId = GroupId::PLACES;
 
@@ -41,6 +42,7 @@ const RESET_GRACE_MS: u64 = 10_000;
 #[derive(Default)]
 pub struct Coordinator {
     tenure: Mutex<Option<Tenure>>,
+    reconciling: Mutex<BTreeMap<GroupId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 struct Tenure {
@@ -50,6 +52,11 @@ struct Tenure {
 }
 
 impl Coordinator {
+    /// The lock that keeps a round with an older catalog from undoing or repeating the work of a newer one in this group.
+    fn reconciling(&self, group: GroupId) -> Arc<tokio::sync::Mutex<()>> {
+        self.reconciling.lock().expect("no panic while locked").entry(group).or_default().clone()
+    }
+
     fn during<R>(&self, term: Term, read: impl FnOnce(&mut Tenure) -> R) -> R {
         let mut tenure = self.tenure.lock().expect("no panic while locked");
         tenure.take_if(|tenure| tenure.term != term);
@@ -57,7 +64,7 @@ impl Coordinator {
     }
 }
 
-impl Service {
+impl Resources {
     pub(super) async fn at_coordinator(
         &self,
         call: &Call,
@@ -74,16 +81,16 @@ impl Service {
             Slot::of_consumer_group(resource.errors.id, &key.consumer_group(resource.uid)),
         ]);
         let attempt = || async move {
-            let homes = self.homes(slots)?;
+            let homes = self.homes.of_slots(slots)?;
             for &home in homes.keys() {
                 self.coordinate_at(call, home, request).await?;
             }
             // A group skips the slots that have left it.
             let is_settled =
                 |catalog: &Catalog| catalog.homes(slots) == homes && slots.is_disjoint(&catalog.migrating_slots());
-            if self.current_catalog(call).await?.state(is_settled) { Ok(()) } else { Err(elsewhere()) }
+            if self.cluster.current_catalog(call).await?.state(is_settled) { Ok(()) } else { Err(elsewhere()) }
         };
-        self.with_room(call, name.slot(), exceeds_limit, || attempt().boxed()).await
+        self.homes.with_room(call, name.slot(), exceeds_limit, || attempt().boxed()).await
     }
 
     async fn coordinate_at(
@@ -92,10 +99,10 @@ impl Service {
         group: GroupId,
         request: &CoordinatorCall,
     ) -> Result<CoordinatorReply, Error> {
-        let catalog = &self.router.catalog()?;
+        let catalog = &self.cluster.catalog()?;
         let there = |leader: Leader| ask_coordinator(catalog, (leader.node, group), request, call.deadline);
         // Each of these calls may be repeated.
-        self.at_leader(group, Effect::Reads, call, || Box::pin(self.coordinate(group, request)), there).await
+        self.cluster.at_leader(group, Effect::Reads, call, || Box::pin(self.coordinate(group, request)), there).await
     }
 
     /// Runs on the group's leader, for a call that came to another node.
@@ -104,8 +111,8 @@ impl Service {
     }
 
     async fn coordinate(&self, group: GroupId, request: &CoordinatorCall) -> Result<CoordinatorReply, Error> {
-        let group = &self.router.group(group)?;
-        self.confirm_leader(group).await?;
+        let group = &self.cluster.group(group)?;
+        self.cluster.confirm_leader(group).await?;
         match request {
             CoordinatorCall::Report { worker, reports } => {
                 self.coordinator.during(group.term(), |tenure| tenure.reports.replace(worker, reports.clone()))?;
@@ -123,14 +130,14 @@ impl Service {
 
     /// The periodic round. Runs on the leader of each Raft group.
     pub async fn tend_resources(&self, led: GroupId) {
-        let Some(group) = self.router.group(led).ok().filter(GroupHandle::has_caught_up) else {
+        let Some(group) = self.cluster.group(led).ok().filter(GroupHandle::has_caught_up) else {
             return;
         };
         if led == GROUP && self.coordinator.during(group.term(), |tenure| tenure.since.elapsed() >= WARM_UP) {
             self.measure_resources(group.term());
         }
         let slots = group.state(Group::slots);
-        let is_idle = self.in_catalog(|catalog| resources_in(catalog, &slots).next().is_none())
+        let is_idle = self.cluster.in_catalog(|catalog| resources_in(catalog, &slots).next().is_none())
             && managed_groups(&group).is_empty();
         if !is_idle && let Err(error) = Box::pin(self.reconcile(&group, None)).await {
             tracing::debug!("resources are not reconciled yet: {}", error.message);
@@ -139,13 +146,12 @@ impl Service {
 
     /// Deletes the consumer groups of deleted resources, and those that a reset has replaced. Then provisions one resource, or all.
     async fn reconcile(&self, group: &GroupHandle, only: Option<&ResourceKey>) -> Result<(), Error> {
-        let members = self.members(group);
-        let _one = members.reconciling.lock().await;
-        let call = Call::of_node(Instant::now() + self.deadline);
+        let _one = self.coordinator.reconciling(group.id()).lock_owned().await;
+        let call = Call::of_node(Instant::now() + self.cluster.deadline());
         // In this order: a catalog that is older than the list could lack the resource of a new consumer group.
         let (mut groups, slots) = (managed_groups(group), group.state(Group::slots));
-        let now_ms = self.clock.now_ms();
-        let resources = self.current_catalog(&call).await?.state(|catalog| {
+        let now_ms = self.cluster.now_ms();
+        let resources = self.cluster.current_catalog(&call).await?.state(|catalog| {
             let wanted = resources_in(catalog, &slots).filter(|(key, _)| only.is_none_or(|only| only == *key));
             groups.retain(|(name, uid)| {
                 find_owner(catalog, name.stream, *uid)
@@ -153,10 +159,10 @@ impl Service {
             });
             Vec::from_iter(wanted.map(|(key, resource)| (key.clone(), resource.clone())))
         });
-        self.needs_level(group, Level::RESOURCES).await?;
+        self.cluster.needs_level(group, Level::RESOURCES).await?;
         for (name, _) in groups {
             if !planted(Bug::ResourceGroupKept) {
-                match self.change(group, &name, Change::Delete).await {
+                match self.consumer_groups.change(group, &name, Change::Delete).await {
                     Err(error) if error.reason == Reason::ConsumerNotFound => {}
                     deleted => deleted?,
                 }
@@ -181,10 +187,10 @@ impl Service {
         if reads && group.state(|state| state.consumers().get(name.stream, &name.name).is_none()) {
             let start_ms = last_reset(key, resource).to_ms;
             let start = if start_ms == 0 { Start::Horizon } else { Start::At(start_ms) };
-            self.change(group, &name, Change::Create { at_ms: self.clock.now_ms(), start }).await?;
+            self.consumer_groups.change(group, &name, Change::Create { at_ms: self.cluster.now_ms(), start }).await?;
         }
-        if let key @ Some(_) = self.in_catalog(|catalog| missing_encryption(catalog, key, resource)) {
-            self.change_attributes(call, &resource.errors.name, AttributeChange::Encryption { key }).await?;
+        if let key @ Some(_) = self.cluster.in_catalog(|catalog| missing_encryption(catalog, key, resource)) {
+            self.streams.change_attributes(call, &resource.errors.name, AttributeChange::Encryption { key }).await?;
         }
         Ok(())
     }
@@ -192,7 +198,8 @@ impl Service {
     fn measure_resources(&self, term: Term) {
         let measure = |(key, resource): (ResourceKey, Resource)| {
             let workers = self.coordinator.during(term, |tenure| tenure.reports.about(resource.uid));
-            let retention_ms = self.in_catalog(|catalog| Some(catalog.stream_by_id(resource.source.id)?.retention_ms));
+            let retention_ms =
+                self.cluster.in_catalog(|catalog| Some(catalog.stream_by_id(resource.source.id)?.retention_ms));
             ResourceSeries {
                 key: key.clone(),
                 source: resource.source.name.clone(),
@@ -204,36 +211,11 @@ impl Service {
                 denied: self.view(key, resource).denied.is_some(),
             }
         };
-        self.metrics
+        self.cluster
+            .metrics
             .resources
-            .set(self.in_catalog(|catalog| catalog.resources().clone()).into_iter().map(measure).collect());
+            .set(self.cluster.in_catalog(|catalog| catalog.resources().clone()).into_iter().map(measure).collect());
     }
-}
-
-/// The kind and uid of the resource that a consumer group belongs to, by its name. The resource may be deleted by now.
-pub fn managing_resource(group: &ConsumerName) -> Option<(&str, ResourceUid)> {
-    ResourceKey::parse_consumer_group(group).filter(|(kind, _)| Kind::named(kind).is_some())
-}
-
-/// Its name ends with the resource's uid plus the number of resets. The group on the error stream keeps the first name.
-pub(super) fn source_group(key: &ResourceKey, resource: &Resource) -> GroupName {
-    let uid = ResourceUid(resource.uid.0.wrapping_add(last_reset(key, resource).pass.into()));
-    GroupName { stream: resource.source.id, name: key.consumer_group(uid) }
-}
-
-/// The resource of the consumer group whose name ends with `uid`, and whether a reset has replaced that group.
-pub(super) fn find_owner(catalog: &Catalog, stream: StreamId, uid: ResourceUid) -> Option<(&Resource, bool)> {
-    catalog.resources().iter().find_map(|(key, resource)| {
-        let pass = u32::try_from(uid.0.wrapping_sub(resource.uid.0)).ok()?;
-        let current = last_reset(key, resource).pass;
-        (pass <= current).then_some((resource, pass < current && stream == resource.source.id))
-    })
-}
-
-/// The creation counts as reset 0.
-fn last_reset(key: &ResourceKey, resource: &Resource) -> Reset {
-    let reset = Kind::named(&key.kind).and_then(|kind| kind.reset(&resource.definition.spec));
-    reset.unwrap_or(Reset { pass: 0, to_ms: resource.start_ms })
 }
 
 fn resources_in<'a>(catalog: &'a Catalog, slots: &SlotSet) -> impl Iterator<Item = (&'a ResourceKey, &'a Resource)> {
@@ -257,7 +239,7 @@ fn managed_groups(group: &GroupHandle) -> Vec<(GroupName, ResourceUid)> {
 pub(super) fn missing_encryption(catalog: &Catalog, key: &ResourceKey, resource: &Resource) -> Option<String> {
     let Resource { source, errors, .. } = resource;
     let is_plain = catalog.stream_by_id(errors.id).is_some() && catalog.current_key(errors.id).is_none();
-    let joined = super::authorization::joins(key, resource).stream.and_then(|name| catalog.names().get(&name).copied());
+    let joined = joins(key, resource).stream.and_then(|name| catalog.names().get(&name).copied());
     let encrypted = [source.id].into_iter().chain(joined).find(|stream| catalog.current_key(*stream).is_some());
     catalog.attributes(encrypted.filter(|_| errors.is_managed && is_plain)?).encryption_key
 }

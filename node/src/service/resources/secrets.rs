@@ -9,9 +9,8 @@ use braid_pipeline::Uses;
 use braid_stream::catalog::{EncryptedSecret, Resource, ResourceKey, ResourceUid};
 use braid_stream::limits::SECRET_BYTES_MAX;
 
-use super::check_spec;
+use super::{Resources, check_spec};
 use crate::call::{Error, Reason};
-use crate::service::Service;
 
 type Encrypted = BTreeMap<String, EncryptedSecret>;
 
@@ -31,7 +30,7 @@ impl fmt::Debug for ResourceSecrets {
     }
 }
 
-impl Service {
+impl Resources {
     /// Checks and encrypts the secrets that have a value.
     pub(super) fn encrypt_secrets(
         &self,
@@ -69,7 +68,7 @@ impl Service {
         }
         kept.retain(|name, _| uses.secrets.contains(&name.as_str()));
         // Otherwise, the right to update would reveal a secret: the caller could have it sent to a server of their own.
-        let before = check_spec(key, &old.definition.spec, None, self.clock.now_ms());
+        let before = check_spec(key, &old.definition.spec, None, self.cluster.now_ms());
         if !kept.is_empty() && !before.is_ok_and(|before| uses.keeps_servers_of(&before.uses)) {
             let names = Vec::from_iter(kept.into_keys()).join(", ");
             return Err(Error::invalid("secrets", format!("this update names another server, so give {names} again")));

@@ -9,14 +9,17 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Resource, ResourceError, ResourceKey, ResourceUid};
 
-use super::coordinator::{missing_encryption, source_group};
-use super::{ResourceSecrets, reports, resource_kind};
+use super::coordinator::missing_encryption;
+use super::secrets::ResourceSecrets;
+use super::{Resources, reports};
 use crate::access::{Operation, user_arn};
 use crate::audit::{Event, Parameters};
-use crate::call::{Call, CoordinatorCall, Error, WorkerReport};
+use crate::call::{Call, CoordinatorCall, Error, Freshness, WorkerReport, resource_kind};
 use crate::replication::CatalogHandle;
+use crate::service::access::Target;
+use crate::service::managed_groups::source_group;
 use crate::service::page::Page;
-use crate::service::{Freshness, Service, StreamFrom, Target};
+use crate::service::streams::StreamFrom;
 
 /// A response ends after this many bytes of specs and states.
 const PAGE_BYTES: usize = 2 << 20;
@@ -74,7 +77,7 @@ pub struct AssignmentChanges {
     pub has_more: bool,
 }
 
-impl Service {
+impl Resources {
     /// A resource as the catalog has it.
     pub async fn stored_resource(
         &self,
@@ -84,7 +87,7 @@ impl Service {
     ) -> Result<Resource, Error> {
         let find = |catalog: &Catalog| catalog.resources().get(key).cloned();
         if freshness == Freshness::Known
-            && let Some(known) = self.in_catalog(find)
+            && let Some(known) = self.cluster.in_catalog(find)
         {
             return Ok(known);
         }
@@ -109,13 +112,13 @@ impl Service {
         let after = match (from, namespace) {
             (StreamFrom::After(name), None | Some("")) => name,
             (StreamFrom::After(name), Some(namespace)) => format!("{namespace}/{name}"),
-            (StreamFrom::Token(token), _) => match self.page(&token)? {
+            (StreamFrom::Token(token), _) => match self.cluster.page(&token)? {
                 Page::Resources { after } if after.kind == kind => after.name.into(),
                 _ => return Err(Page::invalid()),
             },
         };
         let action = resource_kind(kind)?.iam.list;
-        let namespace = namespace.map(str::to_owned).or_else(|| self.visible_namespace(call, action));
+        let namespace = namespace.map(str::to_owned).or_else(|| self.access.visible_namespace(call, action));
         let mut listed = Vec::from_iter(self.current_with_users(call).await?.state(|c| c.resources().clone()));
         listed.retain(|(key, _)| {
             let is_visible = namespace.as_ref().is_none_or(|only| key.name.namespace().unwrap_or_default() == only);
@@ -124,7 +127,7 @@ impl Service {
         let count = self.fit(call, listed.iter().map(|(_, resource)| resource).take(limit))?;
         let has_more = !listed.split_off(count).is_empty();
         let next = listed.last().filter(|_| has_more).map(|(key, _)| Page::Resources { after: key.clone() });
-        let next = next.map(|page| self.token_of(&page)).transpose()?;
+        let next = next.map(|page| self.cluster.token_of(&page)).transpose()?;
         Ok(ResourcePage { resources: self.with_reports(call, listed).await?, next })
     }
 
@@ -148,7 +151,7 @@ impl Service {
         let has_more = !new.split_off(count).is_empty();
         for Assignment { view, .. } in new.iter().filter(|assignment| !assignment.secrets.0.is_empty()) {
             let request = Parameters::new().with("worker", &worker).with("secretsOf", &view.arn);
-            self.note_event(Event::new(&call.principal, Operation::get("braid:WorkerHeartbeat"), request));
+            self.audit.note_event(Event::new(&call.principal, Operation::get("braid:WorkerHeartbeat"), request));
         }
         Ok(AssignmentChanges { new, obsolete: known, has_more })
     }
@@ -159,8 +162,8 @@ impl Service {
     }
 
     fn assignment(&self, key: ResourceKey, resource: Resource) -> Assignment {
-        let runnable = self.check_owner(&key, &resource).and_then(|()| {
-            if self.in_catalog(|catalog| missing_encryption(catalog, &key, &resource)).is_some() {
+        let runnable = self.access.check_owner(&key, &resource).and_then(|()| {
+            if self.cluster.in_catalog(|catalog| missing_encryption(catalog, &key, &resource)).is_some() {
                 return Err("its source is encrypted, and its error stream is not yet".into());
             }
             self.decrypt_secrets(&resource)
@@ -168,13 +171,13 @@ impl Service {
         let denied = runnable.as_ref().err().cloned();
         let Resource { uid, updated_by, paused, tags, state_version, .. } = &resource;
         // A restored cluster counts the same versions again.
-        let cluster = self.in_catalog(|catalog| catalog.cluster().map(|cluster| cluster.id));
+        let cluster = self.cluster.in_catalog(|catalog| catalog.cluster().map(|cluster| cluster.id));
         let mut hasher = DefaultHasher::new();
         (cluster, uid, updated_by, paused, tags, state_version, &denied).hash(&mut hasher);
         let owner = resource.definition.owner.as_ref().map(|owner| user_arn(&owner.user.account, &owner.user.name));
         let view = ResourceView {
-            arn: self.resource_arn(&key),
-            source_arn: self.resource(&Target::Stream(resource.source.name.clone())).0.arn,
+            arn: self.access.resource_arn(&key),
+            source_arn: self.access.resource(&Target::Stream(resource.source.name.clone())).0.arn,
             owner: owner.unwrap_or_default(),
             denied,
             workers: Vec::new(),
@@ -208,15 +211,15 @@ impl Service {
             bytes += resource.definition.spec.len() + resource.state.len();
         }
         if count > 0 {
-            self.hold(&call.unread, bytes as u64)?;
+            call.hold(&self.memory, bytes as u64)?;
         }
         Ok(count)
     }
 
     /// The current catalog, after this node has taken over its users.
     async fn current_with_users(&self, call: &Call) -> Result<CatalogHandle, Error> {
-        let catalog = self.current_catalog(call).await?;
-        self.learn_keys(&catalog).await;
+        let catalog = self.cluster.current_catalog(call).await?;
+        self.access.learn_keys(&catalog).await;
         Ok(catalog)
     }
 }

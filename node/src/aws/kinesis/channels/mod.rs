@@ -15,9 +15,9 @@ use crate::aws::wire::fault::{Fault, FaultKind};
 use crate::aws::wire::members::{self, Member};
 use crate::aws::wire::value::{Structure, Value, time};
 use crate::aws::wire::{self, Form};
-use crate::call::{Error, Reason};
+use crate::call::{Error, Freshness, Reason};
 use crate::config::{is_account, is_region};
-use crate::service::{Freshness, Intent, NewResource, ResourceUpdate, ResourceView, Target};
+use crate::service::{Intent, NewResource, ResourceUpdate, ResourceView, Target};
 
 const KIND: &str = "channel";
 /// The model says that a call that asks for more gets this many.
@@ -44,27 +44,28 @@ impl KinesisCall<'_> {
         let spec = read(input, "Tags", |request| spec::create(request, &self.api.home, &id))?;
         let new =
             NewResource { spec: spec.encode_to_vec().into(), tags: attributes::tags(input)?, ..NewResource::default() };
-        self.channel_output(self.api.service.create_resource(&self.call, &self.channel(input)?, new).await).await
+        self.channel_output(self.api.service.resources.create_resource(&self.call, &self.channel(input)?, new).await)
+            .await
     }
 
     pub(super) async fn update_channel(&self, input: &Structure) -> Result<Structure, Fault> {
         let (service, key) = (&self.api.service, self.channel(input)?);
-        let resource = service.stored_resource(&self.call, &key, Freshness::Fresh).await.map_err(fault)?;
+        let resource = service.resources.stored_resource(&self.call, &key, Freshness::Fresh).await.map_err(fault)?;
         let spec = read(input, "ChannelARN", |request| spec::update(request, deliveries::spec(&resource)?))?;
         let update = ResourceUpdate {
             if_version: resource.version,
             spec: spec.encode_to_vec().into(),
             ..ResourceUpdate::default()
         };
-        self.channel_output(service.update_resource(&self.call, &key, update).await).await
+        self.channel_output(service.resources.update_resource(&self.call, &key, update).await).await
     }
 
     pub(super) async fn describe_channel(&self, input: &Structure) -> Result<Structure, Fault> {
-        self.channel_output(self.api.service.describe_resource(&self.call, &self.channel(input)?).await).await
+        self.channel_output(self.api.service.resources.describe_resource(&self.call, &self.channel(input)?).await).await
     }
 
     pub(super) async fn delete_channel(&self, input: &Structure) -> Result<(), Fault> {
-        self.api.service.delete_resource(&self.call, &self.channel(input)?).await.map_err(fault)
+        self.api.service.resources.delete_resource(&self.call, &self.channel(input)?).await.map_err(fault)
     }
 
     pub(super) async fn list_channels(&self, input: &Structure) -> Result<Structure, Fault> {
@@ -93,11 +94,12 @@ impl KinesisCall<'_> {
     /// TagResource and UntagResource.
     pub(super) async fn tag_channel(&self, input: &Structure) -> Result<(), Fault> {
         let (set, remove) = (attributes::tags(input)?, attributes::tag_keys(input)?);
-        self.api.service.tag_resource(&self.call, &self.channel(input)?, set, remove).await.map_err(fault)
+        self.api.service.resources.tag_resource(&self.call, &self.channel(input)?, set, remove).await.map_err(fault)
     }
 
     pub(super) async fn list_channel_tags(&self, input: &Structure) -> Result<Structure, Fault> {
-        let resource = self.api.service.stored_resource(&self.call, &self.channel(input)?, Freshness::Fresh).await;
+        let resource =
+            self.api.service.resources.stored_resource(&self.call, &self.channel(input)?, Freshness::Fresh).await;
         Ok(Structure::new().with("Tags", attributes::shown(resource.map_err(fault)?.tags)))
     }
 
@@ -120,7 +122,7 @@ impl KinesisCall<'_> {
 
     /// A ChannelStreamIdentifier.
     async fn channel_stream(&self, view: &ResourceView) -> Result<Structure, Fault> {
-        let source = self.api.service.stream(&self.call, &view.resource.source.name, Freshness::Known).await;
+        let source = self.api.service.cluster.stream(&self.call, &view.resource.source.name, Freshness::Known).await;
         let created = time(source.map_err(fault)?.stream.created_ms);
         Ok(Structure::new().with("StreamARN", view.source_arn.as_str()).with("StreamCreationTimestamp", created))
     }

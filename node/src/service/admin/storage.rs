@@ -1,0 +1,105 @@
+//! Storage as operators see it: streams' local and tiered bytes, and the bucket's objects.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use braid_env::time::Instant;
+use braid_stream::tier::ObjectId;
+use braid_stream::{Catalog, GroupId, Level, NodeId, StreamId, StreamName};
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{join, join_all};
+
+use super::Admin;
+use crate::call::{Call, Error, ExtentCall, ExtentReply, Freshness, GroupStorage, StorageView};
+use crate::replication::CatalogHandle;
+use crate::tier::{Folder, ObjectError};
+
+/// How long a group may take to report.
+const REPORT: Duration = Duration::from_secs(2);
+
+/// Bytes of an object in one response.
+const PIECE_BYTES_MAX: u64 = 4 << 20;
+
+impl Admin {
+    /// All streams, and the faults of the object store.
+    pub async fn describe_storage(&self) -> Result<StorageView, Error> {
+        self.cluster.in_force(Level::TIERS).await?;
+        let catalog = self.cluster.catalog()?;
+        let (view, node_errors) = join(self.ask_storage(&catalog, None), self.node_errors(&catalog)).await;
+        Ok(StorageView { node_errors, ..view })
+    }
+
+    pub async fn describe_stream_storage(&self, call: &Call, name: &StreamName) -> Result<StorageView, Error> {
+        self.cluster.in_force(Level::TIERS).await?;
+        let stream = self.cluster.stream(call, name, Freshness::Known).await?.stream.id;
+        Ok(self.ask_storage(&self.cluster.catalog()?, Some(stream)).await)
+    }
+
+    /// Asks all groups: the catalog does not know a shard's former homes.
+    async fn ask_storage(&self, catalog: &CatalogHandle, only: Option<StreamId>) -> StorageView {
+        let (call, request) = (&Call::of_node(Instant::now() + REPORT), &ExtentCall::Storage(only));
+        let groups = catalog.state(|c| Vec::from_iter(c.groups().keys().copied()));
+        let measure = |group| async move { self.tiering.measure_storage(&group, only).await }.boxed();
+        let replies =
+            join_all(groups.iter().map(|group| self.cluster.ask_group(call, *group, request, &measure))).await;
+        catalog.state(|c| {
+            let mut view = StorageView { is_tiered: c.is_tiered(), ..StorageView::default() };
+            for (group, reply) in groups.into_iter().zip(replies) {
+                let Ok(ExtentReply::Storage(GroupStorage { streams, errors })) = reply else {
+                    view.silent_groups.push(group);
+                    continue;
+                };
+                view.group_errors.extend(errors.last().map(|error| (group, error.clone())));
+                for (stream, usage) in streams.into_iter().filter_map(|(id, usage)| Some((c.stream_by_id(id)?, usage)))
+                {
+                    *view.streams.entry(stream.name.clone()).or_default() += usage;
+                }
+            }
+            view
+        })
+    }
+
+    async fn node_errors(&self, catalog: &CatalogHandle) -> BTreeMap<NodeId, String> {
+        let (markers, is_tiered) = (self.tiering.ask_markers(catalog).await, catalog.state(Catalog::is_tiered));
+        let not_configured = Err(ObjectError::not_configured().to_string());
+        if !is_tiered && markers.values().flatten().all(|marker| *marker == not_configured) {
+            return BTreeMap::new();
+        }
+        let written = markers.values().flatten().flatten().max();
+        let errors = markers.iter().filter_map(|(&node, marker)| match marker {
+            Some(Err(error)) => Some((node, error.clone())),
+            _ if is_tiered => None,
+            Some(Ok(marker)) => {
+                (Some(marker) != written).then(|| (node, "its object store is not the other nodes'".into()))
+            }
+            None => Some((node, "it does not respond".into())),
+        });
+        errors.collect()
+    }
+
+    /// The first bytes of `range` that the bucket has, unchecked. `None` if the object is missing.
+    pub async fn read_object(
+        &self,
+        call: &Call,
+        group: GroupId,
+        id: ObjectId,
+        range: Range<u64>,
+    ) -> Result<Option<Bytes>, Error> {
+        if range.is_empty() {
+            return Err(Error::invalid("to_byte", "must be greater than from_byte"));
+        }
+        let bytes = (range.end - range.start).min(PIECE_BYTES_MAX);
+        call.hold(&self.memory, bytes)?;
+        Ok(self.folder(group)?.get(id, range.start..range.start + bytes).await?)
+    }
+
+    pub async fn list_objects(&self, group: GroupId, after: ObjectId) -> Result<Vec<ObjectId>, Error> {
+        Ok(self.folder(group)?.list(after).await?)
+    }
+
+    fn folder(&self, group: GroupId) -> Result<Folder, Error> {
+        Ok(self.tiering.configured()?.folder(&self.cluster.catalog()?, group))
+    }
+}

@@ -1,0 +1,138 @@
+//! Subscriptions: the leader of a shard's group pushes its records, and the node that the client called passes them on.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use braid_stream::ids::{GroupId, Offset, ShardId};
+use futures_util::StreamExt;
+use futures_util::stream::BoxStream;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{Reads, to_event};
+use crate::call::{Call, Error, Events, Reason, Subscribe};
+use crate::read::subscribe::subscribe;
+use crate::service::cluster::{Effect, Leader, Subject};
+
+impl Reads {
+    /// Pushes a shard's records as they are committed.
+    pub async fn subscribe(self: &Arc<Self>, call: &Call, request: &Subscribe) -> Result<Events, Error> {
+        let subject = self.cluster.subject_named(&request.stream, request.shard).await?;
+        let permit = self.subscription_permits(1)?;
+        let events = self.events(call, &subject, request).await?;
+        let events = self.across_moves(call, subject, request, events);
+        let events =
+            self.access.while_authorized(call, self.access.subscribed(&request.stream, &request.who()), events)?;
+        self.audit.note_use(call, "SubscribeToShard", &request.stream, None);
+        Ok(self.until_shutdown(events, permit))
+    }
+
+    /// Subscribes in the shard's home.
+    pub(super) async fn events(&self, call: &Call, subject: &Subject, request: &Subscribe) -> Result<Events, Error> {
+        let here = |group| self.events_here(call, subject, group, request);
+        let there = |leader: Leader| async move {
+            let events = leader.remote.subscribe(request, subject.shard).await?;
+            let events = self.cluster.unless_lost(leader.group, leader.node, events);
+            let call = call.clone();
+            let memory = self.memory.clone();
+            let events = events.map(move |event| {
+                let event = event?;
+                call.hold(&memory, event.records.cost())?;
+                Ok(event)
+            });
+            Ok(Box::pin(events) as Events)
+        };
+        self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await
+    }
+
+    pub(super) fn subscription_permits(&self, count: u32) -> Result<OwnedSemaphorePermit, Error> {
+        self.permits.clone().try_acquire_many_owned(count).map_err(|_| {
+            let why = "this node has as many subscriptions as it may";
+            Error::new(Reason::LimitExceeded, why).retry(Duration::from_secs(1))
+        })
+    }
+
+    /// Ends `events` when the node stops, and holds `permit` for as long as they last.
+    pub(super) fn until_shutdown<T: 'static>(
+        &self,
+        events: BoxStream<'static, T>,
+        permit: OwnedSemaphorePermit,
+    ) -> BoxStream<'static, T> {
+        let mut stopping = self.stopping.subscribe();
+        let stopped = async move {
+            let _ = stopping.wait_for(|stop| *stop).await;
+        };
+        Box::pin(events.take_until(Box::pin(stopped)).map(move |event| {
+            let _held_until_the_end = &permit;
+            event
+        }))
+    }
+
+    async fn events_here(
+        &self,
+        call: &Call,
+        subject: &Subject,
+        group: GroupId,
+        request: &Subscribe,
+    ) -> Result<Events, Error> {
+        let reader = self.readers.reader(group)?;
+        let subscription = match request.consumer.as_str() {
+            "" => None,
+            consumer => Some(self.subscriptions.take(subject.shard, consumer).ok_or_else(subscribed)?),
+        };
+        let from = self.begin(&reader, subject.shard, request.from).await?;
+        let (clock, memory, unread) = (self.cluster.clock.clone(), self.memory.answers.clone(), call.unread.clone());
+        let events = subscribe(reader.clone(), subject.shard, from, clock, memory, unread, self.throttle.is_enforced())
+            .await
+            .map_err(|error| self.readers.read_failed(group, &error))?;
+        if let Some(subscription) = &subscription {
+            subscription.keep();
+        }
+        let router = self.cluster.router.clone();
+        let throttle = self.throttle.clone();
+        let positions = self.positions.clone();
+        let shard = subject.shard;
+        let who = request.who();
+        let series = self.cluster.metrics.shards.get(shard, subject.routes.stream.name.as_str());
+        let mut taken_over = subscription.as_ref().map(|subscription| subscription.ended());
+        let taken_over = async move {
+            match &mut taken_over {
+                Some(ended) => drop(ended.wait_for(|ended| *ended).await),
+                None => std::future::pending().await,
+            }
+        };
+        let events = events.take_until(Box::pin(taken_over));
+        Ok(Box::pin(events.then(move |event| {
+            let _held_until_the_end = &subscription;
+            if let Ok(event) = &event {
+                let (records, bytes) = (event.records.len() as u64, event.records.size());
+                series.outgoing(records, bytes);
+                throttle.look_at(group, shard, |load, now| load.read(now, records, bytes));
+                let next = event.continuation.map_or(Offset::ZERO, |last| last.offset.advance(1));
+                positions.note(group, shard, &who, next);
+            }
+            let router = router.clone();
+            async move { to_event(event, &router, group, shard).await }
+        })))
+    }
+
+    /// Ends all subscriptions, because the node stops: subscribers continue at another node.
+    pub fn end_subscriptions(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    /// Whether [`Reads::end_subscriptions`] was called.
+    pub fn has_ended_subscriptions(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Lets the subscribers of shards that are about to move subscribe again without waiting.
+    pub fn release_subscriptions(&self, shards: &BTreeSet<ShardId>) {
+        self.subscriptions.release(shards);
+    }
+}
+
+fn subscribed() -> Error {
+    let why = "the consumer has subscribed to this shard a moment ago";
+    Error::new(Reason::Subscribed, why).retry(Duration::from_secs(5))
+}
