@@ -547,26 +547,17 @@ impl GroupHandle {
     /// Appends records in order. Returns once a majority has fsynced them and this leader has applied them: one outcome
     /// per record, in the same order.
     pub async fn append(&self, records: Vec<(ShardId, Stored)>) -> Result<Vec<AppendOutcome>, ProposeError> {
-        self.append_on_terms(records, Vec::new()).await
+        let parts = records.into_iter().map(|(shard, record)| (shard, Part::Record(record))).collect();
+        self.append_parts(parts, Vec::new()).await
     }
 
-    /// Like `append`, for slices that are encoded already. Returns the outcome of each slice's first record.
-    pub async fn append_encoded(
+    /// Like `append`, for records and encoded slices. A slice's outcome is that of its first record. `terms` has the terms of
+    /// the first parts' slices, each with the number of its parts, which are all of one shard.
+    pub async fn append_parts(
         &self,
-        slices: impl Iterator<Item = (ShardId, EncodedRecords)>,
-    ) -> Result<Vec<AppendOutcome>, ProposeError> {
-        let parts = slices.map(|(shard, records)| (shard, Part::Encoded(records))).collect();
-        self.0.proposer.append(parts, Vec::new()).await
-    }
-
-    /// Like `append`, for slices that are appended on terms. `terms`: for each slice, the number of its `records`, which
-    /// are all of one shard.
-    pub async fn append_on_terms(
-        &self,
-        records: Vec<(ShardId, Stored)>,
+        parts: Vec<(ShardId, Part)>,
         terms: Vec<(usize, Terms)>,
     ) -> Result<Vec<AppendOutcome>, ProposeError> {
-        let parts = records.into_iter().map(|(shard, record)| (shard, Part::Record(record))).collect();
         self.0.proposer.append(parts, terms).await
     }
 

@@ -196,38 +196,22 @@ impl Rates<'_> {
         }
     }
 
-    /// Checks whether a record with this hash key may be appended. Returns the metrics in which to count it once it is.
-    pub fn write(
+    /// Admits all of these records, or none. Each comes with its hash key. Returns the metrics in which to count them once they
+    /// are appended.
+    pub fn write<'r>(
         &mut self,
         facts: &ShardFacts<'_>,
-        hash: HashKey,
-        record: &Record,
+        records: impl ExactSizeIterator<Item = (HashKey, &'r Record)> + Clone,
     ) -> Result<Arc<ShardSeries>, Throttled> {
-        let (enforced, now) = (self.table.enforced, self.now);
+        let Rates { table, now, .. } = *self;
         let gate = self.gate(facts);
-        let bytes = record.size();
-        let verdict = match enforced {
-            true => gate.throttle.write(now, bytes).inspect_err(|_| gate.series.throttled_records(1)),
-            false => Ok(()),
-        };
-        gate.load.write(now, &facts.limits, hash, record.partition_key.as_str(), bytes, verdict.is_ok());
-        verdict.map(|()| gate.series.clone())
-    }
-
-    /// Checks whether all of these records may be appended, or none. Returns the metrics in which to count them.
-    pub fn write_all(
-        &mut self,
-        facts: &ShardFacts<'_>,
-        records: &[(HashKey, &Record)],
-    ) -> Result<Arc<ShardSeries>, Throttled> {
-        let (enforced, now) = (self.table.enforced, self.now);
-        let gate = self.gate(facts);
-        let (count, bytes) = (records.len() as u64, records.iter().map(|(_, record)| record.size()).sum());
-        let verdict = match enforced {
-            true => gate.throttle.write_all(now, count, bytes).inspect_err(|_| gate.series.throttled_records(count)),
-            false => Ok(()),
-        };
-        let each = records.iter().map(|(hash, record)| (*hash, &record.partition_key.as_bytes()[..], record.size()));
+        let count = records.len() as u64;
+        let bytes = records.clone().map(|(_, record)| record.size()).sum();
+        let verdict = if table.enforced { gate.throttle.write_all(now, count, bytes) } else { Ok(()) };
+        if verdict.is_err() {
+            gate.series.throttled_records(count);
+        }
+        let each = records.map(|(hash, record)| (hash, &record.partition_key.as_bytes()[..], record.size()));
         gate.load.write_all(now, &facts.limits, each, verdict.is_ok());
         verdict.map(|()| gate.series.clone())
     }

@@ -1,44 +1,31 @@
-//! Writing slices: records that their client has grouped by shard and encoded as the log stores them.
+//! Converts AppendSlices to appends. A slice has records that their client has grouped by shard, and encoded as the log stores
+//! them.
 //!
 //! ```text
-//!  slice ─▶ led here, in its shard's range, within the limits? ─▶ the log, as it is ─▶ one outcome
-//!                  │ no                                              │ certainly not appended
-//!                  └──────────────▶ record by record, as a put (`mod.rs`) ◀──┘
+//!  slices ─▶ a local append, with one item per slice ─▶ one verdict per slice
+//!                  └── certainly not appended ─▶ an append with one item per record
 //! ```
-//! Invariant: every record has the outcome that it would have in a put of its slice with `keep_order`. The short path only appends; every
-//! refusal that needs a decision comes from the put.
+//! Invariant: every record has the outcome that it would have in a put of its slice with `keep_order`. So a slice that is refused
+//! whole is sent again as single records, and these get the refusals that the client sees.
 
 use std::sync::Arc;
 
 use braid_env::time::Instant;
 use braid_probe::{Mark, reachable};
-use braid_stream::catalog::StreamShard;
-use braid_stream::hash::HashKey;
 use braid_stream::ids::GroupId;
 use braid_stream::limits::{Limits, PUT_RECORDS_MAX};
 use braid_stream::name::StreamName;
-use braid_stream::prefetch::prefetch;
 use braid_stream::record::{Record, RequestError, check_sizes};
-use braid_stream::sequence::SequenceNumber;
-use braid_stream::shard_map::Route;
 use braid_stream::slice::EncodedRecords;
 use futures_util::{StreamExt, stream};
 
-use super::{Writes, shard_facts, shedding};
-use crate::call::{Call, Error, Numbers, PutOptions, Run, Slice, SlicesAppended, Verdict};
-use crate::replication::{AppendOutcome, GroupHandle};
+use super::append::{Append, Content};
+use super::{Writes, shedding};
+use crate::call::{Call, Certainty, Error, Numbers, PutOptions, Reason, Run, Slice, SlicesAppended, Verdict};
 use crate::routing::{StreamRoutes, Target};
 
 /// Puts that one call has in progress. All of them at once could fill a group's proposer.
 const PUTS_AT_ONCE: usize = 4;
-
-/// A slice whose records all belong to its shard.
-struct Checked<'a> {
-    /// Its index in the call.
-    nth: usize,
-    route: &'a Route,
-    hashes: &'a [HashKey],
-}
 
 impl Writes {
     /// Appends the slices, of which there is at least one. An error means that nothing was appended.
@@ -48,24 +35,33 @@ impl Writes {
         name: &StreamName,
         slices: &[Slice],
     ) -> Result<SlicesAppended, Error> {
-        let routes = self.cluster.router.serving_stream(name).await?;
+        let router = &self.cluster.router;
+        let routes = router.serving_stream(name).await?;
         check_slice_sizes(slices, &routes.limits)?;
         let cost = slices.iter().map(|slice| shedding::slice_cost(&slice.records)).sum();
         let permit = self.shed_or_admit(call, &routes, cost)?;
-        let (mut whole, mut leader) = (vec![None; slices.len()], None);
-        if let Some(&StreamShard { group, .. }) = routes.stream.shards.get(&slices[0].shard) {
-            match self.cluster.router.target_now(group, call.is_forwarded()) {
-                Ok(Target::Here) => self.append_whole(&routes, group, slices, &mut whole).await,
-                Ok(Target::There { node, .. }) => leader = self.cluster.router.client_address(node),
-                Err(_) => {}
-            }
+
+        let group = first_group(&routes, slices);
+        let target = group.and_then(|group| router.target_now(group, call.is_forwarded()).ok());
+        let whole = match (group, &target) {
+            (Some(group), Some(Target::Here)) => self.append_whole(call, &routes, group, slices).await?,
+            _ => vec![None; slices.len()],
+        };
+        if let Some(permit) = &permit {
+            permit.note(whole.iter().flatten(), Instant::now());
         }
-        permit.iter().for_each(|permit| permit.note(whole.iter().flatten(), Instant::now()));
-        let others = slices.iter().zip(&whole).filter(|(_, verdict)| verdict.is_none()).map(|(slice, _)| slice);
-        if leader.is_none() && whole.iter().any(Option::is_none) {
+
+        let left: Vec<&Slice> =
+            slices.iter().zip(&whole).filter(|(_, verdict)| verdict.is_none()).map(|(slice, _)| slice).collect();
+        let mut leader = match target {
+            Some(Target::There { node, .. }) => router.client_address(node),
+            _ => None,
+        };
+        if leader.is_none() && !left.is_empty() {
             leader = self.hint_if_scattered(&routes, slices);
         }
-        let mut single = self.put_slices(call, &routes, others.collect()).await.into_iter();
+        let mut single = self.append_singly(call, &routes, left).await.into_iter();
+
         let mut runs = Vec::with_capacity(slices.len());
         for (slice, verdict) in slices.iter().zip(whole) {
             let count = slice.records.count();
@@ -79,7 +75,7 @@ impl Writes {
         Ok(SlicesAppended { runs, leader })
     }
 
-    /// The same for numbered records. They take the long path as one put, because a repeated call is recognized by all its records.
+    /// The same for numbered records. They become one put, because a repeated call is recognized by all its records.
     pub async fn append_numbered(
         &self,
         call: &Call,
@@ -90,79 +86,40 @@ impl Writes {
         let records = slices.iter().flat_map(|slice| slice.records.records()).collect();
         let options = PutOptions { keep_order: true, numbers: Some(numbers), ..PutOptions::default() };
         let verdicts = self.put(call, name, records, &options).await?;
-        let routes = self.cluster.router.stream(name).ok();
-        let group = routes.as_ref().and_then(|routes| Some(routes.stream.shards.get(&slices[0].shard)?.group));
-        let leader = group
-            .and_then(|group| self.cluster.router.leader(group))
-            .filter(|node| self.cluster.router.me() != Ok(*node));
         let runs = verdicts.into_iter().map(|verdict| Run { count: 1, verdict }).collect();
-        let leader = leader.and_then(|node| self.cluster.router.client_address(node));
-        Ok(SlicesAppended { runs, leader: leader.or_else(|| self.hint_if_scattered(routes.as_ref()?, slices)) })
+
+        let router = &self.cluster.router;
+        let Ok(routes) = router.stream(name) else { return Ok(SlicesAppended { runs, leader: None }) };
+        let other_leader =
+            first_group(&routes, slices).and_then(|group| router.leader(group)).filter(|node| router.me() != Ok(*node));
+        let leader = other_leader.and_then(|node| router.client_address(node));
+        Ok(SlicesAppended { runs, leader: leader.or_else(|| self.hint_if_scattered(&routes, slices)) })
     }
 
-    /// This node's own address, if a move has put the slices into several groups. Any hint makes a producer list the shards again.
-    fn hint_if_scattered(&self, routes: &StreamRoutes, slices: &[Slice]) -> Option<String> {
-        let mut groups =
-            slices.iter().filter_map(|slice| routes.stream.shards.get(&slice.shard)).map(|shard| shard.group);
-        let first = groups.next()?;
-        groups.any(|group| group != first).then(|| self.client_advertise.clone())
-    }
-
-    /// The short path. Gives a verdict to each slice that it appends or may have appended.
+    /// Appends each slice as one item. Returns `None` for a slice that has to be sent again as single records.
     async fn append_whole(
         &self,
-        routes: &StreamRoutes,
+        call: &Call,
+        routes: &Arc<StreamRoutes>,
         group: GroupId,
         slices: &[Slice],
-        verdicts: &mut [Option<Verdict>],
-    ) {
-        let Some(handle) = self.takes_encoded(routes, group).await else { return };
-        let hashes = EncodedRecords::hash_keys(slices.iter().map(|slice| &slice.records));
-        let checked = check_ranges(routes, group, slices, &hashes);
-        let facts =
-            shard_facts(routes, &handle, checked.iter().map(|checked| (checked.route.shard, checked.route.range)));
-        let admitted: Vec<_> = self.throttle.admit(&handle, |rates| {
-            rates.prefetch(checked.iter().map(|checked| (checked.route.shard, checked.hashes[0])));
-            let admit = |(checked, facts): (&'_ Checked<'_>, _)| {
-                let series = rates.write_slice(facts, &slices[checked.nth].records, checked.hashes)?;
-                Some((checked.nth, checked.route.shard, checked.route.created_s, series))
-            };
-            let mut admitted = Vec::with_capacity(checked.len());
-            admitted.extend(checked.iter().zip(&facts).filter_map(admit));
-            admitted
-        });
-        let parts: Vec<_> = admitted.iter().map(|(nth, shard, ..)| (*shard, slices[*nth].records.clone())).collect();
-        let outcomes = match handle.append_encoded(parts.into_iter()).await {
-            Ok(outcomes) => outcomes,
-            Err(error) => {
-                let why = self.cluster.not_proposed(group, error);
-                for (nth, shard, ..) in admitted.iter().filter(|_| !why.is_elsewhere()) {
-                    verdicts[*nth] = Some(Verdict::new(*shard, Err(why.clone())));
-                }
-                return;
-            }
-        };
-        admitted.iter().for_each(|(.., series)| prefetch(&**series));
-        for ((nth, shard, created_s, series), outcome) in admitted.into_iter().zip(outcomes) {
-            if let AppendOutcome::Appended { offset, time_ms } = outcome {
-                reachable!(Mark::SliceAppendedWhole);
-                series.incoming(slices[nth].records.count().into(), slices[nth].records.size());
-                let first = SequenceNumber { created_s, shard_index: shard.index, offset, arrival_s: time_ms / 1000 };
-                verdicts[nth] = Some(Verdict::new(shard, Ok(first)));
-            }
+    ) -> Result<Vec<Option<Verdict>>, Error> {
+        let all_hashes = EncodedRecords::hash_keys(slices.iter().map(|slice| &slice.records));
+        let mut rest = &all_hashes[..];
+        let mut contents = Vec::with_capacity(slices.len());
+        for slice in slices {
+            let hashes = rest.split_off(..slice.records.count() as usize).expect("each record has a hash key");
+            contents.push(Content::Slice { slice, group, hashes });
         }
+        let options = PutOptions::default();
+        let append = Append { is_local: true, ..Append::new(call, routes.clone(), &options) };
+        let verdicts = self.append(append, &contents).await?;
+        Ok(verdicts.into_iter().map(keep_if_final).collect())
     }
 
-    /// This node's replica of the group, if the stream's records can enter its log as clients encode them.
-    async fn takes_encoded(&self, routes: &StreamRoutes, group: GroupId) -> Option<GroupHandle> {
-        let (handle, stream) = (self.cluster.group(group).ok()?, routes.stream.id);
-        let is_open =
-            self.space.full().is_none() && handle.state(|state| state.only_producers().admit(stream, None).is_ok());
-        (is_open && matches!(self.current_key(stream, &handle).await, Ok(None))).then_some(handle)
-    }
-
-    /// The long path. Returns one verdict per record, in order. A slice stays within one put, which keeps its order.
-    async fn put_slices(&self, call: &Call, routes: &Arc<StreamRoutes>, slices: Vec<&Slice>) -> Vec<Verdict> {
+    /// Returns one verdict per record, in order. A slice stays within one append, which keeps its order.
+    async fn append_singly(&self, call: &Call, routes: &Arc<StreamRoutes>, slices: Vec<&Slice>) -> Vec<Verdict> {
+        // Each put has the index of its first slice's shard.
         let mut puts: Vec<(u32, Vec<Record>)> = Vec::new();
         for slice in slices {
             reachable!(Mark::SlicePutSingly);
@@ -186,9 +143,32 @@ impl Writes {
         records: Vec<Record>,
     ) -> Vec<Verdict> {
         let options = PutOptions { keep_order: true, ..PutOptions::default() };
-        let verdicts = self.admit_and_put(call, routes.clone(), &records, &options).await;
+        let verdicts = self.append_records(call, routes.clone(), &records, &options).await;
         verdicts.unwrap_or_else(|why| vec![Verdict::new(routes.stream.shard_id(shard), Err(why)); records.len()])
     }
+
+    /// This node's own address, if a move has put the slices into several groups. Any hint makes a producer list the shards again.
+    fn hint_if_scattered(&self, routes: &StreamRoutes, slices: &[Slice]) -> Option<String> {
+        let mut groups =
+            slices.iter().filter_map(|slice| routes.stream.shards.get(&slice.shard)).map(|shard| shard.group);
+        let first = groups.next()?;
+        groups.any(|group| group != first).then(|| self.client_advertise.clone())
+    }
+}
+
+/// The group of the first slice's shard. A client sends only that group's slices in one call.
+fn first_group(routes: &StreamRoutes, slices: &[Slice]) -> Option<GroupId> {
+    Some(routes.stream.shards.get(&slices[0].shard)?.group)
+}
+
+/// A slice's verdict is final if the slice is appended, or may be. So is overload, which single records would make worse.
+fn keep_if_final(verdict: Verdict) -> Option<Verdict> {
+    match &verdict.outcome {
+        Ok(_) => reachable!(Mark::SliceAppendedWhole),
+        Err(why) if why.certainty == Certainty::Unknown || why.reason == Reason::Overloaded => {}
+        Err(_) => return None,
+    }
+    Some(verdict)
 }
 
 /// Looks at single records only if the slices' sums show that a limit is exceeded.
@@ -197,24 +177,4 @@ fn check_slice_sizes(slices: &[Slice], limits: &Limits) -> Result<(), RequestErr
     let fits = all().all(|records| records.largest() <= limits.record_bytes_max)
         && all().map(EncodedRecords::size).sum::<u64>() <= limits.put_bytes_max();
     if fits { Ok(()) } else { check_sizes(all().flat_map(EncodedRecords::iter).map(|record| record.size()), limits) }
-}
-
-/// The slices of the group's open shards that hold only their own shard's records. `hashes` are those of all records.
-fn check_ranges<'a>(
-    routes: &'a StreamRoutes,
-    group: GroupId,
-    slices: &[Slice],
-    mut hashes: &'a [HashKey],
-) -> Vec<Checked<'a>> {
-    let mut checked = Vec::with_capacity(slices.len());
-    for (nth, slice) in slices.iter().enumerate() {
-        let hashes = hashes.split_off(..slice.records.count() as usize).expect("each record has a hash key");
-        let route = routes.map.lookup(hashes[0]);
-        if (route.shard.index, route.group) == (slice.shard, group)
-            && hashes.iter().all(|hash| route.range.contains(*hash))
-        {
-            checked.push(Checked { nth, route, hashes });
-        }
-    }
-    checked
 }
