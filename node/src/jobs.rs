@@ -1,4 +1,4 @@
-//! Runs a node's background jobs again and again (`background.rs` has the table).
+//! Runs a node's background jobs again and again (`background/tables.rs` lists them).
 //!
 //! Invariant: no job waits for another one. A job's work for one group or stream does not delay its work for the
 //! others, and does not start again before it has ended.
@@ -40,6 +40,8 @@ pub enum When {
     Every(Duration),
     /// As soon as the catalog has changed, and at least this often.
     Changed(Duration),
+    /// At the start only, for work that has a loop of its own.
+    Once,
 }
 
 type Ended<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
@@ -119,6 +121,7 @@ impl When {
                 time::sleep(pause).await;
             }
             When::Changed(most) => drop(time::timeout(most, changed.changed()).await),
+            When::Once => std::future::pending().await,
         }
     }
 }
@@ -140,7 +143,9 @@ async fn until<Done: Future<Output = u32>>(
 
 /// Runs all jobs until dropped.
 pub async fn run(jobs: Vec<Job<'_>>, catalog: &CatalogHandle, groups: &Groups) {
-    join_all(jobs.iter().map(|job| job.repeat(|| job.subjects(catalog, groups), catalog.applied()))).await;
+    // Unlike `join_all` with few futures, this polls only the job that was woken.
+    let repeating = jobs.iter().map(|job| job.repeat(|| job.subjects(catalog, groups), catalog.applied()));
+    FuturesUnordered::from_iter(repeating).count().await;
 }
 
 #[cfg(test)]

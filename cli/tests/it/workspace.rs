@@ -310,7 +310,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("metrics", &["access", "config", "memory", "peer", "replication"]),
     ("intake", &["memory", "metrics"]),
     ("throttle", &["metrics", "replication"]),
-    ("tier", &["config", "index", "metrics", "peer", "replication"]),
+    ("tier", &["config", "index", "metrics", "peer", "reconcile", "replication"]),
     ("read", &["clock", "index", "memory", "replication", "sealing", "tier"]),
     ("control", &["clock", "config", "peer", "replication", "tls"]),
     ("maintenance", &["clock", "index", "peer", "read", "replication"]),

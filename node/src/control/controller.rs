@@ -1,7 +1,7 @@
 //! Carries out what the catalog says about this node's replicas. If this node leads the catalog, it also sets up the
 //! cluster.
 //!
-//! Invariant: each part reads the catalog as it is now, and may be repeated. `background.rs` decides when each part
+//! Invariant: each part reads the catalog as it is now, and may be repeated. `background/` decides when each part
 //! runs.
 
 mod rebuild;

@@ -11,41 +11,71 @@ use futures_util::future::join_all;
 use super::ObjectError;
 use super::digest::Contents;
 use super::leader::{Failure, OBJECTS_PER_ROUND, TierLeader};
+use crate::reconcile::Reconcile;
 
 /// Objects of one stream that are verified at once, if `max_object_uploads` allows it.
 const AT_ONCE: usize = 4;
 
+/// The controller that evicts the records of one group.
+struct Evictor<'a>(&'a TierLeader);
+
+/// What decides which of a stream's objects are evicted now.
+struct Snapshot {
+    stream: StreamId,
+    /// The oldest objects whose records are still in the log, in order.
+    local: Vec<Object>,
+    local_retention_ms: u64,
+    now_ms: u64,
+    is_short_of_space: bool,
+}
+
+impl Reconcile for Evictor<'_> {
+    type Subject = StreamId;
+    type Snapshot = Snapshot;
+    type Plan = Vec<Object>;
+    type Error = Failure;
+
+    async fn snapshot(&self, stream: StreamId) -> Result<Option<Snapshot>, Failure> {
+        let leader = self.0;
+        let Some(retention) = leader.retention(stream) else { return Ok(None) };
+        let local = leader.group.state(|state| {
+            state.tier().stream(stream).local_objects().iter().take(OBJECTS_PER_ROUND as usize).copied().collect()
+        });
+        let is_short_of_space = leader.is_short_of_space();
+        Ok(Some(Snapshot { stream, local, local_retention_ms: retention.local_ms, now_ms: leader.now_ms, is_short_of_space }))
+    }
+
+    fn plan(snapshot: &Snapshot) -> Vec<Object> {
+        let until_ms = snapshot.now_ms.saturating_sub(snapshot.local_retention_ms);
+        let is_due = |object: &&Object| snapshot.is_short_of_space || object.last_ms <= until_ms;
+        snapshot.local.iter().take_while(is_due).copied().collect()
+    }
+
+    async fn act(&self, snapshot: Snapshot, due: Vec<Object>) -> Result<(), Failure> {
+        if !due.is_empty() {
+            self.0.folder.check_marker().await?;
+        }
+        for objects in due.chunks(AT_ONCE) {
+            self.0.evict_stream(snapshot.stream, objects).await?;
+        }
+        Ok(())
+    }
+}
+
 impl TierLeader {
+    /// One round of evictions.
     pub async fn evict(&self) -> Result<(), Failure> {
         self.progress(|progress| progress.verified.retain(|_, (at, _)| at.elapsed() < self.tiering.interval / 6));
         let mut result = Ok(());
         for stream in self.tiered_streams() {
-            let due = self.due_evictions(stream);
-            if !due.is_empty() {
-                self.folder.check_marker().await?;
-            }
-            for objects in due.chunks(AT_ONCE) {
-                match self.evict_stream(stream, objects).await {
-                    Ok(()) => {}
-                    Err(error) if error.is::<ObjectError>() => return Err(error),
-                    // The other streams may find a witness.
-                    Err(error) => {
-                        result = Err(error);
-                        break;
-                    }
-                }
+            match Evictor(self).reconcile(stream).await {
+                Ok(_) => {}
+                Err(error) if error.is::<ObjectError>() => return Err(error),
+                // The other streams may find a witness.
+                Err(error) => result = Err(error),
             }
         }
         result
-    }
-
-    fn due_evictions(&self, stream: StreamId) -> Vec<Object> {
-        let Some(retention) = self.retention(stream) else { return Vec::new() };
-        let until_ms = if self.is_short_of_space() { u64::MAX } else { self.now_ms.saturating_sub(retention.local_ms) };
-        self.group.state(|state| {
-            let oldest = state.tier().stream(stream).local_objects().iter().take(OBJECTS_PER_ROUND as usize);
-            oldest.take_while(|object| object.last_ms <= until_ms).copied().collect()
-        })
     }
 
     async fn evict_stream(&self, stream: StreamId, due: &[Object]) -> Result<(), Failure> {

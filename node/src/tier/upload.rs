@@ -17,7 +17,8 @@ use super::ObjectError;
 use super::backlog::{Backlog, Cursor};
 use super::digest::Contents;
 use super::format::{Built, ObjectBuilder};
-use super::leader::{Failure, OBJECTS_PER_ROUND, TierLeader};
+use super::leader::{Failure, OBJECTS_PER_ROUND, Retention, TierLeader};
+use crate::reconcile::Reconcile;
 
 /// One request's worth for a reader, before compression.
 const BLOCK_BYTES: u64 = 512 << 10;
@@ -29,76 +30,153 @@ const RECENT_OBJECTS: u64 = 720;
 /// An object on its way, with the watermarks before it and the contents that were read back.
 type Upload = JoinHandle<Result<(Object, Watermarks, Contents), ObjectError>>;
 
-impl TierLeader {
-    pub async fn upload(&self) -> Result<(), Failure> {
-        // They are from a round that failed, here or on another node.
-        if self.group.state(|state| !state.tier().prepared.is_empty()) {
-            self.propose(TierCommand::Abandon).await?;
-            self.sweep_soon();
+/// The controller that uploads the records of one group.
+struct Uploader<'a>(&'a TierLeader);
+
+/// What decides whether a group's streams upload now.
+struct Snapshot {
+    policy: Policy,
+    /// The streams that were measured in this round.
+    streams: BTreeMap<StreamId, Pending>,
+}
+
+#[derive(Copy, Clone)]
+struct Policy {
+    /// The size of the records in a full object.
+    object_bytes: u64,
+    /// How long each recent small object delays the stream's next small one.
+    pause_ms: u64,
+    is_short_of_space: bool,
+}
+
+/// A stream's records that are not uploaded yet.
+#[derive(Copy, Clone)]
+struct Pending {
+    bytes: u64,
+    /// The age of the oldest one.
+    age_ms: u64,
+    /// Whether the oldest one is in a full segment. Only such a segment can leave the disk.
+    is_sealed: bool,
+    retention: Retention,
+    /// How many of the stream's recent objects are less than half full. They are counted only after the local retention.
+    recent_small_objects: u64,
+}
+
+impl Policy {
+    /// How many objects the stream should upload now.
+    fn due_objects(&self, pending: &Pending) -> u64 {
+        let Retention { local_ms, total_ms } = pending.retention;
+        let full_objects = pending.bytes / self.object_bytes;
+        let has_full_object = pending.is_sealed && full_objects > 0;
+        let is_old = pending.age_ms >= local_ms.max(pending.recent_small_objects * self.pause_ms);
+        let is_tiered = local_ms < total_ms;
+        let is_ready = is_tiered && (has_full_object || is_old);
+        let frees_space = self.is_short_of_space && pending.is_sealed;
+        if is_ready || frees_space { full_objects.max(1) } else { 0 }
+    }
+}
+
+impl Reconcile for Uploader<'_> {
+    type Subject = ();
+    type Snapshot = Snapshot;
+    /// How many objects each stream should upload.
+    type Plan = BTreeMap<StreamId, u64>;
+    type Error = Failure;
+
+    async fn snapshot(&self, (): ()) -> Result<Option<Snapshot>, Failure> {
+        let leader = self.0;
+        let policy = Policy {
+            object_bytes: leader.tiering.object_bytes,
+            pause_ms: leader.tiering.step_ms() / 3,
+            is_short_of_space: leader.is_short_of_space(),
+        };
+        let mut appended = BTreeMap::<StreamId, u64>::new();
+        leader.group.state(|state| {
+            for shard in state.stored_shards() {
+                *appended.entry(shard.id.stream).or_default() += shard.bytes;
+            }
+        });
+        leader.progress(|progress| progress.backlogs.retain(|stream, _| appended.contains_key(stream)));
+        let unsealed = leader.group.replica().log().segments().last().map_or(LogIndex(0), |last| last.first_index);
+        let mut streams = BTreeMap::new();
+        for (stream, appended_bytes) in appended {
+            if leader.may_be_due(stream, appended_bytes, &policy, unsealed) {
+                let backlog = leader.cursor(stream).await?.0.backlog;
+                leader.progress(|progress| progress.backlogs.insert(stream, backlog));
+                streams.extend(leader.pending(stream, backlog, unsealed).map(|pending| (stream, pending)));
+            }
         }
-        let due = self.due_streams().await?;
+        Ok(Some(Snapshot { policy, streams }))
+    }
+
+    fn plan(Snapshot { policy, streams }: &Snapshot) -> BTreeMap<StreamId, u64> {
+        let due = streams.iter().map(|(stream, pending)| (*stream, policy.due_objects(pending)));
+        due.filter(|(_, objects)| *objects > 0).collect()
+    }
+
+    async fn act(&self, _: Snapshot, due: BTreeMap<StreamId, u64>) -> Result<(), Failure> {
+        let leader = self.0;
+        leader.progress(|progress| {
+            // An upload outdates the stream's measurement.
+            progress.backlogs.retain(|stream, _| !due.contains_key(stream));
+            let since = |stream| progress.due_since.get(stream).copied().unwrap_or_else(Instant::now);
+            progress.due_since = due.keys().map(|stream| (*stream, since(stream))).collect();
+        });
         if !due.is_empty() {
-            self.folder.check_marker().await?;
+            leader.folder.check_marker().await?;
         }
         // A stream's uploads of one round fill at most one manifest. The further folds catch up after an upgrade.
         let folds = due.len() + OBJECTS_PER_ROUND as usize;
         let mut result = Ok(());
         for (stream, objects) in due {
             let mut uploads = VecDeque::new();
-            let uploaded = self.upload_stream(stream, objects.min(OBJECTS_PER_ROUND), &mut uploads).await;
+            let uploaded = leader.upload_stream(stream, objects.min(OBJECTS_PER_ROUND), &mut uploads).await;
             uploads.iter().for_each(Upload::abort);
             match uploaded {
                 Ok(()) if objects > OBJECTS_PER_ROUND => {}
-                Ok(()) => drop(self.progress(|progress| progress.due_since.remove(&stream))),
+                Ok(()) => drop(leader.progress(|progress| progress.due_since.remove(&stream))),
                 Err(error) if error.is::<ObjectError>() => return Err(error),
                 Err(error) => result = Err(error),
             }
         }
         // Folds are part of this job, because each of its rounds abandons the ids that others have prepared.
-        result.and(self.fold(folds).await)
+        result.and(leader.fold(folds).await)
     }
+}
 
-    /// How many objects each stream should upload now.
-    async fn due_streams(&self) -> Result<BTreeMap<StreamId, u64>, Failure> {
-        let mut appended = BTreeMap::<StreamId, u64>::new();
-        self.group.state(|state| {
-            state.stored_shards().for_each(|shard| *appended.entry(shard.id.stream).or_default() += shard.bytes)
-        });
-        let unsealed = self.group.replica().log().segments().last().map_or(LogIndex(0), |last| last.first_index);
-        let mut due = BTreeMap::new();
-        for (&stream, &appended_bytes) in &appended {
-            // A measurement seeks each shard in the index, so extrapolate the last one first.
-            let may_be_due = self.progress(|progress| progress.backlogs.get(&stream).copied()).is_none_or(|last| {
-                let bytes = last.bytes + appended_bytes.abs_diff(last.appended_bytes);
-                last.oldest.is_none() && bytes > 0 || self.due_objects(stream, Backlog { bytes, ..last }, unsealed) > 0
-            });
-            if may_be_due {
-                let backlog = self.cursor(stream).await?.0.backlog;
-                self.progress(|progress| progress.backlogs.insert(stream, backlog));
-                due.insert(stream, self.due_objects(stream, backlog, unsealed));
-            }
+impl TierLeader {
+    /// One round of uploads.
+    pub async fn upload(&self) -> Result<(), Failure> {
+        // Prepared ids are left from a round that failed, here or on another node.
+        if self.group.state(|state| !state.tier().prepared.is_empty()) {
+            self.propose(TierCommand::Abandon).await?;
+            self.sweep_soon();
         }
-        due.retain(|_, objects| *objects > 0);
-        self.progress(|progress| {
-            progress.backlogs.retain(|stream, _| appended.contains_key(stream) && !due.contains_key(stream));
-            let since = |stream| progress.due_since.get(stream).copied().unwrap_or_else(Instant::now);
-            progress.due_since = due.keys().map(|stream| (*stream, since(stream))).collect();
-        });
-        Ok(due)
+        Uploader(self).reconcile(()).await.map(drop)
     }
 
-    /// `unsealed`: the first entry of the log's last segment.
-    fn due_objects(&self, stream: StreamId, backlog: Backlog, unsealed: LogIndex) -> u64 {
-        let (Some(oldest), Some(retention)) = (backlog.oldest, self.retention(stream)) else { return 0 };
-        let (size, age_ms) = (self.tiering.object_bytes, self.now_ms.saturating_sub(oldest.time_ms));
-        let (is_sealed, full_objects) = (oldest.log_index < unsealed, backlog.bytes / size);
-        let pause_ms = || {
-            let small = self.group.state(|state| count_recent_below(state.tier().rows(stream), size / 2));
-            small * self.tiering.step_ms() / 3
-        };
-        let is_ready = || is_sealed && full_objects > 0 || age_ms >= retention.local_ms && age_ms >= pause_ms();
-        let is_due = is_sealed && self.is_short_of_space() || retention.local_ms < retention.total_ms && is_ready();
-        if is_due { full_objects.max(1) } else { 0 }
+    /// Extrapolates the stream's last measurement, because a new one seeks each shard in the index.
+    fn may_be_due(&self, stream: StreamId, appended_bytes: u64, policy: &Policy, unsealed: LogIndex) -> bool {
+        let Some(last) = self.progress(|progress| progress.backlogs.get(&stream).copied()) else { return true };
+        let bytes = last.bytes + appended_bytes.abs_diff(last.appended_bytes);
+        if last.oldest.is_none() {
+            return bytes > 0;
+        }
+        self.pending(stream, Backlog { bytes, ..last }, unsealed).is_some_and(|pending| policy.due_objects(&pending) > 0)
+    }
+
+    /// `None` if the backlog is empty, or the stream deleted. `unsealed` is the first entry of the log's last segment.
+    fn pending(&self, stream: StreamId, backlog: Backlog, unsealed: LogIndex) -> Option<Pending> {
+        let oldest = backlog.oldest?;
+        let retention = self.retention(stream)?;
+        let age_ms = self.now_ms.saturating_sub(oldest.time_ms);
+        let mut recent_small_objects = 0;
+        if age_ms >= retention.local_ms {
+            let half_full = self.tiering.object_bytes / 2;
+            recent_small_objects = self.group.state(|state| count_recent_below(state.tier().rows(stream), half_full));
+        }
+        let is_sealed = oldest.log_index < unsealed;
+        Some(Pending { bytes: backlog.bytes, age_ms, is_sealed, retention, recent_small_objects })
     }
 
     /// The records that are not uploaded, and where they begin.
