@@ -10,7 +10,7 @@ use std::time::Duration;
 use braid_env::{time, watch};
 use braid_log::LogIndex;
 use futures_util::StreamExt;
-use futures_util::future::{Either, join_all, select};
+use futures_util::future::{Either, select};
 use futures_util::stream::FuturesUnordered;
 use tracing::Instrument;
 
@@ -84,7 +84,8 @@ impl<'a> Job<'a> {
 
     /// Runs the job for the subjects that there are each time. `changed`: the catalog.
     async fn repeat(&self, subjects: impl Fn() -> Vec<u32>, mut changed: watch::Receiver<LogIndex>) {
-        let (mut begun, mut under_way) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut begun = BTreeSet::new();
+        let mut under_way = FuturesUnordered::new();
         if let When::Every(_) = self.when {
             self.when.next(&mut changed).await;
         }

@@ -7,8 +7,8 @@
 //!
 //! Not here: moves of replicas (`moves.rs`), and carrying a plan out.
 
-mod board;
 pub mod keyed;
+mod placement;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +26,7 @@ use crate::moves::Placement;
 use crate::placement::{place_groups, place_leaders};
 use crate::slot::{SlotSet, SlotUsage, StateKind};
 use crate::{Catalog, CatalogCommand};
-use board::Board;
+use placement::ShardPlacement;
 
 /// As many as a node of a new cluster leads. So new nodes get their share of replicas from new groups alone, without a copy.
 const GROUPS_PER_NODE: usize = 2;
@@ -45,7 +45,7 @@ const PREVIEW_ROUNDS: usize = 32;
 pub struct GroupLoad {
     /// The load of all its shards.
     pub total: u64,
-    /// That of the busiest ones.
+    /// The load of its busiest shards.
     pub busiest: BTreeMap<ShardId, u64>,
     /// The shards that have too many extents to move.
     pub pinned: BTreeSet<ShardId>,
@@ -59,7 +59,8 @@ pub struct GroupLoad {
 
 /// What the balancer knows beside the catalog. The catalog must have been read before the reports.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Survey {
+pub struct LoadReports {
+    /// The groups whose leaders have reported.
     pub groups: BTreeMap<GroupId, GroupLoad>,
     /// The nodes whose disks are nearly full.
     pub short_of_space: BTreeSet<NodeId>,
@@ -79,20 +80,23 @@ pub fn load_of(rates: &Rates) -> u64 {
 /// What the balancer remembers between rounds. A new leader of the catalog starts with none, so it waits before it acts on load.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// Rounds since the last change.
-    calm: u32,
+    rounds_since_change: u32,
     /// Rounds in a row in which each group was nearly idle.
     idle: BTreeMap<GroupId, u32>,
 }
 
 impl History {
     /// Counts a round.
-    pub fn observe(&mut self, catalog: &Catalog, survey: &Survey) {
-        self.calm = self.calm.saturating_add(1);
-        let idle = survey.groups.iter().filter(|(_, load)| load.total < capacity(catalog) / 16);
+    pub fn observe(&mut self, catalog: &Catalog, reports: &LoadReports) {
+        self.rounds_since_change = self.rounds_since_change.saturating_add(1);
+        let idle = reports.groups.iter().filter(|(_, load)| load.total < capacity(catalog) / 16);
         self.idle = idle
             .map(|(group, _)| (*group, self.idle.get(group).map_or(1, |rounds| rounds.saturating_add(1))))
             .collect();
+    }
+
+    fn is_cooldown_over(&self) -> bool {
+        self.rounds_since_change >= COOLDOWN_ROUNDS
     }
 
     /// Starts the shards' cooldown. After any change but packing, groups have to be idle anew.
@@ -100,7 +104,7 @@ impl History {
         if matches!(step, Step::MoveSlots { .. }) {
             return;
         }
-        self.calm = 0;
+        self.rounds_since_change = 0;
         if !matches!(step, Step::MoveShards { why: Cause::Idle, .. }) {
             self.idle.clear();
         }
@@ -195,44 +199,44 @@ impl Step {
 }
 
 /// The steps to take now. They don't depend on each other's completion.
-pub fn plan(catalog: &Catalog, survey: &Survey, history: &History) -> Vec<Step> {
-    let steps = resize(catalog, survey);
+pub fn plan(catalog: &Catalog, reports: &LoadReports, history: &History) -> Vec<Step> {
+    let steps = resize(catalog, reports);
     if !steps.is_empty() {
         return steps;
     }
-    let mut board = Board::new(catalog, survey);
-    board.vacate(|group| catalog.is_retired(group).then_some(Cause::Retired));
+    let mut placement = ShardPlacement::new(catalog, reports);
+    placement.vacate(|group| catalog.is_retired(group).then_some(Cause::Retired));
     if catalog.is_spreading() {
         // Otherwise the new groups that report first would get all, and pass it on a moment later.
-        if board.is_unchanged() && obstacle(catalog, survey).is_none() {
-            board.even_out();
+        if placement.is_unchanged() && obstacle(catalog, reports).is_none() {
+            placement.rebalance();
         }
-    } else if catalog.balances_automatically() && history.calm >= COOLDOWN_ROUNDS && board.is_unchanged() {
-        board.vacate(|group| survey.short_replica(catalog, group).map(Cause::ShortOfSpace));
-        if board.is_unchanged() {
-            board.cool();
+    } else if catalog.balances_automatically() && history.is_cooldown_over() && placement.is_unchanged() {
+        placement.vacate(|group| reports.short_replica(catalog, group).map(Cause::ShortOfSpace));
+        if placement.is_unchanged() {
+            placement.shed_load();
         }
-        if board.is_unchanged() {
-            board.pack(|group| history.idle.get(&group).is_some_and(|rounds| *rounds >= IDLE_ROUNDS));
+        if placement.is_unchanged() {
+            placement.pack(|group| history.idle.get(&group).is_some_and(|rounds| *rounds >= IDLE_ROUNDS));
         }
     }
-    board.into_steps().chain(keyed::plan(catalog, survey)).collect()
+    placement.into_steps().chain(keyed::plan(catalog, reports)).collect()
 }
 
 /// What a rebalance has to wait for, in words.
-pub fn obstacle(catalog: &Catalog, survey: &Survey) -> Option<String> {
-    if let Some(group) = catalog.groups().keys().find(|group| !survey.groups.contains_key(group)) {
+pub fn obstacle(catalog: &Catalog, reports: &LoadReports) -> Option<String> {
+    if let Some(group) = catalog.groups().keys().find(|group| !reports.groups.contains_key(group)) {
         return Some(format!("Raft group {group} has no leader that responds"));
     }
-    let busy = catalog.streams().find(|stream| !board::can_move(catalog, stream))?;
+    let busy = catalog.streams().find(|stream| !placement::can_move(catalog, stream))?;
     Some(format!("stream {} is being changed, or its shards are moving", busy.name))
 }
 
 /// Why retired groups keep what should leave them. `catalog`: as a [`preview`] has left it.
-pub fn stranded(catalog: &Catalog, survey: &Survey) -> Vec<String> {
-    let (mut reasons, is_settled) =
-        (Vec::new(), catalog.migrations().is_empty() && obstacle(catalog, survey).is_none());
-    for (&group, load) in survey.groups.iter().filter(|(group, _)| catalog.is_retired(**group)) {
+pub fn stranded(catalog: &Catalog, reports: &LoadReports) -> Vec<String> {
+    let mut reasons = Vec::new();
+    let is_settled = catalog.migrations().is_empty() && obstacle(catalog, reports).is_none();
+    for (&group, load) in reports.groups.iter().filter(|(group, _)| catalog.is_retired(**group)) {
         let mut named =
             load.pinned.iter().filter_map(|shard| Some((shard.name(), &catalog.stream_by_id(shard.stream)?.name)));
         if let Some((shard, stream)) = named.next() {
@@ -251,7 +255,8 @@ pub fn stranded(catalog: &Catalog, survey: &Survey) -> Vec<String> {
 
 /// The catalog's commands for the steps of one plan.
 pub fn changes(steps: &[Step]) -> Vec<TopologyChange> {
-    let (mut changes, mut moves) = (Vec::new(), BTreeMap::<StreamId, Hops>::new());
+    let mut changes = Vec::new();
+    let mut moves = BTreeMap::<StreamId, Hops>::new();
     for step in steps {
         match step {
             Step::AddGroup(create) => changes.push(TopologyChange::AddGroup(create.clone())),
@@ -272,7 +277,7 @@ pub fn changes(steps: &[Step]) -> Vec<TopologyChange> {
 }
 
 /// The steps of the next rounds if nothing else changes. Applies them to `catalog`. `rebalance`: an operator asks for one first.
-pub fn preview(catalog: &mut Catalog, mut survey: Survey, mut history: History, rebalance: bool) -> Vec<Step> {
+pub fn preview(catalog: &mut Catalog, mut reports: LoadReports, mut history: History, rebalance: bool) -> Vec<Step> {
     if rebalance {
         assume(catalog, TopologyChange::SetSpreading { on: true });
     }
@@ -283,7 +288,7 @@ pub fn preview(catalog: &mut Catalog, mut survey: Survey, mut history: History, 
                 assume(catalog, TopologyChange::EndShardMoves { stream, revision: moves.revision, hop });
             }
         }
-        let steps = plan(catalog, &survey, &history);
+        let steps = plan(catalog, &reports, &history);
         if steps.is_empty() {
             break;
         }
@@ -291,7 +296,7 @@ pub fn preview(catalog: &mut Catalog, mut survey: Survey, mut history: History, 
         for step in &steps {
             history.note(step);
             if let Step::AddGroup(create) = step {
-                survey.groups.insert(create.group, GroupLoad::default());
+                reports.groups.insert(create.group, GroupLoad::default());
             }
         }
         all.extend(steps);
@@ -303,7 +308,7 @@ fn assume(catalog: &mut Catalog, change: TopologyChange) {
     catalog.apply(&CatalogCommand::ChangeTopology(change)).expect("a plan fits the catalog that it was made for");
 }
 
-impl Survey {
+impl LoadReports {
     fn short_replica(&self, catalog: &Catalog, group: GroupId) -> Option<NodeId> {
         catalog.groups()[&group].iter().copied().find(|node| self.short_of_space.contains(node))
     }
@@ -330,12 +335,12 @@ fn leaders_in(catalog: &Catalog, placement: Placement) -> BTreeMap<GroupId, Node
 
 /// Whether a rebalance has yet to add groups.
 pub(crate) fn lacks_groups(catalog: &Catalog) -> bool {
-    resize(catalog, &Survey::default()).iter().any(|step| matches!(step, Step::AddGroup(_)))
+    resize(catalog, &LoadReports::default()).iter().any(|step| matches!(step, Step::AddGroup(_)))
 }
 
 /// Adds, retires and removes groups.
-fn resize(catalog: &Catalog, survey: &Survey) -> Vec<Step> {
-    let is_empty = |group: &GroupId| survey.groups.get(group).is_some_and(|load| load.is_empty);
+fn resize(catalog: &Catalog, reports: &LoadReports) -> Vec<Step> {
+    let is_empty = |group: &GroupId| reports.groups.get(group).is_some_and(|load| load.is_empty);
     let mut steps: Vec<Step> = catalog.unused_groups().into_iter().filter(is_empty).map(Step::RemoveGroup).collect();
     let Some(replicas) = catalog.groups().values().next().map(Vec::len) else { return steps };
     let staying = catalog.places().into_iter().filter(|(_, place)| !place.emptied);
@@ -345,7 +350,8 @@ fn resize(catalog: &Catalog, survey: &Survey) -> Vec<Step> {
     let mut added: Vec<GroupId> =
         active.keys().copied().filter(|group| catalog.first_replicas(*group).is_some()).collect();
     // A dead node is expected back, or to be replaced.
-    let (nodes, first) = (staying.len() + catalog.evacuated().len(), active.len() - added.len());
+    let nodes = staying.len() + catalog.evacuated().len();
+    let first = active.len() - added.len();
     let wanted =
         if nodes > replicas { first.max(nodes * GROUPS_PER_NODE.min(first.div_ceil(replicas))) } else { first };
     if catalog.is_spreading() {

@@ -14,22 +14,21 @@ use braid_env::{task, watch};
 use braid_log::LogOptions;
 use braid_probe::{Bug, planted};
 use braid_stream::catalog::Settings;
-use braid_stream::ids::{GroupId, NodeId, StreamId};
-use futures_util::future::{Either, join, join3, select};
+use braid_stream::ids::{GroupId, NodeId};
+use futures_util::future::{Either, join3, select};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::clock::{self, NodeClock};
 use crate::config::{DirectIo, NodeConfig};
 use crate::control::{CatalogLeader, Controller, Helpless, Membership, NewCluster, Past};
 use crate::index::RecordIndex;
-use crate::jobs::{self, Job, Scope, When};
-use crate::maintenance::balance::{self, GiveWay};
-use crate::maintenance::relocate::{self, Relocate};
-use crate::maintenance::scrub::{self, Scrub};
-use crate::maintenance::{slow_disk, trim};
-use crate::peer::{Links, probe_peers};
+use crate::jobs::{self, Job};
+use crate::maintenance::balance::GiveWay;
+use crate::maintenance::relocate::Relocate;
+use crate::maintenance::scrub::Scrub;
+use crate::peer::Links;
 use crate::replication::{CatalogHandle, CopyLimit, GroupOptions, Groups};
-use crate::service::{Round, Service};
+use crate::service::Service;
 use tables::Context;
 
 /// How long a node that hears from no other zone tries to agree on the time before it opens its replicas.
@@ -110,7 +109,9 @@ impl Background {
         let take_part = async {
             loop {
                 let catalog = control.open_catalog().await?;
-                let (groups, links, clock) = (groups.clone(), links.clone(), self.clock.clone());
+                let groups = groups.clone();
+                let links = links.clone();
+                let clock = self.clock.clone();
                 self.take_part(&control, &CatalogLeader { catalog, groups, links, clock }, &running).await;
                 control.close_ended(GroupId::CATALOG).await?;
             }
@@ -138,7 +139,8 @@ impl Background {
             relocate: Relocate::default(),
             give_way: GiveWay::default(),
         });
-        let _tasks: Vec<_> = tables::TASKS.iter().map(|table| spawn_jobs(*table, context.clone(), running.clone())).collect();
+        let _tasks: Vec<_> =
+            tables::TASKS.iter().map(|table| spawn_jobs(*table, context.clone(), running.clone())).collect();
         let ended = async {
             while catalog.replica().running().is_ok() {
                 time::sleep(LOOK_AGAIN).await;
@@ -205,7 +207,8 @@ impl Background {
     /// Reports when every group on this node is open and has a leader.
     async fn watch_ready(&self, catalog: &CatalogHandle, groups: &Groups, me: NodeId) {
         let wanted = self.config.data_groups as usize;
-        let (mut known, mut grew_at) = (0, Instant::now());
+        let mut known = 0;
+        let mut grew_at = Instant::now();
         loop {
             let (count, mine) = catalog.state(|c| {
                 let mine = c.groups().iter().filter(|(_, replicas)| replicas.contains(&me));
@@ -226,7 +229,11 @@ impl Background {
 }
 
 /// Runs a table of jobs on a task of its own, until the result is dropped. The task holds `running` until it has ended.
-fn spawn_jobs(table: fn(&Context) -> Vec<Job<'_>>, context: Arc<Context>, running: mpsc::Sender<()>) -> oneshot::Sender<()> {
+fn spawn_jobs(
+    table: fn(&Context) -> Vec<Job<'_>>,
+    context: Arc<Context>,
+    running: mpsc::Sender<()>,
+) -> oneshot::Sender<()> {
     let (stop, stopped) = oneshot::channel();
     task::spawn_vital(async move {
         select(stopped, pin!(jobs::run(table(&context), &context.catalog, &context.groups))).await;

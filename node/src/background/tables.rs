@@ -12,9 +12,9 @@ use futures_util::future::join;
 use crate::clock::{self, NodeClock};
 use crate::config::NodeConfig;
 use crate::control::{self, Controller, Past};
+use crate::jobs::Job;
 use crate::jobs::Scope::{CatalogLeader, EveryNode, EveryReplica, GroupLeader};
 use crate::jobs::When::{self, Every};
-use crate::jobs::Job;
 use crate::maintenance::balance::{self, GiveWay};
 use crate::maintenance::relocate::{self, Relocate};
 use crate::maintenance::scrub::{self, Scrub};
@@ -31,8 +31,20 @@ const CHANGED: When = When::Changed(Duration::from_millis(500));
 const AUDIT: Duration = Duration::from_millis(200);
 
 /// The tables that run beside [`replicas`].
-pub const TASKS: &[fn(&Context) -> Vec<Job<'_>>] =
-    &[faults, leaderships, balancer, healing, shard_moves, migrations, scaling, retention, tiering, consumers, audit, node];
+pub const TASKS: &[fn(&Context) -> Vec<Job<'_>>] = &[
+    faults,
+    leaderships,
+    balancer,
+    healing,
+    shard_moves,
+    migrations,
+    scaling,
+    retention,
+    tiering,
+    consumers,
+    audit,
+    node,
+];
 
 /// What the jobs work with, for as long as the catalog's replica is open.
 pub struct Context {

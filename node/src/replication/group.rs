@@ -20,7 +20,6 @@ use braid_stream::command::GroupCommand;
 use braid_stream::group::{Applied, Group};
 use braid_stream::ids::{GroupId, NodeId, ShardId};
 use braid_stream::record::Stored;
-use braid_stream::slice::EncodedRecords;
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, RaftError};

@@ -56,12 +56,12 @@ impl AuditTrail {
 
     /// Writes down that a client has written or read records, if the stream has the tag for that. `action`: as in policies.
     pub fn note_use(&self, call: &Call, action: &str, stream: &StreamName, records: Option<usize>) {
-        let Some(audit) = self.log.as_ref().filter(|_| !call.is_forwarded() && records != Some(0)) else { return };
-        if call.principal.who == Who::Node {
+        let Some(audit) = &self.log else { return };
+        if call.is_forwarded() || call.principal.who == Who::Node || records == Some(0) {
             return;
         }
         let Ok(catalog) = self.cluster.catalog() else { return };
-        let is_watched = |c: &Catalog| c.stream(stream).is_some_and(|it| c.has_tag(it.id, WATCHED));
+        let is_watched = |c: &Catalog| c.stream(stream).is_some_and(|stream| c.has_tag(stream.id, WATCHED));
         if catalog.state(is_watched) {
             audit.add_use(self.cluster.now_ms(), Event::of_use(&call.principal, action, stream, records));
         }

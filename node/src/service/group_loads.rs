@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_stream::Catalog;
-use braid_stream::balance::{GroupLoad, Survey};
+use braid_stream::balance::{GroupLoad, LoadReports};
 use braid_stream::extent::{SEALED_EXTENTS_MAX, sealed_extents_max};
 use braid_stream::ids::{GroupId, NodeId};
 use futures_util::FutureExt;
@@ -39,12 +39,12 @@ impl GroupLoads {
     }
 
     /// Asks all groups of the catalog, and all nodes. A group that does not respond in time is missing.
-    pub async fn collect(&self, catalog: &Catalog) -> Survey {
+    pub async fn collect(&self, catalog: &Catalog) -> LoadReports {
         let call = &Call::of_node(Instant::now() + REPORT);
         let ask_group = |&group| async move { Some((group, self.load_of_group(call, group).await.ok()?)) };
         let ask_nodes = async { Some(self.status.ask_all(&self.status.report().ok()?, &present(catalog)).await) };
         let (loads, nodes) = join(join_all(catalog.groups().keys().map(ask_group)), ask_nodes).await;
-        Survey {
+        LoadReports {
             groups: loads.into_iter().flatten().collect(),
             short_of_space: short_of_space(&nodes.unwrap_or_default()),
         }

@@ -105,7 +105,8 @@ impl Homes {
 
     /// Moves slots out of the slot's home, unless the catalog has changed since `revision`, and waits until they have left.
     async fn make_room(&self, call: &Call, slot: Slot, revision: u64) -> Result<(), Error> {
-        let (mut futile, handle) = (self.room_search.lock().await, self.cluster.current_catalog(call).await?);
+        let mut futile = self.room_search.lock().await;
+        let handle = self.cluster.current_catalog(call).await?;
         let home = self.of_slot(slot)?;
         if handle.state(Catalog::revision) == revision && futile.is_none_or(|since| since.elapsed() >= SEARCH_AGAIN) {
             let catalog = handle.state(Catalog::clone);

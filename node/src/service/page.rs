@@ -97,10 +97,7 @@ impl Page {
         mac(key, body).verify_truncated_left(given).map_err(|_| PageTokenError::Invalid)?;
         let (issued_ms, page): (u64, Page) = postcard::from_bytes(body).map_err(|_| PageTokenError::Invalid)?;
         let age_ms = now_ms.saturating_sub(issued_ms);
-        match age_ms > ITERATOR_MS_MAX {
-            true => Err(PageTokenError::Expired { age_ms }),
-            false => Ok(page),
-        }
+        if age_ms > ITERATOR_MS_MAX { Err(PageTokenError::Expired { age_ms }) } else { Ok(page) }
     }
 }
 

@@ -25,7 +25,8 @@ impl Rates<'_> {
         records: u64,
         bytes: u64,
     ) -> Result<Duration, Throttled> {
-        let (enforced, now) = (self.table.enforced, self.now);
+        let enforced = self.table.enforced;
+        let now = self.now;
         let gate = self.gate(facts);
         // A reader must be able to keep up with a shard whose limits were raised.
         let rate = SUBSCRIBER_BYTES_PER_S.max(facts.limits.read_bytes_per_s);
@@ -48,7 +49,8 @@ impl FetchBuckets {
         bucket.set_rate(rate, now);
         let debt = bucket.wait(now, 0);
         if !debt.is_zero() {
-            let (retry_after_ms, used_percent) = (debt.as_millis() as u64 + 1, bucket.used_percent());
+            let retry_after_ms = debt.as_millis() as u64 + 1;
+            let used_percent = bucket.used_percent();
             return Err(Throttled { limit: Limit::BytesOut, per_s: rate, retry_after_ms, used_percent });
         }
         bucket.take(now, bytes);

@@ -121,9 +121,10 @@ impl ThrottleTable {
     }
 
     fn now(&self) -> Duration {
-        match planted(Bug::WallClockThrottle) {
-            true => Duration::from_millis(time::wall_ms()),
-            false => Instant::now() - self.started,
+        if planted(Bug::WallClockThrottle) {
+            Duration::from_millis(time::wall_ms())
+        } else {
+            Instant::now() - self.started
         }
     }
 
@@ -224,9 +225,11 @@ impl Rates<'_> {
         records: &EncodedRecords,
         hashes: &[HashKey],
     ) -> Option<Arc<ShardSeries>> {
-        let (enforced, now) = (self.table.enforced, self.now);
+        let enforced = self.table.enforced;
+        let now = self.now;
         let gate = self.gate(facts);
-        let (count, bytes) = (u64::from(records.count()), records.size());
+        let count = u64::from(records.count());
+        let bytes = records.size();
         if enforced
             && !(gate.throttle.has_room(now, count, bytes) && gate.throttle.write_all(now, count, bytes).is_ok())
         {
@@ -239,7 +242,8 @@ impl Rates<'_> {
 
     /// Checks whether a read may start.
     pub fn read(&mut self, facts: &ShardFacts<'_>) -> Result<(), Throttled> {
-        let (enforced, now) = (self.table.enforced, self.now);
+        let enforced = self.table.enforced;
+        let now = self.now;
         let gate = self.gate(facts);
         if !enforced {
             return Ok(());
@@ -353,7 +357,8 @@ mod tests {
             Limit::BytesOut | Limit::CallsOut => 1,
         };
         let table = table();
-        let (mut term, mut total) = (1, 0);
+        let mut term = 1;
+        let mut total = 0;
         drop(table.gates(GROUP, Term(term)));
         for ms in 0..60_000 {
             if change && ms == 30_000 {

@@ -105,7 +105,8 @@ impl<'a> Cursor<'a> {
 
     /// The next slices, of about `bytes`; none at the end.
     pub async fn read(&mut self, bytes: u64) -> Result<Vec<(IndexEntry, Bytes)>, Failure> {
-        let (mut entries, mut room) = (Vec::new(), READ_BYTES.min(bytes as usize));
+        let mut entries = Vec::new();
+        let mut room = READ_BYTES.min(bytes as usize);
         while room > 0
             && entries.len() < BATCH_SLICES
             && let Some((_, mut shard)) = self.shards.pop_first()
@@ -157,7 +158,8 @@ impl<'a> Cursor<'a> {
         let parts = self.group.replica().log().read_parts(u64::MAX, runs, locate, READ_BYTES).await;
         let intact = runs.iter().zip(&parts).map_while(|(run, part)| {
             let slice = |entry: &IndexEntry| {
-                let (content, start) = (entry.content?, (entry.pos - run[0].pos) as usize);
+                let content = entry.content?;
+                let start = (entry.pos - run[0].pos) as usize;
                 let bytes = part.get(start..start + content.bytes as usize)?;
                 (crc32fast::hash(bytes) == content.crc).then(|| part.slice_ref(bytes))
             };
@@ -169,7 +171,8 @@ impl<'a> Cursor<'a> {
     /// The same with whole log entries, as far as they are consecutive.
     async fn read_entries(&self, runs: &[&[IndexEntry]], slices: &mut Vec<Bytes>) -> Result<usize, Failure> {
         let runs = runs.chunk_by(|a, b| a[0].log_index.next() == b[0].log_index).next().expect("there are runs");
-        let (replica, range) = (self.group.replica(), runs[0][0].log_index..runs[runs.len() - 1][0].log_index.next());
+        let replica = self.group.replica();
+        let range = runs[0][0].log_index..runs[runs.len() - 1][0].log_index.next();
         let entries = replica.log().read(range, READ_BYTES).await;
         if let Err(error @ ReadError::Damaged { .. }) = &entries {
             replica.found_damage(&error.to_string(), error.segment()).await;

@@ -70,7 +70,8 @@ impl Cache {
         folder: &Folder,
         object: Object,
     ) -> Result<Arc<ObjectIndex>, ObjectError> {
-        let (key, folder) = ((folder.group, object.id, None), folder.clone());
+        let key = (folder.group, object.id, None);
+        let folder = folder.clone();
         let load = async move {
             let index = folder.index(&object).await?;
             let bytes = (index.frames.len() + index.ends.0.len() / 2) * size_of::<(Span, Frame)>();
@@ -101,7 +102,8 @@ impl Cache {
         (object, index, nth): (Object, Arc<ObjectIndex>, usize),
         is_prefetch: bool,
     ) -> impl Future<Output = Result<Arc<Spans>, ObjectError>> + use<> {
-        let (key, folder) = ((folder.group, object.id, Some(nth)), folder.clone());
+        let key = (folder.group, object.id, Some(nth));
+        let folder = folder.clone();
         let Frame { range, raw_bytes, .. } = index.frames[nth].clone();
         let load = async move {
             let frame = folder.read(&object, range, move |bytes| index.decode_frame(nth, &bytes)).await?;
@@ -119,7 +121,8 @@ impl Cache {
         is_prefetch: bool,
         load: impl Future<Output = Result<(T, usize), ObjectError>> + Send + 'static,
     ) -> Option<Download> {
-        let (state, bytes) = (&mut *self.state(), bytes + ENTRY_BYTES);
+        let state = &mut *self.state();
+        let bytes = bytes + ENTRY_BYTES;
         if let Some(entry) = state.entries.get_mut(&key) {
             let download = entry.download.clone();
             if !is_prefetch {
@@ -232,7 +235,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_is_not_cached() {
-        let (cache, error) = (cache(2), ObjectError::not_configured());
+        let cache = cache(2);
+        let error = ObjectError::not_configured();
         let failed = finish::<char>(cache.start::<char>(key(0), BYTES, false, ready(Err(error.clone())))).await;
         assert_eq!((failed, cache.bytes()), (Err(error), 0));
         assert_eq!(get(&cache, 0, 'a').await, 'a');

@@ -42,7 +42,13 @@ impl Reconcile for Evictor<'_> {
             state.tier().stream(stream).local_objects().iter().take(OBJECTS_PER_ROUND as usize).copied().collect()
         });
         let is_short_of_space = leader.is_short_of_space();
-        Ok(Some(Snapshot { stream, local, local_retention_ms: retention.local_ms, now_ms: leader.now_ms, is_short_of_space }))
+        Ok(Some(Snapshot {
+            stream,
+            local,
+            local_retention_ms: retention.local_ms,
+            now_ms: leader.now_ms,
+            is_short_of_space,
+        }))
     }
 
     fn plan(snapshot: &Snapshot) -> Vec<Object> {

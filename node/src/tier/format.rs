@@ -156,7 +156,8 @@ impl ObjectIndex {
         let Some(block) = self.blocks.get(nth) else {
             return Ok(Spans { spans: to_rows(parse(&raw)?)?.map(Span::from_row).collect(), slices: Vec::new() });
         };
-        let (mut decoded, mut first) = (Spans::default(), block.first);
+        let mut decoded = Spans::default();
+        let mut first = block.first;
         while let Ok(time_ms) = raw.try_get_u64_le() {
             let (slice, _) = BatchView::of_slice(&raw).map_err(|_| MALFORMED)?;
             let end = first.advance(slice.count.into());
@@ -203,7 +204,8 @@ impl ObjectBuilder {
     }
 
     pub fn push(&mut self, entry: &IndexEntry, slice: &[u8]) {
-        let (shard, time_ms) = (entry.shard.index, entry.time_ms);
+        let shard = entry.shard.index;
+        let time_ms = entry.time_ms;
         assert!(self.ends.of(shard) < entry.end(), "{entry:?} was uploaded before");
         let is_full = self.open.get(&shard).is_some_and(|(_, raw)| raw.len() + slice.len() > self.block_bytes);
         // A shard that has left the group and returned has a gap here.
@@ -278,7 +280,8 @@ fn check(bytes: &[u8], length: u64, crc: u32) -> Result<(), Corruption> {
 type Columns<const N: usize> = [Vec<i64>; N];
 
 fn to_columns<const N: usize>(rows: impl Iterator<Item = [u64; N]>) -> Columns<N> {
-    let (mut columns, mut previous) = ([const { Vec::new() }; N], [0; N]);
+    let mut columns = [const { Vec::new() }; N];
+    let mut previous = [0; N];
     for row in rows {
         columns
             .iter_mut()

@@ -40,7 +40,7 @@ pub struct Tiering {
     pub(super) object_bytes: u64,
     /// The pause between two trims. Other times are multiples of it, so that tests can shorten them all.
     pub(super) interval: Duration,
-    /// One for each whole object in memory.
+    /// A task holds one permit for each whole object that it has in memory.
     pub(super) transfers: Arc<Semaphore>,
     progress: Mutex<BTreeMap<GroupId, (Term, Progress)>>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Progress {
     pub due_since: BTreeMap<StreamId, Instant>,
     /// When these objects were read back, and what they held.
     pub verified: BTreeMap<ObjectId, (Instant, Digest)>,
-    /// When this leader first saw them as garbage.
+    /// When this leader first saw each object as garbage.
     pub garbage_since: BTreeMap<ObjectId, Instant>,
     pub sweep: SweepSchedule,
     /// When a replica last said that its disk runs short.
@@ -106,16 +106,20 @@ pub(super) struct Retention {
 impl TierLeader {
     /// Runs a job's round. After a failure, it keeps the cause for operators, and pauses.
     pub async fn run(&self, job: &'static str, round: impl Future<Output = Result<(), Failure>>) {
-        let Some(error) = round.await.err().filter(|_| self.is_leading()) else {
-            self.progress(|progress| progress.errors.remove(job));
-            return;
+        let error = match round.await {
+            Err(error) if self.is_leading() => error,
+            // A round that the end of the term has interrupted is no fault.
+            _ => {
+                self.progress(|progress| progress.errors.remove(job));
+                return;
+            }
         };
         tracing::warn!(group = self.group.id().0, "{job} failed: {error}");
         self.progress(|progress| progress.errors.insert(job, error.to_string()));
         time::sleep(self.tiering.interval / 12).await;
     }
 
-    /// The gravest last.
+    /// Why this group's jobs fail now. The gravest error comes last.
     pub fn errors(&self) -> Vec<String> {
         let mut errors: Vec<_> = self
             .progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect());
@@ -157,12 +161,12 @@ impl TierLeader {
         })
     }
 
-    /// The streams with objects.
+    /// The streams that have objects in this group.
     pub(super) fn tiered_streams(&self) -> Vec<StreamId> {
         self.group.state(|state| state.tier().streams.keys().copied().collect())
     }
 
-    /// Only within the round's term. As a follower in between, this replica may have installed a snapshot and cleared its index.
+    /// Proposes only within the round's term. As a follower in between, this replica may have installed a snapshot and cleared its index.
     pub(super) async fn propose(&self, command: TierCommand) -> Result<TierChanged, Failure> {
         if !self.is_leading() {
             return Err("the term is over".into());
@@ -177,7 +181,8 @@ impl TierLeader {
         let mut all = self.tiering.progress.lock().expect("no panic while locked");
         let (term, progress) = all.entry(self.group.id()).or_insert_with(|| (self.term, Progress::default()));
         if *term < self.term {
-            (*term, *progress) = (self.term, Progress::default());
+            *term = self.term;
+            *progress = Progress::default();
         }
         change(progress)
     }

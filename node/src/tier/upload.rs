@@ -20,7 +20,7 @@ use super::format::{Built, ObjectBuilder};
 use super::leader::{Failure, OBJECTS_PER_ROUND, Retention, TierLeader};
 use crate::reconcile::Reconcile;
 
-/// One request's worth for a reader, before compression.
+/// The size of a block before compression. A reader fetches one block with one request.
 const BLOCK_BYTES: u64 = 512 << 10;
 
 /// Each small object among a stream's last ones delays its next small one by 5 s, so by an hour at most. A trickle with a short
@@ -162,7 +162,8 @@ impl TierLeader {
         if last.oldest.is_none() {
             return bytes > 0;
         }
-        self.pending(stream, Backlog { bytes, ..last }, unsealed).is_some_and(|pending| policy.due_objects(&pending) > 0)
+        self.pending(stream, Backlog { bytes, ..last }, unsealed)
+            .is_some_and(|pending| policy.due_objects(&pending) > 0)
     }
 
     /// `None` if the backlog is empty, or the stream deleted. `unsealed` is the first entry of the log's last segment.
@@ -210,7 +211,8 @@ impl TierLeader {
                 unreachable!("it makes an id")
             };
             reachable!(Mark::ObjectPrepared);
-            let (folder, object) = (self.folder.clone(), Object { id, ..object });
+            let folder = self.folder.clone();
+            let object = Object { id, ..object };
             let starts = std::mem::replace(&mut starts, ends);
             uploads.push_back(task::spawn(async move {
                 let _permit = permit;
@@ -304,5 +306,30 @@ mod tests {
         };
         assert_eq!(count_recent_below(listing.rows(), 5), RECENT_OBJECTS - 20);
         assert_eq!(count_recent_below(listing.rows(), 1), 0);
+    }
+
+    #[test]
+    fn a_stream_uploads_full_objects_at_once_and_small_ones_after_its_local_retention() {
+        let policy = Policy { object_bytes: 100, pause_ms: 5, is_short_of_space: false };
+        let retention = Retention { local_ms: 60, total_ms: 1_000 };
+        let small = Pending { bytes: 99, age_ms: 59, is_sealed: true, retention, recent_small_objects: 0 };
+        let full = Pending { bytes: 250, ..small };
+        assert_eq!(policy.due_objects(&small), 0);
+        assert_eq!(policy.due_objects(&full), 2);
+        assert_eq!(policy.due_objects(&Pending { is_sealed: false, ..full }), 0);
+        assert_eq!(policy.due_objects(&Pending { age_ms: 60, ..small }), 1);
+        assert_eq!(policy.due_objects(&Pending { age_ms: 64, recent_small_objects: 13, ..small }), 0);
+        assert_eq!(policy.due_objects(&Pending { age_ms: 65, recent_small_objects: 13, ..small }), 1);
+    }
+
+    #[test]
+    fn a_stream_that_stays_local_uploads_only_to_free_a_full_segment() {
+        let policy = Policy { object_bytes: 100, pause_ms: 5, is_short_of_space: false };
+        let short = Policy { is_short_of_space: true, ..policy };
+        let retention = Retention { local_ms: 60, total_ms: 60 };
+        let pending = Pending { bytes: 250, age_ms: 60, is_sealed: true, retention, recent_small_objects: 0 };
+        assert_eq!(policy.due_objects(&pending), 0);
+        assert_eq!(short.due_objects(&pending), 2);
+        assert_eq!(short.due_objects(&Pending { is_sealed: false, ..pending }), 0);
     }
 }

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Cause, Step, Survey, final_leaders};
+use super::{Cause, LoadReports, Step, final_leaders};
 use crate::catalog::{HomeChange, Hop};
 use crate::ids::{GroupId, NodeId};
 use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
@@ -24,7 +24,8 @@ const ENTRY_BYTES: u64 = 64;
 
 /// A slot's largest share of what one group is meant for. Leases stand for the load of their commits and renewals.
 fn weight(kind: StateKind, usage: StateUsage) -> u64 {
-    let (tables, table_bytes) = (TABLES_MAX / TABLES_SHARE, TABLES_BYTES_MAX / TABLES_SHARE);
+    let tables = TABLES_MAX / TABLES_SHARE;
+    let table_bytes = TABLES_BYTES_MAX / TABLES_SHARE;
     let (count, entries, bytes) = match kind {
         StateKind::ConsumerGroups => (CONSUMER_GROUPS_MAX, 30_000, CLUSTER_METADATA_BYTES_MAX),
         StateKind::LeaseTables => (tables, 10_000, table_bytes),
@@ -36,33 +37,37 @@ fn weight(kind: StateKind, usage: StateUsage) -> u64 {
 }
 
 /// The migrations to begin now.
-pub fn plan(catalog: &Catalog, survey: &Survey) -> Vec<Step> {
+pub fn plan(catalog: &Catalog, reports: &LoadReports) -> Vec<Step> {
     if catalog.level() < Level::SLOTS {
         return Vec::new();
     }
-    let (busy, mut bins) = (catalog.migrating_groups(), BTreeMap::new());
+    let busy = catalog.migrating_groups();
+    let mut bins = BTreeMap::new();
     for (group, leader) in final_leaders(catalog).into_iter().filter(|(group, _)| !busy.contains(group)) {
-        let Some(load) = survey.groups.get(&group) else { continue };
-        let takes_slots = !catalog.is_retired(group) && survey.short_replica(catalog, group).is_none();
-        bins.insert(group, Bin { leader, takes_slots, slots: &load.keyed, usage: StateUsage::default(), weight: 0 });
+        let Some(load) = reports.groups.get(&group) else { continue };
+        let takes_slots = !catalog.is_retired(group) && reports.short_replica(catalog, group).is_none();
+        bins.insert(
+            group,
+            GroupSlots { leader, takes_slots, slots: &load.keyed, usage: StateUsage::default(), weight: 0 },
+        );
     }
     // As for shards: otherwise the new groups that report first would get all.
     let evens_out = catalog.is_spreading() && bins.len() == catalog.groups().len();
-    let mut board = Board { catalog, bins, moves: BTreeMap::new() };
+    let mut placement = SlotPlacement { catalog, bins, moves: BTreeMap::new() };
     for kind in StateKind::ALL {
-        for (from, weight) in board.weigh(kind) {
+        for (from, weight) in placement.weigh(kind) {
             if catalog.is_retired(from) {
-                board.vacate(from, kind);
+                placement.vacate(from, kind);
             } else if evens_out || catalog.balances_automatically() && weight > FULL / 2 {
-                board.relieve(from, kind);
+                placement.relieve(from, kind);
             }
         }
     }
-    let moves = board.moves.into_iter();
+    let moves = placement.moves.into_iter();
     moves
         .map(|((hop, why), slots)| Step::MoveSlots {
             hop,
-            batches: batches(&slots, &survey.groups[&hop.from].keyed),
+            batches: batches(&slots, &reports.groups[&hop.from].keyed),
             why,
         })
         .collect()
@@ -114,14 +119,14 @@ pub fn colocate(catalog: &Catalog, slots: &SlotSet, usage: &BTreeMap<GroupId, Sl
     )
 }
 
-struct Board<'a> {
+struct SlotPlacement<'a> {
     catalog: &'a Catalog,
-    bins: BTreeMap<GroupId, Bin<'a>>,
+    bins: BTreeMap<GroupId, GroupSlots<'a>>,
     moves: BTreeMap<(Hop, Cause), SlotSet>,
 }
 
 /// A group that reports, and is in no migration.
-struct Bin<'a> {
+struct GroupSlots<'a> {
     leader: NodeId,
     takes_slots: bool,
     slots: &'a SlotUsage,
@@ -131,7 +136,7 @@ struct Bin<'a> {
     weight: u64,
 }
 
-impl Board<'_> {
+impl SlotPlacement<'_> {
     /// Turns to another kind. Returns the groups with their weights, the heaviest first.
     fn weigh(&mut self, kind: StateKind) -> Vec<(GroupId, u64)> {
         for bin in self.bins.values_mut() {
@@ -147,7 +152,7 @@ impl Board<'_> {
     fn vacate(&mut self, from: GroupId, kind: StateKind) {
         for (slot, usage) in self.heaviest_first(from, kind, &self.catalog.slots_in(from)) {
             if let Some(to) = self.target(kind, usage) {
-                self.shift(Hop { from, to }, slot, usage, Cause::Retired);
+                self.move_slot(Hop { from, to }, slot, usage, Cause::Retired);
             }
         }
     }
@@ -157,10 +162,11 @@ impl Board<'_> {
         let movable = &(&used & &self.catalog.slots_in(from)) - self.catalog.pinned_slots();
         for (slot, usage) in self.heaviest_first(from, kind, &movable) {
             let Some(to) = self.target(kind, usage) else { continue };
-            let (own, least) = (self.bins[&from].weight, self.bins[&to].weight);
+            let own = self.bins[&from].weight;
+            let least = self.bins[&to].weight;
             // Weights that differ by less than a tenth count as equal, so that noise moves nothing.
             if least * 10 < own * 9 && 2 * weight(kind, usage) <= own - least {
-                self.shift(Hop { from, to }, slot, usage, Cause::Crowded(kind));
+                self.move_slot(Hop { from, to }, slot, usage, Cause::Crowded(kind));
             }
         }
     }
@@ -180,7 +186,7 @@ impl Board<'_> {
         takers.min_by_key(|(_, bin)| (bin.weight, nodes[&bin.leader])).map(|(group, _)| *group)
     }
 
-    fn shift(&mut self, hop: Hop, slot: Slot, usage: StateUsage, why: Cause) {
+    fn move_slot(&mut self, hop: Hop, slot: Slot, usage: StateUsage, why: Cause) {
         let weight = weight(slot.kind(), usage);
         self.bins.entry(hop.from).and_modify(|source| source.weight -= weight);
         self.bins

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use braid_stream::balance::{self, COOLDOWN_ROUNDS, Cause, GroupLoad, History, IDLE_ROUNDS, Step, Survey};
+use braid_stream::balance::{self, COOLDOWN_ROUNDS, Cause, GroupLoad, History, IDLE_ROUNDS, LoadReports, Step};
 use braid_stream::catalog::TopologyChange;
 use braid_stream::catalog_command::{SetRebalancing, SetStanding};
 use braid_stream::extent::{HAND_OVER_EXTENTS_MAX, LONG_CHAIN_EXTENTS_MAX};
@@ -43,7 +43,7 @@ impl Balanced {
         counts
     }
 
-    fn survey(&self, load: impl Fn(ShardId) -> u64) -> Survey {
+    fn reports(&self, load: impl Fn(ShardId) -> u64) -> LoadReports {
         let mut groups: BTreeMap<_, _> =
             self.cluster.catalog.groups().keys().map(|group| (*group, GroupLoad::default())).collect();
         for (shard, group) in self.shards() {
@@ -51,16 +51,16 @@ impl Balanced {
             report.total += load(shard);
             report.busiest.insert(shard, load(shard));
         }
-        Survey { groups, short_of_space: BTreeSet::new() }
+        LoadReports { groups, short_of_space: BTreeSet::new() }
     }
 
     /// Runs rounds, completes their moves, and returns their steps.
-    fn run(&mut self, rounds: u32, survey: impl Fn(&Balanced) -> Survey) -> Vec<Step> {
+    fn run(&mut self, rounds: u32, reports: impl Fn(&Balanced) -> LoadReports) -> Vec<Step> {
         let mut all = Vec::new();
         for _ in 0..rounds {
-            let survey = survey(self);
-            self.history.observe(&self.cluster.catalog, &survey);
-            let steps = balance::plan(&self.cluster.catalog, &survey, &self.history);
+            let reports = reports(self);
+            self.history.observe(&self.cluster.catalog, &reports);
+            let steps = balance::plan(&self.cluster.catalog, &reports, &self.history);
             steps.iter().for_each(|step| self.history.note(step));
             balance::changes(&steps).into_iter().for_each(|change| self.cluster.change(change).unwrap());
             for (stream, moves) in self.cluster.catalog.shard_moves().clone() {
@@ -86,8 +86,8 @@ impl Balanced {
 }
 
 /// Every shard has this load.
-fn each(load: u64) -> impl Fn(&Balanced) -> Survey {
-    move |balanced| balanced.survey(|_| load)
+fn each(load: u64) -> impl Fn(&Balanced) -> LoadReports {
+    move |balanced| balanced.reports(|_| load)
 }
 
 #[test]
@@ -151,9 +151,9 @@ fn groups_that_fewer_nodes_do_not_need_are_retired_and_removed_once_empty() {
     balanced.cluster.create_stream(1_000);
     assert!(balanced.shards().all(|(_, group)| group <= GroupId(6)));
     let emptied = |balanced: &Balanced| {
-        let mut survey = each(0)(balanced);
-        survey.groups.values_mut().for_each(|report| report.is_empty = true);
-        survey
+        let mut reports = each(0)(balanced);
+        reports.groups.values_mut().for_each(|report| report.is_empty = true);
+        reports
     };
     assert_eq!(balanced.run(2, emptied), Vec::from_iter((7..=24).map(GroupId).map(Step::RemoveGroup)));
     assert_eq!(
@@ -185,13 +185,13 @@ fn a_hot_group_is_spread_soon_and_packed_again_after_an_idle_hour() {
 }
 
 /// Each shard has this load, and this many sealed extents.
-fn with_chains(load: u64, extents: usize) -> impl Fn(&Balanced) -> Survey {
+fn with_chains(load: u64, extents: usize) -> impl Fn(&Balanced) -> LoadReports {
     move |balanced| {
-        let mut survey = each(load)(balanced);
-        for report in survey.groups.values_mut() {
+        let mut reports = each(load)(balanced);
+        for report in reports.groups.values_mut() {
             report.long_chains = report.busiest.keys().map(|shard| (*shard, extents)).collect();
         }
-        survey
+        reports
     }
 }
 
@@ -227,23 +227,25 @@ fn shards_with_long_chains_leave_in_several_hand_overs() {
 #[test]
 fn nothing_moves_when_it_is_off_or_shards_are_pinned_or_no_target_reports() {
     let rounds = 2 * COOLDOWN_ROUNDS;
-    let changes: [fn(&mut Survey); 2] = [
-        |survey| survey.groups.retain(|group, _| *group == GroupId(1)),
-        |survey| survey.groups.values_mut().for_each(|report| report.pinned = report.busiest.keys().copied().collect()),
+    let changes: [fn(&mut LoadReports); 2] = [
+        |reports| reports.groups.retain(|group, _| *group == GroupId(1)),
+        |reports| {
+            reports.groups.values_mut().for_each(|report| report.pinned = report.busiest.keys().copied().collect())
+        },
     ];
     let mut balanced = Balanced::new(&[100]);
     for change in changes {
-        let survey = |balanced: &Balanced| {
-            let mut survey = each(1_000)(balanced);
-            change(&mut survey);
-            survey
+        let reports = |balanced: &Balanced| {
+            let mut reports = each(1_000)(balanced);
+            change(&mut reports);
+            reports
         };
-        assert_eq!(balanced.run(rounds, survey), []);
+        assert_eq!(balanced.run(rounds, reports), []);
     }
     balanced.cluster.change(TopologyChange::SetBalancer { automatic: false }).unwrap();
     assert_eq!(balanced.run(rounds, each(1_000)), []);
     assert_eq!(
-        balance::obstacle(&balanced.cluster.catalog, &Survey::default()).unwrap(),
+        balance::obstacle(&balanced.cluster.catalog, &LoadReports::default()).unwrap(),
         "Raft group 1 has no leader that responds"
     );
 }
@@ -251,7 +253,7 @@ fn nothing_moves_when_it_is_off_or_shards_are_pinned_or_no_target_reports() {
 #[test]
 fn shards_leave_every_group_with_a_replica_on_a_nearly_full_disk() {
     let mut balanced = Balanced::new(&[12]);
-    let short = |balanced: &Balanced| Survey { short_of_space: [NodeId(2)].into(), ..each(1)(balanced) };
+    let short = |balanced: &Balanced| LoadReports { short_of_space: [NodeId(2)].into(), ..each(1)(balanced) };
     assert_eq!(balanced.run(COOLDOWN_ROUNDS, short), [], "every group is on that node");
     balanced.cluster.grow_to(6);
     balanced.rebalance();
@@ -271,7 +273,7 @@ proptest! {
                 let nth = 9 * (shard.stream.0 - 1) + shard.index;
                 loads[nth as usize] * scale * u64::from(95 + (round * (nth + 1)) % 11) / 100
             };
-            let steps = balanced.run(1, |balanced| balanced.survey(load));
+            let steps = balanced.run(1, |balanced| balanced.reports(load));
             prop_assert!(steps.is_empty() || round < 2 * IDLE_ROUNDS, "round {round}: {steps:?}");
         }
     }

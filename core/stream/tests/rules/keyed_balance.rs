@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use braid_stream::balance::{self, GroupLoad, History, Step, Survey, keyed};
+use braid_stream::balance::{self, GroupLoad, History, LoadReports, Step, keyed};
 use braid_stream::catalog::{HomeChange, TopologyChange};
 use braid_stream::slot::{SlotSet, SlotUsage, StateKind, StateUsage};
 use braid_stream::{GroupId, NodeId};
@@ -18,11 +18,11 @@ fn by_group(cluster: &Cluster, usage: &SlotUsage) -> BTreeMap<GroupId, SlotUsage
     cluster.catalog.groups().keys().map(|&group| (group, own(group))).collect()
 }
 
-fn survey(cluster: &Cluster, usage: &SlotUsage) -> Survey {
+fn reports(cluster: &Cluster, usage: &SlotUsage) -> LoadReports {
     let groups = by_group(cluster, usage)
         .into_iter()
         .map(|(group, keyed)| (group, GroupLoad { keyed, is_empty: true, ..GroupLoad::default() }));
-    Survey { groups: groups.collect(), ..Survey::default() }
+    LoadReports { groups: groups.collect(), ..LoadReports::default() }
 }
 
 fn complete(cluster: &mut Cluster, changes: Vec<TopologyChange>) {
@@ -37,7 +37,7 @@ fn complete(cluster: &mut Cluster, changes: Vec<TopologyChange>) {
 /// Runs the balancer until it rests. Returns how many used slots each group has.
 fn settle(cluster: &mut Cluster, usage: &SlotUsage) -> Vec<usize> {
     for _ in 0..8 {
-        let steps = balance::plan(&cluster.catalog, &survey(cluster, usage), &History::default());
+        let steps = balance::plan(&cluster.catalog, &reports(cluster, usage), &History::default());
         if steps.is_empty() {
             return by_group(cluster, usage).values().map(SlotUsage::len).collect();
         }
@@ -59,7 +59,7 @@ fn the_automatic_balancer_spreads_from_half_a_budget_on_and_never_packs() {
     assert_eq!(settle(&mut cluster, &groups(80)), [12, 0, 0, 0, 0, 0], "it is off");
     cluster.change(TopologyChange::SetBalancer { automatic: true }).unwrap();
     assert_eq!(settle(&mut cluster, &groups(41)), [12, 0, 0, 0, 0, 0]);
-    let full = Survey { short_of_space: [NodeId(2)].into(), ..survey(&cluster, &groups(42)) };
+    let full = LoadReports { short_of_space: [NodeId(2)].into(), ..reports(&cluster, &groups(42)) };
     assert_eq!(keyed::plan(&cluster.catalog, &full), []);
     for count in [42, 500, 1] {
         assert_eq!(settle(&mut cluster, &groups(count)), [2; 6]);
@@ -81,9 +81,9 @@ fn state_follows_the_nodes_and_a_retired_group_stays_while_others_lack_room() {
     let counts = rebalance(&mut cluster, &groups(200));
     assert_eq!((&counts[..6], counts[6..].iter().sum()), (&[5; 6][..], 18));
     let stranded = |count| {
-        let (mut catalog, survey) = (cluster.catalog.clone(), survey(&cluster, &groups(count)));
-        balance::preview(&mut catalog, survey.clone(), History::default(), false);
-        balance::stranded(&catalog, &survey)
+        let (mut catalog, reports) = (cluster.catalog.clone(), reports(&cluster, &groups(count)));
+        balance::preview(&mut catalog, reports.clone(), History::default(), false);
+        balance::stranded(&catalog, &reports)
     };
     assert!(stranded(200)[0].ends_with("keeps keyed state for which no other group has room"));
     assert!(stranded(1).is_empty());
@@ -95,7 +95,7 @@ fn a_migration_copies_four_mebibytes_or_one_slot() {
     let mut cluster = Cluster::new();
     cluster.change(TopologyChange::SetSpreading { on: true }).unwrap();
     for (bytes, expected) in [(1 << 20, &[4, 1][..]), (5 << 20, &[1; 5])] {
-        let steps = keyed::plan(&cluster.catalog, &survey(&cluster, &usage(StateKind::DeviceStore, 30, 1, bytes)));
+        let steps = keyed::plan(&cluster.catalog, &reports(&cluster, &usage(StateKind::DeviceStore, 30, 1, bytes)));
         let Step::MoveSlots { batches, .. } = &steps[0] else { panic!("{steps:?}") };
         assert_eq!(Vec::from_iter(batches.iter().map(SlotSet::len)), expected);
         assert_eq!(steps[0].to_string(), "move 5 slots of keyed state from Raft group 1 to 2");

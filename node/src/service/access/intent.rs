@@ -97,7 +97,9 @@ pub struct TableTarget {
 impl TableTarget {
     /// The table as a request names it.
     pub fn new(account: &str, region: &str, name: &str, index: Option<&str>) -> TableTarget {
-        let (account, region, name) = (account.into(), region.into(), name.into());
+        let account = account.into();
+        let region = region.into();
+        let name = name.into();
         TableTarget { account, region, name, index: index.map(Into::into), tags: BTreeMap::new() }
     }
 
@@ -256,7 +258,8 @@ fn to_update(name: &StreamName, current: Option<&Stream>, change: &StreamChange)
     if let Some(limits) = change.limits {
         let before = current.map(|stream| stream.limits).unwrap_or_default();
         let after = if change.keeps_other_limits { limits.over(before) } else { limits };
-        let (before, after) = (before.resolve(), after.resolve());
+        let before = before.resolve();
+        let after = after.resolve();
         let changes_rates = rates_differ(before, after) || (change.keeps_other_limits && limits.has_rates());
         actions.extend(changes_rates.then_some(UPDATE));
         actions.extend((before.record_bytes_max != after.record_bytes_max || !changes_rates).then_some(RECORD_SIZE));

@@ -140,11 +140,14 @@ impl AccessControl {
 
     /// Leaves out the attributes that the Kinesis API would not show to the caller.
     pub fn visible_attributes(&self, call: &Call, stream: &StreamName, mut all: Carried) -> Carried {
-        let (attributes, target) = (&mut all.attributes, || Target::Stream(stream.clone()));
+        let attributes = &mut all.attributes;
+        let target = || Target::Stream(stream.clone());
         if !self.may(call, "kinesis:ListTagsForStream", target()) {
             attributes.tags.clear();
         }
-        attributes.policy.take_if(|_| !self.may(call, "kinesis:GetResourcePolicy", target()));
+        if attributes.policy.is_some() && !self.may(call, "kinesis:GetResourcePolicy", target()) {
+            attributes.policy = None;
+        }
         if !self.may(call, "kinesis:ListStreamConsumers", target()) {
             attributes.consumers.clear();
         }
@@ -153,7 +156,9 @@ impl AccessControl {
             if !self.may(call, "kinesis:ListTagsForResource", target()) {
                 consumer.tags.clear();
             }
-            consumer.policy.take_if(|_| !self.may(call, "kinesis:GetResourcePolicy", target()));
+            if consumer.policy.is_some() && !self.may(call, "kinesis:GetResourcePolicy", target()) {
+                consumer.policy = None;
+            }
         }
         all
     }
@@ -228,7 +233,7 @@ impl AccessControl {
         let (resource, text) = self.resource(target);
         // As with S3's bucket policies, the account's owner can repair a policy that locks everybody out.
         let repairs = action.name().ends_with("ResourcePolicy") && principal.owns(&resource.account);
-        let policy = text.filter(|_| !repairs).map(|text| Policy::stored(&text));
+        let policy = if repairs { None } else { text.map(|text| Policy::stored(&text)) };
         let policy = policy.map(|policy| if action.is_shareable { policy } else { policy.denials() });
         Resolved { resource, policy }
     }

@@ -50,8 +50,10 @@ impl Reach<'_> {
     fn permissions(&self, key: &ResourceKey) -> Vec<Permission> {
         let mut needed = Vec::from(READ.map(|action| self.on_source(key, action)));
         if let Some(stream) = self.dead_letters {
-            let actions = READ.into_iter().filter(|_| self.replays).chain([WRITE]);
-            needed.extend(actions.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
+            if self.replays {
+                needed.extend(READ.map(|action| Permission::new(action, Target::Stream(stream.clone()))));
+            }
+            needed.push(Permission::new(WRITE, Target::Stream(stream.clone())));
         }
         needed.extend(self.output.map(|stream| Permission::new(WRITE, Target::Stream(stream.clone()))));
         if let Some(stream) = &self.joins.stream {
@@ -170,9 +172,10 @@ impl AccessControl {
         action: &Operation,
         target: &Target,
     ) -> Result<(), Denied> {
-        let Some(stream) = target.stream().filter(|_| [GET_RECORDS, SUBSCRIBE].contains(&action.id)) else {
+        if ![GET_RECORDS, SUBSCRIBE].contains(&action.id) {
             return Ok(());
-        };
+        }
+        let Some(stream) = target.stream() else { return Ok(()) };
         let sources = self.cluster.in_catalog(|catalog| {
             catalog
                 .owner_of_errors(stream)

@@ -53,7 +53,7 @@ impl AccessControl {
                 "this node has no cluster_key, which makes the secrets of access keys: see docs/operate/security.md";
             Error::new(Reason::NotPossible, why)
         })?;
-        let until_ms = valid.map(|it| self.cluster.now_ms().saturating_add(it.as_millis() as u64));
+        let until_ms = valid.map(|valid| self.cluster.now_ms().saturating_add(valid.as_millis() as u64));
         self.change_access(call, AccessChange::CreateKey { id: id.clone(), user, until_ms, made_with }).await?;
         Ok(NewKey { id, secret })
     }
@@ -136,7 +136,8 @@ impl AccessControl {
     /// means all of them.
     fn named_target(&self, account: &str, action: &Operation, name: &str) -> Result<Target, Error> {
         let scope = action.scope;
-        let (account, region) = (account.to_string(), self.home.region.clone());
+        let account = account.to_string();
+        let region = self.home.region.clone();
         let stream = |name| StreamName::parse(name).map_err(|e| Error::invalid("stream_name", e));
         let namespace = self.home.namespace(&account, &region).unwrap_or_default();
         Ok(match (scope, name.split_once("/consumer/")) {

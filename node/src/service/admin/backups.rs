@@ -26,11 +26,11 @@ impl Admin {
     /// The catalog's state.
     pub async fn read_catalog(&self, call: &Call) -> Result<CatalogCopy, Error> {
         let catalog = self.cluster.router.current_catalog(call.deadline).await?;
-        let copy = catalog.state(|it| CatalogCopy {
-            cluster: it.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
-            revision: it.revision(),
-            state: it.encode(),
-            groups: it.groups().keys().copied().collect(),
+        let copy = catalog.state(|catalog| CatalogCopy {
+            cluster: catalog.cluster().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
+            revision: catalog.revision(),
+            state: catalog.encode(),
+            groups: catalog.groups().keys().copied().collect(),
         });
         call.hold(&self.memory, copy.state.len() as u64)?;
         Ok(copy)
@@ -54,9 +54,10 @@ impl Admin {
         let &LogRequest { ref range, with_state, with_objects } = request;
         let here = self.cluster.group(group)?;
         let failed = |error| Error::of_proposal(group, error, self.cluster.router.leader_address(group));
-        let confirmed = match planted(Bug::CutOnBelief) {
-            true => *here.replica().applied().borrow(),
-            false => here.ensure_linearizable().await.map_err(failed)?,
+        let confirmed = if planted(Bug::CutOnBelief) {
+            *here.replica().applied().borrow()
+        } else {
+            here.ensure_linearizable().await.map_err(failed)?
         };
         let (applied, store_floor, objects) = here.state(|state| {
             let objects = if with_objects == Some(true) { state.tier().encode().into() } else { Bytes::new() };
@@ -65,9 +66,9 @@ impl Admin {
         let start = if with_state { here.start().await.map_err(|e| damaged(group, &e))? } else { None };
         let log = here.replica().log();
         let committed = log.id_at(applied).ok_or(RouteError::NoLeader(group))?;
-        let trimmed = start.as_ref().map(|it| it.0).or(log.purged());
+        let trimmed = start.as_ref().map(|(last, _)| *last).or(log.purged());
         let range = range.start..range.end.min(applied.next());
-        let is_there = range.start < range.end && trimmed.is_none_or(|it| it.index < range.start);
+        let is_there = range.start < range.end && trimmed.is_none_or(|purged| purged.index < range.start);
         let entries = if is_there { read(&here, range).await? } else { Bytes::new() };
         if with_objects.is_none() && here.state(|state| state.tier().last_eviction.is_some()) {
             let why = format!(
@@ -78,7 +79,7 @@ impl Admin {
         let copy = LogCopy {
             committed,
             trimmed,
-            state: start.map(|it| it.1).unwrap_or_default(),
+            state: start.map(|(_, state)| state).unwrap_or_default(),
             entries,
             store_floor,
             objects,

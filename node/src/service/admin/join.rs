@@ -42,7 +42,8 @@ pub(super) struct JoinSecrets {
 impl JoinSecrets {
     /// `None`: this node can't certify others.
     pub fn new(config: &NodeConfig) -> Option<JoinSecrets> {
-        let (peers, key) = (config.peer_tls.as_ref()?, config.peer_tls_ca_key.clone()?);
+        let peers = config.peer_tls.as_ref()?;
+        let key = config.peer_tls_ca_key.clone()?;
         let mut files = vec![("ca.pem", peers.ca.clone()), ("ca.key", key)];
         files.extend(config.credentials.iter().map(|path| ("keys.toml", path.clone())));
         files.extend(config.cluster_key.iter().map(|path| ("cluster.key", path.clone())));
@@ -73,14 +74,15 @@ impl Admin {
         zones.sort();
         zones.dedup();
         if !new_zone && !zones.iter().any(|known| known == zone.as_str()) {
-            let (zone, known) = (zone.as_str(), zones.join(", "));
+            let zone = zone.as_str();
+            let known = zones.join(", ");
             let why =
                 format!("no node is in zone {zone:?} yet, only in {known}; if it is not misspelt, say that it is new");
             return Err(Error::invalid("zone", why));
         }
         let founders = catalog.state(|c| contacts(c, &secrets.founders));
         let listed = secrets.founders.iter().map(|founder| founder.id).max();
-        let node = NodeId(last.max(listed).map_or(0, |it| it.0) + 1);
+        let node = NodeId(last.max(listed).map_or(0, |highest| highest.0) + 1);
         let mut files = Vec::new();
         for (name, path) in &secrets.files {
             let unreadable = |why: String| Error::new(Reason::NotPossible, format!("{}: {why}", path.display()));
@@ -115,8 +117,9 @@ fn contacts(catalog: &Catalog, founders: &[Founder]) -> Vec<Founder> {
     let voters: Vec<Founder> = catalog.voters().iter().filter_map(voter).collect();
     // A configuration names one node, or three and more.
     let is_list = voters.len() == 1 || voters.len() >= 3;
-    match is_list && founders.iter().any(|founder| catalog.departure(founder.id).is_some()) {
-        true => voters,
-        false => founders.to_vec(),
+    if is_list && founders.iter().any(|founder| catalog.departure(founder.id).is_some()) {
+        voters
+    } else {
+        founders.to_vec()
     }
 }

@@ -120,7 +120,7 @@ impl Admin {
 fn counts(catalog: &Catalog) -> (u32, u32, u32) {
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     let shards = || catalog.streams().flat_map(|stream| stream.shards.values());
-    (count(catalog.streams().len()), count(shards().filter(|it| it.is_open()).count()), count(shards().count()))
+    (count(catalog.streams().len()), count(shards().filter(|shard| shard.is_open()).count()), count(shards().count()))
 }
 
 fn summary(
@@ -133,12 +133,12 @@ fn summary(
     NodeSummary {
         id,
         node: node.clone(),
-        version: answers.get(&id).map(|it| it.version.clone()),
+        version: answers.get(&id).map(|report| report.version.clone()),
         // The others may still believe in a leader that does not answer any more.
         leads: groups
             .values()
-            .filter(|it| it.leader == Some(id) && answers.contains_key(&id))
-            .map(|it| it.group)
+            .filter(|group| group.leader == Some(id) && answers.contains_key(&id))
+            .map(|group| group.group)
             .collect(),
         standing: replicas::standing(catalog, id),
         groups: catalog.groups_on(id).into_iter().collect(),

@@ -95,7 +95,7 @@ impl Admin {
     /// Runs on the group's leader: hands the leadership over.
     async fn hand_over(&self, group: GroupId, to: NodeId) -> Result<(NodeId, Term), Error> {
         let replicas = self.cluster.router.groups()?.all();
-        let replica = replicas.into_iter().find(|it| it.id() == group).ok_or(RouteError::NoLeader(group))?;
+        let replica = replicas.into_iter().find(|replica| replica.id() == group).ok_or(RouteError::NoLeader(group))?;
         if to != self.cluster.router.me()? {
             match replica.transfer_leader(to, TRANSFER).await {
                 Transfer::Done => {}

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use braid_stream::Level;
-use braid_stream::balance::{self, History, Survey};
+use braid_stream::balance::{self, History, LoadReports};
 use braid_stream::catalog::{Catalog, CatalogError, Standing, TopologyChange};
 use braid_stream::catalog_command::{CatalogCommand, SetRebalancing, SetStanding};
 use braid_stream::ids::{NodeId, Zone};
@@ -112,10 +112,13 @@ impl Admin {
         }
         let mut catalog = self.cluster.current_catalog(call).await?.state(Catalog::clone);
         if spreads && on {
-            // Groups that are added or removed save copies. Only a survey tells whether a retired one is empty.
-            let survey =
-                if catalog.unused_groups().is_empty() { Survey::default() } else { self.loads.collect(&catalog).await };
-            balance::preview(&mut catalog, survey, History::default(), true);
+            // Groups that are added or removed save copies. Only a load report tells whether a retired one is empty.
+            let reports = if catalog.unused_groups().is_empty() {
+                LoadReports::default()
+            } else {
+                self.loads.collect(&catalog).await
+            };
+            balance::preview(&mut catalog, reports, History::default(), true);
         }
         Ok(first(catalog.planned_moves(on).moves))
     }
@@ -129,7 +132,8 @@ impl Admin {
         zone: Option<&Zone>,
     ) -> Result<(Vec<Unsafe>, BTreeSet<NodeId>), Error> {
         // Use the current catalog: it says which replica is moving, and which nodes exist.
-        let (catalog, mine) = (self.cluster.current_catalog(call).await?, self.status.report()?);
+        let catalog = self.cluster.current_catalog(call).await?;
+        let mine = self.status.report()?;
         let (known, asked) = catalog.state(|c| meant(c, nodes, zone).map(|asked| (c.nodes().clone(), asked)))?;
         let mut answers = self.status.ask_all(&mine, &known).await;
         // Nobody may rely on a node that is about to go, too.

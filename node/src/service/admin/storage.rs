@@ -39,7 +39,8 @@ impl Admin {
 
     /// Asks all groups: the catalog does not know a shard's former homes.
     async fn ask_storage(&self, catalog: &CatalogHandle, only: Option<StreamId>) -> StorageView {
-        let (call, request) = (&Call::of_node(Instant::now() + REPORT), &ExtentCall::Storage(only));
+        let call = &Call::of_node(Instant::now() + REPORT);
+        let request = &ExtentCall::Storage(only);
         let groups = catalog.state(|c| Vec::from_iter(c.groups().keys().copied()));
         let measure = |group| async move { self.tiering.measure_storage(&group, only).await }.boxed();
         let replies =
@@ -62,7 +63,8 @@ impl Admin {
     }
 
     async fn node_errors(&self, catalog: &CatalogHandle) -> BTreeMap<NodeId, String> {
-        let (markers, is_tiered) = (self.tiering.ask_markers(catalog).await, catalog.state(Catalog::is_tiered));
+        let markers = self.tiering.ask_markers(catalog).await;
+        let is_tiered = catalog.state(Catalog::is_tiered);
         let not_configured = Err(ObjectError::not_configured().to_string());
         if !is_tiered && markers.values().flatten().all(|marker| *marker == not_configured) {
             return BTreeMap::new();

@@ -34,7 +34,8 @@ impl Admin {
     /// Asks every node which feature level it knows. `finalize`: then puts the highest common level in force.
     pub async fn upgrade(&self, call: &Call, finalize: bool) -> Result<Upgrade, Error> {
         let catalog = self.cluster.current_catalog(call).await?;
-        let (mine, present) = (self.status.report()?, catalog.state(present));
+        let mine = self.status.report()?;
+        let present = catalog.state(present);
         let answers = self.status.ask_all(&mine, &present).await;
         let nodes: Vec<NodeLevel> = present.keys().map(|node| level_of(*node, answers.get(node))).collect();
         let known = known_by_all(&nodes);
@@ -50,18 +51,18 @@ impl Admin {
 }
 
 fn level_of(node: NodeId, answer: Option<&NodeReport>) -> NodeLevel {
-    NodeLevel { node, says: answer.map(|it| (it.version.clone(), it.level)) }
+    NodeLevel { node, says: answer.map(|report| (report.version.clone(), report.level)) }
 }
 
 /// The highest level that every node knows; `None` if a node did not answer, or if there are no nodes.
 fn known_by_all(nodes: &[NodeLevel]) -> Option<Level> {
-    let counted = nodes.iter().filter(|it| it.says.is_some() || !planted(Bug::SilentNodeUpgraded));
-    let levels: Option<Vec<Level>> = counted.map(|it| it.says.as_ref().map(|it| it.1)).collect();
+    let counted = nodes.iter().filter(|node| node.says.is_some() || !planted(Bug::SilentNodeUpgraded));
+    let levels: Option<Vec<Level>> = counted.map(|node| node.says.as_ref().map(|(_, level)| *level)).collect();
     levels?.into_iter().min()
 }
 
 fn silent(nodes: &[NodeLevel]) -> Error {
-    let silent: Vec<u64> = nodes.iter().filter(|it| it.says.is_none()).map(|it| it.node.0).collect();
+    let silent: Vec<u64> = nodes.iter().filter(|node| node.says.is_none()).map(|node| node.node.0).collect();
     let why =
         format!("nodes {silent:?} do not say which version they run: start them, or remove them from the cluster");
     Error::new(Reason::NotPossible, why)
@@ -75,8 +76,10 @@ mod tests {
     #[test]
     fn a_level_is_known_if_there_are_nodes_and_all_of_them_say_so() {
         let of = |levels: &[Option<u32>]| {
-            let node =
-                |level: &Option<u32>| NodeLevel { node: NodeId(1), says: level.map(|it| ("1".into(), Level(it))) };
+            let node = |level: &Option<u32>| NodeLevel {
+                node: NodeId(1),
+                says: level.map(|level| ("1".into(), Level(level))),
+            };
             known_by_all(&levels.iter().map(node).collect::<Vec<_>>())
         };
         assert_eq!(of(&[Some(2), Some(3), Some(2)]), Some(Level(2)));

@@ -103,7 +103,7 @@ impl Cluster {
             }
             reachable!(Mark::CallLooksAgain);
             // A node that knows of a shard's move names the leader of its new group.
-            let group = refused.group.filter(|_| refused.leader().is_some()).unwrap_or(group);
+            let group = if refused.leader().is_some() { refused.group.unwrap_or(group) } else { group };
             self.router.look_again(group, refused.leader().and_then(|address| self.router.node_at(address))).await;
         }
     }
@@ -153,7 +153,8 @@ impl Cluster {
         let catalog = self.router.catalog()?;
         let here = || self.decide(command.clone());
         let there = |leader: Leader| {
-            let (catalog, command) = (catalog.clone(), command.clone());
+            let catalog = catalog.clone();
+            let command = command.clone();
             async move { change_catalog(&catalog, &leader.remote, &command, call.deadline).await }
         };
         let index = self.at_leader(GroupId::CATALOG, Effect::Changes, call, here, there).await?;

@@ -22,21 +22,22 @@ impl Cluster {
     /// Fails if the cluster is below this level.
     pub async fn in_force(&self, needs: Level) -> Result<(), Error> {
         let catalog = self.router.catalog()?;
-        let in_force = || catalog.state(|it| it.level());
+        let in_force = || catalog.state(|catalog| catalog.level());
         if in_force() < needs && !catalog.is_current().await {
             return Err(RouteError::NoLeader(GroupId::CATALOG).into());
         }
         let in_force = in_force();
-        match in_force < needs {
-            true => Err(Error::new(Reason::NotPossible, LevelError::NotInForce { needs, in_force }.to_string())),
-            false => Ok(()),
+        if in_force < needs {
+            Err(Error::new(Reason::NotPossible, LevelError::NotInForce { needs, in_force }.to_string()))
+        } else {
+            Ok(())
         }
     }
 
     /// Fails if the group can't have commands of this level: some nodes may not know them.
     pub async fn needs_level(&self, group: &GroupHandle, needs: Level) -> Result<(), Error> {
         let until = Instant::now() + TOLD;
-        while group.state(|it| it.level()) < needs {
+        while group.state(|state| state.level()) < needs {
             self.in_force(needs).await?;
             if Instant::now() >= until {
                 let why = format!("Raft group {} has not heard yet that feature level {needs} is in force", group.id());

@@ -97,12 +97,14 @@ impl Cluster {
 /// The error for a shard that the stream does not have, or no longer has.
 pub fn no_shard(routes: &StreamRoutes, index: u32) -> Error {
     let shard = routes.stream.shard_id(index);
-    let (stream, name) = (&routes.stream.name, shard.name());
-    match routes.has_forgotten(shard) {
-        true => Error::new(
+    let stream = &routes.stream.name;
+    let name = shard.name();
+    if routes.has_forgotten(shard) {
+        Error::new(
             Reason::ShardForgotten(Some(index)),
             format!("stream {stream} has shard {name} no more: it was closed, and its records are past retention"),
-        ),
-        false => Error::new(Reason::ShardNotFound(Some(index)), format!("stream {stream} has no shard {name}")),
+        )
+    } else {
+        Error::new(Reason::ShardNotFound(Some(index)), format!("stream {stream} has no shard {name}"))
     }
 }

@@ -65,7 +65,7 @@ impl AuditWriter {
         let options = PutOptions { keep_order: true, ..PutOptions::default() };
         let verdicts =
             self.writes.put(&Call::of_node(Instant::now() + ATTEMPT), &audit_stream(), records, &options).await?;
-        let written = verdicts.iter().take_while(|it| it.outcome.is_ok()).count();
+        let written = verdicts.iter().take_while(|verdict| verdict.outcome.is_ok()).count();
         audit.written(&lines[..written]);
         Ok(written == lines.len())
     }
@@ -74,7 +74,7 @@ impl AuditWriter {
     pub async fn create_audit(&self, catalog: &CatalogHandle) {
         let name = audit_stream();
         let (exists, retention_ms) = catalog.state(|c| {
-            let longest = c.cluster().map(|it| it.settings.retention_ms_max);
+            let longest = c.cluster().map(|cluster| cluster.settings.retention_ms_max);
             (c.stream(&name).is_some(), longest)
         });
         if exists {

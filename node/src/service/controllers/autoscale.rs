@@ -40,8 +40,8 @@ impl StreamScaler {
         let Ok(catalog) = self.cluster.catalog() else { return Vec::new() };
         let streams: BTreeSet<StreamId> = catalog.state(|c| {
             let all = c.autoscaled().filter_map(|(id, _)| c.stream_by_id(id));
-            all.filter(|it| matches!(it.status, StreamStatus::Active | StreamStatus::Updating))
-                .map(|it| it.id)
+            all.filter(|stream| matches!(stream.status, StreamStatus::Active | StreamStatus::Updating))
+                .map(|stream| stream.id)
                 .collect()
         });
         self.scalers.lock().expect("no panic while locked").retain(|stream, _| streams.contains(stream));
@@ -79,7 +79,8 @@ impl StreamScaler {
             return Ok(());
         };
         tracing::info!(stream = name.as_str(), open, to, "scaled by load: {why}");
-        let (at_ms, shares) = (self.cluster.now_ms(), Shares::Equal);
+        let at_ms = self.cluster.now_ms();
+        let shares = Shares::Equal;
         let command = SetShardCount { at_ms, stream, shards: to, shares, within_factor: false, counted: false };
         self.cluster.at_catalog(&call, CatalogCommand::SetShardCount(command)).await
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_log::Term;
-use braid_stream::balance::{self, History, Step, Survey};
+use braid_stream::balance::{self, History, LoadReports, Step};
 use braid_stream::catalog::TopologyChange;
 use braid_stream::ids::GroupId;
 use braid_stream::{Catalog, CatalogCommand, Level};
@@ -58,7 +58,7 @@ impl Round {
 
 pub struct Snapshot {
     catalog: Catalog,
-    reports: Survey,
+    reports: LoadReports,
     history: History,
 }
 
@@ -162,7 +162,7 @@ impl Balancer {
             automatic: catalog.balances_automatically(),
             rebalancing: catalog.is_spreading(),
             steps: Vec::new(),
-            obstacle: balance::obstacle(&catalog, &reports).filter(|_| rebalance || catalog.is_spreading()),
+            obstacle: if rebalance || catalog.is_spreading() { balance::obstacle(&catalog, &reports) } else { None },
             moving_shards: hops.map(BTreeSet::len).sum(),
             retired: catalog.groups().keys().copied().filter(|group| catalog.is_retired(*group)).collect(),
             migrating_slots: catalog.migrations().values().map(|migration| migration.slots.len()).sum(),

@@ -96,7 +96,8 @@ impl Retention {
             });
             least.collect()
         });
-        let (mut horizons, mut by_home) = (Vec::new(), BTreeMap::<GroupId, Vec<ShardId>>::new());
+        let mut horizons = Vec::new();
+        let mut by_home = BTreeMap::<GroupId, Vec<ShardId>>::new();
         let revision = catalog.state(|c| {
             for &shard in awaited.keys().filter(|shard| !c.shard_moves().contains_key(&shard.stream)) {
                 let Some(stream) = c.stream_by_id(shard.stream) else { continue };

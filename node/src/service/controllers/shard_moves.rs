@@ -196,9 +196,12 @@ impl ShardMover {
         let ExtentsChanged::Sealed { hand_over, is_new } = self.cluster.change_extents(group, command).await? else {
             return Err(wrong_reply(group.id()));
         };
-        let left = hand_over.shards.iter().map(|moved| &moved.shard).filter(|_| is_new);
-        let tokens: BTreeMap<_, _> =
-            self.throttle.admit(group, |rates| left.map(|shard| (shard.id.index, rates.depart(shard))).collect());
+        let mut tokens = BTreeMap::new();
+        if is_new {
+            self.throttle.admit(group, |rates| {
+                tokens.extend(hand_over.shards.iter().map(|moved| (moved.shard.id.index, rates.depart(&moved.shard))));
+            });
+        }
         let mut readers = self.stats.positions_in(&shards);
         readers.truncate(PLACES_MAX); // the target learns of the others when they read
         let mut transit = Transit { hand_over, tokens, readers };

@@ -144,7 +144,8 @@ impl TieredStorage {
     }
 
     async fn read_marker(&self, catalog: &CatalogHandle) -> Result<Vec<u8>, ObjectError> {
-        let (store, cluster) = (&self.configured()?.store, cluster_id(catalog));
+        let store = &self.configured()?.store;
+        let cluster = cluster_id(catalog);
         if catalog.state(|c| c.is_tiered()) {
             return store.check_marker(cluster).await.map(Vec::from);
         }

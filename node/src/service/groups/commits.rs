@@ -55,7 +55,8 @@ pub(super) fn with_metadata(
     shards: &BTreeSet<u32>,
 ) -> GroupReply {
     let metadata: Metadata = group.state(|state| {
-        let (found, commits) = (state.consumers().get(name.stream, &name.name), state.consumers().commits());
+        let found = state.consumers().get(name.stream, &name.name);
+        let commits = state.consumers().commits();
         let wanted = leases.held.iter().filter(|lease| shards.contains(&lease.shard));
         wanted
             .filter(|lease| found.and_then(|found| found.fencing_token(lease.shard)) == Some(lease.epoch))

@@ -38,7 +38,7 @@ struct OfGroup {
     asked: BTreeMap<u32, Instant>,
     /// Whether shards were on the move when somebody looked last.
     moving: bool,
-    /// [`digest`] of what somebody looked at last, if there was nothing to do.
+    /// The digest of what somebody looked at last, if there was nothing to do.
     at_rest: Option<u64>,
     told: Told,
     /// Since when it has no members, or since the last full hour of that.
@@ -77,9 +77,9 @@ impl Members {
     /// Returns whether the group has a member more or less now.
     pub(super) fn hear(&self, term: Term, name: &GroupName, group: &ConsumerGroup, beat: &Heartbeat) -> bool {
         let mut heard = self.of(term);
-        let it = heard.group(name, group);
-        it.empty = None;
-        let sessions = &mut it.sessions;
+        let known = heard.group(name, group);
+        known.empty = None;
+        let sessions = &mut known.sessions;
         if beat.leaves {
             sessions.remove(&beat.member).is_some()
         } else {
@@ -99,44 +99,50 @@ impl Members {
     /// Whether the group has had no members for another hour.
     pub(super) fn has_idled(&self, term: Term, name: &GroupName, is_alive: bool, hour: Duration) -> bool {
         let mut heard = self.of(term);
-        let Some(it) = heard.groups.get_mut(name) else { return false };
-        let since = it.empty.filter(|_| !is_alive);
-        let is_over = since.is_some_and(|since| since.elapsed() >= hour);
-        it.empty = since.filter(|_| !is_over).or_else(|| (!is_alive).then(Instant::now));
+        let Some(known) = heard.groups.get_mut(name) else { return false };
+        if is_alive {
+            known.empty = None;
+            return false;
+        }
+        let is_over = known.empty.is_some_and(|since| since.elapsed() >= hour);
+        if is_over || known.empty.is_none() {
+            known.empty = Some(Instant::now());
+        }
         is_over
     }
 
     pub(super) fn are_moving(&self, term: Term, name: &GroupName) -> bool {
-        self.of(term).groups.get(name).is_some_and(|it| it.moving)
+        self.of(term).groups.get(name).is_some_and(|known| known.moving)
     }
 
-    /// Notes what holders are asked for. Returns the shards that they did not give back in time.
+    /// Notes which shards their holders are asked to give back.
     pub(super) fn ask(&self, term: Term, name: &GroupName, asked: BTreeSet<u32>, moving: bool) {
         let mut heard = self.of(term);
-        let Some(it) = heard.groups.get_mut(name) else { return };
-        it.moving = moving;
-        it.asked.retain(|shard, _| asked.contains(shard));
+        let Some(known) = heard.groups.get_mut(name) else { return };
+        known.moving = moving;
+        known.asked.retain(|shard, _| asked.contains(shard));
         for shard in asked {
-            it.asked.entry(shard).or_insert_with(Instant::now);
+            known.asked.entry(shard).or_insert_with(Instant::now);
         }
     }
 
     /// Notes what there was to look at when nothing had to be done.
     pub(super) fn rest(&self, term: Term, name: &GroupName, digest: u64) {
-        if let Some(it) = self.of(term).groups.get_mut(name) {
-            it.at_rest = Some(digest);
+        if let Some(known) = self.of(term).groups.get_mut(name) {
+            known.at_rest = Some(digest);
         }
     }
 
     pub(super) fn are_at_rest(&self, term: Term, name: &GroupName, digest: u64) -> bool {
-        self.of(term).groups.get(name).is_some_and(|it| it.at_rest == Some(digest))
+        self.of(term).groups.get(name).is_some_and(|known| known.at_rest == Some(digest))
     }
 
     /// Leaves out the places that have been told.
     pub(super) fn news(&self, term: Term, name: &GroupName, places: Vec<(u32, ReaderAt)>) -> Vec<ToTell> {
         let mut heard = self.of(term);
         let Some(OfGroup { told, sessions, .. }) = heard.groups.get_mut(name) else { return Vec::new() };
-        let (now, is_alive) = (Instant::now(), !sessions.is_empty());
+        let now = Instant::now();
+        let is_alive = !sessions.is_empty();
         let tells_all = told.all.is_none_or(|at| at.elapsed() >= TELL_ALL);
         if tells_all {
             told.all = Some(now);
@@ -144,8 +150,11 @@ impl Members {
         let mut news = Vec::new();
         let mut now_told = BTreeMap::new();
         for (shard, at) in places {
-            let known = told.places.get(&shard).filter(|it| it.0 == at).map(|it| it.1);
-            let silent = known.filter(|_| !is_alive).map_or(Duration::ZERO, |since| since.elapsed());
+            let known = told.places.get(&shard).filter(|(told, _)| *told == at).map(|(_, since)| *since);
+            let silent = match known {
+                Some(since) if !is_alive => since.elapsed(),
+                _ => Duration::ZERO,
+            };
             if tells_all || known.is_none() {
                 news.push((shard, at, silent));
             }
@@ -159,14 +168,15 @@ impl Members {
     pub(super) fn take_gone(&self, term: Term, known: &BTreeSet<GroupName>) -> Vec<(GroupName, Vec<ToTell>)> {
         let mut heard = self.of(term);
         let gone: Vec<GroupName> = heard.groups.keys().filter(|name| !known.contains(name)).cloned().collect();
-        let told =
-            |it: OfGroup| it.told.places.into_keys().map(|shard| (shard, ReaderAt::Gone, Duration::ZERO)).collect();
-        gone.into_iter().filter_map(|name| heard.groups.remove(&name).map(|it| (name, told(it)))).collect()
+        let told = |known: OfGroup| {
+            known.told.places.into_keys().map(|shard| (shard, ReaderAt::Gone, Duration::ZERO)).collect()
+        };
+        gone.into_iter().filter_map(|name| heard.groups.remove(&name).map(|known| (name, told(known)))).collect()
     }
 
     pub(super) fn asked(&self, term: Term, name: &GroupName, longer_than: Duration) -> BTreeSet<u32> {
         let heard = self.of(term);
-        let asked = heard.groups.get(name).into_iter().flat_map(|it| &it.asked);
+        let asked = heard.groups.get(name).into_iter().flat_map(|known| &known.asked);
         asked.filter(|(_, since)| since.elapsed() >= longer_than).map(|(shard, _)| *shard).collect()
     }
 
@@ -177,9 +187,9 @@ impl Members {
 
     /// Forgets the members of groups that were deleted.
     pub(super) fn retain(&self, known: impl Fn(&GroupName) -> bool) {
-        for (name, it) in &mut self.heard.lock().expect("no panic while locked").groups {
+        for (name, group) in &mut self.heard.lock().expect("no panic while locked").groups {
             if !known(name) {
-                *it = OfGroup { told: std::mem::take(&mut it.told), ..OfGroup::default() };
+                *group = OfGroup { told: std::mem::take(&mut group.told), ..OfGroup::default() };
             }
         }
     }

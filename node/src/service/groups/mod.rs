@@ -150,7 +150,7 @@ impl ConsumerGroups {
                 self.cluster.needs_level(group, Level::ONLY_PRODUCERS).await?;
                 self.has_no_members(group, name, *forced).await?;
                 let shards = self.cluster.catalog()?.state(|c| c.stream_by_id(stream).map(facts)).unwrap_or_default();
-                let found = group.state(|it| it.consumers().get(name.stream, &name.name).cloned());
+                let found = group.state(|state| state.consumers().get(name.stream, &name.name).cloned());
                 let is_known = shards.contains_key(&after.shard_index);
                 if is_known && found.is_some_and(|found| found.is_finished(after.shard_index, &shards)) {
                     return Err(ConsumerGroupRefused::Finished { shard: after.shard_index }.into());
@@ -192,7 +192,7 @@ impl ConsumerGroups {
 
     async fn has_no_members(&self, group: &GroupHandle, name: &GroupName, forced: bool) -> Result<(), Error> {
         self.cluster.confirm_leader(group).await?;
-        let found = group.state(|it| it.consumers().get(name.stream, &name.name).cloned());
+        let found = group.state(|state| state.consumers().get(name.stream, &name.name).cloned());
         let members = found.map_or_else(BTreeSet::new, |found| self.members(group).alive(group.term(), name, &found));
         match members.first() {
             Some(member) if !forced => {
@@ -215,7 +215,8 @@ impl ConsumerGroups {
         incarnation: Option<u64>,
     ) -> Result<Leases, Error> {
         // A group may have ten thousand shards, and a heartbeat is about a few of them: nothing is copied, or looked at again.
-        let known = || group.state(|it| it.consumers().get(name.stream, &name.name).map(|it| it.created_ms));
+        let known =
+            || group.state(|state| state.consumers().get(name.stream, &name.name).map(|found| found.created_ms));
         let gone = || Error::from(ConsumerGroupRefused::NoSuchGroup { name: name.name.clone() });
         let created_ms = match known() {
             Some(created_ms) => created_ms,
@@ -225,14 +226,14 @@ impl ConsumerGroups {
                 known().ok_or_else(gone)?
             }
         };
-        if group.state(|it| it.consumers().idle_hours(name.stream, &name.name)) > 0 {
+        if group.state(|state| state.consumers().idle_hours(name.stream, &name.name)) > 0 {
             self.change(group, name, Change::Idle { hours: 0 }).await?;
         }
         let Heartbeat { member, leaves, .. } = beat;
         let sender = Sender { name, member, incarnation };
         self.take_member_name(group, &sender).await?;
         let own_epoch = |told: u64| told.checked_sub(created_ms);
-        let own = |it: &Progress| Some(Progress { epoch: own_epoch(it.epoch)?, ..it.clone() });
+        let own = |told: &Progress| Some(Progress { epoch: own_epoch(told.epoch)?, ..told.clone() });
         let progress: Vec<Progress> = beat.progress.iter().filter_map(own).collect();
         let released = beat.released.iter().filter_map(|(shard, epoch)| Some((*shard, own_epoch(*epoch)?)));
         let mut released: Vec<(u32, u64)> = released.collect();
@@ -241,7 +242,7 @@ impl ConsumerGroups {
                 released.extend(found.leases_of(member).map(|(shard, lease)| (shard, lease.epoch)))
             })?;
         }
-        let frees = !released.is_empty() || progress.iter().any(|it| it.place == Place::End);
+        let frees = !released.is_empty() || progress.iter().any(|progress| progress.place == Place::End);
         if progress.is_empty() && released.is_empty() {
             // Otherwise, a former leader would tell its members for ever what they hold.
             self.cluster.confirm_leader(group).await?;
@@ -252,27 +253,32 @@ impl ConsumerGroups {
         let term = group.term();
         let differs = sender.read(group, |found| self.members(group).hear(term, name, found, beat))?;
         // Everything else that moves shards is seen within a second, by `tend_consumer_groups`.
-        let moving = match differs || frees {
-            true => self.balance(group, name).await?,
-            false => self.members(group).are_moving(term, name),
+        let moving = if differs || frees {
+            self.balance(group, name).await?
+        } else {
+            self.members(group).are_moving(term, name)
         };
         let asked = self.members(group).asked(term, name, Duration::ZERO);
         let (start, mut held) = sender.read(group, |found| {
             let held = found.leases_of(member).map(|(shard, lease)| {
-                let (epoch, place, asked) = (found.created_ms + lease.epoch, lease.place, asked.contains(&shard));
+                let epoch = found.created_ms + lease.epoch;
+                let place = lease.place;
+                let asked = asked.contains(&shard);
                 HeldLease { shard, epoch, place, group: None, asked }
             });
             (found.start, held.collect::<Vec<_>>())
         })?;
         self.cluster.catalog()?.state(|c| {
-            let shards = c.stream_by_id(name.stream).map(|it| &it.shards);
+            let shards = c.stream_by_id(name.stream).map(|stream| &stream.shards);
             held.iter_mut()
-                .for_each(|it| it.group = shards.and_then(|all| all.get(&it.shard)).map(|shard| shard.group));
+                .for_each(|lease| lease.group = shards.and_then(|all| all.get(&lease.shard)).map(|shard| shard.group));
         });
-        let next_ms = match moving {
-            true => BEAT_BUSY_MS,
-            false if progress.is_empty() => (beat.session_ms / 4).clamp(BEAT_MS, BEAT_IDLE_MS),
-            false => BEAT_MS,
+        let next_ms = if moving {
+            BEAT_BUSY_MS
+        } else if progress.is_empty() {
+            (beat.session_ms / 4).clamp(BEAT_MS, BEAT_IDLE_MS)
+        } else {
+            BEAT_MS
         };
         Ok(Leases { held, start, next_ms })
     }
@@ -280,7 +286,7 @@ impl ConsumerGroups {
     /// Gives free shards to members, and asks those with too many for some. Returns whether there is more to do soon.
     async fn balance(&self, group: &GroupHandle, name: &GroupName) -> Result<bool, Error> {
         let _one = self.members(group).balancing.clone().lock_owned().await;
-        let Some(found) = group.state(|it| it.consumers().get(name.stream, &name.name).cloned()) else {
+        let Some(found) = group.state(|state| state.consumers().get(name.stream, &name.name).cloned()) else {
             return Ok(false);
         };
         let facts = self.cluster.catalog()?.state(|c| c.stream_by_id(name.stream).map(facts));
@@ -296,7 +302,7 @@ impl ConsumerGroups {
         let catalog = self.cluster.catalog()?;
         let is_sure = forgotten.is_empty() || planted(Bug::NewPlaceForgotten) || catalog.is_current().await;
         let lacks = |shard: &u32| {
-            catalog.state(|c| c.stream_by_id(name.stream).is_some_and(|it| !it.shards.contains_key(shard)))
+            catalog.state(|c| c.stream_by_id(name.stream).is_some_and(|stream| !stream.shards.contains_key(shard)))
         };
         forgotten.retain(|shard| is_sure && lacks(shard));
         let moving = !given.is_empty() || !asked.is_empty();
@@ -334,7 +340,7 @@ impl ConsumerGroups {
         // A new leader may not know the last leases yet.
         let Some(group) = &self.cluster.group(of).ok().filter(GroupHandle::has_caught_up) else { return };
         let all: BTreeSet<GroupName> =
-            group.state(|it| it.consumers().all().map(|(stream, name, _)| group_name(stream, name)).collect());
+            group.state(|state| state.consumers().all().map(|(stream, name, _)| group_name(stream, name)).collect());
         self.members(group).retain(|name| all.contains(name));
         for name in all {
             let lacks_stream = || catalog.state(|c| c.stream_by_id(name.stream).is_none());
@@ -362,11 +368,11 @@ impl ConsumerGroups {
     /// cluster that was off, or a clock that jumps, makes no group older.
     async fn expire_consumer_group(&self, group: &GroupHandle, name: &GroupName) {
         let never = self.group_expiry_hours == 0 || managing_resource(&name.name).is_some();
-        if never || group.state(|it| it.level()) < Level::ONLY_PRODUCERS {
+        if never || group.state(|state| state.level()) < Level::ONLY_PRODUCERS {
             return;
         }
-        let (known, idle) = group.state(|it| {
-            let all = it.consumers();
+        let (known, idle) = group.state(|state| {
+            let all = state.consumers();
             (all.get(name.stream, &name.name).cloned(), all.idle_hours(name.stream, &name.name))
         });
         let Some(known) = known else { return };
@@ -374,12 +380,11 @@ impl ConsumerGroups {
         if !self.members(group).has_idled(group.term(), name, is_alive, HOUR) {
             return;
         }
-        let change = match u64::from(idle) < self.group_expiry_hours {
-            true => Change::Idle { hours: idle + 1 },
-            false => {
-                tracing::info!(stream = name.stream.0, "consumer group {} expires", name.name);
-                Change::Expire { hours: idle }
-            }
+        let change = if u64::from(idle) < self.group_expiry_hours {
+            Change::Idle { hours: idle + 1 }
+        } else {
+            tracing::info!(stream = name.stream.0, "consumer group {} expires", name.name);
+            Change::Expire { hours: idle }
         };
         let _ = self.change(group, name, change).await; // an hour later, the next one
     }
@@ -393,8 +398,8 @@ impl ConsumerGroups {
             (shards.len(), shards.last_key_value().map(|(index, _)| *index)).hash(&mut hasher);
             Some(())
         })?;
-        group.state(|it| {
-            let found = it.consumers().get(name.stream, &name.name)?;
+        group.state(|state| {
+            let found = state.consumers().get(name.stream, &name.name)?;
             self.members(group).alive(group.term(), name, found).hash(&mut hasher);
             (found.created_ms, found.start).hash(&mut hasher);
             for (shard, lease) in found.leases.iter() {
@@ -410,20 +415,23 @@ impl ConsumerGroups {
     pub async fn tell_consumer_groups(&self, catalog: &CatalogHandle, links: &Links, of: GroupId) {
         // A new leader may not know the last leases yet, and would take their holders for strangers.
         let Some(group) = &self.cluster.group(of).ok().filter(GroupHandle::has_caught_up) else { return };
-        let streams: BTreeSet<StreamId> = group.state(|it| it.consumers().all().map(|(stream, ..)| stream).collect());
-        let opened = |it: &Stream| it.shards.iter().map(|(index, shard)| (*index, shard.created_s * 1_000)).collect();
+        let streams: BTreeSet<StreamId> =
+            group.state(|state| state.consumers().all().map(|(stream, ..)| stream).collect());
+        let opened =
+            |stream: &Stream| stream.shards.iter().map(|(index, shard)| (*index, shard.created_s * 1_000)).collect();
         let shards: BTreeMap<StreamId, Vec<(u32, u64)>> =
-            catalog.state(|c| streams.iter().filter_map(|it| Some((*it, opened(c.stream_by_id(*it)?)))).collect());
+            catalog.state(|c| streams.iter().filter_map(|id| Some((*id, opened(c.stream_by_id(*id)?)))).collect());
         let term = group.term();
-        let all: BTreeMap<GroupName, Vec<(u32, ReaderAt)>> = group.state(|it| {
+        let all: BTreeMap<GroupName, Vec<(u32, ReaderAt)>> = group.state(|state| {
             // Those that have migrated are not gone.
-            self.members(group).forget(&(&SlotSet::all() - &it.slots()));
-            let of_group = |(stream, name, it): (StreamId, &ConsumerName, &ConsumerGroup)| {
-                let (name, shards) = (group_name(stream, name), shards.get(&stream)?);
-                self.members(group).alive(term, &name, it); // forgets the dead ones
-                Some((name, places(it, shards)))
+            self.members(group).forget(&(&SlotSet::all() - &state.slots()));
+            let of_group = |(stream, name, found): (StreamId, &ConsumerName, &ConsumerGroup)| {
+                let name = group_name(stream, name);
+                let shards = shards.get(&stream)?;
+                self.members(group).alive(term, &name, found); // forgets the dead ones
+                Some((name, places(found, shards)))
             };
-            it.consumers().all().filter_map(of_group).collect()
+            state.consumers().all().filter_map(of_group).collect()
         });
         for (name, places) in self.members(group).take_gone(term, &all.keys().cloned().collect()) {
             self.tell_places(catalog, links, &name, places).await;
@@ -445,8 +453,8 @@ impl ConsumerGroups {
         let groups: BTreeMap<u32, GroupId> = catalog.state(|c| {
             c.stream_by_id(name.stream)
                 .into_iter()
-                .flat_map(|it| &it.shards)
-                .map(|(index, it)| (*index, it.group))
+                .flat_map(|stream| &stream.shards)
+                .map(|(index, shard)| (*index, shard.group))
                 .collect()
         });
         for (index, at, silent) in places {
@@ -458,9 +466,10 @@ impl ConsumerGroups {
         for (group, places) in by_group {
             let replicas = catalog.state(|c| c.groups().get(&group).cloned()).unwrap_or_default();
             for node in replicas {
-                match node == me {
-                    true => self.stats.learn_readers(group, places.clone()),
-                    false => tell_readers(links, node, group, &places).await,
+                if node == me {
+                    self.stats.learn_readers(group, places.clone())
+                } else {
+                    tell_readers(links, node, group, &places).await
                 }
             }
         }
@@ -490,11 +499,11 @@ fn facts(stream: &Stream) -> BTreeMap<u32, ShardFacts> {
         ShardState::Open => None,
         ShardState::Closed { at_ms, .. } => Some(*at_ms),
     };
-    let facts = |it: &braid_stream::catalog::StreamShard| ShardFacts {
-        parents: it.parents.into_iter().flatten().collect(),
-        closed_ms: closed(&it.state),
+    let facts = |shard: &braid_stream::catalog::StreamShard| ShardFacts {
+        parents: shard.parents.into_iter().flatten().collect(),
+        closed_ms: closed(&shard.state),
     };
-    stream.shards.iter().map(|(index, it)| (*index, facts(it))).collect()
+    stream.shards.iter().map(|(index, shard)| (*index, facts(shard))).collect()
 }
 
 #[cfg(test)]
@@ -527,7 +536,8 @@ mod tests {
 
     #[test]
     fn only_time_without_members_counts() {
-        let (members, term) = (Members::default(), Term(1));
+        let members = Members::default();
+        let term = Term(1);
         let name = GroupName { stream: StreamId(1), name: ConsumerName::parse("billing").unwrap() };
         let start = consumer_group::Start::Horizon;
         let group = ConsumerGroup { created_ms: 0, start, leases: BTreeMap::new().into() };

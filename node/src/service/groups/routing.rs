@@ -27,7 +27,8 @@ impl ConsumerGroups {
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
         self.access.check_group_call(call, stream, name.as_ref(), request)?;
-        let (stream, name) = (self.cluster.router.serving_stream(stream).await?.stream.id, name.as_ref());
+        let stream = self.cluster.router.serving_stream(stream).await?.stream.id;
+        let name = name.as_ref();
         let attempt = || self.call_homes(call, stream, name, request).boxed();
         match name {
             Some(name) => {
@@ -52,7 +53,8 @@ impl ConsumerGroups {
         let homes = Vec::from_iter(self.homes.of_slots(&slots(stream, name))?);
         if let [(home, _)] = homes[..] {
             let is_read = matches!(request, GroupCall::Describe | GroupCall::DescribeWithMetadata);
-            let (catalog, message) = (&self.cluster.catalog()?, &(stream, name.cloned(), request));
+            let catalog = &self.cluster.catalog()?;
+            let message = &(stream, name.cloned(), request);
             let there = |leader: Leader| ask_groups(catalog, (leader.node, home), message, call.deadline);
             let here = || self.consumer_group_here(home, stream, name, request);
             return self
@@ -89,7 +91,8 @@ impl ConsumerGroups {
         name: Option<&ConsumerName>,
         request: &GroupCall,
     ) -> Result<GroupReply, Error> {
-        let (group, slots) = (self.cluster.group(home)?, slots(stream, name));
+        let group = self.cluster.group(home)?;
+        let slots = slots(stream, name);
         let entered = self.homes.enter(&group, &slots).await?;
         let result = self.serve_group_call(&group, stream, name, request).await;
         let is_from_log = matches!(

@@ -52,7 +52,8 @@ impl Reads {
         group: GroupId,
         fetch: &Fetch,
     ) -> Result<Fetched, Error> {
-        let (reader, shard) = (self.readers.reader(group)?, subject.shard);
+        let reader = self.readers.reader(group)?;
+        let shard = subject.shard;
         let failed = |error: ReadError| self.readers.read_failed(group, &error);
         let time_ms = self.cluster.now_ms();
         self.cluster.confirm(&reader.group).await?;
@@ -66,14 +67,18 @@ impl Reads {
         charge(0, 0)?;
         let mut event =
             Event { records: StoredRecords::default(), continuation: None, behind_ms: 0, ended: extent.ended(from) };
-        let (mut next, mut has_more, mut throttle) = (from, from < extent.shard.next, Duration::ZERO);
+        let mut next = from;
+        let mut has_more = from < extent.shard.next;
+        let mut throttle = Duration::ZERO;
         if has_more && fetch.bytes_max > 0 {
             let budget = Budget::of(GET_RECORDS_MAX, fetch.bytes_max, &self.memory.answers).within(call.deadline);
             let chunk = reader.read(shard, from, budget).await.map_err(failed)?;
             throttle = charge(chunk.records.len() as u64, chunk.records.size())?;
-            (next, has_more) = (chunk.next, !chunk.at_tip);
+            next = chunk.next;
+            has_more = !chunk.at_tip;
             event.behind_ms = chunk.behind_ms(self.cluster.now_ms()).max(has_more.into());
-            (event.records, event.ended) = (chunk.records, chunk.ended);
+            event.records = chunk.records;
+            event.ended = chunk.ended;
             call.unread.hold(chunk.held);
         }
         event.continuation = match event.records.last_number() {
@@ -100,8 +105,10 @@ impl Reads {
         // A forgotten shard is reported as absent. Any group can do that, but the one that was named may be gone.
         let fallback = if has_shard || call.is_forwarded() { watch.group } else { routes.map.routes()[0].group };
         for &index in &watch.shards {
-            let group =
-                routes.stream.shards.get(&index).filter(|_| !call.is_forwarded()).map_or(fallback, |shard| shard.group);
+            let group = match routes.stream.shards.get(&index) {
+                Some(shard) if !call.is_forwarded() => shard.group,
+                _ => fallback,
+            };
             let part = || Watch { stream: watch.stream.clone(), group, shards: BTreeSet::new() };
             by_home.entry(group).or_insert_with(part).shards.insert(index);
         }

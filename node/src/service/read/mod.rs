@@ -112,7 +112,8 @@ impl Reads {
         if !routes.is_serving() {
             return Err(RouteError::NotServing(routes.stream.name.clone(), routes.stream.status).into());
         }
-        let (subject, token) = (&Subject::new(&routes, token.shard)?, &token);
+        let subject = &Subject::new(&routes, token.shard)?;
+        let token = &token;
         let here = |group| async move {
             // By the leader's clock, which also stamped the iterator.
             token.check_age(self.cluster.now_ms())?;

@@ -81,7 +81,9 @@ impl Reads {
             consumer => Some(self.subscriptions.take(subject.shard, consumer).ok_or_else(subscribed)?),
         };
         let from = self.begin(&reader, subject.shard, request.from).await?;
-        let (clock, memory, unread) = (self.cluster.clock.clone(), self.memory.answers.clone(), call.unread.clone());
+        let clock = self.cluster.clock.clone();
+        let memory = self.memory.answers.clone();
+        let unread = call.unread.clone();
         let events = subscribe(reader.clone(), subject.shard, from, clock, memory, unread, self.throttle.is_enforced())
             .await
             .map_err(|error| self.readers.read_failed(group, &error))?;
@@ -105,7 +107,8 @@ impl Reads {
         Ok(Box::pin(events.then(move |event| {
             let _held_until_the_end = &subscription;
             if let Ok(event) = &event {
-                let (records, bytes) = (event.records.len() as u64, event.records.size());
+                let records = event.records.len() as u64;
+                let bytes = event.records.size();
                 series.outgoing(records, bytes);
                 throttle.look_at(group, shard, |load, now| load.read(now, records, bytes));
                 let next = event.continuation.map_or(Offset::ZERO, |last| last.offset.advance(1));

@@ -67,9 +67,10 @@ impl Subscriptions {
         if taken.by.get(&key).is_some_and(|entry| !entry.moves && now < entry.since + SETTLED) {
             return None;
         }
-        let before = taken.by.remove(&key).and_then(|entry| match entry.kept {
-            true => Some(Box::new(entry)),
-            false => {
+        let before = taken.by.remove(&key).and_then(|entry| {
+            if entry.kept {
+                Some(Box::new(entry))
+            } else {
                 entry.end.send_replace(true); // its call is still under way, and comes too late
                 entry.before
             }
@@ -141,7 +142,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_call_that_fails_leaves_the_subscription_before_as_it_was() {
-        let (subscriptions, shard) = (Subscriptions::default(), ShardId { stream: StreamId(1), index: 0 });
+        let subscriptions = Subscriptions::default();
+        let shard = ShardId { stream: StreamId(1), index: 0 };
         drop(subscriptions.take(shard, "a").unwrap());
         let first = subscriptions.take(shard, "a").expect("the call before has failed");
         first.keep();
@@ -168,7 +170,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_subscription_that_has_ended_keeps_its_place_until_it_has_settled() {
-        let (subscriptions, shard) = (Subscriptions::default(), ShardId { stream: StreamId(1), index: 0 });
+        let subscriptions = Subscriptions::default();
+        let shard = ShardId { stream: StreamId(1), index: 0 };
         let first = subscriptions.take(shard, "a").unwrap();
         first.keep();
         time::sleep(SETTLED / 2).await;

@@ -75,7 +75,8 @@ impl Resources {
 
     /// Has the homes of a resource's consumer groups create or delete them.
     pub(super) async fn reconcile_now(&self, call: &Call, key: &ResourceKey, resource: &Resource) -> Result<(), Error> {
-        let (name, request) = (source_group(key, resource), &CoordinatorCall::Reconcile(key.clone()));
+        let name = source_group(key, resource);
+        let request = &CoordinatorCall::Reconcile(key.clone());
         let slots = &SlotSet::from_iter([
             name.slot(),
             Slot::of_consumer_group(resource.errors.id, &key.consumer_group(resource.uid)),
@@ -149,7 +150,8 @@ impl Resources {
         let _one = self.coordinator.reconciling(group.id()).lock_owned().await;
         let call = Call::of_node(Instant::now() + self.cluster.deadline());
         // In this order: a catalog that is older than the list could lack the resource of a new consumer group.
-        let (mut groups, slots) = (managed_groups(group), group.state(Group::slots));
+        let mut groups = managed_groups(group);
+        let slots = group.state(Group::slots);
         let now_ms = self.cluster.now_ms();
         let resources = self.cluster.current_catalog(&call).await?.state(|catalog| {
             let wanted = resources_in(catalog, &slots).filter(|(key, _)| only.is_none_or(|only| only == *key));
@@ -239,7 +241,10 @@ fn managed_groups(group: &GroupHandle) -> Vec<(GroupName, ResourceUid)> {
 pub(super) fn missing_encryption(catalog: &Catalog, key: &ResourceKey, resource: &Resource) -> Option<String> {
     let Resource { source, errors, .. } = resource;
     let is_plain = catalog.stream_by_id(errors.id).is_some() && catalog.current_key(errors.id).is_none();
+    if !errors.is_managed || !is_plain {
+        return None;
+    }
     let joined = joins(key, resource).stream.and_then(|name| catalog.names().get(&name).copied());
     let encrypted = [source.id].into_iter().chain(joined).find(|stream| catalog.current_key(*stream).is_some());
-    catalog.attributes(encrypted.filter(|_| errors.is_managed && is_plain)?).encryption_key
+    catalog.attributes(encrypted?).encryption_key
 }

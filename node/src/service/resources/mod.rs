@@ -126,7 +126,8 @@ impl Resources {
         let checked = check_spec(key, &spec, None, self.cluster.agreed_ms()?)?;
         self.cluster.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
         let request = request_digest(&token, (&spec[..], secrets.names(), &tags, paused))?;
-        let (uses, uid) = (&checked.uses, ResourceUid(random::u64()));
+        let uses = &checked.uses;
+        let uid = ResourceUid(random::u64());
         self.cluster.current_catalog(call).await?;
         self.access.authorize_owner(call, key, &checked, true)?;
         if uses.owns_source || uses.error_stream.is_none() {

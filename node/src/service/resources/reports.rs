@@ -63,7 +63,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_workers_expire_and_make_room() {
-        let (mut reports, uid) = (Reports::default(), ResourceUid(7));
+        let mut reports = Reports::default();
+        let uid = ResourceUid(7);
         let one = || OfWorker::from([(uid, WorkerReport::default())]);
         for worker in 0..WORKERS_MAX {
             reports.replace(&worker.to_string(), one()).unwrap();

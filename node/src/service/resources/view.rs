@@ -126,7 +126,10 @@ impl Resources {
         });
         let count = self.fit(call, listed.iter().map(|(_, resource)| resource).take(limit))?;
         let has_more = !listed.split_off(count).is_empty();
-        let next = listed.last().filter(|_| has_more).map(|(key, _)| Page::Resources { after: key.clone() });
+        let next = match listed.last() {
+            Some((key, _)) if has_more => Some(Page::Resources { after: key.clone() }),
+            _ => None,
+        };
         let next = next.map(|page| self.cluster.token_of(&page)).transpose()?;
         Ok(ResourcePage { resources: self.with_reports(call, listed).await?, next })
     }
@@ -202,7 +205,8 @@ impl Resources {
 
     /// How many of these go into one response. Counts their memory until the caller has read it.
     fn fit<'a>(&self, call: &Call, resources: impl Iterator<Item = &'a Resource>) -> Result<usize, Error> {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for resource in resources {
             if bytes + count * OVERHEAD_BYTES >= PAGE_BYTES {
                 break;

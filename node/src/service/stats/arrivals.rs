@@ -29,7 +29,8 @@ impl ShardStats {
         let Ok(reader) = self.readers.reader(group) else { return };
         let mut wanted = Vec::new();
         for extent in reader.with_distant_records() {
-            let (shard, trimmed) = (extent.shard.id, extent.shard.trimmed);
+            let shard = extent.shard.id;
+            let trimmed = extent.shard.trimmed;
             for offset in self.positions.offsets(shard).into_iter().filter(|offset| *offset > trimmed).chain([trimmed])
             {
                 wanted.extend(reader.distant_holder(&extent, Position::Offset(offset)));

@@ -72,9 +72,9 @@ impl ShardStats {
 impl PartialReport for ShardLoads {
     fn only(&mut self, asked: &[u32]) -> Vec<u32> {
         // The sum is of all shards that the node leads.
-        let others = self.shards.iter().filter(|it| !asked.contains(&it.shard));
+        let others = self.shards.iter().filter(|load| !asked.contains(&load.shard));
         self.write_percent -= others.map(LoadReport::write_percent).sum::<f64>();
-        self.shards.retain(|it| asked.contains(&it.shard));
+        self.shards.retain(|load| asked.contains(&load.shard));
         // A shard that is neither here nor there is not among the busiest.
         std::mem::take(&mut self.missing).into_iter().filter(|index| asked.contains(index)).collect()
     }

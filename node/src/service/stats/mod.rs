@@ -45,8 +45,8 @@ const ARRIVALS_WAIT: Duration = Duration::from_millis(500);
 
 impl PartialReport for StreamContents {
     fn only(&mut self, asked: &[u32]) -> Vec<u32> {
-        self.shards.retain(|it| asked.contains(&it.shard));
-        let lacks = |index: &u32| self.shards.iter().all(|it| it.shard != *index);
+        self.shards.retain(|contents| asked.contains(&contents.shard));
+        let lacks = |index: &u32| self.shards.iter().all(|contents| contents.shard != *index);
         asked.iter().copied().filter(lacks).collect()
     }
 }
@@ -91,15 +91,15 @@ impl ShardStats {
         };
         let there = |node: Remote, deadline| async move { node.contents(name, only, deadline).await };
         let (parts, missing) = self.cluster.ask_leaders(call, wanted, here, there).await;
-        let mut shards: Vec<_> = parts.into_iter().flat_map(|it| it.shards).collect();
-        shards.sort_unstable_by_key(|it| it.shard);
+        let mut shards: Vec<_> = parts.into_iter().flat_map(|part| part.shards).collect();
+        shards.sort_unstable_by_key(|contents| contents.shard);
         Ok(StreamContents { shards, missing })
     }
 
     /// `None` if this node has no replica of the group, or does not have the shard yet.
     fn contents_here(&self, routes: &StreamRoutes, group: GroupId, index: u32) -> Option<ShardContents> {
         let group = self.cluster.group(group).ok()?;
-        let shard = group.state(|it| it.shard(routes.stream.shard_id(index)).cloned())?;
+        let shard = group.state(|state| state.shard(routes.stream.shard_id(index)).cloned())?;
         let records = shard.next.0 - shard.trimmed.0;
         Some(ShardContents {
             shard: index,
@@ -116,7 +116,7 @@ impl ShardStats {
     }
 
     fn age(&self, group: &GroupHandle, shard: ShardId) -> Duration {
-        let Some(shard) = group.state(|it| it.shard(shard).cloned()) else { return Duration::ZERO };
+        let Some(shard) = group.state(|state| state.shard(shard).cloned()) else { return Duration::ZERO };
         // Records arrive in order, so the reader that is furthest back has left one unread for the longest time.
         let slowest = self.positions.slowest(shard.id, Duration::from_millis(shard.retention_ms));
         let arrived_ms = slowest.and_then(|next| self.arrival(group, &shard, next.max(shard.trimmed)));
@@ -155,8 +155,9 @@ impl ShardStats {
         {
             return Some(self.arrivals.near(group.id(), shard.id, offset).unwrap_or(sealed.last_time_ms));
         }
-        let evicted_ms =
-            group.state(|state| state.tier().evicted_ms(shard.id.stream).filter(|_| offset < state.first_local(shard)));
+        let evicted_ms = group.state(|state| {
+            if offset < state.first_local(shard) { state.tier().evicted_ms(shard.id.stream) } else { None }
+        });
         if evicted_ms.is_some() {
             return self.arrivals.near(group.id(), shard.id, offset).or(evicted_ms);
         }
@@ -168,7 +169,8 @@ impl ShardStats {
     /// which it has no replica any more.
     pub async fn measure_readers(&self) {
         // Ten thousand shards are in a few groups and streams: each is looked up once.
-        let (mut replicas, mut streams) = (BTreeMap::new(), BTreeMap::new());
+        let mut replicas = BTreeMap::new();
+        let mut streams = BTreeMap::new();
         for (nth, (shard, group)) in self.positions.shards().into_iter().enumerate() {
             if nth % 256 == 255 {
                 task::yield_now().await; // each reader that is behind costs a look into the index
@@ -182,7 +184,7 @@ impl ShardStats {
                 self.cluster.metrics.shards.forget_readers(shard);
                 continue;
             };
-            let led = replica.is_leader().then(|| replica.state(|it| it.shard(shard).cloned())).flatten();
+            let led = replica.is_leader().then(|| replica.state(|state| state.shard(shard).cloned())).flatten();
             let lags = led.map_or_else(Vec::new, |shard| self.lags(replica, &shard));
             self.cluster
                 .metrics
@@ -240,7 +242,7 @@ impl ShardStats {
             return Some(extent.sealed.last().map_or(extent.shard.trimmed, |sealed| sealed.end));
         }
         let found = self.index.seek_time(group, shard, ms).ok()?;
-        Some(found.map_or(extent.shard.next, |it| it.first))
+        Some(found.map_or(extent.shard.next, |entry| entry.first))
     }
 }
 

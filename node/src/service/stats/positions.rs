@@ -68,7 +68,8 @@ impl OfShard {
 
 impl Place {
     fn told(&self, shard: ShardId, reader: &Reader) -> ReaderPlace {
-        let (at, silent) = (ReaderAt::Next(self.next), self.silence());
+        let at = ReaderAt::Next(self.next);
+        let silent = self.silence();
         ReaderPlace { shard, reader: reader.clone(), at, is_group: self.is_group, silent }
     }
 
@@ -137,8 +138,9 @@ impl Positions {
             known.map(|(_, last)| last)
         };
         let shards = self.shards.lock().expect("no panic while locked");
-        let of_group = shards.iter().filter(|(_, it)| it.group == group);
-        let places = of_group.flat_map(|(shard, it)| it.places.iter().map(|(reader, place)| (*shard, reader, place)));
+        let of_group = shards.iter().filter(|(_, readers)| readers.group == group);
+        let places =
+            of_group.flat_map(|(shard, readers)| readers.places.iter().map(|(reader, place)| (*shard, reader, place)));
         let own = places.filter(|(_, _, place)| !place.is_group);
         let news = own.filter(|(_, _, place)| since.is_none_or(|last| place.noted >= last && !place.heard));
         let named = news.filter(|(_, reader, _)| **reader != Reader::Client(String::new()));
@@ -161,7 +163,7 @@ impl Positions {
     /// The shards that have readers, with their groups.
     pub(super) fn shards(&self) -> Vec<(ShardId, GroupId)> {
         let shards = self.shards.lock().expect("no panic while locked");
-        shards.iter().map(|(shard, it)| (*shard, it.group)).collect()
+        shards.iter().map(|(shard, readers)| (*shard, readers.group)).collect()
     }
 
     pub(super) fn forget(&self, shard: ShardId) {
@@ -214,7 +216,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_next_leader_knows_a_dead_reader_and_believes_the_newer_place() {
-        let (old, new) = (Positions::default(), Positions::default());
+        let old = Positions::default();
+        let new = Positions::default();
         old.note(GroupId(1), SHARD, &named("dead"), Offset(5));
         old.note(GroupId(1), SHARD, &named("alive"), Offset(5));
         old.note(GroupId(1), SHARD, &named(""), Offset(5));
@@ -256,7 +259,7 @@ mod tests {
         readers.note(GroupId(1), SHARD, &named("b"), Offset(1));
         let told = async || {
             time::sleep(Duration::from_secs(1)).await;
-            readers.news(GroupId(1)).into_iter().map(|it| it.at).collect::<Vec<_>>()
+            readers.news(GroupId(1)).into_iter().map(|place| place.at).collect::<Vec<_>>()
         };
         let [one, two] = [1, 2].map(|next| ReaderAt::Next(Offset(next)));
         assert_eq!(told().await, [one, one]);

@@ -126,9 +126,9 @@ impl Status {
             groups.all().iter().map(|replica| group_report(replica, me.node, silent, &zones)).collect();
         let warned = |what: &str, group: GroupId, why: &str| format!("Raft group {group} {what} here: {why}");
         let mut warnings = Vec::new();
-        for it in &reports {
-            warnings.extend(it.stopped.iter().map(|why| warned("has stopped", it.group, why)));
-            warnings.extend(it.damaged.iter().map(|why| warned("is corrupt", it.group, why)));
+        for report in &reports {
+            warnings.extend(report.stopped.iter().map(|why| warned("has stopped", report.group, why)));
+            warnings.extend(report.damaged.iter().map(|why| warned("is corrupt", report.group, why)));
         }
         let repairs = groups.all().into_iter().filter_map(|replica| replica.status().replica.last_repair);
         warnings.extend(repairs);
@@ -138,11 +138,13 @@ impl Status {
         let disk_stalled_for = groups.disk_stalled_for();
         warnings.extend(disk_stalled_for.map(|age| format!("its disk has stalled for {} s", age.as_secs())));
         warnings.extend(self.open_ports.iter().map(ToString::to_string));
-        let failed = |(group, it): (GroupId, Failure)| FailedReplica { group, why: it.why, remedy: it.remedy };
+        let failed =
+            |(group, failure): (GroupId, Failure)| FailedReplica { group, why: failure.why, remedy: failure.remedy };
         let failed: Vec<FailedReplica> = groups.failures().into_iter().map(failed).collect();
-        warnings.extend(failed.iter().map(|it| warned("does not run", it.group, &it.why)));
+        warnings.extend(failed.iter().map(|failure| warned("does not run", failure.group, &failure.why)));
         // A node that restarts opens the catalog first, and takes seconds for the rest.
-        let is_tried = |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|it| it.group == *group);
+        let is_tried =
+            |group: &GroupId| groups.replica(*group).is_some() || failed.iter().any(|failure| failure.group == *group);
         let is_open = catalog.state(|c| c.groups_on(me.node)).iter().all(is_tried);
         // A new cluster's catalog has a leader before it knows any node or group.
         let is_founded = catalog.state(|c| !c.groups().is_empty());
@@ -157,7 +159,9 @@ impl Status {
             uptime: self.started.elapsed(),
             wall_ms: time::wall_ms(),
             warnings,
-            ready: is_founded && is_open && reports.iter().all(|it| it.leader.is_some() && it.stopped.is_none()),
+            ready: is_founded
+                && is_open
+                && reports.iter().all(|report| report.leader.is_some() && report.stopped.is_none()),
             stopping: false,
             groups: reports,
             space: self.space.now(),
@@ -173,8 +177,8 @@ impl Status {
                 clock: self.cluster.clock.status(),
                 settings: self.membership.settings().clone(),
                 certificate_expires: self.dialer.certificate_expires(),
-                peer_port_open: self.open_ports.iter().any(|it| it.name == PEER_PORT),
-                client_port_open: self.open_ports.iter().any(|it| it.name != PEER_PORT),
+                peer_port_open: self.open_ports.iter().any(|port| port.name == PEER_PORT),
+                client_port_open: self.open_ports.iter().any(|port| port.name != PEER_PORT),
                 data_dir_bytes: self.space.data_dir_bytes(),
                 missing_cluster_key,
                 inconsistencies: groups.inconsistencies(),
@@ -210,14 +214,14 @@ impl Status {
             async move { time::timeout(ANSWER, node.report(ANSWER)).await.ok()?.ok() }
         });
         let answers = join_all(asked).await.into_iter().flatten();
-        answers.map(|it| (it.node, it)).chain([(mine.node, mine.clone())]).collect()
+        answers.map(|report| (report.node, report)).chain([(mine.node, mine.clone())]).collect()
     }
 
     /// Whether a node answers this one.
     pub async fn answers(&self, node: NodeId) -> bool {
         let Some(address) = self.cluster.router.peer_address(node) else { return false };
         let answer = time::timeout(ANSWER, self.cluster.nodes.at(node, address).report(ANSWER)).await;
-        answer.is_ok_and(|it| it.is_ok_and(|report| report.node == node))
+        answer.is_ok_and(|answer| answer.is_ok_and(|report| report.node == node))
     }
 
     /// Asks `targets` how much room they have for a copy of this node's replica of the group.
@@ -301,10 +305,10 @@ fn group_report(replica: &GroupReplica, me: NodeId, silent: Duration, zones: &BT
             matched: if leads && *node == me { durable } else { matched.get(node).copied() },
             lag: lag(*node),
             voter,
-            heard_ms_ago: heard.get(node).map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX)),
+            heard_ms_ago: heard.get(node).map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
         })
         .collect();
-    replicas.sort_by_key(|it| it.node);
+    replicas.sort_by_key(|replica| replica.node);
     let shards = replica.with_state(|state| match state {
         State::Data(group) => group.shards().len(),
         State::Catalog(_) => 0,

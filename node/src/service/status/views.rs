@@ -31,8 +31,10 @@ pub fn merge(answers: &Answers) -> BTreeMap<GroupId, GroupReport> {
 type Rank = (bool, Term, bool, LogIndex);
 
 fn rank(answers: &Answers, node: NodeId, report: &GroupReport) -> Rank {
-    let leads = |node: NodeId, it: &GroupReport| it.leader == Some(node) && it.stopped.is_none();
-    let of_group = |it: &NodeReport| it.groups.iter().any(|other| other.group == report.group && leads(it.node, other));
+    let leads = |node: NodeId, view: &GroupReport| view.leader == Some(node) && view.stopped.is_none();
+    let of_group = |answer: &NodeReport| {
+        answer.groups.iter().any(|other| other.group == report.group && leads(answer.node, other))
+    };
     // A replica that has left the group, or that only it can't reach, may stand for election again and again. Its term is
     // the newest, and says nothing about the group's leader.
     let is_candidate = report.leader.is_none() && answers.values().any(of_group);
@@ -53,7 +55,7 @@ pub(super) fn views(catalog: &Catalog, answers: &Answers, silent_ms: u64) -> Vec
 
 fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u64) -> GroupView {
     let group = report.group;
-    let of = |node: NodeId| answers.get(&node)?.groups.iter().find(|it| it.group == group);
+    let of = |node: NodeId| answers.get(&node)?.groups.iter().find(|own| own.group == group);
     let leader = report.leader.filter(|leader| {
         let own = of(*leader);
         own.is_some_and(|own| own.leader == Some(*leader) && own.stopped.is_none())
@@ -81,13 +83,13 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
         })
         .collect();
     let wanted: BTreeSet<NodeId> = catalog.placement().remove(&group).unwrap_or_default().into_iter().collect();
-    let changing = !wanted.is_empty() && wanted != voters.iter().map(|it| it.node).collect();
+    let changing = !wanted.is_empty() && wanted != voters.iter().map(|voter| voter.node).collect();
     let under_way = catalog.move_of(group);
     let moving = changing || under_way.is_some();
     if moving && !planted(Bug::JoiningNotCounted) {
         // The leader's report may be from before they got a vote: a node that does not answer keeps the question waiting.
-        let joining: BTreeSet<NodeId> = wanted.into_iter().chain(under_way.map(|it| it.to)).collect();
-        let known: BTreeSet<NodeId> = voters.iter().map(|it| it.node).collect();
+        let joining: BTreeSet<NodeId> = wanted.into_iter().chain(under_way.map(|under_way| under_way.to)).collect();
+        let known: BTreeSet<NodeId> = voters.iter().map(|voter| voter.node).collect();
         voters.extend(joining.difference(&known).map(|node| unheard(*node)));
     }
     GroupView { group, leader, moving, voters }
@@ -98,9 +100,12 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
 /// a leader has sent it something.
 fn unled(catalog: &Catalog, group: GroupId, answers: &Answers) -> GroupView {
     let placed = catalog.placement().remove(&group).unwrap_or_default().into_iter();
-    let replicas =
-        answers.values().flat_map(|it| &it.groups).filter(|it| it.group == group).flat_map(|it| &it.replicas);
-    let said = replicas.filter(|it| it.voter).map(|it| it.node);
+    let replicas = answers
+        .values()
+        .flat_map(|report| &report.groups)
+        .filter(|report| report.group == group)
+        .flat_map(|report| &report.replicas);
+    let said = replicas.filter(|replica| replica.voter).map(|replica| replica.node);
     let voters: BTreeSet<NodeId> = placed.chain(said).collect();
     GroupView { group, leader: None, moving: false, voters: voters.into_iter().map(unheard).collect() }
 }
@@ -194,7 +199,7 @@ mod tests {
         let catalog = Catalog::new();
         let live = |answers: &Answers| {
             let seen = view(&catalog, &led, answers, 2_000);
-            (seen.leader.is_some(), seen.voters.iter().map(|it| it.live).collect::<Vec<_>>())
+            (seen.leader.is_some(), seen.voters.iter().map(|voter| voter.live).collect::<Vec<_>>())
         };
         assert_eq!(live(&answers), (true, vec![true, true, false]), "node 3 is not heard by its leader");
         answers.remove(&NodeId(2));

@@ -78,7 +78,7 @@ impl Streams {
 
     /// Whether a stream's new records are sealed, in this node's copy of the catalog.
     pub fn has_key(&self, stream: StreamId) -> bool {
-        self.cluster.catalog().is_ok_and(|it| it.state(|c| c.current_key(stream)).is_some())
+        self.cluster.catalog().is_ok_and(|catalog| catalog.state(|c| c.current_key(stream)).is_some())
     }
 
     /// The only producer whose records a stream takes, in this node's copy of the catalog.
@@ -104,10 +104,11 @@ impl Streams {
         }
         Ok(self.cluster.current_catalog(call).await?.state(|c| {
             let theirs = |name: &StreamName| name.namespace().unwrap_or_default() == namespace;
-            let streams: Vec<_> = c.streams().filter(|it| theirs(&it.name)).collect();
-            let open = streams.iter().flat_map(|it| it.shards.values()).filter(|it| it.is_open()).count();
-            let on_demand = streams.iter().filter(|it| it.mode == StreamMode::OnDemand).count();
-            let (quota, open_shards) = (c.quota(namespace), u32::try_from(open).unwrap_or(u32::MAX));
+            let streams: Vec<_> = c.streams().filter(|stream| theirs(&stream.name)).collect();
+            let open = streams.iter().flat_map(|stream| stream.shards.values()).filter(|shard| shard.is_open()).count();
+            let on_demand = streams.iter().filter(|stream| stream.mode == StreamMode::OnDemand).count();
+            let quota = c.quota(namespace);
+            let open_shards = u32::try_from(open).unwrap_or(u32::MAX);
             let plain = Usage { streams: streams.len() as u32, shards: open_shards };
             AccountUse {
                 account: c.account(namespace),
@@ -139,7 +140,7 @@ impl Streams {
     /// Whether a stream is marked as encrypted, in this node's copy of the catalog.
     pub fn is_encrypted(&self, stream: &StreamName) -> bool {
         let Ok(catalog) = self.cluster.catalog() else { return false };
-        catalog.state(|c| c.stream(stream).is_some_and(|it| c.is_encrypted(it.id)))
+        catalog.state(|c| c.stream(stream).is_some_and(|stream| c.is_encrypted(stream.id)))
     }
 
     /// A page token that continues a list of a stream's registered consumers after the name `after`.

@@ -106,9 +106,9 @@ impl Streams {
     }
 
     /// Creates a stream. Its groups open its shards afterwards.
-    pub async fn create_stream(&self, call: &Call, it: NewStream) -> Result<(), Error> {
+    pub async fn create_stream(&self, call: &Call, new: NewStream) -> Result<(), Error> {
         let at_ms = self.cluster.now_ms();
-        let NewStream { name, shards, retention_ms, local_retention_ms, mode, limits, tags } = it;
+        let NewStream { name, shards, retention_ms, local_retention_ms, mode, limits, tags } = new;
         check_limits(&limits)?;
         self.check_region(call, &name).boxed().await?;
         let retention_ms = retention_ms.unwrap_or(self.default_retention_ms);
@@ -255,13 +255,14 @@ impl Streams {
         let namespace = namespace.as_deref();
         // Take one more than the page holds, to see whether there is another page.
         let mut names: Vec<_> = self.cluster.catalog()?.state(|c| {
-            let here = |name: &&StreamName| namespace.is_none_or(|it| name.namespace().unwrap_or_default() == it);
+            let here = |name: &&StreamName| namespace.is_none_or(|only| name.namespace().unwrap_or_default() == only);
             let later = c.names().keys().filter(|name| name.as_str() > after.as_str()).filter(here);
             later.take(limit + 1).cloned().collect()
         });
         let more = names.len() > limit;
         names.truncate(limit);
-        let next = names.last().filter(|_| more).map(|last| Page::Streams { after: last.as_str().to_string() });
+        let last = if more { names.last() } else { None };
+        let next = last.map(|last| Page::Streams { after: last.as_str().to_string() });
         // A stream that was deleted between the two lookups is left out.
         let streams = names.iter().filter_map(|name| self.cluster.router.stream(name).ok()).collect();
         Ok(StreamPage { streams, next: next.map(|page| self.cluster.token_of(&page)).transpose()? })
@@ -288,17 +289,16 @@ impl Streams {
             },
         };
         // By the time by which records are deleted: consumers have to find every shard that still has some (seed 77000254).
-        let now_ms = match planted(Bug::ListedByWrongTime) {
-            true => self.cluster.now_ms(),
-            false => self.cluster.clock.deletion_ms(),
-        };
+        let now_ms =
+            if planted(Bug::ListedByWrongTime) { self.cluster.now_ms() } else { self.cluster.clock.deletion_ms() };
         let later = routes.stream.listed(filter, now_ms);
         let later = later.map(|(index, _)| index).filter(|index| after.is_none_or(|after| *index > after));
         // Take one more than the page holds, to see whether there is another page.
         let mut shards: Vec<u32> = later.take(limit + 1).collect();
         let more = shards.len() > limit;
         shards.truncate(limit);
-        let next = shards.last().filter(|_| more).map(|&after| {
+        let last = if more { shards.last() } else { None };
+        let next = last.map(|&after| {
             let (filter, filter_shard, filter_ms) = parts_of(filter);
             Page::Shards { stream, after, filter, filter_shard, filter_ms }
         });

@@ -57,7 +57,8 @@ impl Streams {
     }
 
     async fn reshard(&self, call: &Call, routes: &Arc<StreamRoutes>, shape: Reshape) -> Result<(), Error> {
-        let (at_ms, stream) = (self.cluster.now_ms(), routes.stream.id);
+        let at_ms = self.cluster.now_ms();
+        let stream = routes.stream.id;
         let command = BeginReshard { at_ms, stream, shapes: vec![shape] };
         self.cluster.at_catalog(call, CatalogCommand::BeginReshard(command)).await
     }

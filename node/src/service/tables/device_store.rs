@@ -30,7 +30,8 @@ impl Tables {
     /// A query, or a scan of all partitions in the order of their slots.
     pub(super) async fn scan_store(&self, call: &Call, scan: &Scan) -> Result<TableReply, Error> {
         let mut left = or_refuse!(slots_to_scan(scan));
-        let (mut items, mut page) = (Vec::new(), Page::default());
+        let mut items = Vec::new();
+        let mut page = Page::default();
         while page.last.is_none() && !left.is_empty() {
             let (count, filled) =
                 self.homes.across_migrations(call, || self.scan_run(call, &left, scan, &page).boxed()).await?;
@@ -104,7 +105,7 @@ impl Tables {
         token: Option<&str>,
     ) -> Result<TableReply, Error> {
         let adds = writes.iter().any(|write| matches!(write.what, What::Put(_) | What::Update(..)));
-        if let Some(why) = self.space.full().filter(|_| adds) {
+        if adds && let Some(why) = self.space.full() {
             return Err(Error::disk_full(why));
         }
         self.write_rows(group, slot, |rows, partition| {
@@ -167,7 +168,8 @@ impl Tables {
         prepare: impl Fn(&Rows<'_>, &Partition) -> Result<(Option<StoreWrite>, R), RowsError>,
     ) -> Result<R, Error> {
         let lock = self.partition_locks.0.lock().expect("no panic while locked").entry(slot).or_default().clone();
-        let (_turn, slots) = (lock.lock().await, SlotSet::from(slot));
+        let _turn = lock.lock().await;
+        let slots = SlotSet::from(slot);
         let partition = || group.state(|state| state.device_store().partition(slot));
         loop {
             // Rows follow the state. `read_rows` waits until the index has those of this partition.
@@ -175,7 +177,7 @@ impl Tables {
             let read = |rows: &Rows<'_>| {
                 // A caller that gave up may have left a write in flight. If its retry missed the token and then saw the items,
                 // it would report a failed condition for a committed transaction.
-                prepare(rows, &before).map(|prepared| Some(prepared).filter(|_| partition() == before))
+                prepare(rows, &before).map(|prepared| (partition() == before).then_some(prepared))
             };
             let Some((write, result)) = self.read_rows(group, |state| tenure(state, &slots), read).await? else {
                 continue;

@@ -177,10 +177,12 @@ impl Tables {
     }
 
     async fn tables_here(&self, home: GroupId, request: &TableCall) -> Result<TableReply, Error> {
-        let (group, slots) = (&self.cluster.group(home)?, &or_refuse!(request.slots()));
+        let group = &self.cluster.group(home)?;
+        let slots = &or_refuse!(request.slots());
         self.cluster.needs_level(group, request.level()).await?;
         self.homes.enter(group, slots).await?;
-        match (request, slots.iter().next().filter(|_| request.is_for_store())) {
+        let store_slot = if request.is_for_store() { slots.iter().next() } else { None };
+        match (request, store_slot) {
             (TableCall::Read(TableRead::Get(keys)), Some(_)) => self.get_from_store(group, slots, keys).await,
             (TableCall::Change(TableCommand::Write(writes)), Some(slot)) => {
                 self.write_to_store(group, slot, writes, None).await

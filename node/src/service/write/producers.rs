@@ -87,7 +87,8 @@ impl Writes {
         };
         let catalog = self.cluster.catalog()?;
         let there = |leader: Leader| {
-            let (catalog, command) = (catalog.clone(), command());
+            let catalog = catalog.clone();
+            let command = command();
             async move { open_producer(&catalog, (leader.node, group), command, call.deadline).await }
         };
         // If an attempt's outcome is unknown, the next one has a higher epoch.
@@ -97,9 +98,10 @@ impl Writes {
 
 /// Sorts the shards by hash keys. Returns whether every hash key is in one of them.
 fn cover_all(known: &mut [Progress]) -> bool {
-    known.sort_by_key(|it| it.range);
+    known.sort_by_key(|shard| shard.range);
     let follows = |a: &HashRange, b: &HashRange| a.end().0.checked_add(1) == Some(b.start().0);
-    let (first, last) = (known.first().map(|it| it.range.start()), known.last().map(|it| it.range.end()));
+    let first = known.first().map(|shard| shard.range.start());
+    let last = known.last().map(|shard| shard.range.end());
     (first, last) == (Some(HashKey::MIN), Some(HashKey::MAX))
         && known.windows(2).all(|pair| follows(&pair[0].range, &pair[1].range))
 }

@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_flood_that_falls_behind_is_refused_and_nobody_else() {
-        let (shedder, now) = (Shedder::default(), Instant::now());
+        let shedder = Shedder::default();
+        let now = Instant::now();
         let mut permits = flood(&shedder, now);
         let later = now + 2 * DELAY_MAX;
         assert_eq!(shedder.admit(FLOOD, records(500), later).err(), Some(2 * DELAY_MAX));
@@ -188,7 +189,8 @@ mod tests {
 
     #[test]
     fn a_flood_gets_less_for_some_seconds_after_it_has_slowed_another_stream() {
-        let (shedder, began) = (Shedder::default(), Instant::now());
+        let shedder = Shedder::default();
+        let began = Instant::now();
         let mut permits = flood(&shedder, began);
         permits.truncate(10);
         let now = began + 2 * SLOW;
@@ -204,7 +206,8 @@ mod tests {
     /// A flood's puts were forwarded and then refused, which took most of the CPU time. Because they ended quickly, none was shed.
     #[test]
     fn a_flood_that_a_group_refuses_is_shed_although_its_puts_end_quickly() {
-        let (shedder, now) = (Shedder::default(), Instant::now());
+        let shedder = Shedder::default();
+        let now = Instant::now();
         let permits = flood(&shedder, now);
         let refused = |reason| [Verdict::new(ShardId { stream: FLOOD, index: 0 }, Err(Error::new(reason, "")))];
         permits[0].note(&refused(Reason::NoLeader), now);
@@ -221,7 +224,8 @@ mod tests {
 
     #[test]
     fn puts_that_are_stuck_keep_out_none_that_end_quickly() {
-        let (shedder, now) = (Shedder::default(), Instant::now());
+        let shedder = Shedder::default();
+        let now = Instant::now();
         let _stuck = flood(&shedder, now);
         assert!((0..100).all(|nth| shedder.admit(FLOOD, records(500), now + DELAY_MAX / 2 * nth).is_ok()));
     }

@@ -191,7 +191,9 @@ pub fn find_repeated(records: &[Record], numbers: &Numbers, verdicts: &mut [Verd
             }
             verdict.shard.index = receipt.shard;
             verdict.outcome = positions.get(&nth).copied().ok_or_else(|| {
-                let (producer, number, newest) = (numbers.producer.clone(), numbers.each[nth], receipt.last);
+                let producer = numbers.producer.clone();
+                let number = numbers.each[nth];
+                let newest = receipt.last;
                 Error::from(ProducerRefused::Repeated { producer, number, newest })
             });
         }
