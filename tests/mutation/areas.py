@@ -44,6 +44,7 @@ AREAS: dict[str, Sources] = {
         "node/src/service/controllers/retention.rs": "(?!raise_retention_ceiling).*",
         "node/src/service/controllers/shard_moves.rs": ALL,
         "node/src/service/group_readers.rs": "ask_former|serve_former",
+        "node/src/service/peers.rs": "on_extents|serve_extents",
     },
     "replica moves": {
         "core/stream/src/catalog/move_steps.rs": ALL,
@@ -61,6 +62,7 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/migration.rs": ALL,
         "node/src/service/homes.rs": ALL,
         "node/src/service/controllers/migrations.rs": ALL,
+        "node/src/service/peers.rs": "on_slots|serve_slots",
     },
     "fencing": {
         "core/stream/src/consumer_group/incarnations.rs": ALL,

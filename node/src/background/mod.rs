@@ -37,6 +37,9 @@ const ALONE: Duration = Duration::from_secs(2);
 /// Pause between two looks at the catalog's own replica.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
 
+/// Pause between two looks whether the jobs' tasks have ended. They do so at their next await.
+const TASKS_ENDED: Duration = Duration::from_millis(1);
+
 /// How long a node waits for more Raft groups than the catalog has. The catalog's leader creates them, and its `data_groups`
 /// may be lower than this node's.
 const NEXT_GROUP_WITHIN: Duration = Duration::from_secs(10);
@@ -113,6 +116,10 @@ impl Background {
                 let links = links.clone();
                 let clock = self.clock.clone();
                 self.take_part(&control, &CatalogLeader { catalog, groups, links, clock }, &running).await;
+                // No job may run beside its successor, so the tasks of this catalog end first.
+                while running.strong_count() > 1 {
+                    time::sleep(TASKS_ENDED).await;
+                }
                 control.close_ended(GroupId::CATALOG).await?;
             }
         };

@@ -83,8 +83,8 @@ fn seconds(count: u64) -> When {
     Every(Duration::from_secs(count))
 }
 
-/// Carries out the catalog, and maintains the files of the replicas. These jobs open, rewrite and close the same replicas, so they
-/// share one task.
+/// Carries out the catalog, and maintains the files of the replicas. These jobs open, read, rewrite and close the same
+/// replicas, so they share one task.
 #[rustfmt::skip] // one line per job
 pub fn replicas<'a>(context: &'a Context, control: &'a Controller, leader: &'a control::CatalogLeader) -> Vec<Job<'a>> {
     let Context { config, service, catalog, groups, scrub, .. } = context;

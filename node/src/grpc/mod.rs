@@ -1,7 +1,7 @@
 //! The gRPC API: message → domain type, a function of `service/`, domain type → message.
 //!
 //! ```text
-//!  edge (who calls, a permit, a deadline, metrics) ─▶ Api ─▶ Service::authorize ─▶ the function ─▶ audit log
+//!  edge (who calls, a permit, a deadline, metrics) ─▶ Api ─▶ service/access ─▶ the function ─▶ audit log
 //! ```
 //! Invariant: the functions here only convert. Everything else is in `service/`, so that both APIs behave the same.
 //! Only `wire/error.rs` turns an error into a status.

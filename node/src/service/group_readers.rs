@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_stream::ids::GroupId;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt};
 
 use super::cluster::{Cluster, wrong_reply};
 use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason};

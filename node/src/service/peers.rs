@@ -3,7 +3,6 @@
 use braid_stream::Group;
 use braid_stream::ids::GroupId;
 use bytes::Bytes;
-use futures_util::stream::StreamExt;
 
 use super::cluster::serve_encoded;
 use super::controllers::migrations;

@@ -1,7 +1,7 @@
 //! Tables for leases: the part of DynamoDB's API that KCL and similar libraries use, on the same port as the Kinesis API.
 //!
 //! ```text
-//!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Service::tables ─▶ JSON
+//!  endpoint ─▶ sigv4 ─▶ allowed? ─▶ an operation: JSON ─▶ TableRead, TableCommand ─▶ Tables::call ─▶ JSON
 //! ```
 //! Invariant: an operation only translates, except in `devices.rs` and `batch.rs`. If a change may have been made, the answer never says that it was refused: it is
 //! an internal error, after which AWS's SDKs try again.

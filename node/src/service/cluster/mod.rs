@@ -17,7 +17,6 @@ use braid_probe::{Bug, planted};
 use braid_stream::catalog::{Catalog, Node};
 use braid_stream::ids::{GroupId, NodeId, StreamId};
 use braid_stream::name::StreamName;
-use futures_util::FutureExt;
 
 use crate::call::{Call, Error, Freshness, Reason};
 use crate::clock::NodeClock;

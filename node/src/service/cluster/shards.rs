@@ -6,7 +6,6 @@ use braid_stream::catalog::TokenKey;
 use braid_stream::ids::{GroupId, ShardId};
 use braid_stream::iterator::IteratorToken;
 use braid_stream::name::StreamName;
-use futures_util::StreamExt;
 
 use super::Cluster;
 use crate::call::{Error, Reason};

@@ -13,7 +13,7 @@ use braid_stream::catalog::{CatalogError, HomeChange, Hop, Migration, TopologyCh
 use braid_stream::ids::GroupId;
 use braid_stream::migration::{Cursor, MigrationCommand, MigrationId, MigrationStep};
 use braid_stream::slot::{SlotSet, SlotUsage, StateKind};
-use braid_stream::{Applied, CatalogCommand, Group, GroupCommand, Level};
+use braid_stream::{Applied, Catalog, CatalogCommand, Group, GroupCommand, Level};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
@@ -75,10 +75,7 @@ impl Reconcile for Migrator {
         if !catalog.is_leader() {
             return Ok(None);
         }
-        let due = catalog.state(|catalog| {
-            let (id, migration) = catalog.due_migrations().find(|(_, due)| due.hop.from == source)?;
-            Some((id, migration.clone()))
-        });
+        let due = catalog.state(|catalog| next_due(catalog, source));
         let Some((id, migration)) = due else { return Ok(None) };
         let mut next_piece = None;
         if !migration.is_committed {
@@ -198,7 +195,9 @@ impl Migrator {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::info!(source = source.0, "keyed state has not migrated yet: {}", error.message);
+                    let due = self.cluster.in_catalog(|catalog| next_due(catalog, source));
+                    let (id, hop) = due.map(|(id, migration)| (id, migration.hop)).unzip();
+                    tracing::info!(id, ?hop, "keyed state has not migrated yet: {}", error.message);
                     time::sleep(AGAIN).await;
                 }
             }
@@ -285,6 +284,12 @@ impl Migrator {
 /// Runs on the target's leader: how far it has got with the migration.
 pub fn progress(group: &GroupHandle, id: MigrationId) -> SlotReply {
     SlotReply::Progress(group.state(|state| state.import_cursor(id)))
+}
+
+/// The migration out of `source` that can proceed now.
+fn next_due(catalog: &Catalog, source: GroupId) -> Option<(MigrationId, Migration)> {
+    let (id, migration) = catalog.due_migrations().find(|(_, due)| due.hop.from == source)?;
+    Some((id, migration.clone()))
 }
 
 fn to_cursor(group: GroupId, reply: SlotReply) -> Result<Option<Cursor>, Error> {

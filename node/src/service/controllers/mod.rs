@@ -1,7 +1,8 @@
 //! What the cluster does by itself. `background/tables.rs` gives each controller a task, and says when it runs.
 //!
-//! A controller that decides something implements [`Reconcile`](crate::reconcile::Reconcile): it takes a snapshot, makes a plan
-//! from that alone, and acts. A controller also serves the operator's calls that show or begin its work.
+//! The balancer, healing, moves, migrations and tiering implement [`Reconcile`](crate::reconcile::Reconcile): each takes a snapshot,
+//! makes a plan from that alone, and acts. The others are plain jobs. A controller also serves the operator's calls that show or
+//! begin its work.
 
 pub mod audit_log;
 pub mod autoscale;

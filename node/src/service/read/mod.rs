@@ -18,7 +18,6 @@ use braid_stream::ids::{GroupId, Offset, ShardId};
 use braid_stream::iterator::{IteratorKind, IteratorToken, Position};
 use braid_stream::limits::GET_BYTES_MAX;
 use braid_stream::name::StreamName;
-use futures_util::StreamExt;
 use tokio::sync::Semaphore;
 
 use super::access::AccessControl;

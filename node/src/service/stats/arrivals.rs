@@ -5,7 +5,6 @@ use std::sync::Mutex;
 
 use braid_stream::Position;
 use braid_stream::ids::{GroupId, Offset, ShardId};
-use futures_util::FutureExt;
 
 use super::ShardStats;
 

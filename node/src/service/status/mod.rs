@@ -18,7 +18,6 @@ use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::moves::{Room, Rooms};
 use braid_stream::outage::GroupView;
 use braid_stream::tables::BudgetUsage;
-use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::cluster::{Cluster, present};

@@ -3,7 +3,7 @@
 //! ```text
 //!  put (here) ────┐                      ┌─▶ forward.rs: another node leads; it gets a put, once
 //!                 ├─▶ route.rs: by group ┤
-//!  slices.rs ─────┘         ▲            └─▶ leader.rs: terms.rs ─▶ throttle ─▶ encrypt ─▶ the log
+//!  slices.rs ─────┘         ▲            └─▶ leader.rs: terms.rs ─▶ key ─▶ throttle ─▶ the log
 //!                           └── refused by a shard that was just closed or moved
 //! ```
 //! Invariant: a record is sent again only if it was certainly not appended. Records of one shard keep their order in

@@ -28,6 +28,9 @@ type ByGroup<'a> = BTreeMap<GroupId, Vec<Item<'a>>>;
 impl Writes {
     /// Appends valid contents. Returns one verdict for each, in order. An error means that nothing was appended.
     pub(super) async fn append(&self, append: Append<'_>, contents: &[Content<'_>]) -> Result<Vec<Verdict>, Error> {
+        if contents.iter().any(|content| matches!(content, Content::Slice { .. })) {
+            assert!(append.is_local && !append.options.has_terms(), "slices are neither forwarded nor numbered");
+        }
         let mut verdicts = self.append_across_reshards(append, contents).await?;
         if !verdicts.is_sorted_by_key(|(nth, _)| *nth) && !planted(Bug::VerdictsShifted) {
             verdicts.sort_by_cached_key(|(nth, _)| *nth);

@@ -44,7 +44,9 @@ impl Writes {
         let group = first_group(&routes, slices);
         let target = group.and_then(|group| router.target_now(group, call.is_forwarded()).ok());
         let whole = match (group, &target) {
-            (Some(group), Some(Target::Here)) => self.append_whole(call, &routes, group, slices).await?,
+            (Some(group), Some(Target::Here)) if self.may_take_whole(&routes) => {
+                self.append_whole(call, &routes, group, slices).await?
+            }
             _ => vec![None; slices.len()],
         };
         if let Some(permit) = &permit {
@@ -94,6 +96,13 @@ impl Writes {
             first_group(&routes, slices).and_then(|group| router.leader(group)).filter(|node| router.me() != Ok(*node));
         let leader = other_leader.and_then(|node| router.client_address(node));
         Ok(SlicesAppended { runs, leader: leader.or_else(|| self.hint_if_scattered(&routes, slices)) })
+    }
+
+    /// Saves the attempt for a stream that is encrypted, or has an exclusive producer. The leader's checks decide anyway.
+    fn may_take_whole(&self, routes: &StreamRoutes) -> bool {
+        let stream = routes.stream.id;
+        self.cluster
+            .in_catalog(|catalog| catalog.current_key(stream).is_none() && catalog.only_producer(stream).is_none())
     }
 
     /// Appends each slice as one item. Returns `None` for a slice that has to be sent again as single records.
@@ -161,11 +170,13 @@ fn first_group(routes: &StreamRoutes, slices: &[Slice]) -> Option<GroupId> {
     Some(routes.stream.shards.get(&slices[0].shard)?.group)
 }
 
-/// A slice's verdict is final if the slice is appended, or may be. So is overload, which single records would make worse.
+/// A slice's verdict is final if the slice is appended, or may be. So is the refusal of an overloaded or stopped
+/// replica, which single records would get too.
 fn keep_if_final(verdict: Verdict) -> Option<Verdict> {
     match &verdict.outcome {
         Ok(_) => reachable!(Mark::SliceAppendedWhole),
-        Err(why) if why.certainty == Certainty::Unknown || why.reason == Reason::Overloaded => {}
+        Err(why) if why.certainty == Certainty::Unknown => {}
+        Err(why) if matches!(why.reason, Reason::Overloaded | Reason::Stopping) => {}
         Err(_) => return None,
     }
     Some(verdict)
