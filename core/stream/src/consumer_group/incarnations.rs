@@ -69,9 +69,12 @@ impl Incarnations {
     }
 
     /// The incarnation that the entry at `log_index` issues. The current one can be ahead of the log, if its process has outlived
-    /// a restore.
+    /// a restore. The log index still counts then, so that two processes that start together get different incarnations.
     pub(crate) fn issue(&self, stream: StreamId, group: &ConsumerName, member: &MemberName, log_index: u64) -> u64 {
-        log_index.max(self.current(stream, group, member).unwrap_or(0).saturating_add(1))
+        match self.current(stream, group, member) {
+            Some(current) if current >= log_index => current.saturating_add(log_index.max(1)),
+            _ => log_index,
+        }
     }
 
     pub(super) fn join(
@@ -152,13 +155,20 @@ mod tests {
     }
 
     #[test]
+    fn processes_get_ascending_incarnations_even_if_the_current_one_is_ahead_of_the_log() {
+        let mut group = joined();
+        apply(&mut group, join("m", 50));
+        let mut issue = || apply(&mut group, Change::IssueIncarnation { member: member("m") });
+        assert_eq!([issue(), issue()], [56, 57].map(Applied::Incarnation));
+    }
+
+    #[test]
     fn the_newer_process_keeps_the_lease_whatever_arrives_late() {
         let mut group = joined();
         apply(&mut group, join("m", 50));
         let fenced = ConsumerGroupRefused::Fenced { group: name(), member: member("m") };
         assert_eq!(apply(&mut group, join("m", 2)), Applied::ConsumerGroup(Err(fenced)));
         apply(&mut group, Change::Report { member: member("m"), progress: vec![], released: vec![(0, 1)] });
-        assert_eq!(apply(&mut group, Change::IssueIncarnation { member: member("m") }), Applied::Incarnation(51));
         assert_eq!(apply(&mut group, join("m", 50)), Applied::ConsumerGroup(Ok(())));
         let lease = &group.consumers().get(STREAM, &name()).unwrap().leases[&0];
         assert_eq!((lease.epoch, &lease.holder), (2, &Some(member("m"))));
