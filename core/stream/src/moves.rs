@@ -216,7 +216,7 @@ pub(crate) fn takers<'a>(
         .map(|(&node, _)| node)
 }
 
-fn no_place(nodes: &BTreeMap<NodeId, Place>, group: GroupId, replicas: &[NodeId], from: NodeId) -> NoPlace {
+pub(crate) fn no_place(nodes: &BTreeMap<NodeId, Place>, group: GroupId, replicas: &[NodeId], from: NodeId) -> NoPlace {
     let stay = replicas.iter().filter(|node| **node != from);
     NoPlace { group, from, taken: stay.filter_map(|node| nodes.get(node)).map(|it| it.zone.clone()).collect() }
 }

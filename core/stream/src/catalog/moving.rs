@@ -136,7 +136,21 @@ impl Catalog {
         moves::plan(&self.places(), &self.placement(), even || self.replicas.rebalancing)
     }
 
-    /// The moves that draining `node` would take, if nothing else moves. An error if it cannot be drained.
+    /// As [`Catalog::moves_to_drain`], but it also fails if another draining node's replica without a place hides one of `node`.
+    /// `apply` keeps the weaker rule, which older versions have, so a node checks this before it proposes a drain.
+    pub fn check_drain(&self, node: NodeId) -> Result<Vec<Move>, NodeError> {
+        let planned = self.moves_to_drain(node)?;
+        let mut placement = self.placement();
+        for next in &planned {
+            placement.entry(next.group).and_modify(|replicas| *replicas = next.carry_out(replicas));
+        }
+        match placement.iter().find(|(_, replicas)| replicas.contains(&node)) {
+            Some((&group, replicas)) => Err(NodeError::NoPlace(moves::no_place(&self.places(), group, replicas, node))),
+            None => Ok(planned),
+        }
+    }
+
+    /// The moves that draining `node` would take, if nothing else moves. An error if the first replica without a place is its own.
     pub fn moves_to_drain(&self, node: NodeId) -> Result<Vec<Move>, NodeError> {
         self.present(node)?;
         let mut places = self.places();

@@ -129,6 +129,18 @@ fn what_has_no_place_to_go_is_said_before_anything_moves() {
 }
 
 #[test]
+fn a_drain_without_a_place_is_refused_while_another_one_is_stuck() {
+    let mut catalog = catalog(4, 2);
+    stand(&mut catalog, 1, Some(Standing::Draining)).unwrap();
+    stand(&mut catalog, 4, Some(Standing::Removed)).unwrap();
+    assert_eq!(catalog.planned_moves(false).stuck.unwrap().from, NodeId(1));
+    let stuck = NoPlace { group: GroupId::CATALOG, from: NodeId(2), taken: vec![zone(0), zone(2)] };
+    assert_eq!(catalog.check_drain(NodeId(2)), Err(NodeError::NoPlace(stuck)));
+    apply(&mut catalog, put_node(5)).unwrap();
+    assert_eq!(catalog.check_drain(NodeId(2)).unwrap().len(), 3);
+}
+
+#[test]
 fn a_move_whose_end_is_to_leave_goes_back() {
     let mut catalog = catalog(7, 1);
     let vote = begin_to_drain(&mut catalog, 1);

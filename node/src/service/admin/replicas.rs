@@ -82,14 +82,15 @@ fn first(mut moves: Vec<Move>) -> Vec<Move> {
 impl Admin {
     /// Moves a node's replicas to other nodes. Returns the planned moves.
     pub async fn drain_node(&self, call: &Call, node: NodeId, moving: Moving) -> Result<Vec<Move>, Error> {
-        let standing = match moving {
-            Moving::Look => {
-                let planned = self.cluster.current_catalog(call).await?.state(|c| c.moves_to_drain(node));
-                return planned.map(first).map_err(|e| CatalogError::from(e).into());
+        let mut standing = None;
+        if moving != Moving::Cancel {
+            let planned = self.cluster.current_catalog(call).await?.state(|c| c.check_drain(node));
+            let planned = planned.map_err(CatalogError::from)?;
+            if moving == Moving::Look {
+                return Ok(first(planned));
             }
-            Moving::Begin => Some(Standing::Draining),
-            Moving::Cancel => None,
-        };
+            standing = Some(Standing::Draining);
+        }
         self.cluster.at_catalog(call, CatalogCommand::SetStanding(SetStanding { node, standing })).await?;
         Ok(first(self.cluster.current_catalog(call).await?.state(|c| c.planned_moves(false)).moves))
     }
