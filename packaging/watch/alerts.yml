@@ -1,4 +1,4 @@
-# Alerts for a Braid cluster. docs/operate/operations.md says what to do about each.
+# Alerts for a Braid cluster. docs/reference/alerts.md explains each, and `braid doctor` says what to do.
 groups:
   - name: braid
     rules:

@@ -129,7 +129,7 @@ fn is_for_this_machine(request: &Request<Incoming>, names: &[String]) -> bool {
 fn wrong_name() -> Response<Full<Bytes>> {
     answer(
         StatusCode::FORBIDDEN,
-        "on this machine, ask for localhost, an address, or one of the program's names (docs/operate/security.md)\n"
+        "on this machine, ask for localhost, an address, or one of the program's names (docs/reference/security.md)\n"
             .into(),
     )
 }

@@ -1,4 +1,4 @@
-//! The gateway's configuration file (docs/use/devices.md).
+//! The gateway's configuration file (docs/reference/gateway.md).
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

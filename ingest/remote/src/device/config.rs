@@ -1,4 +1,4 @@
-//! The device's configuration file (docs/use/remote-devices.md).
+//! The device's configuration file (docs/reference/remote-devices.md).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -27,14 +27,17 @@ const EXAMPLES_MAX: usize = 12;
 pub enum Anomaly {
     /// A record that was acknowledged or read is not in the stream.
     Lost,
+    /// A record is in the stream more than once.
     Duplicate,
     /// A record that no client wrote.
     Phantom,
+    /// The stream or a delivery has a record that was refused.
     RefusedYetStored,
     /// A record is not at the position that its acknowledgement gave.
     Misplaced,
     /// A reader skipped an offset, or began at the wrong one.
     Gap,
+    /// A writer's records are out of order, also across splits and merges.
     KeyOrder,
     /// A record precedes one that was acknowledged before it was sent, or has a later arrival time than its successor.
     RealTimeOrder,
@@ -42,12 +45,15 @@ pub enum Anomaly {
     StaleRead,
     /// Two reads returned different records for one offset.
     Divergence,
+    /// The conditional appends, or the updates of a lease, have no valid order.
     NotLinearizable,
     /// A consumer group or a delivery missed an acknowledged record.
     Unprocessed,
+    /// A healthy node did not serve a shard for longer than the limit, or a node that is cut off refused calls too late.
     Unavailable,
     /// A node kept or regained a leadership although it was faulty.
     FaultyLeader,
+    /// A node panicked, or needs an operator.
     Crash,
     /// The cluster did not recover, or the harness failed.
     Aborted,

@@ -36,7 +36,7 @@ pub fn html(plan: &Plan, command: &str, history: &History, verdict: &Verdict) ->
                     ul { @for line in finding.lines() { li { (line) } } }
                 }
                 @if !verdict.is_valid() {
-                    p { "docs/internals/testing.md defines each violation. The nodes' logs are in this file's directory." }
+                    p { "jepsen/src/harness/checker/mod.rs defines each violation. The nodes' logs are beside this file." }
                 }
                 h2 { "Timeline" }
                 (timeline::figure(history))
