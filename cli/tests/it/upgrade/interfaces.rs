@@ -107,7 +107,7 @@ fn the_protobuf_schema_keeps_all_that_was_released() {
 #[test]
 fn the_rust_api_keeps_all_that_was_released() {
     let now = rust_api(include_str!("../../../../client/public-api.txt"));
-    // docs/operate/upgrade.md maps the API of the first release to today's.
+    // CHANGELOG.md maps the API of the first release to today's.
     for release in releases().into_iter().filter(|release| !release.ends_with("c133759")) {
         let released = rust_api(&fs::read_to_string(release.join("public-api.txt")).unwrap());
         assert!(released.is_subset(&now), "{}: removed or changed: {:#?}", release.display(), &released - &now);
