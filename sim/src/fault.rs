@@ -1,5 +1,9 @@
 //! The kinds of faults: what each does, to which node, and for how long.
 //!
+//! To add a fault, add it to `kinds!` and `Fault::draw`, and to the director's `strike` and `heal`. A multi-step fault also
+//! needs `COMBINED` and `WorkloadSpec::suit`. If it touches clocks or durable bytes, adapt `bounds` in `run.rs`.
+//! `cargo sim --profile swarm --seeds 500` must not report it as NEVER.
+//!
 //! Deliberately absent: carrying them out (`director`).
 
 use std::fmt;

@@ -1,4 +1,8 @@
-"""Mutation testing, with braid-stream's tests or with the simulator as judge. See docs/internals/simulator.md."""
+"""Mutation testing, with braid-stream's tests or with the simulator as judge. See docs/internals/simulator.md.
+
+Label each mutant of a draw `harmful` or `harmless`. To replay a catch, run the mutated `braid-sim --seed S` with the
+printed MUTANT=ID in its environment. reached.txt, beside that program, says how many seeds have reached each mutant.
+"""
 
 import argparse
 import os

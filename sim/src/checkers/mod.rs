@@ -6,6 +6,9 @@
 //! ```
 //! Invariant: a correct cluster raises no violation, whatever the faults and the clients do. Where the contract leaves
 //! something open (an unknown outcome, the order of concurrent calls, a clock within its bounds), the checker does too.
+//!
+//! To add a checker, add a file with a `CHECKER`, and list it in `ALL`. Internal checkers go in `INSIDE`, and are fed by
+//! `marks.rs`, `transitions.rs`, `director.rs` or `inspect.rs`. It must pass thousands of clean seeds, and catch a planted bug.
 
 pub mod acked;
 pub mod agreement;

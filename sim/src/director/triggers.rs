@@ -1,6 +1,8 @@
 //! Faults that wait for an event: a mark in the code, a disk event, an acknowledgement.
 //!
 //! Invariant: a trigger strikes once, at the exact moment of its event.
+//!
+//! To add one, extend `Trigger` and `Trigger::draw`, and call `pull` at its event.
 
 use std::time::Duration;
 

@@ -3,6 +3,8 @@
 //! Segments, retentions and the periods of jobs are so small that a few seconds of light load reach the code that
 //! deletes and moves data. Deliberately absent: overload, wrong clocks, corruption and multi-step faults,
 //! which need the swarm's longer runs.
+//!
+//! To extend them, add a `Feature` or one of the `FAULTS`, and its clients in `workload/spec/small.rs`.
 
 use std::collections::BTreeSet;
 

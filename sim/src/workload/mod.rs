@@ -6,6 +6,9 @@
 //! Invariant: everything waits through `braid_env`, and every call has a deadline. So each function here ends soon
 //! after its time is up, whatever the cluster does. Every random choice comes from the client's own seed.
 //!
+//! To add a client, extend `WorkloadSpec`, add a file with `work(actor, spec)`, start it here, and adapt `plan.rs`. Call
+//! through `node_client.rs`. A new call needs `Call` and `Returned` in `history.rs`, `history/digest.rs` and `history/story.rs`.
+//!
 //! Deliberately absent: faults, and judging the results.
 
 mod admin;

@@ -1,4 +1,6 @@
 //! The limits that a run shrinks, and the client that reaches them.
+//!
+//! To add one, add it to `braid_probe::Limit`, read it with `limit(Limit::X, X_MAX)`, and draw it here.
 
 use braid_probe::Limit;
 use serde::{Deserialize, Serialize};
