@@ -16,7 +16,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use braid_client::{Client, ClientOptions};
-use braid_env::disk::sim::SimDisk;
 use braid_env::seam::Seams;
 use braid_env::task;
 use braid_env::time::Instant;
@@ -452,15 +451,14 @@ impl Run {
     /// In one run of five, an operator makes backups while clients work and faults strike.
     fn start_backups(&self, duration: Duration) -> Option<task::JoinHandle<()>> {
         let mut rng = Rng::of(self.plan.seed, "backups");
-        let (disk, seed) = (SimDisk::new(rng.u64()), rng.u64());
+        // The corpus's plans rely on two numbers being drawn before the choice below.
+        let seed = rng.u64() ^ rng.u64();
         if self.plan.workload.streams.is_empty() || self.plan.is_small() || !rng.chance(200) {
             return None;
         }
         let (recorder, endpoints, executor) =
             (self.recorder.clone(), self.world.endpoints(), self.world.executor.clone());
-        let mut operator =
-            Clients::new(&self.world, &self.director, &self.story, "backups' operator", 2, self.plan.seed);
-        operator.seams = operator.seams.with_disk(&disk);
+        let operator = Clients::new(&self.world, &self.director, &self.story, "backups' operator", 2, self.plan.seed);
         if rng.chance(500) {
             // Far away, so that much happens between two calls.
             self.director.slow_client(operator.host, rng.within(20..=300));

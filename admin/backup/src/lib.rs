@@ -10,14 +10,13 @@
 //!
 //! A new backup only copies what the logs have gained since the last one in the same directory.
 //!
-//! Files and clocks come from `braid-env`, so that the simulator can run this. How a node's data directory looks is in
+//! The object store, files and clocks come from `braid-env`, so that the simulator can run this. How a node's data directory looks is in
 //! `braid_node::restore`.
 
 mod create;
 mod objects;
 mod restore;
 mod salvage;
-mod storage;
 mod store;
 mod verify;
 
@@ -30,7 +29,6 @@ pub use create::{Created, create};
 pub use objects::{BucketCheck, LostObject, check_bucket};
 pub use restore::{Restored, restore};
 pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
-pub use storage::Storage;
 pub use store::{Backup, Store};
 pub use verify::{Contents, ShardCopy, replay_tables, verify};
 

@@ -17,11 +17,12 @@
 //! began, because the other writer may be deleting files that it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::{fmt, io};
 
-use braid_env::disk::DirLock;
+use braid_env::bucket::{Bucket, Directory, IfExists, WHOLE};
+use braid_env::disk::{self, DirLock};
 use braid_log::{Entry, EntryKind, LogId, LogIndex, Term};
 use braid_node::tier::format::{ObjectIndex, decode_manifest};
 use braid_stream::group::Group;
@@ -35,14 +36,13 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::BackupError;
-use crate::storage::{Directory, Storage};
 
 const FORMAT: u32 = 1;
 /// The same with [`GroupCopy::keyed_end`].
 const FORMAT_KEYED_END: u32 = 2;
 /// And with [`GroupCopy::objects`].
 const FORMAT_OBJECTS: u32 = 3;
-pub const FILES: &str = "files";
+const FILES: &str = "files";
 const LIST: &str = ".json";
 const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
 
@@ -166,7 +166,11 @@ struct Sealed {
 
 /// A directory or a bucket with backups.
 pub struct Store {
-    storage: Box<dyn Storage>,
+    bucket: Box<dyn Bucket>,
+    /// The directory or the URL.
+    root: PathBuf,
+    /// Only a directory has a lock, and can be missing.
+    is_directory: bool,
 }
 
 /// The right to write to a store.
@@ -179,23 +183,27 @@ pub struct Writer {
 }
 
 impl Store {
-    /// The store in `dir`. Nothing is read yet.
+    /// The store in `dir`, on the real file system. Nothing is read yet.
     pub fn at(dir: &Path) -> Store {
-        Store::new(Directory(dir.to_owned()))
+        Store { bucket: Box::new(Directory::new(dir.to_owned())), root: dir.to_owned(), is_directory: true }
     }
 
-    pub fn new(storage: impl Storage + 'static) -> Store {
-        Store { storage: Box::new(storage) }
+    /// The store in a bucket, which messages call `url`.
+    pub fn in_bucket(bucket: impl Bucket + 'static, url: impl Into<PathBuf>) -> Store {
+        Store { bucket: Box::new(bucket), root: url.into(), is_directory: false }
     }
 
     /// The directory or the URL.
     pub fn root(&self) -> &Path {
-        self.storage.root()
+        &self.root
     }
 
     /// The names of all backups, oldest first.
     pub async fn names(&self) -> Result<Vec<String>, BackupError> {
-        let mut names = self.storage.list("").await.map_err(in_file(self.root()))?;
+        if self.is_directory && !disk::exists(&self.root).await.map_err(in_file(&self.root))? {
+            return Err(in_file(&self.root)(io::Error::new(io::ErrorKind::NotFound, "there is no such directory")));
+        }
+        let mut names = self.bucket.list("", "").await.map_err(in_file(&self.root))?;
         names.retain_mut(|name| match name.strip_suffix(LIST) {
             Some(stem) => {
                 *name = stem.to_owned();
@@ -221,7 +229,7 @@ impl Store {
         };
         let file = format!("{found}{LIST}");
         let path = self.root().join(&file);
-        let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
+        let bytes = self.bucket.get(&file, WHOLE).await.map_err(in_file(&path))?;
         let damaged = |why: String| BackupError::Damaged { path: path.clone(), why };
         let sealed: Sealed = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
         if !(FORMAT..=FORMAT_OBJECTS).contains(&sealed.backup.format) {
@@ -242,7 +250,7 @@ impl Store {
     pub async fn read(&self, part: &Part) -> Result<Bytes, BackupError> {
         let file = format!("{FILES}/{}", part.name);
         let path = self.root().join(&file);
-        let bytes = self.storage.read(&file).await.map_err(in_file(&path))?;
+        let bytes = self.bucket.get(&file, WHOLE).await.map_err(in_file(&path))?;
         if bytes.len() as u64 != part.bytes {
             let why = format!("it has {} bytes instead of {}", bytes.len(), part.bytes);
             return Err(BackupError::Damaged { path, why });
@@ -303,8 +311,51 @@ impl Store {
 
     /// Prepares the store for one new backup.
     pub async fn write(self) -> Result<Writer, BackupError> {
-        let lock = self.storage.lock().await?;
+        let lock = if self.is_directory { Some(self.lock_directory().await?) } else { None };
         Ok(Writer { earlier: self.names().await?, store: self, written_bytes: AtomicU64::new(0), _lock: lock })
+    }
+
+    /// Creates the directory, but not its parent. If the parent's disk is not mounted, the backup would fill another one.
+    async fn lock_directory(&self) -> Result<DirLock, BackupError> {
+        let parent = self.root.parent().filter(|parent| !parent.as_os_str().is_empty());
+        if let Some(parent) = parent
+            && !disk::exists(parent).await.map_err(in_file(parent))?
+        {
+            let parent = parent.display();
+            let why = format!("there is no directory {parent}: mount its disk, or make it: mkdir -p {parent}");
+            return Err(BackupError::Refused(why));
+        }
+        let files = self.root.join(FILES);
+        disk::create_dir_all(&files).await.map_err(in_file(&files))?;
+        let path = self.root.join("LOCK");
+        match disk::lock_exclusive(&path).await {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                Err(BackupError::Refused(format!("another process is writing a backup to {}", self.root.display())))
+            }
+            result => result.map_err(in_file(&path)),
+        }
+    }
+
+    /// Writes a new file, and never changes an existing one.
+    async fn create(&self, file: &str, content: Vec<Bytes>) -> io::Result<()> {
+        match self.bucket.put(file, content.clone(), IfExists::Fail).await {
+            // An S3 client's retry finds the object of an attempt whose response was lost.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !self.is_directory => {
+                let is_ours = self.bucket.get(file, WHOLE).await? == content.concat();
+                if is_ours { Ok(()) } else { Err(error) }
+            }
+            result => result,
+        }
+    }
+
+    /// Writes a backup's list, which appears whole or not at all, and is durable on return.
+    async fn create_list(&self, file: &str, content: Vec<Bytes>) -> io::Result<()> {
+        if self.is_directory {
+            // The lock excludes other writers. A condition would need hard links, which some backup disks lack.
+            self.bucket.put_atomically(file, content, IfExists::Replace).await
+        } else {
+            self.create(file, content).await
+        }
     }
 }
 
@@ -328,16 +379,16 @@ impl Writer {
         let bytes = content.iter().map(|piece| piece.len() as u64).sum();
         let sha256 = HEXLOWER.encode(&content.iter().fold(Sha256::new(), Sha256::chain_update).finalize());
         let file = format!("{FILES}/{name}");
-        self.store.storage.create(&file, content).await.map_err(self.failed(&file))?;
+        self.store.create(&file, content).await.map_err(self.failed(&file))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(Part { name, bytes, sha256 })
     }
 
     /// Completes a backup: all its files are durable, and its list is written last.
     pub async fn complete(&self, backup: Backup) -> Result<Backup, BackupError> {
-        let (storage, name) = (&self.store.storage, backup.name());
-        storage.sync(FILES).await.map_err(self.failed(FILES))?;
-        let files = BTreeSet::from_iter(storage.list(FILES).await.map_err(self.failed(FILES))?);
+        let name = backup.name();
+        self.store.bucket.sync(&[FILES]).await.map_err(self.failed(FILES))?;
+        let files = BTreeSet::from_iter(self.store.bucket.list(FILES, "").await.map_err(self.failed(FILES))?);
         self.check_not_overtaken(&name).await?;
         // A bucket's lifecycle rule may have deleted a file of an earlier backup.
         if let Some(missing) = backup.parts().find(|part| !files.contains(&part.name)) {
@@ -346,7 +397,7 @@ impl Writer {
         let list = format!("{name}{LIST}");
         let sealed = Sealed { sha256: sha256(&listed(&backup)), backup };
         let bytes = serde_json::to_vec_pretty(&sealed).expect("encoding into memory cannot fail");
-        storage.create_atomically(&list, bytes.into()).await.map_err(self.failed(&list))?;
+        self.store.create_list(&list, vec![bytes.into()]).await.map_err(self.failed(&list))?;
         // Of two writers that passed the first check together, at least one sees the other now.
         if let Err(error) = self.check_not_overtaken(&name).await {
             self.remove(&list).await?;
@@ -375,9 +426,9 @@ impl Writer {
             self.remove(&format!("{name}{LIST}")).await?;
         }
         // Without this, a power cut could bring a list back whose files are gone.
-        self.store.storage.sync("").await.map_err(self.failed(""))?;
+        self.store.bucket.sync(&[""]).await.map_err(self.failed(""))?;
         let newest = completed.name();
-        for name in self.store.storage.list(FILES).await.map_err(self.failed(FILES))? {
+        for name in self.store.bucket.list(FILES, "").await.map_err(self.failed(FILES))? {
             // A later name belongs to a backup that may be in progress.
             let is_earlier = NaiveDateTime::parse_and_remainder(&name, NAME_FORMAT).is_ok() && name < newest;
             if is_earlier && !used.contains(&name) {
@@ -388,7 +439,7 @@ impl Writer {
     }
 
     async fn remove(&self, file: &str) -> Result<(), BackupError> {
-        self.store.storage.remove(file).await.map_err(self.failed(file))
+        self.store.bucket.delete(file).await.map_err(self.failed(file))
     }
 
     fn failed(&self, file: &str) -> impl Fn(io::Error) -> BackupError {

@@ -7,7 +7,7 @@ use braid_node::tier::ObjectStore;
 use braid_stream::{GroupId, Shard, StreamName};
 use serde_json::{Value, json};
 
-use super::backup::Location;
+use super::backup::{Location, UploadArgs};
 use super::storage::ObjectStoreArgs;
 use crate::exit::Failure;
 use crate::output::{Format, print_json, print_line, print_table, steps, table};
@@ -25,20 +25,23 @@ pub struct Salvage {
     /// Where records in the middle of a shard are lost, keep those before the gap, not those after it
     #[arg(long)]
     before_gaps: bool,
-    /// Send no checksum with each file, for an S3 server that refuses it; Object Lock needs one
-    #[arg(long)]
-    s3_no_checksums: bool,
+    #[command(flatten)]
+    upload: UploadArgs,
     #[command(flatten)]
     object_store: ObjectStoreArgs,
 }
 
 pub async fn run(args: Salvage, format: Format) -> Result<(), Failure> {
-    let store = args.location.open_with_checksums(!args.s3_no_checksums)?;
+    let store = args.location.open_for_upload(&args.upload)?;
     if let Some(dir) = args.data_dir.iter().find(|dir| args.location.is_inside(dir)) {
         return Err(Failure::usage(format!("--to is inside the data directory {}", dir.display())));
     }
     let prefer = if args.before_gaps { Prefer::Oldest } else { Prefer::Newest };
     let bucket = match args.object_store.config()? {
+        Some(config) if config.checksums || config.kms_key_id.is_some() => {
+            let flags = "--object-store-checksums and --object-store-kms-key-id";
+            return Err(Failure::usage(format!("a salvage only reads the object store, so {flags} don't apply")));
+        }
         Some(config) => Some(ObjectStore::open(&config).await.map_err(Failure::usage)?),
         None => None,
     };

@@ -6,6 +6,7 @@ use braid_admin::json::StreamStorage;
 use braid_admin::text::counted;
 use braid_client::Client;
 use braid_node::config::ObjectStoreConfig;
+use clap::builder::BoolishValueParser;
 use serde_json::{Value, json};
 
 use crate::exit::Failure;
@@ -27,17 +28,40 @@ pub struct ObjectStoreArgs {
     /// A file with its access key, ID:SECRET
     #[arg(long, value_name = "FILE", requires = "object_store")]
     object_store_key_file: Option<PathBuf>,
+    /// on: instead of a key, use the AWS_* variables, or the role of this pod, container or EC2 instance
+    #[arg(long, value_name = "SWITCH", requires = "object_store", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    object_store_ambient_credentials: Option<bool>,
+    /// A PEM file with the CAs of its server, trusted beside the system's
+    #[arg(long, value_name = "FILE", requires = "object_store")]
+    object_store_ca_file: Option<PathBuf>,
+    /// on: send requests to BUCKET.HOST instead of HOST/BUCKET
+    #[arg(long, value_name = "SWITCH", requires = "object_store", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    object_store_virtual_hosted: Option<bool>,
+    /// on: send a SHA-256 checksum with each upload, as Object Lock requires
+    #[arg(long, value_name = "SWITCH", requires = "object_store", value_parser = BoolishValueParser::new())]
+    #[arg(hide_possible_values = true)]
+    object_store_checksums: Option<bool>,
+    /// The KMS key with which its server encrypts new objects
+    #[arg(long, value_name = "KEY", requires = "object_store")]
+    object_store_kms_key_id: Option<String>,
 }
 
 impl ObjectStoreArgs {
     pub fn config(&self) -> Result<Option<ObjectStoreConfig>, Failure> {
         let Some(url) = self.object_store.clone() else { return Ok(None) };
-        let key_file = self.object_store_key_file.as_ref().map(std::path::absolute).transpose()?;
+        let absolute = |file: &Option<PathBuf>| file.as_ref().map(std::path::absolute).transpose();
         let config = ObjectStoreConfig {
             url,
             endpoint: self.object_store_endpoint.clone(),
             region: self.object_store_region.clone(),
-            key_file,
+            key_file: absolute(&self.object_store_key_file)?,
+            ambient_credentials: self.object_store_ambient_credentials.unwrap_or(false),
+            ca_file: absolute(&self.object_store_ca_file)?,
+            virtual_hosted: self.object_store_virtual_hosted.unwrap_or(false),
+            checksums: self.object_store_checksums.unwrap_or(false),
+            kms_key_id: self.object_store_kms_key_id.clone(),
         };
         config.check().map_err(Failure::usage)?;
         Ok(Some(config))

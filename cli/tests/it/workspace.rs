@@ -34,6 +34,7 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-stream",
             "braid-env",
             "braid-program",
+            "braid-s3",
             "braid-version",
         ],
         &[],

@@ -1,123 +1,146 @@
-//! The S3 client of tiered storage and backups.
+//! S3 as the object store of tiered storage, backups, deliveries and the files of jobs.
 //!
-//! Invariant: requests go only to the given endpoint, with the given key: no redirect, no proxy, no metadata service.
+//! Invariant: requests go only to the given endpoint: no redirect, no proxy, and no metadata service unless the user has
+//! chosen [`Credentials::Ambient`].
+//!
+//! It needs only plain puts, copies, gets, deletes and listings, which every S3 server has, and `If-None-Match` for a
+//! conditional put.
 
+mod address;
 mod bucket;
+mod credentials;
+mod errors;
+mod transport;
 
-use std::error::Error;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::ClientOptions;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredentialProvider};
-use object_store::client::{HttpClient, HttpConnector};
+pub use address::Address;
+pub use credentials::Credentials;
+pub use errors::explain;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::path::Path as Key;
-use reqwest::Url;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
+use object_store::{MultipartUpload, ObjectStoreExt, RetryConfig};
+pub use transport::Http;
+use transport::Transport;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Enough for a file of 64 MiB at 1 Mbit/s.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
-/// A key has at most 1,024 bytes, and a file's own name needs some.
-const PATH_BYTES_MAX: usize = 900;
-
-/// A path in a bucket, as the user gave it.
-pub struct Address<'a> {
-    pub bucket_and_path: &'a str,
-    pub endpoint: &'a str,
-    pub region: &'a str,
-    /// How the names of the endpoint's and the region's settings begin, such as `--s3-`.
-    pub setting_prefix: &'a str,
-}
+/// S3's limit, which includes the address's path.
+pub const KEY_BYTES_MAX: usize = 1_024;
+/// KMS's limit for a key's id, alias or ARN.
+const KMS_KEY_BYTES_MAX: usize = 2_048;
 
 pub struct S3 {
-    pub client: AmazonS3,
-    prefix: Key,
+    client: AmazonS3,
+    /// The address's path: empty, or with a final slash.
+    base: String,
+}
+
+/// How to use a bucket.
+pub struct Options {
+    pub credentials: Credentials,
+    pub http: Http,
+    /// Whether the bucket's name goes in front of the endpoint's host, instead of into the path.
+    pub is_virtual_hosted: bool,
+    /// Whether a put carries `x-amz-checksum-sha256`, as Object Lock requires.
+    pub has_checksums: bool,
+    /// The KMS key with which the server encrypts new objects. Without one, the bucket's default applies.
+    pub kms_key_id: Option<String>,
+    pub limits: Limits,
+}
+
+#[derive(Copy, Clone, Debug)]
+pub struct Limits {
+    pub retries: usize,
+    /// A request is not retried after this time.
+    pub retry_timeout: Duration,
+    /// One attempt may take this long, plus the time to upload its bytes.
+    pub timeout: Duration,
+    pub response_bytes_max: usize,
+}
+
+impl Options {
+    pub fn new(credentials: Credentials) -> Options {
+        Options {
+            credentials,
+            http: Http::Own { ca_file: None },
+            is_virtual_hosted: false,
+            has_checksums: false,
+            kms_key_id: None,
+            limits: Limits::default(),
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits {
+            // This covers a stale connection or a stray 503. The callers handle outages, and tell operators the cause.
+            retries: 2,
+            retry_timeout: Duration::from_secs(10),
+            // A file of 64 MiB arrives in this time at 1 Mbit/s.
+            timeout: Duration::from_secs(600),
+            response_bytes_max: usize::MAX,
+        }
+    }
 }
 
 impl S3 {
-    /// Sends no request. `options` has the retries and checksums. The error says what is invalid.
-    pub fn new(address: &Address<'_>, options: AmazonS3Builder, key: AwsCredentialProvider) -> Result<S3, String> {
-        let &Address { bucket_and_path, endpoint, region, setting_prefix } = address;
-        let (bucket, path) = bucket_and_path.split_once('/').unwrap_or((bucket_and_path, ""));
-        check_name("the bucket's name", bucket)?;
-        check_name(&format!("{setting_prefix}region"), region)?;
-        let prefix = Key::parse(path).ok().filter(|_| path.len() <= PATH_BYTES_MAX).ok_or_else(|| {
-            let rule = "no control character, and no part that is empty, . or ..";
-            format!("the path in the bucket must have at most {PATH_BYTES_MAX} bytes, {rule}")
-        })?;
-        let unusable = |error: &dyn Error| format!("can't make an S3 client: {error}");
-        let client = options
-            .with_bucket_name(bucket)
-            .with_endpoint(origin(&format!("{setting_prefix}endpoint"), endpoint)?)
-            .with_region(region)
-            .with_credentials(key)
-            .with_http_connector(Connector::new().map_err(|error| unusable(&error))?)
-            .with_disable_bulk_delete(true)
-            .build()
-            .map_err(|error| unusable(&error))?;
-        Ok(S3 { client, prefix })
+    /// Sends no request. The error says which setting is invalid.
+    pub fn new(address: &Address<'_>, options: Options) -> Result<S3, String> {
+        let base = address.base()?;
+        let endpoint = address.endpoint(options.is_virtual_hosted)?;
+        if matches!(options.http, Http::Own { ca_file: Some(_) }) && endpoint.starts_with("http:") {
+            return Err(format!("{} applies only to an https:// endpoint", address.setting("ca_file")));
+        }
+        let transport = Transport::new(options.http, options.limits)?;
+        let retry = RetryConfig {
+            max_retries: options.limits.retries,
+            retry_timeout: options.limits.retry_timeout,
+            ..RetryConfig::default()
+        };
+        let mut builder = AmazonS3Builder::new()
+            .with_bucket_name(address.bucket()?)
+            .with_endpoint(endpoint)
+            .with_virtual_hosted_style_request(options.is_virtual_hosted)
+            .with_region(address.region()?)
+            .with_credentials(options.credentials.into_provider(address.region, &transport)?)
+            .with_http_connector(transport)
+            .with_retry(retry)
+            .with_disable_bulk_delete(true);
+        if options.has_checksums {
+            // The signature needs the same hash, so it costs nothing.
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
+        if let Some(id) = options.kms_key_id {
+            if !is_word(&id) || id.len() > KMS_KEY_BYTES_MAX {
+                return Err(format!(
+                    "{} must be the id, the alias or the ARN of a KMS key",
+                    address.setting("kms_key_id")
+                ));
+            }
+            builder = builder.with_sse_kms_encryption(id);
+        }
+        let client = builder.build().map_err(|error| format!("can't make an S3 client: {error}"))?;
+        Ok(S3 { client, base })
     }
 
-    /// The key of `path` below the address.
-    pub fn key(&self, path: &str) -> io::Result<Key> {
-        Key::parse(format!("{}/{path}", self.prefix)).map_err(io::Error::other)
+    /// The longest key that fits behind the address's path.
+    pub fn key_bytes_max(&self) -> usize {
+        KEY_BYTES_MAX.saturating_sub(self.base.len())
     }
-}
 
-fn check_name(what: &str, name: &str) -> Result<(), String> {
-    let plain = name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte));
-    if plain && name.len() <= 255 && name.starts_with(char::is_alphanumeric) {
-        return Ok(());
+    /// Begins an upload in parts, for an object that may not fit into memory. The caller must complete or abort it.
+    pub async fn put_in_parts(&self, key: &str) -> io::Result<Box<dyn MultipartUpload>> {
+        self.client.put_multipart(&self.key(key)?).await.map_err(explain)
     }
-    Err(format!("{what} must be at most 255 of [A-Za-z0-9._-], and begin with a letter or a digit"))
-}
 
-fn origin(setting: &str, endpoint: &str) -> Result<String, String> {
-    let malformed = || format!("{setting} must be https://HOST or http://HOST, with an optional :PORT");
-    let url = Url::parse(endpoint).map_err(|_| malformed())?;
-    url.domain().map(|host| check_name(&format!("the host of {setting}"), host)).transpose()?;
-    let origin = url.origin().ascii_serialization();
-    let bare = matches!(url.scheme(), "https" | "http") && url.as_str() == format!("{origin}/");
-    bare.then_some(origin).ok_or_else(malformed)
-}
-
-/// The root cause on one line. Of an XML response, only the code and the message: the rest repeats the signed request.
-pub fn explain(error: object_store::Error) -> io::Error {
-    let causes = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-    let cause = causes.last().expect("begins with the error").to_string();
-    let element = |tag| cause.split_once(tag).and_then(|(_, rest)| rest.split('<').next());
-    let summary = element("<Code>").zip(element("<Message>")).map(|(code, message)| format!("{code}: {message}"));
-    io::Error::other(format!("{:.300}", summary.unwrap_or(cause).replace(char::is_control, " ")))
-}
-
-/// The library's own client follows redirects.
-#[derive(Debug)]
-struct Connector(reqwest::Client);
-
-impl Connector {
-    fn new() -> reqwest::Result<Connector> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("ring supports the default versions")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .redirect(reqwest::redirect::Policy::none())
-            .no_proxy()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(REQUEST_TIMEOUT)
-            .build()
-            .map(Connector)
+    /// `Key::from` would percent-encode the key a second time. The error omits the key, which may hold a record's values.
+    fn key(&self, key: &str) -> io::Result<Key> {
+        Key::parse(format!("{}{key}", self.base)).map_err(|_| io::Error::other("an object's key is malformed"))
     }
 }
 
-impl HttpConnector for Connector {
-    fn connect(&self, _options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(self.0.clone()))
-    }
+/// Whether `text` is printable ASCII without spaces, and so is valid in a header.
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic())
 }

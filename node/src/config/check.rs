@@ -68,7 +68,9 @@ impl Check {
         config.cluster.sort_by_key(|founder| founder.id);
         self.check_times(&config);
         self.check_ports(&config);
-        self.check_object_store(&config);
+        if let Err(why) = config.check_object_store() {
+            self.conflict("object_store", why);
+        }
         if !config.load_balancer_names.is_empty() && config.peer_tls_ca_key.is_none() {
             self.conflict("load_balancer_names", "without peer_tls_ca_key, the node signs no certificates".into());
         }
@@ -222,16 +224,6 @@ impl Check {
         if config.default_retention_hours > config.retention_ceiling_hours {
             let why = format!("retention_ceiling_hours is {}", config.retention_ceiling_hours);
             self.conflict("default_retention_hours", why);
-        }
-    }
-
-    fn check_object_store(&mut self, config: &NodeConfig) {
-        let has_details = config.object_store_endpoint.is_some()
-            || config.object_store_region.is_some()
-            || config.object_store_key_file.is_some();
-        let unset = if has_details { Err("its endpoint, region or key file is set") } else { Ok(()) };
-        if let Err(why) = config.object_store_config().map_or(unset, |store| store.check()) {
-            self.conflict("object_store", why.into());
         }
     }
 

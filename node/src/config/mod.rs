@@ -202,11 +202,16 @@ pub struct NodeConfig {
     pub level: Level,
     /// The longest retention that a stream may have.
     pub retention_ceiling_hours: u64,
-    /// Where old records go. [`NodeConfig::object_store_config`] joins it with the next three.
+    /// Where old records go. [`NodeConfig::object_store_config`] joins it with the settings below.
     pub object_store: Option<String>,
     pub object_store_endpoint: Option<String>,
     pub object_store_region: Option<String>,
     pub object_store_key_file: Option<PathBuf>,
+    pub object_store_ambient_credentials: bool,
+    pub object_store_ca_file: Option<PathBuf>,
+    pub object_store_virtual_hosted: bool,
+    pub object_store_checksums: bool,
+    pub object_store_kms_key_id: Option<String>,
     /// Local retention of streams that have none of their own.
     pub default_local_retention_hours: u64,
     /// Memory for downloaded blocks and indexes.

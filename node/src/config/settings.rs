@@ -155,6 +155,16 @@ pub const SETTINGS: &[Setting] = &[
         "The bucket's region"),
     setting("object_store_key_file", SECRET_FILE, Text("none"),
         "The file with the bucket's access key, ID:SECRET; the node reads it before each request"),
+    setting("object_store_ambient_credentials", SWITCH, Text("off"),
+        "Whether to use the AWS_* variables, or the role of the pod, container or EC2 instance, instead of a key file"),
+    setting("object_store_ca_file", PEM_FILE, Otherwise("none"),
+        "CAs of the bucket's server, trusted beside the system's"),
+    setting("object_store_virtual_hosted", SWITCH, Text("off"),
+        "Whether requests go to BUCKET.HOST instead of HOST/BUCKET"),
+    setting("object_store_checksums", SWITCH, Text("off"),
+        "Whether uploads carry a SHA-256 checksum, as Object Lock requires"),
+    setting("object_store_kms_key_id", KMS_KEY, Otherwise("the bucket's default"),
+        "The KMS key with which the server encrypts new objects"),
     setting("default_local_retention_hours", hours(0, 8_760), Text("4"),
         "With an object store: how long records stay on the disks, unless their stream says otherwise")
         .alike(|c| c.default_local_retention_hours.to_string()),
@@ -298,6 +308,7 @@ const OBJECT_STORE: Kind = Kind::Text {
 };
 const ENDPOINT: Kind =
     Kind::Text { placeholder: "URL", allowed: "a URL such as https://s3.eu-west-1.amazonaws.com", parse: parse::word };
+const KMS_KEY: Kind = Kind::Text { placeholder: "KEY", allowed: "a key's id, alias or ARN", parse: parse::word };
 const DELAY: Kind = Kind::Text {
     placeholder: "TIME",
     allowed: "off, or a time from 10s to 7d, such as 30m",

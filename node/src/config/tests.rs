@@ -66,6 +66,34 @@ fn an_older_file_is_valid_with_the_line_that_its_error_gives() {
 }
 
 #[test]
+fn settings_for_s3_are_refused_without_an_s3_url() {
+    for (name, value) in [
+        ("object_store_endpoint", "https://s3.invalid"),
+        ("object_store_region", "north"),
+        ("object_store_key_file", "/s3.key"),
+        ("object_store_ambient_credentials", "on"),
+        ("object_store_ca_file", "/ca.pem"),
+        ("object_store_virtual_hosted", "on"),
+        ("object_store_checksums", "on"),
+        ("object_store_kms_key_id", "alias/braid"),
+    ] {
+        let error = with(&[(name, value)]).unwrap_err().to_string();
+        assert!(error.contains(&format!("{name} is set")), "{error}");
+        let error = with(&[(name, value), ("object_store", "file:///bucket")]).unwrap_err().to_string();
+        assert!(error.contains(&format!("{name} applies only to s3://")), "{error}");
+    }
+}
+
+#[test]
+fn a_bucket_needs_one_source_of_credentials() {
+    let bucket = [("object_store", "s3://lake"), ("object_store_endpoint", "https://s3.invalid")];
+    let sources = [("object_store_key_file", "/s3.key"), ("object_store_ambient_credentials", "on")];
+    for given in [&sources[..0], &sources[..1], &sources[1..], &sources] {
+        assert_eq!(with(&[&bucket, given].concat()).is_ok(), given.len() == 1, "{given:?}");
+    }
+}
+
+#[test]
 fn the_example_files_are_valid_and_leave_no_port_open() {
     let blocks = include_str!("../../../docs/reference/configuration.md").split("```toml\n").skip(1);
     let mut examples: Vec<&str> = blocks.map(|block| block.split_once("```").unwrap().0).collect();

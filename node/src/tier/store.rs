@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use braid_env::bucket::{self, Bucket, Directory};
+use braid_env::bucket::{self, Bucket, Directory, IfExists};
 use braid_env::{disk, random, task, time};
 use braid_probe::{Bug, planted};
 use braid_stream::tier::manifest::{Listing, Manifest};
@@ -80,8 +80,8 @@ impl ObjectStore {
         config.check()?;
         let bucket: Arc<dyn Bucket> = match (bucket::simulated(), config.directory()) {
             (Some(simulated), _) => Arc::new(simulated),
-            (None, Some(directory)) => Arc::new(Directory::new(directory)),
-            (None, None) => open_s3(config).await?,
+            (None, Some(directory)) => Arc::new(Directory::new(directory).in_background()),
+            (None, None) => open_s3(config)?,
         };
         Ok(ObjectStore { bucket, config: Arc::new(config.clone()), losses: Arc::default(), metrics: Arc::default() })
     }
@@ -128,17 +128,27 @@ impl ObjectStore {
 
     async fn put(&self, key: &str, content: Vec<Bytes>) -> Result<(), ObjectError> {
         let bytes = content.iter().map(|piece| piece.len() as u64).sum();
-        self.request(Method::Put, key, bytes, self.bucket.put(key, content)).await
+        let folder = bucket::folder_of(key);
+        let put = async {
+            self.bucket.create_folder(folder).await?;
+            // An atomic put would leave a temporary file after a crash, and no sweep would delete its records.
+            self.bucket.put(key, content, IfExists::Replace).await?;
+            self.bucket.sync(&[folder]).await
+        };
+        self.request(Method::Put, key, bytes, put).await
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), ObjectError> {
+        let delete = async {
+            self.bucket.delete(key).await?;
+            self.bucket.sync(&[bucket::folder_of(key)]).await
+        };
+        self.request(Method::Delete, key, 0, delete).await
     }
 
     async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, ObjectError> {
         let bytes = range.end - range.start;
-        let get = async {
-            match self.bucket.get(key, range).await {
-                Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-                found => found.map(Some),
-            }
-        };
+        let get = async { bucket::found(self.bucket.get(key, range).await) };
         self.request(Method::Get, key, bytes, get).await
     }
 
@@ -257,8 +267,7 @@ impl Folder {
     }
 
     pub(super) async fn delete(&self, id: ObjectId) -> Result<(), ObjectError> {
-        let key = self.key(id);
-        self.store.request(Method::Delete, &key, 0, self.store.bucket.delete(&key)).await
+        self.store.delete(&self.key(id)).await
     }
 
     /// The next objects after `after`, in order; none at the end. Skips names that Braid does not make.
@@ -266,7 +275,7 @@ impl Folder {
         let (folder, mut after) = (format!("{}/{}", self.cluster, self.group), name(after));
         loop {
             let mut names =
-                self.store.request(Method::List, &folder, 0, self.store.bucket.list(&folder, &after)).await?;
+                self.store.request(Method::List, &folder, 0, self.store.bucket.list_page(&folder, &after)).await?;
             let parse = |text: &String| text.parse().ok().map(ObjectId).filter(|id| name(*id) == *text);
             let ids = Vec::from_iter(names.iter().filter_map(parse));
             match names.pop() {
@@ -299,17 +308,33 @@ fn utc(ms: u64) -> String {
 }
 
 #[cfg(feature = "s3")]
-async fn open_s3(config: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
-    let address = braid_s3::Address {
+fn open_s3(config: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
+    use braid_s3::{Address, Credentials, Http, Limits, Options, S3};
+
+    let address = Address {
         bucket_and_path: config.url.strip_prefix("s3://").unwrap_or_default(),
         endpoint: config.endpoint.as_deref().unwrap_or_default(),
+        allows_endpoint_path: false,
         region: config.region.as_deref().unwrap_or("us-east-1"),
         setting_prefix: "object_store_",
     };
-    Ok(Arc::new(braid_s3::S3::with_key_file(&address, config.key_file.clone().unwrap_or_default()).await?))
+    let credentials = if config.ambient_credentials {
+        Credentials::Ambient
+    } else {
+        Credentials::checked_key_file(config.key_file.clone().unwrap_or_default())?
+    };
+    let options = Options {
+        credentials,
+        http: Http::Own { ca_file: config.ca_file.clone() },
+        is_virtual_hosted: config.virtual_hosted,
+        has_checksums: config.checksums,
+        kms_key_id: config.kms_key_id.clone(),
+        limits: Limits::default(),
+    };
+    Ok(Arc::new(S3::new(&address, options)?))
 }
 
 #[cfg(not(feature = "s3"))]
-async fn open_s3(_: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
+fn open_s3(_: &ObjectStoreConfig) -> Result<Arc<dyn Bucket>, String> {
     Err("this build has no S3 client".into())
 }

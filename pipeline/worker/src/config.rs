@@ -81,6 +81,10 @@ pub struct Bucket {
     pub ambient_credentials: bool,
     /// Whether a put carries `x-amz-checksum-sha256`, as Object Lock requires. Default: true.
     pub checksums: Option<bool>,
+    /// Whether requests go to `BUCKET.HOST` instead of `HOST/BUCKET`.
+    pub virtual_hosted: bool,
+    /// The KMS key with which the server encrypts new files.
+    pub kms_key_id: Option<String>,
 }
 
 /// A program that speaks the Lambda Runtime API.

@@ -1,13 +1,13 @@
 //! Replicas whose records or state are wrong under valid checksums, as a faulty compaction leaves them.
 
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use braid_backup::Store;
 use braid_client::ReplicaFault::{self, Damaged, Diverged, Lost, Repaired, Unchecked};
 use braid_client::{GroupId, NodeId, Position, StreamSettings};
+use braid_env::bucket::sim::SimBucket;
 use braid_env::disk::sim::Survive;
 use braid_env::time;
 use braid_node::config::NodeConfig;
@@ -81,14 +81,15 @@ impl Stage {
         }
     }
 
-    /// Makes a backup on node 1's disk, in a new directory.
+    /// Makes a backup on node 1's host, in a new bucket.
     async fn erased_in_backup(&self) -> Vec<String> {
         let back_up = |_, _| {
             let client = self.client.clone();
             async move {
-                let dir = PathBuf::from(format!("/backup-{}", time::wall_ms()));
-                let created = braid_backup::create(&client, Store::at(&dir), None, |_, _, _| ()).await.unwrap();
-                let contents = braid_backup::verify(&Store::at(&dir), &created.backup).await.unwrap();
+                let bucket = SimBucket::default();
+                let open = || Store::in_bucket(bucket.clone(), "s3://backups");
+                let created = braid_backup::create(&client, open(), None, |_, _, _| ()).await.unwrap();
+                let contents = braid_backup::verify(&open(), &created.backup).await.unwrap();
                 contents.erased.iter().map(ToString::to_string).collect()
             }
         };

@@ -3,9 +3,8 @@
 //! `braid_backup` does the work. This file has the arguments, and says what to do next.
 
 mod location;
-mod s3;
 
-pub use location::{Location, shell_word};
+pub use location::{Location, UploadArgs, shell_word};
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -46,9 +45,8 @@ pub enum Command {
         /// Then delete all but the newest N backups
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
         keep: Option<u64>,
-        /// Send no checksum with each file, for an S3 server that refuses it; Object Lock needs one
-        #[arg(long)]
-        s3_no_checksums: bool,
+        #[command(flatten)]
+        upload: UploadArgs,
     },
     /// List the backups in a directory or in S3
     List {
@@ -107,8 +105,8 @@ pub struct Restore {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { location, keep, s3_no_checksums } => {
-            let store = location.open_with_checksums(!s3_no_checksums)?;
+        Command::Create { location, keep, upload } => {
+            let store = location.open_for_upload(&upload)?;
             let client = endpoints.connect().await?;
             let bar = progress(None);
             let keep = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));

@@ -71,17 +71,8 @@ impl Layout {
             fs::create_dir_all(&dir)
                 .map_err(|error| Failure::failed(format!("can't use {}: {error}", dir.display())))?;
         }
-        let key_file = config.key_file.map(|file| file.display().to_string());
-        let values = [
-            ("", Some(config.url)),
-            ("_endpoint", config.endpoint),
-            ("_region", config.region),
-            ("_key_file", key_file),
-        ];
-        let line = |(suffix, value): (&str, Option<String>)| {
-            Some(format!("object_store{suffix} = {}\n", serde_json::json!(value?)))
-        };
-        self.object_store = values.into_iter().filter_map(line).collect();
+        let settings = [("object_store", config.url.clone())].into_iter().chain(config.s3_settings());
+        self.object_store = settings.map(|(name, value)| format!("{name} = {}\n", serde_json::json!(value))).collect();
         Ok(())
     }
 
@@ -258,9 +249,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let store = |name| ObjectStoreConfig {
             url: format!("file://{}/{name}", dir.path().display()),
-            endpoint: None,
-            region: None,
-            key_file: None,
+            ..ObjectStoreConfig::default()
         };
         for name in [Some("a"), None, Some("a"), Some("b")] {
             let mut layout = layout(dir.path(), 4570, &[]);
@@ -268,6 +257,25 @@ mod tests {
             layout.write().unwrap();
             assert!(layout.toml(3).contains(&store("a").url));
         }
+    }
+
+    #[tokio::test]
+    async fn the_nodes_get_the_options_of_a_bucket() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("s3.key"), "id:secret").unwrap();
+        let store = ObjectStoreConfig {
+            url: "s3://lake".into(),
+            endpoint: Some("http://localhost:1".into()),
+            key_file: Some(dir.path().join("s3.key")),
+            virtual_hosted: true,
+            checksums: true,
+            kms_key_id: Some("alias/braid".into()),
+            ..ObjectStoreConfig::default()
+        };
+        let mut layout = layout(&dir.path().join("cluster"), 4570, &[]);
+        assert!(layout.set_object_store(Some(store.clone())).await.is_ok());
+        let config = braid_node::config::NodeConfig::from_sources(Some((&layout.config(1), &layout.toml(1))), [], []);
+        assert_eq!(config.unwrap().object_store_config(), Some(store));
     }
 
     #[test]

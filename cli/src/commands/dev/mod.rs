@@ -68,7 +68,7 @@ pub struct Args {
 
     /// For tests: run one node without gateway and console, and delete its data when it stops
     #[arg(long, conflicts_with_all = ["data_dir", "gateway_config", "console_port"])]
-    #[arg(conflicts_with_all = ["object_store", "object_store_endpoint", "object_store_region", "object_store_key_file"])]
+    #[arg(conflicts_with = "ObjectStoreArgs")]
     throwaway: bool,
 
     /// Stop when standard input ends, so that nothing outlives the process that started this one

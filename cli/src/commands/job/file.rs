@@ -9,8 +9,7 @@ use std::time::Duration;
 use braid_devices::jobs::JobFile;
 use braid_devices::registry::{GatewayReport, Registry};
 use braid_env::bucket::Bucket;
-use braid_s3::{Address, S3, explain};
-use object_store::ObjectStoreExt;
+use braid_s3::{Address, Credentials, Options, S3, explain};
 use ring::digest::{Context, SHA256};
 
 use crate::exit::{Exit, Failure};
@@ -59,7 +58,7 @@ impl FileArgs {
             let why = if path.exists() { "is not a regular file" } else { "does not exist" };
             return Err(Failure::usage(format!("--file: {shown} {why}")));
         }
-        let bucket = self.bucket(&location).await?;
+        let bucket = self.bucket(&location)?;
         let store = async {
             match (&bucket, object) {
                 (Some(bucket), Some(key)) => {
@@ -82,11 +81,18 @@ impl FileArgs {
         }))
     }
 
-    async fn bucket(&self, location: &str) -> Result<Option<S3>, Failure> {
+    fn bucket(&self, location: &str) -> Result<Option<S3>, Failure> {
         let remedy = match (location.strip_prefix("s3://"), self.s3_endpoint.as_ref().zip(self.s3_key_file.clone())) {
             (Some(bucket_and_path), Some((endpoint, key_file))) => {
-                let address = Address { bucket_and_path, endpoint, region: &self.s3_region, setting_prefix: "--s3-" };
-                return S3::with_key_file(&address, key_file).await.map(Some).map_err(Failure::usage);
+                let address = Address {
+                    bucket_and_path,
+                    endpoint,
+                    allows_endpoint_path: false,
+                    region: &self.s3_region,
+                    setting_prefix: "--s3-",
+                };
+                let credentials = Credentials::checked_key_file(key_file).map_err(Failure::usage)?;
+                return S3::new(&address, Options::new(credentials)).map(Some).map_err(Failure::usage);
             }
             (Some(_), None) => "give --s3-endpoint and --s3-key-file",
             (None, Some(_)) => "--s3-endpoint does not apply",
@@ -125,7 +131,7 @@ async fn copy(path: &Path, directory: &Path) -> io::Result<Digest> {
 
 async fn upload(path: &Path, bucket: &S3) -> io::Result<Digest> {
     let expected = read_file(path, async |_| Ok(())).await?;
-    let mut upload = bucket.client.put_multipart(&bucket.key(&expected.1)?).await.map_err(explain)?;
+    let mut upload = bucket.put_in_parts(&expected.1).await?;
     let result = match read_file(path, async |part| upload.put_part(part.to_vec().into()).await.map_err(explain)).await
     {
         Ok(sent) if sent == expected => upload.complete().await.map(|_| sent).map_err(explain),

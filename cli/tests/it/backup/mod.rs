@@ -7,6 +7,7 @@ mod manifests;
 mod moved;
 mod resources;
 mod s3;
+mod s3_options;
 mod salvage;
 mod tiered;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::Bucket;
+use super::{Bucket, IfExists};
 use crate::{random, time};
 
 /// Small, so that listings have several pages.
@@ -40,8 +40,32 @@ pub struct SimBucket(Arc<Mutex<State>>);
 struct State {
     objects: BTreeMap<String, Bytes>,
     faults: Faults,
-    /// Uploads and deletions.
-    delayed: Vec<(String, Option<Bytes>)>,
+    delayed: Vec<(String, Change)>,
+}
+
+enum Change {
+    Put(Bytes, IfExists),
+    Delete,
+}
+
+impl State {
+    fn apply(&mut self, key: &str, change: Change) -> io::Result<()> {
+        match change {
+            Change::Put(_, IfExists::Fail) if self.objects.contains_key(key) => {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            Change::Put(content, _) => self.objects.insert(key.into(), content),
+            Change::Delete => self.objects.remove(key),
+        };
+        Ok(())
+    }
+
+    /// Returns the names of the objects directly in `folder`, in order.
+    fn names(&self, folder: &str) -> impl Iterator<Item = &str> {
+        let start = if folder.is_empty() { String::new() } else { format!("{folder}/") };
+        let names = self.objects.keys().filter_map(move |key| key.strip_prefix(&start));
+        names.filter(|name| !name.contains('/'))
+    }
 }
 
 impl SimBucket {
@@ -50,8 +74,11 @@ impl SimBucket {
     }
 
     pub fn complete_delayed(&self) {
-        let delayed = std::mem::take(&mut self.state().delayed);
-        delayed.into_iter().for_each(|(key, content)| self.set(&key, content));
+        let mut state = self.state();
+        for (key, change) in std::mem::take(&mut state.delayed) {
+            // Nobody waits for the response of a conditional put that fails now.
+            let _ = state.apply(&key, change);
+        }
     }
 
     pub fn objects(&self) -> BTreeMap<String, Bytes> {
@@ -78,13 +105,12 @@ impl SimBucket {
         response
     }
 
-    fn change(&self, faults: Faults, key: &str, content: Option<Bytes>) -> io::Result<()> {
+    fn change(&self, faults: Faults, key: &str, change: Change) -> io::Result<()> {
         if strikes(faults.delayed) {
-            self.state().delayed.push((key.into(), content));
+            self.state().delayed.push((key.into(), change));
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        self.set(key, content);
-        Ok(())
+        self.state().apply(key, change)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -94,7 +120,7 @@ impl SimBucket {
 
 #[async_trait]
 impl Bucket for SimBucket {
-    async fn put(&self, key: &str, content: Vec<Bytes>) -> io::Result<()> {
+    async fn put(&self, key: &str, content: Vec<Bytes>, if_exists: IfExists) -> io::Result<()> {
         let mut content = content.concat();
         let put = |faults: Faults| {
             if faults.is_full {
@@ -108,7 +134,7 @@ impl Bucket for SimBucket {
                     _ => content[byte] ^= 1,
                 }
             }
-            self.change(faults, key, Some(content.into()))
+            self.change(faults, key, Change::Put(content.into(), if_exists))
         };
         self.request(put).await
     }
@@ -119,17 +145,43 @@ impl Bucket for SimBucket {
         Ok(object.slice(object.len().min(range.start as usize)..object.len().min(range.end as usize)))
     }
 
-    async fn delete(&self, key: &str) -> io::Result<()> {
-        self.request(|faults| self.change(faults, key, None)).await
+    async fn exists(&self, key: &str) -> io::Result<bool> {
+        self.request(|_| Ok(self.state().objects.contains_key(key))).await
     }
 
-    async fn list(&self, folder: &str, after: &str) -> io::Result<Vec<String>> {
+    async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<String>> {
+        let list =
+            |_| Ok(self.state().names(folder).filter(|name| name.starts_with(prefix)).map(String::from).collect());
+        self.request(list).await
+    }
+
+    async fn list_page(&self, folder: &str, after: &str) -> io::Result<Vec<String>> {
         let list = |_| {
             let state = self.state();
-            let names = state.objects.keys().filter_map(|key| key.strip_prefix(folder)?.strip_prefix('/'));
-            Ok(names.filter(|name| *name > after).take(PAGE_NAMES).map(String::from).collect())
+            Ok(state.names(folder).filter(|name| *name > after).take(PAGE_NAMES).map(String::from).collect())
         };
         self.request(list).await
+    }
+
+    /// As in S3, this is a copy and a deletion, and a fault can strike between them.
+    async fn rename(&self, from: &str, to: &str) -> io::Result<bool> {
+        let copy = |faults: Faults| {
+            let Some(content) = self.state().objects.get(from).cloned() else { return Ok(false) };
+            if faults.is_full {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.change(faults, to, Change::Put(content, IfExists::Replace))?;
+            Ok(true)
+        };
+        let is_copied = self.request(copy).await?;
+        if is_copied {
+            self.delete(from).await?;
+        }
+        Ok(is_copied)
+    }
+
+    async fn delete(&self, key: &str) -> io::Result<()> {
+        self.request(|faults| self.change(faults, key, Change::Delete)).await
     }
 }
 

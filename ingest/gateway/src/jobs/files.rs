@@ -16,7 +16,7 @@ use braid_devices::jobs::JobFile;
 use braid_devices::jobs::execution::Execution;
 use braid_devices::now_s;
 use braid_env::bucket::Bucket;
-use braid_s3::{Address, S3};
+use braid_s3::{Address, Credentials, Options, S3};
 use bytes::Bytes;
 use ring::hmac;
 use rustix::fs::OFlags;
@@ -93,9 +93,15 @@ impl Files {
         match (self.location.strip_prefix("s3://"), &self.s3_endpoint, &self.s3_key_file, self.s3_region.as_deref()) {
             (Some(bucket_and_path), Some(endpoint), Some(key_file), region) => {
                 let region = region.unwrap_or("us-east-1");
-                let address = Address { bucket_and_path, endpoint, region, setting_prefix: "files.s3_" };
-                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-                self.bucket = Some(runtime.block_on(S3::with_key_file(&address, directory.join(key_file)))?);
+                let address = Address {
+                    bucket_and_path,
+                    endpoint,
+                    allows_endpoint_path: false,
+                    region,
+                    setting_prefix: "files.s3_",
+                };
+                let credentials = Credentials::checked_key_file(directory.join(key_file))?;
+                self.bucket = Some(S3::new(&address, Options::new(credentials))?);
                 self.location = self.location.trim_end_matches('/').to_owned();
             }
             (Some(_), ..) => return Err("files.location in S3 needs s3_endpoint and s3_key_file".into()),

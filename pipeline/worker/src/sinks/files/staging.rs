@@ -15,7 +15,7 @@ use braid_pipeline::prefix::STAGING_DIRECTORY;
 use bytes::Bytes;
 use prost::Message;
 
-use super::store::{self, Location, Store, concurrently};
+use super::store::{Location, Store, concurrently};
 use crate::batch::{Attempt, BatchId};
 use crate::context::Context;
 use crate::sinks::{Recovered, Transaction};
@@ -46,7 +46,7 @@ pub struct Staging {
     context: Context,
     output: &'static str,
     location: Location,
-    store: Arc<dyn Store>,
+    store: Store,
     /// By stem: the attempts whose files were gone when this worker first tried to publish them.
     vanished: Mutex<BTreeMap<String, Vanished>>,
 }
@@ -66,7 +66,7 @@ pub struct Upload {
 impl Staging {
     pub fn open(context: &Context, spec: &Files, output: &'static str) -> Result<Staging, Stall> {
         let location = Location { url: spec.url.clone(), endpoint: spec.endpoint.clone(), region: spec.region.clone() };
-        let store = store::open(context, &location)?;
+        let store = Store::open(context, &location)?;
         if store.key_bytes_max() < STAGED_KEY_BYTES_MAX {
             return Err(Stall("the URL's path is too long: it leaves no room for the files' names".into()));
         }
@@ -99,11 +99,12 @@ impl Staging {
 
     pub async fn recover(&self, batch: BatchId, attempt: Attempt, receipt: Option<&[u8]>) -> Result<Recovered, Stall> {
         let Some(receipt) = receipt.map(Receipt::read).transpose()? else {
-            self.discard_older(&*self.store, &self.store.volume().await?, batch, attempt).await?;
+            self.discard_older(&self.store, &self.store.volume().await?, batch, attempt).await?;
             return Ok(Recovered::Lost);
         };
         let moved = receipt.location != self.location;
-        let store = if moved { store::open(&self.context, &receipt.location)? } else { self.store.clone() };
+        let former_store = if moved { Some(Store::open(&self.context, &receipt.location)?) } else { None };
+        let store = former_store.as_ref().unwrap_or(&self.store);
         // Under a later lease, the files may have vanished because another worker published them in between.
         let same_lease = staged_by(&receipt.stem).is_some_and(|staged| staged.epoch == attempt.epoch);
         let vanished = self.vanished.lock().unwrap().get(&receipt.stem).copied().filter(|_| same_lease);
@@ -111,12 +112,12 @@ impl Staging {
             // The other outputs are published after the data, so it is too late to repeat their batch.
             Some(Vanished::All) if self.output == "data" => return Ok(Recovered::Lost),
             Some(_) => false,
-            None => receipt.resume(&*store).await?,
+            None => receipt.resume(store).await?,
         };
         if !complete && !store.exists(&receipt.waiver()).await? {
             return Err(receipt.missing());
         }
-        self.discard_older(&*store, &receipt.volume, batch, attempt).await?;
+        self.discard_older(store, &receipt.volume, batch, attempt).await?;
         Ok(Recovered::Published)
     }
 
@@ -127,8 +128,8 @@ impl Staging {
     }
 
     async fn publish(self: Arc<Self>, receipt: Receipt, has_manifest: bool) -> Result<(), Stall> {
-        let absent = receipt.move_files(&*self.store).await?;
-        let missing = receipt.count_unpublished(&*self.store, absent).await?;
+        let absent = receipt.move_files(&self.store).await?;
+        let missing = receipt.count_unpublished(&self.store, absent).await?;
         if missing > 0 {
             // Either somebody deleted them, or this worker has lost its lease and can decide nothing more.
             let vanished = if missing == receipt.keys.len() { Vanished::All } else { Vanished::Some };
@@ -139,7 +140,7 @@ impl Staging {
     }
 
     /// The shard's older attempts are published or fenced off. A newer one belongs to the caller's successor.
-    async fn discard_older(&self, store: &dyn Store, volume: &str, batch: BatchId, than: Attempt) -> Result<(), Stall> {
+    async fn discard_older(&self, store: &Store, volume: &str, batch: BatchId, than: Attempt) -> Result<(), Stall> {
         let directory = directory(volume);
         let mut names = store.list(&directory, &self.shard_prefix(batch)).await?;
         names.retain(|name| staged_by(name).is_some_and(|attempt| attempt < than));
@@ -185,7 +186,7 @@ impl Receipt {
     }
 
     /// Publishes the files that are still staged. Returns whether all others are accounted for.
-    async fn resume(&self, store: &dyn Store) -> Result<bool, Stall> {
+    async fn resume(&self, store: &Store) -> Result<bool, Stall> {
         // Before the listing: another worker may be publishing too, and it removes the manifest last.
         let manifest = if self.keys.is_empty() { store.get(&self.manifest()).await? } else { None };
         let manifest = manifest.as_deref().map(Receipt::read).transpose()?;
@@ -210,7 +211,7 @@ impl Receipt {
     }
 
     /// Returns the indexes of the files that were no longer staged.
-    async fn move_files(&self, store: &dyn Store) -> Result<Vec<usize>, Stall> {
+    async fn move_files(&self, store: &Store) -> Result<Vec<usize>, Stall> {
         let rename = |index| async move {
             let found = store.rename(&self.staged(index), &self.keys[index]).await?;
             Ok((!found).then_some(index))
@@ -221,7 +222,7 @@ impl Receipt {
         Ok(absent.into_iter().flatten().collect())
     }
 
-    async fn count_unpublished(&self, store: &dyn Store, indexes: Vec<usize>) -> Result<usize, Stall> {
+    async fn count_unpublished(&self, store: &Store, indexes: Vec<usize>) -> Result<usize, Stall> {
         let found = concurrently(indexes, |index| store.exists(&self.keys[index])).await?;
         Ok(found.into_iter().filter(|found| !found).count())
     }

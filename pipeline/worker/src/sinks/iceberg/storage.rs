@@ -17,7 +17,7 @@ use url::Url;
 
 use super::catalog::Table;
 use crate::context::Context;
-use crate::sinks::files::store::{self, IfExists, Location, Store};
+use crate::sinks::files::store::{IfExists, Location, Store};
 use crate::stall::Stall;
 
 pub const DATA: &str = "data";
@@ -27,7 +27,7 @@ const SCRATCH: &str = "memory:/manifest";
 
 #[derive(Clone)]
 pub struct Storage {
-    pub store: Arc<dyn Store>,
+    pub store: Arc<Store>,
     /// The delivery's URL as Iceberg spells it: not percent-encoded, and without a final slash.
     pub location: String,
 }
@@ -61,13 +61,13 @@ pub struct Entries {
 
 impl Storage {
     pub fn open(context: &Context, spec: &Files) -> Result<Storage, Stall> {
-        let store = store::open(
+        let store = Store::open(
             context,
             &Location { url: spec.url.clone(), endpoint: spec.endpoint.clone(), region: spec.region.clone() },
         )?;
         let url = Url::parse(&spec.url).expect("the store has parsed it");
         Ok(Storage {
-            store,
+            store: Arc::new(store),
             location: percent_decode_str(url.as_str().trim_end_matches('/')).decode_utf8_lossy().into(),
         })
     }

@@ -1,8 +1,7 @@
 //! Chooses a bucket's endpoint and credentials. The operator's credentials go only to the operator's endpoint.
 
-use std::path::PathBuf;
-
 use braid_pipeline::secret::{S3_ACCESS_KEY_ID, S3_SECRET_ACCESS_KEY};
+use braid_s3::{Credentials, Options};
 use url::Url;
 
 use super::Location;
@@ -14,15 +13,7 @@ pub struct Access {
     /// Without a final slash.
     pub endpoint: String,
     pub region: String,
-    pub credentials: Credentials,
-    pub checksums: bool,
-}
-
-#[derive(PartialEq)]
-pub enum Credentials {
-    Key { id: String, secret: String },
-    KeyFile(PathBuf),
-    Ambient,
+    pub options: Options,
 }
 
 impl Access {
@@ -62,8 +53,13 @@ impl Access {
                 )));
             }
         };
-        let checksums = entry.and_then(|entry| entry.checksums).unwrap_or(true);
-        Ok(Access { endpoint, region, credentials, checksums })
+        let options = Options {
+            has_checksums: entry.and_then(|entry| entry.checksums).unwrap_or(true),
+            is_virtual_hosted: entry.is_some_and(|entry| entry.virtual_hosted),
+            kms_key_id: entry.and_then(|entry| entry.kms_key_id.clone()),
+            ..Options::new(credentials)
+        };
+        Ok(Access { endpoint, region, options })
     }
 }
 
@@ -92,7 +88,7 @@ mod tests {
 
     fn choose(context: &Context, endpoint: &str) -> Result<Credentials, String> {
         let location = Location { endpoint: endpoint.into(), ..Location::default() };
-        Access::choose(context, "lake", &location).map(|access| access.credentials).map_err(|stall| stall.0)
+        Access::choose(context, "lake", &location).map(|access| access.options.credentials).map_err(|stall| stall.0)
     }
 
     #[test]

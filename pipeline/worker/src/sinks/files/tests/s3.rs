@@ -95,6 +95,13 @@ fn with_key(id: &str, secret: &str) -> Context {
     Context { secrets, ..testing::context(testing::config()) }
 }
 
+/// Opens a sink on a worker that has this entry for the spec's endpoint.
+fn open_with_entry(spec: &Files, entry: config::Bucket) -> Result<Arc<dyn Sink>, Stall> {
+    let entry = config::Bucket { endpoint: Some(spec.endpoint.clone()), ..entry };
+    let worker = testing::context(Config { buckets: [("*".into(), entry)].into(), ..testing::config() }).worker;
+    open(&Context { worker, ..with_key("braid", "secret") }, spec, "data")
+}
+
 /// One test, because the server takes 15 s to accept writes, and nextest would start one for each test.
 #[tokio::test]
 async fn seaweedfs_conforms() {
@@ -111,7 +118,7 @@ async fn a_broken_connection_loses_nothing() {
     let folder = Folder::new("broken link", commit::PREFIX).await;
     let Transaction { receipt, publish } = stage(&*folder.sink(), 0..1, 1).await;
     folder.link.set_up(false);
-    assert_stalls(publish.await, "can't copy objects in s3://lake at http://127.0.0.1:");
+    assert_stalls(publish.await, "can't move files in s3://lake at http://127.0.0.1:");
     assert_stalls(recover(&*folder.sink(), 0..1, 2, &receipt).await, "can't list");
     folder.link.set_up(true);
     assert_eq!(recover(&*folder.sink(), 0..1, 3, &receipt).await, Ok(Recovered::Published));
@@ -140,7 +147,7 @@ async fn a_key_file_can_be_corrected_while_running() {
     let bucket = config::Bucket { endpoint, key_file: Some(file.clone()), ..Default::default() };
     let context = testing::context(Config { buckets: [("lake".into(), bucket)].into(), ..Config::default() });
     let sink = open(&context, &Files { endpoint: String::new(), ..folder.spec.clone() }, "data").unwrap();
-    assert_stalls(sink.check().await, "key_file");
+    assert_stalls(sink.check().await, "the key file");
     fs::write(&file, "secret").unwrap();
     assert_stalls(sink.check().await, "must hold ID:SECRET");
     fs::write(&file, "\u{feff}braid:secret\r\n").unwrap();
@@ -155,13 +162,41 @@ async fn a_put_has_a_checksum_unless_the_operator_turns_it_off() {
     let server = Endpoint::start(|_| Response::builder().header("etag", "1").body(String::new()).ok()).await;
     let spec = Files { format: braid_pipeline::Format::Raw.into(), ..spec("s3://lake", server.port) };
     for (checksums, expected) in [(None, Some(CHECKSUM)), (Some(false), None)] {
-        let bucket = config::Bucket { endpoint: Some(spec.endpoint.clone()), checksums, ..Default::default() };
-        let worker = testing::context(Config { buckets: [("*".into(), bucket)].into(), ..testing::config() }).worker;
-        let sink = open(&Context { worker, ..with_key("braid", "secret") }, &spec, "data").unwrap();
+        let sink = open_with_entry(&spec, config::Bucket { checksums, ..Default::default() }).unwrap();
         sink.prepare(&testing::batch(0, ["abc"])).await.unwrap();
         let put = server.requests().pop().unwrap();
         assert_eq!(put.headers().get("x-amz-checksum-sha256").map(|value| value.to_str().unwrap()), expected);
     }
+}
+
+#[tokio::test]
+async fn puts_and_copies_name_the_operators_kms_key() {
+    let copied = "<CopyObjectResult></CopyObjectResult>";
+    let server = Endpoint::start(move |_| Response::builder().header("etag", "1").body(copied.into()).ok()).await;
+    let spec = spec("s3://lake", server.port);
+    let sink = open_with_entry(&spec, config::Bucket { kms_key_id: Some("alias/lake".into()), ..Default::default() });
+    deliver(&*sink.unwrap(), &numbered(0..1, 1)).await;
+    let requests = server.requests();
+    assert_eq!(Vec::from_iter(requests.iter().map(|request| request.method().as_str())), ["PUT", "PUT", "DELETE"]);
+    for put in &requests[..2] {
+        assert_eq!(put.headers()["x-amz-server-side-encryption"], "aws:kms");
+        assert_eq!(put.headers()["x-amz-server-side-encryption-aws-kms-key-id"], "alias/lake");
+    }
+}
+
+#[tokio::test]
+async fn virtual_hosting_needs_a_host_name() {
+    let entry = config::Bucket { virtual_hosted: true, ..Default::default() };
+    assert_stalls(open_with_entry(&spec("s3://lake", 1), entry), "virtual_hosted needs an endpoint with a host name");
+}
+
+#[tokio::test]
+async fn an_endpoint_may_have_a_path() {
+    let server = Endpoint::start(|_| Response::builder().header("etag", "1").body(String::new()).ok()).await;
+    let mut spec = spec("s3://lake/a%20b", server.port);
+    spec.endpoint += "/storage/s3";
+    stage(&*open(&with_key("braid", "secret"), &spec, "data").unwrap(), 0..1, 1).await;
+    assert!(server.requests()[0].uri().path().starts_with("/storage/s3/lake/a%20b/_braid/s3-"));
 }
 
 #[tokio::test]
@@ -179,7 +214,7 @@ async fn a_copy_that_fails_inside_a_200_keeps_its_source() {
         let response = Response::builder().header("etag", "1").body(body.to_owned()).unwrap();
         let server = Endpoint::start(move |_| Some(response.clone())).await;
         let sink = open(&with_key("braid", "secret"), &spec("s3://lake", server.port), "data").unwrap();
-        assert_stalls(stage(&*sink, 0..1, 1).await.publish.await, "can't copy");
+        assert_stalls(stage(&*sink, 0..1, 1).await.publish.await, "can't move");
         assert!(server.requests().iter().all(|request| request.method() != "DELETE"));
     }
 }

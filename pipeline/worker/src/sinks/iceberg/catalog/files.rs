@@ -32,7 +32,7 @@ pub fn key(version: u64) -> String {
 impl Catalog for MetadataFiles {
     /// Some S3 servers accept the condition of a put, and ignore it.
     async fn check(&self) -> Result<(), Stall> {
-        let create = || self.storage.store.put_atomically(PROBE, Bytes::from("probe"), IfExists::Keep);
+        let create = || self.storage.store.put_atomically(PROBE, Bytes::from("probe"), IfExists::Fail);
         let probe = || async {
             if create().await? && create().await? {
                 return Err(Stall(
@@ -102,7 +102,7 @@ impl MetadataFiles {
     async fn put(&self, version: u64, metadata: &TableMetadata) -> Result<(), Stall> {
         self.check().await?;
         let json = serde_json::to_vec(metadata).map_err(malformed)?;
-        self.storage.store.put_atomically(&key(version), json.into(), IfExists::Keep).await.map(drop)
+        self.storage.store.put_atomically(&key(version), json.into(), IfExists::Fail).await.map(drop)
     }
 }
 

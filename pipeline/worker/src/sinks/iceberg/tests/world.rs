@@ -1,10 +1,13 @@
 //! Workers that run the real commit protocol over a store and leases in memory. A fault can hit any call to those.
 
 use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
+use braid_env::bucket::{Bucket, IfExists, WHOLE};
 use braid_pipeline::{Counts, Files, Format, Iceberg, Progress};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -14,7 +17,7 @@ use crate::batch::BatchId;
 use crate::context::Context;
 use crate::runner::commit::{Advance, Committer, Cut, Failures, Ledger};
 use crate::runner::pipeline::Pipeline;
-use crate::sinks::files::store::{IfExists, Store};
+use crate::sinks::files::store::{Store, Volume};
 use crate::sinks::iceberg::storage::Storage;
 use crate::sinks::iceberg::{IcebergSink, Leases, ShardProgress};
 use crate::sinks::postgres::hash;
@@ -73,7 +76,8 @@ impl Worker {
         let link = Arc::new(Link { world: world.clone(), fault, calls: 0.into(), is_frozen: Default::default() });
         let iceberg = Some(Box::new(Iceberg { keep_snapshots_ms: Some(0), ..Iceberg::default() }));
         let spec = Files { format: Format::Parquet.into(), iceberg, ..Files::default() };
-        let storage = Storage { store: link.clone(), location: "s3://lake".into() };
+        let store = Store::new(link.clone(), Volume::Server("memory".into()), "s3://lake".into());
+        let storage = Storage { store: Arc::new(store), location: "s3://lake".into() };
         let sink = IcebergSink::new(context, &spec, 0, link.clone(), storage).unwrap();
         Worker { link, pipeline: Pipeline::to_sink(sink.clone()), sink }
     }
@@ -182,53 +186,43 @@ impl Ledger for &HeldLease<'_> {
 }
 
 #[async_trait]
-impl Store for Link {
-    async fn put_atomically(&self, key: &str, data: Bytes, if_exists: IfExists) -> Result<bool, Stall> {
+impl Bucket for Link {
+    async fn put(&self, key: &str, content: Vec<Bytes>, if_exists: IfExists) -> io::Result<()> {
         let put = |World { files, .. }: &mut World| {
-            (if_exists == IfExists::Replace || !files.contains_key(key)).then(|| files.insert(key.into(), data))
+            if if_exists == IfExists::Fail && files.contains_key(key) {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+            files.insert(key.into(), content.concat().into());
+            Ok(())
         };
-        Ok(self.call(put).await?.is_some())
+        self.call(put).await.map_err(io::Error::other)?
     }
 
-    async fn get(&self, key: &str) -> Result<Option<Bytes>, Stall> {
-        self.call(|world| world.files.get(key).cloned()).await
+    async fn get(&self, key: &str, range: Range<u64>) -> io::Result<Bytes> {
+        assert_eq!(range, WHOLE);
+        let file = self.call(|world| world.files.get(key).cloned()).await.map_err(io::Error::other)?;
+        file.ok_or(ErrorKind::NotFound.into())
     }
 
-    async fn exists(&self, key: &str) -> Result<bool, Stall> {
-        Ok(self.get(key).await?.is_some())
+    async fn exists(&self, key: &str) -> io::Result<bool> {
+        self.call(|world| world.files.contains_key(key)).await.map_err(io::Error::other)
     }
 
-    async fn list(&self, directory: &str, start: &str) -> Result<Vec<String>, Stall> {
-        let prefix = format!("{directory}/{start}");
-        let name = |key: &String| key.starts_with(&prefix).then(|| key[directory.len() + 1..].to_owned());
-        self.call(|world| world.files.keys().filter_map(name).collect()).await
+    async fn list(&self, folder: &str, prefix: &str) -> io::Result<Vec<String>> {
+        let start = format!("{folder}/{prefix}");
+        let name = |key: &String| key.starts_with(&start).then(|| key[folder.len() + 1..].to_owned());
+        self.call(|world| world.files.keys().filter_map(name).collect()).await.map_err(io::Error::other)
     }
 
-    async fn delete(&self, key: &str) -> Result<(), Stall> {
-        self.call(|world| drop(world.files.remove(key))).await
+    async fn delete(&self, key: &str) -> io::Result<()> {
+        self.call(|world| drop(world.files.remove(key))).await.map_err(io::Error::other)
     }
 
-    fn key_bytes_max(&self) -> usize {
-        unreachable!("only for staged files")
+    async fn list_page(&self, _: &str, _: &str) -> io::Result<Vec<String>> {
+        unreachable!("only for tiered storage")
     }
 
-    async fn volume(&self) -> Result<String, Stall> {
-        unreachable!("only for staged files")
-    }
-
-    async fn has_volume(&self, _: &str) -> Result<bool, Stall> {
-        unreachable!("only for staged files")
-    }
-
-    async fn put(&self, _: &str, _: Bytes) -> Result<(), Stall> {
-        unreachable!("only for staged files")
-    }
-
-    async fn rename(&self, _: &str, _: &str) -> Result<bool, Stall> {
-        unreachable!("only for staged files")
-    }
-
-    async fn sync(&self, _: &[String]) -> Result<(), Stall> {
+    async fn rename(&self, _: &str, _: &str) -> io::Result<bool> {
         unreachable!("only for staged files")
     }
 }
