@@ -77,6 +77,13 @@ groups:
         expr: increase(braid_object_store_lost_total[1h]) > 0
         annotations:
           summary: "Node {{ $labels.node }} has found a missing or corrupt object"
+      - alert: BraidWritesFailing
+        expr: |
+          sum by (node) (rate(braid_write_requests_total{code=~"UNAVAILABLE|DEADLINE_EXCEEDED|INTERNAL|UNKNOWN|DATA_LOSS"}[5m]))
+            / sum by (node) (rate(braid_write_requests_total[5m])) > 0.05
+        for: 5m
+        annotations:
+          summary: "Node {{ $labels.node }} fails {{ $value | humanizePercentage }} of its write requests"
       - alert: BraidRequestsShed
         expr: rate(braid_requests_shed_total[5m]) > 0
         for: 5m

@@ -15,6 +15,7 @@ pub enum Kind {
 pub const BUILD_INFO: &str = "braid_build_info";
 pub const REQUEST_SECONDS: &str = "braid_request_duration_seconds";
 pub const REQUESTS: &str = "braid_requests_total";
+pub const WRITE_REQUESTS: &str = "braid_write_requests_total";
 pub const REQUESTS_SHED: &str = "braid_requests_shed_total";
 pub const REQUESTS_FORWARDED: &str = "braid_requests_forwarded_total";
 pub const REQUESTS_IN_FLIGHT: &str = "braid_requests_in_flight";
@@ -67,6 +68,12 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
         "From a request's arrival to its answer's first byte, by method.",
     ),
     (REQUESTS, Kind::Counter, NO_UNIT, "Requests answered, by method and gRPC code."),
+    (
+        WRITE_REQUESTS,
+        Kind::Counter,
+        NO_UNIT,
+        "Requests that write records, of all APIs and methods, by gRPC code. OK includes those with some refused records.",
+    ),
     (
         REQUESTS_SHED,
         Kind::Counter,

@@ -38,12 +38,17 @@ pub const CODES: &[&str] = &[
     "UNAUTHENTICATED",
 ];
 
+/// The methods that append records, in all APIs. A client chooses among them, so an alert on one of them misses writes.
+const WRITE_METHODS: [&str; 4] = ["AppendSlices", "PutRecord", "PutRecordBatch", "PutRecords"];
+
 /// The API's series.
 pub struct RequestTable {
     registry: Registry,
     seconds: FxHashMap<&'static str, Histogram>,
     /// Registered on first use: most of the 300 pairs never occur.
     answered: RwLock<FxHashMap<(&'static str, &'static str), Counter>>,
+    /// The requests of [`WRITE_METHODS`], by code. Each series begins at 0, so that a rate includes the first failure.
+    writes: FxHashMap<&'static str, Counter>,
     /// Requests refused because too many were in progress.
     pub shed: Counter,
     /// Requests forwarded to the leader's node.
@@ -56,7 +61,9 @@ impl RequestTable {
     pub(super) fn new(registry: &Registry) -> RequestTable {
         let seconds =
             |method: &&'static str| (*method, registry.histogram(names::REQUEST_SECONDS, &[("method", *method)]));
+        let writes = |code: &&'static str| (*code, registry.counter(names::WRITE_REQUESTS, &[("code", *code)]));
         RequestTable {
+            writes: CODES.iter().map(writes).collect(),
             seconds: METHODS.iter().map(seconds).collect(),
             answered: RwLock::default(),
             shed: registry.counter(names::REQUESTS_SHED, &[]),
@@ -70,6 +77,11 @@ impl RequestTable {
     pub fn done(&self, method: &'static str, code: &'static str, took: Duration) {
         if let Some(seconds) = self.seconds.get(method) {
             seconds.record(took.as_secs_f64());
+        }
+        if WRITE_METHODS.contains(&method)
+            && let Some(writes) = self.writes.get(code)
+        {
+            writes.increment(1);
         }
         if let Some(counter) = self.answered.read().expect("no panic while locked").get(&(method, code)) {
             return counter.increment(1);
@@ -96,6 +108,25 @@ pub fn code(number: i32) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_series_counts_the_writes_of_all_methods() {
+        let metrics = crate::metrics::NodeMetrics::new(braid_stream::ids::NodeId(1));
+        for name in WRITE_METHODS.into_iter().chain(["GetRecords", "PutItem"]) {
+            assert_eq!(method(name), name);
+            metrics.requests.done(name, "OK", Duration::ZERO);
+        }
+        metrics.requests.done("AppendSlices", "UNAVAILABLE", Duration::ZERO);
+        let page = metrics.render();
+        for line in [
+            r#"braid_write_requests_total{node="1",code="OK"} 4"#,
+            r#"braid_write_requests_total{node="1",code="UNAVAILABLE"} 1"#,
+            r#"braid_write_requests_total{node="1",code="INTERNAL"} 0"#,
+            r#"braid_requests_total{node="1",method="PutRecords",code="OK"} 1"#,
+        ] {
+            assert!(page.lines().any(|found| found == line), "{line} is not in {page}");
+        }
+    }
 
     #[test]
     fn callers_cannot_make_series() {
