@@ -1,4 +1,7 @@
 //! The reasons to wait that need an operator's decision. A worker's report names one, and the CLI finds it there.
+//!
+//! The words are a wire format: released workers and nodes carry only a report's text. Decode them only to show a report and to
+//! offer its remedies. A worker never acts on them, because a destination's error could quote them.
 
 use std::fmt;
 

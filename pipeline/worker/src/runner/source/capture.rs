@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use braid_client::ShardLease;
 use braid_env::time::wall_ms;
-use braid_pipeline::{Blocker, SourceProgress, SourceTable, TableDefinitions, TableName};
+use braid_pipeline::{SourceProgress, SourceTable, TableDefinitions, TableName};
 use braid_stream::limits::RESOURCE_STATE_BYTES_MAX;
 use futures_util::FutureExt;
 use postgres_protocol::escape::escape_identifier;
@@ -19,7 +19,7 @@ use super::connection::{Connection, Mode};
 use super::event::Relation;
 use super::output::Output;
 use super::pgoutput::Column;
-use super::slot::{Slot, System, lost};
+use super::slot::{Slot, System, VerifyError, lost};
 use super::{SourceRunner, changes, snapshot};
 use crate::runner::health::Part;
 use crate::sinks::postgres::hash;
@@ -103,11 +103,12 @@ impl<'a> Capture<'a> {
 
     /// Returns whether it has created the slot.
     async fn set_up(&mut self) -> Result<bool, Stall> {
-        let (runner, resolutions) = (self.runner, self.runner.spec.resolutions.unwrap_or_default());
+        let runner = self.runner;
+        let resolutions = runner.spec.resolutions.unwrap_or_default();
         let resolved = self.output.front.resolved_version;
         let newest = runner.newest_resolution();
-        let (server, publication) =
-            (Server::read(&mut self.sql).await?, Publication::read(&mut self.sql, runner.publication()).await?);
+        let server = Server::read(&mut self.sql).await?;
+        let publication = Publication::read(&mut self.sql, runner.publication()).await?;
         let is_complete = self.output.front.lsn > 0 && newest <= resolved;
         let added =
             Vec::from_iter(self.names.iter().filter(|name| !is_complete || self.known(name).is_none()).cloned());
@@ -118,8 +119,8 @@ impl<'a> Capture<'a> {
             self.output.front.publication_xmin = publication.xmin;
         }
         match self.verify(&publication).await {
-            Err(stall) if newest > resolved && Blocker::find(&stall.0).is_some() => {
-                warn!("as an operator has decided, the slot is replaced: {stall}");
+            Err(VerifyError::ChangesLost(reason)) if newest > resolved => {
+                warn!("as an operator has decided, the slot is replaced: {}", lost(reason));
                 Slot::evict(&mut self.sql, &runner.slot).await?;
                 Slot::remove(&mut self.sql, &runner.slot).await?;
                 let SourceProgress { counts, tables, reserved_number, .. } = std::mem::take(&mut self.output.front);
@@ -162,7 +163,7 @@ impl<'a> Capture<'a> {
         if problems.is_empty() { Ok(()) } else { Err(Stall(problems.join("; "))) }
     }
 
-    async fn verify(&mut self, publication: &Publication) -> Result<(), Stall> {
+    async fn verify(&mut self, publication: &Publication) -> Result<(), VerifyError> {
         if self.output.front.lsn == 0 {
             return Ok(());
         }
@@ -174,9 +175,9 @@ impl<'a> Capture<'a> {
         changes::verify_last_commit(self.runner, replication, &slot, &self.output.front).await
     }
 
-    fn verify_publication(&self, Publication { oid, xmin, .. }: &Publication) -> Result<(), Stall> {
+    fn verify_publication(&self, Publication { oid, xmin, .. }: &Publication) -> Result<(), VerifyError> {
         let is_same = (*oid, *xmin) == (self.output.front.publication_oid, self.output.front.publication_xmin);
-        if is_same { Ok(()) } else { Err(lost("the publication was dropped or altered")) }
+        if is_same { Ok(()) } else { Err(VerifyError::ChangesLost("the publication was dropped or altered".into())) }
     }
 
     /// Makes the worker's own publication list the spec's tables.

@@ -18,7 +18,7 @@ use super::connection::{Connection, Mode};
 use super::event::{Event, Relation};
 use super::feedback::Feedback;
 use super::pgoutput::{self, Cell, Column, Malformed, Message, RowChange, Transaction};
-use super::slot::{Slot, lost};
+use super::slot::{Slot, VerifyError};
 use crate::stall::Stall;
 
 /// How long a record waits for others, since each chunk costs a commit.
@@ -100,7 +100,7 @@ pub async fn verify_last_commit(
     mut replication: Connection,
     slot: &Slot,
     checkpoint: &SourceProgress,
-) -> Result<(), Stall> {
+) -> Result<(), VerifyError> {
     let SourceProgress { commit_lsn, commit_time_us, .. } = *checkpoint;
     if commit_lsn == 0 || slot.confirmed_lsn >= checkpoint.lsn {
         return Ok(());
@@ -108,7 +108,7 @@ pub async fn verify_last_commit(
     let repeats = slot.confirmed_lsn <= commit_lsn;
     replication.start(&start_command(runner, slot.confirmed_lsn.max(commit_lsn))).await?;
     let is_same = loop {
-        match replication.buffered_copy_data()?.as_deref().map(Message::decode).transpose()? {
+        match replication.buffered_copy_data()?.as_deref().map(Message::decode).transpose().map_err(Stall::from)? {
             Some(Message::Begin(first)) if repeats => {
                 break (first.commit_lsn, first.commit_time_us) == (commit_lsn, commit_time_us);
             }
@@ -124,7 +124,8 @@ pub async fn verify_last_commit(
     if is_same {
         Ok(())
     } else {
-        Err(lost(format!("the database has other transactions before {} than were read", Lsn(checkpoint.lsn))))
+        let reason = format!("the database has other transactions before {} than were read", Lsn(checkpoint.lsn));
+        Err(VerifyError::ChangesLost(reason))
     }
 }
 

@@ -33,6 +33,30 @@ pub struct System {
     lsn: u64,
 }
 
+/// Why a source can't continue at its checkpoint.
+#[derive(Debug)]
+pub enum VerifyError {
+    /// The slot lacks changes, for this reason. Only an operator's resolution lets the source replace the slot.
+    ChangesLost(String),
+    /// The check itself has failed. The slot may be intact, so it must stay.
+    Stalled(Stall),
+}
+
+impl From<Stall> for VerifyError {
+    fn from(stall: Stall) -> VerifyError {
+        VerifyError::Stalled(stall)
+    }
+}
+
+impl From<VerifyError> for Stall {
+    fn from(error: VerifyError) -> Stall {
+        match error {
+            VerifyError::ChangesLost(reason) => lost(reason),
+            VerifyError::Stalled(stall) => stall,
+        }
+    }
+}
+
 impl Slot {
     pub async fn read(connection: &mut Connection, name: &str) -> Result<Option<Slot>, Stall> {
         let select = format!(
@@ -85,18 +109,23 @@ impl Slot {
         replication: &mut Connection,
         name: &str,
         checkpoint: &mut SourceProgress,
-    ) -> Result<Slot, Stall> {
-        let (system, read) = (System::identify(replication).await?, checkpoint.lsn.max(checkpoint.reserved_lsn));
+    ) -> Result<Slot, VerifyError> {
+        let system = System::identify(replication).await?;
+        let read = checkpoint.lsn.max(checkpoint.reserved_lsn);
         if system.id != checkpoint.system_id {
-            return Err(lost("the server is another cluster than before"));
+            return Err(VerifyError::ChangesLost("the server is another cluster than before".into()));
         }
         let slot = Slot::read(replication, name).await?;
-        let slot = slot.ok_or_else(|| lost(format!("the slot {name} is gone, as after a failover or a restore")))?;
+        let slot = slot.ok_or_else(|| {
+            VerifyError::ChangesLost(format!("the slot {name} is gone, as after a failover or a restore"))
+        })?;
         if slot.is_lost {
-            return Err(lost(format!("the server has invalidated the slot {name}: see max_slot_wal_keep_size")));
+            return Err(VerifyError::ChangesLost(format!(
+                "the server has invalidated the slot {name}: see max_slot_wal_keep_size"
+            )));
         }
         if slot.confirmed_lsn > checkpoint.lsn {
-            return Err(lost(format!(
+            return Err(VerifyError::ChangesLost(format!(
                 "the slot {name} is at {}, but the stream only at {}",
                 Lsn(slot.confirmed_lsn),
                 Lsn(checkpoint.lsn)
@@ -104,7 +133,7 @@ impl Slot {
         }
         let shared = system.end_of(replication, checkpoint.timeline).await?;
         if shared < read {
-            return Err(lost(format!(
+            return Err(VerifyError::ChangesLost(format!(
                 "the database has gone back to {}, but was read up to {}",
                 Lsn(shared),
                 Lsn(read)
