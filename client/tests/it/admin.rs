@@ -40,7 +40,7 @@ async fn a_creation_in_doubt_is_looked_into_not_repeated_blindly() {
     let cluster = Cluster::start(1, 2, 1).await;
     {
         let mut state = cluster.state();
-        state.exists = false;
+        state.streams.clear();
         state.hang_create = true;
     }
     let client = client(&cluster).await;
@@ -59,7 +59,7 @@ async fn a_creation_in_doubt_is_looked_into_not_repeated_blindly() {
 #[tokio::test]
 async fn an_unknown_stream_is_refused_at_once() {
     let cluster = Cluster::start(1, 2, 1).await;
-    cluster.state().exists = false;
+    cluster.state().streams.clear();
     let client = client(&cluster).await;
     let refused = soon(client.describe_stream(STREAM)).await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::StreamNotFound));
@@ -166,7 +166,7 @@ async fn throttled_unreachable_and_too_slow_are_told_apart() {
     let mut options = ProducerOptions::default();
     options.delivery_timeout = Duration::from_millis(300);
     let producer = client(&cluster).await.producer(STREAM, options).await.unwrap();
-    cluster.state().rate = Some((Instant::now(), 0.0));
+    cluster.state().rate = Some((braid_env::time::Instant::now(), 0.0));
     let (first, second) = (producer.put(PutRecord::new("k", "x")), producer.put(PutRecord::new("k", "y")));
     let (first, second) = soon(async { tokio::join!(first, second) }).await;
     for outcome in [first, second] {

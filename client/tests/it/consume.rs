@@ -64,7 +64,7 @@ async fn everything_comes_in_order_pushed_or_polled() {
         fill(&cluster, 0..1_000);
         let mut consumer = consumer(&cluster, options(subscribe)).await;
         let first = read(&mut consumer, 1_000).await;
-        assert_eq!(first, cluster.shared.by_key());
+        assert_eq!(first, cluster.by_key());
         fill(&cluster, 1_000..1_300);
         let second = read(&mut consumer, 300).await;
         assert_eq!(count(&second), 300);
@@ -94,7 +94,7 @@ async fn broken_subscriptions_and_moved_leaders_lose_and_repeat_nothing() {
         for (key, data) in read(&mut consumer, rest).await {
             by_key.entry(key).or_default().extend(data);
         }
-        assert_eq!(by_key, cluster.shared.by_key(), "subscribe: {subscribe}");
+        assert_eq!(by_key, cluster.by_key(), "subscribe: {subscribe}");
     }
 }
 
@@ -165,7 +165,7 @@ async fn an_application_resumes_behind_what_it_has_seen() {
     for (key, data) in read(&mut second, 300 - seen_count).await {
         by_key.entry(key).or_default().extend(data);
     }
-    assert_eq!(by_key, cluster.shared.by_key());
+    assert_eq!(by_key, cluster.by_key());
 }
 
 /// A consumer of two shards stops when it has read a record of one of them. What arrives in the other one meanwhile
@@ -179,7 +179,7 @@ async fn a_resumed_consumer_continues_in_shards_that_had_no_records() {
         (false, Position::TrimHorizon),
     ] {
         let cluster = Cluster::start(2, 2, 2).await;
-        let ranges: Vec<_> = cluster.state().shards.iter().map(|shard| shard.range).collect();
+        let ranges: Vec<_> = cluster.shards().iter().map(|shard| shard.range).collect();
         let key_in = |shard: usize| {
             let mut keys = (0..).map(|n| format!("key-{n}"));
             keys.find(|key| ranges[shard].contains(HashKey::of_partition_key(key))).unwrap()
@@ -246,7 +246,7 @@ async fn an_application_resumes_in_a_shard_that_the_node_it_meets_first_has_not_
     cluster.split(0);
     fill(&cluster, 100..200);
     let mut resumed = options(false);
-    for child in cluster.state().shards.iter().skip(1) {
+    for child in cluster.shards().iter().skip(1) {
         resumed.positions.insert(ShardId(child.index), Position::TrimHorizon);
     }
     cluster.state().listed = [1, 1].into();
@@ -268,7 +268,7 @@ async fn a_consumer_that_is_not_asked_stops_fetching() {
     bounded.max_concurrent_fetches = 3;
     let mut consumer = consumer(&cluster, bounded).await;
     // Two batches are in the buffer, and three fetches hold one each. So there is no sixth call.
-    cluster.shared.until("the buffer is full", |s| s.get_calls >= 5).await;
+    cluster.until("the buffer is full", |s| s.get_calls >= 5).await;
     for taken in 1..=50 {
         soon(consumer.next()).await.unwrap().unwrap();
         let calls = cluster.state().get_calls;
@@ -375,7 +375,7 @@ async fn a_consumer_of_some_shards_leaves_the_others_and_their_children() {
         let resumed = options(subscribe).shards(children).resume(first.checkpoint()).until_tip(true);
         let rest: Vec<ShardRecords> = soon(consumer(&cluster, resumed).await.try_collect()).await.unwrap();
         let read: usize = rest.iter().map(|batch| batch.records.len()).sum();
-        let stored: usize = cluster.state().shards[2..].iter().map(|shard| shard.log.len()).sum();
+        let stored: usize = cluster.shards()[2..].iter().map(|shard| shard.records.len()).sum();
         assert!(stored > 0 && read == stored, "{read} of {stored}");
         let foreign = options(subscribe).shards([ShardId(1)]).resume(first.checkpoint());
         let refused = client(&cluster).await.consumer(STREAM, foreign).await.unwrap_err();
@@ -404,7 +404,7 @@ async fn what_cannot_be_mended_is_told() {
     fill(&cluster, 0..10);
     let mut consumer = consumer(&cluster, options(false)).await;
     read(&mut consumer, 10).await;
-    cluster.state().shards.clear(); // the stream is deleted
+    cluster.state().streams.get_mut(STREAM).unwrap().clear(); // the stream is deleted
     let end = soon(consumer.next()).await.unwrap().unwrap_err();
     assert_eq!((end.kind(), end.shard(), end.is_retryable()), (ErrorKind::NotFound, Some(ShardId(0)), false));
     assert!(soon(consumer.next()).await.is_none());
@@ -445,13 +445,13 @@ async fn a_member_returns_nothing_that_it_read_before_it_lost_the_shard() {
     let mut member = soon(stream.group("billing", GroupOptions::default())).await.unwrap();
     let offset = |batch: ShardRecords| batch.records[0].sequence_number.offset.0;
     assert_eq!(offset(soon(member.next()).await.unwrap()), 0);
-    cluster.shared.until("more is read than the application takes", |it| it.get_calls > 4).await;
+    cluster.until("more is read than the application takes", |it| it.get_calls > 4).await;
     let heard = {
         let mut state = cluster.state();
         state.processed_by_others = Some(9);
         state.heartbeats
     };
-    cluster.shared.until("the member knows that", |it| it.heartbeats > heard + 1).await;
+    cluster.until("the member knows that", |it| it.heartbeats > heard + 1).await;
     assert_eq!(offset(soon(member.next()).await.unwrap()), 10);
 }
 

@@ -55,7 +55,7 @@ fn all_acked(outcomes: &[Outcome]) {
 
 /// Checks that each record is in the stream once, and each key's records are in the order of their puts.
 fn in_order_once(cluster: &Cluster, count: usize, keys: usize) {
-    let by_key = cluster.shared.by_key();
+    let by_key = cluster.by_key();
     for key in 0..keys {
         let expected: Vec<String> = (key..count).step_by(keys).map(|n| n.to_string()).collect();
         assert_eq!(by_key[&format!("key-{key}")], expected, "key-{key}");
@@ -91,7 +91,7 @@ async fn aggregated_records_are_taken_apart_again() {
     futures.push(send(&producer, "key-alone", looks_so.clone()).await);
     soon(producer.flush()).await;
     all_acked(&outcomes(futures).await);
-    let stored: usize = cluster.state().shards.iter().map(|it| it.log.len()).sum();
+    let stored: usize = cluster.shards().iter().map(|shard| shard.records.len()).sum();
     assert!(stored < 1_000, "{stored} records were stored for 5,001");
 
     let mut options = ConsumerOptions::default();
@@ -150,7 +150,7 @@ async fn what_may_have_been_appended_is_unknown_and_not_sent_again() {
             true => &["lost", "next"],
             false => &["next"],
         };
-        assert_eq!(cluster.shared.by_key()["k"], expected, "{fault:?}");
+        assert_eq!(cluster.by_key()["k"], expected, "{fault:?}");
         assert_eq!(cluster.state().put_calls.iter().sum::<usize>(), 2, "{fault:?}");
     }
 }
@@ -164,7 +164,7 @@ async fn at_least_once_sends_again_and_may_duplicate() {
     let producer = producer(&cluster, options).await;
     let put = send(&producer, "k", "twice").await;
     soon(put).await.unwrap();
-    assert_eq!(cluster.shared.by_key()["k"], ["twice", "twice"]);
+    assert_eq!(cluster.by_key()["k"], ["twice", "twice"]);
 }
 
 #[tokio::test]
@@ -181,7 +181,7 @@ async fn a_full_buffer_makes_put_wait() {
     assert!((10..20).contains(&taken.len()), "{} were taken", taken.len());
     assert!(producer.buffered_bytes() <= 20_000);
     // The gate holds every batch back. Even so, no shard may have two in flight.
-    cluster.shared.until("a batch arrives", |s| !s.busy.is_empty()).await;
+    cluster.until("a batch arrives", |s| !s.busy.is_empty()).await;
     let busy = cluster.state().busy.clone();
     assert!(busy.len() <= 2, "{busy:?}");
 
@@ -202,7 +202,7 @@ async fn a_writer_that_is_faster_than_a_shard_is_slowed_down_and_not_refused() {
     let mut options = ProducerOptions::default();
     options.delivery_timeout = Duration::from_secs(3);
     let producer = producer(&cluster, options).await;
-    cluster.state().rate = Some((std::time::Instant::now(), 2_000.0));
+    cluster.state().rate = Some((braid_env::time::Instant::now(), 2_000.0));
     let futures = put_all(&producer, 14_000, 10).await;
     all_acked(&outcomes(futures).await);
     in_order_once(&cluster, 14_000, 10);
@@ -223,7 +223,7 @@ async fn leadership_moves_and_nodes_die() {
     // For a while there is no leader. Then another node leads, and the first node is gone for good.
     cluster.state().leaders.clear();
     futures.extend(put_more(&producer, 1_000..1_500, 9).await);
-    cluster.shared.until("a put met no leader", |s| s.put_calls.len() > 20).await;
+    cluster.until("a put met no leader", |s| s.put_calls.len() > 20).await;
     cluster.stop(0).await;
     cluster.state().leaders = (1..=3).map(|g| (g, 1)).collect();
     futures.extend(put_more(&producer, 1_500..2_000, 9).await);
@@ -232,7 +232,7 @@ async fn leadership_moves_and_nodes_die() {
     // Records that were on the connection to node 0 when it broke may be unknown, whether they were put
     // before or after the stop. No record is in the stream twice, no acknowledged one is missing, and
     // each key's order holds.
-    let by_key = cluster.shared.by_key();
+    let by_key = cluster.by_key();
     for key in 0..9 {
         let log: Vec<usize> = by_key[&format!("key-{key}")].iter().map(|n| n.parse().unwrap()).collect();
         assert!(log.is_sorted_by(|a, b| a < b), "key-{key}: {log:?}");
@@ -270,7 +270,7 @@ async fn a_leader_that_cannot_be_connected_to_loses_nothing() {
     let outcomes = outcomes(futures).await;
     // But the client may have been connected to that very node (it has two to choose from). Then the
     // first batch can be unknown. No record is refused, and no record is stored twice.
-    let by_key = cluster.shared.by_key();
+    let by_key = cluster.by_key();
     for (n, outcome) in outcomes.iter().enumerate() {
         assert!(!is_refused(outcome), "{n}: {outcome:?}");
     }
@@ -293,12 +293,13 @@ async fn shards_split_while_records_flow() {
     }
     all_acked(&outcomes(futures).await);
     in_order_once(&cluster, 3_000, 11);
-    assert_eq!(cluster.state().shards.len(), 12);
+    assert_eq!(cluster.shards().len(), 12);
 }
 
 #[tokio::test]
 async fn one_malformed_record_spoils_only_itself() {
     let cluster = Cluster::start(1, 1, 1).await;
+    cluster.state().malformed_key = Some("malformed".into());
     let producer = producer(&cluster, ProducerOptions::default()).await;
     let mut futures = put_more(&producer, 0..20, 3).await;
     let bad = send(&producer, "malformed", "x").await;
@@ -320,7 +321,7 @@ async fn a_refusal_that_lasts_ends_with_the_delivery_timeout() {
     let put = send(&producer, "k", "x").await;
     let failed = soon(put).await.unwrap_err();
     assert!(failed.certainly_not_done() && failed.error().kind() == ErrorKind::Unavailable, "{failed:?}");
-    assert!(cluster.shared.by_key().is_empty());
+    assert!(cluster.by_key().is_empty());
 }
 
 #[tokio::test]
@@ -358,7 +359,7 @@ async fn closing_within_a_limit_tells_what_was_delivered() {
     soon(producer.flush()).await;
     cluster.shared.gate.send_replace(false);
     let sent = put_all(&producer, 10, 3).await;
-    cluster.shared.until("a batch arrives", |s| !s.busy.is_empty()).await;
+    cluster.until("a batch arrives", |s| !s.busy.is_empty()).await;
     let waiting = put_all(&producer, 500, 3).await;
 
     let other = tokio::spawn({
@@ -400,7 +401,7 @@ async fn room_that_nobody_waits_for_any_more_is_free() {
         drop(soon(producer.reserve(&record)).await.unwrap());
     }
     soon(producer.put(record)).await.unwrap();
-    assert_eq!(cluster.shared.by_key()["k"].len(), 2);
+    assert_eq!(cluster.by_key()["k"].len(), 2);
 }
 
 #[tokio::test]

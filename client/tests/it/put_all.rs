@@ -27,7 +27,7 @@ async fn more_than_the_buffer_holds_keeps_its_order_through_refusals_and_single_
     first.now_or_never().expect("flushed").unwrap();
     single.now_or_never().expect("flushed").unwrap();
     last.now_or_never().expect("flushed").unwrap();
-    let stored = cluster.shared.by_key();
+    let stored = cluster.by_key();
     for key in 0..7 {
         assert_eq!(stored[&format!("key-{key}")], Vec::from_iter((key..5_000).step_by(7).map(|n| n.to_string())));
     }
