@@ -73,12 +73,12 @@ impl Properties {
     }
 }
 
-/// A message in a session's queue.
+/// A message in a session's queue, with what its delivery needs.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct Envelope {
     #[serde(with = "shared")]
     pub message: Arc<Message>,
-    /// With QoS 2. It stays the same if the publisher sends the message again.
+    /// Only a message with QoS 2 has an id. It stays the same if the publisher sends the message again.
     pub id: Option<u64>,
     /// The shared subscription for which the session gets it.
     pub group: Option<String>,
@@ -86,9 +86,9 @@ pub struct Parcel {
     pub earlier: Vec<(u64, SequenceNumber)>,
 }
 
-impl Parcel {
-    pub fn new(message: Arc<Message>) -> Parcel {
-        Parcel { message, id: None, group: None, earlier: Vec::new() }
+impl Envelope {
+    pub fn new(message: Arc<Message>) -> Envelope {
+        Envelope { message, id: None, group: None, earlier: Vec::new() }
     }
 }
 
@@ -121,9 +121,9 @@ pub enum Frame {
     Reserved7,
     Routes(Vec<Route>),
     /// A message for the queues with these addresses.
-    Parcel {
+    Envelope {
         to: Vec<u64>,
-        parcel: Parcel,
+        envelope: Envelope,
     },
 }
 
@@ -136,11 +136,11 @@ impl Frame {
         postcard::from_bytes(bytes).ok()
     }
 
-    /// Its message, and the addresses.
-    pub fn into_parcel(self) -> Option<(Vec<u64>, Arc<Parcel>)> {
+    /// Returns the addresses and the envelope of a frame that carries a message.
+    pub fn into_envelope(self) -> Option<(Vec<u64>, Arc<Envelope>)> {
         match self {
-            Frame::Message(message) => Some((vec![EVERYONE], Arc::new(Parcel::new(message)))),
-            Frame::Parcel { to, parcel } => Some((to, Arc::new(parcel))),
+            Frame::Message(message) => Some((vec![EVERYONE], Arc::new(Envelope::new(message)))),
+            Frame::Envelope { to, envelope } => Some((to, Arc::new(envelope))),
             _ => None,
         }
     }
@@ -176,7 +176,7 @@ mod tests {
         let (thing, client_id) = (Some("T".into()), Some("C".into()));
         let message = Message { thing, client_id, properties, ..Message::new("t".into(), "p") };
         let (earlier, plain) = (vec![(3, SequenceNumber::beginning(4, 5))], Message::new("t".into(), "p").into());
-        let parcel = Parcel { message: plain, id: Some(2), group: Some("g".into()), earlier };
+        let envelope = Envelope { message: plain, id: Some(2), group: Some("g".into()), earlier };
         let route = Route {
             session: 1,
             version: 2,
@@ -200,7 +200,7 @@ mod tests {
             (Frame::Heard { thing: "T".into() }, b"\x04\x01T"),
             (Frame::Routes(vec![route]), b"\x08\x01\x01\x02\x01C\x02\x01\x01G\x03\x04\x05\x01\x01#\x06\x01\x07"),
             (
-                Frame::Parcel { to: vec![7], parcel },
+                Frame::Envelope { to: vec![7], envelope },
                 b"\x09\x01\x07\x01t\x01p\x01\0\0\0\0\0\0\0\0\0\x01\x02\x01\x01g\x01\x03\x04\x05\0\0",
             ),
         ];

@@ -24,9 +24,9 @@ use tokio::time::timeout;
 
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
-use crate::message::{Frame, Message, Parcel};
-use crate::once::Staged;
+use crate::message::{Envelope, Frame, Message};
 use crate::principal::Principal;
+use crate::qos2::Staged;
 use crate::refusal::Refusal;
 use crate::snapshot::Rights;
 use crate::{jobs, retained, set_aside, stored};
@@ -182,10 +182,10 @@ impl Route {
             Some(frame) => Some(Box::pin(gateway.bus.broadcast(&frame)).await?.map_ok(drop).boxed()),
             None => None,
         };
-        let dispatch = || match (&self.staged, Parcel::new(message.clone())) {
-            (Some(staged), parcel) => staged.dispatch(parcel),
-            (None, parcel) => {
-                let (job, receipt) = Job::new(parcel);
+        let dispatch = || match (&self.staged, Envelope::new(message.clone())) {
+            (Some(staged), envelope) => staged.dispatch(envelope),
+            (None, envelope) => {
+                let (job, receipt) = Job::new(envelope);
                 gateway.dispatcher.submit(job);
                 receipt
             }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::routes::{Route, Routes, State};
 use crate::gateway::Gateway;
-use crate::message::{Frame, Parcel};
+use crate::message::{Envelope, Frame};
 use crate::refusal::Refusal;
 use crate::router::Receipt;
 
@@ -32,24 +32,24 @@ const ROUND_MESSAGES_MAX: usize = 10_000;
 const PAUSE_PER_MESSAGE: Duration = Duration::from_micros(80);
 const PAUSE_MAX: Duration = Duration::from_millis(7);
 const BUSY_MESSAGES: u32 = 8;
-/// They take 200 kB of a record.
+/// One record names at most this many sessions. At up to 10 bytes each, their addresses take 200 kB of it.
 const ADDRESSES_MAX: usize = 20_000;
 
 pub struct Job {
-    /// With a group, it goes only there.
-    parcel: Parcel,
+    /// An envelope that names a shared subscription goes only to one of its members.
+    envelope: Envelope,
     /// What the last round has written. `None` before the first one.
     written: Option<Vec<(Posting, SequenceNumber)>>,
     done: oneshot::Sender<Result<(), Refusal>>,
 }
 
-/// One record.
+/// One record of the bus.
 #[derive(PartialEq, Debug)]
 struct Posting {
     shard: u32,
-    /// Sessions, and their addresses.
+    /// Each pair is a session and its address.
     to: Vec<(u64, u64)>,
-    parcel: Parcel,
+    envelope: Envelope,
 }
 
 /// The queue has no bound of its own: a connection has few messages in flight.
@@ -85,8 +85,9 @@ pub async fn run(gateway: Arc<Gateway>, mut queue: mpsc::UnboundedReceiver<Job>)
 
 /// Returns the jobs for which it has written records.
 async fn round(gateway: &Gateway, jobs: Vec<Job>) -> Vec<Job> {
-    let (mut appending, now_ms) = (Vec::new(), wall_ms());
-    // With one state of the routes. Otherwise a later message could reach a session's new segment first.
+    let mut appending = Vec::new();
+    let now_ms = wall_ms();
+    // All plans use one state of the routes. Otherwise a later message could reach a session's new segment first.
     let plans = {
         let mut routes = gateway.hub.routes();
         Vec::from_iter(jobs.iter().map(|job| job.plan(&mut routes, now_ms)))
@@ -95,7 +96,8 @@ async fn round(gateway: &Gateway, jobs: Vec<Job>) -> Vec<Job> {
         let mut appends = Vec::new();
         for posting in postings {
             let to = posting.to.iter().map(|(_, address)| *address).collect();
-            let append = gateway.bus.append(posting.shard, &Frame::Parcel { to, parcel: posting.parcel.clone() }).await;
+            let append =
+                gateway.bus.append(posting.shard, &Frame::Envelope { to, envelope: posting.envelope.clone() }).await;
             appends.push(async { Ok((posting, append?.await?.sequence_number)) });
         }
         if appends.is_empty() { job.finish(Ok(())) } else { appending.push((job, appends)) }
@@ -114,9 +116,9 @@ async fn round(gateway: &Gateway, jobs: Vec<Job>) -> Vec<Job> {
 }
 
 impl Job {
-    pub fn new(parcel: Parcel) -> (Job, Receipt) {
+    pub fn new(envelope: Envelope) -> (Job, Receipt) {
         let (done, outcome) = oneshot::channel();
-        (Job { parcel, written: None, done }, outcome.map(Refusal::unless_dropped).boxed())
+        (Job { envelope, written: None, done }, outcome.map(Refusal::unless_dropped).boxed())
     }
 
     fn finish(self, result: Result<(), Refusal>) {
@@ -125,25 +127,26 @@ impl Job {
 
     /// The records that are still to be written.
     fn plan(&self, routes: &mut Routes, now_ms: u64) -> Vec<Posting> {
-        let message = &self.parcel.message;
+        let message = &self.envelope.message;
         let takes = |route: &&Route| route.takes(message.qos, now_ms);
-        let (mut postings, groups) = match (&self.written, &self.parcel.group) {
+        let (mut postings, groups) = match (&self.written, &self.envelope.group) {
             (None, Some(group)) => (Vec::new(), vec![group.clone()]),
             (None, None) => {
                 (self.by_shard(routes.subscribers(&message.topic).filter(takes)), routes.groups(&message.topic))
             }
             (Some(written), _) => {
-                let (mut postings, mut groups) = (Vec::new(), Vec::new());
-                for (Posting { to, parcel, .. }, number) in written {
+                let mut postings = Vec::new();
+                let mut groups = Vec::new();
+                for (Posting { to, envelope, .. }, number) in written {
                     for (session, address) in to {
                         let route = routes.get(*session);
                         if route.is_none_or(|route| route.address != *address || route.state == State::Offline) {
-                            groups.extend(parcel.group.clone());
+                            groups.extend(envelope.group.clone());
                         }
-                        let moved = route.filter(|route| route.address != *address && parcel.group.is_none());
+                        let moved = route.filter(|route| route.address != *address && envelope.group.is_none());
                         postings.extend(moved.filter(takes).map(|route| {
-                            let earlier = [&parcel.earlier[..], &[(*address, *number)]].concat();
-                            Posting::new(route, Parcel { earlier, ..parcel.clone() })
+                            let earlier = [&envelope.earlier[..], &[(*address, *number)]].concat();
+                            Posting::new(route, Envelope { earlier, ..envelope.clone() })
                         }));
                     }
                 }
@@ -152,8 +155,9 @@ impl Job {
         };
         for group in groups {
             let member = routes.choose(&group).filter(takes);
-            postings
-                .extend(member.map(|route| Posting::new(route, Parcel { group: Some(group), ..self.parcel.clone() })));
+            postings.extend(
+                member.map(|route| Posting::new(route, Envelope { group: Some(group), ..self.envelope.clone() })),
+            );
         }
         postings
     }
@@ -162,13 +166,13 @@ impl Job {
         let mut shards = BTreeMap::<u32, Vec<_>>::new();
         routes.for_each(|route| shards.entry(route.shard).or_default().push((route.session, route.address)));
         let chunks = shards.iter().flat_map(|(shard, to)| to.chunks(ADDRESSES_MAX).map(|to| (*shard, to.to_vec())));
-        chunks.map(|(shard, to)| Posting { shard, to, parcel: self.parcel.clone() }).collect()
+        chunks.map(|(shard, to)| Posting { shard, to, envelope: self.envelope.clone() }).collect()
     }
 }
 
 impl Posting {
-    fn new(route: &Route, parcel: Parcel) -> Posting {
-        Posting { shard: route.shard, to: vec![(route.session, route.address)], parcel }
+    fn new(route: &Route, envelope: Envelope) -> Posting {
+        Posting { shard: route.shard, to: vec![(route.session, route.address)], envelope }
     }
 }
 
@@ -196,7 +200,7 @@ mod tests {
             routes.apply(Route { session, shard, ..route(session) });
         }
         let mut plan =
-            |topic: &str| Job::new(Parcel::new(Message::new(topic.into(), "").into())).0.plan(&mut routes, 0);
+            |topic: &str| Job::new(Envelope::new(Message::new(topic.into(), "").into())).0.plan(&mut routes, 0);
         assert_eq!(Vec::from_iter(plan("t").into_iter().map(|posting| posting.to.len())), [2, 1]);
         assert_eq!(plan("other"), []);
     }
@@ -226,26 +230,26 @@ mod tests {
             step(&mut routes, 0);
             let mut ids = 0..8;
             while !ids.is_empty() || !jobs.is_empty() {
-                let parcel = |id| Parcel { id: Some(id), ..Parcel::new(Message::new("t".into(), "").into()) };
-                jobs.extend(ids.by_ref().take(2).map(|id| Job::new(parcel(id)).0));
+                let envelope = |id| Envelope { id: Some(id), ..Envelope::new(Message::new("t".into(), "").into()) };
+                jobs.extend(ids.by_ref().take(2).map(|id| Job::new(envelope(id)).0));
                 let planned =
                     Vec::from_iter(jobs.drain(..).filter_map(|job| Some((job.plan(&mut routes, 0).pop()?, job))));
                 for (posting, job) in planned {
                     step(&mut routes, log.len());
-                    log.push((posting.to[0].1, posting.parcel.clone()));
+                    log.push((posting.to[0].1, posting.envelope.clone()));
                     jobs.push(Job { written: Some(vec![(posting, number(log.len()))]), ..job });
                 }
             }
             segments.iter_mut().for_each(|segment| segment.until = segment.until.or(Some(number(log.len()))));
             let mut received = Vec::new();
             for segment in &segments {
-                for (offset, (_, parcel)) in (1..).zip(&log).filter(|(_, (address, _))| *address == segment.address) {
+                for (offset, (_, envelope)) in (1..).zip(&log).filter(|(_, (address, _))| *address == segment.address) {
                     let entry =
-                        Entry { before: segment.start(), number: segment.start(), parcel: parcel.clone().into() };
+                        Entry { before: segment.start(), number: segment.start(), envelope: envelope.clone().into() };
                     match (Some(number(offset)) > segment.until, entry.is_repeated_from(&segments)) {
                         (true, _) => late += 1,
                         (_, true) => skipped += 1,
-                        _ => received.extend(parcel.id),
+                        _ => received.extend(envelope.id),
                     }
                 }
             }

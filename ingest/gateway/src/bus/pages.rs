@@ -53,8 +53,8 @@ impl Pages {
             let (number, data) =
                 Some(&page.records[*index]).filter(|(number, _)| after < *number && *number <= until)?;
             let before = index.checked_sub(1).map_or(after, |previous| page.records[previous].0);
-            let (_, parcel) = Frame::decode(data)?.into_parcel()?;
-            Some(Entry { before: segment.at(before), number: segment.at(*number), parcel })
+            let (_, envelope) = Frame::decode(data)?.into_envelope()?;
+            Some(Entry { before: segment.at(before), number: segment.at(*number), envelope })
         });
         // Without records, retention has removed the rest.
         Ok((entries.collect(), page.last().map_or(until, |last| last.min(until))))
@@ -107,7 +107,7 @@ impl Page {
     fn new(records: Vec<(SequenceNumber, Bytes)>) -> Page {
         let mut addresses = Vec::new();
         for (index, (_, data)) in records.iter().enumerate() {
-            let to = Frame::decode(data).and_then(Frame::into_parcel).map(|(to, _)| to).unwrap_or_default();
+            let to = Frame::decode(data).and_then(Frame::into_envelope).map(|(to, _)| to).unwrap_or_default();
             addresses.extend(to.into_iter().map(|address| (address, index)));
         }
         addresses.sort_unstable();

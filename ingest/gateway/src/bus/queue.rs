@@ -10,7 +10,7 @@ use std::sync::Arc;
 use braid_client::{Offset, SequenceNumber};
 use serde::{Deserialize, Serialize};
 
-use crate::message::Parcel;
+use crate::message::Envelope;
 
 /// The address of the messages on a bus with one shard.
 pub const EVERYONE: u64 = 0;
@@ -59,7 +59,7 @@ pub struct Entry {
     /// The position of the shard's previous record.
     pub before: Cursor,
     pub number: Cursor,
-    pub parcel: Arc<Parcel>,
+    pub envelope: Arc<Envelope>,
 }
 
 impl Entry {
@@ -68,6 +68,6 @@ impl Entry {
         let has = |(address, number): &(u64, SequenceNumber)| {
             segments.iter().any(|segment| segment.address == *address && Some(*number) <= segment.until)
         };
-        self.parcel.earlier.iter().any(has)
+        self.envelope.earlier.iter().any(has)
     }
 }

@@ -73,7 +73,7 @@ impl Link {
             queue.gap.get_or_insert(entry.before);
             return;
         }
-        queue.bytes += entry.parcel.message.bytes();
+        queue.bytes += entry.envelope.message.bytes();
         queue.entries.push_back(entry);
         self.filled.wake();
     }
@@ -89,7 +89,7 @@ impl Link {
             queue.entries.shrink_to(4);
             return queue.gap.take().map(Item::Gap);
         };
-        queue.bytes -= entry.parcel.message.bytes();
+        queue.bytes -= entry.envelope.message.bytes();
         Some(Item::Entry(entry))
     }
 

@@ -24,7 +24,7 @@ use self::link::Link;
 use crate::bus::is_same_shard;
 use crate::bus::queue::{Cursor, Entry, Segment};
 use crate::bus::routes::{self, Routes};
-use crate::message::{Frame, Parcel};
+use crate::message::{Envelope, Frame};
 use crate::mqtt::End;
 use crate::principal::Principal;
 use crate::refusal::Refusal;
@@ -220,22 +220,26 @@ impl Hub {
 impl State {
     fn apply(&mut self, frame: Frame, number: SequenceNumber, arrival_s: u64, routes: &Mutex<Routes>) {
         let tip = self.tip;
-        let entry =
-            |segment, parcel| Entry { before: Cursor::new(segment, tip), number: Cursor::new(segment, number), parcel };
+        let entry = |segment, envelope| Entry {
+            before: Cursor::new(segment, tip),
+            number: Cursor::new(segment, number),
+            envelope,
+        };
         match frame {
             Frame::Start | Frame::Reserved5 | Frame::Reserved6 | Frame::Reserved7 => {}
             Frame::Message(message) => {
                 message.thing.iter().for_each(|thing| self.hear(thing, arrival_s));
-                let parcel = Arc::new(Parcel::new(message));
-                for link in self.subscribers.find(&parcel.message.topic).into_iter().filter_map(|id| self.links.get(id))
+                let envelope = Arc::new(Envelope::new(message));
+                for link in
+                    self.subscribers.find(&envelope.message.topic).into_iter().filter_map(|id| self.links.get(id))
                 {
-                    link.push(entry(0, parcel.clone()));
+                    link.push(entry(0, envelope.clone()));
                 }
             }
-            Frame::Parcel { to, parcel } => {
-                let parcel = Arc::new(parcel);
+            Frame::Envelope { to, envelope } => {
+                let envelope = Arc::new(envelope);
                 for (link, segment) in to.iter().filter_map(|address| self.addresses.get(address)) {
-                    link.push(entry(*segment, parcel.clone()));
+                    link.push(entry(*segment, envelope.clone()));
                 }
             }
             Frame::Routes(announced) => {

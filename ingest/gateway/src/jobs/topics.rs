@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::Assignment;
 use crate::bus::dispatch;
 use crate::gateway::Gateway;
-use crate::message::{Message, Parcel};
+use crate::message::{Envelope, Message};
 use crate::refusal::{Refusal, shortened};
 use crate::router::Receipt;
 
@@ -204,7 +204,7 @@ fn changes_next(changed: &Execution, next: Option<&Execution>) -> bool {
 fn send(gateway: &Gateway, topic: String, mut payload: Value) -> Receipt {
     payload["timestamp"] = now_s().into();
     let message = Message::new(topic, without_nulls(payload).to_string());
-    let (job, receipt) = dispatch::Job::new(Parcel::new(message.into()));
+    let (job, receipt) = dispatch::Job::new(Envelope::new(message.into()));
     gateway.dispatcher.submit(job);
     receipt
 }

@@ -16,7 +16,7 @@ use super::in_flight::Published;
 use super::wire::Wire;
 use super::{End, Unsupported, packets};
 use crate::message::Message;
-use crate::once::{Received, Staged};
+use crate::qos2::{Received, Staged};
 use crate::refusal::Refusal;
 use crate::router::{self, Receipt, Sender};
 
@@ -68,17 +68,18 @@ impl Connection {
             self.drain(wire).await?;
         }
         self.inbound.open.insert(id);
-        let (digest, inbox) = (message.digest(), self.session.inbox());
+        let digest = message.digest();
+        let inbox = self.session.inbox();
         let is_full = inbox.len() >= UNRELEASED_MAX && !inbox.contains_key(&id.get());
         if is_full || wire.is_v5() && self.inbound.open.len() > IN_FLIGHT_MAX {
             return Err(End::ReceiveMaximum);
         }
         // A client that has lost its state uses the packet id for another message.
-        let doubt = match inbox.get(&id.get()).filter(|earlier| earlier.digest == digest) {
-            Some(Received { doubt: None, .. }) => return Ok(std::future::ready(Ok(())).boxed()),
-            earlier => earlier.and_then(|earlier| earlier.doubt.clone()),
+        let in_doubt = match inbox.get(&id.get()).filter(|earlier| earlier.digest == digest) {
+            Some(Received { in_doubt: None, .. }) => return Ok(std::future::ready(Ok(())).boxed()),
+            earlier => earlier.and_then(|earlier| earlier.in_doubt.clone()),
         };
-        let staged = Arc::new(Staged::new(&self.gateway.writers, doubt).await?);
+        let staged = Arc::new(Staged::new(&self.gateway.writers, in_doubt).await?);
         let receipt =
             router::publish(&self.gateway, &self.session.link().principal, message, sender, Some(staged.clone())).await;
         self.inbound.records_in_doubt += staged.records();
@@ -106,10 +107,11 @@ impl Connection {
 
     /// Must not be cancelled: that would end producers which other connections use.
     pub(super) async fn commit(&mut self, wire: &mut Wire) -> Result<(), End> {
-        let (mut numbered, before) = (Vec::new(), self.session.inbox().clone());
+        let mut numbered = Vec::new();
+        let before = self.session.inbox().clone();
         for (id, digest, staged) in self.inbound.staged.drain(..) {
-            let (doubt, records) = staged.number();
-            self.session.inbox().insert(id.get(), Received { digest, doubt: Some(doubt) });
+            let (in_doubt, records) = staged.number();
+            self.session.inbox().insert(id.get(), Received { digest, in_doubt: Some(in_doubt) });
             numbered.push(records);
         }
         let saved = if self.session.expiry_s() > 0 { self.save().await } else { Ok(()) };
@@ -145,9 +147,16 @@ impl Connection {
     }
 
     pub(super) fn note_outcome(&mut self, (id, result): &Published) {
-        let Some(id) = id.filter(|_| self.inbound.is_exactly_once) else { return };
+        if !self.inbound.is_exactly_once {
+            return;
+        }
+        let Some(id) = *id else { return };
         match result {
-            Ok(()) => self.session.inbox().get_mut(&id.get()).into_iter().for_each(|received| received.doubt = None),
+            Ok(()) => {
+                if let Some(received) = self.session.inbox().get_mut(&id.get()) {
+                    received.in_doubt = None;
+                }
+            }
             Err(Refusal::Denied(_) | Refusal::Invalid(_) | Refusal::Quota(_)) => {
                 self.session.inbox().remove(&id.get());
                 self.inbound.open.remove(&id);

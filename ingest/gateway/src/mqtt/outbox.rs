@@ -265,11 +265,11 @@ impl Outgoing {
             }
             (selected, _) => selected?,
         };
-        let message_id = entry.parcel.id.filter(|_| selection.qos == 2);
+        let message_id = if selection.qos == 2 { entry.envelope.id } else { None };
         if attempt != Attempt::Repeated && message_id.is_some_and(|id| earlier.recent.contains(&id)) {
             return None;
         }
-        let (id, message) = ((selection.qos > 0).then(|| bus_id(entry.number)), entry.parcel.message.clone());
+        let (id, message) = ((selection.qos > 0).then(|| bus_id(entry.number)), entry.envelope.message.clone());
         Some(Outgoing {
             message,
             id,

@@ -31,8 +31,8 @@ use crate::gateway::Gateway;
 use crate::hub::feed::Feed;
 use crate::hub::link::Link;
 use crate::mqtt::End;
-use crate::once::Received;
 use crate::principal::Principal;
+use crate::qos2::Received;
 use crate::refusal::Refusal;
 use crate::stored;
 
@@ -306,14 +306,14 @@ impl Session {
 
     /// Whether a standby has taken this message over.
     pub fn has_handed_back(&self, entry: &Entry) -> bool {
-        entry.parcel.group.is_some() && entry.number.segment < self.held.saved.shared_from
+        entry.envelope.group.is_some() && entry.number.segment < self.held.saved.shared_from
     }
 
     /// The client gets one copy, however many filters match, and one more for each group that has chosen it.
     pub fn select(&self, entry: &Entry) -> Option<Selection> {
-        let (message, mut selection) = (&entry.parcel.message, None::<Selection>);
+        let (message, mut selection) = (&entry.envelope.message, None::<Selection>);
         let is_own = message.client_id == self.link().principal.client_id;
-        let is_matching = |(filter, subscription): &(&String, &Subscription)| match &entry.parcel.group {
+        let is_matching = |(filter, subscription): &(&String, &Subscription)| match &entry.envelope.group {
             Some(group) => group == *filter,
             None => {
                 entry.number > subscription.since
@@ -329,7 +329,7 @@ impl Session {
         }
         // The client has left the group, and no other member gets this message.
         let left =
-            || entry.parcel.group.as_ref().map(|_| Selection { qos: message.qos.min(1), ..Selection::default() });
+            || entry.envelope.group.as_ref().map(|_| Selection { qos: message.qos.min(1), ..Selection::default() });
         selection.or_else(left).filter(|selection| selection.qos > 0 || entry.number > self.opened_at)
     }
 }

@@ -16,7 +16,7 @@ use super::sent::Sent;
 use crate::bus::Bus;
 use crate::bus::queue::{Cursor, EVERYONE, Segment};
 use crate::bus::routes::{Route, State};
-use crate::once::Received;
+use crate::qos2::Received;
 
 /// Segments that are read stay a little, because a later one may repeat a message of theirs.
 const READ_SEGMENTS_KEPT: u64 = 2;

@@ -15,7 +15,7 @@ use super::saved::{Saved, Subscription};
 use crate::bus::dispatch::Job;
 use crate::bus::queue::Segment;
 use crate::bus::routes::{Route, State};
-use crate::message::Parcel;
+use crate::message::Envelope;
 use crate::mqtt::End;
 use crate::refusal::Refusal;
 
@@ -104,9 +104,9 @@ async fn dispatch(standby: &mut Held, segment: Segment, group: &str) -> Result<(
     while standby.saved.position < segment.at(until) {
         let (entries, reached) =
             gateway.pages.read(&gateway.bus, segment, standby.saved.position.number(), until).await?;
-        let is_owed = |parcel: &Parcel| parcel.group.as_deref() == Some(group) && parcel.message.qos > 0;
-        let parcels = entries.into_iter().map(|entry| Arc::unwrap_or_clone(entry.parcel)).filter(is_owed);
-        let (jobs, receipts): (Vec<_>, Vec<_>) = parcels.map(Job::new).unzip();
+        let is_owed = |envelope: &Envelope| envelope.group.as_deref() == Some(group) && envelope.message.qos > 0;
+        let envelopes = entries.into_iter().map(|entry| Arc::unwrap_or_clone(entry.envelope)).filter(is_owed);
+        let (jobs, receipts): (Vec<_>, Vec<_>) = envelopes.map(Job::new).unzip();
         jobs.into_iter().for_each(|job| gateway.dispatcher.submit(job));
         let dispatched = try_join_all(receipts).await?;
         standby.saved.position = segment.at(reached);

@@ -7,7 +7,7 @@
 //! producer that the session names. That fences the first gateway, and tells how far its records are stored.
 //!
 //! Invariant: a producer never stores a record after one that is missing, unless no session has that number. So it ends at
-//! the first failure or doubt, and its successor has a new name.
+//! the first write that fails or whose outcome is unknown, and its successor has a new name.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -22,34 +22,36 @@ use tokio::time::Instant;
 
 use crate::bus::dispatch::Job;
 use crate::gateway::Gateway;
-use crate::message::Parcel;
+use crate::message::Envelope;
 use crate::producers::{BUFFERED_BYTES_MAX, DELIVERY_TIMEOUT};
 use crate::refusal::Refusal;
 use crate::router::Receipt;
 
-/// How long a stream's refusal is believed. The cluster remembers each producer's name for a day.
+/// A stream's refusal is repeated for this long before a new producer tries. The cluster remembers each producer's name for a day.
 const REFUSAL_VALID: Duration = Duration::from_secs(30);
+/// The cache of fenced producers is emptied when it has more than this many.
 const FENCED_KEPT: usize = 64;
 
-/// What a session saves of a message with QoS 2, until its PUBREL.
+/// A session saves this for each message with QoS 2, until its PUBREL.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Received {
     pub digest: u32,
-    /// `None`: all its records are stored.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub doubt: Option<Doubt>,
+    /// This is `None` once all the message's records are stored.
+    #[serde(default, rename = "doubt", skip_serializing_if = "Option::is_none")]
+    pub in_doubt: Option<InDoubtWrites>,
 }
 
+/// The writes of one message whose outcome the session does not know yet.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Doubt {
-    /// See [`Parcel::id`].
+pub struct InDoubtWrites {
+    /// Each attempt sends this as its [`Envelope::id`], so that subscribers can drop copies.
     id: u64,
     intents: Vec<Intent>,
-    /// The actions whose records earlier attempts have stored.
+    /// Earlier attempts have stored the records of these actions.
     stored: BTreeSet<String>,
 }
 
-/// A record that may be stored.
+/// Names a record that may or may not be stored.
 #[derive(Clone, Serialize, Deserialize)]
 struct Intent {
     action: String,
@@ -62,14 +64,21 @@ struct Intent {
 /// The writes of one message, which wait until its session is saved.
 #[derive(Default)]
 pub struct Staged {
-    earlier: Doubt,
-    appends: Mutex<Vec<(String, Arc<Writer>, Append)>>,
+    earlier: InDoubtWrites,
+    appends: Mutex<Vec<StagedAppend>>,
     jobs: Mutex<Vec<Job>>,
 }
 
-/// Dropping it means that the session may or may not have the numbers.
+struct StagedAppend {
+    action: String,
+    writer: Arc<Writer>,
+    append: Append,
+}
+
+/// Writes that have their numbers, and wait to hear whether the session has saved them. Dropping this value says that the
+/// outcome is unknown, which ends their producers.
 pub struct Numbered {
-    verdicts: Vec<oneshot::Sender<bool>>,
+    save_results: Vec<oneshot::Sender<bool>>,
     jobs: Vec<Job>,
 }
 
@@ -78,30 +87,41 @@ struct Append {
     done: oneshot::Sender<Receipt>,
 }
 
-/// An append, and whether its session has saved its number.
-type Turn = (Append, oneshot::Receiver<bool>);
+/// An append that waits in its producer's queue.
+struct Queued {
+    append: Append,
+    /// Tells whether the session has saved the record's number.
+    is_saved: oneshot::Receiver<bool>,
+}
+
+/// Holds the time and the cause of a producer's first failure.
 type Failure = Arc<OnceLock<(Instant, Refusal)>>;
 
-/// One producer.
+/// Feeds one idempotent producer.
 struct Writer {
     stream: String,
     name: String,
-    /// The last number, and the appends in the order of theirs.
-    queue: Mutex<(u64, mpsc::UnboundedSender<Turn>)>,
+    queue: Mutex<Queue>,
     failure: Failure,
+}
+
+/// One lock covers both fields, so appends enter the queue in the order of their numbers.
+struct Queue {
+    last_number: u64,
+    sender: mpsc::UnboundedSender<Queued>,
 }
 
 pub struct Writers {
     client: Client,
     by_stream: Mutex<HashMap<String, Arc<OnceCell<Arc<Writer>>>>>,
-    /// By name. They only answer what is stored.
+    /// The producers of earlier attempts, by name. They append nothing, and only tell which records are stored.
     fenced: Mutex<HashMap<String, Arc<OnceCell<Producer>>>>,
 }
 
 impl Staged {
     /// Finds out what an earlier attempt has stored.
-    pub async fn new(writers: &Writers, earlier: Option<Doubt>) -> Result<Staged, Refusal> {
-        let mut earlier = earlier.unwrap_or_else(|| Doubt { id: random::u64(), ..Doubt::default() });
+    pub async fn new(writers: &Writers, earlier: Option<InDoubtWrites>) -> Result<Staged, Refusal> {
+        let mut earlier = earlier.unwrap_or_else(|| InDoubtWrites { id: random::u64(), ..InDoubtWrites::default() });
         for intent in std::mem::take(&mut earlier.intents) {
             if Box::pin(writers.has_stored(&intent)).await? {
                 earlier.stored.insert(intent.action);
@@ -121,13 +141,15 @@ impl Staged {
         if self.earlier.stored.contains(&action) {
             return Ok(std::future::ready(Ok(())).boxed());
         }
-        let (writer, (done, put)) = (writers.writer(stream).await?, oneshot::channel());
-        self.appends.lock().unwrap().push((action, writer, Append { record, done }));
+        let writer = writers.writer(stream).await?;
+        let (done, put) = oneshot::channel();
+        self.appends.lock().unwrap().push(StagedAppend { action, writer, append: Append { record, done } });
         Ok(async { Refusal::unless_dropped(put.await.map(Ok))?.await }.boxed())
     }
 
-    pub fn dispatch(&self, parcel: Parcel) -> Receipt {
-        let (job, receipt) = Job::new(Parcel { id: (parcel.message.qos == 2).then_some(self.earlier.id), ..parcel });
+    pub fn dispatch(&self, envelope: Envelope) -> Receipt {
+        let id = (envelope.message.qos == 2).then_some(self.earlier.id);
+        let (job, receipt) = Job::new(Envelope { id, ..envelope });
         self.jobs.lock().unwrap().push(job);
         receipt
     }
@@ -136,34 +158,43 @@ impl Staged {
         self.appends.lock().unwrap().len()
     }
 
-    /// Other connections' later records wait until the result is released.
-    pub fn number(&self) -> (Doubt, Numbered) {
-        let (mut doubt, mut verdicts) = (self.earlier.clone(), Vec::new());
-        for (action, writer, Append { record, done }) in self.appends.lock().unwrap().drain(..) {
-            let (mut queue, (verdict, is_saved)) = (writer.queue.lock().unwrap(), oneshot::channel());
-            queue.0 += 1;
-            let (number, hash_key) = (queue.0, HashKey::of_partition_key(record.partition_key()).to_string());
-            doubt.intents.push(Intent {
+    /// Numbers and queues the records. The later records of other connections wait until the caller releases these.
+    pub fn number(&self) -> (InDoubtWrites, Numbered) {
+        let mut in_doubt = self.earlier.clone();
+        let mut save_results = Vec::new();
+        for StagedAppend { action, writer, append: Append { record, done } } in self.appends.lock().unwrap().drain(..) {
+            let mut queue = writer.queue.lock().unwrap();
+            queue.last_number += 1;
+            let number = queue.last_number;
+            in_doubt.intents.push(Intent {
                 action,
                 stream: writer.stream.clone(),
                 producer: writer.name.clone(),
                 number,
-                hash_key,
+                hash_key: HashKey::of_partition_key(record.partition_key()).to_string(),
             });
-            let _ = queue.1.send((Append { record: record.number(number), done }, is_saved)); // its receipt fails
-            verdicts.push(verdict);
+            let (save_result, is_saved) = oneshot::channel();
+            let append = Append { record: record.number(number), done };
+            // If the producer has ended, this drops `done`, and so the append's receipt fails.
+            let _ = queue.sender.send(Queued { append, is_saved });
+            save_results.push(save_result);
         }
-        (doubt, Numbered { verdicts, jobs: std::mem::take(&mut self.jobs.lock().unwrap()) })
+        let jobs = std::mem::take(&mut *self.jobs.lock().unwrap());
+        (in_doubt, Numbered { save_results, jobs })
     }
 }
 
 impl Numbered {
-    /// If the numbers are not saved, they must never be.
+    /// Lets the writes proceed, or cancels them. Pass `false` only if the session can never have these numbers.
     pub fn release(self, gateway: &Gateway, is_saved: bool) {
-        for verdict in self.verdicts {
-            let _ = verdict.send(is_saved);
+        for save_result in self.save_results {
+            let _ = save_result.send(is_saved);
         }
-        self.jobs.into_iter().filter(|_| is_saved).for_each(|job| gateway.dispatcher.submit(job));
+        if is_saved {
+            for job in self.jobs {
+                gateway.dispatcher.submit(job);
+            }
+        }
     }
 }
 
@@ -172,7 +203,8 @@ impl Writers {
         Writers { client, by_stream: Mutex::default(), fenced: Mutex::default() }
     }
 
-    /// It is open before a session names it. Otherwise it could open after another gateway has fenced it.
+    /// Returns the stream's writer. Its producer is open before a session names it: otherwise it could open after another
+    /// gateway has fenced it.
     async fn writer(&self, stream: &str) -> Result<Arc<Writer>, Refusal> {
         let slot = {
             let mut by_stream = self.by_stream.lock().unwrap();
@@ -185,10 +217,13 @@ impl Writers {
             slot.clone()
         };
         let start = || async {
-            let (name, failure) = (format!("gateway-{:016x}", random::u64()), Failure::default());
-            let (queue, turns) = mpsc::unbounded_channel();
-            tokio::spawn(write_in_order(self.open(stream, &name).await?, turns, failure.clone()));
-            Ok(Arc::new(Writer { stream: stream.to_owned(), name, queue: Mutex::new((0, queue)), failure }))
+            let name = format!("gateway-{:016x}", random::u64());
+            let producer = self.open(stream, &name).await?;
+            let failure = Failure::default();
+            let (sender, receiver) = mpsc::unbounded_channel();
+            tokio::spawn(write_in_order(producer, receiver, failure.clone()));
+            let queue = Mutex::new(Queue { last_number: 0, sender });
+            Ok(Arc::new(Writer { stream: stream.to_owned(), name, queue, failure }))
         };
         slot.get_or_try_init(start).await.cloned()
     }
@@ -217,14 +252,15 @@ impl Writers {
     }
 }
 
-async fn write_in_order(producer: Producer, mut turns: mpsc::UnboundedReceiver<Turn>, failure: Failure) {
-    while let Some((Append { record, done }, is_saved)) = turns.recv().await {
+async fn write_in_order(producer: Producer, mut queue: mpsc::UnboundedReceiver<Queued>, failure: Failure) {
+    while let Some(Queued { append: Append { record, done }, is_saved }) = queue.recv().await {
         let Ok(is_saved) = is_saved.await else { break };
         if !is_saved {
             continue;
         }
         let Ok(permit) = producer.reserve(&record).await else { break };
-        let (put, failure) = (permit.put(record), failure.clone());
+        let put = permit.put(record);
+        let failure = failure.clone();
         let receipt = async move {
             let result = put.await.map(drop).map_err(|failed| to_refusal(failed.into()));
             result.inspect_err(|refusal| drop(failure.set((Instant::now(), refusal.clone()))))
@@ -232,7 +268,7 @@ async fn write_in_order(producer: Producer, mut turns: mpsc::UnboundedReceiver<T
         let _ = done.send(receipt.boxed());
     }
     let _ = failure.set((Instant::now(), Refusal::Unavailable("the producer has ended".into())));
-    drop(turns);
+    drop(queue);
     producer.close().await;
 }
 
