@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use braid_client::{Client, ProducerOptions, PutRecord, StreamSettings};
 use braid_devices::authority::{Authority, Credentials, fingerprint};
+use braid_devices::credentials;
 use braid_devices::policy::ALL_TOPICS;
 use braid_devices::registry::{Registry, Thing};
 use braid_devices::rule::{RuleSpec, Target};
@@ -185,15 +186,16 @@ async fn register(client: &Client, count: usize, with_keys: usize) -> Result<Fle
         for number in first..count.min(first + THINGS_PER_BATCH) {
             let name = format!("sensor-{number:06}");
             let credentials = (number < with_keys).then(|| authority.certify_thing(&name)).transpose()?;
-            let certificate =
-                Some(credentials.as_ref().map_or_else(|| fingerprint(name.as_bytes()), |it| it.fingerprint.clone()));
+            let id =
+                credentials.as_ref().map_or_else(|| fingerprint(name.as_bytes()), |files| files.fingerprint.clone());
+            let issued = credentials::Credentials::Active(vec![credentials::Credential::Issued(id)]);
             let update = Request::new(&name, None, Operation::Update)?;
             let state = format!(
                 r#"{{"state":{{"desired":{{"on":true}},"reported":{{"on":false,"firmware":"1.4.2","hours":{number}}}}}}}"#
             );
             let shadow =
                 update.apply(None, state.as_bytes(), braid_devices::now_s()).0.ok_or("the shadow is refused")?;
-            let thing = Thing { certificate, policy: Some(ALL_TOPICS.into()), ..Thing::default() };
+            let thing = Thing { credentials: issued, policy: Some(ALL_TOPICS.into()), ..Thing::default() };
             writes.extend([Write::put(&name, &thing), Write::put(&update.key(), &shadow)]);
             things.extend(credentials.map(|credentials| (name, credentials)));
         }

@@ -14,7 +14,7 @@ const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).unwrap();
 /// A later version may use more, but a corrupt hash must not occupy a thread for long.
 const ITERATIONS_MAX: u32 = 2_000_000;
 
-#[derive(Clone)]
+#[derive(Clone, PartialEq)]
 pub struct PasswordHash(pub(crate) String);
 
 pub fn check_password(password: &str) -> Result<(), String> {

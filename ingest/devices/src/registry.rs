@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use ts_rs::TS;
 
 use crate::authority::Authority;
-use crate::credentials::CredentialChange;
+use crate::credentials::{CredentialChange, Credentials};
 use crate::features::{self, Features};
 use crate::retained::{self, Usage};
 use crate::rule::{Rule, RulePayload, RuleSpec};
@@ -37,9 +37,8 @@ const ATTRIBUTES_BYTES_MAX: usize = 2_048;
 /// Its JSON is short, because 100,000 of them must fit into an account's tables.
 #[derive(Clone, Default, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Thing {
-    /// Its [credentials](crate::credentials); most often one fingerprint. `None`: revoked.
-    #[serde(rename = "cert")]
-    pub certificate: Option<String>,
+    #[serde(default, rename = "cert")]
+    pub credentials: Credentials,
     #[serde(rename = "created")]
     pub created_s: u64,
     #[serde(rename = "seen")]
@@ -68,7 +67,7 @@ impl Thing {
     pub fn summary(&self, name: &str) -> ThingSummary {
         ThingSummary {
             name: name.to_owned(),
-            revoked: self.certificate.is_none(),
+            revoked: self.is_revoked(),
             certificate_id: self.certificates().pop().map(str::to_owned),
             policy: self.policy.clone(),
             attributes: self.attributes.clone(),
@@ -87,8 +86,7 @@ impl Thing {
     /// Does not check that the policy exists.
     pub fn changed(mut self, change: &ThingChange) -> Result<Thing, RegistryError> {
         self.policy = change.policy.clone().unwrap_or(self.policy);
-        self.certificate = change.certificate.clone().unwrap_or(self.certificate);
-        change.credentials.iter().try_for_each(|change| self.change_credentials(change))?;
+        change.credentials.iter().try_for_each(|change| self.credentials.change(change))?;
         self.attributes.extend(change.attributes.iter().cloned());
         self.attributes.retain(|_, value| !value.is_empty());
         let bytes: usize = self.attributes.iter().map(|(key, value)| key.len() + value.len()).sum();
@@ -199,8 +197,6 @@ pub struct ThingChange {
     pub attributes: Vec<(String, String)>,
     pub policy: Option<Option<String>>,
     pub silent_after_s: Option<Option<u64>>,
-    /// Replaces all credentials.
-    pub certificate: Option<Option<String>>,
     pub credentials: Vec<CredentialChange>,
 }
 
@@ -340,9 +336,9 @@ impl Registry {
         if let Some(Some(policy)) = &change.policy {
             self.require_policy(policy).await?;
         }
-        let before = thing.credentials().count();
+        let before = thing.credentials.list().len();
         let thing = thing.changed(change)?;
-        if thing.credentials().count() > before.max(1) {
+        if thing.credentials.list().len() > before.max(1) {
             self.refuse_old_gateways("would lock out a thing with two credentials").await?;
         }
         Ok(thing)
@@ -360,7 +356,11 @@ impl Registry {
     pub async fn delete_thing(&self, name: &str) -> Result<(), RegistryError> {
         self.require::<Thing>(name).await?;
         self.retire_name(name).await?;
-        let revoke = ThingChange { certificate: Some(None), silent_after_s: Some(None), ..ThingChange::default() };
+        let revoke = ThingChange {
+            credentials: vec![CredentialChange::Revoke],
+            silent_after_s: Some(None),
+            ..ThingChange::default()
+        };
         match self.update_thing(name, &revoke).await {
             // It is unreadable, or the table has no room.
             Err(RegistryError::Table(TableError::Refused(_))) => {

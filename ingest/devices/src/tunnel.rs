@@ -100,8 +100,10 @@ impl Registry {
     }
 
     async fn require_active(&self, thing: &str) -> Result<(), RegistryError> {
-        let credentials = self.get::<Thing>(thing).await?.document.certificate;
-        credentials.map(drop).ok_or_else(|| RegistryError::Refused(format!("{thing} is revoked")))
+        if self.get::<Thing>(thing).await?.document.is_revoked() {
+            return Err(RegistryError::Refused(format!("{thing} is revoked")));
+        }
+        Ok(())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Things, their shadows, rules, jobs and gateways; revoking a thing.
 
+use braid_devices::credentials::CredentialChange;
 use braid_devices::jobs::{Job, JobSummary};
 use braid_devices::registry::{
     ClientIdConflict, GatewayReport, Registry, RegistryError, Thing, ThingChange, ThingSummary,
@@ -112,7 +113,8 @@ pub async fn create(User(client): User, Json(edit): Json<Edit>) -> Reply<[(Strin
     braid_devices::topic::check_name(name).map_err(ApiError::invalid)?;
     let authority = registry.prepare().await?;
     let issued = authority.certify_thing(name)?;
-    registry.create_thing(name, &ThingChange { certificate: Some(Some(issued.fingerprint)), ..edit.change() }).await?;
+    let credentials = vec![CredentialChange::AddIssued(issued.fingerprint)];
+    registry.create_thing(name, &ThingChange { credentials, ..edit.change() }).await?;
     Ok(Json([
         (format!("{name}.pem"), issued.certificate),
         (format!("{name}.key"), issued.key),
@@ -126,7 +128,7 @@ pub async fn update(User(client): User, Json(edit): Json<Edit>) -> Reply {
 }
 
 pub async fn revoke(User(client): User, Json(Named { name }): Json<Named>) -> Reply {
-    let revocation = ThingChange { certificate: Some(None), ..ThingChange::default() };
+    let revocation = ThingChange { credentials: vec![CredentialChange::Revoke], ..ThingChange::default() };
     Registry::new(client)?.update_thing(&name, &revocation).await?;
     done()
 }

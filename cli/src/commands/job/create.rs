@@ -123,7 +123,7 @@ impl Args {
 
     async fn targets(&self, registry: &Registry) -> Result<BTreeSet<String>, Failure> {
         for name in &self.thing {
-            if registry.get::<Thing>(name).await?.document.certificate.is_none() {
+            if registry.get::<Thing>(name).await?.document.is_revoked() {
                 return Err(Failure::new(Exit::Refused, format!("the thing {name} is revoked")));
             }
         }

@@ -208,7 +208,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             describe(&registry, &name, format).await
         }
         Command::Revoke { name, certificate_id: None, only_password: false } => {
-            registry.update_thing(&name, &ThingChange { certificate: Some(None), ..ThingChange::default() }).await?;
+            let revocation = ThingChange { credentials: vec![CredentialChange::Revoke], ..ThingChange::default() };
+            registry.update_thing(&name, &revocation).await?;
             Ok(match format {
                 Format::Json => print_json(&json!({ "thing": name, "revoked": true })),
                 Format::Table => {
@@ -270,7 +271,7 @@ pub fn print_deleted(kind: &str, name: &str, format: Format) -> Result<(), Failu
 /// Its state, when it was last seen, its rights and its attributes.
 fn cells(thing: &Thing) -> [String; 4] {
     [
-        if thing.certificate.is_some() { "active" } else { "revoked" }.into(),
+        if thing.is_revoked() { "revoked" } else { "active" }.into(),
         thing.seen_s.map_or("never".into(), |seen_s| utc(seen_s * 1000)),
         thing.policy.clone().unwrap_or("(own topics)".into()),
         Vec::from_iter(thing.attributes.iter().map(|(key, value)| escaped(&format!("{key}={value}")))).join(" "),

@@ -150,7 +150,7 @@ impl Job {
 
 impl Selector {
     pub fn matches(&self, thing: &Thing) -> bool {
-        thing.certificate.is_some() && self.0.iter().all(|(key, value)| thing.attributes.get(key) == Some(value))
+        !thing.is_revoked() && self.0.iter().all(|(key, value)| thing.attributes.get(key) == Some(value))
     }
 }
 

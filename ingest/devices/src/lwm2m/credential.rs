@@ -9,7 +9,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
 use ring::hkdf::{HKDF_SHA256, Salt};
 
 use crate::authority::Authority;
-use crate::registry::{RegistryError, Thing};
+use crate::registry::RegistryError;
 
 pub(crate) const SCHEME: &str = "lwm2m:";
 const PSK: &str = "lwm2m:psk:";
@@ -21,12 +21,6 @@ impl Credential {
     /// Admits anybody who gives the thing's name on the port without DTLS.
     pub fn plain() -> Credential {
         Credential("lwm2m:plain".into())
-    }
-}
-
-impl Thing {
-    pub fn lwm2m_credential(&self) -> Option<Credential> {
-        self.credentials().find(|word| word.starts_with(SCHEME)).map(|word| Credential(word.into()))
     }
 }
 

@@ -110,7 +110,7 @@ async fn authorize(gateway: &Gateway, head: &Parts) -> Result<Option<(String, Jo
     let file =
         pending.and_then(|found| found.job.file).filter(|file| files::is_signed(file, thing, expires, &signature));
     let Some(file) = file else { return Ok(None) };
-    let is_active = gateway.table().thing(thing).await?.is_some_and(|stored| stored.document.certificate.is_some());
+    let is_active = gateway.table().thing(thing).await?.is_some_and(|stored| !stored.document.is_revoked());
     Ok(is_active.then(|| (thing.to_owned(), file)))
 }
 

@@ -151,7 +151,7 @@ impl Rollout {
         self.next_turn_ms = Some(turn_ms + due.len() as f64 * interval_ms);
         let is_target = |thing: &Thing| match &job.follows {
             Some(selector) => selector.matches(thing),
-            None => thing.certificate.is_some(),
+            None => !thing.is_revoked(),
         };
         for names in due.chunks(WRITES_MAX / 2) {
             let things = term.gateway.table().get_many::<Thing>(names).await?.readable;

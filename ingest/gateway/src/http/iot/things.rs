@@ -24,8 +24,8 @@ struct AttributePayload {
 pub async fn create(call: &Call<'_>) -> Reply {
     let payload: AttributePayload = call.optional("attributePayload")?.unwrap_or_default();
     // It has no credentials yet, but it is not revoked.
-    let certificate = Some(Some(String::new()));
-    let change = ThingChange { attributes: Vec::from_iter(payload.attributes), certificate, ..ThingChange::default() };
+    let credentials = vec![CredentialChange::Activate];
+    let change = ThingChange { attributes: Vec::from_iter(payload.attributes), credentials, ..ThingChange::default() };
     match call.registry.create_thing(&call.name, &change).await {
         Err(RegistryError::Refused(_)) => {
             if get(call).await?.attributes != Thing::default().changed(&change)?.attributes {
