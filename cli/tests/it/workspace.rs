@@ -39,13 +39,13 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         ],
         &[],
     ),
-    ("braid-devices", &["braid-aws", "braid-client", "braid-tables", "braid-stream", "braid-env"], &[]),
+    ("braid-devices", &["braid-aws", "braid-client", "braid-table-client", "braid-stream", "braid-env"], &[]),
     (
         "braid-gateway",
         &[
             "braid-aws",
             "braid-client",
-            "braid-tables",
+            "braid-table-client",
             "braid-devices",
             "braid-env",
             "braid-program",
@@ -77,18 +77,20 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
             "braid-transport",
             "braid-probe",
         ],
-        &["braid-client"],
+        &["braid-client", "braid-schema"],
     ),
     ("braid-agent", &["braid-client", "braid-stream", "braid-env", "braid-program"], &[]),
     ("braid-backup", &["braid-client", "braid-node", "braid-log", "braid-stream", "braid-env", "braid-probe"], &[]),
     ("braid-sql", &["braid-schema", "braid-client", "braid-duckdb", "braid-stream", "braid-env"], &[]),
-    ("braid-tables", &["braid-aws", "braid-client", "braid-env"], &[]),
+    ("braid-table-client", &["braid-aws", "braid-client", "braid-env"], &[]),
+    ("braid-tables", &["braid-client", "braid-env", "braid-table-client"], &[]),
     (
         "braid-admin",
         &[
             "braid-schema",
             "braid-client",
             "braid-devices",
+            "braid-duckdb",
             "braid-pipeline",
             "braid-proto",
             "braid-stream",
@@ -227,6 +229,22 @@ fn dependencies_point_one_way() {
         }
     }
     assert!(wrong.is_empty(), "\n{}", wrong.join("\n"));
+}
+
+/// `admin/` serves operators, and lies above the programs that carry records. No row of [`ALLOWED`] can change that.
+#[test]
+fn ingest_uses_nothing_of_admin() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the workspace");
+    let is_in = |path: &str, folder: &str| Path::new(path).starts_with(root.join(folder));
+    let mut packages = packages();
+    packages.retain(|package| is_in(text(package, "manifest_path"), "ingest"));
+    assert!(!packages.is_empty());
+    for package in &packages {
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let path = text(dependency, "path");
+            assert!(!is_in(path, "admin"), "{} uses {path}", text(package, "name"));
+        }
+    }
 }
 
 /// Users of the client compile no C++ and need no libclang (docs/use/rust.md).

@@ -17,7 +17,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use braid_client::Client;
 use braid_env::random;
-use braid_tables::{BATCH_MAX, CallError, Tables};
+use braid_table_client::{BATCH_MAX, CallError, Tables};
 use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

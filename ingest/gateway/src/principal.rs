@@ -9,7 +9,7 @@ use braid_devices::jobs;
 use braid_devices::policy::{ALL_TOPICS, Action, Subject, owns};
 use braid_devices::registry::Thing;
 use braid_devices::table::{Table, TableError};
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use braid_devices::now_s;
 use braid_devices::retained::{KIND, Usage, cost, name};
 use braid_devices::table::{Document, Stored, TableError, Write};
 use braid_devices::topic::matches;
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::gateway::Gateway;

@@ -15,7 +15,7 @@ use braid_devices::rule::{Rule, RuleSpec};
 use braid_devices::sql::outline::{self, Topics};
 use braid_devices::table::{Revision, Table, Tag};
 use braid_devices::topic::{direct_to_rule, matches};
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};

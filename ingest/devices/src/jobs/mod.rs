@@ -24,7 +24,7 @@ const NAME_BYTES_MAX: usize = 64;
 /// Gateways read all jobs after each change of one.
 const JOBS_MAX: usize = 500;
 /// One batch reads the jobs of a thing's pending executions.
-const ACTIVE_JOBS_MAX: usize = braid_tables::BATCH_MAX;
+const ACTIVE_JOBS_MAX: usize = braid_table_client::BATCH_MAX;
 /// A job's targets share a partition.
 const TARGETS_BYTES_MAX: usize = 32 << 20;
 const TARGETS_PER_ITEM: usize = 400;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use braid_env::random;
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 
 use super::{Document, Stored, Table, TableError, Write};
 

@@ -11,7 +11,7 @@ pub mod topics;
 
 use braid_devices::jobs::Job;
 use braid_devices::jobs::execution::{self, Execution, Rejection, Status, Update};
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 
 use crate::gateway::Gateway;
 use crate::refusal::Refusal;

@@ -12,7 +12,7 @@ use braid_devices::jobs::execution::{Change, Fence, GROUPS};
 use braid_devices::registry::Thing;
 use braid_devices::table::{Document, Revision, Stored, Table, TableError, Tag, Write};
 use braid_devices::{new_uuid, now_s};
-use braid_tables::BATCH_MAX;
+use braid_table_client::BATCH_MAX;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
