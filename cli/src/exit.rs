@@ -7,6 +7,7 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
+use braid_admin::options::OptionsError;
 use braid_client::{Error, ErrorKind, Reason};
 use serde_json::{Value, json};
 
@@ -181,6 +182,17 @@ impl From<braid_admin::Error> for Failure {
                 .hint("It continues when the workers do. Repeating this command is safe."),
             Admin::TooNew(_) => Failure::failed(message).hint("Use the version of `braid` that the nodes run."),
             _ => Failure::failed(message),
+        }
+    }
+}
+
+impl From<OptionsError> for Failure {
+    fn from(error: OptionsError) -> Failure {
+        match error {
+            OptionsError::Invalid { message, hint } => {
+                Failure { hint: hint.map(String::from), ..Failure::usage(message) }
+            }
+            OptionsError::Failed(error) => error.into(),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use braid_admin::options::OptionsError;
 use braid_client::{Error, ErrorKind, Reason};
 use serde::Serialize;
 use ts_rs::TS;
@@ -82,6 +83,16 @@ impl From<braid_admin::Error> for ApiError {
             _ => Cause::Internal,
         };
         ApiError::new(cause, error)
+    }
+}
+
+impl From<OptionsError> for ApiError {
+    fn from(error: OptionsError) -> ApiError {
+        match error {
+            // A form's field has the name of its flag, without the dashes.
+            OptionsError::Invalid { message, .. } => ApiError::invalid(message.trim_start_matches("--")),
+            OptionsError::Failed(error) => error.into(),
+        }
     }
 }
 

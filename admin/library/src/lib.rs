@@ -37,6 +37,8 @@ pub mod resources;
 #[doc(hidden)]
 pub mod drafts;
 #[doc(hidden)]
+pub mod options;
+#[doc(hidden)]
 pub mod programs;
 #[doc(hidden)]
 pub mod scan;
@@ -44,5 +46,7 @@ pub mod scan;
 pub mod schemas;
 #[doc(hidden)]
 pub mod text;
+#[doc(hidden)]
+pub mod units;
 
 pub use error::Error;

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 
 use braid_admin::text::counted;
 use braid_client::{Client, Reason};
+use braid_pipeline::harm::{Harm, TableChange};
 use braid_pipeline::{Query, Spec};
 use braid_schema::json::{members, string};
 use braid_schema::text::TextTally;
-use braid_schema::{Field, Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Scalar, Schema, Type};
+use braid_schema::{Proposal, REFERENCE_BYTES_MAX, ReferenceTable, Scalar, Schema, Type};
 use serde_json::json;
 
 use super::documents;
@@ -71,36 +72,25 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
         Command::Set(set) => set.run(&client, format).await,
         Command::List => documents::list(&client.references(), "table", format).await,
         Command::Delete { name } => {
-            if let Some((query, _)) = readers(&client, &name, format).await?.first() {
-                return Err(Failure::new(
-                    Exit::Refused,
-                    format!("query {query} reads {name}: change or delete it first"),
-                ));
-            }
-            documents::delete(&client.references(), "reference table", &name, format).await
+            let change = TableChange { name: &name, old: None, new: None, has_namesake_stream: false };
+            check(&client, &change, false, format).await?;
+            documents::delete(&client.references().refuse_harm(true), "reference table", &name, format).await
         }
     }
 }
 
 impl Set {
     async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
-        let (name, (objects, is_csv)) = (&self.name, self.read()?);
+        let name = &self.name;
+        let (objects, is_csv) = self.read()?;
         let old = client.references().get(name).await?;
-        if old.is_none() && client.list_shards(name).await.is_ok() {
-            return Err(Failure::new(Exit::Refused, format!("in SQL, {name} means the stream: choose another name")));
-        }
-        let before = old.as_ref().and_then(|old| ReferenceTable::decode_schema(&old.body).ok()).unwrap_or_default();
+        let old_columns = old.as_ref().map(|old| ReferenceTable::decode_schema(&old.body).unwrap_or_default());
         let (table, body) = self
-            .table(&objects, is_csv, before.clone())
+            .table(&objects, is_csv, old_columns.clone().unwrap_or_default())
             .map_err(|reason| Failure::usage(format!("{}: {reason}", self.file.display())))?;
-        for (query, sql) in readers(client, name, format).await?.iter().filter(|_| !self.force) {
-            let is_lost = |field: &&Field| table.schema.position(&field.name).is_none() && has_word(sql, &field.name);
-            if let Some(field) = before.fields.iter().find(is_lost) {
-                let message = format!("the file has no column {:?}, which query {query} names", field.name);
-                return Err(Failure::new(Exit::Refused, message)
-                    .hint("Update the query first. With --force, it may read nulls there."));
-            }
-        }
+        let has_namesake_stream = old.is_none() && client.list_shards(name).await.is_ok();
+        let change = TableChange { name, old: old_columns, new: Some(table.schema.clone()), has_namesake_stream };
+        check(client, &change, self.force, format).await?;
         for column in self.numbers_as_text(&table) {
             let advice = "correct its values, or give --null or --schema";
             print_warning(
@@ -108,7 +98,7 @@ impl Set {
                 format,
             );
         }
-        let version = documents::replace(&client.references(), name, old, body).await?;
+        let version = documents::replace(&client.references().refuse_harm(!self.force), name, old, body).await?;
         let line = format!(
             "Stored version {version} of {name}, with {}: {}",
             counted(objects.len() as u64, "row"),
@@ -127,7 +117,8 @@ impl Set {
         let file = BufReader::new(documents::open(&self.file).map_err(failed)?);
         let (options, text) =
             TextOptions::for_table(file, self.encoding, self.delimiter, self.skip_lines).map_err(failed)?;
-        let (mut objects, mut bytes) = (Vec::new(), 0);
+        let mut objects = Vec::new();
+        let mut bytes = 0;
         options.read(text, &Keys::Position, &mut |item| {
             bytes += item.data.len();
             if bytes > REFERENCE_BYTES_MAX {
@@ -173,7 +164,8 @@ impl Set {
 
     /// A column keeps its type, so that queries keep working. Also returns the stored form.
     fn table(&self, objects: &[String], is_csv: bool, before: Schema) -> Result<(ReferenceTable, Vec<u8>), String> {
-        let (mut proposal, given) = (Proposal::default(), self.schema.clone().unwrap_or_default());
+        let mut proposal = Proposal::default();
+        let given = self.schema.clone().unwrap_or_default();
         objects.iter().try_for_each(|object| proposal.observe(object, is_csv))?;
         let mut schema = if objects.is_empty() {
             self.schema.clone().ok_or("it has no rows: for an empty table, give --schema")?
@@ -200,29 +192,38 @@ impl Set {
     }
 }
 
-/// The names and the SQL of the queries that read a table. Warns if the caller can't see all queries.
-async fn readers(client: &Client, table: &str, format: Format) -> Result<Vec<(String, String)>, Failure> {
-    let (queries, mut is_partial) = match client.resources(Query::KIND).list().await {
+/// Words the first harm that the caller can see. The node checks again, with all queries, unless it is of 0.2.0.
+async fn check(client: &Client, change: &TableChange<'_>, force: bool, format: Format) -> Result<(), Failure> {
+    for harm in change.harms(&visible_queries(client, change.name, format).await?) {
+        let refusal = Failure::new(Exit::Refused, harm.to_string());
+        match harm {
+            Harm::ColumnInUse { .. } if force => {}
+            Harm::ColumnInUse { .. } => {
+                return Err(refusal.hint("Update the query first. With --force, it may read nulls there."));
+            }
+            _ => return Err(refusal),
+        }
+    }
+    Ok(())
+}
+
+/// Returns the names and the specs of the queries. Warns if the caller can't see all of them.
+async fn visible_queries(client: &Client, table: &str, format: Format) -> Result<Vec<(String, Query)>, Failure> {
+    let (listed, mut is_partial) = match client.resources(Query::KIND).list().await {
         Err(error) if error.reason() == Some(Reason::PermissionDenied) => (Vec::new(), true),
         listed => (listed?, false),
     };
-    let mut readers = Vec::new();
-    for query in queries {
-        match Query::from_bytes(&query.spec).ok().filter(|_| !query.spec.is_empty()) {
-            Some(spec) if spec.references.iter().any(|name| name == table) => readers.push((query.name, spec.sql)),
-            Some(_) => {}
-            None => is_partial = true,
+    let mut queries = Vec::new();
+    for query in listed {
+        match Query::from_bytes(&query.spec) {
+            Ok(spec) if !query.spec.is_empty() => queries.push((query.name, spec)),
+            _ => is_partial = true,
         }
     }
     if is_partial {
-        print_warning(&format!("some queries can't be examined, so it is unknown whether they read {table}"), format);
+        let warning =
+            format!("some queries can't be examined, and nodes of 0.2.0 don't check whether they read {table}");
+        print_warning(&warning, format);
     }
-    Ok(readers)
-}
-
-fn has_word(sql: &str, name: &str) -> bool {
-    let words = |text: &str| {
-        format!(" {} ", text.to_lowercase().replace(|mark: char| !mark.is_alphanumeric() && mark != '_', " "))
-    };
-    words(sql).contains(&words(name))
+    Ok(queries)
 }

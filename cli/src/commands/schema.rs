@@ -7,6 +7,7 @@ use braid_admin::resources::spec_json;
 use braid_admin::schemas::{self, Preview, Version};
 use braid_admin::text::counted;
 use braid_client::Client;
+use braid_pipeline::harm::{self, Harm};
 use braid_schema::{Declaration, Envelope, Format as RecordFormat, Proposal, Schema};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use serde::de::DeserializeOwned;
@@ -131,17 +132,19 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
 
 impl Set {
     async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
-        let (stream, stored) = (&self.stream, client.schemas().get(&self.stream).await?);
-        let old =
-            stored.as_ref().map(|stored| Declaration::parse(&stored.body)).transpose().map_err(Failure::failed)?;
+        let stream = &self.stream;
+        let stored = client.schemas().get(stream).await?;
+        let version = stored.as_ref().map_or(0, |stored| stored.version);
+        let revision = stored.as_ref().map_or(0, |stored| stored.revision);
+        let old = stored.map(|stored| Declaration::parse(&stored.body)).transpose().map_err(Failure::failed)?;
         let new = self.declaration(old.as_ref())?;
-        let conflicts = old.as_ref().map_or(Ok(Vec::new()), |old| new.conflicts_with(old)).map_err(Failure::usage)?;
+        let harm = old.as_ref().and_then(|old| harm::of_schema_change(version, old, &new));
+        let conflicts = if let Some(Harm::IncompatibleSchema { conflicts, .. }) = &harm { &conflicts[..] } else { &[] };
         let records = schemas::sample(client, stream)
             .await
             .or_else(|error| if self.force { Ok(Vec::new()) } else { Err(error) })?;
         let preview = Preview::new(&schemas::decoder(&new)?, &records);
         report(stream, &preview, format);
-        let (version, revision) = stored.map_or((0, 0), |stored| (stored.version, stored.revision));
         let is_same = old.as_ref() == Some(&new);
         if self.dry_run {
             let rows = Vec::from_iter(preview.examples.iter().map(|row| escaped(row))).join("\n");
@@ -152,18 +155,19 @@ impl Set {
             .map(|old| schemas::decoder(&old))
             .transpose()?
             .map_or(preview.rows, |old| Preview::new(&old, &records).fitting);
-        let refusal = if conflicts.is_empty() {
-            (preview.fitting < expected).then(|| "stored records don't fit the schema".to_owned())
-        } else {
-            Some(format!("it is not compatible with version {version}: {}", conflicts.join("; ")))
+        let refusal = match &harm {
+            Some(harm) => Some(harm.to_string()),
+            None => (preview.fitting < expected).then(|| "stored records don't fit the schema".to_owned()),
         };
-        if let Some(refusal) = refusal.filter(|_| !self.force) {
+        if let Some(refusal) = refusal
+            && !self.force
+        {
             return Err(Failure::new(Exit::Refused, refusal).hint("Nothing was stored. --force stores it anyway."));
         }
         if self.dry_run {
             return Ok(());
         }
-        client.schemas().put(stream, revision, new.to_json().into()).await?;
+        client.schemas().refuse_harm(!self.force).put(stream, revision, new.to_json().into()).await?;
         let version = version + u64::from(!is_same);
         let line = format!(
             "{} version {version} of the schema of {stream}.",

@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use braid_admin::options::{Reset, clear, set};
 use braid_client::{Client, LimitSettings, Reason, StreamMode, StreamSettings};
 use braid_pipeline::{Source, Spec, TableName};
 use braid_stream::limits::{RECORD_BYTES_CEILING, SHARDS_ON_DEMAND};
 
-use super::resource::edit::{self, Creation, Reset, Settings, clear, set, with_default_user};
+use super::resource::edit::{self, Creation, Settings, with_default_user};
 use super::resource::{self, Verb, resolve, secrets};
 use crate::connect::Endpoints;
 use crate::exit::Failure;

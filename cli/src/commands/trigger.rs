@@ -2,10 +2,12 @@
 
 use std::path::PathBuf;
 
+use braid_admin::options::{Reset, clear, set};
+use braid_admin::units::parse_ms;
 use braid_pipeline::{Handler, Spec, Trigger};
 
 use super::get::Start;
-use super::resource::edit::{self, Creation, Reset, Settings, clear, parse_ms, set};
+use super::resource::edit::{self, Creation, Settings};
 use super::resource::secrets::Source;
 use super::resource::{self, Verb};
 use crate::connect::Endpoints;

@@ -1,5 +1,12 @@
 //! Quantities and tags as people type and read them.
 
-pub mod size;
-pub mod tag;
 pub mod time;
+
+pub mod size {
+    pub use braid_admin::text::bytes_text;
+    pub use braid_admin::units::parse_bytes;
+}
+
+pub mod tag {
+    pub use braid_admin::units::parse_tag;
+}

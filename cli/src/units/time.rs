@@ -9,12 +9,10 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 pub use braid_admin::text::{age_text, duration_text, utc};
+pub use braid_admin::units::parse_duration;
 use braid_client::Position;
 use braid_env::time::{from_unix_ms, wall_ms};
 use chrono::DateTime;
-
-/// A thousand years: adding it to any clock does not overflow.
-const DURATION_MAX: Duration = Duration::from_secs(1_000 * 366 * 86_400);
 
 /// A point in time from the command line, in milliseconds since the Unix epoch.
 #[derive(Copy, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -95,22 +93,6 @@ fn parse_date(text: &str) -> Option<u64> {
         eprintln!("{} is taken as UTC. For another zone, add its offset, such as +01:00.", time.naive_utc());
     }
     Some(u64::try_from(time.timestamp_millis()).unwrap_or(0))
-}
-
-/// `500ms`, `90s`, `1h30m`, `1.5h`, `7 days`, `1w`.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
-        return Err(format!("{text:?} is ambiguous: write m for minutes, or months"));
-    }
-    // humantime would read `1 30m` as 130 minutes.
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let lacks_unit =
-        words.windows(2).any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric));
-    match humantime::parse_duration(&words.concat().to_lowercase()) {
-        Ok(duration) if duration > DURATION_MAX => Err(format!("{text:?} is longer than 1000 years")),
-        Ok(duration) if !lacks_unit && duration.subsec_nanos() % 1_000_000 == 0 => Ok(duration),
-        _ => Err(format!("{text:?} is not a duration such as 500ms, 90s, 5m, 1h30m, 1.5h or 7 days")),
-    }
 }
 
 /// A duration for which something may take: more than zero.

@@ -7,6 +7,7 @@ use braid_proto::v1;
 use braid_stream::catalog::DocumentKind;
 use bytes::Bytes;
 
+use super::resources::log_harms;
 use crate::caller::{Reason, Repeat};
 use crate::client::Client;
 use crate::error::Error;
@@ -16,6 +17,7 @@ use crate::error::Error;
 pub struct Documents {
     client: Client,
     kind: DocumentKind,
+    refuse_harm: bool,
 }
 
 /// One version of a document.
@@ -35,21 +37,27 @@ pub struct Document {
 impl Client {
     /// The declared schemas. Each has its stream's name.
     pub fn schemas(&self) -> Documents {
-        Documents { client: self.clone(), kind: DocumentKind::Schema }
+        Documents { client: self.clone(), kind: DocumentKind::Schema, refuse_harm: false }
     }
 
     /// The reference tables.
     pub fn references(&self) -> Documents {
-        Documents { client: self.clone(), kind: DocumentKind::Reference }
+        Documents { client: self.clone(), kind: DocumentKind::Reference, refuse_harm: false }
     }
 
     /// The console's dashboards.
     pub fn dashboards(&self) -> Documents {
-        Documents { client: self.clone(), kind: DocumentKind::Dashboard }
+        Documents { client: self.clone(), kind: DocumentKind::Dashboard, refuse_harm: false }
     }
 }
 
 impl Documents {
+    /// Sets whether changes that harm stored state fail with [`Reason::HarmfulChange`]. An example is the deletion of a table
+    /// that a query joins. By default they are made, and logged as warnings. Nodes of 0.2.0 don't look for harms.
+    pub fn refuse_harm(self, refuse_harm: bool) -> Documents {
+        Documents { refuse_harm, ..self }
+    }
+
     /// Returns the newest version, if there is one.
     ///
     /// Cancel-safe.
@@ -126,12 +134,19 @@ impl Documents {
     }
 
     async fn change(&self, name: &str, if_revision: u64, body: Option<Bytes>) -> Result<(), Error> {
-        let request = v1::ChangeDocumentRequest { kind: self.kind.name().into(), name: name.into(), if_revision, body };
+        let request = v1::ChangeDocumentRequest {
+            kind: self.kind.name().into(),
+            name: name.into(),
+            if_revision,
+            body,
+            refuse_harm: self.refuse_harm,
+        };
         let call = self
             .client
             .caller
             .call(Repeat::Idempotent, request, |mut node, request| async move { node.change_document(request).await });
-        call.await.map(drop)
+        log_harms(self.kind.name(), name, &call.await?.harms);
+        Ok(())
     }
 
     async fn fetch(&self, name: &str, version: Option<u64>, known_revision: u64) -> Result<Vec<Document>, Error> {

@@ -86,18 +86,27 @@ pub struct NewResource {
     pub tags: BTreeMap<String, String>,
     /// Whether it starts paused.
     pub paused: bool,
+    /// Whether a harm is refused, as for a [`ResourceUpdate`].
+    pub refuse_harm: bool,
 }
 
 impl NewResource {
     /// A running resource without secrets and tags.
     pub fn new(spec: impl Into<Bytes>) -> NewResource {
-        NewResource { spec: spec.into(), secrets: Secrets::new(), tags: BTreeMap::new(), paused: false }
+        NewResource {
+            spec: spec.into(),
+            secrets: Secrets::new(),
+            tags: BTreeMap::new(),
+            paused: false,
+            refuse_harm: false,
+        }
     }
 
     setters! {
         secrets: Secrets,
         tags: BTreeMap<String, String>,
         paused: bool,
+        refuse_harm: bool,
     }
 }
 
@@ -111,16 +120,20 @@ pub struct ResourceUpdate {
     pub spec: Bytes,
     /// Merged into the stored secrets. An empty value removes one.
     pub secrets: Secrets,
+    /// Whether a spec that harms stored state fails with [`HarmfulChange`](crate::Reason::HarmfulChange). An example is a
+    /// query's new `_emit_at`. By default it is stored, and logged as a warning. Nodes of 0.2.0 don't look for harms.
+    pub refuse_harm: bool,
 }
 
 impl ResourceUpdate {
     /// An update that keeps the secrets.
     pub fn new(if_version: u64, spec: impl Into<Bytes>) -> ResourceUpdate {
-        ResourceUpdate { if_version, spec: spec.into(), secrets: Secrets::new() }
+        ResourceUpdate { if_version, spec: spec.into(), secrets: Secrets::new(), refuse_harm: false }
     }
 
     setters! {
         secrets: Secrets,
+        refuse_harm: bool,
     }
 }
 
@@ -157,15 +170,19 @@ impl Resources {
     /// # Errors
     /// Refused: the name is taken, the spec is invalid, or the caller lacks a right that the resource needs.
     pub async fn create(&self, name: &str, new: NewResource) -> Result<Resource, Error> {
-        let NewResource { spec, secrets, tags, paused } = new;
-        let (name, secrets, tags, token) = (name.into(), wire::secrets(secrets), wire::tags(tags), request_token());
+        let NewResource { spec, secrets, tags, paused, refuse_harm } = new;
+        let secrets = wire::secrets(secrets);
+        let tags = wire::tags(tags);
+        let token = request_token();
         let call = call!(
             self,
             Idempotent,
             create_resource,
-            CreateResourceRequest { name, spec, secrets, tags, paused, token }
+            CreateResourceRequest { name: name.into(), spec, secrets, tags, paused, token, refuse_harm }
         );
-        wire::resource(call.await?.resource, "CreateResource")
+        let response = call.await?;
+        log_harms(&self.kind, name, &response.harms);
+        wire::resource(response.resource, "CreateResource")
     }
 
     /// Replaces the spec. The caller becomes the owner.
@@ -175,11 +192,18 @@ impl Resources {
     /// # Errors
     /// Refused: [`VersionConflict`](crate::Reason::VersionConflict), the spec is invalid, or the caller lacks a right.
     pub async fn update(&self, name: &str, update: ResourceUpdate) -> Result<Resource, Error> {
-        let ResourceUpdate { if_version, spec, secrets } = update;
-        let (name, secrets, token) = (name.into(), wire::secrets(secrets), request_token());
-        let call =
-            call!(self, Idempotent, update_resource, UpdateResourceRequest { name, if_version, spec, secrets, token });
-        wire::resource(call.await?.resource, "UpdateResource")
+        let ResourceUpdate { if_version, spec, secrets, refuse_harm } = update;
+        let secrets = wire::secrets(secrets);
+        let token = request_token();
+        let call = call!(
+            self,
+            Idempotent,
+            update_resource,
+            UpdateResourceRequest { name: name.into(), if_version, spec, secrets, token, refuse_harm }
+        );
+        let response = call.await?;
+        log_harms(&self.kind, name, &response.harms);
+        wire::resource(response.resource, "UpdateResource")
     }
 
     /// Describes a resource, with every change that was acknowledged before.
@@ -272,6 +296,12 @@ fn request_token() -> String {
     format!("{:016x}{:016x}", random::u64(), random::u64())
 }
 
+pub(super) fn log_harms(kind: &str, name: &str, harms: &[String]) {
+    for harm in harms {
+        tracing::warn!("the change of {kind} {name} was made, although it is harmful: {harm}");
+    }
+}
+
 impl fmt::Debug for NewResource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NewResource")
@@ -279,6 +309,7 @@ impl fmt::Debug for NewResource {
             .field("secrets", &self.secrets.keys())
             .field("tags", &self.tags)
             .field("paused", &self.paused)
+            .field("refuse_harm", &self.refuse_harm)
             .finish()
     }
 }
@@ -289,6 +320,7 @@ impl fmt::Debug for ResourceUpdate {
             .field("if_version", &self.if_version)
             .field("spec", &self.spec)
             .field("secrets", &self.secrets.keys())
+            .field("refuse_harm", &self.refuse_harm)
             .finish()
     }
 }

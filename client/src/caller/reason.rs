@@ -124,6 +124,8 @@ reasons! {
     VersionConflict,
     /// A resource uses the stream. Delete the resource first.
     StreamInUse,
+    /// The change would harm stored state, and the caller has set `refuse_harm`. Nothing was changed.
+    HarmfulChange,
 }
 
 impl fmt::Display for Reason {

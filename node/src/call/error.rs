@@ -111,6 +111,8 @@ pub enum Reason {
     VersionConflict,
     /// A resource uses the stream. Delete the resource first.
     StreamInUse,
+    /// The change would harm stored state, and the caller has asked for a refusal.
+    HarmfulChange,
     /// Another run of the producer was opened since.
     ProducerFenced,
     /// The producer was silent for so long that its numbers are forgotten.

@@ -16,9 +16,12 @@ pub async fn change(
     call: &Call,
     message: v1::ChangeDocumentRequest,
 ) -> Result<v1::ChangeDocumentResponse, Error> {
-    let v1::ChangeDocumentRequest { kind, name, if_revision, body } = message;
-    service.documents.change_document(call, key(&kind, &name)?, if_revision, body.map(Vec::from)).await?;
-    Ok(v1::ChangeDocumentResponse {})
+    let v1::ChangeDocumentRequest { kind, name, if_revision, body, refuse_harm } = message;
+    let harms = service
+        .documents
+        .change_document(call, key(&kind, &name)?, if_revision, body.map(Vec::from), refuse_harm)
+        .await?;
+    Ok(v1::ChangeDocumentResponse { harms })
 }
 
 pub async fn get(

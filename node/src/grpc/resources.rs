@@ -17,10 +17,10 @@ pub async fn create(
     call: &Call,
     message: v1::CreateResourceRequest,
 ) -> Result<v1::CreateResourceResponse, Error> {
-    let v1::CreateResourceRequest { kind, name, spec, secrets, tags, paused, token } = message;
-    let new = NewResource { spec, secrets: from_secrets(secrets), tags: from_tags(tags), paused, token };
+    let v1::CreateResourceRequest { kind, name, spec, secrets, tags, paused, token, refuse_harm } = message;
+    let new = NewResource { spec, secrets: from_secrets(secrets), tags: from_tags(tags), paused, token, refuse_harm };
     let view = service.resources.create_resource(call, &key(&kind, &name)?, new).await?;
-    Ok(v1::CreateResourceResponse { resource: Some(to_resource(view)) })
+    Ok(v1::CreateResourceResponse { harms: view.harms.clone(), resource: Some(to_resource(view)) })
 }
 
 pub async fn update(
@@ -28,12 +28,13 @@ pub async fn update(
     call: &Call,
     message: v1::UpdateResourceRequest,
 ) -> Result<v1::UpdateResourceResponse, Error> {
-    let v1::UpdateResourceRequest { kind, name, if_version, spec, secrets, token } = message;
-    let update = ResourceUpdate { if_version, spec, secrets: from_secrets(secrets), token };
+    let v1::UpdateResourceRequest { kind, name, if_version, spec, secrets, token, refuse_harm } = message;
+    let update = ResourceUpdate { if_version, spec, secrets: from_secrets(secrets), token, refuse_harm };
     let view = service.resources.update_resource(call, &key(&kind, &name)?, update).await?;
     // The caller has just written the definition, and the audit log takes it from here.
     let v1::Resource { tags, state, workers, .. } = to_visible(service, call, view.clone());
-    Ok(v1::UpdateResourceResponse { resource: Some(v1::Resource { tags, state, workers, ..to_resource(view) }) })
+    let harms = view.harms.clone();
+    Ok(v1::UpdateResourceResponse { harms, resource: Some(v1::Resource { tags, state, workers, ..to_resource(view) }) })
 }
 
 pub async fn describe(
@@ -163,7 +164,7 @@ fn to_visible(service: &Service, call: &Call, view: ResourceView) -> v1::Resourc
 
 fn to_resource(view: ResourceView) -> v1::Resource {
     let consumer_group = view.consumer_group();
-    let ResourceView { key, resource, arn, source_arn, owner, denied, workers } = view;
+    let ResourceView { key, resource, arn, source_arn, owner, denied, workers, harms: _ } = view;
     let uid = resource.uid.to_string();
     let report = |WorkerReport { worker, version, shards, ready, waiting, waiting_since_ms }| v1::WorkerReport {
         worker,

@@ -4,12 +4,13 @@
 
 use std::sync::Arc;
 
-use braid_pipeline::check_document;
+use braid_pipeline::{check_document, harm};
 use braid_stream::catalog::{ChangeDocument, DocumentError, DocumentKey, DocumentKind, DocumentVersion};
 use braid_stream::{CatalogCommand, Level, StreamName};
 
 use super::access::AccessControl;
 use super::cluster::Cluster;
+use super::harms;
 use crate::call::{Call, Error};
 use crate::memory::Memory;
 
@@ -25,21 +26,25 @@ impl Documents {
         Documents { cluster, access, memory }
     }
 
-    /// Stores a new version of a document, or deletes the document if `body` is `None`.
+    /// Stores a new version of a document, or deletes the document if `body` is `None`. Returns the change's harms.
     pub async fn change_document(
         &self,
         call: &Call,
         key: DocumentKey,
         if_revision: u64,
         body: Option<Vec<u8>>,
-    ) -> Result<(), Error> {
+        refuse_harm: bool,
+    ) -> Result<Vec<String>, Error> {
         self.cluster.in_force(Level::DOCUMENTS).await?;
         let change = ChangeDocument { at_ms: self.cluster.agreed_ms()?, key, if_revision, body };
         change.check_size()?;
         if let Some(body) = &change.body {
             check_document(change.key.kind, body).map_err(|reason| Error::invalid("body", reason))?;
         }
-        self.cluster.at_catalog(call, CatalogCommand::ChangeDocument(change)).await
+        let found = self.cluster.current_catalog(call).await?.state(|catalog| harm::of_document(catalog, &change));
+        let harms = harms::admit(&change.key, &found, refuse_harm)?;
+        self.cluster.at_catalog(call, CatalogCommand::ChangeDocument(change)).await?;
+        Ok(harms)
     }
 
     /// A document's versions, the newest last. Only the requested version has a body, and only if the caller lacks it.

@@ -18,6 +18,7 @@ mod documents;
 mod group_loads;
 mod group_readers;
 mod groups;
+mod harms;
 mod homes;
 mod managed_groups;
 mod page;

@@ -2,7 +2,8 @@
 //!
 //! Invariant: SQL that DuckDB accepts, and that has no `SELECT STREAM`, stays as it is.
 
-use crate::tokens::{Token, tokens};
+use braid_schema::tokens::{Token, enclosing, tokens};
+
 use crate::{Position, Rewrite, SqlError};
 
 /// Replaces `STEP(…)`. The caller defines it as a macro for the window's start: unlike a column, that needs no `GROUP BY`.
@@ -151,41 +152,12 @@ impl Analytics {
     }
 }
 
-/// Checks that an update of a query with a lookback emits each row at the same time as before.
-pub fn check_emit_times(old_sql: &str, new_sql: &str) -> Result<(), &'static str> {
-    let is_same = aliased_items(old_sql, "_emit_at") == aliased_items(new_sql, "_emit_at");
-    if is_same { Ok(()) } else { Err("another _emit_at would lose or repeat rows: create a new query") }
-}
-
-/// The expressions that the SQL selects under this alias, in a form that ignores case and white space.
-fn aliased_items(sql: &str, alias: &str) -> Vec<String> {
-    let tokens = tokens(sql);
-    let ends = (1..tokens.len()).filter(|index| {
-        tokens[index - 1].is("as") && tokens[*index].text.trim_matches('"').eq_ignore_ascii_case(alias)
-    });
-    let item = |end: usize| {
-        let start =
-            enclosing(&tokens[..end]).find(|token| token.is(",") || token.is("select")).map(|token| token.offset);
-        tokens[..end].iter().filter(|token| Some(token.offset) > start).map(|token| token.text.to_lowercase()).collect()
-    };
-    ends.map(item).collect()
-}
-
 /// Whether `rest` begins with a frame such as `ROWS 2 PRECEDING`, in a window without `ORDER BY`.
 fn is_unordered_frame(before: &[Token<'_>], rest: &[Token<'_>]) -> bool {
     let bound = rest.iter().skip(1).take_while(|token| token.is_word() || token.text.starts_with('\''));
     (rest[0].is("range") || rest[0].is("rows"))
         && bound.take(5).take_while(|token| !token.is("range") && !token.is("rows")).any(|token| token.is("preceding"))
         && !enclosing(before).any(|token| token.is("order"))
-}
-
-/// The tokens back to the last open bracket, without those in inner brackets.
-fn enclosing<'a>(before: &'a [Token<'a>]) -> impl Iterator<Item = &'a Token<'a>> {
-    let depths = before.iter().rev().scan(0, |depth, token| {
-        *depth -= token.nesting();
-        (*depth >= 0).then_some((*depth, token))
-    });
-    depths.filter_map(|(depth, token)| (depth == 0).then_some(token))
 }
 
 /// Reads `INTERVAL 5 MINUTES`, with the number or both words in quotes or not. Returns its ms, and the tokens after it.

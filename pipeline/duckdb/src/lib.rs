@@ -18,9 +18,8 @@ mod rlimits;
 mod session;
 #[cfg(test)]
 mod tests;
-mod tokens;
 
-pub use analytics::{Analytics, STEP_MACRO, check_emit_times};
+pub use analytics::{Analytics, STEP_MACRO};
 pub use braid_schema::non_finite_to_null;
 pub use braid_schema::sql::identifier;
 pub use braid_schema::text::TextTally;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use braid_schema::tokens::{Token, replace, tokens};
 use serde_json::Value;
 
 use crate::quote::encoded;
-use crate::tokens::{Token, replace, tokens};
 use crate::{Error, Session, SqlError, identifier};
 
 /// Bounds the parser's time and the size of the syntax tree.

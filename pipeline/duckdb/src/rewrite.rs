@@ -4,8 +4,9 @@
 
 use std::ops::Range;
 
+use braid_schema::tokens::tokens;
+
 use crate::Position;
-use crate::tokens::tokens;
 
 #[derive(Clone, Debug)]
 pub struct Rewrite {

@@ -25,6 +25,7 @@ pub mod shape;
 pub mod sql;
 pub mod text;
 pub mod time;
+pub mod tokens;
 pub mod widen;
 
 pub use columns::{

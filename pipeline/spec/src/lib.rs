@@ -9,6 +9,8 @@ mod delivery;
 mod destination;
 mod document;
 mod failure;
+#[doc(hidden)]
+pub mod harm;
 mod iam;
 mod iceberg;
 mod kind;

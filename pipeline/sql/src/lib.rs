@@ -24,7 +24,7 @@ mod spool;
 mod statement;
 mod table;
 
-pub use braid_duckdb::{Access, Analytics, Error as DuckdbError, Limits, check_emit_times};
+pub use braid_duckdb::{Access, Error as DuckdbError, Limits};
 pub use error::Error;
 pub use live::{Live, LiveQuery, LiveResult};
 pub use relation::Relation;

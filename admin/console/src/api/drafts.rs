@@ -6,11 +6,9 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 use braid_admin::drafts;
-use braid_admin::schemas::Version;
+use braid_admin::options::{self, DeliveryOptions, NewQueryOptions, QueryOptions, Reset};
 use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
-use braid_env::time::wall_ms;
-use braid_pipeline::{Delivery, Destination, Format, Message, Query, Spec, Window, secret};
-use braid_sql::{Analytics, check_emit_times};
+use braid_pipeline::{Delivery, Message, Query, Spec, secret};
 use serde::{Deserialize, Serialize};
 use ts_rs::TS;
 
@@ -63,15 +61,12 @@ pub async fn save(State(app): App, User(client): User, Json(mut draft): Json<Dra
         let outcome = drafts::try_query(&client, &mut spec, false).await?;
         Ok((spec.encode_to_vec(), Secrets::new(), drafts::create_output(&client, &spec, &outcome).await?))
     });
-    let ((spec, secrets, notes), resources) = (checked.await?, client.resources(&draft.kind));
+    let (spec, secrets, notes) = checked.await?;
+    let resources = client.resources(&draft.kind);
     if let Some(version) = draft.version {
-        let mut update = ResourceUpdate::new(version, spec);
-        update.secrets = secrets;
-        resources.update(&draft.name, update).await?;
+        resources.update(&draft.name, ResourceUpdate::new(version, spec).secrets(secrets).refuse_harm(true)).await?;
     } else {
-        let mut new = NewResource::new(spec);
-        new.secrets = secrets;
-        resources.create(&draft.name, new).await?;
+        resources.create(&draft.name, NewResource::new(spec).secrets(secrets).refuse_harm(true)).await?;
     }
     Ok(Json(notes))
 }
@@ -86,76 +81,72 @@ impl Draft {
     }
 
     async fn query(&mut self, client: &Client) -> Result<Query, ApiError> {
-        let (mut spec, is_new, settings) =
-            (self.stored::<Query>(client).await?, self.version.is_none(), &mut self.settings);
-        let old_sql = spec.sql.clone();
-        settings.texts([("sql", &mut spec.sql), ("schema", &mut spec.schema), ("key", &mut spec.key_column)]);
-        if is_new {
-            settings.texts([("stream", &mut spec.stream), ("into", &mut spec.output_stream)]);
-            (spec.start_ms, spec.window) = (settings.start_ms()?, settings.window(&spec.sql)?);
-        }
-        if let Some(window) = &mut spec.window {
-            if window.lookback && !is_new {
-                check_emit_times(&old_sql, &spec.sql).map_err(ApiError::invalid)?;
-            }
-            settings.duration("late", &mut window.late_ms)?;
-        }
-        let version = settings.finish(&spec)?;
-        drafts::resolve_query(client, &mut spec, version, is_new).await?;
+        let mut spec = self.stored::<Query>(client).await?;
+        let is_new = self.version.is_none();
+        let options = self.settings.apply_to_query(&mut spec, is_new)?;
+        options.resolve(&mut spec, client, is_new).await?;
         Ok(spec)
     }
 
     async fn delivery(&mut self, client: &Client) -> Result<(Delivery, Secrets), ApiError> {
-        let (mut spec, is_new, settings) =
-            (self.stored::<Delivery>(client).await?, self.version.is_none(), &mut self.settings);
-        if is_new {
-            settings.texts([("stream", &mut spec.stream)]);
-            spec.start_ms = settings.start_ms()?;
-        }
-        settings.0.remove("to").map(|url| spec.set_url(&url)).transpose().map_err(ApiError::invalid)?;
-        settings.texts([("jq", &mut spec.jq)]);
-        settings.duration("every", &mut spec.interval_ms)?;
-        match &mut spec.destination {
-            Some(Destination::Files(files)) => {
-                settings.texts([
-                    ("schema", &mut files.schema),
-                    ("s3-endpoint", &mut files.endpoint),
-                    ("s3-region", &mut files.region),
-                ]);
-                if let Some(name) = settings.0.remove("format") {
-                    let format = Format::from_str_name(&format!("FORMAT_{}", name.to_ascii_uppercase()));
-                    files.set_format(format.ok_or_else(|| ApiError::invalid(format!("there is no format {name:?}")))?);
-                    files.omit_partition_columns &= files.format() == Format::Parquet;
-                }
-            }
-            Some(Destination::Postgres(postgres)) => settings.texts([("table", &mut postgres.table)]),
-            Some(Destination::OpenSearch(search)) => settings.texts([("user", &mut search.user)]),
-            Some(Destination::Http(_)) | None => {}
-        }
-        let (secrets, version) = (settings.secrets()?, settings.finish(&spec)?);
-        drafts::type_delivery(client, &mut spec, version, is_new).await?;
+        let mut spec = self.stored::<Delivery>(client).await?;
+        let is_new = self.version.is_none();
+        let secrets = self.settings.secrets()?;
+        let options = self.settings.apply_to_delivery(&mut spec, is_new)?;
+        options.resolve(&mut spec, client, is_new).await?;
         Ok((spec, secrets))
     }
 }
 
 impl Settings {
-    fn texts<const N: usize>(&mut self, fields: [(&str, &mut String); N]) {
-        for (name, field) in fields {
-            if let Some(value) = self.0.remove(name) {
-                *field = value;
-            }
-        }
+    fn apply_to_query(&mut self, spec: &mut Query, is_new: bool) -> Result<QueryOptions, ApiError> {
+        let sql = self.0.remove("sql");
+        let unset = self.take_unset(QueryOptions::RESETS);
+        let mut options = if is_new {
+            spec.stream = self.0.remove("stream").unwrap_or_default();
+            spec.output_stream = self.0.remove("into").unwrap_or_default();
+            spec.start_ms = self.start_ms()?;
+            let NewQueryOptions { window, query } = options::parse(&self.to_options())?;
+            spec.window = window.window(sql.as_deref().unwrap_or_default())?;
+            query
+        } else {
+            options::unset(spec, QueryOptions::RESETS, &unset)?;
+            options::parse(&self.to_options())?
+        };
+        options.sql = sql;
+        options.apply(spec)?;
+        options::check(spec, QueryOptions::FLAGS)?;
+        Ok(options)
     }
 
-    /// An empty text means the default.
-    fn duration(&mut self, name: &str, field: &mut Option<u64>) -> Result<(), ApiError> {
-        let Some(text) = self.0.remove(name) else { return Ok(()) };
-        let parsed = humantime::parse_duration(&text).ok().and_then(|duration| duration.as_millis().try_into().ok());
-        if parsed.is_none() && !text.is_empty() {
-            return Err(ApiError::invalid(format!("{name}: {text:?} is no duration such as 10s or 5m")));
+    fn apply_to_delivery(&mut self, spec: &mut Delivery, is_new: bool) -> Result<DeliveryOptions, ApiError> {
+        let unset = self.take_unset(DeliveryOptions::RESETS);
+        if is_new {
+            spec.stream = self.0.remove("stream").unwrap_or_default();
+            spec.start_ms = self.start_ms()?;
+        } else {
+            options::unset(spec, DeliveryOptions::RESETS, &unset)?;
         }
-        *field = parsed;
-        Ok(())
+        let options: DeliveryOptions = options::parse(&self.to_options())?;
+        options.apply(spec)?;
+        options::check(spec, DeliveryOptions::FLAGS)?;
+        Ok(options)
+    }
+
+    /// Removes the settings that the user has emptied, and returns their names. An empty text means the default.
+    fn take_unset<S>(&mut self, resets: &[(&str, Reset<S>)]) -> Vec<String> {
+        let mut names = Vec::new();
+        for (name, _) in resets {
+            if self.0.get(*name).is_some_and(String::is_empty) {
+                self.0.remove(*name);
+                names.push(name.to_string());
+            }
+        }
+        names
+    }
+
+    fn to_options(&self) -> Vec<String> {
+        self.0.iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     fn start_ms(&mut self) -> Result<Option<u64>, ApiError> {
@@ -164,22 +155,6 @@ impl Settings {
             Some("latest") => Ok(None),
             Some(_) => Err(ApiError::invalid("from: must be trim-horizon or latest")),
         }
-    }
-
-    /// Defaults to the window that SQL in Kinesis Analytics' dialect implies.
-    fn window(&mut self, sql: &str) -> Result<Option<Window>, ApiError> {
-        let analytics = Analytics::new(sql, self.0.get("time-field").map_or("", String::as_str)).ok();
-        let (mut tumble, mut lookback) =
-            analytics.map_or((None, None), |analytics| (analytics.step_ms, analytics.lookback_ms));
-        self.duration("tumble", &mut tumble)?;
-        if tumble.is_none() {
-            self.duration("lookback", &mut lookback)?;
-        }
-        Ok(tumble.or(lookback).map(|size_ms| {
-            let mut window = Window { size_ms, lookback: tumble.is_none(), ..Window::default() };
-            self.texts([("time-field", &mut window.time_field), ("time-zone", &mut window.time_zone)]);
-            window
-        }))
     }
 
     fn secrets(&mut self) -> Result<Secrets, ApiError> {
@@ -196,19 +171,59 @@ impl Settings {
         }
         Ok(secrets)
     }
+}
 
-    /// Checks the spec, and refuses the settings that it has not taken. Returns the version of the schema, if one was chosen.
-    fn finish<S: Spec + Clone>(&mut self, spec: &S) -> Result<Option<Version>, ApiError> {
-        let version = self
-            .0
-            .remove("schema-version")
-            .map(|text| text.parse())
-            .transpose()
-            .map_err(|reason| ApiError::invalid(format!("schema version: {reason}")))?;
-        spec.clone().complete(wall_ms()).map_err(ApiError::invalid)?;
-        self.0
-            .keys()
-            .next()
-            .map_or(Ok(version), |name| Err(ApiError::invalid(format!("{name} does not apply to this {}", S::KIND))))
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn settings(values: Value) -> Settings {
+        serde_json::from_value(values).unwrap()
+    }
+
+    fn refusal<T>(result: Result<T, ApiError>) -> String {
+        json!(result.err().unwrap())["message"].as_str().unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_form_changes_a_delivery_as_flags_do() {
+        let mut spec = Delivery::default();
+        let form = json!({ "stream": "s", "to": "s3://lake", "format": "parquet", "every": "1.5m", "jq": "-.a" });
+        settings(form).apply_to_delivery(&mut spec, true).unwrap();
+        assert_eq!((spec.interval_ms, &*spec.jq, spec.start_ms), (Some(90_000), "-.a", Some(0)));
+        let created = spec.clone();
+        settings(json!({ "every": "", "jq": "" })).apply_to_delivery(&mut spec, false).unwrap();
+        assert_eq!(spec, Delivery { interval_ms: None, jq: String::new(), ..created });
+        for (name, value, says) in [
+            ("every", "1h", "every: must be 0 to 900000"),
+            ("table", "t", "table applies only to postgres://"),
+            ("stream", "other", "unexpected argument"),
+            ("password-file", "secret.txt", "unexpected argument"),
+        ] {
+            let message = refusal(settings(json!({ name: value })).apply_to_delivery(&mut spec.clone(), false));
+            assert!(message.starts_with(says), "{message}");
+        }
+    }
+
+    #[test]
+    fn a_form_changes_a_query_as_flags_do() {
+        let mut spec = Query::default();
+        let sql = "SELECT _time AS _emit_at FROM s";
+        let form = json!({ "stream": "s", "into": "t", "sql": sql, "lookback": "10m", "late": "2s", "key": "" });
+        settings(form).apply_to_query(&mut spec, true).unwrap();
+        let window = spec.window.clone().unwrap();
+        assert_eq!((window.lookback, window.size_ms, window.late_ms), (true, 600_000, Some(2_000)));
+        settings(json!({ "late": "" })).apply_to_query(&mut spec, false).unwrap();
+        assert_eq!((spec.window.as_ref().unwrap().late_ms, &*spec.sql), (None, sql));
+        for (name, value, says) in [
+            ("sql", "FROM s", "another _emit_at"),
+            ("tumble", "1m", "unexpected argument"),
+            ("file", "query.sql", "unexpected argument"),
+        ] {
+            let message = refusal(settings(json!({ name: value })).apply_to_query(&mut spec.clone(), false));
+            assert!(message.starts_with(says), "{message}");
+        }
     }
 }

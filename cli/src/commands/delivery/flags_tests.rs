@@ -1,3 +1,4 @@
+use braid_admin::options::destination::{files, search};
 use clap::{CommandFactory, Parser};
 
 use super::*;

@@ -1,9 +1,6 @@
-//! `braid delivery`: its own verbs. `flags.rs` turns flags into a spec.
+//! `braid delivery`: its own verbs. `braid_admin::options` turns its flags into a spec.
 
-mod destination;
-mod files;
 mod flags;
-mod tables;
 
 use braid_pipeline::{Delivery, Spec};
 
@@ -85,8 +82,8 @@ pub struct SourceFlags {
 
 pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Result<(), Failure> {
     match command {
-        Command::Create { creation, source, flags } => {
-            flags.check_jq().await?;
+        Command::Create { creation, source, mut flags } => {
+            flags.complete().await?;
             let spec = Delivery {
                 stream: creation.stream.clone(),
                 start_ms: edit::start_ms(source.from)?,
@@ -97,8 +94,8 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             edit::create(creation, spec, &*flags, endpoints, format).await
         }
-        Command::Update(update) => {
-            update.settings.check_jq().await?;
+        Command::Update(mut update) => {
+            update.settings.complete().await?;
             edit::update(update, endpoints, format).await
         }
         Command::Resolve(args) => resolve::run(args, endpoints, format).await,
@@ -113,13 +110,5 @@ fn parse_delimiter(text: &str) -> Result<String, &'static str> {
         _ if text.contains('\\') => serde_json::from_str(&format!("\"{text}\""))
             .map_err(|_| r#"the escapes are those of JSON: \n, \r, \t, \\, \" and \u001e"#),
         _ => Ok(text.to_owned()),
-    }
-}
-
-/// Refuses the first of these flags that was given.
-fn refuse(given: &[(&str, bool)], applies_to: &str) -> Result<(), Failure> {
-    match given.iter().find(|(_, given)| *given) {
-        Some((flag, _)) => Err(Failure::usage(format!("--{flag} applies only to {applies_to}"))),
-        None => Ok(()),
     }
 }

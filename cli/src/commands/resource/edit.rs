@@ -1,8 +1,8 @@
 //! `create` and `update`: applies flags to a spec, checks it here so that errors name flags, and stores it.
 
+use braid_admin::options::{self, Reset};
 use braid_client::{Client, NewResource, ResourceUpdate, Secrets};
-use braid_env::time::wall_ms;
-use braid_pipeline::{Kind, Message, Spec, SpecError};
+use braid_pipeline::{Kind, Message, Spec};
 use clap::builder::PossibleValuesParser;
 
 use super::secrets::{self, Source};
@@ -12,10 +12,6 @@ use crate::connect::Endpoints;
 use crate::exit::Failure;
 use crate::output::{Format, note};
 use crate::units::tag::parse_tag;
-use crate::units::time::parse_duration;
-
-/// Resets one setting. Returns whether the spec has such a setting.
-pub type Reset<S> = fn(&mut S) -> bool;
 
 /// The flags that both `create` and `update` of one kind take.
 pub trait Settings {
@@ -23,7 +19,7 @@ pub trait Settings {
 
     /// The values of `--unset`.
     const RESETS: &'static [(&'static str, Reset<Self::Spec>)];
-    /// The fields that a [`SpecError`] names, if their flags are named otherwise.
+    /// The fields of the spec whose flags have other names.
     const FLAGS: &'static [(&'static str, &'static str)];
 
     /// Changes only what was given.
@@ -86,8 +82,11 @@ pub async fn create<S: Settings>(
     if admin.resources.describe(&creation.change.name).await.is_err() {
         S::prepare(&mut spec, &admin.client, format).await?;
     }
-    let mut new = NewResource::new(spec.encode_to_vec());
-    (new.secrets, new.tags, new.paused) = (secrets, creation.tags.into_iter().collect(), creation.paused);
+    let new = NewResource::new(spec.encode_to_vec())
+        .secrets(secrets)
+        .tags(creation.tags.into_iter().collect())
+        .paused(creation.paused)
+        .refuse_harm(true);
     let created = admin.resources.create(&creation.change.name, new).await?;
     if let Some(uses) = uses(&created).filter(|_| Kind::named(S::Spec::KIND).is_some_and(Kind::reads_stream)) {
         let earlier = if uses.start_ms > 0 { "; earlier records are skipped" } else { "" };
@@ -113,45 +112,21 @@ pub async fn update<S: Settings + clap::Args>(
         return admin.conclude(resource, "Nothing to change in", no_wait).await;
     }
     S::prepare(&mut spec, &admin.client, format).await?;
-    let mut update = ResourceUpdate::new(resource.version, spec.encode_to_vec());
-    update.secrets = secrets;
+    let update = ResourceUpdate::new(resource.version, spec.encode_to_vec()).secrets(secrets).refuse_harm(true);
     admin.conclude(admin.resources.update(&name, update).await?, "Updated", no_wait).await
 }
 
 /// Applies `--unset` and then the other flags. Returns the secrets that change.
 pub fn edit<S: Settings>(spec: &mut S::Spec, settings: &S, unset: &[String]) -> Result<Secrets, Failure> {
-    let mut changed = Secrets::new();
-    for (flag, reset) in S::RESETS.iter().filter(|(flag, _)| unset.iter().any(|given| given == flag)) {
-        if !reset(spec) {
-            return Err(Failure::usage(format!("--unset {flag} does not apply to this {}", S::Spec::KIND)));
-        }
-        changed.extend(secrets::names(flag).iter().map(|name| (name.to_string(), String::new())));
-    }
+    options::unset(spec, S::RESETS, unset)?;
     settings.apply(spec)?;
-    // A copy, because the cluster's clock decides when "now" is.
-    let uses = spec.clone().complete(wall_ms()).map_err(|SpecError { field, message }| {
-        let renamed = S::FLAGS.iter().find(|(known, _)| *known == field);
-        let flag = renamed.map_or_else(|| field.replace('_', "-"), |(_, flag)| flag.to_string());
-        let unit = if field.ends_with("_ms") && message.contains(char::is_numeric) { " (in ms)" } else { "" };
-        Failure::usage(format!("--{flag}: {message}{unit}"))
-    })?;
+    let uses = options::check(spec, S::FLAGS)?;
+    let removed = unset.iter().flat_map(|flag| secrets::names(flag));
+    let mut changed = Secrets::from_iter(removed.map(|name| (name.to_string(), String::new())));
     for source in settings.secrets() {
         changed.extend(source.read(&uses.secrets)?);
     }
     Ok(changed)
-}
-
-/// Sets a field if its flag was given.
-pub fn set<T: Clone + Into<F>, F>(field: &mut F, flag: &Option<T>) {
-    if let Some(value) = flag {
-        *field = value.clone().into();
-    }
-}
-
-/// The body of a [`Reset`].
-pub fn clear<T: Default>(field: &mut T) -> bool {
-    *field = T::default();
-    true
 }
 
 /// Gives a PostgreSQL URL without a user the one that `psql` would take.
@@ -162,10 +137,6 @@ pub fn with_default_user(url: &str) -> String {
         }
         _ => url.to_owned(),
     }
-}
-
-pub fn parse_ms(text: &str) -> Result<u64, String> {
-    parse_duration(text).map(|duration| duration.as_millis() as u64)
 }
 
 /// A spec's `start_ms` for `--from`.

@@ -110,7 +110,9 @@ pub fn of_call(why: &Error, on: &Subject) -> Fault {
         Reason::ConsumerNotFound | Reason::PolicyNotFound | Reason::UserNotFound => said(FaultKind::ResourceNotFound),
         Reason::ConsumerExists | Reason::Subscribed => said(FaultKind::ResourceInUse),
         Reason::ResourceNotFound => said(FaultKind::ResourceNotFound),
-        Reason::ResourceExists | Reason::VersionConflict | Reason::StreamInUse => said(FaultKind::ResourceInUse),
+        Reason::ResourceExists | Reason::VersionConflict | Reason::StreamInUse | Reason::HarmfulChange => {
+            said(FaultKind::ResourceInUse)
+        }
         // Only clients that number their records get these.
         Reason::MemberFenced
         | Reason::LeaseLost

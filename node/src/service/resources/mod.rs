@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_env::{random, time};
-use braid_pipeline::Checked;
+use braid_pipeline::{Checked, harm};
 use braid_stream::Level;
 use braid_stream::catalog::{
     Catalog, ChangeResource, CreateResource, Definition, RequestDigest, Resource, ResourceChange, ResourceError,
@@ -38,6 +38,7 @@ use super::access::AccessControl;
 use super::audit::AuditTrail;
 use super::cluster::Cluster;
 use super::groups::ConsumerGroups;
+use super::harms;
 use super::homes::Homes;
 use super::streams::Streams;
 use crate::call::{Call, Error, Freshness, Reason, resource_kind};
@@ -63,6 +64,8 @@ pub struct NewResource {
     pub paused: bool,
     /// Identifies the retries of one request; may be empty.
     pub token: String,
+    /// Whether a harm is refused. Otherwise it is reported.
+    pub refuse_harm: bool,
 }
 
 /// A new version of a resource.
@@ -74,6 +77,7 @@ pub struct ResourceUpdate {
     pub secrets: ResourceSecrets,
     /// As in [`NewResource`].
     pub token: String,
+    pub refuse_harm: bool,
 }
 
 /// The resources in the catalog.
@@ -122,7 +126,7 @@ impl Resources {
         new: NewResource,
     ) -> Result<ResourceView, Error> {
         self.cluster.in_force(Level::RESOURCES).await?;
-        let NewResource { spec, secrets, tags, paused, token } = new;
+        let NewResource { spec, secrets, tags, paused, token, refuse_harm } = new;
         let checked = check_spec(key, &spec, None, self.cluster.agreed_ms()?)?;
         self.cluster.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
         let request = request_digest(&token, (&spec[..], secrets.names(), &tags, paused))?;
@@ -130,6 +134,8 @@ impl Resources {
         let uid = ResourceUid(random::u64());
         self.cluster.current_catalog(call).await?;
         self.access.authorize_owner(call, key, &checked, true)?;
+        let found = self.cluster.in_catalog(|catalog| harm::of_resource(catalog, key, &checked.spec));
+        let harms = harms::admit(key, &found, refuse_harm)?;
         if uses.owns_source || uses.error_stream.is_none() {
             self.streams.check_region(call, &key.name).await?;
         }
@@ -153,7 +159,7 @@ impl Resources {
             let resource = self.stored_resource(call, key, Freshness::Fresh).await?;
             self.reconcile_now(call, key, &resource).await?;
             self.wait_for_streams(call, &resource).await;
-            Ok(self.view(key.clone(), resource))
+            Ok(ResourceView { harms, ..self.view(key.clone(), resource) })
         };
         complete.await.map_err(|error| incomplete(key, "created", error))
     }
@@ -165,20 +171,24 @@ impl Resources {
         key: &ResourceKey,
         update: ResourceUpdate,
     ) -> Result<ResourceView, Error> {
-        let ResourceUpdate { if_version, spec, secrets, token } = update;
+        let ResourceUpdate { if_version, spec, secrets, token, refuse_harm } = update;
         let request = request_digest(&token, (if_version, &spec[..], secrets.names()))?;
         let old = self.stored_resource(call, key, Freshness::Fresh).await?;
+        let mut harms = Vec::new();
         if old.updated_by != request {
             ResourceError::check_version(key, old.version, if_version)?;
             let checked = check_spec(key, &spec, Some(&old.definition.spec), self.cluster.now_ms())?;
             self.cluster.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
             self.access.authorize_owner(call, key, &checked, false)?;
+            let found = self.cluster.in_catalog(|catalog| harm::of_resource(catalog, key, &checked.spec));
+            harms = harms::admit(key, &found, refuse_harm)?;
             let secrets = self.merge_secrets(key, &old, &secrets, &checked.uses)?;
             let definition = Definition { secrets, ..definition(call, &checked) };
             let update = UpdateResource { request, uid: old.uid, if_version, definition };
             self.change_resource(call, key, ResourceChange::Update(Box::new(update))).await?;
         }
-        self.describe_resource(call, key).await.map_err(|error| incomplete(key, "updated", error))
+        let view = self.describe_resource(call, key).await.map_err(|error| incomplete(key, "updated", error))?;
+        Ok(ResourceView { harms, ..view })
     }
 
     /// Pauses or resumes a resource.

@@ -39,6 +39,8 @@ pub struct ResourceView {
     /// Why it may not run.
     pub denied: Option<String>,
     pub workers: Vec<WorkerReport>,
+    /// The harms of the creation or the update that returns this view.
+    pub harms: Vec<String>,
 }
 
 impl ResourceView {
@@ -184,6 +186,7 @@ impl Resources {
             owner: owner.unwrap_or_default(),
             denied,
             workers: Vec::new(),
+            harms: Vec::new(),
             key,
             resource,
         };

@@ -196,7 +196,8 @@ async fn bad_requests_are_refused_and_retries_are_recognized() {
     let other = raw.create_resource(v1::CreateResourceRequest { paused: true, ..create.clone() }).await;
     assert_eq!(other.unwrap_err().code(), tonic::Code::AlreadyExists);
     let v1::CreateResourceRequest { kind, name, token, secrets, .. } = create;
-    let update = v1::UpdateResourceRequest { kind, name, token, secrets, spec: first.spec, if_version: 1 };
+    let update =
+        v1::UpdateResourceRequest { kind, name, token, secrets, spec: first.spec, if_version: 1, refuse_harm: false };
     for _ in 0..2 {
         assert_eq!(raw.update_resource(update.clone()).await.unwrap().into_inner().resource.unwrap().version, 2);
     }

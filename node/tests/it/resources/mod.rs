@@ -1,6 +1,7 @@
 //! Deliveries, triggers and channels as the cluster stores them. No worker runs, so nothing connects to their URLs.
 
 mod destinations;
+mod harms;
 mod lifecycle;
 mod rights;
 

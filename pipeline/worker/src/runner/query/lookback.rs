@@ -12,7 +12,7 @@ use super::columns::WINDOW_COLUMNS;
 use super::statement::{Functions, Refused, across_records, descendants, texts};
 
 /// The result's column with that time. It is not written.
-pub const EMIT_COLUMN: &str = "_emit_at";
+pub const EMIT_COLUMN: &str = braid_pipeline::harm::EMIT_COLUMN;
 
 /// The stream, and the common table expressions that read it.
 struct Sources(BTreeSet<String>);

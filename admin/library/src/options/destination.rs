@@ -3,10 +3,8 @@
 use braid_pipeline::{Delivery, Destination, Files, Http, Iceberg, OpenSearch, Postgres, Rotation};
 
 use super::files::one_of;
-use super::refuse;
-use crate::commands::resource::edit::{parse_ms, set, with_default_user};
-use crate::exit::Failure;
-use crate::units::tag::parse_tag;
+use super::{OptionsError, refuse, set};
+use crate::units::{parse_ms, parse_tag};
 
 const ROTATIONS: [(&str, Rotation); 5] = [
     ("none", Rotation::None),
@@ -51,7 +49,7 @@ pub struct ServerFlags {
 }
 
 impl ServerFlags {
-    pub fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
+    pub fn apply(&self, spec: &mut Delivery) -> Result<(), OptionsError> {
         let mut table = &self.table;
         if let Some(iceberg) = iceberg(spec) {
             set(&mut iceberg.keep_snapshots_ms, &self.keep_snapshots);
@@ -90,14 +88,10 @@ impl ServerFlags {
     }
 }
 
-pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), Failure> {
-    spec.set_url(&with_default_user(url)).map_err(|error| {
-        let failure = Failure::usage(format!("--to: {}", error.message));
-        if error.message.starts_with("must begin") {
-            failure.hint("For a directory here: --to \"file://$PWD/lake\"")
-        } else {
-            failure
-        }
+pub fn apply_url(spec: &mut Delivery, url: &str) -> Result<(), OptionsError> {
+    spec.set_url(url).map_err(|error| OptionsError::Invalid {
+        message: format!("--to: {}", error.message),
+        hint: (!url.contains("://")).then_some("For a directory here: --to \"file://$PWD/lake\""),
     })
 }
 

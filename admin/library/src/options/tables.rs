@@ -1,13 +1,11 @@
 //! The flags for upserts and for creating a table, and what they take from the source that writes the stream.
 
 use braid_client::{Client, Reason};
-use braid_pipeline::{Column, Delivery, Destination, Source, Spec, TableDefinition, TableDefinitions, TableName};
+use braid_pipeline::{Column, Delivery, Destination, Source, Spec, TableDefinition, TableDefinitions, TableName, harm};
 use braid_schema::Schema;
 
 use super::destination::postgres;
-use super::refuse;
-use crate::commands::resource::edit::set;
-use crate::exit::Failure;
+use super::{OptionsError, refuse, set};
 
 #[derive(clap::Args)]
 #[command(next_help_heading = "PostgreSQL and OpenSearch")]
@@ -24,7 +22,7 @@ pub struct TableFlags {
 }
 
 impl TableFlags {
-    pub fn apply(&self, spec: &mut Delivery) -> Result<(), Failure> {
+    pub fn apply(&self, spec: &mut Delivery) -> Result<(), OptionsError> {
         if let Some(key) = &self.upsert {
             spec.upsert.get_or_insert_default().key = key.iter().map(|field| field.trim().to_owned()).collect();
         }
@@ -43,7 +41,7 @@ impl TableFlags {
         Ok(())
     }
 
-    pub async fn resolve(&self, spec: &mut Delivery, client: &Client) -> Result<(), Failure> {
+    pub async fn resolve(&self, spec: &mut Delivery, client: &Client) -> Result<(), OptionsError> {
         let needs_columns =
             self.create_table == Some(None) && postgres(spec).is_some_and(|table| table.column.is_empty());
         let is_affected = needs_columns || self.upsert.is_some() || self.source_table.is_some();
@@ -59,15 +57,21 @@ impl TableFlags {
         if let Some(TableDefinition { key, .. }) = definition.as_ref().filter(|_| !is_transformed)
             && (key.len() != spec.upsert_key().len() || !key.iter().all(|column| spec.upsert_key().contains(column)))
         {
-            return Err(Failure::usage(format!("--upsert: the source's changes are keyed by {}", key.join(","))));
+            return Err(OptionsError::invalid(format!(
+                "--upsert: the source's changes are keyed by {}",
+                key.join(",")
+            )));
         }
         if needs_columns {
             let declared =
                 spec.declared.as_ref().and_then(|declared| Schema::parse(&declared.parse().ok()?.columns).ok());
             let found = definition.map(|definition| definition.columns).or(declared.as_ref().map(columns));
-            let unknown = || {
-                Failure::usage("--create-table: the columns are unknown")
-                    .hint("They come from the stream's schema, or with --upsert from a source that has run. Or give them: --create-table='id bigint, name string'")
+            let unknown = || OptionsError::Invalid {
+                message: "--create-table: the columns are unknown".into(),
+                hint: Some(
+                    "They come from the stream's schema, or with --upsert from a source that has run. \
+                     Or give them: --create-table='id bigint, name string'",
+                ),
             };
             postgres(spec).expect("checked above").create_table = found.ok_or_else(unknown)?;
         }
@@ -84,21 +88,18 @@ fn columns(schema: &Schema) -> Vec<Column> {
 }
 
 /// The tables whose changes go to the stream, as far as the caller may know. A definition is empty until a worker has read it.
-/// Fails if the destination is one of them.
-async fn source_tables(client: &Client, delivery: &Delivery) -> Result<TableDefinitions, Failure> {
-    let sources = match braid_admin::resources::list(client, Source::KIND).await {
+/// Fails if the destination is one of them, because nodes of 0.2.0 don't check that.
+async fn source_tables(client: &Client, delivery: &Delivery) -> Result<TableDefinitions, OptionsError> {
+    let sources = match crate::resources::list(client, Source::KIND).await {
         Err(error) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
-        listed => listed?,
+        listed => listed.map_err(crate::Error::from)?,
     };
     let mut tables = TableDefinitions::new();
     for source in sources.iter().filter(|source| source.source == delivery.stream) {
         let mut known: TableDefinitions = serde_json::from_slice(&source.state).unwrap_or_default();
-        let spec = Source::from_bytes(&source.spec).map_err(braid_admin::Error::from)?;
-        if matches!(&delivery.destination, Some(Destination::Postgres(target)) if spec.reads(target)) {
-            return Err(Failure::usage(format!(
-                "--table: source {} reads this table, so each change would loop forever",
-                source.name
-            )));
+        let spec = Source::from_bytes(&source.spec).map_err(crate::Error::from)?;
+        if let Some(harm) = harm::of_delivery(delivery, &source.name, &spec) {
+            return Err(OptionsError::invalid(format!("--table: {harm}")));
         }
         tables.extend(spec.tables.into_iter().map(|name| (name.clone(), known.remove(&name).unwrap_or_default())));
     }
@@ -106,7 +107,7 @@ async fn source_tables(client: &Client, delivery: &Delivery) -> Result<TableDefi
 }
 
 /// Sets `source_table`, so that another table's deletes never reach the destination.
-fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Option<TableDefinition>, Failure> {
+fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Option<TableDefinition>, OptionsError> {
     let (Some(upsert), false) = (&mut spec.upsert, tables.is_empty()) else { return Ok(None) };
     let target = match &spec.destination {
         Some(Destination::Postgres(postgres)) => &postgres.table,
@@ -117,7 +118,7 @@ fn choose_table(spec: &mut Delivery, mut tables: TableDefinitions) -> Result<Opt
     let matches =
         |name: &TableName| given.as_ref().map_or(tables.len() == 1 || name.table == *target, |given| given == name);
     let [name] = &Vec::from_iter(tables.keys().flat_map(|name| TableName::parse(name)).filter(matches))[..] else {
-        return Err(Failure::usage(format!(
+        return Err(OptionsError::invalid(format!(
             "--source-table: choose one of {}",
             Vec::from_iter(tables.into_keys()).join(", ")
         )));

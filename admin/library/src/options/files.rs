@@ -2,12 +2,9 @@
 
 use braid_pipeline::prefix::Prefix;
 use braid_pipeline::{Compression, Files, Format};
-use clap::Parser;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 
-use super::refuse;
-use crate::commands::resource::edit::set;
-use crate::exit::Failure;
+use super::{OptionsError, parse, refuse, set};
 
 /// No format of the spec: Parquet files with a table's metadata.
 const ICEBERG: i32 = -1;
@@ -61,7 +58,7 @@ pub struct FileFlags {
 }
 
 impl FileFlags {
-    pub fn apply(&self, files: Option<&mut Files>) -> Result<(), Failure> {
+    pub fn apply(&self, files: Option<&mut Files>) -> Result<(), OptionsError> {
         let Some(files) = files else {
             let given = [
                 ("format", self.format.is_some()),
@@ -80,9 +77,13 @@ impl FileFlags {
         let was_parquet = files.format() == Format::Parquet;
         match self.format {
             Some(ICEBERG) => {
-                (files.format, files.iceberg) = (Format::Parquet.into(), Some(files.iceberg.take().unwrap_or_default()))
+                files.format = Format::Parquet.into();
+                files.iceberg.get_or_insert_default();
             }
-            Some(format) => (files.format, files.iceberg) = (format, None),
+            Some(format) => {
+                files.format = format;
+                files.iceberg = None;
+            }
             None => {}
         }
         set(&mut files.compression, &self.compression);
@@ -106,9 +107,10 @@ impl FileFlags {
 
     /// A delivery that writes Parquet already keeps its choice: some readers refuse a mix of both kinds of file. And
     /// only a delivery that has partition columns omits them, because older workers refuse that setting.
-    fn apply_columns(&self, files: &mut Files, prefix: &Prefix, was_parquet: bool) -> Result<(), Failure> {
+    fn apply_columns(&self, files: &mut Files, prefix: &Prefix, was_parquet: bool) -> Result<(), OptionsError> {
         if files.format() != Format::Parquet {
-            (files.omit_partition_columns, files.key_renaming) = (false, None);
+            files.omit_partition_columns = false;
+            files.key_renaming = None;
         } else if prefix.partition_columns().next().is_some() {
             let omits = files.omit_partition_columns || !was_parquet;
             files.omit_partition_columns = omits && !self.keep_partition_columns;
@@ -124,32 +126,22 @@ pub fn omit_partition_columns(files: &mut Files) -> bool {
     files.omit_partition_columns
 }
 
-#[derive(Parser)]
-#[command(no_binary_name = true, disable_help_flag = true)]
-struct Options {
-    #[command(flatten)]
-    flags: FileFlags,
-}
-
 /// Applies `--STEM-to` and `--STEM-option`. An option is one of [`FileFlags`] without its dashes.
 pub fn apply_copy(
     stem: &str,
     copy: &mut Option<Files>,
     url: &Option<String>,
     options: &[String],
-) -> Result<(), Failure> {
+) -> Result<(), OptionsError> {
     if let Some(url) = url {
         copy.get_or_insert_with(|| Files { format: Format::Lines.into(), ..Default::default() }).url = url.clone();
     }
     if copy.is_none() && !options.is_empty() {
-        return Err(Failure::usage(format!("--{stem}-option needs --{stem}-to")));
+        return Err(OptionsError::invalid(format!("--{stem}-option needs --{stem}-to")));
     }
-    let parsed = Options::try_parse_from(options.iter().map(|option| format!("--{option}"))).map_err(|error| {
-        let text = error.render().to_string();
-        let cause = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default();
-        Failure::usage(format!("--{stem}-option: {}", cause.trim_end()))
-    })?;
-    parsed.flags.apply(copy.as_mut())
+    let flags: FileFlags =
+        parse(options).map_err(|error| OptionsError::invalid(format!("--{stem}-option: {error}")))?;
+    flags.apply(copy.as_mut())
 }
 
 /// Parses the name of an enum's variant to its number.
@@ -171,9 +163,9 @@ fn split_fields(list: &str) -> impl Iterator<Item = &str> {
     list.split(separates).map(str::trim)
 }
 
-fn folder(field: &str) -> Result<String, Failure> {
+fn folder(field: &str) -> Result<String, OptionsError> {
     if field.is_empty() || field.contains(['{', '}', '/', '=']) {
-        return Err(Failure::usage(format!(
+        return Err(OptionsError::invalid(format!(
             "--partition-by: {field:?} is not a field's name; for expressions, use --prefix"
         )));
     }

@@ -24,7 +24,8 @@ impl Token<'_> {
 
 /// Leaves out white space and comments.
 pub fn tokens(sql: &str) -> Vec<Token<'_>> {
-    let (mut tokens, mut offset) = (Vec::new(), 0);
+    let mut tokens = Vec::new();
+    let mut offset = 0;
     while let Some(first) = sql[offset..].chars().next() {
         let rest = &sql[offset..];
         let until = |start: usize, end: &str| rest[start..].find(end).map_or(rest.len(), |at| start + at + end.len());
@@ -52,13 +53,23 @@ pub fn tokens(sql: &str) -> Vec<Token<'_>> {
 
 /// `sql` with each of `tokens` replaced. They must be in order.
 pub fn replace(sql: &str, tokens: &[Token<'_>], replacement: impl Fn(&str) -> String) -> String {
-    let (mut replaced, mut end) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut end = 0;
     for Token { offset, text } in tokens {
         replaced += &sql[end..*offset];
         replaced += &replacement(text);
         end = offset + text.len();
     }
     replaced + &sql[end..]
+}
+
+/// The tokens back to the last open bracket, without those in inner brackets.
+pub fn enclosing<'a>(before: &'a [Token<'a>]) -> impl Iterator<Item = &'a Token<'a>> {
+    let depths = before.iter().rev().scan(0, |depth, token| {
+        *depth -= token.nesting();
+        (*depth >= 0).then_some((*depth, token))
+    });
+    depths.filter_map(|(depth, token)| (depth == 0).then_some(token))
 }
 
 fn is_word_character(character: char) -> bool {
