@@ -42,7 +42,7 @@ impl Documents {
             check_document(change.key.kind, body).map_err(|reason| Error::invalid("body", reason))?;
         }
         let found = self.cluster.current_catalog(call).await?.state(|catalog| harm::of_document(catalog, &change));
-        let harms = harms::admit(&change.key, &found, refuse_harm)?;
+        let harms = harms::admit(&self.access, call, &change.key.name, &found, refuse_harm)?;
         self.cluster.at_catalog(call, CatalogCommand::ChangeDocument(change)).await?;
         Ok(harms)
     }

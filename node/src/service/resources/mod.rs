@@ -134,8 +134,15 @@ impl Resources {
         let uid = ResourceUid(random::u64());
         self.cluster.current_catalog(call).await?;
         self.access.authorize_owner(call, key, &checked, true)?;
-        let found = self.cluster.in_catalog(|catalog| harm::of_resource(catalog, key, &checked.spec));
-        let harms = harms::admit(key, &found, refuse_harm)?;
+        let found = self.cluster.in_catalog(|catalog| {
+            // If the name is taken, this call is a retry, or the catalog will refuse it.
+            if catalog.resources().contains_key(key) {
+                Vec::new()
+            } else {
+                harm::of_resource(catalog, key, &checked.spec)
+            }
+        });
+        let harms = harms::admit(&self.access, call, &key.name, &found, refuse_harm)?;
         if uses.owns_source || uses.error_stream.is_none() {
             self.streams.check_region(call, &key.name).await?;
         }
@@ -181,7 +188,7 @@ impl Resources {
             self.cluster.in_force(resource_kind(&key.kind)?.level(&checked.spec)).await?;
             self.access.authorize_owner(call, key, &checked, false)?;
             let found = self.cluster.in_catalog(|catalog| harm::of_resource(catalog, key, &checked.spec));
-            harms = harms::admit(key, &found, refuse_harm)?;
+            harms = harms::admit(&self.access, call, &key.name, &found, refuse_harm)?;
             let secrets = self.merge_secrets(key, &old, &secrets, &checked.uses)?;
             let definition = Definition { secrets, ..definition(call, &checked) };
             let update = UpdateResource { request, uid: old.uid, if_version, definition };

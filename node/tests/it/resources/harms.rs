@@ -5,6 +5,7 @@ use braid_proto::v1;
 use braid_schema::{ReferenceTable, Schema};
 
 use super::*;
+use crate::authorization::{HOME, OWNER, Secured, statement};
 use crate::support::calls;
 
 /// The raw client calls another node than the one that prepares the state.
@@ -105,6 +106,8 @@ async fn harmful_specs_are_refused_or_reported() {
     queries.update("silent", update(1, silent("b", 5)).refuse_harm(true)).await.unwrap();
     let strict = update(2, silent("b", 1)).refuse_harm(true);
     refused(queries.update("silent", strict).await, Reason::HarmfulChange, "lose or repeat rows");
+    let namesake = queries.create("silent", new(silent("b", 1)).refuse_harm(true)).await;
+    assert_eq!(namesake.unwrap_err().reason(), Some(Reason::ResourceExists));
     let request = |spec: Query| v1::UpdateResourceRequest {
         kind: "query".into(),
         name: "silent".into(),
@@ -135,4 +138,27 @@ async fn harmful_specs_are_refused_or_reported() {
     assert!(raw.create_resource(copy("other", true)).await.unwrap().get_ref().harms.is_empty());
     assert_refused(raw.create_resource(copy("t", true)).await, "source shop reads this table");
     assert_reported(&raw.create_resource(copy("t", false)).await.unwrap().get_ref().harms, "loop forever");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_harm_names_nothing_that_the_callers_policy_hides() {
+    let mut node = Secured::start().await;
+    let admin = connect(&node.cluster, 0, Some(OWNER.parse().unwrap())).await;
+    create_streams(&admin, &["in", "out"]).await;
+    admin.references().put("sites", 0, table("id int, site string").unwrap().into()).await.unwrap();
+    admin.schemas().put("in", 0, schema("salary int").unwrap().into()).await.unwrap();
+    let reader = query("SELECT site FROM \"in\" JOIN sites USING (id)", &["sites"]);
+    admin.resources("query").create("placed", new(reader)).await.unwrap();
+    let table_revision = admin.references().get("sites").await.unwrap().unwrap().revision;
+    let schema_revision = admin.schemas().get("in").await.unwrap().unwrap().revision;
+
+    let key = node.user(HOME, "ann", &[statement("Allow", "braid:Put*", "*")]).await;
+    let ann = connect(&node.cluster, 0, Some(key.parse().unwrap())).await;
+    for (documents, name, revision, body, says) in [
+        (ann.references(), "sites", table_revision, table("id int"), "a query that you may not describe"),
+        (ann.schemas(), "in", schema_revision, schema("id int"), "not compatible with the stored schema"),
+    ] {
+        let documents = documents.refuse_harm(true);
+        refused(documents.put(name, revision, body.unwrap().into()).await, Reason::HarmfulChange, says);
+    }
 }

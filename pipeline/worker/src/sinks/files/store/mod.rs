@@ -149,8 +149,14 @@ impl Store {
 
     /// Makes these names durable after `put` or `rename`.
     pub async fn sync(&self, keys: &[String]) -> Result<(), Stall> {
-        let folders = Vec::from_iter(keys.iter().map(|key| folder_of(key)));
-        self.call("sync", self.bucket.sync(&folders)).await
+        let mut folders = Vec::from_iter(keys.iter().map(|key| folder_of(key)));
+        folders.sort_unstable();
+        folders.dedup();
+        // Each call has its own timeout, so a batch with many partitions can finish on a slow disk.
+        for some in folders.chunks(BATCH_CALLS_MAX) {
+            self.call("sync", self.bucket.sync(some)).await?;
+        }
+        Ok(())
     }
 
     async fn call<T>(&self, verb: &str, call: impl Future<Output = io::Result<T>>) -> Result<T, Stall> {
