@@ -61,6 +61,8 @@ pub struct State {
     pub rate: Option<(Instant, f64)>,
     /// A PutRecords call with this partition key is refused as invalid.
     pub malformed_key: Option<String>,
+    /// OpenProducer is unsupported, as on an old node.
+    pub refuses_producers: bool,
     /// The most records in one response or event.
     pub page: usize,
     pub subscribes: bool,
@@ -233,6 +235,9 @@ impl State {
 
     /// A new run of a producer. The fake does not lock out the earlier ones.
     pub(super) fn open_producer(&self, request: &v1::OpenProducerRequest) -> Result<v1::OpenProducerResponse, Status> {
+        if self.refuses_producers {
+            return Err(refuse(Reason::Unsupported, "the fake cluster opens no producers"));
+        }
         let shards = self.stream(&request.stream_name)?;
         let number = |keys: &HashRange, stored: &Stored| {
             let (producer, number) = stored.numbered.as_ref()?;

@@ -484,7 +484,7 @@ async fn records_whose_results_were_not_stored_come_again() {
     let client = client(&cluster).await;
     let mut member = soon(client.stream(STREAM).group("billing", GroupOptions::default())).await.unwrap();
     let result = |_: &Record| Some(PutRecord::new("key", "invoice"));
-    // The fake refuses to open an idempotent producer.
+    cluster.state().refuses_producers = true;
     let Err(error) = soon(member.transform(&client.stream(STREAM), result)).await;
     assert_eq!(error.kind(), ErrorKind::Refused, "{error}");
     assert_eq!(soon(member.next()).await.unwrap().records[0].sequence_number.offset.0, 0);
