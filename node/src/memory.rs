@@ -6,11 +6,10 @@
 //! Not here: how large the parts are (`config/memory.rs`), and the parts that groups count themselves: proposals, queues
 //! and caches.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use braid_log::ReadAheadMemory;
+pub use braid_node_raft::memory::{Held, Part};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use tonic::body::Body;
@@ -45,71 +44,6 @@ impl Memory {
     }
 }
 
-/// A number of bytes that may be held together. Clones share it.
-#[derive(Clone, Debug)]
-pub struct Part(Arc<Count>);
-
-#[derive(Debug)]
-struct Count {
-    held: AtomicU64,
-    limit: u64,
-}
-
-impl Part {
-    /// At most `limit` bytes.
-    pub fn new(limit: u64) -> Part {
-        Part(Arc::new(Count { held: AtomicU64::new(0), limit }))
-    }
-
-    /// Bytes held now.
-    pub fn held(&self) -> u64 {
-        self.0.held.load(Relaxed)
-    }
-
-    /// Bytes that may be held.
-    pub fn limit(&self) -> u64 {
-        self.0.limit
-    }
-
-    /// Holds `bytes`; `None` if there is no room for them.
-    pub fn hold(&self, bytes: u64) -> Option<Held> {
-        let mut held = self.hold_nothing();
-        held.grow_to(bytes).then_some(held)
-    }
-
-    /// For bytes that arrive one after the other.
-    pub fn hold_nothing(&self) -> Held {
-        Held { part: self.clone(), bytes: 0 }
-    }
-}
-
-/// Bytes that count until this is dropped.
-#[derive(Debug)]
-pub struct Held {
-    part: Part,
-    bytes: u64,
-}
-
-impl Held {
-    /// Holds at least `bytes`. Returns false, and changes nothing, if there is no room for them.
-    pub fn grow_to(&mut self, bytes: u64) -> bool {
-        let more = bytes.saturating_sub(self.bytes);
-        let Count { held, limit } = &*self.part.0;
-        let fits = |held: u64| held.checked_add(more).filter(|held| held <= limit);
-        let has_grown = more == 0 || held.fetch_update(Relaxed, Relaxed, fits).is_ok();
-        if has_grown {
-            self.bytes += more;
-        }
-        has_grown
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        self.part.0.held.fetch_sub(self.bytes, Relaxed);
-    }
-}
-
 /// What one call's answer holds until the client has read it. Clones share it.
 ///
 /// A slow client leaves the answer's bytes with the connection, which keeps them until the client takes them. So the
@@ -120,7 +54,7 @@ pub struct Unread(Arc<Mutex<Vec<Held>>>);
 impl Unread {
     /// Adds memory that the next part of the answer takes.
     pub fn hold(&self, held: Held) {
-        if held.bytes > 0 {
+        if !held.is_empty() {
             self.0.lock().expect("no panic while locked").push(held);
         }
     }
@@ -155,20 +89,6 @@ mod tests {
     use http_body_util::StreamBody;
 
     use super::*;
-
-    #[test]
-    fn no_more_is_held_than_fits() {
-        let part = Part::new(10);
-        let mut first = part.hold(4).unwrap();
-        assert!(part.hold(7).is_none() && !first.grow_to(11) && first.grow_to(2));
-        assert_eq!(part.held(), 4, "what was refused holds nothing, and nothing shrinks");
-        let second = part.hold(6).unwrap();
-        assert!(!first.grow_to(5));
-        drop(second);
-        assert!(first.grow_to(10));
-        drop(first);
-        assert_eq!(part.held(), 0);
-    }
 
     #[tokio::test]
     async fn an_answers_memory_counts_until_its_bytes_are_gone() {

@@ -10,7 +10,7 @@ AREAS: dict[str, Sources] = {
         "core/log/src/pack.rs": ALL,
         "core/log/src/rewrite.rs": ALL,
         "core/stream/src/group/horizon.rs": ALL,
-        "node/src/replication/reclaim.rs": ALL,
+        "core/raft/src/replication/reclaim.rs": ALL,
         "node/src/service/tables/device_store.rs": "tend_device_store|compact",
     },
     "trimming": {
@@ -24,8 +24,8 @@ AREAS: dict[str, Sources] = {
         "core/stream/src/group/shards.rs": "may_trim|trim|remove_stream|remove_closed",
         "node/src/control/forget.rs": ALL,
         "node/src/maintenance/trim.rs": ALL,
-        "node/src/replication/group.rs": "purge_before|trigger_purge",
-        "node/src/replication/log_store.rs": "purge",
+        "core/raft/src/replication/group.rs": "purge_before|trigger_purge",
+        "core/raft/src/replication/log_store.rs": "purge",
     },
     "tiering": {
         "core/stream/src/**/tier*.rs": ALL,

@@ -32,9 +32,9 @@ STORED_BY = {
     "ingest/agent/src/batch.rs 3": ">>logs/container.log",
     "ingest/agent/src/extension.rs 2": "rm logs/lost.csv",
     "node/src/control/identity.rs 1": "cluster status",
-    "node/src/index/keys.rs 3": "put clicks",
-    "node/src/replication/membership.rs 1": "put bulk",
-    "node/src/replication/snapshot.rs 1": "put bulk",
+    "core/raft/src/index/keys.rs 3": "put clicks",
+    "core/raft/src/replication/membership.rs 1": "put bulk",
+    "core/raft/src/replication/snapshot.rs 1": "put bulk",
     "node/src/tier/format.rs 1": "put tiered",
     "pipeline/schema/src/declaration.rs 1": "schema set packed",
     "pipeline/spec/src/dashboard.rs 1": "dashboard import house",
@@ -73,8 +73,8 @@ FORMATS_LEFT_OUT = {
     "core/stream/src/iterator.rs 1": "a token that expires within minutes",
     "core/stream/src/tier/manifest.rs 1": "the first one takes a GB of records; core/stream/golden/ has its bytes",
     "node/src/access/temporary.rs 1": "a key that expires, and needs an OpenID provider",
-    "node/src/replication/compare/protocol.rs 1": "messages between nodes",
-    "node/src/replication/wire.rs 1": "messages between nodes, which test_upgrade.py mixes",
+    "core/raft/src/replication/compare/protocol.rs 1": "messages between nodes",
+    "core/raft/src/replication/wire.rs 1": "messages between nodes, which test_upgrade.py mixes",
     "node/src/service/page.rs 1": "a token that expires within minutes",
 }
 

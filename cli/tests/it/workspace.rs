@@ -64,8 +64,14 @@ const ALLOWED: &[(&str, &[&str], &[&str])] = &[
         &["braid-client"], // with its feature `testing`
     ),
     (
+        "braid-node-raft",
+        &["braid-stream", "braid-log", "braid-env", "braid-proto", "braid-transport", "braid-probe"],
+        &[],
+    ),
+    (
         "braid-node",
         &[
+            "braid-node-raft",
             "braid-aws",
             "braid-program",
             "braid-stream",
@@ -280,7 +286,7 @@ fn in_ci_the_node_and_the_simulator_link_no_unoptimized_crate() {
     let unoptimized = overrides.filter_map(|line| Some(line.strip_suffix(".opt-level = 0")?.trim_matches('"')));
     assert_eq!(
         BTreeSet::from_iter(unoptimized.filter(is_linked).map(str::to_owned)),
-        optimized.split('|').map(|name| format!("braid-{name}")).collect()
+        optimized.split('|').map(|name| format!("braid-{}", name.replace('_', "-"))).collect()
     );
 }
 
@@ -317,26 +323,22 @@ const MODULES: &[(&str, &[&str])] = &[
     ("authority", &[]),
     ("config", &[]),
     ("memory", &["config"]),
-    ("index", &[]),
     ("reconcile", &[]),
-    ("peer", &[]),
     ("tls", &["authority", "config"]),
-    ("clock", &["peer"]),
-    ("access", &["clock", "config"]),
+    ("access", &["config"]),
     ("sealing", &["access"]),
     ("audit", &["access"]),
-    ("replication", &["clock", "index", "memory", "peer"]),
-    ("metrics", &["access", "config", "memory", "peer", "replication"]),
+    ("metrics", &["access", "config", "memory"]),
     ("intake", &["memory", "metrics"]),
-    ("throttle", &["metrics", "replication"]),
-    ("tier", &["config", "index", "metrics", "peer", "reconcile", "replication"]),
-    ("read", &["clock", "index", "memory", "replication", "sealing", "tier"]),
-    ("control", &["clock", "config", "peer", "replication", "tls"]),
-    ("maintenance", &["clock", "index", "peer", "read", "replication"]),
-    ("routing", &["control", "peer", "replication"]),
-    ("call", &["access", "clock", "config", "memory", "peer", "read", "replication", "routing", "sealing", "tier"]),
-    ("wire", &["call", "clock", "peer", "read", "replication"]),
-    ("remote", &["call", "peer", "replication", "routing", "wire"]),
+    ("throttle", &["metrics"]),
+    ("tier", &["config", "metrics", "reconcile"]),
+    ("read", &["memory", "sealing", "tier"]),
+    ("control", &["config", "tls"]),
+    ("maintenance", &["read"]),
+    ("routing", &["control"]),
+    ("call", &["access", "config", "memory", "read", "routing", "sealing", "tier"]),
+    ("wire", &["call", "read"]),
+    ("remote", &["call", "routing", "wire"]),
     (
         "service",
         &[
@@ -344,87 +346,48 @@ const MODULES: &[(&str, &[&str])] = &[
             "audit",
             "authority",
             "call",
-            "clock",
             "config",
             "control",
-            "index",
             "maintenance",
             "memory",
             "metrics",
-            "peer",
             "read",
             "reconcile",
             "remote",
-            "replication",
             "routing",
             "sealing",
             "throttle",
             "tier",
         ],
     ),
-    (
-        "grpc",
-        &[
-            "access",
-            "audit",
-            "call",
-            "intake",
-            "memory",
-            "metrics",
-            "replication",
-            "routing",
-            "service",
-            "tier",
-            "wire",
-        ],
-    ),
+    ("grpc", &["access", "audit", "call", "intake", "memory", "metrics", "routing", "service", "tier", "wire"]),
     ("aws", &["access", "audit", "call", "config", "intake", "memory", "metrics", "read", "routing", "service"]),
-    (
-        "listen",
-        &[
-            "call",
-            "clock",
-            "control",
-            "grpc",
-            "intake",
-            "aws",
-            "peer",
-            "remote",
-            "replication",
-            "service",
-            "tier",
-            "wire",
-        ],
-    ),
-    ("restore", &["config", "control", "replication"]),
-    ("jobs", &["replication"]),
-    (
-        "background",
-        &["clock", "config", "control", "index", "jobs", "maintenance", "peer", "replication", "service", "tier"],
-    ),
+    ("listen", &["call", "control", "grpc", "intake", "aws", "remote", "service", "tier", "wire"]),
+    ("restore", &["config", "control"]),
+    ("jobs", &[]),
+    ("background", &["config", "control", "jobs", "maintenance", "service", "tier"]),
     (
         "node",
         &[
             "tier",
             "access",
             "background",
-            "clock",
             "config",
             "control",
             "grpc",
-            "index",
             "intake",
             "aws",
             "listen",
             "maintenance",
             "metrics",
-            "peer",
-            "replication",
             "service",
             "tls",
         ],
     ),
 ];
+
+/// The modules of `braid-node-raft`, which the node exports as its own. The compiler keeps them below all others.
+const RAFT_MODULES: [&str; 4] = ["clock", "index", "peer", "replication"];
 
 /// Collects the modules that the sources below `path` name with `crate::`, except in tests.
 fn used(path: &Path, found: &mut BTreeSet<String>) {
@@ -461,7 +424,7 @@ fn a_nodes_modules_point_one_way() {
         let mut found = BTreeSet::new();
         let folder = root.join(module);
         used(&if folder.is_dir() { folder } else { root.join(format!("{module}.rs")) }, &mut found);
-        found.remove(*module);
+        found.retain(|name| name != module && !RAFT_MODULES.contains(&name.as_str()));
         let allowed: BTreeSet<String> = may.iter().map(|it| it.to_string()).collect();
         for (name, what) in found
             .difference(&allowed)
@@ -497,7 +460,7 @@ fn the_functions_below_both_apis_know_no_messages() {
 /// of the simulator depended on the runs before it (seed 14, after 11, 12 and 13).
 #[test]
 fn simulated_code_selects_in_a_fixed_order() {
-    for part in ["client", "core/env", "core/log", "node", "sim", "core/stream", "core/transport"] {
+    for part in ["client", "core/env", "core/log", "core/raft", "node", "sim", "core/stream", "core/transport"] {
         let mut code = String::new();
         sources(&Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).join(part).join("src"), &mut code);
         assert!(!code.is_empty(), "{part} has no sources");
@@ -556,7 +519,7 @@ fn the_clients_api_has_no_wire_types() {
 #[test]
 fn the_life_of_a_record_names_what_is_there() {
     let root = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
-    let crates = ["client", "core/env", "core/log", "node", "proto", "core/stream", "core/transport"]
+    let crates = ["client", "core/env", "core/log", "core/raft", "node", "proto", "core/stream", "core/transport"]
         .map(|name| root.join(name).join("src"));
     let mut code = String::new();
     crates.iter().for_each(|path| sources(path, &mut code));

@@ -45,15 +45,24 @@ impl Lookahead {
 
 #[cfg(test)]
 mod tests {
+    use braid_log::LogIndex;
+    use braid_stream::ids::{ShardId, StreamId};
+
     use super::*;
-    use crate::index::conformance::{entry, shard};
+
+    /// The shard's `nth` slice.
+    fn slice(nth: u64) -> IndexEntry {
+        let shard = ShardId { stream: StreamId(1), index: 1 };
+        let first = Offset(nth * 10);
+        IndexEntry { shard, first, count: 10, log_index: LogIndex(nth), pos: 0, time_ms: 0, content: None }
+    }
 
     /// Reads from `next` in a shard of 500 slices with ten records each. Returns the first slice's offset, and whether it scanned.
     fn read(lookahead: &mut Lookahead, next: u64) -> (u64, bool) {
         let mut has_scanned = false;
         let mut scan = || {
             has_scanned = true;
-            Ok((next / 10..500).map(|nth| entry(shard(1), nth * 10, 10, nth, 0)).collect())
+            Ok((next / 10..500).map(slice).collect())
         };
         let found = lookahead.get_or_scan(Offset(next), || std::future::ready(scan()));
         let first = futures_util::FutureExt::now_or_never(found).unwrap().unwrap()[0].first;

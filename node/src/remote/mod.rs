@@ -515,7 +515,22 @@ fn request<T>(message: T, deadline: Option<Instant>) -> Request<T> {
 
 #[cfg(test)]
 mod tests {
+    use braid_stream::ids::Offset;
+    use braid_stream::limits::READER_CHARS_MAX;
+
     use super::*;
+    use crate::call::{Reader, ReaderAt, ReaderPlace};
+
+    #[test]
+    fn as_many_places_as_are_sent_at_once_are_heard() {
+        let shard = ShardId { stream: StreamId(u32::MAX), index: u32::MAX };
+        let reader = Reader::Client("r".repeat(READER_CHARS_MAX));
+        let at = ReaderAt::Next(Offset(u64::MAX));
+        let place = ReaderPlace { shard, reader, at, is_group: true, silent: Duration::from_secs(1 << 20) };
+        let body = contents::to_places(&vec![place; PLACES_MAX]);
+        assert!(body.len() > 512 << 10, "{}", body.len());
+        assert_eq!(check_body(Kind::Readers, body.len()), Ok(()));
+    }
 
     #[test]
     fn a_request_that_is_too_long_is_not_blamed_on_the_leader() {

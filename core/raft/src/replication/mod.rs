@@ -35,7 +35,7 @@ mod promise;
 mod proposer;
 mod quarantine;
 mod raft;
-pub(crate) mod receive;
+pub mod receive;
 mod reclaim;
 mod repair;
 mod replica;

@@ -20,7 +20,7 @@ pub mod ordered;
 pub mod rocks;
 
 #[cfg(test)]
-pub(crate) mod conformance;
+mod conformance;
 
 use std::ops::Range;
 

@@ -94,30 +94,10 @@ impl Room {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use braid_stream::ids::{Offset, ShardId, StreamId};
-    use braid_stream::limits::READER_CHARS_MAX;
     use bytes::Bytes;
     use futures_util::future::poll_immediate;
 
     use super::*;
-    use crate::call::{Reader, ReaderAt, ReaderPlace};
-    use crate::remote::PLACES_MAX;
-    use crate::wire::contents::to_places;
-
-    /// The places of readers once had the limit of a few numbers. So no replica heard of the readers of more than some forty
-    /// shards, and none said that it refused them.
-    #[test]
-    fn as_many_places_as_are_sent_at_once_are_heard() {
-        let shard = ShardId { stream: StreamId(u32::MAX), index: u32::MAX };
-        let reader = Reader::Client("r".repeat(READER_CHARS_MAX));
-        let at = ReaderAt::Next(Offset(u64::MAX));
-        let place = ReaderPlace { shard, reader, at, is_group: true, silent: Duration::from_secs(1 << 20) };
-        let body = to_places(&vec![place; PLACES_MAX]);
-        assert!(body.len() > READERS_BYTES_MAX / 2, "{}", body.len());
-        assert_eq!(check_size(&PeerFrame { kind: Kind::Readers.into(), body, ..PeerFrame::default() }), Ok(()));
-    }
 
     #[tokio::test]
     async fn a_stream_waits_while_too_much_of_it_is_unanswered() {

@@ -15,8 +15,7 @@ mod probe;
 
 pub use bounds::{Room, TooLong, Unanswered, check_body, check_size};
 pub use dial::Dialer;
-pub(crate) use directory::hex;
-pub use directory::{Directory, LocalIdentity, NotHeard, PeerEntry};
+pub use directory::{Directory, LocalIdentity, NotHeard, PeerEntry, hex};
 pub use frame::{Refusal, UNKNOWN_FRAME, error, reply};
 pub use health::{Health, LinkState, LinkStates};
 pub use link::{Lane, LinkError, Links, MESSAGE_BYTES_MAX, PendingReply};

@@ -121,7 +121,7 @@ impl CatalogHandle {
 
     /// Answers another node's [`CatalogHandle::is_current`]: the index up to which that node must have applied the log.
     /// `theirs`: the index up to which it has; empty from older versions.
-    pub(crate) async fn index_told(&self, theirs: &[u8]) -> Result<Bytes, ProposeError> {
+    pub async fn index_told(&self, theirs: &[u8]) -> Result<Bytes, ProposeError> {
         let index = self.ensure_linearizable().await?;
         if theirs.try_into().is_ok_and(|theirs| LogIndex(u64::from_le_bytes(theirs)) < index) {
             self.announce().await;

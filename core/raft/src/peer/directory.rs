@@ -161,7 +161,7 @@ impl Directory {
 
 /// Lowercase hexadecimal, for messages. Only the first 16 bytes are shown, so that an overlong id is not sent back in
 /// full.
-pub(crate) fn hex(bytes: &[u8]) -> String {
+pub fn hex(bytes: &[u8]) -> String {
     HEXLOWER.encode(&bytes[..bytes.len().min(16)])
 }
 
