@@ -116,7 +116,13 @@ fn unheard(node: NodeId) -> Voter {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use braid_stream::level::Level;
+    use braid_stream::outage::reasons_against;
+
     use super::*;
+    use crate::call::ReplicaReport;
 
     /// A report on a group, with defaults for everything else.
     fn group(id: u32, leader: Option<u64>, replicas: Vec<ReplicaReport>) -> GroupReport {

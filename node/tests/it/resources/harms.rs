@@ -142,7 +142,7 @@ async fn harmful_specs_are_refused_or_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_harm_names_nothing_that_the_callers_policy_hides() {
-    let mut node = Secured::start().await;
+    let node = Secured::start().await;
     let admin = connect(&node.cluster, 0, Some(OWNER.parse().unwrap())).await;
     create_streams(&admin, &["in", "out"]).await;
     admin.references().put("sites", 0, table("id int, site string").unwrap().into()).await.unwrap();
