@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use braid_env::text;
-use object_store::aws::{AmazonS3Builder, AwsCredential, AwsCredentialProvider};
-use object_store::{CredentialProvider, RetryConfig, StaticCredentialProvider};
+use object_store::aws::{AwsCredential, AwsCredentialProvider};
+use object_store::{CredentialProvider, StaticCredentialProvider};
 
+use crate::ambient::Ambient;
+use crate::is_word;
 use crate::transport::Transport;
-use crate::{Limits, explain, is_word};
 
 #[derive(PartialEq)]
 pub enum Credentials {
@@ -54,36 +55,6 @@ impl CredentialProvider for KeyFile {
     }
 }
 
-/// The library's provider, which caches and renews a role's key. Its errors must not pass for the bucket's.
-#[derive(Debug)]
-struct Ambient(AwsCredentialProvider);
-
-impl Ambient {
-    /// Takes only the credentials from the environment, which could also name another endpoint.
-    fn new(region: &str, transport: &Transport) -> Result<Ambient, String> {
-        let retry = RetryConfig { max_retries: Limits::default().retries, ..RetryConfig::default() };
-        let builder = AmazonS3Builder::from_env()
-            .with_bucket_name("unused")
-            .with_region(region)
-            .with_http_connector(transport.clone())
-            .with_retry(retry);
-        let client = builder.build().map_err(|error| format!("can't use ambient credentials: {error}"))?;
-        Ok(Ambient(client.credentials().clone()))
-    }
-}
-
-#[async_trait]
-impl CredentialProvider for Ambient {
-    type Credential = AwsCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let failed = |error| unavailable(format!("can't get ambient credentials: {}", explain(error)));
-        let credential = self.0.get_credential().await.map_err(failed)?;
-        check_id(&credential.key_id).map_err(unavailable)?;
-        Ok(credential)
-    }
-}
-
 fn parse_key_file(file: &Path, text: io::Result<String>) -> Result<AwsCredential, String> {
     let name = format!("the key file {}", file.display());
     let text = text.map_err(|error| format!("{name}: {error}"))?;
@@ -100,10 +71,10 @@ fn credential(id: &str, secret: &str) -> Result<AwsCredential, String> {
 }
 
 /// The library panics if the id is not valid in a header.
-fn check_id(id: &str) -> Result<(), String> {
+pub(crate) fn check_id(id: &str) -> Result<(), String> {
     if is_word(id) { Ok(()) } else { Err("the S3 access key id must be printable ASCII without spaces".into()) }
 }
 
-fn unavailable(why: String) -> object_store::Error {
+pub(crate) fn unavailable(why: String) -> object_store::Error {
     object_store::Error::Generic { store: "S3", source: why.into() }
 }

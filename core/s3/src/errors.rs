@@ -18,6 +18,8 @@ pub fn explain(error: object_store::Error) -> io::Error {
     let text = if let Some((_, rest)) = cause.split_once("<Code>") {
         let code = rest.split(|next: char| !next.is_alphanumeric() && next != '.').next().unwrap_or_default();
         format!("{} ({code:.64})", meaning(code))
+    } else if cause.ends_with("UnknownIssuer") {
+        "no trusted CA has issued the server's certificate: check the setting for the CA file (UnknownIssuer)".into()
     } else {
         let first_line = cause.split(|next: char| next == '<' || next.is_control()).next().unwrap_or_default();
         format!("{:.300}", first_line.trim_end_matches([':', ' ']))

@@ -7,6 +7,7 @@
 //! conditional put.
 
 mod address;
+mod ambient;
 mod bucket;
 mod credentials;
 mod errors;

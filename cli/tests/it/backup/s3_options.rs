@@ -22,7 +22,7 @@ use super::salvage::file;
 const ROLE: &str =
     r#"{"AccessKeyId":"ROLEKEY","SecretAccessKey":"secret","Token":"role-token","Expiration":"2999-01-01T00:00:00Z"}"#;
 
-/// An empty bucket behind TLS that refuses uploads, and an EC2 metadata service.
+/// An empty bucket behind TLS that refuses uploads, and the services for the roles of an EC2 instance and of a container.
 struct Mock {
     endpoint: String,
     metadata_endpoint: String,
@@ -53,8 +53,13 @@ impl Mock {
 
     /// Runs `braid` beside the mock's files, with the mock as its only source of ambient credentials.
     async fn braid(&self, arguments: &str) -> Output {
+        self.braid_with(&[], arguments).await
+    }
+
+    async fn braid_with(&self, variables: &[(&str, &str)], arguments: &str) -> Output {
         let mut command = Command::new(BINARY);
         command.env_clear().env("AWS_METADATA_ENDPOINT", &self.metadata_endpoint).current_dir(&self.home);
+        command.envs(variables.iter().copied());
         command.args(arguments.split_whitespace()).output().await.unwrap()
     }
 
@@ -98,7 +103,7 @@ async fn respond(socket: impl AsyncRead + AsyncWrite + Unpin, requests: &Mutex<V
     let (status, body) = match head.split(' ').nth(1).unwrap_or_default() {
         "/latest/api/token" => (200, "token"),
         "/latest/meta-data/iam/security-credentials/" => (200, "role"),
-        "/latest/meta-data/iam/security-credentials/role" => (200, ROLE),
+        "/latest/meta-data/iam/security-credentials/role" | "/container" => (200, ROLE),
         target if target.contains("list-type=2") => (200, "<ListBucketResult></ListBucketResult>"),
         _ if head.starts_with("PUT") => (400, "<Error><Code>KMS.DisabledException</Code></Error>"),
         _ => (404, ""),
@@ -138,6 +143,39 @@ async fn a_backup_applies_or_refuses_each_option() {
         mock.assert_fails(&format!("backup create directory {flag}"), &format!("{name} applies only to s3://")).await;
     }
     mock.assert_fails("backup list directory", "there is no such directory").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ambient_credentials_follow_the_variables_of_the_sdks() {
+    let mock = Mock::start().await;
+    let list =
+        format!("backup list s3://lake --s3-endpoint {} --s3-ca-file ca.pem --s3-ambient-credentials", mock.endpoint);
+    let uri = format!("{}/container", mock.metadata_endpoint);
+    let container = ("AWS_CONTAINER_CREDENTIALS_FULL_URI", uri.as_str());
+    std::fs::write(mock.path("token"), "sesame\r\n").unwrap();
+    for token in [("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token"), ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "sesame")]
+    {
+        let output = mock.braid_with(&[container, token], &list).await;
+        assert!(output.status.success(), "{output:?}");
+        let requests = mock.assert_last_request(WITH_ROLE);
+        assert!(requests.contains("authorization: sesame\r\n") && !requests.contains("/latest/"), "{requests}");
+    }
+
+    let endpoint = format!("{}/other/", mock.metadata_endpoint);
+    mock.braid_with(&[("AWS_EC2_METADATA_SERVICE_ENDPOINT", &endpoint)], &list).await;
+    mock.assert_last_request(&["/other/latest/api/token"]);
+
+    let session = [("AWS_ACCESS_KEY_ID", "id"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_SESSION_TOKEN", "sesame\r")];
+    for (variables, cause) in [
+        (&session[..], "the session token must be"),
+        (&[container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "sesame\nsesame")], "the container's token must be"),
+        (&[container, ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "absent")], "the token file absent"),
+        (&[("AWS_EC2_METADATA_DISABLED", "true")], "AWS_EC2_METADATA_DISABLED"),
+    ] {
+        let error = String::from_utf8(mock.braid_with(variables, &list).await.stderr).unwrap();
+        assert!(error.contains(cause) && !error.contains("sesame"), "{error}");
+    }
+    assert_eq!(*mock.requests.lock().unwrap(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
