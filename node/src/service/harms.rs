@@ -7,7 +7,7 @@
 //! locked: a query that is created while its reference table is deleted waits, and says which table it lacks.
 
 use braid_pipeline::harm::Harm;
-use braid_pipeline::{DocumentActions, Query, Source, Spec};
+use braid_pipeline::{Delivery, DocumentActions, Query, Source, Spec};
 use braid_stream::StreamName;
 use braid_stream::catalog::{DocumentKind, ResourceKey};
 use tracing::warn;
@@ -55,6 +55,10 @@ fn describe(access: &AccessControl, call: &Call, subject: &StreamName, harm: &Ha
         }
         Harm::DeliveryLoop { source_name } if !may_describe(Source::KIND, source_name) => {
             "a source that you may not describe reads this table, so each change would loop forever".into()
+        }
+        Harm::SourceLoop { delivery } if !may_describe(Delivery::KIND, delivery) => {
+            "a delivery that you may not describe writes to one of these tables, so each change would loop forever"
+                .into()
         }
         Harm::IncompatibleSchema { .. } if !may_get_schema() => "it is not compatible with the stored schema".into(),
         _ => harm.to_string(),

@@ -22,6 +22,8 @@ pub enum Harm {
     EmitTimeChanged,
     #[error("source {source_name} reads this table, so each change would loop forever")]
     DeliveryLoop { source_name: String },
+    #[error("delivery {delivery} writes this stream to one of these tables, so each change would loop forever")]
+    SourceLoop { delivery: String },
     #[error("query {query} reads {table}: change or delete it first")]
     TableInUse { table: String, query: String },
     #[error("the new table has no column {column:?}, which query {query} names")]
@@ -44,6 +46,12 @@ pub fn of_resource(catalog: &Catalog, key: &ResourceKey, spec: &[u8]) -> Vec<Har
     {
         let sources = stored_specs::<Source>(catalog);
         return sources.iter().filter_map(|(name, source)| of_delivery(&delivery, name, source)).collect();
+    }
+    if key.kind == Source::KIND
+        && let Ok(source) = Source::from_bytes(spec)
+    {
+        let looping = stored_specs::<Delivery>(catalog).into_iter().filter(|(_, delivery)| loops(delivery, &source));
+        return looping.map(|(delivery, _)| Harm::SourceLoop { delivery }).collect();
     }
     Vec::new()
 }
@@ -86,9 +94,12 @@ pub fn of_query_update(old: &Query, new: &Query) -> Option<Harm> {
 
 /// A delivery must not write to a table whose changes a source puts into the delivery's own stream.
 pub fn of_delivery(delivery: &Delivery, source_name: &str, source: &Source) -> Option<Harm> {
-    let Some(Destination::Postgres(target)) = &delivery.destination else { return None };
-    let loops = source.stream == delivery.stream && source.reads(target);
-    loops.then(|| Harm::DeliveryLoop { source_name: source_name.into() })
+    loops(delivery, source).then(|| Harm::DeliveryLoop { source_name: source_name.into() })
+}
+
+fn loops(delivery: &Delivery, source: &Source) -> bool {
+    let Some(Destination::Postgres(target)) = &delivery.destination else { return false };
+    source.stream == delivery.stream && source.reads(target)
 }
 
 /// Readers decode all stored records with the newest schema, so it must give them the values that `old` gave.
@@ -138,17 +149,55 @@ fn words(text: &str) -> String {
 /// Returns the expressions that the SQL selects as `_emit_at`, in a form that ignores case and white space.
 fn emit_times(sql: &str) -> Vec<String> {
     let tokens = tokens(sql);
-    let is_alias = |index: &usize| {
-        tokens[index - 1].is("as") && tokens[*index].text.trim_matches('"').eq_ignore_ascii_case(EMIT_COLUMN)
-    };
-    (1..tokens.len()).filter(is_alias).map(|alias| last_item(&tokens[..alias])).collect()
+    let is_name = |index: &usize| tokens[*index].text.trim_matches(['"', '\'']).eq_ignore_ascii_case(EMIT_COLUMN);
+    let expressions = (0..tokens.len()).filter(is_name).filter_map(|name| aliased(&tokens, name));
+    expressions.map(|expression| expression.iter().map(|token| token.text.to_lowercase()).collect()).collect()
 }
 
-/// Returns the item of a select list with which these tokens end.
-fn last_item(tokens: &[Token<'_>]) -> String {
-    let separator = enclosing(tokens).find(|token| token.is(",") || token.is("select"));
-    let start = separator.map(|token| token.offset);
-    tokens.iter().filter(|token| Some(token.offset) > start).map(|token| token.text.to_lowercase()).collect()
+/// Returns the expression whose alias is `tokens[name]`. DuckDB has three forms: `x AS name`, `x name` and `name: x`.
+fn aliased<'a>(tokens: &'a [Token<'a>], name: usize) -> Option<&'a [Token<'a>]> {
+    let before = item_before(&tokens[..name]);
+    let after = item_after(&tokens[name + 1..]);
+    match (before, after) {
+        ([expression @ .., keyword], _) if keyword.is("as") => Some(expression),
+        ([], [colon, expression @ ..]) if colon.is(":") && !expression.first()?.is(":") => Some(expression),
+        ([.., last], []) if ends_operand(last) && is_in_select_list(&tokens[..name]) => Some(before),
+        _ => None,
+    }
+}
+
+/// Returns the part of a list's item with which these tokens end.
+fn item_before<'a>(tokens: &'a [Token<'a>]) -> &'a [Token<'a>] {
+    let Some(separator) = enclosing(tokens).find(|token| token.is(",") || token.is("select")) else { return tokens };
+    match &tokens[tokens.partition_point(|token| token.offset <= separator.offset)..] {
+        [quantifier, item @ ..] if quantifier.is("distinct") || quantifier.is("all") => item,
+        item => item,
+    }
+}
+
+/// Returns the part of a select list's item with which these tokens begin.
+fn item_after<'a>(tokens: &'a [Token<'a>]) -> &'a [Token<'a>] {
+    let mut depth = 0;
+    let is_end = |token: &Token<'_>| {
+        depth += token.nesting();
+        depth < 0 || (depth == 0 && (token.is(",") || token.is(";") || ends_select_list(token)))
+    };
+    &tokens[..tokens.iter().position(is_end).unwrap_or(tokens.len())]
+}
+
+fn is_in_select_list(before: &[Token<'_>]) -> bool {
+    let clause = enclosing(before).find(|token| token.is("select") || ends_select_list(token));
+    clause.is_some_and(|keyword| keyword.is("select"))
+}
+
+fn ends_select_list(token: &Token<'_>) -> bool {
+    let keywords =
+        ["from", "where", "group", "having", "window", "qualify", "order", "limit", "union", "except", "intersect"];
+    keywords.iter().any(|keyword| token.is(keyword))
+}
+
+fn ends_operand(token: &Token<'_>) -> bool {
+    token.is_word() || token.text.ends_with([')', ']', '"', '\''])
 }
 
 fn stored_specs<S: Spec>(catalog: &Catalog) -> Vec<(String, S)> {
@@ -176,6 +225,12 @@ mod tests {
             ("SELECT a, greatest(_time, b) + INTERVAL 1 MINUTES AS _emit_at FROM s", true),
             ("SELECT a, greatest(c, b) + INTERVAL 5 MINUTES AS _emit_at FROM s", true),
             ("SELECT a FROM s", true),
+            ("SELECT DISTINCT greatest(_time, b) + INTERVAL 5 MINUTES AS _emit_at, a FROM s", false),
+            ("SELECT a, greatest(_time, b) + INTERVAL 5 MINUTES _emit_at FROM s QUALIFY c > _emit_at", false),
+            ("SELECT a, greatest(_time, b) + INTERVAL 1 MINUTES _emit_at FROM s QUALIFY c > _emit_at", true),
+            ("SELECT _emit_at: greatest(_time, b) + INTERVAL 5 MINUTES, _emit_at::date FROM s", false),
+            ("FROM s SELECT _emit_at: greatest(_time, b) + INTERVAL 5 MINUTES ORDER BY _emit_at", false),
+            ("SELECT _emit_at: greatest(_time, b) + INTERVAL 1 MINUTES FROM s", true),
         ] {
             assert_eq!(of_query_update(&query(old, true), &query(new, true)).is_some(), is_harmful, "{new}");
             assert_eq!(of_query_update(&query(old, false), &query(new, false)), None, "{new}");

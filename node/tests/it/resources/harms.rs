@@ -123,7 +123,7 @@ async fn harmful_specs_are_refused_or_reported() {
 
     let url = "postgres://braid@127.0.0.1:1/shop";
     let source = Source { stream: "in".into(), url: url.into(), tables: vec!["public.t".into()], ..Default::default() };
-    client.resources("source").create("shop", new(source)).await.unwrap();
+    client.resources("source").create("shop", new(source.clone())).await.unwrap();
     let copy = |table: &str, refuse_harm| {
         let target = Postgres { url: url.into(), table: table.into(), ..Default::default() };
         let spec = Delivery { destination: Some(Destination::Postgres(target)), ..delivery("in", URL) };
@@ -138,6 +138,14 @@ async fn harmful_specs_are_refused_or_reported() {
     assert!(raw.create_resource(copy("other", true)).await.unwrap().get_ref().harms.is_empty());
     assert_refused(raw.create_resource(copy("t", true)).await, "source shop reads this table");
     assert_reported(&raw.create_resource(copy("t", false)).await.unwrap().get_ref().harms, "loop forever");
+    let reads_the_copy = v1::CreateResourceRequest {
+        kind: "source".into(),
+        name: "back".into(),
+        spec: Source { tables: vec!["public.other".into()], ..source }.encode_to_vec().into(),
+        refuse_harm: true,
+        ..Default::default()
+    };
+    assert_refused(raw.create_resource(reads_the_copy).await, "delivery copy-other writes this stream");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
