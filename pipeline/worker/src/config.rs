@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use braid_program::settings;
+use braid_s3::{Address, Credentials, Options, S3};
 use braid_stream::limits::MIB;
 use serde::Deserialize;
 
@@ -119,6 +120,29 @@ impl Default for QueryLimits {
     }
 }
 
+impl Bucket {
+    /// Makes the client that a delivery to the bucket `name` would make. It sends no request.
+    fn check(&self, name: &str) -> Result<(), String> {
+        let credentials = match &self.key_file {
+            Some(file) => Credentials::checked_key_file(file.clone()).map_err(|error| format!("key_file: {error}"))?,
+            None => Credentials::Key { id: "unused".into(), secret: "unused".into() },
+        };
+        let address = Address {
+            bucket_and_path: if name == "*" { "any" } else { name },
+            endpoint: self.endpoint.as_deref().unwrap_or("https://s3.amazonaws.com"),
+            allows_endpoint_path: true,
+            region: self.region.as_deref().unwrap_or("us-east-1"),
+            setting_prefix: "",
+        };
+        let options = Options {
+            is_virtual_hosted: self.virtual_hosted,
+            kms_key_id: self.kms_key_id.clone(),
+            ..Options::new(credentials)
+        };
+        S3::new(&address, options).map(drop)
+    }
+}
+
 impl ConfigSource {
     pub fn load(&self) -> Result<Config, Stall> {
         let file = self.config.as_deref().filter(|file| !self.dev || file.exists());
@@ -166,8 +190,7 @@ impl Config {
     /// For `--check`. A running worker lets only the resources wait that need a missing file.
     pub fn check_files(&self) -> Result<(), Stall> {
         for (name, bucket) in &self.buckets {
-            let Some(file) = &bucket.key_file else { continue };
-            std::fs::File::open(file).map_err(|error| Stall(format!("buckets.{name}: key_file {file:?}: {error}")))?;
+            bucket.check(name).map_err(|error| Stall(format!("buckets.{name}: {error}")))?;
         }
         for (name, Function { command, directory, environment, .. }) in &self.functions {
             if !directory.is_dir() {
@@ -209,6 +232,10 @@ mod tests {
         assert_eq!(check("functions.a.command = ['sh -e']").unwrap_err(), "functions.a: there is no program \"sh -e\"");
         assert!(check("functions.a = { command = ['sh'], directory = 'absent' }").unwrap_err().contains("/absent"));
         assert!(check("buckets.lake.key_file = 'absent'").unwrap_err().starts_with("buckets.lake: key_file"));
+        assert!(check("buckets.lake.key_file = 'dev/null'").unwrap_err().contains("must hold ID:SECRET"));
+        assert!(check("buckets.lake.kms_key_id = 'a b'").unwrap_err().starts_with("buckets.lake: kms_key_id must"));
+        let by_address = "buckets.'*' = { endpoint = 'http://127.0.0.1:1', virtual_hosted = true }";
+        assert!(check(by_address).unwrap_err().contains("virtual_hosted needs an endpoint with a host name"));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct Egress {
     rules: Vec<Rule>,
+    /// The text of `ca_file` from which `tls` was made.
+    ca_pem: Option<String>,
     /// Trusts the system's CAs and those of `ca_file`.
     pub tls: ClientConfig,
     /// For URLs that [`Egress::allow`] has returned. Each request sets its own timeout.
@@ -43,10 +45,11 @@ impl Egress {
         let malformed =
             |text| Stall(format!("hosts: {text:?} is not NAME, *.DOMAIN, ADDRESS or NETWORK, with an optional :PORT"));
         let rules = config.hosts.iter().map(|text| Rule::parse(text).ok_or_else(|| malformed(text)));
+        let ca_pem = read_ca_file(config)?;
         let tls = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("ring supports the default versions")
-            .with_root_certificates(roots(config)?)
+            .with_root_certificates(roots(config, ca_pem.as_deref())?)
             .with_no_client_auth();
         let http = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.clone())
@@ -57,7 +60,12 @@ impl Egress {
             .user_agent(concat!("braid/", env!("CARGO_PKG_VERSION")))
             .build()
             .map_err(|error| Stall::caused_by("can't make an HTTP client", &error))?;
-        Ok(Egress { rules: rules.collect::<Result<_, _>>()?, tls, http })
+        Ok(Egress { rules: rules.collect::<Result<_, _>>()?, ca_pem, tls, http })
+    }
+
+    /// Whether `config`'s CA file has the text that these clients trust.
+    pub fn has_current_cas(&self, config: &Config) -> Result<bool, Stall> {
+        Ok(read_ca_file(config)? == self.ca_pem)
     }
 
     /// Parses a destination's URL, if the operator allows its host.
@@ -75,12 +83,17 @@ impl Egress {
     }
 }
 
-fn roots(config: &Config) -> Result<RootCertStore, Stall> {
+fn read_ca_file(config: &Config) -> Result<Option<String>, Stall> {
+    let Some(file) = &config.ca_file else { return Ok(None) };
+    let pem = braid_env::text::read_blocking(file);
+    pem.map(Some).map_err(|error| Stall::caused_by(format!("ca_file {}", file.display()), &error))
+}
+
+fn roots(config: &Config, ca_pem: Option<&str>) -> Result<RootCertStore, Stall> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    let Some(file) = &config.ca_file else { return Ok(roots) };
+    let (Some(file), Some(pem)) = (&config.ca_file, ca_pem) else { return Ok(roots) };
     let unusable = |error: &dyn std::error::Error| Stall::caused_by(format!("ca_file {}", file.display()), error);
-    let pem = braid_env::text::read_blocking(file).map_err(|error| unusable(&error))?;
     CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable(&error))?;
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         roots.add(certificate.map_err(|error| unusable(&error))?).map_err(|error| unusable(&error))?;
@@ -167,6 +180,18 @@ mod tests {
         ] {
             assert!(egress.allow(url).unwrap_err().0.contains("add it to `hosts`"), "{url}");
         }
+    }
+
+    #[test]
+    fn a_replaced_ca_file_is_noticed() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let replace = || std::fs::write(&file, rcgen::generate_simple_self_signed([]).unwrap().cert.pem()).unwrap();
+        replace();
+        let config = Config { ca_file: Some(file.path().into()), ..Config::default() };
+        let egress = Egress::new(&config).unwrap();
+        assert!(egress.has_current_cas(&config).unwrap());
+        replace();
+        assert!(!egress.has_current_cas(&config).unwrap());
     }
 
     #[test]

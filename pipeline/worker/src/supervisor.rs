@@ -121,7 +121,7 @@ impl Supervisor {
 
     fn reload(&mut self) -> Result<(), Stall> {
         let (new, old) = (self.source.load()?, &self.worker.config);
-        if new == *old {
+        if new == *old && self.worker.egress.has_current_cas(&new)? {
             return Ok(());
         }
         if (new.memory_bytes, new.metrics_listen) != (old.memory_bytes, old.metrics_listen) {
