@@ -200,7 +200,7 @@ async fn tiered_storage_applies_or_refuses_each_option() {
             Err(why) => why,
         }
     };
-    assert!(error_of_upload("").await.contains("invalid peer certificate"));
+    assert!(error_of_upload("").await.contains("no trusted CA has issued"));
     assert!(error_of_upload("object_store_virtual_hosted = 'on'").await.contains("object_store_virtual_hosted needs"));
     error_of_upload(&ca_file).await;
     let plain = mock.assert_last_request(&["PUT /lake/", "Credential=FILEKEY/"]);
