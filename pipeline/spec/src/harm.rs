@@ -180,20 +180,24 @@ fn item_after<'a>(tokens: &'a [Token<'a>]) -> &'a [Token<'a>] {
     let mut depth = 0;
     let is_end = |token: &Token<'_>| {
         depth += token.nesting();
-        depth < 0 || (depth == 0 && (token.is(",") || token.is(";") || ends_select_list(token)))
+        depth < 0 || (depth == 0 && (token.is(",") || token.is(";") || ends_select_list(tokens, token)))
     };
     &tokens[..tokens.iter().position(is_end).unwrap_or(tokens.len())]
 }
 
 fn is_in_select_list(before: &[Token<'_>]) -> bool {
-    let clause = enclosing(before).find(|token| token.is("select") || ends_select_list(token));
+    let clause = enclosing(before).find(|token| token.is("select") || ends_select_list(before, token));
     clause.is_some_and(|keyword| keyword.is("select"))
 }
 
-fn ends_select_list(token: &Token<'_>) -> bool {
+/// Tells whether `token`, which is one of `tokens`, begins a later clause.
+fn ends_select_list(tokens: &[Token<'_>], token: &Token<'_>) -> bool {
     let keywords =
         ["from", "where", "group", "having", "window", "qualify", "order", "limit", "union", "except", "intersect"];
-    keywords.iter().any(|keyword| token.is(keyword))
+    let previous = tokens[..tokens.partition_point(|other| other.offset < token.offset)].last();
+    // These keywords belong to an expression: `a IS DISTINCT FROM b`, `f(a) WITHIN GROUP (…)` and `message.from`.
+    let is_in_expression = previous.is_some_and(|word| word.is("distinct") || word.is("within") || word.is("."));
+    !is_in_expression && keywords.iter().any(|keyword| token.is(keyword))
 }
 
 fn ends_operand(token: &Token<'_>) -> bool {
@@ -234,6 +238,25 @@ mod tests {
         ] {
             assert_eq!(of_query_update(&query(old, true), &query(new, true)).is_some(), is_harmful, "{new}");
             assert_eq!(of_query_update(&query(old, false), &query(new, false)), None, "{new}");
+        }
+    }
+
+    #[test]
+    fn a_keyword_inside_an_expression_does_not_end_the_select_list() {
+        for expression in [
+            "CASE WHEN a IS DISTINCT FROM b THEN _time ELSE due END",
+            "CASE WHEN a IS NOT DISTINCT FROM b THEN _time ELSE due END",
+            "mode() WITHIN GROUP (ORDER BY _time)",
+            "visit.from",
+        ] {
+            for form in ["SELECT {} AS _emit_at FROM s", "SELECT {} _emit_at FROM s", "SELECT _emit_at: {} FROM s"] {
+                let emit_times_after = |delay| emit_times(&form.replace("{}", &format!("{expression} + {delay}")));
+                assert_ne!(
+                    emit_times_after("to_minutes(5)"),
+                    emit_times_after("to_minutes(1)"),
+                    "{expression}: {form}"
+                );
+            }
         }
     }
 }
