@@ -17,6 +17,8 @@ use crate::stall::Stall;
 const MEMORY_BYTES_MIN: u64 = 128 * MIB;
 /// DuckDB reads JSON through buffers of 32 MiB.
 const SQL_BYTES_MIN: u64 = 64 * MIB;
+/// The region of a bucket for which neither the delivery nor the operator names one.
+pub const DEFAULT_REGION: &str = "us-east-1";
 
 // The flags that make a configuration. A doc comment would replace the program's help.
 #[derive(clap::Args)]
@@ -121,25 +123,41 @@ impl Default for QueryLimits {
 }
 
 impl Bucket {
-    /// Makes the client that a delivery to the bucket `name` would make. It sends no request.
-    fn check(&self, name: &str) -> Result<(), String> {
-        let credentials = match &self.key_file {
-            Some(file) => Credentials::checked_key_file(file.clone()).map_err(|error| format!("key_file: {error}"))?,
-            None => Credentials::Key { id: "unused".into(), secret: "unused".into() },
-        };
-        let address = Address {
-            bucket_and_path: if name == "*" { "any" } else { name },
-            endpoint: self.endpoint.as_deref().unwrap_or("https://s3.amazonaws.com"),
-            allows_endpoint_path: true,
-            region: self.region.as_deref().unwrap_or("us-east-1"),
-            setting_prefix: "",
-        };
-        let options = Options {
+    /// Returns the configured endpoint, or else Amazon's in `region`.
+    pub fn endpoint_in(&self, region: &str) -> String {
+        self.endpoint.clone().unwrap_or_else(|| format!("https://s3.{region}.amazonaws.com"))
+    }
+
+    /// Returns the operator's credentials. Without them, each delivery must bring its own key.
+    pub fn credentials(&self) -> Option<Credentials> {
+        let key_file = self.key_file.clone().map(Credentials::KeyFile);
+        key_file.or(self.ambient_credentials.then_some(Credentials::Ambient))
+    }
+
+    pub fn options(&self, credentials: Credentials) -> Options {
+        Options {
+            has_checksums: self.checksums.unwrap_or(true),
             is_virtual_hosted: self.virtual_hosted,
             kms_key_id: self.kms_key_id.clone(),
             ..Options::new(credentials)
+        }
+    }
+
+    /// Makes the client that a delivery to the bucket `name` would make. It sends no request.
+    fn check(&self, name: &str) -> Result<(), String> {
+        if let Some(file) = &self.key_file {
+            Credentials::checked_key_file(file.clone()).map_err(|error| format!("key_file: {error}"))?;
+        }
+        let deliverys_key = Credentials::Key { id: "unused".into(), secret: "unused".into() };
+        let region = self.region.as_deref().unwrap_or(DEFAULT_REGION);
+        let address = Address {
+            bucket_and_path: if name == "*" { "any" } else { name },
+            endpoint: &self.endpoint_in(region),
+            allows_endpoint_path: true,
+            region,
+            setting_prefix: "",
         };
-        S3::new(&address, options).map(drop)
+        S3::new(&address, self.options(self.credentials().unwrap_or(deliverys_key))).map(drop)
     }
 }
 

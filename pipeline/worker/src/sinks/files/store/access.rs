@@ -5,7 +5,7 @@ use braid_s3::{Credentials, Options};
 use url::Url;
 
 use super::Location;
-use crate::config::Bucket;
+use crate::config::DEFAULT_REGION;
 use crate::context::Context;
 use crate::stall::Stall;
 
@@ -21,11 +21,8 @@ impl Access {
         let buckets = &context.worker.config.buckets;
         let mut entry = buckets.get(bucket).or_else(|| buckets.get("*"));
         let given = Some(location.region.as_str()).filter(|region| !region.is_empty());
-        let region = given.or_else(|| entry?.region.as_deref()).unwrap_or("us-east-1").to_owned();
-        let configured = entry.map(|entry| match &entry.endpoint {
-            Some(endpoint) => normalize(endpoint),
-            None => Ok(format!("https://s3.{region}.amazonaws.com")),
-        });
+        let region = given.or_else(|| entry?.region.as_deref()).unwrap_or(DEFAULT_REGION).to_owned();
+        let configured = entry.map(|entry| normalize(&entry.endpoint_in(&region)));
         let section = format!("[buckets.{bucket:?}] in the worker's configuration");
         let endpoint = if location.endpoint.is_empty() {
             let advice = format!("give the delivery one, or add {section}");
@@ -36,12 +33,12 @@ impl Access {
             endpoint
         };
 
+        let entry = entry.cloned().unwrap_or_default();
         let secret = |name| context.secrets.get(name).cloned();
-        let credentials = match (secret(S3_ACCESS_KEY_ID), secret(S3_SECRET_ACCESS_KEY), entry) {
+        let credentials = match (secret(S3_ACCESS_KEY_ID), secret(S3_SECRET_ACCESS_KEY), entry.credentials()) {
             (Some(id), Some(secret), _) => Credentials::Key { id, secret },
-            (None, None, Some(Bucket { key_file: Some(file), .. })) => Credentials::KeyFile(file.clone()),
-            (None, None, Some(Bucket { ambient_credentials: true, .. })) => Credentials::Ambient,
-            (None, None, _) => {
+            (None, None, Some(operators)) => operators,
+            (None, None, None) => {
                 return Err(Stall(format!(
                     "there are no credentials for {endpoint}: give the delivery an S3 key, \
                      or set this endpoint and key_file or ambient_credentials under {section}"
@@ -53,13 +50,7 @@ impl Access {
                 )));
             }
         };
-        let options = Options {
-            has_checksums: entry.and_then(|entry| entry.checksums).unwrap_or(true),
-            is_virtual_hosted: entry.is_some_and(|entry| entry.virtual_hosted),
-            kms_key_id: entry.and_then(|entry| entry.kms_key_id.clone()),
-            ..Options::new(credentials)
-        };
-        Ok(Access { endpoint, region, options })
+        Ok(Access { endpoint, region, options: entry.options(credentials) })
     }
 }
 
@@ -76,7 +67,7 @@ fn normalize(endpoint: &str) -> Result<String, Stall> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::config::{Bucket, Config};
     use crate::testing;
 
     const OPERATORS: &str = "http://127.0.0.1:1";
