@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from entries import COMMANDS_LEFT_OUT, FORMATS_LEFT_OUT, STORED_BY
+from entries import COMMANDS_LEFT_OUT, FORMATS_LEFT_OUT, MOVED_FOLDERS, STORED_BY
 from formats import levels_and_formats
 
 RELEASES = Path(__file__).resolve().parent
@@ -25,9 +25,19 @@ def recorder() -> str:
     return read("record_node.py", "scenario*.py")
 
 
+def released_formats() -> set[str]:
+    """Returns their names with today's paths."""
+    names = read("*/formats.txt")
+    for old, new in MOVED_FOLDERS.items():
+        names = names.replace(old, new)
+    return set(names.splitlines())
+
+
 def missing_formats(names: set[str]) -> Iterator[str]:
-    released = read("*/formats.txt").splitlines()
+    released = released_formats()
     history = read("**/history.txt")
+    for path in sorted({name.split()[0] for name in released} - {name.split()[0] for name in names}):
+        yield f"{path}: a released format has left this file; add it to MOVED_FOLDERS in tests/releases/entries.py"
     for name in sorted(names - FORMATS_LEFT_OUT.keys()):
         if name not in STORED_BY:
             yield f"{name}: make the recorder store it, and name that command in tests/releases/entries.py"

@@ -68,6 +68,12 @@ STORED_BY = {
     "item watch": "--silent-after 24h",
 }
 
+# A release's formats.txt names a format by the path that it had then.
+MOVED_FOLDERS = {
+    "node/src/index/": "core/raft/src/index/",
+    "node/src/replication/": "core/raft/src/replication/",
+}
+
 FORMATS_LEFT_OUT = {
     "client/src/consumer/checkpoint.rs 1": "only a Rust program makes one; the file's tests have its text",
     "core/stream/src/iterator.rs 1": "a token that expires within minutes",
