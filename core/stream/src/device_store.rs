@@ -163,6 +163,7 @@ impl DeviceStore {
         if let Some(done) = partition.compaction.take_if(|compaction| compaction.left == 0) {
             reachable!(Mark::StoreCompacted);
             partition.floor = partition.floor.max(done.began);
+            assert!(partition.floor <= log_index, "the floor of slot {} is beyond the log", write.slot);
         }
         Ok(())
     }

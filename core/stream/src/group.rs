@@ -449,6 +449,9 @@ impl Group {
         self.extents.expire(&command.shards, now_ms);
         self.head.trimmed_through = self.head.trimmed_through.max(self.device_store.limit_purge(command.through));
         assert!(self.head.trimmed_through < Some(log_index), "the log is trimmed beyond entry {log_index}");
+        if let Some(floor) = self.device_store.floor() {
+            assert!(self.head.trimmed_through < Some(floor), "the log is trimmed beyond the rows of entry {floor}");
+        }
         self.gone.expire(now_ms);
         // Not by the group's time: it may have jumped forward. This is the time by which records are old, too.
         let expiry_ms = if planted(Bug::JumpForgetsProducers) { now_ms } else { command.at_ms };

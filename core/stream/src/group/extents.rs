@@ -195,6 +195,7 @@ impl Group {
             chain.pop_if(|last| last.group == self.id());
             chain.push(SealedExtent { group: self.id(), end: shard.next, last_time_ms: shard.last_time_ms });
         }
+        assert!(chain.is_sorted_by(|a, b| a.end < b.end), "the extents of shard {} overlap", shard.id);
         chain
     }
 

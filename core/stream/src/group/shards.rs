@@ -144,6 +144,7 @@ impl Shards {
                 if planted(Bug::TrimOneTooMany) && trim.below < shard.next {
                     shard.trimmed = trim.below.advance(1);
                 }
+                assert!(shard.trimmed <= shard.next, "shard {} is trimmed beyond its end", shard.id);
                 moved.push(*trim);
             }
         }

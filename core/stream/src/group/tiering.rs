@@ -111,6 +111,9 @@ impl Group {
         tier.objects.push(object);
         tier.uploaded = ends.clone();
         self.assert_watermarks(stream);
+        for shard in self.stored_shards_of(stream) {
+            assert!(ends.of(shard.id.index) <= shard.next, "shard {} is uploaded beyond its end", shard.id);
+        }
         Ok(())
     }
 
