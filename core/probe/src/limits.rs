@@ -17,6 +17,10 @@ pub enum Limit {
     CompactionSegments,
     /// The bytes that the rewrite of a segment collects for one write.
     RewriteBytes,
+    /// The objects that a sweep checks in one step.
+    SweepIds,
+    /// The consumer groups that fill a Raft group.
+    ConsumerGroups,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

@@ -239,6 +239,7 @@ marks! {
     ObjectVouched "tier.vouched" Reachable "a follower has the same records as an object";
     ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
     ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";
+    CacheCounted "tier.cache_counted" Always "the cache of objects counts all of its entries, and keeps to its capacity";
     ObjectRead "tier.read" Reachable "a reader gets records from an object";
     ObjectsFolded "tier.folded" Reachable "a manifest replaces rows of the state";
     ManifestSearched "tier.manifest_searched" Reachable "a reader's object is listed in a manifest";

@@ -20,7 +20,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
-use braid_probe::{Bug, Mark, planted, reachable};
+use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::ids::StreamId;
@@ -31,6 +31,11 @@ use crate::sequence::SequenceNumber;
 pub use commits::{Commit, Commits};
 pub use incarnations::{Incarnations, Join};
 pub use refused::ConsumerGroupRefused;
+
+/// The consumer groups that one data group holds.
+pub(crate) fn groups_max() -> usize {
+    limit(Limit::ConsumerGroups, CONSUMER_GROUPS_MAX)
+}
 
 /// Where a consumer group begins to read.
 #[derive(Copy, Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -197,8 +202,8 @@ impl ConsumerGroups {
         let ConsumerGroupCommand { stream, name, change } = command;
         if let Change::Create { at_ms, start } = change {
             let groups = self.by_stream.values().map(BTreeMap::len).sum::<usize>();
-            if self.get(*stream, name).is_none() && groups >= CONSUMER_GROUPS_MAX {
-                return Err(ConsumerGroupRefused::TooMany { most: CONSUMER_GROUPS_MAX });
+            if self.get(*stream, name).is_none() && groups >= groups_max() {
+                return Err(ConsumerGroupRefused::TooMany { most: groups_max() });
             }
             let new = ConsumerGroup { created_ms: *at_ms, start: *start, leases: Leases::default() };
             self.by_stream.entry(*stream).or_default().entry(name.clone()).or_insert(new);

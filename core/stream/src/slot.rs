@@ -14,8 +14,9 @@ use std::ops::{Add, AddAssign, BitAnd, BitOr, Sub};
 
 use serde::{Deserialize, Serialize};
 
+use crate::consumer_group;
 use crate::ids::StreamId;
-use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
+use crate::limits::{CLUSTER_METADATA_BYTES_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
 use crate::name::ConsumerName;
 use crate::tables::devices;
 
@@ -49,7 +50,7 @@ impl StateKind {
     /// Whether one account may have so much in one group. Only the disk limits the device store.
     pub fn has_room_for(self, usage: StateUsage) -> bool {
         let (count, bytes) = match self {
-            StateKind::ConsumerGroups => (CONSUMER_GROUPS_MAX, CLUSTER_METADATA_BYTES_MAX),
+            StateKind::ConsumerGroups => (consumer_group::groups_max(), CLUSTER_METADATA_BYTES_MAX),
             StateKind::LeaseTables | StateKind::DeviceTables => {
                 (TABLES_MAX / TABLES_SHARE, TABLES_BYTES_MAX / TABLES_SHARE)
             }

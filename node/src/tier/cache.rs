@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use braid_env::task;
+use braid_probe::{Mark, always};
 use braid_stream::GroupId;
 use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId};
@@ -151,6 +152,7 @@ impl Cache {
             download.map(|joined| joined.map_err(|died| ObjectError::Unavailable(died.to_string()))?).boxed().shared();
         state.entries.insert(key, Entry { download: download.clone(), bytes, prefetched_bytes, last_use: None });
         (state.bytes, state.prefetched_bytes) = (state.bytes + bytes, state.prefetched_bytes + prefetched_bytes);
+        always!(state.is_sound(self.capacity), Mark::CacheCounted, "{} bytes after a download began", state.bytes);
         Some(download)
     }
 
@@ -179,6 +181,16 @@ impl State {
         self.bytes = self.bytes + bytes - std::mem::replace(&mut entry.bytes, bytes);
         self.shrink_to(capacity);
         self.touch(key);
+        always!(self.is_sound(capacity), Mark::CacheCounted, "{} bytes after a download ended", self.bytes);
+    }
+
+    /// The counts must match the entries. Above the capacity, only the download that has just finished may stay.
+    fn is_sound(&self, capacity: usize) -> bool {
+        let bytes: usize = self.entries.values().map(|entry| entry.bytes).sum();
+        let prefetched_bytes: usize = self.entries.values().map(|entry| entry.prefetched_bytes).sum();
+        let finished = self.entries.values().filter(|entry| entry.last_use.is_some()).count();
+        let is_counted = (bytes, prefetched_bytes, finished) == (self.bytes, self.prefetched_bytes, self.by_use.len());
+        is_counted && (bytes <= capacity || finished <= 1)
     }
 
     /// Returns false if the downloads in progress are larger.

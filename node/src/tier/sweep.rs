@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 
 use braid_env::random;
 use braid_env::time::Instant;
-use braid_probe::{Bug, Mark, planted, reachable};
+use braid_probe::{Bug, Limit, Mark, limit, planted, reachable};
 use braid_stream::tier::ObjectId;
 use braid_stream::tier::manifest::{Listing, Manifest};
 
@@ -53,7 +53,8 @@ impl TierLeader {
 
     pub(super) async fn sweep(&self) -> Result<(), Failure> {
         let Some(after) = self.due_sweep() else { return Ok(()) };
-        let ids = self.folder.list_at_least(after, IDS_PER_INTERVAL).await?;
+        let count = limit(Limit::SweepIds, IDS_PER_INTERVAL);
+        let ids = self.folder.list_at_least(after, count).await?;
         if !planted(Bug::OrphansKept) {
             for id in self.orphans_among(&ids).await? {
                 reachable!(Mark::OrphanDeleted);
@@ -61,7 +62,7 @@ impl TierLeader {
             }
         }
         let applied = self.group.state(|state| state.applied().unwrap_or(0));
-        let last = if ids.len() < IDS_PER_INTERVAL { None } else { ids.last().copied() };
+        let last = if ids.len() < count { None } else { ids.last().copied() };
         self.progress(|progress| progress.sweep.advance(last, applied, Instant::now() + self.tiering.interval));
         Ok(())
     }

@@ -8,8 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cause, LoadReports, Step, final_leaders};
 use crate::catalog::{HomeChange, Hop};
+use crate::consumer_group;
 use crate::ids::{GroupId, NodeId};
-use crate::limits::{CLUSTER_METADATA_BYTES_MAX, CONSUMER_GROUPS_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
+use crate::limits::{CLUSTER_METADATA_BYTES_MAX, TABLES_BYTES_MAX, TABLES_MAX, TABLES_SHARE};
 use crate::slot::{Slot, SlotSet, SlotUsage, StateKind, StateUsage};
 use crate::{Catalog, Level};
 
@@ -27,7 +28,7 @@ fn weight(kind: StateKind, usage: StateUsage) -> u64 {
     let tables = TABLES_MAX / TABLES_SHARE;
     let table_bytes = TABLES_BYTES_MAX / TABLES_SHARE;
     let (count, entries, bytes) = match kind {
-        StateKind::ConsumerGroups => (CONSUMER_GROUPS_MAX, 30_000, CLUSTER_METADATA_BYTES_MAX),
+        StateKind::ConsumerGroups => (consumer_group::groups_max(), 30_000, CLUSTER_METADATA_BYTES_MAX),
         StateKind::LeaseTables => (tables, 10_000, table_bytes),
         StateKind::DeviceTables => (tables, usize::MAX, table_bytes),
         StateKind::DeviceStore => (usize::MAX, usize::MAX, 256 << 20),

@@ -17,6 +17,8 @@ pub struct ShrunkLimits {
     pub piece_bytes: Option<usize>,
     pub compaction_segments: Option<usize>,
     pub rewrite_bytes: Option<usize>,
+    pub sweep_ids: Option<usize>,
+    pub consumer_groups: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -29,6 +31,8 @@ impl ShrunkLimits {
             Limit::PieceBytes => self.piece_bytes,
             Limit::CompactionSegments => self.compaction_segments,
             Limit::RewriteBytes => self.rewrite_bytes,
+            Limit::SweepIds => self.sweep_ids,
+            Limit::ConsumerGroups => self.consumer_groups,
         }
     }
 
