@@ -128,8 +128,8 @@ impl GroupReader {
             reachable!(Mark::SealedExtentRead);
             let taken = self.take_page(extent, sealed, gathered).await;
             gathered.look_at_time();
-            gathered.full |= matches!(taken, Err(ReadError::NoRoom)) && !gathered.records.is_empty();
             // The next read meets the error again, and this one's records are not lost to it.
+            gathered.full |= taken.is_err() && !gathered.records.is_empty();
             if !gathered.full {
                 taken?;
             }
