@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use braid_stream::catalog::{HomeChange, TopologyChange};
-use braid_stream::migration::{MigrationId, MigrationStep};
+use braid_stream::migration::{MigrationCommand, MigrationId, MigrationStep};
 use braid_stream::slot::SlotUsage;
 use braid_stream::{Catalog, CatalogCommand, Group, GroupCommand, GroupId};
 
@@ -45,7 +45,10 @@ impl Restores {
         let mut committed = catalog.clone();
         let commit = CatalogCommand::ChangeTopology(TopologyChange::Homes(HomeChange::Commit(command.id)));
         committed.apply(&commit).map_err(|refused| refused.to_string())?;
-        check_restore(committed, backup.clone(), &held)?;
+        check_restore(committed.clone(), backup.clone(), &held)?;
+        if has_changed_slots && backup.len() == catalog.groups().len() {
+            check_salvage(catalog, &committed, &backup, command, source.id())?;
+        }
         backup.insert(source.id(), source.clone());
         check_restore(catalog.clone(), backup, &held)?;
 
@@ -55,6 +58,35 @@ impl Restores {
         }
         Ok(())
     }
+}
+
+/// A salvage tells the operator if keyed state is lost or older than the catalog, and only then. Call it after a freeze or the last import.
+fn check_salvage(
+    catalog: &Catalog,
+    committed: &Catalog,
+    groups: &BTreeMap<GroupId, Group>,
+    command: &MigrationCommand,
+    source: GroupId,
+) -> Result<(), String> {
+    let is_imported = command.step != MigrationStep::Freeze;
+    let mut cases = vec![
+        ("all logs", catalog, groups.clone(), false),
+        ("a later catalog", committed, groups.clone(), !is_imported),
+    ];
+    // A new group 1 serves all slots, so only its missing log tells of that loss.
+    if source != GroupId::PLACES {
+        let mut others = groups.clone();
+        others.insert(source, Group::new(source));
+        let has_only_copy = !is_imported || !groups[&source].slots().is_empty();
+        cases.push(("no log of the source", catalog, others, has_only_copy));
+    }
+    for (case, catalog, mut groups, expected) in cases {
+        let salvaged = catalog.clone().reconcile(&mut groups, &BTreeMap::new(), false, 0);
+        if salvaged.is_ok_and(|salvaged| salvaged.lacks_slots != expected) {
+            return Err(format!("a salvage with {case} would misjudge whether keyed state is lost"));
+        }
+    }
+    Ok(())
 }
 
 fn check_restore(mut catalog: Catalog, mut groups: BTreeMap<GroupId, Group>, held: &SlotUsage) -> Result<(), String> {

@@ -70,6 +70,7 @@ impl Transitions {
             findings.push((repeats::NAME, self.repeats.check_catalog(&step)));
             findings.push((effects::NAME, effects::nodes::check(&step)));
             findings.push((effects::NAME, effects::shards::check(&step)));
+            findings.push((effects::NAME, effects::forgetting::check(&step)));
         }
         self.catalog = Some(after);
         Ok(findings)
@@ -86,6 +87,9 @@ impl Transitions {
                 findings.push((restores::NAME, self.restores.check(&step, catalog, &self.groups)));
             }
             findings.push((effects::NAME, effects::groups::check(&step)));
+            findings.push((effects::NAME, effects::near_misses::check(&step)));
+            findings.push((effects::NAME, effects::objects::check(&step)));
+            findings.push((effects::NAME, effects::memory::check(&step)));
             self.repeats.remember(&step);
             if !is_frequent(command) {
                 findings.push((agreement::NAME, first_broken(after.check())));

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use braid_stream::catalog::{Standing, TopologyChange};
-use braid_stream::catalog_command::{ReplaceNode, SetRebalancing, SetStanding};
+use braid_stream::catalog_command::{NameVoters, ReplaceNode, SetRebalancing, SetStanding};
 use braid_stream::moves::Move;
 use braid_stream::{Catalog, CatalogCommand, GroupId, NodeId, Zone};
 
@@ -20,6 +20,7 @@ pub fn check(step: &CatalogStep<'_>) -> Result<(), String> {
     }
     let catalog = step.after;
     check_next_move(catalog)?;
+    super::healing::check(catalog)?;
     let mut copy = catalog.clone();
     for command in commands(catalog)? {
         let is_accepted = copy.apply(&command).is_ok();
@@ -85,7 +86,16 @@ fn commands(catalog: &Catalog) -> Result<Vec<CatalogCommand>, String> {
         commands.extend([moving, moving.reverse()].map(CatalogCommand::EndMove));
     }
     let placement = catalog.placement();
+    if let [_, others @ ..] = catalog.voters() {
+        commands.push(CatalogCommand::NameVoters(NameVoters { voters: others.to_vec() }));
+    }
     for &from in catalog.nodes().keys() {
+        // A node asks this before it proposes a drain.
+        let has_place = catalog.nodes().keys().any(|&to| can_take_over(catalog, from, to));
+        let can_drain = is_member(catalog, from) && (has_place || catalog.groups_on(from).is_empty());
+        if catalog.check_drain(from).is_ok() != can_drain {
+            return Err(format!("whether node {from} can be drained is misjudged"));
+        }
         for standing in [None, Some(Standing::Draining), Some(Standing::Removed)] {
             commands.push(CatalogCommand::SetStanding(SetStanding { node: from, standing }));
         }
@@ -155,6 +165,8 @@ fn has_effect(before: &Catalog, command: &CatalogCommand, after: &Catalog) -> bo
         }
         CatalogCommand::EndMove(ended) => after.move_of(ended.group).is_none() && keeps_other_moves(ended.group),
         CatalogCommand::ReplaceNode(ReplaceNode { from, to }) => has_replaced(before, from, to, after),
+        // Only the first leader names them.
+        CatalogCommand::NameVoters(_) => after.voters() == before.voters(),
         _ => true,
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use braid_stream::migration::{MigrationCommand, MigrationId};
+use braid_stream::consumer_group::{Change, ConsumerGroupCommand};
+use braid_stream::migration::{Cursor, MigrationCommand, MigrationId, MigrationStep, Piece};
 use braid_stream::slot::{Slot, SlotSet};
 use braid_stream::tables::{Condition, Scan, TableAnswer, TableCommand, TableRead};
-use braid_stream::{Group, GroupCommand};
+use braid_stream::{Group, GroupCommand, GroupId};
 
 const TRANSACTIONS_KEPT: usize = 4;
 
@@ -36,6 +37,7 @@ impl Migrations {
     pub fn applied(&mut self, command: &MigrationCommand, before: &Group, after: &Group) -> Result<(), String> {
         let left = &before.slots() - &after.slots();
         if !left.is_empty() {
+            check_idle_hours(command, before)?;
             let description = describe(before, &left);
             let leaving = self.transactions.iter().filter(|transaction| transaction.slots().is_subset(&left));
             let settled = leaving.filter(|transaction| describe(&repeat(before, transaction), &left) == description);
@@ -64,6 +66,29 @@ impl Migrations {
             return Err("a repeated transaction would count again in the slots' new home".to_owned());
         }
         Ok(())
+    }
+}
+
+/// No run has a consumer group that is idle for hours. So this repeats the migration on a copy in which all are.
+fn check_idle_hours(freeze: &MigrationCommand, before: &Group) -> Result<(), String> {
+    let mut source = before.clone();
+    for (stream, name, _) in before.consumers().all() {
+        let idle = ConsumerGroupCommand { stream, name: name.clone(), change: Change::Idle { hours: 5 } };
+        source.apply_next(&GroupCommand::ConsumerGroup(idle));
+    }
+    source.apply_next(&GroupCommand::Migration(freeze.clone()));
+    let Some((_, snapshot)) = source.frozen() else { return Ok(()) };
+
+    let piece = Piece { from: Cursor::default(), snapshot: snapshot.to_vec(), rows: Vec::new(), is_last: true };
+    let mut target = Group::new(GroupId(u32::MAX));
+    target.apply_next(&GroupCommand::Migration(MigrationCommand {
+        step: MigrationStep::Import(piece),
+        ..freeze.clone()
+    }));
+    let consumers = target.consumers();
+    match consumers.all().find(|(stream, name, _)| consumers.idle_hours(*stream, name) != 5) {
+        Some((_, name, _)) => Err(format!("consumer group {name} would lose its idle hours")),
+        None => Ok(()),
     }
 }
 
