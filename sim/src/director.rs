@@ -15,6 +15,7 @@ pub(crate) mod disks;
 pub mod erase;
 mod forgetful;
 mod gray;
+mod index;
 mod links;
 mod members;
 mod moves;

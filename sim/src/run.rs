@@ -8,6 +8,7 @@
 //! counters for each thread.
 
 mod aftermath;
+mod objects;
 mod teardown;
 
 use std::collections::BTreeMap;

@@ -180,6 +180,8 @@ pub struct Machine {
     /// Why the last process ended, if it ended by itself.
     pub gave_up: Option<String>,
     config: NodeConfig,
+    /// What the node finds behind its `object_store` setting.
+    bucket: SimBucket,
     starts: u64,
     powered: bool,
     /// How the last process ended, if it did not end by itself, and which unsynced writes survive.
@@ -292,6 +294,7 @@ impl World {
             process: None,
             gave_up: None,
             config,
+            bucket: self.bucket.clone(),
             starts: 0,
             powered: true,
             left: None,
@@ -312,6 +315,11 @@ impl World {
     /// Changes all nodes' settings, from their next start on.
     pub fn configure(&self, change: impl Fn(&mut NodeConfig)) {
         self.machines().values_mut().for_each(|machine| change(&mut machine.config));
+    }
+
+    /// Gives a node this object store, from its next start on.
+    pub fn mount(&self, number: u64, bucket: SimBucket) {
+        self.machines().get_mut(&number).expect("a machine").bucket = bucket;
     }
 
     /// The highest feature level that the installed version supports.
@@ -398,7 +406,7 @@ impl World {
         let pid = self.executor.new_process(Duration::from_secs(rng.below(1_000_000)));
         let seams = Seams::real()
             .with_disk(&machine.disk)
-            .with_bucket(&self.bucket)
+            .with_bucket(&machine.bucket)
             .with_seed(rng.u64())
             .with_wall_clock(&machine.wall)
             .with_host(self.network.interface(machine.host, pid));

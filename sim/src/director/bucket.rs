@@ -48,15 +48,26 @@ pub fn spoil_object(bucket: &SimBucket, seed: u64) -> Option<(String, Bytes)> {
 }
 
 /// Adds an object that no state lists, as an upload does that completes after it was given up. Its id is just below that of another.
-pub fn add_orphan(bucket: &SimBucket, seed: u64) {
-    let Some((key, content)) = any_object(bucket, &mut Rng::of(seed, "orphan")) else { return };
+/// Returns its key.
+pub fn add_orphan(bucket: &SimBucket, seed: u64) -> Option<String> {
+    let (key, content) = any_object(bucket, &mut Rng::of(seed, "orphan"))?;
     let (folder, name) = key.rsplit_once('/').expect("a key has a folder");
     let id: u64 = name.parse().expect("a name is an id");
     let objects = bucket.objects();
     let mut earlier = (1..id).rev().map(|id| format!("{folder}/{id:0width$}", width = name.len()));
-    if let Some(orphan) = earlier.find(|key| !objects.contains_key(key)) {
-        bucket.set(&orphan, Some(content));
-    }
+    let orphan = earlier.find(|key| !objects.contains_key(key))?;
+    bucket.set(&orphan, Some(content));
+    Some(orphan)
+}
+
+/// Adds files beside the object `key` that are no orphans, and returns their keys: one with an id that no log has reached, and two
+/// with names that Braid does not make.
+pub fn add_strangers(bucket: &SimBucket, key: &str) -> Vec<String> {
+    let (folder, name) = key.rsplit_once('/').expect("a key has a folder");
+    let names = ["9".repeat(name.len()), "1".to_owned(), format!("{name}.copy")];
+    let keys = Vec::from_iter(names.map(|name| format!("{folder}/{name}")));
+    keys.iter().for_each(|key| bucket.set(key, Some(Bytes::from_static(b"not an orphan"))));
+    keys
 }
 
 fn any_object(bucket: &SimBucket, rng: &mut Rng) -> Option<(String, Bytes)> {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_stream::limits::HOUR_MS;
-use braid_stream::{Catalog, Group, NodeId, Shard, StreamId};
+use braid_stream::{Group, NodeId, Shard, StreamId};
 
-use super::{CARRIED_OUT, at_leaders, carried_out, newest_catalog, poll, running};
+use super::{CARRIED_OUT, at_leaders, carried_out, is_tiered, newest_catalog, poll, running};
 use crate::checkers::{Violation, cleanup, operations};
 use crate::executor;
 use crate::marks::Heard;
@@ -63,8 +63,8 @@ pub async fn uploaded(world: &World, nodes: &[u64], backlog_bytes: u64) -> Vec<V
         backlogs.values().any(|bytes| *bytes > backlog_bytes)
     };
     let behind = || {
-        let is_tiered = newest_catalog(&running(world, nodes)).is_some_and(|catalog| catalog.state(Catalog::is_tiered));
-        let is_behind = is_tiered && data_states(world, nodes).is_none_or(|groups| groups.iter().any(has_backlog));
+        let is_behind =
+            is_tiered(world, nodes) && data_states(world, nodes).is_none_or(|groups| groups.iter().any(has_backlog));
         Vec::from_iter(is_behind.then(|| Violation::new(cleanup::NAME, "full segments are not uploaded")))
     };
     carried_out(behind).await
@@ -106,7 +106,7 @@ pub async fn trimmed(
     poll(|| Vec::from_iter(late()), bound, PROMPTLY).await
 }
 
-fn data_states(world: &World, nodes: &[u64]) -> Option<Vec<Group>> {
+pub(super) fn data_states(world: &World, nodes: &[u64]) -> Option<Vec<Group>> {
     let running = running(world, nodes);
     let groups = newest_catalog(&running)?.state(|catalog| catalog.groups().clone());
     at_leaders(&running, groups.into_keys())

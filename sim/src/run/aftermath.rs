@@ -2,6 +2,7 @@
 //!
 //! The swarm has no such phase, because its wrong clocks and corrupt disks leave open what is due.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use braid_env::time;
@@ -11,7 +12,7 @@ use braid_stream::{GroupId, NodeId};
 use super::{LIVENESS, Run};
 use crate::checkers::Violation;
 use crate::checkers::cleanup::Chores;
-use crate::director::bucket::{add_orphan, spoil_object};
+use crate::director::bucket::spoil_object;
 use crate::inspect;
 use crate::plan::{Ending, Feature};
 use crate::rng::Rng;
@@ -30,15 +31,17 @@ pub(super) fn require_none(violations: Vec<Violation>) -> Checked {
     if violations.is_empty() { Ok(()) } else { Err(violations) }
 }
 
+pub(super) fn require(holds: bool, checker: &'static str, otherwise: String) -> Checked {
+    if holds { Ok(()) } else { Err(vec![Violation::new(checker, otherwise)]) }
+}
+
 impl Run {
     /// Call it when all operations have finished.
     pub(super) async fn clean_up(&self) -> Checked {
         let mut rng = Rng::of(self.plan.seed, "aftermath");
         let has = |feature| self.plan.features.contains(&feature);
         // A replica that dies or moves could take the only intact copy with it.
-        let has_three_copies =
-            self.plan.ending == Ending::Healed && !has(Feature::Healing) && !has(Feature::ReplicaMoves);
-        if has_three_copies && rng.chance(200) {
+        if self.has_all_founders() && rng.chance(300) {
             self.erase_and_verify(&mut rng).await;
         }
         if self.plan.topology.evicts_late {
@@ -51,9 +54,9 @@ impl Run {
         self.await_jobs(&chores).await?;
         let samples = self.sample(rng.u64()).await;
         if self.plan.topology.tiered {
-            add_orphan(&self.world.bucket, rng.u64());
-        }
-        if self.plan.topology.tiered || rng.chance(300) {
+            self.try_sweep(rng.u64()).await?;
+            self.await_jobs(&chores).await?;
+        } else if rng.chance(300) {
             self.cycle_power().await?;
             self.await_jobs(&chores).await?;
         }
@@ -61,32 +64,47 @@ impl Run {
         Ok(())
     }
 
+    /// Whether the three founders are alive, and are the only nodes.
+    pub(super) fn has_all_founders(&self) -> bool {
+        self.plan.ending == Ending::Healed && self.plan.topology.nodes() == 3
+    }
+
     /// Erases records on the replicas of one or two zones. The inspection of the logs later shows whether they are back.
     async fn erase_and_verify(&self, rng: &mut Rng) {
         let group = GroupId(rng.within(1..=u64::from(self.plan.topology.groups)) as u32);
         let first = rng.below(10) as usize;
         let appends = first..first + rng.within(1..=10) as usize;
+        self.erase(group, appends, rng).await;
+        self.do_chore(Chore::Verify(group)).await;
+    }
+
+    pub(super) async fn erase(&self, group: GroupId, appends: Range<usize>, rng: &mut Rng) {
         let mut nodes = self.director.alive();
         for _ in 0..rng.within(1..=2) {
             nodes.swap_remove(rng.below(nodes.len() as u64) as usize);
         }
         self.heard.excuse(Mark::ReplicasAgree);
         self.director.erase(&nodes, group, appends).await;
-        self.do_chore(Chore::Verify(group)).await;
     }
 
     /// Spoils an object whose records are still in the logs, and then lets all records leave them.
     async fn evict_now(&self, rng: &mut Rng) -> Checked {
+        require_none(inspect::kept_local(&self.world, &self.director.alive()))?;
         // The size of a shard's records in one group is unknown after a move.
         if !self.plan.features.contains(&Feature::ShardMoves) {
             let backlog_bytes = BACKLOG_SEGMENTS * self.plan.topology.segment_bytes;
             require_none(inspect::uploaded(&self.world, &self.director.alive(), backlog_bytes).await)?;
         }
+        // A replica that moves would leave the short disk, and would build a true index.
+        let has_fixed_replicas = self.plan.topology.nodes() == 3;
+        if has_fixed_replicas && rng.chance(350) {
+            self.try_witnesses().await?;
+            self.do_chore(Chore::EndLocalRetention).await;
+            return Ok(());
+        }
         spoil_object(&self.world.bucket, rng.u64());
         // A leader trusts what it has read for a sixth of this time.
         time::sleep(Duration::from_millis(self.plan.topology.trim_every_ms)).await;
-        // A replica that moves would leave the short disk.
-        let has_fixed_replicas = self.plan.topology.nodes() == 3;
         if has_fixed_replicas && rng.chance(500) {
             let node = *rng.pick(&self.director.alive()).expect("some nodes are alive");
             let disk = self.world.machines()[&node].disk.clone();
@@ -148,6 +166,20 @@ impl Run {
         time::sleep(Duration::from_millis(100)).await;
         self.director.power_on(&alive);
         require_none(inspect::restarted(&self.world, &alive).await)
+    }
+
+    /// The same, and the nodes come back without their record indexes.
+    pub(super) async fn rebuild_indexes(&self) -> Checked {
+        let alive = self.director.alive();
+        self.director.power_off(&alive);
+        alive.iter().for_each(|node| self.world.machines()[node].index.lose());
+        self.cycle_power().await
+    }
+
+    /// All readable records. `None` if they can't be read, which the run reports.
+    pub(super) async fn read_all(&self) -> Option<Vec<workload::Found>> {
+        let read = |recorder, answering| async move { workload::read_all(&recorder, &answering, LIVENESS).await };
+        self.as_client(read).await.flatten()
     }
 
     pub(super) async fn await_jobs(&self, chores: &Chores) -> Checked {

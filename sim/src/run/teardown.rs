@@ -5,12 +5,12 @@
 use std::time::Duration;
 
 use braid_env::time;
-use braid_stream::tier::manifest::Listing;
 
-use super::aftermath::{Checked, require_none};
+use super::aftermath::{Checked, require, require_none};
+use super::objects::TWO_ROUNDS;
 use super::{LIVENESS, Run};
+use crate::checkers::acked;
 use crate::checkers::cleanup::Chores;
-use crate::director::bucket::spoil_object;
 use crate::inspect;
 use crate::plan::Feature;
 use crate::rng::Rng;
@@ -31,14 +31,45 @@ impl Run {
         self.try_features().await?;
         if self.plan.topology.tiered || rng.chance(500) {
             self.expire_older_records(&mut rng).await?;
-            if self.plan.topology.tiered && rng.chance(500) {
-                self.count_objects().await;
-                self.lose_object(rng.u64()).await?;
-            }
+            self.spoil_and_mend(&mut rng).await?;
         }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
         self.await_removals().await
+    }
+
+    /// At most one of the trials that need all records to stay meanwhile.
+    async fn spoil_and_mend(&self, rng: &mut Rng) -> Checked {
+        let Some(stream) = self.first_stream() else { return Ok(()) };
+        match (self.plan.topology.tiered, rng.below(10)) {
+            (_, 0 | 1) => self.try_incomplete_indexes(stream).await,
+            (true, 2 | 3) => self.unmount_bucket(stream).await,
+            (true, 4..=8) => {
+                self.count_objects().await;
+                self.lose_object(rng).await
+            }
+            (false, 2..=4) if self.has_all_founders() => self.tier_erased_records(rng).await,
+            (false, 5 | 6) if self.has_all_founders() => self.roll_out_tiering(rng).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// While the record indexes lack entries, no trim, upload or eviction may give up their records.
+    async fn try_incomplete_indexes(&self, stream: &str) -> Checked {
+        let Some(before) = self.read_all().await else { return Ok(()) };
+        self.do_chore(Chore::Put(stream.into())).await;
+        self.director.drop_index_entries();
+        time::sleep(TWO_ROUNDS).await;
+        self.rebuild_indexes().await?;
+        let Some(after) = self.read_all().await else { return Ok(()) };
+        let expected = before.len() + workload::TRIAL_RECORDS;
+        require(after.len() >= expected, acked::CHECKER.name, format!("{} of {expected} records are left", after.len()))
+    }
+
+    /// `None` if faults kept the cluster from forming in time, so that no client has created it.
+    fn first_stream(&self) -> Option<&str> {
+        let name = self.plan.workload.streams.first()?.name.as_str();
+        inspect::has_stream(&self.world, &self.director.alive(), name).then_some(name)
     }
 
     /// Most records of some full segments end, after a round of compaction has found nothing to free there.
@@ -53,27 +84,30 @@ impl Run {
     async fn try_features(&self) -> Checked {
         let workload = &self.plan.workload;
         let has = |feature| self.plan.features.contains(&feature);
-        // If faults kept the cluster from forming in time, no client has created the stream.
-        let Some(stream) = workload.streams.first().map(|stream| &stream.name) else { return Ok(()) };
-        if !inspect::has_stream(&self.world, &self.director.alive(), stream) {
-            return Ok(());
-        }
+        let Some(stream) = self.first_stream() else { return Ok(()) };
         // Then an object or a sealed extent has both old and young records.
         if has(Feature::ShardMoves) || has(Feature::Tiering) {
-            self.do_chore(Chore::Put(stream.clone())).await;
+            self.do_chore(Chore::Put(stream.into())).await;
         }
         if has(Feature::ShardMoves) {
-            self.do_chore(Chore::MoveShard(stream.clone())).await;
+            self.do_chore(Chore::MoveShard(stream.into())).await;
         }
         if has(Feature::Migrations) {
             self.do_chore(Chore::Migrate).await;
         }
         // A crowd may have used up the room for producers.
         if workload.crowds.is_empty() && (has(Feature::Fencing) || !workload.importers.is_empty()) {
-            self.do_chore(Chore::Produce(stream.clone())).await;
+            self.do_chore(Chore::Produce(stream.into())).await;
         }
         if has(Feature::Fencing) || has(Feature::Migrations) {
-            self.do_chore(Chore::Consume(stream.clone())).await;
+            self.do_chore(Chore::Consume(stream.into())).await;
+        }
+        if let Some(most) = workload.limits.consumer_groups {
+            let stream = stream.to_owned();
+            let fill = move |recorder, answering| async move {
+                workload::fill_with_consumer_groups(&recorder, &answering, LIVENESS, &stream, most + 1).await
+            };
+            self.as_client(fill).await;
         }
         let heals = self.plan.topology.replace_after_ms.is_some();
         require_none(inspect::operations(&self.world, &self.director.alive(), heals).await)
@@ -92,31 +126,9 @@ impl Run {
         require_none(inspect::logs(&self.world, &alive).await)
     }
 
-    async fn count_objects(&self) {
-        let mut objects = self.world.bucket.objects();
-        objects.retain(|key, content| !key.ends_with("/marker") && Listing::decode(content).is_err());
-        let bytes = objects.values().map(|content| content.len() as u64).sum();
-        self.do_chore(Chore::CountObjects { objects: objects.len() as u64, bytes }).await;
-    }
-
-    /// The object store loses the only copy of some records, and gets it back.
-    async fn lose_object(&self, seed: u64) -> Checked {
-        let read = |recorder, answering| async move { workload::read_all(&recorder, &answering, LIVENESS).await };
-        let Some(expected) = self.as_client(read).await.flatten() else { return Ok(()) };
-        let Some((key, content)) = spoil_object(&self.world.bucket, seed) else { return Ok(()) };
-        self.cycle_power().await?;
-        let lost = key.clone();
-        let read = |recorder, answering| async move {
-            workload::read_despite_loss(&recorder, &answering, LIVENESS, &lost, &expected).await
-        };
-        self.as_client(read).await;
-        self.world.bucket.set(&key, Some(content));
-        require_none(inspect::bucket(&self.world, &self.director.alive()).await)
-    }
-
     async fn await_removals(&self) -> Checked {
         self.await_jobs(&Chores::default()).await?;
-        if self.plan.topology.tiered {
+        if self.plan.topology.tiered || inspect::is_tiered(&self.world, &self.director.alive()) {
             require_none(inspect::bucket(&self.world, &self.director.alive()).await)?;
         }
         Ok(())

@@ -84,7 +84,7 @@ impl Bookkeeper {
                 let update = "SET padding = :padding ADD c :one";
                 json!({ "Update": { "TableName": table, "Key": key, "UpdateExpression": update, "ExpressionAttributeValues": values } })
             });
-            if !self.spec.in_store && self.actor.dice.percent(20) {
+            if !self.spec.in_store && self.actor.dice.percent(50) {
                 book = self.actor.dice.below(BOOKS);
             }
         }

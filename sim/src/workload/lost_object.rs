@@ -4,9 +4,11 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, ConsumerOptions, Error, Position};
-use bytes::Bytes;
+use braid_client::{Client, ConsumerOptions, Error, Position, Record, ShardId, ShardRecords};
+use braid_env::time::from_unix_ms;
+use braid_stream::tier::Object;
 
+use super::Dice;
 use super::liveness::Answering;
 use super::upkeep::{Failure, retry_until_done};
 use crate::history::Recorder;
@@ -14,25 +16,66 @@ use crate::history::Recorder;
 /// A consumer tries again after any error, also after this one.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// The data of all readable records, sorted. `None` if they can't be read within `bound`, which it records.
-pub async fn read_all(recorder: &Recorder, answering: &Answering, bound: Duration) -> Option<Vec<Bytes>> {
+/// So many records outside a lost object are read one by one.
+const SEEKS: usize = 4;
+
+/// A readable record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Found {
+    stream: String,
+    shard: ShardId,
+    record: Record,
+}
+
+/// An object or manifest that the object store has lost.
+pub struct Loss {
+    pub key: String,
+    /// `None` if no reader needs it.
+    pub object: Option<Object>,
+    pub seed: u64,
+}
+
+/// All readable records, sorted. `None` if they can't be read within `bound`, which it records.
+pub async fn read_all(recorder: &Recorder, answering: &Answering, bound: Duration) -> Option<Vec<Found>> {
     let read = |client| async move { Ok(read_streams(&client).await?) };
     retry_until_done(recorder, answering, "a read of all streams", bound, read).await
 }
 
-/// Reads again after the loss of `key`. `expected` is what [`read_all`] has returned, and no record has expired since.
+/// Reads again after the loss. `expected` is what [`read_all`] has returned, and no record has expired since.
 pub async fn read_despite_loss(
     recorder: &Recorder,
     answering: &Answering,
     bound: Duration,
-    key: &str,
-    expected: &[Bytes],
+    loss: &Loss,
+    expected: &[Found],
 ) {
-    let read = |client| async move { check_read(&client, key, expected).await };
-    retry_until_done(recorder, answering, &format!("a read without object {key}"), bound, read).await;
+    let read = |client| async move {
+        read_beside(&client, loss, expected).await?;
+        check_read(&client, &loss.key, expected).await
+    };
+    retry_until_done(recorder, answering, &format!("a read without object {}", loss.key), bound, read).await;
 }
 
-async fn check_read(client: &Client, key: &str, expected: &[Bytes]) -> Result<(), Failure> {
+/// Records that arrived before or after those of the lost object are still found by their numbers.
+async fn read_beside(client: &Client, loss: &Loss, expected: &[Found]) -> Result<(), Failure> {
+    let Some(object) = loss.object else { return Ok(()) };
+    let lost = from_unix_ms(object.first_ms)..=from_unix_ms(object.last_ms);
+    let others = Vec::from_iter(expected.iter().filter(|found| !lost.contains(&found.record.arrival)));
+    let mut dice = Dice::of(loss.seed);
+    for _ in 0..SEEKS.min(others.len()) {
+        let Found { stream, shard, record } = dice.one_of(&others);
+        let mut options = reading_to_the_tip();
+        options.shards = Some([*shard].into());
+        options.positions.insert(*shard, Position::AtSequence(record.sequence_number));
+        let first = client.consumer(stream, options).await?.next().await.transpose()?;
+        if first.as_ref().and_then(|batch| batch.records.first()) != Some(record) {
+            return Err(format!("record {} of stream {stream} is not found", record.sequence_number).into());
+        }
+    }
+    Ok(())
+}
+
+async fn check_read(client: &Client, key: &str, expected: &[Found]) -> Result<(), Failure> {
     match read_streams(client).await {
         Ok(found) if found == expected => Ok(()),
         Ok(found) => Err(format!("{} records differ from the earlier {}", found.len(), expected.len()).into()),
@@ -44,17 +87,40 @@ async fn check_read(client: &Client, key: &str, expected: &[Bytes]) -> Result<()
     }
 }
 
-async fn read_streams(client: &Client) -> Result<Vec<Bytes>, Error> {
-    let mut records = Vec::new();
+/// While the nodes have the wrong object store, the operator is told so, and nobody is told that records are lost.
+pub(super) async fn check_outage(client: &Client) -> Result<(), Failure> {
+    if let Err(error) = read_streams(client).await
+        && !error.to_string().contains("marker")
+    {
+        return Err(error.into());
+    }
+    let storage = client.storage().await?;
+    let is_behind = storage.streams.iter().any(|stream| !stream.upload_lag.is_zero());
+    let mut causes = storage.group_errors.values().chain(storage.node_errors.values());
+    let is_told = !storage.group_errors.is_empty() && !storage.node_errors.is_empty() && is_behind;
+    if is_told && causes.all(|cause| cause.contains("marker")) {
+        Ok(())
+    } else {
+        Err(format!("the cluster reports {storage:?}").into())
+    }
+}
+
+async fn read_streams(client: &Client) -> Result<Vec<Found>, Error> {
+    let mut found = Vec::new();
     for stream in client.list_streams().await? {
-        let mut options = ConsumerOptions::default().until_tip(true);
-        options.start = Position::TrimHorizon;
-        options.give_up_after = Some(GIVE_UP_AFTER);
-        let mut consumer = client.consumer(&stream.name, options).await?;
+        let mut consumer = client.consumer(&stream.name, reading_to_the_tip()).await?;
         while let Some(batch) = consumer.next().await {
-            records.extend(batch?.records.iter().map(|record| record.data.clone()));
+            let ShardRecords { shard, records, .. } = batch?;
+            found.extend(records.into_iter().map(|record| Found { stream: stream.name.clone(), shard, record }));
         }
     }
-    records.sort();
-    Ok(records)
+    found.sort_by_key(|found| (found.stream.clone(), found.shard, found.record.sequence_number));
+    Ok(found)
+}
+
+fn reading_to_the_tip() -> ConsumerOptions {
+    let mut options = ConsumerOptions::default().until_tip(true);
+    options.start = Position::TrimHorizon;
+    options.give_up_after = Some(GIVE_UP_AFTER);
+    options
 }

@@ -58,12 +58,13 @@ pub use dice::Dice;
 pub use editor::ERROR_STREAM;
 pub use final_read::final_read;
 pub use liveness::{Answering, liveness};
-pub use lost_object::{read_all, read_despite_loss};
+pub use lost_object::{Found, Loss, read_all, read_despite_loss};
 pub use moments::open_at;
 pub use outage::may_stop;
 pub use round_trips::round_trips;
 pub use seeks::{Sample, sample, seek};
 pub use spec::*;
+pub use trials::{TRIAL_RECORDS, fill_with_consumer_groups};
 pub use upgrade::{Restart, UpgradePace, upgrade};
 pub use upkeep::{Chore, do_chore};
 

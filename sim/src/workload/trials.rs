@@ -4,15 +4,23 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason, ShardId, StreamSettings};
+use braid_client::{Client, Error, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason, ShardId, StreamSettings};
 use braid_env::time::{self, Instant};
 use bytes::Bytes;
 
 use super::RETRY;
-use super::upkeep::Failure;
+use super::liveness::Answering;
+use super::upkeep::{Failure, retry_until_done};
+use crate::history::{Note, Recorder};
 
 /// After this time without an effect, the request is sent again: the balancer may have undone it.
 const EFFECT: Duration = Duration::from_secs(3);
+
+/// The records that one trial of a producer stores.
+pub const TRIAL_RECORDS: usize = 2;
+
+/// After a search for room has found none, a node does not search again for a second.
+const SEARCH_AGAIN: Duration = Duration::from_millis(1_100);
 
 pub(super) const LARGER_STREAM: &str = "larger";
 
@@ -72,8 +80,8 @@ pub(super) async fn produce(client: &Client, stream: &str) -> Result<(), Failure
 
 async fn put_as(client: &Client, stream: &str, options: ProducerOptions) -> Result<(), Failure> {
     let producer = client.producer(stream, options).await?;
-    for key in ["a", "b"] {
-        let record = PutRecord::new(key.to_owned(), Bytes::from_static(b"trial"));
+    for key in 0..TRIAL_RECORDS {
+        let record = PutRecord::new(key.to_string(), Bytes::from_static(b"trial"));
         producer.reserve(&record).await?.put(record).await?;
     }
     producer.close().await;
@@ -119,4 +127,41 @@ pub(super) async fn consume(client: &Client, stream: &str) -> Result<(), Failure
     }
     newer.leave().await;
     Ok(())
+}
+
+/// Creates more consumer groups than one Raft group holds. The cluster must make room at once, and not wait for its balancer.
+pub async fn fill_with_consumer_groups(
+    recorder: &Recorder,
+    answering: &Answering,
+    bound: Duration,
+    stream: &str,
+    count: usize,
+) {
+    let since_ns = recorder.now_ns();
+    let what = format!("the creation of {count} consumer groups");
+    let fill = |client| async move { create_consumer_groups(&client, stream, count).await };
+    if let Some(Err(refusal)) = retry_until_done(recorder, answering, &what, bound, fill).await {
+        recorder.note(Note::Probe { what, since_ns, done: false, last: refusal.to_string() });
+    }
+}
+
+/// The inner error is a full budget. Another attempt would hide it, because the balancer makes room in the end.
+async fn create_consumer_groups(client: &Client, stream: &str, count: usize) -> Result<Result<(), Error>, Failure> {
+    let is_full = |error: &Error| error.reason() == Some(Reason::LimitExceeded);
+    let stream = client.stream(stream);
+    for number in 0..count {
+        let name = format!("filler-{number}");
+        let mut joined = stream.leases(&name, GroupOptions::default()).await;
+        // The search finds no room while the groups are busy with another migration.
+        if joined.as_ref().is_err_and(is_full) {
+            time::sleep(SEARCH_AGAIN).await;
+            joined = stream.leases(&name, GroupOptions::default()).await;
+        }
+        match joined {
+            Ok(leases) => leases.leave().await,
+            Err(error) if is_full(&error) => return Ok(Err(error)),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(Ok(()))
 }

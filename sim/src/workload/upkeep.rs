@@ -8,7 +8,7 @@ use braid_client::{Client, Error, GroupId, NodeId, ReplicaFault, StreamSettings}
 use braid_env::time::{self, Instant};
 
 use super::liveness::Answering;
-use super::{RETRY, producer, trials};
+use super::{RETRY, lost_object, producer, trials};
 use crate::history::{Note, Recorder};
 
 const DEADLINE_MS: u64 = 5_000;
@@ -43,6 +43,10 @@ pub enum Chore {
         objects: u64,
         bytes: u64,
     },
+    /// Waits until the operator is told that the object store can't be used, and of no lost object.
+    NoticeOutage,
+    /// Waits until the operator is told that uploads work again.
+    NoticeRecovery,
     /// This and the following are the trials of `trials.rs`, most of them with a stream's name.
     Put(String),
     Interleave,
@@ -133,6 +137,13 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
             let stored_bytes: u64 = streams.iter().map(|stream| stream.stored_bytes).sum();
             if counted != *objects || stored_bytes != *bytes {
                 return Err(format!("the cluster reports {streams:?}").into());
+            }
+        }
+        Chore::NoticeOutage => lost_object::check_outage(&client).await?,
+        Chore::NoticeRecovery => {
+            let storage = client.storage().await?;
+            if !storage.group_errors.is_empty() || storage.streams.iter().any(|stream| !stream.upload_lag.is_zero()) {
+                return Err(format!("the cluster reports {storage:?}").into());
             }
         }
         Chore::Put(stream) => trials::put(&client, stream).await?,

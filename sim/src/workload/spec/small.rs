@@ -22,6 +22,9 @@ const DEADLINE_MS: u64 = 1_000;
 /// The shortest session that a member may have.
 const SESSION_MS: u64 = 5_000;
 
+/// The other clients' consumer groups take less than half of this, so only the trial at the end fills a group.
+const CONSUMER_GROUPS: usize = 8;
+
 impl WorkloadSpec {
     pub fn small(seed: u64, features: &BTreeSet<Feature>, topology: &Topology) -> WorkloadSpec {
         let dice = &mut Dice::of(seed);
@@ -49,6 +52,13 @@ impl WorkloadSpec {
         if features.contains(&Feature::Tiering) && dice.percent(80) {
             spec.limits.manifest_fan_out = Some(2);
         }
+        // A sweep of several steps may leave an orphan to the next one, which compaction's long periods would put off.
+        if features.contains(&Feature::Tiering) && !features.contains(&Feature::Compaction) && dice.percent(30) {
+            spec.limits.sweep_ids = Some(dice.between(1, 16) as usize);
+        }
+        if features.contains(&Feature::Migrations) && dice.percent(50) {
+            spec.limits.consumer_groups = Some(CONSUMER_GROUPS);
+        }
         spec
     }
 
@@ -74,7 +84,7 @@ impl WorkloadSpec {
             Feature::Migrations => {
                 self.migrators.push(MigratorSpec { client, interval_ms: interval_ms / 2, groups });
                 let client = self.small_client(dice);
-                let in_store = dice.percent(60);
+                let in_store = dice.percent(50);
                 let padding_bytes = *dice.one_of(&[100, 4_000]);
                 self.bookkeepers.push(BookkeeperSpec {
                     client,

@@ -1,0 +1,91 @@
+//! Looks at tiered storage at the end of a small world.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use braid_node::tier::object_key;
+use braid_stream::limits::HOUR_MS;
+use braid_stream::tier::Object;
+use braid_stream::tier::manifest::Listing;
+use braid_stream::{Catalog, ClusterId, Group, Level, Offset, ShardId};
+
+use super::aftermath::data_states;
+use super::{carried_out, newest_catalog, running};
+use crate::checkers::{Violation, bucket, cleanup};
+use crate::world::World;
+
+pub fn is_tiered(world: &World, nodes: &[u64]) -> bool {
+    newest_catalog(&running(world, nodes)).is_some_and(|catalog| catalog.state(Catalog::is_tiered))
+}
+
+/// Reports a cluster that has not turned tiering on after two minutes.
+pub async fn tiered(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let violation =
+        || Violation::new(cleanup::NAME, "tiering does not begin, although all nodes share the object store");
+    carried_out(|| Vec::from_iter((!is_tiered(world, nodes)).then(violation))).await
+}
+
+/// Whether a follower must vouch for each eviction.
+pub fn has_witnesses(world: &World, nodes: &[u64]) -> bool {
+    data_states(world, nodes).is_some_and(|groups| groups.iter().all(|group| group.level() >= Level::PROOFS))
+}
+
+/// Reports records that have left the logs within their local retention of an hour, and uploads of records that expire before that.
+pub fn kept_local(world: &World, nodes: &[u64]) -> Vec<Violation> {
+    let mut wrong = Vec::new();
+    for group in data_states(world, nodes).unwrap_or_default() {
+        if group.tier().last_eviction.is_some() {
+            wrong.push(format!("group {} has evicted records within their local retention", group.id()));
+        }
+        let has_objects = |stream| group.tier().streams.contains_key(&stream);
+        if let Some(shard) = group.shards().find(|shard| shard.retention_ms <= HOUR_MS && has_objects(shard.id.stream))
+        {
+            wrong.push(format!(
+                "shard {} is uploaded, although its records never outlive their local retention",
+                shard.id
+            ));
+        }
+    }
+    wrong.into_iter().map(|what| Violation::new(bucket::NAME, what)).collect()
+}
+
+/// For each shard whose records outlive the run, the offset below which some group has evicted them.
+pub fn evictions(world: &World, nodes: &[u64]) -> BTreeMap<ShardId, Offset> {
+    let mut evictions = BTreeMap::new();
+    for group in data_states(world, nodes).unwrap_or_default() {
+        let lasting = group.shards().filter(|shard| shard.retention_ms > HOUR_MS);
+        evictions.extend(lasting.map(|shard| (shard.id, group.tier().evicted(shard.id))));
+    }
+    evictions.retain(|_, evicted| *evicted > Offset::ZERO);
+    evictions
+}
+
+/// Reports an orphan that is still in the object store after `bound`.
+pub async fn swept(world: &World, key: &str, bound: Duration) -> Vec<Violation> {
+    let violation = || Violation::new(bucket::NAME, format!("the orphan {key} is not deleted"));
+    let kept = || Vec::from_iter(world.bucket.objects().contains_key(key).then(violation));
+    super::poll(kept, bound, Duration::from_millis(300)).await
+}
+
+/// The row of the object or manifest with this key. The manifests above it must be in the object store.
+pub fn find_object(world: &World, nodes: &[u64], key: &str) -> Option<Object> {
+    let cluster = ClusterId(newest_catalog(&running(world, nodes))?.links().directory().me().cluster);
+    let stored = world.bucket.objects();
+    let find_in = |group: &Group| {
+        let key_of = |object: &Object| object_key(cluster, group.id(), object.id);
+        let mut files = Vec::from_iter(group.tier().objects().copied());
+        files.extend(group.tier().live_manifests().map(|manifest| manifest.file));
+        while let Some(file) = files.pop() {
+            if key_of(&file) == key {
+                return Some(file);
+            }
+            if file.is_manifest() {
+                let listing = Listing::decode(stored.get(&key_of(&file))?).ok()?;
+                files.extend(listing.objects);
+                files.extend(listing.manifests.iter().map(|manifest| manifest.file));
+            }
+        }
+        None
+    };
+    data_states(world, nodes)?.iter().find_map(find_in)
+}

@@ -1,0 +1,149 @@
+//! The trials of tiered storage at the end of a small world. Each spoils one thing that tiering relies on, and then mends it.
+
+use std::time::Duration;
+
+use braid_env::bucket::sim::SimBucket;
+use braid_env::time;
+use braid_stream::tier::manifest::Listing;
+
+use super::aftermath::{Checked, require, require_none};
+use super::{LIVENESS, Run};
+use crate::checkers::bucket;
+use crate::checkers::cleanup::Chores;
+use crate::director::bucket::{add_orphan, add_strangers, spoil_object};
+use crate::inspect;
+use crate::rng::Rng;
+use crate::workload::{self, Chore};
+
+/// Each job of tiered storage runs at least twice in this time.
+pub(super) const TWO_ROUNDS: Duration = Duration::from_millis(2_500);
+
+/// A sweep follows the last one after 60 periods of the trim, and its steps take some more.
+const SWEEP_PERIODS: u64 = 200;
+
+impl Run {
+    /// No record leaves the logs while no two replicas agree on its arrival time. Call it before the first eviction.
+    pub(super) async fn try_witnesses(&self) -> Checked {
+        let alive = self.director.alive();
+        // A replica that is still catching up would have the true times.
+        require_none(inspect::restarted(&self.world, &alive).await)?;
+        require_none(inspect::logs(&self.world, &alive).await)?;
+        if !inspect::has_witnesses(&self.world, &alive) {
+            return Ok(());
+        }
+        self.director.shift_arrival_times();
+        self.do_chore(Chore::EndLocalRetention).await;
+        time::sleep(TWO_ROUNDS).await;
+        let evictions = inspect::evictions(&self.world, &alive);
+        require(evictions.is_empty(), bucket::NAME, format!("no replica could vouch for the evictions {evictions:?}"))?;
+        self.rebuild_indexes().await
+    }
+
+    /// After a restart, a sweep deletes an orphan. It keeps a file that is not Braid's, and an upload that this leader does not know yet.
+    pub(super) async fn try_sweep(&self, seed: u64) -> Checked {
+        let store = &self.world.bucket;
+        let orphan = add_orphan(store, seed);
+        let strangers = orphan.as_deref().map(|key| add_strangers(store, key)).unwrap_or_default();
+        self.cycle_power().await?;
+        if let Some(orphan) = orphan {
+            let bound = LIVENESS + Duration::from_millis(SWEEP_PERIODS * self.plan.topology.trim_every_ms);
+            require_none(inspect::swept(&self.world, &orphan, bound).await)?;
+        }
+        // The sweep goes on to the higher ids.
+        time::sleep(Duration::from_millis(100)).await;
+        for key in strangers {
+            require(store.objects().contains_key(&key), bucket::NAME, format!("a sweep has deleted {key}"))?;
+            store.set(&key, None);
+        }
+        Ok(())
+    }
+
+    pub(super) async fn count_objects(&self) {
+        let mut objects = self.world.bucket.objects();
+        objects.retain(|key, content| !key.ends_with("/marker") && Listing::decode(content).is_err());
+        let bytes = objects.values().map(|content| content.len() as u64).sum();
+        self.do_chore(Chore::CountObjects { objects: objects.len() as u64, bytes }).await;
+    }
+
+    /// The object store loses the only copy of some records. It may get it back, or the loss stays until the records expire.
+    pub(super) async fn lose_object(&self, rng: &mut Rng) -> Checked {
+        let Some(expected) = self.read_all().await else { return Ok(()) };
+        let Some((key, content)) = spoil_object(&self.world.bucket, rng.u64()) else { return Ok(()) };
+        let object = inspect::find_object(&self.world, &self.director.alive(), &key);
+        self.cycle_power().await?;
+        let loss = workload::Loss { key: key.clone(), object, seed: rng.u64() };
+        let read = |recorder, answering| async move {
+            workload::read_despite_loss(&recorder, &answering, LIVENESS, &loss, &expected).await
+        };
+        self.as_client(read).await;
+        if rng.chance(400) {
+            return Ok(());
+        }
+        // A new leader sweeps after five periods of the trim, and must keep what a lost manifest lists.
+        if object.is_some_and(|object| object.is_manifest()) {
+            time::sleep(Duration::from_millis(5 * self.plan.topology.trim_every_ms) + TWO_ROUNDS).await;
+        }
+        self.world.bucket.set(&key, Some(content));
+        require_none(inspect::bucket(&self.world, &self.director.alive()).await)
+    }
+
+    /// The nodes start with an empty object store, as if its disk were not mounted. They write nothing there, and count nothing as lost.
+    pub(super) async fn unmount_bucket(&self, stream: &str) -> Checked {
+        let alive = self.director.alive();
+        if !inspect::is_tiered(&self.world, &alive) {
+            return Ok(());
+        }
+        let store = &self.world.bucket;
+        let objects = store.objects();
+        objects.keys().for_each(|key| store.set(key, None));
+        self.cycle_power().await?;
+        self.do_chore(Chore::Put(stream.into())).await;
+        self.do_chore(Chore::NoticeOutage).await;
+        let written = Vec::from_iter(store.objects().into_keys());
+        require(written.is_empty(), bucket::NAME, format!("the wrong object store has got {written:?}"))?;
+
+        objects.into_iter().for_each(|(key, content)| store.set(&key, Some(content)));
+        self.do_chore(Chore::NoticeRecovery).await;
+        require_none(inspect::bucket(&self.world, &alive).await)
+    }
+
+    /// An operator turns tiering on, but one node has a directory of its own. Tiering begins only when that is corrected.
+    pub(super) async fn roll_out_tiering(&self, rng: &mut Rng) -> Checked {
+        let alive = self.director.alive();
+        let odd = *rng.pick(&alive).expect("some nodes are alive");
+        self.world.mount(odd, SimBucket::default());
+        self.restart_with_object_store().await?;
+        time::sleep(2 * TWO_ROUNDS).await;
+        let is_early = inspect::is_tiered(&self.world, &alive);
+        require(!is_early, bucket::NAME, format!("tiering is on, although node {odd} has another object store"))?;
+
+        self.world.mount(odd, self.world.bucket.clone());
+        self.cycle_power().await?;
+        require_none(inspect::tiered(&self.world, &alive).await)
+    }
+
+    /// One or two replicas have zeroes instead of records, and then tiering begins. The zeroes must not reach the object store.
+    pub(super) async fn tier_erased_records(&self, rng: &mut Rng) -> Checked {
+        let alive = self.director.alive();
+        let Some(before) = self.read_all().await else { return Ok(()) };
+        let groups = inspect::data_groups(&self.world, &alive);
+        for &group in &groups {
+            self.erase(group, 0..usize::MAX, rng).await;
+        }
+        self.restart_with_object_store().await?;
+        require_none(inspect::tiered(&self.world, &alive).await)?;
+        time::sleep(TWO_ROUNDS).await;
+        // If both followers have zeroes, the evictions wait for this.
+        for group in groups {
+            self.do_chore(Chore::Verify(group)).await;
+        }
+        self.await_jobs(&Chores::default()).await?;
+        let Some(after) = self.read_all().await else { return Ok(()) };
+        require(after == before, bucket::NAME, "the object store has other records than the logs had".to_owned())
+    }
+
+    async fn restart_with_object_store(&self) -> Checked {
+        self.world.configure(|config| config.object_store = Some("file:///bucket".into()));
+        self.cycle_power().await
+    }
+}
