@@ -82,7 +82,8 @@ fn check_salvage(
     }
     for (case, catalog, mut groups, expected) in cases {
         let salvaged = catalog.clone().reconcile(&mut groups, &BTreeMap::new(), false, 0);
-        if salvaged.is_ok_and(|salvaged| salvaged.lacks_slots != expected) {
+        let salvaged = salvaged.map_err(|why| format!("a salvage with {case} would fail: {why}"))?;
+        if salvaged.lacks_slots != expected {
             return Err(format!("a salvage with {case} would misjudge whether keyed state is lost"));
         }
     }

@@ -24,6 +24,9 @@ const SHORT_DISK_BYTES: u64 = (1 << 30) + (128 << 20);
 /// An upload waits for a segment's worth of records, and for the end of their segment. Their size is an estimate.
 const BACKLOG_SEGMENTS: u64 = 4;
 
+/// The period of the jobs that upload, evict and delete objects.
+const TIERING_ROUND: Duration = Duration::from_secs(1);
+
 /// The violations of the first step that has any. Later steps would only add their consequences.
 pub(super) type Checked = Result<(), Vec<Violation>>;
 
@@ -168,7 +171,7 @@ impl Run {
         require_none(inspect::restarted(&self.world, &alive).await)
     }
 
-    /// The same, and the nodes come back without their record indexes.
+    /// Restarts all nodes without their record indexes.
     pub(super) async fn rebuild_indexes(&self) -> Checked {
         let alive = self.director.alive();
         self.director.power_off(&alive);
@@ -180,6 +183,12 @@ impl Run {
     pub(super) async fn read_all(&self) -> Option<Vec<workload::Found>> {
         let read = |recorder, answering| async move { workload::read_all(&recorder, &answering, LIVENESS).await };
         self.as_client(read).await.flatten()
+    }
+
+    /// Gives the trim and each job of tiered storage time to run twice. For trials in which these must not act.
+    pub(super) async fn await_two_rounds(&self) {
+        let period = Duration::from_millis(self.plan.topology.trim_every_ms).max(TIERING_ROUND);
+        time::sleep(period * 5 / 2).await;
     }
 
     pub(super) async fn await_jobs(&self, chores: &Chores) -> Checked {

@@ -1,4 +1,4 @@
-//! The trials of tiered storage at the end of a small world. Each spoils one thing that tiering relies on, and then mends it.
+//! The trials of tiered storage at the end of a small world. Each spoils one thing that tiering relies on, and then fixes it.
 
 use std::time::Duration;
 
@@ -15,9 +15,6 @@ use crate::inspect;
 use crate::rng::Rng;
 use crate::workload::{self, Chore};
 
-/// Each job of tiered storage runs at least twice in this time.
-pub(super) const TWO_ROUNDS: Duration = Duration::from_millis(2_500);
-
 /// A sweep follows the last one after 60 periods of the trim, and its steps take some more.
 const SWEEP_PERIODS: u64 = 200;
 
@@ -33,7 +30,7 @@ impl Run {
         }
         self.director.shift_arrival_times();
         self.do_chore(Chore::EndLocalRetention).await;
-        time::sleep(TWO_ROUNDS).await;
+        self.await_two_rounds().await;
         let evictions = inspect::evictions(&self.world, &alive);
         require(evictions.is_empty(), bucket::NAME, format!("no replica could vouch for the evictions {evictions:?}"))?;
         self.rebuild_indexes().await
@@ -49,8 +46,10 @@ impl Run {
             let bound = LIVENESS + Duration::from_millis(SWEEP_PERIODS * self.plan.topology.trim_every_ms);
             require_none(inspect::swept(&self.world, &orphan, bound).await)?;
         }
-        // The sweep goes on to the higher ids.
-        time::sleep(Duration::from_millis(100)).await;
+        // A sweep of several steps reaches the highest ids later.
+        if self.plan.workload.limits.sweep_ids.is_some() {
+            self.await_two_rounds().await;
+        }
         for key in strangers {
             require(store.objects().contains_key(&key), bucket::NAME, format!("a sweep has deleted {key}"))?;
             store.set(&key, None);
@@ -81,7 +80,8 @@ impl Run {
         }
         // A new leader sweeps after five periods of the trim, and must keep what a lost manifest lists.
         if object.is_some_and(|object| object.is_manifest()) {
-            time::sleep(Duration::from_millis(5 * self.plan.topology.trim_every_ms) + TWO_ROUNDS).await;
+            time::sleep(Duration::from_millis(5 * self.plan.topology.trim_every_ms)).await;
+            self.await_two_rounds().await;
         }
         self.world.bucket.set(&key, Some(content));
         require_none(inspect::bucket(&self.world, &self.director.alive()).await)
@@ -113,7 +113,10 @@ impl Run {
         let odd = *rng.pick(&alive).expect("some nodes are alive");
         self.world.mount(odd, SimBucket::default());
         self.restart_with_object_store().await?;
-        time::sleep(2 * TWO_ROUNDS).await;
+        // The catalog's leader writes the marker first, and then asks the other nodes for it.
+        for _ in 0..2 {
+            self.await_two_rounds().await;
+        }
         let is_early = inspect::is_tiered(&self.world, &alive);
         require(!is_early, bucket::NAME, format!("tiering is on, although node {odd} has another object store"))?;
 
@@ -132,7 +135,7 @@ impl Run {
         }
         self.restart_with_object_store().await?;
         require_none(inspect::tiered(&self.world, &alive).await)?;
-        time::sleep(TWO_ROUNDS).await;
+        self.await_two_rounds().await;
         // If both followers have zeroes, the evictions wait for this.
         for group in groups {
             self.do_chore(Chore::Verify(group)).await;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use braid_env::time;
 
 use super::aftermath::{Checked, require, require_none};
-use super::objects::TWO_ROUNDS;
 use super::{LIVENESS, Run};
 use crate::checkers::acked;
 use crate::checkers::cleanup::Chores;
@@ -31,15 +30,15 @@ impl Run {
         self.try_features().await?;
         if self.plan.topology.tiered || rng.chance(500) {
             self.expire_older_records(&mut rng).await?;
-            self.spoil_and_mend(&mut rng).await?;
+            self.try_safeguard(&mut rng).await?;
         }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
         self.await_removals().await
     }
 
-    /// At most one of the trials that need all records to stay meanwhile.
-    async fn spoil_and_mend(&self, rng: &mut Rng) -> Checked {
+    /// Runs at most one of the trials that spoil something. No record may expire meanwhile.
+    async fn try_safeguard(&self, rng: &mut Rng) -> Checked {
         let Some(stream) = self.first_stream() else { return Ok(()) };
         match (self.plan.topology.tiered, rng.below(10)) {
             (_, 0 | 1) => self.try_incomplete_indexes(stream).await,
@@ -59,10 +58,10 @@ impl Run {
         let Some(before) = self.read_all().await else { return Ok(()) };
         self.do_chore(Chore::Put(stream.into())).await;
         self.director.drop_index_entries();
-        time::sleep(TWO_ROUNDS).await;
+        self.await_two_rounds().await;
         self.rebuild_indexes().await?;
         let Some(after) = self.read_all().await else { return Ok(()) };
-        let expected = before.len() + workload::TRIAL_RECORDS;
+        let expected = before.len() + workload::TRIAL_KEYS.len();
         require(after.len() >= expected, acked::CHECKER.name, format!("{} of {expected} records are left", after.len()))
     }
 

@@ -16,7 +16,7 @@ use crate::history::Recorder;
 /// A consumer tries again after any error, also after this one.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// So many records outside a lost object are read one by one.
+/// The number of records outside a lost object that the trial reads one by one.
 const SEEKS: usize = 4;
 
 /// A readable record.

@@ -16,8 +16,8 @@ use crate::history::{Note, Recorder};
 /// After this time without an effect, the request is sent again: the balancer may have undone it.
 const EFFECT: Duration = Duration::from_secs(3);
 
-/// The records that one trial of a producer stores.
-pub const TRIAL_RECORDS: usize = 2;
+/// A trial of a producer stores one record for each key. Their hashes are in different halves of the key space.
+pub const TRIAL_KEYS: [&str; 2] = ["a", "b"];
 
 /// After a search for room has found none, a node does not search again for a second.
 const SEARCH_AGAIN: Duration = Duration::from_millis(1_100);
@@ -80,8 +80,8 @@ pub(super) async fn produce(client: &Client, stream: &str) -> Result<(), Failure
 
 async fn put_as(client: &Client, stream: &str, options: ProducerOptions) -> Result<(), Failure> {
     let producer = client.producer(stream, options).await?;
-    for key in 0..TRIAL_RECORDS {
-        let record = PutRecord::new(key.to_string(), Bytes::from_static(b"trial"));
+    for key in TRIAL_KEYS {
+        let record = PutRecord::new(key.to_owned(), Bytes::from_static(b"trial"));
         producer.reserve(&record).await?.put(record).await?;
     }
     producer.close().await;

@@ -42,8 +42,9 @@ pub fn check(step: &GroupStep<'_>) -> Result<(), String> {
 /// A producer may repeat a record for as long as the stream keeps it, also while its shards are between two groups.
 fn check_long_retention(step: &GroupStep<'_>, stream: StreamId) -> Result<(), String> {
     let Some(shard) = step.before.shards_of(stream).next() else { return Ok(()) };
-    // A clock may have jumped by days since the producers were heard.
-    if aged(step.before, 0).producer_entries(stream) < step.before.producer_entries(stream) {
+    // A clock may have jumped by days since the producers were heard, also with this command.
+    let jump_ms = step.after.last_time_ms() - step.before.last_time_ms();
+    if aged(step.before, jump_ms).producer_entries(stream) < step.before.producer_entries(stream) {
         return Ok(());
     }
     let known = step.before.settings_revision(stream).unwrap_or(0);

@@ -54,7 +54,7 @@ impl WorkloadSpec {
         }
         // A sweep of several steps may leave an orphan to the next one, which compaction's long periods would put off.
         if features.contains(&Feature::Tiering) && !features.contains(&Feature::Compaction) && dice.percent(30) {
-            spec.limits.sweep_ids = Some(dice.between(1, 16) as usize);
+            spec.limits.sweep_ids = Some(dice.between(1, 32) as usize);
         }
         if features.contains(&Feature::Migrations) && dice.percent(50) {
             spec.limits.consumer_groups = Some(CONSUMER_GROUPS);
