@@ -53,14 +53,17 @@ impl GroupReader {
         let extent = self.extent(shard)?;
         let position = Position::Offset(last);
         let time_of = |found: Option<Located>| found.filter(|slice| slice.first <= last).map(|slice| slice.time_ms);
+        // If the record before `next` is unreadable, that must not stop a reader that does not need it.
         let time_ms = match extent.sealed_at(position) {
             _ if last < extent.shard.trimmed => None,
             Some(sealed) if sealed.end == next => Some(sealed.last_time_ms),
-            Some(sealed) => time_of(self.locate(sealed.group, shard, position).await?),
+            Some(sealed) => match self.locate(sealed.group, shard, position).await {
+                Err(ReadError::Former { is_corrupt: true, .. }) => None,
+                found => time_of(found?),
+            },
             // A reader at the tip does not depend on the object store.
             None if next == extent.shard.next => Some(extent.shard.last_time_ms),
             None => match self.locate_here(shard, position, Precision::Slice).await {
-                // The record before `next` is unreadable. That must not stop a reader that does not need it.
                 Err(ReadError::Object(error))
                     if next >= extent.evicted || matches!(error, ObjectError::Lost { .. }) =>
                 {
