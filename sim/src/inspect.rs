@@ -19,7 +19,7 @@ use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
 pub use self::aftermath::{drainable, drained, evicted, restarted, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
-pub use self::objects::{evictions, find_object, has_witnesses, is_tiered, kept_local, swept, tiered};
+pub use self::objects::{evictions, find_object, has_witnesses, is_tiered, kept_local, oversized, swept, tiered};
 use crate::checkers::Violation;
 use crate::checkers::agreement::{self, ReplicaFacts};
 use crate::checkers::members::Members;

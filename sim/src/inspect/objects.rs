@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use braid_node::tier::format::ObjectIndex;
 use braid_node::tier::object_key;
 use braid_stream::limits::HOUR_MS;
 use braid_stream::tier::Object;
@@ -49,6 +50,24 @@ pub fn kept_local(world: &World, nodes: &[u64]) -> Vec<Violation> {
     wrong.into_iter().map(|what| Violation::new(bucket::NAME, what)).collect()
 }
 
+/// Reports objects with more than a segment's worth of records. The last slice may go beyond that, and no slice is larger than its block.
+pub fn oversized(world: &World, nodes: &[u64], segment_bytes: u64) -> Vec<Violation> {
+    let Some(cluster) = cluster_id(world, nodes) else { return Vec::new() };
+    let stored = world.bucket.objects();
+    let mut wrong = Vec::new();
+    for group in data_states(world, nodes).unwrap_or_default() {
+        for object in group.tier().objects() {
+            let key = object_key(cluster, group.id(), object.id);
+            let Some(Ok(index)) = stored.get(&key).map(|bytes| ObjectIndex::verify(object, bytes)) else { continue };
+            let largest_block = index.frames.iter().map(|frame| frame.raw_bytes as u64).max().unwrap_or(0);
+            if object.record_bytes > segment_bytes + largest_block {
+                wrong.push(Violation::new(bucket::NAME, format!("{key} has {} bytes of records", object.record_bytes)));
+            }
+        }
+    }
+    wrong
+}
+
 /// For each shard whose records outlive the run, the offset below which some group has evicted them.
 pub fn evictions(world: &World, nodes: &[u64]) -> BTreeMap<ShardId, Offset> {
     let mut evictions = BTreeMap::new();
@@ -69,7 +88,7 @@ pub async fn swept(world: &World, key: &str, bound: Duration) -> Vec<Violation> 
 
 /// The row of the object or manifest with this key. The manifests above it must be in the object store.
 pub fn find_object(world: &World, nodes: &[u64], key: &str) -> Option<Object> {
-    let cluster = ClusterId(newest_catalog(&running(world, nodes))?.links().directory().me().cluster);
+    let cluster = cluster_id(world, nodes)?;
     let stored = world.bucket.objects();
     let find_in = |group: &Group| {
         let key_of = |object: &Object| object_key(cluster, group.id(), object.id);
@@ -88,4 +107,8 @@ pub fn find_object(world: &World, nodes: &[u64], key: &str) -> Option<Object> {
         None
     };
     data_states(world, nodes)?.iter().find_map(find_in)
+}
+
+fn cluster_id(world: &World, nodes: &[u64]) -> Option<ClusterId> {
+    Some(ClusterId(newest_catalog(&running(world, nodes))?.links().directory().me().cluster))
 }

@@ -93,6 +93,7 @@ impl Run {
     /// Spoils an object whose records are still in the logs, and then lets all records leave them.
     async fn evict_now(&self, rng: &mut Rng) -> Checked {
         require_none(inspect::kept_local(&self.world, &self.director.alive()))?;
+        require_none(inspect::oversized(&self.world, &self.director.alive(), self.plan.topology.segment_bytes))?;
         // The size of a shard's records in one group is unknown after a move.
         if !self.plan.features.contains(&Feature::ShardMoves) {
             let backlog_bytes = BACKLOG_SEGMENTS * self.plan.topology.segment_bytes;
