@@ -83,8 +83,10 @@ impl Level {
     pub const PROOFS: Level = Level(15);
     /// See the table above.
     pub const MANIFESTS: Level = Level(16);
+    /// See the table above.
+    pub const OPERATIONS: Level = Level(17);
     /// The highest level that this version supports.
-    pub const NEWEST: Level = Level::MANIFESTS;
+    pub const NEWEST: Level = Level::OPERATIONS;
 }
 
 impl Default for Level {
