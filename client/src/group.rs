@@ -270,17 +270,34 @@ impl GroupConsumer {
     /// with its next sign of life, some seconds later at most. If it dies before that, others process the batch again. Waits while
     /// the member has no shards. Cancel-safe.
     ///
+    /// A shard that can't be read, as in an outage or at a lost object, is logged as a warning and tried again for ever.
+    /// [`next_event`](GroupConsumer::next_event) also tells the application.
+    ///
     /// # Errors
     /// Final: a newer member has taken this one's name ([`MemberFenced`](crate::Reason::MemberFenced)), the stream was deleted, or a shard
     /// can't be read for a reason that no retry can help.
     pub async fn next(&mut self) -> Result<ShardRecords, Error> {
+        loop {
+            if let Event::Records(batch) = self.next_event().await? {
+                return Ok(batch);
+            }
+        }
+    }
+
+    /// Like [`next`](GroupConsumer::next), but also returns [`Event::Interrupted`] for each shard that can't be read for some seconds.
+    /// Its error names the shard and the cause: [`Damaged`](crate::Reason::Damaged) for a lost object. [`Event::Resumed`] follows,
+    /// unless the member loses that shard first. Cancel-safe.
+    ///
+    /// # Errors
+    /// Same as `next`.
+    pub async fn next_event(&mut self) -> Result<Event, Error> {
         self.done();
         loop {
             let batch = match self.rest.take() {
                 Some(rest) => rest,
                 None => match self.items.recv().await {
                     Some(Ok(Event::Records(batch))) => batch,
-                    Some(Ok(_)) => continue,
+                    Some(Ok(event)) => return Ok(event),
                     Some(Err(error)) => return Err(error),
                     None => return Err(Error::new(ErrorKind::Closed, "the member has left its group")),
                 },
@@ -305,7 +322,7 @@ impl GroupConsumer {
             }
             self.under_way = Some((batch.shard, reading));
             self.extent = extent(&batch);
-            return Ok(batch);
+            return Ok(Event::Records(batch));
         }
     }
 

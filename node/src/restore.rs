@@ -127,7 +127,8 @@ impl Restore {
         let dir = &config.data_dir;
         disk::create_dir_all(dir).await?;
         let used = || RestoreError::NotEmpty(dir.display().to_string());
-        if !disk::list_dir(dir).await?.is_empty() {
+        // A new ext4 file system has this directory.
+        if disk::list_dir(dir).await?.iter().any(|name| name != "lost+found") {
             return Err(used());
         }
         let lock = disk::lock_exclusive(dir.join("LOCK")).await.map_err(|_| used())?;

@@ -13,11 +13,13 @@
 //! The object store, files and clocks come from `braid-env`, so that the simulator can run this. How a node's data directory looks is in
 //! `braid_node::restore`.
 
+mod cluster_id;
 mod create;
 mod objects;
 mod restore;
 mod salvage;
 mod store;
+mod things;
 mod verify;
 
 use std::io;
@@ -25,11 +27,13 @@ use std::path::PathBuf;
 
 use braid_node::restore::RestoreError;
 
+pub use cluster_id::{choose_backup, names_a_backup};
 pub use create::{Created, create};
 pub use objects::{BucketCheck, LostObject, check_bucket};
 pub use restore::{Restored, restore};
 pub use salvage::{Prefer, Reach, Salvaged, SalvagedGroup, SalvagedShard, salvage};
 pub use store::{Backup, Store};
+pub use things::{StoredThing, things};
 pub use verify::{Contents, ShardCopy, replay_tables, verify};
 
 /// Why a backup can't be made, checked or restored.

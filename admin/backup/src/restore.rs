@@ -1,14 +1,14 @@
 //! Makes a node's data directory from a backup.
 
 use braid_node::config::NodeConfig;
-use braid_node::restore::{Restore, RestoreError, new_cluster_id};
+use braid_node::restore::{Restore, RestoreError};
 use braid_node::tier::ObjectStore;
 use braid_stream::ids::{ClusterId, GroupId};
 
-use crate::BackupError;
 use crate::objects::{evicted, files_in_backup};
 use crate::store::{Backup, Store};
 use crate::verify::replay_all;
+use crate::{BackupError, cluster_id};
 
 /// A node that was restored, and can be started.
 pub struct Restored {
@@ -24,14 +24,16 @@ pub struct Restored {
 /// restored; `None` if this is the first one.
 ///
 /// # Errors
-/// Also if the node's directory is not empty. After any other error it has to be deleted.
+/// Also if the node's directory is not empty, or `cluster` is restored from another backup. After any other error it has to be deleted.
 pub async fn restore(
     config: NodeConfig,
     store: &Store,
     backup: &Backup,
     cluster: Option<ClusterId>,
 ) -> Result<Restored, BackupError> {
-    let (is_first, cluster) = (cluster.is_none(), cluster.unwrap_or_else(new_cluster_id));
+    let is_first = cluster.is_none();
+    let cluster = cluster.unwrap_or_else(|| cluster_id::new_id(backup));
+    cluster_id::check(cluster, backup)?;
     let catalog = store.catalog(backup).await?;
     let has_objects = backup.groups.iter().any(|copy| !copy.objects.is_empty());
     let bucket = if has_objects { Some(open_bucket(&config, cluster, is_first).await?) } else { None };

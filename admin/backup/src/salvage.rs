@@ -72,6 +72,8 @@ pub struct SalvagedShard {
     pub lost_after: u64,
     /// Whether the old cluster may have acknowledged even more.
     pub may_lack_later: bool,
+    /// Whether its group is lost, and the backup has none of its records.
+    pub is_lost: bool,
 }
 
 /// Writes a backup of what `data_dirs` and their `bucket` contain to `store`, which must have none.
@@ -168,13 +170,17 @@ fn report_shards(
             // An incomplete catalog may have missed a move.
             let is_complete =
                 |writer: &GroupId| [writer, &GroupId::CATALOG].iter().all(|id| groups[id].reach == Reach::Complete);
+            let may_lack_later = !writers.is_some_and(|writers| writers.iter().all(is_complete));
+            let is_empty = shard.next == shard.trimmed;
+            let may_have_had_records = may_lack_later || next > trimmed;
             shards.push(SalvagedShard {
                 stream: stream.name.clone(),
                 group,
                 unconfirmed: unconfirmed.min(shard.next.0 - shard.trimmed.0),
                 lost_before: shard.trimmed.0.saturating_sub(trimmed.0),
                 lost_after: next.0.saturating_sub(shard.next.0).max(voided),
-                may_lack_later: !writers.is_some_and(|writers| writers.iter().all(is_complete)),
+                may_lack_later,
+                is_lost: groups[&group].reach == Reach::Lost && is_empty && may_have_had_records,
                 shard,
             });
         }

@@ -4,14 +4,14 @@ use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use braid_agent::{Config, Connection, Error, FileStatus, Verdict};
+use braid_agent::{Clusters, Config, Connection, Error, FileStatus, Verdict};
 use braid_client::{Client, ClientOptions};
 use serde_json::{Value, json};
 
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::interrupt::stopped;
-use crate::output::{Format, print_json, print_line, print_stderr, print_table, table};
+use crate::output::{Format, print_json, print_line, print_stderr, print_table, print_warning, table};
 
 const POLL: Duration = Duration::from_millis(100);
 
@@ -65,9 +65,9 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         }
         Some(_) if args.check => return Err(Failure::usage("--check can't be combined with acknowledge")),
         Some(Command::Status { files, wait }) => {
-            return status(&config, &files, wait.unwrap_or_default(), format).await;
+            return status(&config, endpoints, &files, wait.unwrap_or_default(), format).await;
         }
-        Some(Command::Acknowledge { files }) => return acknowledge(&config, &files, format),
+        Some(Command::Acknowledge { files }) => return acknowledge(&config, endpoints, &files, format).await,
         None => {}
     }
     let connection = connection(&config, endpoints).await?;
@@ -118,18 +118,45 @@ fn warn_of_overrides(config: &Config, endpoints: &Endpoints, file: &Path) -> Res
     Ok(())
 }
 
-async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Format) -> Result<(), Failure> {
+/// The checkpoint alone answers if the cluster can't be asked: these commands need neither a cluster nor a key.
+async fn ask_clusters(config: &Config, endpoints: &Endpoints, format: Format) -> Result<Clusters, Failure> {
+    if !Clusters::are_needed(config)? {
+        return Ok(Clusters::default());
+    }
+    let clusters = match connection(config, endpoints).await {
+        Ok(connection) => Clusters::ask(config, &connection).await?,
+        Err(failure) => {
+            print_warning(&format!("can't ask whether a restore has lost lines: {failure}"), format);
+            Clusters::default()
+        }
+    };
+    clusters.problems.iter().for_each(|problem| print_warning(problem, format));
+    Ok(clusters)
+}
+
+async fn status(
+    config: &Config,
+    endpoints: &Endpoints,
+    files: &[PathBuf],
+    wait: Duration,
+    format: Format,
+) -> Result<(), Failure> {
     let started = Instant::now();
     let may_change = |file: &FileStatus| {
         matches!(file.verdict, Verdict::Unsent { .. } | Verdict::UnfinishedLine { .. } | Verdict::Moved)
     };
-    let statuses = loop {
-        let statuses = braid_agent::status(config, files)?;
+    let mut statuses = loop {
+        let statuses = braid_agent::status(config, files, &Clusters::default())?;
         if started.elapsed() >= wait || !statuses.iter().any(may_change) {
             break statuses;
         }
         tokio::time::sleep(POLL).await;
     };
+    let clusters = ask_clusters(config, endpoints, format).await?;
+    // Not otherwise: a file that was sent a moment ago may have grown meanwhile.
+    if clusters.have_changed(config)? {
+        statuses = braid_agent::status(config, files, &clusters)?;
+    }
     if statuses.is_empty() {
         crate::output::note(format, "No file matches a filePattern.");
     }
@@ -138,12 +165,18 @@ async fn status(config: &Config, files: &[PathBuf], wait: Duration, format: Form
     if statuses.iter().any(|file| matches!(file.verdict, Verdict::Gap { .. })) {
         crate::output::note(format, "A gap stays until its file turns up, or `braid agent acknowledge` accepts it.");
     }
+    if statuses.iter().any(|file| file.verdict == Verdict::Restored) {
+        let advice = "Put the lines since the backup again, for example with `braid put`. Then accept the gap of the whole flow: \
+                      `braid agent acknowledge` without a file.";
+        crate::output::note(format, advice);
+    }
     // A closed pipe counts as success, and must not turn a no into a yes.
     if is_sent { Ok(printed?) } else { Err(Failure::new(Exit::Refused, "")) }
 }
 
-fn acknowledge(config: &Config, files: &[PathBuf], format: Format) -> Result<(), Failure> {
-    let gaps = braid_agent::acknowledge(config, files)?;
+async fn acknowledge(config: &Config, endpoints: &Endpoints, files: &[PathBuf], format: Format) -> Result<(), Failure> {
+    let clusters = ask_clusters(config, endpoints, format).await?;
+    let gaps = braid_agent::acknowledge(config, files, &clusters)?;
     print_files(&gaps, format, |files| json!({ "acknowledged": files }))?;
     crate::output::note(format, &format!("Gaps acknowledged: {}.", gaps.len()));
     match files.iter().find(|file| gaps.iter().all(|gap| gap.path != **file)) {
@@ -179,6 +212,10 @@ fn describe(verdict: &Verdict) -> (&'static str, Option<u64>, String) {
             ("unsent", None, "it was rotated, truncated or deleted, and the agent has yet to find its end".into())
         }
         Verdict::Gap { bytes, ref why } => ("gap", bytes, why.clone()),
+        Verdict::Restored => {
+            let why = "its stream is gone, or in another cluster now: a restore loses the lines sent after its backup";
+            ("gap", None, why.into())
+        }
         Verdict::Unreadable(ref why) => ("unreadable", None, why.clone()),
         Verdict::NotTailed => ("untailed", None, "no filePattern matches it".into()),
     }

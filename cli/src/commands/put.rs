@@ -20,6 +20,9 @@ use crate::output::{Format, note, print_json, print_line, progress};
 use crate::records::sender::{DELIVERY_MIN, Guarantee, RecordSender, Tally, watch_throttling};
 use crate::units::size::{bytes_text, parse_bytes};
 
+/// An import that ends in an outage does not wait longer for the cluster's id.
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Put records into a stream
 ///
 /// One record from the command line, one per line, CSV row or JSON element of standard input or of a file, or a whole file
@@ -131,6 +134,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
     let mut sender = unless_interrupted(sender).await?;
 
     let mut import = sender.import(args.input_number.unwrap_or(0))?;
+    let cluster = if import.is_some() { cluster_id(&client, &args.stream).await } else { None };
 
     let started = Instant::now();
     let (stopped, interrupted) = tokio::select! {
@@ -145,11 +149,30 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
         note(format, UNVERIFIED);
     }
     show(&tally, started.elapsed(), single, format)?;
+    if let Some(cluster) = cluster {
+        check_not_restored(&client, &args.stream, &cluster).await?;
+    }
     match (tally.verdict(), stopped) {
         (Ok(()), Some(failure)) => Err(failure),
         (Err(refused), Some(failure)) if interrupted => Err(failure.and(&refused)),
         (Err(refused), Some(failure)) => Err(refused.and(&failure)),
         (verdict, None) => verdict,
+    }
+}
+
+/// `None` if the node does not tell it, or not at once.
+async fn cluster_id(client: &Client, stream: &str) -> Option<String> {
+    tokio::time::timeout(CLUSTER_ID_TIMEOUT, client.cluster_id(stream)).await.ok()?.ok()?
+}
+
+/// An import that has outlasted a restore has a hole, which the next run takes for stored.
+async fn check_not_restored(client: &Client, stream: &str, cluster: &str) -> Result<(), Failure> {
+    match cluster_id(client, stream).await {
+        Some(now) if now != cluster => Err(Failure::failed(format!(
+            "cluster {now} replaced cluster {cluster} during this run: a restore loses the records that were put after its backup"
+        ))
+        .hint("Another run with this --producer may skip them. Put them under another name.")),
+        _ => Ok(()),
     }
 }
 

@@ -77,6 +77,7 @@ fn to_json(salvaged: &Salvaged) -> Value {
             "last_sequence_number": has_last.then(|| shard.last_number().to_string()),
             "last_arrival": has_last.then(|| utc(shard.last_time_ms)), "unconfirmed": report.unconfirmed,
             "lost_before": report.lost_before, "lost_after": report.lost_after, "may_lack_later": report.may_lack_later,
+            "lost": report.is_lost,
         })
     });
     json!({
@@ -138,6 +139,11 @@ fn missing(shard: &SalvagedShard) -> Option<String> {
     let lost =
         [(shard.lost_before, "earlier"), (shard.lost_after, "later")].into_iter().filter(|(count, _)| *count > 0);
     let mut parts: Vec<String> = lost.map(|(count, side)| format!("{count} {side}")).collect();
+    if shard.is_lost {
+        // A known count is of the same records.
+        let known = if parts.is_empty() { String::new() } else { format!(" ({})", parts.join(", ")) };
+        return Some(format!("all: its Raft group is lost{known}"));
+    }
     parts.extend(shard.may_lack_later.then(|| "possibly the newest".into()));
     (!parts.is_empty()).then(|| parts.join(", "))
 }

@@ -14,7 +14,7 @@ use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::interrupt;
 use crate::output::record::Shown;
-use crate::output::{Format, note};
+use crate::output::{Format, note, print_warning};
 use crate::units::time::Moment;
 use pipe::Pipe;
 
@@ -139,14 +139,7 @@ pub async fn run(args: Args, endpoints: &Endpoints, format: Format) -> Result<()
             note(format, &format!("Every shard of {} is closed and read to its end.", args.stream));
             return Ok(());
         };
-        let batch = match event? {
-            Event::Records(batch) => batch,
-            Event::Interrupted(why) => {
-                note(format, &format!("braid: {why}"));
-                continue;
-            }
-            _ => continue,
-        };
+        let Some(batch) = records_or_report(event?, format) else { continue };
         if wanted.is_none_or(|wanted| wanted == batch.shard) {
             note_missed(&batch, format);
             left -= print(batch.shard, &batch.records, &args, left, format)?;
@@ -188,12 +181,13 @@ async fn consume(member: &mut GroupConsumer, args: &Args, format: Format) -> Res
     let mut interrupted = pin!(interrupt::stopped());
     let mut left = args.limit.unwrap_or(u64::MAX);
     while left > 0 {
-        let batch = tokio::select! {
+        let event = tokio::select! {
             biased;
             () = &mut interrupted => return Err(interrupt::failure("interrupted")),
             error = pipe.closed() => return Err(error.into()),
-            batch = member.next() => batch?,
+            event = member.next_event() => event?,
         };
+        let Some(batch) = records_or_report(event, format) else { continue };
         note_missed(&batch, format);
         let count = left.min(batch.records.len() as u64) as usize;
         let mut delivery = pin!(deliver(&mut pipe, batch.shard, &batch.records[..count], args, format));
@@ -242,6 +236,17 @@ impl Args {
         let Args { stream, from, since, until, group: _, member: _, shard, key, limit, lines, numbers } = self;
         get::Args { stream, shard, from, since, until, key, limit, raw: false, lines, numbers, file: None, out: None }
     }
+}
+
+/// Returns an event's records, and reports an interruption.
+fn records_or_report(event: Event, format: Format) -> Option<ShardRecords> {
+    match (event, format) {
+        (Event::Records(batch), _) => return Some(batch),
+        (Event::Interrupted(why), Format::Table) => note(format, &format!("braid: {why}")),
+        (Event::Interrupted(why), Format::Json) => print_warning(&why.to_string(), format),
+        _ => {}
+    }
+    None
 }
 
 fn note_missed(batch: &ShardRecords, format: Format) {

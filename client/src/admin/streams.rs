@@ -462,6 +462,22 @@ impl Client {
         call.await?.stream.map(wire::stream).ok_or_else(lacking)
     }
 
+    /// Returns the id of the cluster that has this stream, or `None` from a node before release 0.3.0. A restore makes a cluster with
+    /// another id, which lacks the records that were acknowledged after the backup. It needs only `kinesis:DescribeStream`.
+    ///
+    /// Cancel-safe.
+    ///
+    /// # Errors
+    /// Refused: no such stream.
+    pub async fn cluster_id(&self, stream: &str) -> Result<Option<String>, Error> {
+        let request = v1::DescribeStreamRequest { stream_name: stream.to_owned() };
+        let call = self
+            .caller
+            .call(Repeat::Read, request, |mut node, request| async move { node.describe_stream(request).await });
+        let id = call.await?.cluster_id;
+        Ok((!id.is_empty()).then_some(id))
+    }
+
     /// Sets and removes tags of a stream. A tag that is removed and not there is no error.
     ///
     /// Not cancel-safe: if it is dropped, the change may still be made.

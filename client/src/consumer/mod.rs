@@ -457,10 +457,19 @@ async fn plan(client: &Client, stream: &str, options: &ConsumerOptions) -> Resul
     loop {
         let shards = client.list_shards(stream).await?;
         let shard = match planned(&shards, options) {
-            Ok(lineage) => return check_coverage(&lineage, &shards, options).map(|()| lineage),
+            Ok(lineage) => {
+                check_coverage(&lineage, &shards, options)?;
+                // A restore loses the newest shards, and retention removes the oldest.
+                let listed: BTreeSet<ShardId> = shards.iter().map(|shard| shard.id).collect();
+                if let Some(&newest) = options.positions.keys().rfind(|id| !listed.contains(id)) {
+                    check_not_lost(client, stream, newest).await?;
+                }
+                return Ok(lineage);
+            }
             Err(UnknownShard(shard)) => shard,
         };
         if shards.iter().any(|listed| listed.id > shard) {
+            check_not_lost(client, stream, shard).await?;
             let message = format!("all records of shard {shard} are past retention");
             return Err(Error::new(ErrorKind::NotFound, message).of_shard(shard));
         }
@@ -473,8 +482,17 @@ async fn plan(client: &Client, stream: &str, options: &ConsumerOptions) -> Resul
     }
 }
 
-/// Refuses a checkpoint that leads to no position in a shard with parents: the consumer would skip that shard's records. After
-/// a restore, the ids of shards that were opened after the backup name other shards.
+/// For a shard that is not listed, although a newer one is. Either it is past retention, or a restore has skipped its id.
+async fn check_not_lost(client: &Client, stream: &str, shard: ShardId) -> Result<(), Error> {
+    if client.has_shard(stream, shard).await? {
+        return Ok(());
+    }
+    let message = format!("a restore has lost {shard}, which was opened after the backup: start at the backup's time");
+    Err(Error::new(ErrorKind::NotFound, message).of_shard(shard))
+}
+
+/// Refuses a checkpoint that leads to no position in a shard with parents: the consumer would skip that shard's records. That happens
+/// after a restore, if the checkpoint has shards that were opened after the backup.
 fn check_coverage(lineage: &Lineage, shards: &[Shard], options: &ConsumerOptions) -> Result<(), Error> {
     if options.resume.is_none() || options.shards.is_some() {
         return Ok(());

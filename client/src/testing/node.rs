@@ -146,7 +146,7 @@ impl Braid for FakeNode {
         self.hang_if_silent().await;
         let name = request.into_inner().stream_name;
         let stream = describe(&name, self.shared.state().stream(&name)?);
-        Ok(Response::new(v1::DescribeStreamResponse { stream: Some(stream) }))
+        Ok(Response::new(v1::DescribeStreamResponse { stream: Some(stream), cluster_id: String::new() }))
     }
 
     async fn list_streams(&self, _: Request<v1::ListStreamsRequest>) -> Answer<v1::ListStreamsResponse> {

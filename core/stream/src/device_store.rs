@@ -12,9 +12,11 @@
 //! | | |
 //! |---|---|
 //! | this file | the replicated state |
+//! | `collect` | some of the items, collected from a log without an index |
 //! | `index` | the rows in a replica's index, and the writes of expiry and compaction |
 //! | `items` | the store as a table: keys, conditions, queries, idempotency tokens |
 
+mod collect;
 mod index;
 mod items;
 
@@ -23,6 +25,7 @@ use std::collections::BTreeMap;
 use braid_probe::{Bug, Mark, planted, reachable};
 use serde::{Deserialize, Serialize};
 
+pub use collect::Collector;
 pub use index::{IndexUpdate, OrderedBytes, Rows, RowsError, Visit};
 pub use items::{ItemsError, PARTITION_KEY, Page, TABLE, is_table, key_of, slot_of, slot_of_query, slot_of_write};
 

@@ -5,6 +5,7 @@
 //!  FLOW/7.stored     the newest batch that the cluster has acknowledged, without its records
 //!  FLOW/8.pending    batches to send, without gaps
 //!  FLOW/ID.acknowledged   an operator has accepted this gap (`gaps.rs`)
+//!  FLOW/cluster      which cluster has the stream (`restores.rs`)
 //! ```
 //! A file appears by a rename after its fsync, so a damaged one is corruption, and is refused.
 
@@ -20,11 +21,13 @@ use twox_hash::XxHash64;
 use crate::Error;
 use crate::batch::{Batch, Buffer, Header, Keys, Trailer, new_run};
 use crate::config::Flow;
+use crate::restores::Note;
 use crate::tail::modified_ns;
 
 const STORED: &str = "stored";
 const PENDING: &str = "pending";
 const ACKNOWLEDGED: &str = "acknowledged";
+const NOTE: &str = "cluster";
 
 /// The directory, locked against other agents.
 pub struct Store {
@@ -203,6 +206,29 @@ impl Journal {
         file.set_len(length)?;
         let older = self.list(STORED).map_err(io::Error::other)?;
         older.range(..batch.sequence).try_for_each(|(_, path)| fs::remove_file(path))
+    }
+
+    /// `None` until a cluster has told its id. Needs no lock.
+    pub fn note(&self) -> Result<Option<Note>, Error> {
+        let path = self.directory.join(NOTE);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(Some(Note(String::from_utf8_lossy(&bytes).into_owned()))),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(Error::at(&path)(error)),
+        }
+    }
+
+    /// Replaces the note durably.
+    pub fn write_note(&self, note: &Note) -> Result<(), Error> {
+        let write = || {
+            let temporary = self.directory.join("next-cluster");
+            let mut file = File::create(&temporary)?;
+            file.write_all(note.0.as_bytes())?;
+            file.sync_data()?;
+            fs::rename(temporary, self.directory.join(NOTE))?;
+            sync_directory(&self.directory)
+        };
+        write().map_err(Error::at(&self.directory))
     }
 
     /// The IDs of acknowledged gaps. Needs no lock.

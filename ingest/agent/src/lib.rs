@@ -27,6 +27,7 @@ mod naming;
 mod origin;
 mod pattern;
 mod reader;
+mod restores;
 mod run;
 mod sender;
 mod split;
@@ -49,6 +50,7 @@ use config::{Delivery, Destination};
 use journal::Store;
 use metrics::Metrics;
 use reader::Reader;
+pub use restores::Clusters;
 use sender::Sender;
 pub use status::{FileStatus, Verdict, acknowledge, status};
 
@@ -99,10 +101,16 @@ pub async fn run(config: Config, connection: Connection, stop: impl Future<Outpu
         flow.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let (batches, inbox) = mpsc::channel(1);
         let sender = Sender::new(&connection, journal.clone(), flow.delivery.clone(), metrics.clone());
+        let watching = sender.watcher().run(connection.clone(), flow.destination.clone());
         let newest = recovered.newest.map(|header| (header, recovered.written_ns));
         let reader = Reader::new(flow, store.path(), journal, newest, metrics);
         let stopping = Arc::clone(&stopping);
-        tasks.spawn(sender.run(recovered.pending, inbox));
+        tasks.spawn(async move {
+            tokio::select! {
+                () = sender.run(recovered.pending, inbox) => {}
+                never = watching => match never {},
+            }
+        });
         tasks.spawn_blocking(move || reader.run(&batches, &stopping));
     }
     for (journal, recovered) in retired {

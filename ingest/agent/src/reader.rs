@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tracing::{error, info, warn};
 
+use crate::Error;
 use crate::assembler::Assembler;
 use crate::batch::{Batch, Buffer, Header, Trailer};
 use crate::config::Flow;
@@ -117,19 +118,28 @@ impl Reader {
         self.metrics.unreadable_files.set(self.problems.current.len() as f64);
         self.problems.earlier = std::mem::take(&mut self.problems.current);
         self.tracker.scan(&self.flow).into_iter().for_each(|problem| self.problems.report(problem));
-        if !self.tracker.gaps.open.is_empty() {
-            match self.journal.acknowledged() {
-                Ok(acknowledged) => self.tracker.gaps.forget(&acknowledged),
-                Err(error) => self.problems.report(error.to_string()),
-            }
-        }
-        self.metrics.open_gaps.set(self.tracker.gaps.open.len() as f64);
+        let has_restore_gap = self.read_acknowledgements().unwrap_or_else(|error| {
+            self.problems.report(error.to_string());
+            false
+        });
+        self.metrics.open_gaps.set((self.tracker.gaps.open.len() + usize::from(has_restore_gap)) as f64);
         let tails = &self.tracker.tails;
         self.metrics.files.set(tails.len() as f64);
         self.metrics.unread_bytes.set(tails.iter().map(|tail| tail.state.unread_bytes()).sum::<u64>() as f64);
         // One slow scan, which has decompressed an archive, must not stop the polls for long.
         let pause = (self.last_scan.elapsed() * SCAN_SHARE).min(Duration::from_secs(1));
         self.next_scan = Instant::now() + self.flow.waits.poll.max(pause);
+    }
+
+    /// Forgets the gaps that an operator has accepted. Returns whether the gap of a restore is open.
+    fn read_acknowledgements(&mut self) -> Result<bool, Error> {
+        let restore_gap = self.journal.note()?.and_then(|note| note.gap());
+        if self.tracker.gaps.open.is_empty() && restore_gap.is_none() {
+            return Ok(false);
+        }
+        let acknowledged = self.journal.acknowledged()?;
+        self.tracker.gaps.forget(&acknowledged);
+        Ok(restore_gap.is_some_and(|id| !acknowledged.contains(&id)))
     }
 
     /// Fills the buffer. Returns whether there may be more to read.

@@ -3,12 +3,12 @@
 //! After any failure it opens the producer again, which fences the calls in flight and tells what the cluster has. It then resends
 //! the rest.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use braid_client::{Client, ErrorKind, Producer, ProducerOptions, PutFuture, PutRecord};
+use braid_client::{Ack, Client, ErrorKind, Producer, ProducerOptions, PutFuture, PutRecord};
 use braid_env::backoff::Backoff;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
@@ -19,6 +19,7 @@ use crate::config::{Delivery, Destination};
 use crate::convert::cut;
 use crate::journal::Journal;
 use crate::metrics::Metrics;
+use crate::restores::Watcher;
 
 /// The producer has the next batches while the journal notes the first as stored.
 const BATCHES_IN_FLIGHT: usize = 3;
@@ -34,13 +35,17 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How the name of a DirectPut delivery's own stream ends.
 const DIRECT_PUT_SUFFIX: &str = ".delivery.source";
 
-type Failure = Box<dyn Error + Send + Sync>;
+/// A session forgets its shards when it has seen this many. It then asks for the cluster's id a few more times.
+const SHARDS_MAX: usize = 20_000;
+
+pub type Failure = Box<dyn Error + Send + Sync>;
 
 pub struct Sender {
     connection: Connection,
     journal: Journal,
     delivery: Delivery,
     metrics: Metrics,
+    watcher: Watcher,
     /// The batches taken from the journal and not yet stored.
     queue: VecDeque<Arc<Batch>>,
     /// The outcomes of the first of them.
@@ -61,12 +66,30 @@ struct Session {
     run: u128,
     producer: Producer,
     record_bytes_max: usize,
+    client: Client,
+    stream: String,
+    /// The indexes and creation seconds of the shards that have acknowledged records.
+    shards: BTreeSet<(u32, u64)>,
+}
+
+impl Session {
+    fn is_new_shard(&mut self, ack: &Ack) -> bool {
+        if self.shards.len() >= SHARDS_MAX {
+            self.shards.clear();
+        }
+        self.shards.insert((ack.shard.0, ack.sequence_number.created_s))
+    }
 }
 
 impl Sender {
     pub fn new(connection: &Connection, journal: Journal, delivery: Delivery, metrics: Metrics) -> Sender {
         let (queue, flights) = Default::default();
-        Sender { connection: connection.clone(), journal, delivery, metrics, queue, flights, session: None }
+        let watcher = Watcher::new(journal.clone(), metrics.clone());
+        Sender { connection: connection.clone(), journal, delivery, metrics, watcher, queue, flights, session: None }
+    }
+
+    pub fn watcher(&self) -> Watcher {
+        self.watcher.clone()
     }
 
     /// Ends when `inbox` is closed and everything is stored.
@@ -122,10 +145,16 @@ impl Sender {
             self.flights.push_back(flight);
         }
         let flight = self.flights.pop_front().expect("the first batch is in flight");
+        let mut has_new_shard = false;
         for outcome in flight.outcomes {
-            outcome.await?;
+            let ack = outcome.await?;
+            has_new_shard |= self.session.as_mut().expect("a put has a session").is_new_shard(&ack);
         }
         flight.closed.map_or(Ok(()), Err)?;
+        // A producer can outlast a restore without an error. But a restore replaces every open shard.
+        if has_new_shard && let Some(session) = &self.session {
+            self.watcher.check(&session.client, &session.stream).await?;
+        }
         let (journal, batch) = (self.journal.clone(), Arc::clone(&first));
         let marked = tokio::task::spawn_blocking(move || journal.mark_stored(&batch)).await?;
         marked.map_err(|error| format!("can't write to {:?}: {error}", self.journal.directory()))?;
@@ -137,27 +166,16 @@ impl Sender {
     }
 
     async fn open(&self, header: &Header) -> Result<Session, Failure> {
-        let endpoints = self.connection.endpoints(&header.destination);
-        let client = Client::connect(endpoints, self.connection.options.clone()).await?;
-        let stream = match &header.destination {
-            Destination::Stream(name) => name.clone(),
-            Destination::DeliveryStream(name) => {
-                let source = client.resources("delivery").describe(name).await?.source;
-                if !source.ends_with(DIRECT_PUT_SUFFIX) {
-                    return Err(
-                        format!("it is not DirectPut, but reads {source}: set \"kinesisStream\" to that").into()
-                    );
-                }
-                source
-            }
-        };
+        let (client, stream) = connect(&self.connection, &header.destination).await?;
+        self.watcher.check(&client, &stream).await?;
         let record_bytes_max = client.describe_stream(&stream).await?.limits.record_bytes_max as usize;
         let options = ProducerOptions::default()
             .exactly_once(header.producer())
             .max_batch_records(self.delivery.records_max)
             .max_batch_bytes(self.delivery.bytes_max)
             .delivery_timeout(self.connection.options.call_timeout.max(DELIVERY_TIMEOUT_MIN));
-        Ok(Session { run: header.run, producer: client.producer(&stream, options).await?, record_bytes_max })
+        let producer = client.producer(&stream, options).await?;
+        Ok(Session { run: header.run, producer, record_bytes_max, client, stream, shards: BTreeSet::new() })
     }
 
     async fn put(&self, session: &Session, batch: &Batch) -> Result<Flight, Failure> {
@@ -191,4 +209,20 @@ impl Sender {
         }
         Ok(Flight { outcomes, closed: None })
     }
+}
+
+/// Connects to the destination's cluster. Also returns the name of the stream that takes its records.
+pub async fn connect(connection: &Connection, destination: &Destination) -> Result<(Client, String), Failure> {
+    let client = Client::connect(connection.endpoints(destination), connection.options.clone()).await?;
+    let stream = match destination {
+        Destination::Stream(name) => name.clone(),
+        Destination::DeliveryStream(name) => {
+            let source = client.resources("delivery").describe(name).await?.source;
+            if !source.ends_with(DIRECT_PUT_SUFFIX) {
+                return Err(format!("it is not DirectPut, but reads {source}: set \"kinesisStream\" to that").into());
+            }
+            source
+        }
+    };
+    Ok((client, stream))
 }

@@ -11,6 +11,7 @@ use crate::content::Content;
 use crate::gaps::{Cause, Gap};
 use crate::journal::Journal;
 use crate::pattern::{self, Listed, is_gzip, regular_file, resolve_directory};
+use crate::restores::Clusters;
 use crate::tail::{FileState, Identity, START_BYTES, check_start, id};
 use crate::{Config, Error, tracker};
 
@@ -44,16 +45,18 @@ pub enum Verdict {
         bytes: Option<u64>,
         why: String,
     },
+    /// The flow's gap after a restore. It may be in any of its files.
+    Restored,
     Unreadable(String),
     NotTailed,
 }
 
 /// The status of each of `paths` in every flow that has it; without paths, of all the flows' files.
-pub fn status(config: &Config, paths: &[PathBuf]) -> Result<Vec<FileStatus>, Error> {
+pub fn status(config: &Config, paths: &[PathBuf], clusters: &Clusters) -> Result<Vec<FileStatus>, Error> {
     let mut statuses = Vec::new();
     for flow in &config.flows {
         let destination = Some(flow.destination.to_string());
-        let verdicts = judge_flow(config, flow, paths)?.into_iter();
+        let verdicts = judge_flow(config, flow, paths, clusters)?.into_iter();
         statuses.extend(verdicts.map(|(path, verdict)| FileStatus { path, destination: destination.clone(), verdict }));
     }
     for path in paths {
@@ -66,8 +69,9 @@ pub fn status(config: &Config, paths: &[PathBuf]) -> Result<Vec<FileStatus>, Err
     Ok(statuses)
 }
 
-/// Accepts the open gaps of `paths`, or all without paths, and returns them. The agent needn't run.
-pub fn acknowledge(config: &Config, paths: &[PathBuf]) -> Result<Vec<FileStatus>, Error> {
+/// Accepts the open gaps of `paths`, or all without paths, and returns them. The gap of a restore belongs to no path. The agent
+/// needn't run.
+pub fn acknowledge(config: &Config, paths: &[PathBuf], clusters: &Clusters) -> Result<Vec<FileStatus>, Error> {
     let mut statuses = Vec::new();
     for flow in &config.flows {
         let journal = Journal::new(&config.checkpoint, flow);
@@ -84,15 +88,31 @@ pub fn acknowledge(config: &Config, paths: &[PathBuf]) -> Result<Vec<FileStatus>
                 });
             }
         }
+        let restore_gap = clusters.gap(&journal, &flow.destination)?;
+        if let Some(id) = restore_gap.filter(|id| paths.is_empty() && !earlier.contains(id)) {
+            ids.push(id);
+            let destination = Some(flow.destination.to_string());
+            statuses.push(FileStatus {
+                path: flow.pattern.text.clone().into(),
+                destination,
+                verdict: Verdict::Restored,
+            });
+        }
         if !ids.is_empty() {
-            let obsolete: Vec<u64> = earlier.into_iter().filter(|id| gaps.iter().all(|gap| gap.id != *id)).collect();
+            let is_obsolete = |id: &u64| restore_gap != Some(*id) && gaps.iter().all(|gap| gap.id != *id);
+            let obsolete: Vec<u64> = earlier.into_iter().filter(is_obsolete).collect();
             journal.acknowledge(&ids, &obsolete)?;
         }
     }
     Ok(statuses)
 }
 
-fn judge_flow(config: &Config, flow: &Flow, paths: &[PathBuf]) -> Result<Vec<(PathBuf, Verdict)>, Error> {
+fn judge_flow(
+    config: &Config,
+    flow: &Flow,
+    paths: &[PathBuf],
+    clusters: &Clusters,
+) -> Result<Vec<(PathBuf, Verdict)>, Error> {
     let journal = Journal::new(&config.checkpoint, flow);
     let acknowledged = journal.acknowledged()?;
     let (states, history, held) =
@@ -128,9 +148,25 @@ fn judge_flow(config: &Config, flow: &Flow, paths: &[PathBuf]) -> Result<Vec<(Pa
     for gap in history.gaps.iter().filter(|gap| !acknowledged.contains(&gap.id)) {
         verdicts.extend(asked_name(paths, Path::new(&gap.path), Path::new(&gap.log)).map(|path| (path, gap.into())));
     }
+    // After the batch was read: the agent notes a new cluster before it marks that cluster's first batch.
+    if clusters.gap(&journal, &flow.destination)?.is_some_and(|id| !acknowledged.contains(&id)) {
+        add_restore_gap(&mut verdicts, flow, paths);
+    }
     let problems = problems.into_iter().filter(|_| paths.is_empty());
     verdicts.extend(problems.map(|problem| (flow.pattern.text.clone().into(), Verdict::Unreadable(problem))));
     Ok(verdicts)
+}
+
+/// No file of the flow counts as sent. The gap also shows if the flow has no such file.
+fn add_restore_gap(verdicts: &mut Vec<(PathBuf, Verdict)>, flow: &Flow, paths: &[PathBuf]) {
+    for (_, verdict) in verdicts.iter_mut() {
+        if matches!(verdict, Verdict::Sent | Verdict::Skipped { .. }) {
+            *verdict = Verdict::Restored;
+        }
+    }
+    if paths.is_empty() && verdicts.iter().all(|(_, verdict)| *verdict != Verdict::Restored) {
+        verdicts.push((flow.pattern.text.clone().into(), Verdict::Restored));
+    }
 }
 
 /// The name under which to show a file that is gone, if `paths` ask for it or for its log.

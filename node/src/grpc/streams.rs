@@ -86,7 +86,8 @@ pub async fn describe(
     message: v1::DescribeStreamRequest,
 ) -> Result<v1::DescribeStreamResponse, Error> {
     let routes = service.cluster.stream(call, &stream_name(&message.stream_name)?, Freshness::Known).await?;
-    Ok(v1::DescribeStreamResponse { stream: Some(to_stream(service, call, &routes)) })
+    let cluster_id = service.cluster.in_catalog(|catalog| Some(catalog.cluster()?.id.to_string())).unwrap_or_default();
+    Ok(v1::DescribeStreamResponse { stream: Some(to_stream(service, call, &routes)), cluster_id })
 }
 
 pub async fn list(

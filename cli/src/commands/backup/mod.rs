@@ -3,19 +3,21 @@
 //! `braid_backup` does the work. This file has the arguments, and says what to do next.
 
 mod location;
+mod revived;
 
 pub use location::{Location, UploadArgs, shell_word};
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use braid_backup::{Backup, BackupError, Store, create, replay_tables, restore, verify};
-use braid_env::time::wall_ms;
+use braid_backup::{Backup, BackupError, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify};
 use braid_node::ClusterKeys;
-use braid_stream::catalog::{AccessKey, Catalog, MissingClusterKey};
+use braid_stream::catalog::{Catalog, MissingClusterKey};
 use braid_stream::ids::ClusterId;
-use serde_json::{Value, json};
+use braid_stream::tables::Tables;
+use serde_json::json;
 
+use self::revived::Revived;
 use super::node::Settings;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
@@ -76,18 +78,18 @@ pub enum Command {
 ///
 /// Examples:
 ///   braid restore /mnt/backups/braid --config node-1.toml
-///   braid restore /mnt/backups/braid --config node-2.toml --cluster ID
+///   braid restore /mnt/backups/braid --config node-2.toml --backup NAME --cluster ID
 #[derive(clap::Args)]
 #[command(verbatim_doc_comment)]
 pub struct Restore {
     #[command(flatten)]
     location: Location,
 
-    /// The backup's name [default: the newest one]
+    /// The backup's name [default: the newest one; with --cluster, that of the first node]
     #[arg(long, value_name = "NAME")]
     backup: Option<String>,
 
-    /// The new cluster's id, as printed for its first node. Without it, a new cluster begins
+    /// The new cluster's id, as printed for its first node. It fits only that node's backup. Without it, a new cluster begins
     #[arg(long, value_name = "ID", value_parser = cluster_id)]
     cluster: Option<ClusterId>,
 
@@ -175,29 +177,32 @@ async fn list(store: &Store, format: Format) -> Result<(), Failure> {
 pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     let config = args.settings.load(args.config.as_deref()).await?;
     let store = args.location.open()?;
-    let backup = store.open(args.backup.as_deref()).await?;
+    let backup = choose_backup(&store, args.backup.as_deref(), args.cluster).await?;
     let (node, others) = (config.node_id, config.cluster.len() - 1);
     let catalog = store.catalog(&backup).await?;
     let cluster_keys = match &config.cluster_key {
         Some(path) => Some(ClusterKeys::open(path).await.map_err(|error| Failure::usage(error.to_string()))?),
         None => None,
     };
-    let missing = missing_cluster_key(&store, &backup, &catalog, cluster_keys).await?;
+    let tables = waiting("reading the lease tables".into(), replay_tables(&store, &backup)).await?;
+    let missing = missing_cluster_key(&backup, &catalog, &tables, cluster_keys);
     if !missing.is_empty() && !args.allow_missing_cluster_key {
         return Err(wrong_cluster_key(config.cluster_key.as_deref(), &missing));
     }
     let paused: Vec<String> = catalog.resources().keys().map(ToString::to_string).collect();
-    let access_keys = catalog.access().keys.iter();
-    let access_keys: Vec<_> =
-        access_keys.filter(|(_, key)| key.until_ms.is_none_or(|until_ms| wall_ms() < until_ms)).collect();
+    let revived = Revived::find(&store, &backup, &catalog, &tables).await?;
     let restored = restore(config, &store, &backup, args.cluster);
     let restored = waiting("restoring the node".into(), restored).await?;
     let (cluster, groups, longer) = (restored.cluster, restored.groups, Duration::from_millis(restored.longer_ms));
+    if args.backup.is_none() && args.cluster.is_some_and(|cluster| !names_a_backup(cluster)) {
+        let name = backup.name();
+        print_warning(&format!("this id names no backup: make sure that all nodes are restored from {name}"), format);
+    }
     if format == Format::Json {
         return Ok(print_json(&json!({
             "node": node.0, "cluster": cluster.to_string(), "backup": backup.name(), "groups": groups,
             "retention_extended_hours": longer.as_secs() / 3_600,
-            "access_keys": access_keys.iter().map(|(id, key)| access_key_json(id, key)).collect::<Vec<_>>(),
+            "access_keys": revived.access_keys_json(), "things": revived.things_json(),
             "paused_resources": paused,
             "missing_cluster_key": (!missing.is_empty()).then(|| missing.to_string()),
         }))?);
@@ -216,7 +221,11 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     if !paused.is_empty() {
         print_line(&format!("Paused until you resume them: {}.", paused.join(", ")))?;
     }
-    print_access_keys(&access_keys)?;
+    revived.print()?;
+    print_line(&format!(
+        "The new cluster can't add to the backups in {}: give `braid backup create` a new location, also in cron jobs.",
+        store.root().display()
+    ))?;
     if args.cluster.is_none() && others > 0 {
         print_line(&format!(
             "Restore the other nodes under the same id, then start them all:\n  \
@@ -228,16 +237,15 @@ pub async fn run_restore(args: Restore, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn missing_cluster_key(
-    store: &Store,
+fn missing_cluster_key(
     backup: &Backup,
     catalog: &Catalog,
+    tables: &Tables,
     cluster_keys: Option<ClusterKeys>,
-) -> Result<MissingClusterKey, Failure> {
+) -> MissingClusterKey {
     let has = |name| cluster_keys.as_ref().is_some_and(|keys| keys.has(name));
-    let tables = waiting("reading the lease tables".into(), replay_tables(store, backup)).await?;
     let device_authorities = tables.missing_cluster_key(has);
-    Ok(MissingClusterKey { device_authorities, ..catalog.missing_cluster_key(has, backup.taken_ms) })
+    MissingClusterKey { device_authorities, ..catalog.missing_cluster_key(has, backup.taken_ms) }
 }
 
 fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failure {
@@ -247,23 +255,6 @@ fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failur
         "Nothing was changed. Give every new node the old cluster's cluster.key.\n\
          If that is lost, --allow-missing-cluster-key restores everything else.",
     )
-}
-
-fn access_key_json(id: &str, key: &AccessKey) -> Value {
-    json!({ "id": id, "account": key.user.account, "user": key.user.name, "created_at": utc(key.created_ms) })
-}
-
-fn print_access_keys(keys: &[(&String, &AccessKey)]) -> Result<(), Failure> {
-    if keys.is_empty() {
-        return Ok(());
-    }
-    print_line("These access keys are restored, even if they were deleted after the backup:")?;
-    let mut rows = table(&["key", "user", "created"]);
-    for (id, key) in keys {
-        rows.add_row([(*id).clone(), key.user.to_string(), utc(key.created_ms)]);
-    }
-    print_table(&rows)?;
-    Ok(print_line("Delete revoked ones again before clients can reach the cluster: braid access key delete ID")?)
 }
 
 fn cluster_id(text: &str) -> Result<ClusterId, String> {

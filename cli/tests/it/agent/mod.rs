@@ -6,4 +6,5 @@ mod gaps;
 mod generations;
 mod host;
 mod origin;
+mod restore;
 mod rotation;

@@ -6,6 +6,7 @@ mod keyed;
 mod manifests;
 mod moved;
 mod resources;
+pub mod restoring;
 mod s3;
 mod s3_options;
 mod salvage;

@@ -97,7 +97,13 @@ async fn a_catalog_or_groups_that_are_behind_or_lost_give_a_readable_cluster() {
     [1, 2].iter().for_each(|group| fs::remove_dir_all(format!("{early}/groups/{group}")).unwrap());
     check(&dirs[..1], "lost", json!([2, 0, 0, 0, 0, 0]), [("split", "z"), ("secret", "z"), ("new", "z")]).await;
     let text = run(&old, &["node", "salvage", "--data-dir", early, "--to", &file(&old, "text")], 0);
-    assert!(["lost: no directory", "2 later", "may lack"].iter().all(|words| text.contains(words)), "{text}");
+    assert!(
+        ["lost: no directory", "all: its Raft group is lost (2 later)", "may lack"]
+            .iter()
+            .all(|words| text.contains(words)),
+        "{text}"
+    );
+    assert!(!text.contains("possibly the newest"), "{text}");
     fs::remove_dir_all(format!("{early}/groups/0")).unwrap();
     assert_refused(salvage(&dirs[..1], &file(&old, "no"), &[]), 4, "no directory has a usable catalog");
 }

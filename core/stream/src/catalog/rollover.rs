@@ -10,6 +10,9 @@
 //! It takes a split and a merge, because KCL fails at a shard whose only child has no second parent (`ShutdownTask`). The
 //! commands are those of any resharding, so this works at every feature level.
 //!
+//! The old cluster may also have opened shards after the backup. From [`Level::OPERATIONS`] on, the new shards skip their ids. Below
+//! it they don't, because an earlier release may restore another node of the same cluster.
+//!
 //! Invariant: a pure function of its arguments. Each node restores itself, and all must get the same catalog and commands.
 
 use std::collections::BTreeMap;
@@ -22,8 +25,16 @@ use crate::extent::{ExtentCommand, ExtentsChanged, OpenExtents};
 use crate::group::{Applied, Group, Sealed};
 use crate::hash::{HashKey, HashRange};
 use crate::ids::{GroupId, ShardId, StreamId};
+use crate::level::Level;
 use crate::producer::Inherited;
 use crate::shard::{ShardSpec, ShardState};
+
+/// A restore skips this many shard ids, and one more for each second of the backup's age. So a later restore of the same backup also
+/// skips the ids of an earlier one.
+const SKIPPED_IDS_MIN: u32 = 1_000_000;
+
+/// No restore skips ids beyond this one. Queries mark the shards of a joined stream with the bit 2^30.
+const SKIPPED_ID_MAX: u32 = 1 << 29;
 
 /// The catalog and the groups of a backup don't fit together.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -64,12 +75,35 @@ impl Catalog {
             }
             rollover.align_horizons()?;
             rollover.complete_change()?;
+            if rollover.catalog.level() >= Level::OPERATIONS {
+                rollover.stream_mut().skip_shard_ids(restore_ms.saturating_sub(backup_ms));
+            }
             let open = rollover.stream().shards.iter().filter(|(_, shard)| shard.is_open());
             for index in open.map(|(index, _)| *index).collect::<Vec<_>>() {
                 rollover.replace(index)?;
             }
         }
         Ok(commands)
+    }
+}
+
+impl Stream {
+    /// Whether a restore has skipped this shard id. A client that names it knows a shard that the backup lacks.
+    ///
+    /// This needs no state. The shard before a child outlasts the child's parent, because it was still open when the parent closed. So
+    /// only a restore leaves a long gap before a child whose parent is known. Once that is forgotten, the skipped ids count as
+    /// forgotten too.
+    pub fn has_skipped(&self, index: u32) -> bool {
+        let Some((&before, _)) = self.shards.range(..=index).next_back() else { return false };
+        let Some((&after, child)) = self.shards.range(index..).next() else { return false };
+        let has_parent = child.parents.iter().flatten().any(|parent| self.shards.contains_key(parent));
+        has_parent && after - before > SKIPPED_IDS_MIN
+    }
+
+    fn skip_shard_ids(&mut self, backup_age_ms: u64) {
+        let wanted = u64::from(self.next_shard) + u64::from(SKIPPED_IDS_MIN) + backup_age_ms / 1000;
+        let allowed = wanted.min(SKIPPED_ID_MAX.into()) as u32;
+        self.next_shard = self.next_shard.max(allowed);
     }
 }
 

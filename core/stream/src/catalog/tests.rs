@@ -627,6 +627,38 @@ fn a_rollover_closes_every_shard_that_the_old_cluster_could_write_to() {
 }
 
 #[test]
+fn a_rollover_skips_the_shard_ids_of_the_old_cluster_and_of_an_earlier_restore() {
+    use crate::command::{GroupCommand, OpenShards};
+    use crate::group::Group;
+
+    let id = StreamId(1);
+    let restore = |level: Level, restore_ms: u64| {
+        let mut catalog = active();
+        catalog.apply(&set_level(level)).unwrap();
+        let mut groups: BTreeMap<_, _> = catalog.groups().keys().map(|&group| (group, Group::new(group))).collect();
+        for group in groups.values_mut() {
+            let shards = catalog.stream_by_id(id).unwrap().specs_in(group.id());
+            let open = OpenShards { at_ms: 10_000, shards, producers: vec![], only_producer: None };
+            group.apply(0, &GroupCommand::OpenShards(open));
+        }
+        catalog.roll_over(&mut groups, 30_000, restore_ms).unwrap();
+        assert_eq!(catalog.check(), vec![]);
+        catalog.stream_by_id(id).unwrap().clone()
+    };
+    let new_ids = |stream: &Stream| *stream.shards.keys().nth(4).unwrap()..stream.next_shard;
+    assert_eq!(new_ids(&restore(Level::MANIFESTS, 90_000)), 4..16, "as earlier releases do");
+    assert_eq!(new_ids(&restore(Level::OPERATIONS, 150_000)), 1_000_124..1_000_136);
+
+    let mut stream = restore(Level::OPERATIONS, 90_000);
+    assert_eq!(new_ids(&stream), 1_000_064..1_000_076);
+    let skipped = [3, 4, 1_000_063, 1_000_064, 1_000_076].map(|index| stream.has_skipped(index));
+    assert_eq!(skipped, [false, true, true, false, false]);
+    stream.shards.remove(&0);
+    stream.shards.remove(&1_000_065);
+    assert!(!stream.has_skipped(0) && !stream.has_skipped(1_000_065), "these are forgotten");
+}
+
+#[test]
 fn a_restored_catalog_has_the_same_streams_on_other_nodes() {
     let old = active();
     for replicas in [1, 3] {

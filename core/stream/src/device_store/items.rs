@@ -244,7 +244,7 @@ fn encode(item: &Item, now_s: u64) -> Row {
     Row { value: versioned::encode(&[], &others), expires_s: expires_s.filter(|expires_s| *expires_s >= oldest_s) }
 }
 
-fn decode(key: &RowKey, row: &Row) -> Result<Item, RowsError> {
+pub(super) fn decode(key: &RowKey, row: &Row) -> Result<Item, RowsError> {
     let decoded = || {
         let (length, rest) = key.0.splitn(2, |byte| *byte == ITEMS).nth(1)?.split_first_chunk()?;
         let (partition, name) = str::from_utf8(rest).ok()?.split_at_checked(u16::from_be_bytes(*length).into())?;

@@ -16,6 +16,8 @@ pub const DOCUMENT: &str = "d";
 /// The attribute in which a node notes whose rights it has checked a rule against: a user's ARN.
 pub const AUTHOR: &str = "a";
 
+/// The kind of a thing's item.
+pub const THING: &str = "thing";
 /// The kind of a rule's item.
 pub const RULE: &str = "rule";
 /// The kind of the item with the devices' CA.
@@ -24,7 +26,7 @@ pub const AUTHORITY: &str = "authority";
 pub const AUTHORITY_NAME: &str = "devices";
 
 /// The kinds that operators change, and that gateways need to run and to report failures. `apply` depends on this list.
-const REGISTRY: [&str; 8] = [AUTHORITY, "gateway", "policy", "revision", RULE, "set-aside", "thing", "watch"];
+const REGISTRY: [&str; 8] = [AUTHORITY, "gateway", "policy", "revision", RULE, "set-aside", THING, "watch"];
 
 /// Begins a CA's key that is encrypted. Then follow the cluster key's name in hex, a colon, and the ciphertext in base64.
 pub const ENCRYPTED_KEY: &str = "braid-encrypted:1:";
@@ -54,6 +56,22 @@ pub fn split_encrypted_key(text: &str) -> Option<(ClusterKeyName, &str)> {
 }
 
 impl Tables {
+    /// Whether any account has a table of devices. It has one also if its things are in the device store.
+    pub fn has_devices(&self) -> bool {
+        self.by_name.keys().any(|name| is_table(name))
+    }
+
+    /// The items of the things that are not in the device store, each with its account.
+    pub fn things(&self) -> Vec<(String, Item)> {
+        let mut things = Vec::new();
+        for (name, table) in self.by_name.iter().filter(|(name, _)| is_table(name)) {
+            let account = name.split('.').next().unwrap_or_default();
+            let items = table.items.values().filter(|item| text(item, KIND) == Some(THING));
+            things.extend(items.map(|item| (account.to_owned(), item.clone())));
+        }
+        things
+    }
+
     /// The tables whose CA's key is encrypted with a cluster key for which `has` is false.
     pub fn missing_cluster_key(&self, has: impl Fn(ClusterKeyName) -> bool) -> Vec<String> {
         let key = (Value::S(AUTHORITY.into()), Some(Value::S(AUTHORITY_NAME.into())));

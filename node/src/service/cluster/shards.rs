@@ -98,7 +98,16 @@ pub fn no_shard(routes: &StreamRoutes, index: u32) -> Error {
     let shard = routes.stream.shard_id(index);
     let stream = &routes.stream.name;
     let name = shard.name();
-    if routes.has_forgotten(shard) {
+    // Clients take a forgotten shard for read, and go on with its children. A lost one has none.
+    if routes.stream.has_skipped(index) {
+        Error::new(
+            Reason::ShardNotFound(Some(index)),
+            format!(
+                "stream {stream} has no shard {name}: a restore has lost the shards that were opened after its backup; start \
+                 at the backup's time"
+            ),
+        )
+    } else if routes.has_forgotten(shard) {
         Error::new(
             Reason::ShardForgotten(Some(index)),
             format!("stream {stream} has shard {name} no more: it was closed, and its records are past retention"),
