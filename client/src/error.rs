@@ -191,6 +191,7 @@ impl ErrorKind {
             | Reason::ResourceExists
             | Reason::VersionConflict
             | Reason::StreamInUse
+            | Reason::DeletionProtected
             | Reason::HarmfulChange
             | Reason::ProducerFenced
             | Reason::ProducerForgotten

@@ -55,7 +55,7 @@ pub use admin::cluster::{
     TableBudget,
 };
 pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
-pub use admin::copies::{CatalogCopy, LogCopy, LogPosition};
+pub use admin::copies::{BackupStatus, CatalogCopy, LastBackup, LogCopy, LogPosition};
 pub use admin::documents::{Document, Documents};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
 pub use admin::keyed::{HomeGroup, HomeUsage};

@@ -26,7 +26,7 @@ use crate::admin::cluster::{
     TableBudget,
 };
 use crate::admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
-use crate::admin::copies::{CatalogCopy, LogCopy, LogPosition};
+use crate::admin::copies::{BackupStatus, CatalogCopy, LastBackup, LogCopy, LogPosition};
 use crate::admin::groups::{ConsumerGroup, ConsumerGroupShard};
 use crate::admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 use crate::admin::streams::{
@@ -127,6 +127,7 @@ pub(crate) fn stream(wire: v1::StreamDescription) -> StreamDescription {
         encrypted: wire.encrypted,
         only_producer: present(wire.only_producer),
         local_retention: wire.local_retention_ms.map(Duration::from_millis),
+        deletion_protection: wire.deletion_protection,
     }
 }
 
@@ -406,6 +407,7 @@ pub(crate) fn cluster_status(wire: v1::ClusterStatusResponse) -> ClusterStatus {
         planned_moves: wire.planned_moves.into_iter().map(replica_move).collect(),
         rebalancing: wire.rebalancing,
         stuck_reason: present(wire.stuck_reason),
+        backup: wire.backup.map(backup_status),
         feature_level: level(wire.feature_level),
     }
 }
@@ -589,6 +591,17 @@ pub(crate) fn feature_levels(wire: v1::UpgradeClusterResponse) -> FeatureLevels 
         known: level(wire.known_level),
         nodes: wire.nodes.into_iter().map(node).collect(),
     }
+}
+
+fn backup_status(wire: v1::BackupStatus) -> BackupStatus {
+    let last = match wire.last() {
+        v1::LastBackup::Unspecified => LastBackup::Unspecified,
+        v1::LastBackup::Never => LastBackup::Never,
+        v1::LastBackup::Taken => LastBackup::Taken,
+        v1::LastBackup::Restored => LastBackup::Restored,
+    };
+    let max_age = (wire.max_age_ms > 0).then(|| Duration::from_millis(wire.max_age_ms));
+    BackupStatus { last, age: Duration::from_millis(wire.age_ms), max_age }
 }
 
 pub(crate) fn catalog_copy(wire: v1::ReadCatalogResponse) -> CatalogCopy {

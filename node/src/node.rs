@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use braid_env::{disk, net, task, time, watch};
+use braid_stream::catalog::LastBackup;
+use braid_stream::limits::HOUR_MS;
 use braid_transport::MetricsServer;
 use braid_transport::{NodeCertificate, NodeTls, ServerTls, host_of};
 use futures_util::future::BoxFuture;
@@ -385,6 +387,7 @@ fn open_metrics(
         Some(_) => NodeMetrics::new(config.node_id),
         None => NodeMetrics::disabled(config.node_id),
     };
+    follow_backup(&metrics, config, membership.groups(), clock.clone());
     let (membership, dialer, clock) = (membership.clone(), dialer.clone(), clock.clone());
     crate::metrics::groups::follow(&metrics, membership.groups());
     crate::metrics::links::follow(&metrics, move || membership.health().map(Health::states).unwrap_or_default());
@@ -395,6 +398,15 @@ fn open_metrics(
     });
     metrics.show_open_ports(config.open_ports().len());
     metrics
+}
+
+fn follow_backup(metrics: &NodeMetrics, config: &NodeConfig, groups: Arc<Groups>, clock: NodeClock) {
+    metrics.follow_backup(config.backup_max_age_hours * HOUR_MS, move || {
+        match groups.catalog()?.state(|catalog| catalog.last_backup()) {
+            LastBackup::Taken { at_ms } | LastBackup::Restored { at_ms } => Some(clock.now_ms().saturating_sub(at_ms)),
+            LastBackup::Never => None,
+        }
+    });
 }
 
 async fn open_index(config: &NodeConfig) -> Result<Arc<dyn RecordIndex>, StartError> {

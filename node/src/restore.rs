@@ -122,7 +122,8 @@ impl Restore {
         let founders = founders(&config, cluster);
         let late_ms = drawn_ms(cluster).saturating_sub(taken_ms);
         let nodes = config.cluster.iter().zip(&founders).map(|(node, it)| (it.node, registered(&node.zone, it)));
-        let new = NewCluster { id: cluster, nodes: nodes.collect(), replicas: config.replicas(), late_ms };
+        let at_ms = drawn_ms(cluster);
+        let new = NewCluster { id: cluster, nodes: nodes.collect(), replicas: config.replicas(), at_ms, late_ms };
         let catalog = catalog.restored(new).map_err(RestoreError::Catalog)?;
         let dir = &config.data_dir;
         disk::create_dir_all(dir).await?;

@@ -40,6 +40,12 @@ groups:
         expr: (braid_peer_certificate_expiry_timestamp_seconds > 0) - time() < 14 * 86400
         annotations:
           summary: "The other nodes will refuse the certificate of node {{ $labels.node }} in less than two weeks"
+      - alert: BraidBackupOverdue
+        # A node that is cut off has not heard of the newest backup, so the lowest age counts.
+        expr: min(braid_backup_age_seconds > 0) > min(braid_backup_max_age_seconds > 0)
+        for: 5m
+        annotations:
+          summary: "The cluster has had no good backup for {{ $value | humanizeDuration }}"
       - alert: BraidClockWrong
         expr: abs(braid_clock_offset_seconds) > 5
         for: 10m

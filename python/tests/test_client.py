@@ -40,6 +40,18 @@ def test_a_stream_is_created_changed_and_deleted(client):
     assert pickle.loads(pickle.dumps(raised.value)).reason == "STREAM_NOT_FOUND"
 
 
+def test_a_protected_stream_is_not_deleted(client: braid.Client) -> None:
+    stream = client.stream("protected")
+    stream.create(deletion_protection=True)
+    stream.update(retention=timedelta(hours=3))
+    assert stream.describe().deletion_protection
+    with pytest.raises(braid.BraidError, match="protected from deletion") as raised:
+        stream.delete(missing_ok=True)
+    assert raised.value.reason == "DELETION_PROTECTED"
+    stream.update(deletion_protection=False)
+    stream.delete()
+
+
 def test_any_unary_call_can_be_made(client):
     assert len(client.call(v1.ClusterStatusRequest(), v1.ClusterStatusResponse, idempotent=True).nodes) == 3
     with pytest.raises(TypeError, match="no unary call"):

@@ -19,6 +19,7 @@ STORED_BY = {
     # Vouching for an object stores nothing of its own, and needs a second replica: test_upgrade.py has one.
     "level 15": "put scaled --file lines --producer before-split",
     "level 16": "shard move wanderer",
+    "level 17": "stream update ledger --deletion-protection on",
     "admin/backup/src/store.rs 3": "backup create backup",
     "core/log/src/checkpoint.rs 1": "put bulk",
     "core/log/src/frame.rs 1": "put clicks",

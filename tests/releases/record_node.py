@@ -30,6 +30,7 @@ stream delete deleted
 6 stream create ledger --shards 1 --retention 8760h
 6 stream update ledger --encrypt on
 6 stream update ledger --only-producer billing
+17 stream update ledger --deletion-protection on
 6 put ledger --file lines --producer billing
 6 tail ledger --group readers --from trim-horizon -n 20
 6 access user set ann --allow kinesis:Get* --stream clicks

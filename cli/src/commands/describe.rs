@@ -118,6 +118,9 @@ impl Details {
             ("tags", tags_text(&self.stream)),
             ("created", time::utc(unix_ms(self.stream.created))),
         ];
+        if self.stream.deletion_protection {
+            rows.push(("deletion protection", "on".into()));
+        }
         if let Some(producer) = &self.stream.only_producer {
             rows.push(("written by", format!("producer {producer} only")));
         }
@@ -231,6 +234,7 @@ fn to_json(stream: &StreamDescription) -> Value {
         "scaling_steps": scaling.map_or(0, |scaling| scaling.steps),
         "scaling_steps_left": scaling.map_or(0, |scaling| scaling.steps_left),
         "encrypted": stream.encrypted,
+        "deletion_protection": stream.deletion_protection,
         "only_producer": stream.only_producer,
         "autoscale": stream.autoscale.map(|bounds| json!({ "min_shards": bounds.min, "max_shards": bounds.max })),
     })

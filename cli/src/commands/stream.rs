@@ -127,6 +127,9 @@ pub struct CreateArgs {
     /// With an object store: how long records also stay on the nodes' disks [default: the cluster's, 4h]
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     local_retention: Option<Duration>,
+    /// Refuse to delete the stream: on or off [default: off]
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    deletion_protection: Option<String>,
     /// A tag; repeat it for several
     #[arg(long = "tag", value_name = "KEY=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
@@ -165,6 +168,9 @@ pub struct UpdateArgs {
     /// Take everybody's records again
     #[arg(long)]
     any_producer: bool,
+    /// Refuse to delete the stream: on or off
+    #[arg(long, value_name = "SWITCH", value_parser = ["on", "off"])]
+    deletion_protection: Option<String>,
     /// Return immediately, without waiting until the change is in force
     #[arg(long)]
     no_wait: bool,
@@ -301,6 +307,12 @@ async fn create(client: &Client, args: CreateArgs, format: Format) -> Result<(),
             false => waiting(what, client.create_and_wait_active(name, shards, settings)).await?,
         };
     }
+    if args.deletion_protection.as_deref() == Some("on") {
+        let unprotected = |error| {
+            Failure::from(error).and(&Failure::failed(format!("Stream {name} exists, but may not be protected.")))
+        };
+        client.set_deletion_protection(name, true).await.map_err(unprotected)?;
+    }
     if let Some(Autoscale(bounds @ Some(_))) = args.autoscale {
         client.set_autoscale(name, bounds).await?;
     }
@@ -320,6 +332,7 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
         encrypt,
         only_producer,
         any_producer,
+        deletion_protection,
         no_wait,
     } = args;
     let now = client.describe_stream(&name).await?;
@@ -335,12 +348,20 @@ async fn update(client: &Client, args: UpdateArgs, format: Format) -> Result<(),
         || settings.retention.is_some_and(|retention| retention != now.retention)
     {
         client.patch_stream(&name, settings).await?;
-    } else if autoscale.is_none() && encrypt.is_none() && only_producer.is_none() && !any_producer {
+    } else if autoscale.is_none()
+        && encrypt.is_none()
+        && only_producer.is_none()
+        && !any_producer
+        && deletion_protection.is_none()
+    {
         note(format, &format!("Nothing to change: stream {name} has these settings."));
     }
     // After the settings: if the cluster refuses them, nothing has changed.
     if let Some(Autoscale(bounds)) = autoscale {
         client.set_autoscale(&name, bounds).await?;
+    }
+    if let Some(switch) = deletion_protection {
+        client.set_deletion_protection(&name, switch == "on").await?;
     }
     if let Some(switch) = encrypt {
         client.encrypt_stream(&name, switch == "on").await?;

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use braid_proto::v1;
 use braid_stream::{GroupId, NodeId};
 
+use super::copies::BackupStatus;
 use crate::caller::{Purpose, Repeat};
 use crate::client::Client;
 use crate::error::Error;
@@ -43,6 +44,8 @@ pub struct ClusterStatus {
     pub rebalancing: bool,
     /// Why a replica cannot leave a draining node.
     pub stuck_reason: Option<String>,
+    /// How long the cluster has gone without a backup. `None` below feature level 17.
+    pub backup: Option<BackupStatus>,
     /// The feature level in force. `None` if the answering node's version does not report it.
     pub feature_level: Option<u32>,
 }

@@ -1,6 +1,7 @@
 //! Copies of a cluster's state and logs, for backups: as the cluster encodes them. `braid-backup` reads them.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use braid_proto::v1;
 use braid_stream::GroupId;
@@ -52,6 +53,33 @@ pub struct LogCopy {
     pub objects: Bytes,
 }
 
+/// How long a cluster has gone without a backup.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct BackupStatus {
+    /// What `age` counts from.
+    pub last: LastBackup,
+    /// The time since then.
+    pub age: Duration,
+    /// An older backup is overdue, according to the answering node's settings. `None`: none ever is.
+    pub max_age: Option<Duration>,
+}
+
+/// What a cluster knows of its last backup.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub enum LastBackup {
+    /// A value that this client does not know.
+    #[default]
+    Unspecified,
+    /// None was recorded. The age is that of the oldest stream, or zero.
+    Never,
+    /// The age counts from the beginning of the last complete backup.
+    Taken,
+    /// The cluster was restored, and has had no backup since. The age counts from the restore.
+    Restored,
+}
+
 impl Client {
     /// Returns the catalog's state.
     ///
@@ -94,6 +122,21 @@ impl Client {
     /// Refused: no such group.
     pub async fn read_log_end(&self, group: GroupId) -> Result<LogCopy, Error> {
         self.copy_log(v1::ReadLogRequest { group: group.0, with_objects: Some(true), ..Default::default() }).await
+    }
+
+    /// Tells the cluster with this id that a backup of it, which began `age` ago, is complete.
+    ///
+    /// Not cancel-safe: if it is dropped, the backup may still be recorded.
+    ///
+    /// # Errors
+    /// Refused: this is another cluster, or its feature level is below 17. Unknown: the backup may be recorded. The call is
+    /// idempotent.
+    pub async fn record_backup(&self, cluster_id: &str, age: Duration) -> Result<(), Error> {
+        let request = v1::RecordBackupRequest { cluster_id: cluster_id.to_owned(), age_ms: wire::ms(age) };
+        let call = self
+            .caller
+            .call(Repeat::Idempotent, request, |mut node, request| async move { node.record_backup(request).await });
+        call.await.map(drop)
     }
 
     async fn copy_log(&self, request: v1::ReadLogRequest) -> Result<LogCopy, Error> {

@@ -53,6 +53,8 @@ pub struct StreamDescription {
     pub only_producer: Option<String>,
     /// How long records stay on the nodes' disks; `None` without an object store.
     pub local_retention: Option<Duration>,
+    /// Whether it is protected from deletion.
+    pub deletion_protection: bool,
 }
 
 /// Who sets the number of a stream's shards.
@@ -438,12 +440,28 @@ impl Client {
     /// Not cancel-safe: if it is dropped, the change may still be made.
     ///
     /// # Errors
-    /// Refused: no such stream. Unknown: the stream may be deleted.
+    /// Refused: no such stream, or it is protected from deletion. Unknown: the stream may be deleted.
     pub async fn delete_stream(&self, stream: &str) -> Result<(), Error> {
         let request = v1::DeleteStreamRequest { stream_name: stream.to_owned() };
         let call = self
             .caller
             .call(Repeat::Harmful, request, |mut node, request| async move { node.delete_stream(request).await });
+        call.await.map(drop)
+    }
+
+    /// Protects a stream from deletion, or ends that. While it is protected, every call that would delete it fails with
+    /// [`Reason::DeletionProtected`]. Its records still expire.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// Refused: no such stream, it is DELETING, or the cluster's feature level is below 17. Unknown: the protection may
+    /// have changed. The call is idempotent.
+    pub async fn set_deletion_protection(&self, stream: &str, on: bool) -> Result<(), Error> {
+        let request = v1::SetDeletionProtectionRequest { stream_name: stream.to_owned(), enabled: on };
+        let call = self.caller.call(Repeat::Idempotent, request, |mut node, request| async move {
+            node.set_deletion_protection(request).await
+        });
         call.await.map(drop)
     }
 

@@ -126,6 +126,8 @@ reasons! {
     StreamInUse,
     /// The change would harm stored state, and the caller has set `refuse_harm`. Nothing was changed.
     HarmfulChange,
+    /// The stream is protected from deletion: see [`Client::set_deletion_protection`](crate::Client::set_deletion_protection).
+    DeletionProtected,
 }
 
 impl fmt::Display for Reason {

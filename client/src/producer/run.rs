@@ -522,6 +522,7 @@ pub(super) fn is_passing(reason: Reason) -> bool {
         | Reason::ResourceExists
         | Reason::VersionConflict
         | Reason::StreamInUse
+        | Reason::DeletionProtected
         | Reason::HarmfulChange
         | Reason::ProducerFenced
         | Reason::ProducerForgotten

@@ -339,6 +339,8 @@ impl Braid for FakeNode {
         transfer_leader TransferLeaderRequest TransferLeaderResponse;
         read_catalog ReadCatalogRequest ReadCatalogResponse;
         read_log ReadLogRequest ReadLogResponse;
+        record_backup RecordBackupRequest RecordBackupResponse;
+        set_deletion_protection SetDeletionProtectionRequest SetDeletionProtectionResponse;
         read_object ReadObjectRequest ReadObjectResponse;
         list_objects ListObjectsRequest ListObjectsResponse;
         verify_replicas VerifyReplicasRequest VerifyReplicasResponse;

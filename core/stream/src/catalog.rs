@@ -32,6 +32,7 @@ mod replicas;
 mod resources;
 mod restoring;
 mod rollover;
+mod safeguards;
 mod scaling;
 mod shard_moves;
 mod storage;
@@ -76,6 +77,8 @@ pub use resources::{
 };
 pub use restoring::{NewCluster, longer_ms};
 pub use rollover::RolloverError;
+use safeguards::Safeguards;
+pub use safeguards::{LastBackup, SafeguardChange};
 pub use scaling::{Progress, Scaling};
 pub use shard_moves::{Hop, HopOrders, Hops, PendingMoves, ShardMoves};
 use storage::Storage;
@@ -105,6 +108,7 @@ pub struct Catalog {
     stream_keys: StreamKeys,
     quotas: Quotas,
     only_producers: OnlyProducers,
+    safeguards: Safeguards,
     resources: Resources,
     packing: Packing,
     shard_moves: BTreeMap<StreamId, ShardMoves>,
@@ -181,6 +185,7 @@ pub enum CatalogReply {
         stream: StreamId,
     },
     AccountSet,
+    SafeguardsChanged,
     LevelSet,
     AccessChanged,
     ResourceChanged,
@@ -233,9 +238,11 @@ impl Catalog {
             CatalogCommand::PatchStream(it) => self.patch_stream(it)?,
             CatalogCommand::StreamOpened(it) => self.stream_opened(it.stream)?,
             CatalogCommand::DeleteStream(it) => {
+                self.check_unprotected(&it.name)?;
                 self.check_unused(&it.name, None)?;
                 self.delete_stream(&it.name)?
             }
+            CatalogCommand::ChangeSafeguards(change) => self.change_safeguards(*change)?,
             CatalogCommand::StreamDropped(it) => self.stream_dropped(it.stream)?,
             CatalogCommand::ReplaceNode(it) => self.replace_node(it)?,
             CatalogCommand::SetSettings(it) => self.set_settings(it)?,
@@ -293,7 +300,7 @@ fn note(reply: &CatalogReply) {
         CatalogReply::StreamDeleting { .. } => reachable!(Mark::StreamDeleting),
         CatalogReply::StreamDropped { .. } => reachable!(Mark::StreamDropped),
         CatalogReply::NodeReplaced { .. } => reachable!(Mark::NodeReplaced),
-        CatalogReply::VotersNamed | CatalogReply::RebalancingSet => {}
+        CatalogReply::VotersNamed | CatalogReply::RebalancingSet | CatalogReply::SafeguardsChanged => {}
         CatalogReply::MoveBegun { .. } => reachable!(Mark::MoveBegun),
         CatalogReply::MoveEnded { .. } => reachable!(Mark::MoveEnded),
         CatalogReply::StreamUpdating { .. } => reachable!(Mark::StreamUpdating),

@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, Settings,
-    ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
+    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, SafeguardChange,
+    Settings, ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
 use crate::ids::{ClusterId, GroupId, Incarnation, NodeId, Offset, StreamId, Zone};
@@ -63,6 +63,7 @@ const TAG_SET_PACKING: u8 = 51;
 const TAG_CHANGE_TOPOLOGY: u8 = 52;
 const TAG_CHANGE_STORAGE: u8 = 53;
 const TAG_CHANGE_DOCUMENT: u8 = 54;
+const TAG_CHANGE_SAFEGUARDS: u8 = 55;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -72,6 +73,7 @@ pub enum CatalogCommand {
     CreateStream(CreateStream),
     StreamOpened(StreamOpened),
     DeleteStream(DeleteStream),
+    ChangeSafeguards(SafeguardChange),
     StreamDropped(StreamDropped),
     SetSettings(SetSettings),
     ReplaceNode(ReplaceNode),
@@ -446,6 +448,9 @@ impl CatalogCommand {
             },
             CatalogCommand::SealStream(_) => Level::KEYS,
             CatalogCommand::SetQuota(_) => Level::TABLES,
+            CatalogCommand::ChangeSafeguards(
+                SafeguardChange::SetDeletionProtection { .. } | SafeguardChange::RecordBackup { .. },
+            ) => Level::OPERATIONS,
             CatalogCommand::ChangeAttributes(attributes) => match attributes.change {
                 AttributeChange::OnlyProducer { .. } => Level::ONLY_PRODUCERS,
                 AttributeChange::Tags { .. }
@@ -506,6 +511,7 @@ impl CatalogCommand {
             CatalogCommand::SetShardCount(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeAttributes(it) => it.at_ms = at_ms,
             CatalogCommand::SetAccount(it) => it.at_ms = at_ms,
+            CatalogCommand::ChangeSafeguards(SafeguardChange::RecordBackup { at_ms: stamp, .. }) => *stamp = at_ms,
             CatalogCommand::ChangeAccess(it) => it.at_ms = at_ms,
             CatalogCommand::SealStream(it) => it.at_ms = at_ms,
             CatalogCommand::ChangeResource(it) => it.at_ms = at_ms,
@@ -515,6 +521,7 @@ impl CatalogCommand {
                 StorageChange::UpdateStream { .. } | StorageChange::RaiseRetentionCeiling { .. },
             )
             | CatalogCommand::DeleteStream(_)
+            | CatalogCommand::ChangeSafeguards(SafeguardChange::SetDeletionProtection { .. })
             | CatalogCommand::SetSettings(_)
             | CatalogCommand::SetAutoscale(_)
             | CatalogCommand::UpdateStream(_)
@@ -560,6 +567,7 @@ impl CatalogCommand {
             CatalogCommand::CreateStream(it) => versioned::encode(&[VERSION, TAG_CREATE_STREAM], it),
             CatalogCommand::StreamOpened(it) => versioned::encode(&[VERSION, TAG_STREAM_OPENED], it),
             CatalogCommand::DeleteStream(it) => versioned::encode(&[VERSION, TAG_DELETE_STREAM], it),
+            CatalogCommand::ChangeSafeguards(change) => versioned::encode(&[VERSION, TAG_CHANGE_SAFEGUARDS], change),
             CatalogCommand::StreamDropped(it) => versioned::encode(&[VERSION, TAG_STREAM_DROPPED], it),
             CatalogCommand::SetSettings(it) => versioned::encode(&[VERSION, TAG_SET_SETTINGS], it),
             CatalogCommand::ReplaceNode(it) => versioned::encode(&[VERSION, TAG_REPLACE_NODE], it),
@@ -607,6 +615,7 @@ impl CatalogCommand {
             TAG_CREATE_STREAM => CatalogCommand::CreateStream(versioned::decode_body(body)?),
             TAG_STREAM_OPENED => CatalogCommand::StreamOpened(versioned::decode_body(body)?),
             TAG_DELETE_STREAM => CatalogCommand::DeleteStream(versioned::decode_body(body)?),
+            TAG_CHANGE_SAFEGUARDS => CatalogCommand::ChangeSafeguards(versioned::decode_body(body)?),
             TAG_STREAM_DROPPED => CatalogCommand::StreamDropped(versioned::decode_body(body)?),
             TAG_SET_SETTINGS => CatalogCommand::SetSettings(versioned::decode_body(body)?),
             TAG_REPLACE_NODE => CatalogCommand::ReplaceNode(versioned::decode_body(body)?),

@@ -40,6 +40,7 @@
 //! | 15 | producers' numbers are kept by hash key, and handed over in pieces; each stream has a share of their limit |
 //! | 16 | manifests list old objects; a shard may have 1,024 sealed extents |
 //! | 17 | a restore skips the ids of the shards that were opened after the backup |
+//! | 17 | streams that are protected from deletion; the time of the last backup |
 
 use std::fmt;
 

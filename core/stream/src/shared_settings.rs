@@ -48,6 +48,7 @@ const SETTINGS: &[SharedSetting] = &[
     ),
     advised("default_local_retention_hours", "When records leave the disks depends on the node that leads their shard"),
     advised("group_expiry_hours", "When a consumer group is deleted depends on the node that leads its home group"),
+    advised("backup_max_age_hours", "Whether a backup is overdue depends on the node that is asked"),
     advised("throttle", "Whether a shard has limits depends on the node that leads it"),
     advised("shard_count_limit", ASKED),
     required("kinesis_account", PLAIN_NAMES),

@@ -3,7 +3,9 @@
 use std::ops::Range;
 
 use braid_log::{LogId, LogIndex};
+use braid_stream::catalog::LastBackup;
 use braid_stream::ids::GroupId;
+use braid_stream::{Catalog, Level};
 use bytes::Bytes;
 
 /// The catalog's state.
@@ -48,5 +50,33 @@ impl LogCopy {
     /// Its bytes in memory.
     pub fn size(&self) -> u64 {
         (self.state.len() + self.entries.len() + self.objects.len()) as u64
+    }
+}
+
+/// How long the cluster has gone without a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct BackupStatus {
+    pub last: LastBackup,
+    /// The time since `last`. If there never was a backup, the age of the users' oldest stream.
+    pub age_ms: u64,
+    /// 0: no backup is ever overdue.
+    pub max_age_ms: u64,
+}
+
+impl BackupStatus {
+    /// `None` if the feature level does not let the cluster record backups.
+    pub fn new(catalog: &Catalog, now_ms: u64, max_age_ms: u64) -> Option<BackupStatus> {
+        if catalog.level() < Level::OPERATIONS {
+            return None;
+        }
+        let last = catalog.last_backup();
+        let since_ms = match last {
+            LastBackup::Taken { at_ms } | LastBackup::Restored { at_ms } => at_ms,
+            LastBackup::Never => {
+                let streams = catalog.streams().filter(|stream| !stream.name.is_system());
+                streams.map(|stream| stream.created_ms).min().unwrap_or(now_ms)
+            }
+        };
+        Some(BackupStatus { last, age_ms: now_ms.saturating_sub(since_ms), max_age_ms })
     }
 }

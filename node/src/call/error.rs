@@ -111,6 +111,8 @@ pub enum Reason {
     VersionConflict,
     /// A resource uses the stream. Delete the resource first.
     StreamInUse,
+    /// The stream is protected from deletion.
+    DeletionProtected,
     /// The change would harm stored state, and the caller has asked for a refusal.
     HarmfulChange,
     /// Another run of the producer was opened since.
@@ -527,6 +529,7 @@ fn of_stream(error: StreamError, text: String) -> Error {
         StreamError::Exists { .. } => refused(Reason::StreamExists),
         StreamError::NoSuchName { .. } | StreamError::NoSuchStream { .. } => refused(Reason::StreamNotFound),
         StreamError::Status { status, .. } => refused(Reason::StreamNotActive(status)).retry(ELECTION_RETRY),
+        StreamError::Protected { .. } => refused(Reason::DeletionProtected),
         StreamError::Shards { .. } => invalid("shard_count"),
         StreamError::LocalRetention { .. } => invalid("local_retention_ms"),
         StreamError::Retention { .. } => invalid("retention_ms"),

@@ -20,7 +20,7 @@ mod tables;
 use braid_env::time::Instant;
 
 pub use contents::{Reader, ReaderAt, ReaderLag, ReaderPlace, ShardContents, StreamContents};
-pub use copies::{CatalogCopy, LogCopy, LogRequest};
+pub use copies::{BackupStatus, CatalogCopy, LogCopy, LogRequest};
 pub use error::{Certainty, Error, Reason, status_name};
 pub use extents::{BalancerView, ExtentCall, ExtentReply, Transit};
 pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};

@@ -114,6 +114,7 @@ mod tests {
         ("object_store", "file:///bucket", false),
         ("default_local_retention_hours", "1", false),
         ("group_expiry_hours", "720", false),
+        ("backup_max_age_hours", "2", false),
         ("throttle", "off", false),
         ("shard_count_limit", "off", false),
         ("read_lease", "off", false),

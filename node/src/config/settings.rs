@@ -175,6 +175,9 @@ pub const SETTINGS: &[Setting] = &[
     setting("group_expiry_hours", hours(0, 87_600), Text("0"),
         "How long a consumer group without members is kept; then it is deleted, with its positions; 0 keeps it")
         .alike(|c| c.group_expiry_hours.to_string()),
+    setting("backup_max_age_hours", hours(0, 87_600), Text("26"),
+        "The age at which `braid doctor` and the alert call the last backup overdue; 0: never")
+        .alike(|c| c.backup_max_age_hours.to_string()),
     setting("index", INDEX, Text("rocksdb"),
         "Where the record index is kept")
         .note("`memory` suits tests and small streams: the index grows with the records, and every start rebuilds it."),

@@ -7,7 +7,7 @@ use braid_stream::moves::Move;
 
 use crate::call::{Call, Error, LogRequest};
 use crate::service::{Moving, NodeStanding, NodeSummary, Service};
-use crate::wire::copies::{to_catalog, to_log};
+use crate::wire::copies::{to_backup_status, to_catalog, to_log};
 use crate::wire::report::{to_group, to_node};
 
 pub async fn node_status(
@@ -39,6 +39,7 @@ pub async fn status(
         rebalancing: it.plan.rebalancing,
         stuck_reason: it.plan.stuck.unwrap_or_default(),
         feature_level: it.level.0,
+        backup: it.backup.map(to_backup_status),
     })
 }
 
@@ -191,6 +192,15 @@ pub async fn read_log(
     let v1::ReadLogRequest { group, from_index, to_index, with_state, with_objects } = message;
     let request = LogRequest { range: LogIndex(from_index)..LogIndex(to_index), with_state, with_objects };
     service.admin.read_log(call, GroupId(group), &request).await.map(to_log)
+}
+
+pub async fn record_backup(
+    service: &Service,
+    call: &Call,
+    message: v1::RecordBackupRequest,
+) -> Result<v1::RecordBackupResponse, Error> {
+    service.admin.record_backup(call, &message.cluster_id, message.age_ms).await?;
+    Ok(v1::RecordBackupResponse {})
 }
 
 fn moving(dry_run: bool, cancel: bool) -> Moving {

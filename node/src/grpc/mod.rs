@@ -134,6 +134,7 @@ macro_rules! calls {
 calls! {
     create_stream(CreateStreamRequest) -> v1::CreateStreamResponse = streams::create;
     delete_stream(DeleteStreamRequest) -> v1::DeleteStreamResponse = streams::delete;
+    set_deletion_protection(SetDeletionProtectionRequest) -> v1::SetDeletionProtectionResponse = streams::protect;
     update_stream(UpdateStreamRequest) -> v1::UpdateStreamResponse = streams::update;
     describe_stream(DescribeStreamRequest) -> v1::DescribeStreamResponse = streams::describe;
     list_streams(ListStreamsRequest) -> v1::ListStreamsResponse = streams::list;
@@ -183,6 +184,7 @@ calls! {
     transfer_leader(TransferLeaderRequest) -> v1::TransferLeaderResponse = cluster::transfer_leader;
     read_catalog(ReadCatalogRequest) -> v1::ReadCatalogResponse = cluster::read_catalog;
     read_log(ReadLogRequest) -> v1::ReadLogResponse = cluster::read_log;
+    record_backup(RecordBackupRequest) -> v1::RecordBackupResponse = cluster::record_backup;
     read_object(ReadObjectRequest) -> v1::ReadObjectResponse = storage::read_object;
     list_objects(ListObjectsRequest) -> v1::ListObjectsResponse = storage::list_objects;
     verify_replicas(VerifyReplicasRequest) -> v1::VerifyReplicasResponse = verify::verify_replicas;

@@ -70,6 +70,15 @@ pub async fn delete(
     Ok(v1::DeleteStreamResponse {})
 }
 
+pub async fn protect(
+    service: &Service,
+    call: &Call,
+    message: v1::SetDeletionProtectionRequest,
+) -> Result<v1::SetDeletionProtectionResponse, Error> {
+    service.streams.set_deletion_protection(call, &stream_name(&message.stream_name)?, message.enabled).await?;
+    Ok(v1::SetDeletionProtectionResponse {})
+}
+
 pub async fn update(
     service: &Service,
     call: &Call,
@@ -336,6 +345,7 @@ fn to_stream(service: &Service, call: &Call, routes: &StreamRoutes) -> v1::Strea
         arn: service.streams.arn(&it.name).unwrap_or_default(),
         tags: to_tags(service.access.visible_tags(call, &it.name)),
         encrypted: service.streams.has_key(it.id),
+        deletion_protection: service.streams.is_protected(it.id),
         only_producer: service.streams.only_producer(it.id).map(String::from).unwrap_or_default(),
         limits: Some(v1::StreamLimits {
             write_bytes_per_s: routes.limits.write_bytes_per_s,

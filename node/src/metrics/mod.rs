@@ -136,6 +136,13 @@ impl NodeMetrics {
         });
     }
 
+    /// Shows the age of the last backup, and its limit. Both are given in milliseconds.
+    pub fn follow_backup(&self, max_age_ms: u64, age_ms: impl Fn() -> Option<u64> + Send + Sync + 'static) {
+        self.registry.gauge(names::BACKUP_MAX_AGE, &[]).set(max_age_ms as f64 / 1_000.0);
+        let series = self.registry.gauge(names::BACKUP_AGE, &[]);
+        self.before_reading(move || series.set(age_ms().unwrap_or(0) as f64 / 1_000.0));
+    }
+
     /// Shows how many ports other machines can use without proving who they are.
     pub fn show_open_ports(&self, count: usize) {
         self.registry.gauge(names::OPEN_PORTS, &[]).set(count as f64);

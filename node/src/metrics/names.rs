@@ -40,6 +40,8 @@ pub const DISK_WRITES: &str = "braid_disk_writes_total";
 pub const DISK_BYTES_WRITTEN: &str = "braid_disk_written_bytes_total";
 pub const DISK_FSYNCS: &str = "braid_disk_fsyncs_total";
 pub const CERTIFICATE_EXPIRES: &str = "braid_peer_certificate_expiry_timestamp_seconds";
+pub const BACKUP_AGE: &str = "braid_backup_age_seconds";
+pub const BACKUP_MAX_AGE: &str = "braid_backup_max_age_seconds";
 pub const OPEN_PORTS: &str = "braid_open_ports";
 pub const LINK_FAULT: &str = "braid_peer_link_fault";
 pub const CLOCK_OFFSET: &str = "braid_clock_offset_seconds";
@@ -108,6 +110,13 @@ pub const FACADE: &[(&str, Kind, Unit, &str)] = &[
         Unit::Seconds,
         "When the certificate that this node shows to others expires; 0: it has none.",
     ),
+    (
+        BACKUP_AGE,
+        Kind::Gauge,
+        Unit::Seconds,
+        "Time since the last good backup began, or since the restore; 0: neither is recorded.",
+    ),
+    (BACKUP_MAX_AGE, Kind::Gauge, Unit::Seconds, "The setting `backup_max_age_hours`."),
     (
         OPEN_PORTS,
         Kind::Gauge,

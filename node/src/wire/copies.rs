@@ -2,8 +2,18 @@
 
 use braid_log::{LogId, LogIndex, Term};
 use braid_proto::v1;
+use braid_stream::catalog::LastBackup;
 
-use crate::call::{CatalogCopy, Error, LogCopy};
+use crate::call::{BackupStatus, CatalogCopy, Error, LogCopy};
+
+pub fn to_backup_status(status: BackupStatus) -> v1::BackupStatus {
+    let last = match status.last {
+        LastBackup::Never => v1::LastBackup::Never,
+        LastBackup::Taken { .. } => v1::LastBackup::Taken,
+        LastBackup::Restored { .. } => v1::LastBackup::Restored,
+    };
+    v1::BackupStatus { last: last as i32, age_ms: status.age_ms, max_age_ms: status.max_age_ms }
+}
 
 pub fn to_catalog(it: CatalogCopy) -> v1::ReadCatalogResponse {
     v1::ReadCatalogResponse {

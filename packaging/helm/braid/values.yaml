@@ -24,6 +24,35 @@ node:
   resources: { requests: { cpu: 1 }, limits: { memory: 4Gi } }
   nodeSelector: {}
   tolerations: []
+  # Every component takes these four, as in a pod's spec. The service account must exist; its API token is not mounted.
+  env: []
+  volumes: []
+  volumeMounts: []
+  serviceAccountName: ""
+
+backup:
+  # s3://BUCKET/PATH, or a directory in one of volumeMounts. Empty: no backups.
+  to: ""
+  # A Secret with access.key. All its files appear in /etc/braid/secret.
+  secret: ""
+  schedule: "0 * * * *"
+  keep: 48
+  # Further flags of `braid backup create`, such as --s3-endpoint=URL.
+  args: []
+  resources: { requests: { cpu: 250m }, limits: { memory: 1Gi } }
+  nodeSelector: {}
+  tolerations: []
+  env: []
+  volumes: []
+  volumeMounts: []
+  serviceAccountName: ""
+
+# Makes the new cluster from a backup. It runs in the nodes' pods, with their Secret, variables, mounts and service account.
+restore:
+  # s3://BUCKET/PATH, or a directory in one of node.volumeMounts. Empty: no restore.
+  from: ""
+  # Further flags of `braid restore`, such as --backup=NAME or --s3-endpoint=URL.
+  args: []
 
 worker:
   replicas: 0
@@ -31,11 +60,13 @@ worker:
   secret: ""
   # The text of worker.toml, without metrics_listen.
   config: ""
-  volumes: []
-  volumeMounts: []
   resources: { requests: { cpu: 250m }, limits: { memory: 2Gi } }
   nodeSelector: {}
   tolerations: []
+  env: []
+  volumes: []
+  volumeMounts: []
+  serviceAccountName: ""
 
 gateway:
   replicas: 0
@@ -49,6 +80,10 @@ gateway:
   resources: { requests: { cpu: 250m }, limits: { memory: 1Gi } }
   nodeSelector: {}
   tolerations: []
+  env: []
+  volumes: []
+  volumeMounts: []
+  serviceAccountName: ""
 
 console:
   # 0 or 1: the console keeps its sign-ins in memory.
@@ -61,6 +96,10 @@ console:
   resources: { requests: { cpu: 50m }, limits: { memory: 1Gi } }
   nodeSelector: {}
   tolerations: []
+  env: []
+  volumes: []
+  volumeMounts: []
+  serviceAccountName: ""
 
 # Needs the Prometheus Operator.
 serviceMonitor:

@@ -34,6 +34,7 @@ class StreamDescription:
     encrypted: bool
     arn: str
     local_retention: timedelta | None = None
+    deletion_protection: bool = False
 
     @classmethod
     def from_message(cls, stream: v1.StreamDescription) -> StreamDescription:
@@ -50,6 +51,7 @@ class StreamDescription:
             encrypted=stream.encrypted,
             arn=stream.arn,
             local_retention=timedelta(milliseconds=stream.local_retention_ms) if is_tiered else None,
+            deletion_protection=stream.deletion_protection,
         )
 
 

@@ -204,8 +204,12 @@ class AsyncStream:
         limits: Limits | None = None,
         tags: Mapping[str, str] | None = None,
         exist_ok: bool = False,
+        deletion_protection: bool = False,
     ) -> None:
-        """Creates the stream. With `exist_ok`, an existing stream is no error, and keeps its settings."""
+        """Creates the stream. With `exist_ok`, an existing stream is no error, and keeps its settings.
+
+        `deletion_protection` takes a second call, so it also applies to an existing stream: a retry completes it.
+        """
         check_count("shards", shards, 1, _SHARDS_MAX)
         request = v1.CreateStreamRequest(
             stream_name=self.name,
@@ -222,6 +226,8 @@ class AsyncStream:
                 raise
         else:
             await self._check_local_retention(local_retention)
+        if deletion_protection:
+            await self._set_deletion_protection(enabled=True)
         await self._wait_for("ACTIVE")
 
     async def delete(self, *, missing_ok: bool = False) -> None:
@@ -245,8 +251,12 @@ class AsyncStream:
         retention: timedelta | None = None,
         local_retention: timedelta | None = None,
         limits: Limits | None = None,
+        deletion_protection: bool | None = None,
     ) -> None:
-        """Changes the given settings. `local_retention` needs an object store."""
+        """Changes the given settings. `local_retention` needs an object store.
+
+        While `deletion_protection` is on, every call that would delete the stream is refused.
+        """
         request = v1.UpdateStreamRequest(
             stream_name=self.name,
             retention_ms=_retention_ms(retention),
@@ -257,8 +267,16 @@ class AsyncStream:
             # An older node reads only this field, which has all limits.
             request.limits.CopyFrom((await self._describe()).limits)
             request.limits.MergeFrom(request.changed_limits)
-        await self._change(request, v1.UpdateStreamResponse)
-        await self._check_local_retention(local_retention)
+        has_settings = any(setting is not None for setting in (retention, local_retention, limits))
+        if has_settings or deletion_protection is None:
+            await self._change(request, v1.UpdateStreamResponse)
+            await self._check_local_retention(local_retention)
+        if deletion_protection is not None:
+            await self._set_deletion_protection(enabled=deletion_protection)
+
+    async def _set_deletion_protection(self, *, enabled: bool) -> None:
+        request = v1.SetDeletionProtectionRequest(stream_name=self.name, enabled=enabled)
+        await self._transport.call(request, v1.SetDeletionProtectionResponse, Effect.IDEMPOTENT)
 
     async def _check_local_retention(self, asked: timedelta | None) -> None:
         # An older node ignores the field.

@@ -32,6 +32,10 @@ impl Run {
             self.expire_older_records(&mut rng).await?;
             self.try_safeguard(&mut rng).await?;
         }
+        if let Some(stream) = self.first_stream() {
+            self.do_chore(Chore::Protect(stream.into())).await;
+            self.do_chore(Chore::RecordBackup).await;
+        }
         let last = if rng.chance(500) { Chore::SetRetention(self.shortest_retention()) } else { Chore::DeleteStreams };
         self.do_chore(last).await;
         self.await_removals().await

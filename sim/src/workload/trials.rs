@@ -4,8 +4,11 @@
 
 use std::time::Duration;
 
-use braid_client::{Client, Error, GroupId, GroupOptions, ProducerOptions, PutRecord, Reason, ShardId, StreamSettings};
+use braid_client::{
+    Client, Error, GroupId, GroupOptions, LastBackup, ProducerOptions, PutRecord, Reason, ShardId, StreamSettings,
+};
 use braid_env::time::{self, Instant};
+use braid_stream::Level;
 use bytes::Bytes;
 
 use super::RETRY;
@@ -44,6 +47,33 @@ async fn move_to(client: &Client, stream: &str, shard: ShardId, to: GroupId) -> 
         }
     }
     Err(format!("shard {shard} is not in group {to}").into())
+}
+
+/// Protects the stream, tries to delete it, and ends the protection. If it is deleted, every further attempt fails too.
+pub(super) async fn protect(client: &Client, stream: &str) -> Result<(), Failure> {
+    if client.cluster_status().await?.feature_level < Some(Level::OPERATIONS.0) {
+        return Ok(());
+    }
+    client.set_deletion_protection(stream, true).await?;
+    match client.delete_stream(stream).await {
+        Err(error) if error.reason() == Some(Reason::DeletionProtected) => {}
+        other => return Err(format!("the deletion of a protected stream ended with {other:?}").into()),
+    }
+    Ok(client.set_deletion_protection(stream, false).await?)
+}
+
+/// Records a backup that began an hour ago. The cluster must then report that age.
+pub(super) async fn record_backup(client: &Client) -> Result<(), Failure> {
+    let status = client.cluster_status().await?;
+    if status.feature_level < Some(Level::OPERATIONS.0) {
+        return Ok(());
+    }
+    let age = Duration::from_secs(3_600);
+    client.record_backup(&status.cluster_id, age).await?;
+    match client.cluster_status().await?.backup {
+        Some(backup) if backup.last == LastBackup::Taken && backup.age.abs_diff(age) < age / 10 => Ok(()),
+        other => Err(format!("the cluster reports {other:?}").into()),
+    }
 }
 
 /// Moves all keyed state of one group to group 1 or 2.

@@ -54,6 +54,8 @@ pub enum Chore {
     Migrate,
     Produce(String),
     Consume(String),
+    Protect(String),
+    RecordBackup,
 }
 
 /// Tries until `bound` is over, and then records the failure.
@@ -152,6 +154,8 @@ async fn attempt(client: Client, chore: &Chore) -> Result<(), Failure> {
         Chore::Migrate => trials::migrate(&client).await?,
         Chore::Produce(stream) => trials::produce(&client, stream).await?,
         Chore::Consume(stream) => trials::consume(&client, stream).await?,
+        Chore::Protect(stream) => trials::protect(&client, stream).await?,
+        Chore::RecordBackup => trials::record_backup(&client).await?,
     }
     Ok(())
 }

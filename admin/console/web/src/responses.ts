@@ -381,7 +381,7 @@ export type StopCheck = { node: number | null, zone: string | null, safe: boolea
 
 export type StoredDashboard = { revision: number, dashboard: Dashboard, };
 
-export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, local_retention_ms: number | null, storage: StreamStorage | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
+export type Stream = { arn: string | null, created_ms: number, shards: number, encrypted: boolean, deletion_protection: boolean, write_bytes_per_s: number, write_records_per_s: number, autoscale: [number, number] | null, scaling: Scaling | null, local_retention_ms: number | null, storage: StreamStorage | null, name: string, status: string, on_demand: boolean, open_shards: number, retention_ms: number, tags: { [key in string]: string }, };
 
 /**
  * A stream's bytes on the nodes' disks and in the object store.

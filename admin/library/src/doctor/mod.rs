@@ -3,6 +3,7 @@
 //! `facts.rs` gathers the nodes' reports, and `rules.rs` decides what they mean. The other files examine one topic each.
 
 mod access;
+mod backups;
 mod balancer;
 mod budgets;
 mod devices;
@@ -63,7 +64,8 @@ pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
         storage::examine(client, &facts)
     );
     let (budgets, access) = (budgets::diagnose(&facts), access::examine(client, &facts).await);
-    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, storage].concat())
+    let backups = backups::diagnose(view.cluster.backup);
+    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, storage, backups].concat())
 }
 
 impl Diagnosis {

@@ -8,9 +8,11 @@ mod revived;
 pub use location::{Location, UploadArgs, shell_word};
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use braid_backup::{Backup, BackupError, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify};
+use braid_client::Client;
+use braid_env::time::wall_ms;
 use braid_node::ClusterKeys;
 use braid_stream::catalog::{Catalog, MissingClusterKey};
 use braid_stream::ids::ClusterId;
@@ -112,15 +114,19 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let client = endpoints.connect().await?;
             let bar = progress(None);
             let keep = keep.map(|keep| usize::try_from(keep).unwrap_or(usize::MAX));
+            let began = Instant::now();
             let created = create(&client, store, keep, |nth, all, bytes| {
                 bar.set_message(format!("group {nth} of {all}"));
                 bar.set_position(bytes);
             });
             let created = created.await?;
             bar.finish_and_clear();
+            let is_recorded = record(&client, &created.backup, began, format).await;
             let (name, all, copied) = (created.backup.name(), created.backup.bytes(), created.copied_bytes);
             match format {
-                Format::Json => print_json(&json!({ "backup": name, "bytes": all, "copied_bytes": copied }))?,
+                Format::Json => print_json(
+                    &json!({ "backup": name, "bytes": all, "copied_bytes": copied, "recorded": is_recorded }),
+                )?,
                 Format::Table => {
                     print_line(&format!("{name}: {}, of which {} were new", bytes_text(all), bytes_text(copied)))?;
                 }
@@ -153,6 +159,15 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             Ok(())
         }
     }
+}
+
+/// Tells the cluster of a good backup, and returns whether that worked. The backup is good either way.
+async fn record(client: &Client, backup: &Backup, began: Instant, format: Format) -> bool {
+    let recorded = client.record_backup(&backup.cluster, began.elapsed()).await;
+    if let Err(error) = &recorded {
+        print_warning(&format!("the backup is complete, but the cluster could not record its time: {error}"), format);
+    }
+    recorded.is_ok()
 }
 
 async fn list(store: &Store, format: Format) -> Result<(), Failure> {

@@ -212,6 +212,7 @@ impl Layout {
              data_dir = {:?}\n\
              peer_listen = {:?}\n\
              metrics_listen = {:?}\n\
+             backup_max_age_hours = 0\n\
              cluster_key = {:?}\n",
             self.zone(node),
             self.data_dir(node),

@@ -9,6 +9,7 @@ mod resources;
 pub mod restoring;
 mod s3;
 mod s3_options;
+mod safeguards;
 mod salvage;
 mod tiered;
 

@@ -143,6 +143,19 @@ fn commands(page: &str, heading: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn below_level_17_a_backup_is_not_recorded_and_protection_is_refused() {
+    let cluster = Cluster::start(Level::MANIFESTS).await;
+    cluster.braid("braid stream create orders").await;
+    let dir = tempfile::tempdir().unwrap();
+    let created = cluster.braid(&format!("braid backup create {} -o json", dir.path().display())).await;
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&created).unwrap()["recorded"], false);
+    let client = Client::connect(cluster.endpoints(), ClientOptions::default()).await.unwrap();
+    assert_eq!(client.cluster_status().await.unwrap().backup, None);
+    let refused = client.set_deletion_protection("orders", true).await.unwrap_err();
+    assert!(refused.to_string().contains("needs feature level 17"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_upgrade_works_as_it_is_described() {
     let page = include_str!("../../../../docs/operate/upgrade.md");
     let (before, each, after) = (commands(page, "## 1."), commands(page, "## 2."), commands(page, "## 3."));

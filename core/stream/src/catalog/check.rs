@@ -178,6 +178,7 @@ impl Catalog {
         let gone = self.only_producers.streams().filter(|stream| !self.streams.by_id.contains_key(stream));
         found.extend(gone.map(|stream| Violation::WrongAttributes { stream }));
         self.check_access(&mut found);
+        self.check_safeguards(&mut found);
         self.check_quotas(&mut found);
         self.check_stream_keys(&mut found);
         self.check_resources(&mut found);

@@ -21,6 +21,7 @@ use super::packing::Packing;
 use super::quotas::Quotas;
 use super::replicas::Replicas;
 use super::resources::Resources;
+use super::safeguards::Safeguards;
 use super::scaling::Scaling;
 use super::storage::Storage;
 use super::stream::Stream;
@@ -63,7 +64,8 @@ const TOPOLOGY: u8 = 15;
 const HOMES: u8 = 16;
 const STORAGE: u8 = 17;
 const DOCUMENTS: u8 = 18;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=DOCUMENTS;
+const SAFEGUARDS: u8 = 19;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=SAFEGUARDS;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -90,6 +92,7 @@ impl Catalog {
         sections::write(&mut out, HOMES, &self.homes);
         sections::write(&mut out, STORAGE, &self.storage);
         sections::write(&mut out, DOCUMENTS, &self.documents);
+        sections::write(&mut out, SAFEGUARDS, &self.safeguards);
         Bytes::from(out)
     }
 
@@ -121,6 +124,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         stream_keys: found.read(STREAM_KEYS)?,
         quotas: found.read(QUOTAS)?,
         only_producers: found.read(ONLY_PRODUCERS)?,
+        safeguards: found.read(SAFEGUARDS)?,
         resources: found.read(RESOURCES)?,
         packing: found.read(PACKING)?,
         shard_moves: found.read(SHARD_MOVES)?,
@@ -172,6 +176,7 @@ impl Flat {
         assert!(homes == Homes::default(), "slots stay before level 11");
         assert!(it.storage == Storage::default(), "records stay local before level 12");
         assert!(it.documents.is_empty(), "there are no documents before level 13");
+        assert!(it.safeguards == Safeguards::default(), "there are no safeguards before level 17");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -233,6 +238,7 @@ impl Flat {
             stream_keys: StreamKeys::default(),
             quotas: Quotas::default(),
             only_producers: OnlyProducers::default(),
+            safeguards: Safeguards::default(),
             resources: Resources::default(),
             packing: Packing::default(),
             shard_moves: BTreeMap::new(),

@@ -239,6 +239,10 @@ pub enum StreamError {
     NoSuchStream {
         stream: StreamId,
     },
+    /// The stream is protected from deletion.
+    Protected {
+        name: StreamName,
+    },
     /// The stream's status does not allow this.
     Status {
         stream: StreamId,
@@ -293,6 +297,11 @@ impl fmt::Display for StreamError {
                 write!(f, "stream {name} exists, with id {stream}")
             }
             StreamError::NoSuchName { name } => write!(f, "stream {name} does not exist"),
+            StreamError::Protected { name } => write!(
+                f,
+                "stream {name} is protected from deletion: to allow it, run \
+                 `braid stream update --deletion-protection off -- {name}`"
+            ),
             StreamError::NoSuchStream { stream } => {
                 write!(f, "stream id {stream} does not exist")
             }

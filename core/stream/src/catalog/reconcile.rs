@@ -188,10 +188,13 @@ impl Reconciler<'_> {
         }
         let Some(name) = self.catalog.stream_by_id(id).map(|stream| stream.name.clone()) else { return Ok(()) };
         self.result.notes.push(format!("stream {name} is left out: {why}"));
+        // Its records are lost already, so the protection could only keep the other streams from being salvaged.
+        self.catalog.safeguards.protected.remove(&id);
         let users =
             self.catalog.resources().iter().filter(|(_, resource)| resource.streams().any(|used| used.id == id));
         for key in Vec::from_iter(users.map(|(key, _)| key.clone())) {
             self.result.notes.push(format!("{key} is left out: it used stream {name}"));
+            self.catalog.release_protected_streams(&key);
             let delete = ChangeResource { at_ms: self.at_ms, key, change: ResourceChange::Delete };
             self.catalog.change_resource(&delete).map_err(ReconcileError::new)?;
         }

@@ -168,12 +168,21 @@ impl Catalog {
         let managed: Vec<UsedStream> = self.resources.get_mut(key, None)?.managed_streams().cloned().collect();
         for stream in &managed {
             self.check_unused(&stream.name, Some(key))?;
+            self.check_unprotected(&stream.name)?;
         }
         self.resources.0.remove(key);
         for stream in &managed {
             self.delete_stream(&stream.name)?;
         }
         Ok(())
+    }
+
+    /// Makes a resource's protected streams ordinary ones, which outlive it.
+    pub(super) fn release_protected_streams(&mut self, key: &ResourceKey) {
+        let Some(resource) = self.resources.0.get_mut(key) else { return };
+        for used in [&mut resource.source, &mut resource.errors] {
+            used.is_managed &= !self.safeguards.protected.contains(&used.id);
+        }
     }
 
     /// Fails if a resource other than `except` uses the stream.

@@ -22,6 +22,8 @@ pub struct NewCluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// As in [`Settings`].
     pub replicas: u8,
+    /// The time of the restore, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
     /// The time since the backup, in milliseconds. From an hour on, each stream's retention is extended by it, rounded
     /// up to hours, in which Kinesis counts retention. Otherwise the first trim could delete what was restored.
     pub late_ms: u64,
@@ -38,7 +40,7 @@ impl Catalog {
     /// # Errors
     /// The nodes are in fewer zones than a group has replicas, or this is no cluster's catalog.
     pub fn restored(self, new: NewCluster) -> Result<Catalog, CatalogError> {
-        let NewCluster { id, nodes, replicas, late_ms } = new;
+        let NewCluster { id, nodes, replicas, at_ms, late_ms } = new;
         let cluster = self.members.cluster.ok_or(CatalogError::NotInitialised)?;
         let zones: BTreeMap<NodeId, Zone> = nodes.iter().map(|(id, node)| (*id, node.zone.clone())).collect();
         let (wanted, groups) = (usize::from(replicas), self.replicas.groups.len());
@@ -58,6 +60,7 @@ impl Catalog {
         let mut head = self.head;
         // Newer than any revision that a group has received: see `settings_in`.
         head.revision += 1;
+        let safeguards = self.safeguards.restored(head.level, at_ms);
         Ok(Catalog {
             head,
             members: Members { cluster: Some(Cluster { id, settings, ..cluster }), nodes, ..Members::default() },
@@ -74,6 +77,7 @@ impl Catalog {
             stream_keys: self.stream_keys,
             quotas: self.quotas,
             only_producers: self.only_producers,
+            safeguards,
             resources: self.resources.paused(),
             packing: self.packing,
             shard_moves: self.shard_moves,

@@ -4,6 +4,7 @@ mod documents;
 mod packing;
 mod reconcile;
 mod resources;
+mod safeguards;
 
 use std::collections::BTreeSet;
 
@@ -584,7 +585,7 @@ fn new_cluster(replicas: u8) -> NewCluster {
         addresses: Addresses { client: format!("new-{id}:4000"), peer: format!("new-{id}:4001") },
     };
     let nodes = (7..10).map(|id| (NodeId(id), node(id))).collect();
-    NewCluster { id: ClusterId([9; 16]), nodes, replicas, late_ms: 61 * 60_000 }
+    NewCluster { id: ClusterId([9; 16]), nodes, replicas, at_ms: 4_000_000, late_ms: 61 * 60_000 }
 }
 
 #[test]
@@ -1191,6 +1192,7 @@ fn every_rule_can_be_seen_broken() {
             c.stream_keys.0.insert(StreamId(1), Default::default());
         },
         |c| c.only_producers.set(StreamId(9), Some(ProducerName::parse("p").unwrap())),
+        |c| c.safeguards.protected.extend([StreamId(9)]),
         |c| {
             let quota = Quota { streams: Some(0), shards: None };
             c.quotas.0.insert(String::new(), quotas::Granted { quota, ..Default::default() });

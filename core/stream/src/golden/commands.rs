@@ -28,6 +28,7 @@ fn catalog_commands() {
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
+        ChangeSafeguards
         ChangeTopology ChangeStorage ChangeDocument
     };
     let mut encodings = Encodings::new();

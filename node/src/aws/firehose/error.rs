@@ -38,9 +38,11 @@ impl FirehoseCall<'_> {
             Reason::Records(_) | Reason::NotPossible | Reason::StreamNotFound | Reason::Unsupported => {
                 FaultKind::InvalidArgument
             }
-            Reason::ResourceExists | Reason::StreamExists | Reason::StreamInUse | Reason::StreamNotActive(_) => {
-                FaultKind::ResourceInUse
-            }
+            Reason::ResourceExists
+            | Reason::StreamExists
+            | Reason::StreamInUse
+            | Reason::DeletionProtected
+            | Reason::StreamNotActive(_) => FaultKind::ResourceInUse,
             Reason::VersionConflict => FaultKind::ConcurrentModification,
             Reason::LimitExceeded => FaultKind::LimitExceeded,
             Reason::NoStreamKey => FaultKind::InvalidKmsResource,

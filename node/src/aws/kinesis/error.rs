@@ -108,7 +108,7 @@ pub fn of_call(why: &Error, on: &Subject) -> Fault {
         ),
         Reason::ShardClosed(_) => closed(on),
         Reason::ConsumerNotFound | Reason::PolicyNotFound | Reason::UserNotFound => said(FaultKind::ResourceNotFound),
-        Reason::ConsumerExists | Reason::Subscribed => said(FaultKind::ResourceInUse),
+        Reason::ConsumerExists | Reason::Subscribed | Reason::DeletionProtected => said(FaultKind::ResourceInUse),
         Reason::ResourceNotFound => said(FaultKind::ResourceNotFound),
         Reason::ResourceExists | Reason::VersionConflict | Reason::StreamInUse | Reason::HarmfulChange => {
             said(FaultKind::ResourceInUse)

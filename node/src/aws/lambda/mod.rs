@@ -102,7 +102,7 @@ fn fault(error: Error) -> Fault {
         | Reason::Unsupported
         | Reason::LimitExceeded => FaultKind::InvalidArgument,
         Reason::ResourceExists | Reason::StreamExists | Reason::VersionConflict => FaultKind::ConcurrentModification,
-        Reason::StreamInUse | Reason::StreamNotActive(_) => FaultKind::ResourceInUse,
+        Reason::StreamInUse | Reason::DeletionProtected | Reason::StreamNotActive(_) => FaultKind::ResourceInUse,
         Reason::Denied | Reason::Unauthenticated => FaultKind::AccessDenied,
         _ => FaultKind::ServiceUnavailable,
     };

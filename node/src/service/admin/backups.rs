@@ -1,4 +1,4 @@
-//! Reads the catalog and the groups' logs for backups.
+//! Reads the catalog and the groups' logs for backups, and records that a backup is complete.
 //!
 //! Invariant: an answer contains everything that was acknowledged before the call, and nothing that is not committed.
 //!
@@ -9,7 +9,9 @@ use std::ops::Range;
 
 use braid_log::{Entry, LogIndex, ReadError};
 use braid_probe::{Bug, planted};
+use braid_stream::catalog::SafeguardChange;
 use braid_stream::ids::GroupId;
+use braid_stream::{CatalogCommand, Level};
 use bytes::Bytes;
 
 use super::Admin;
@@ -34,6 +36,17 @@ impl Admin {
         });
         call.hold(&self.memory, copy.state.len() as u64)?;
         Ok(copy)
+    }
+
+    /// Records that a backup of the cluster `cluster_id`, which began `age_ms` ago, is complete.
+    pub async fn record_backup(&self, call: &Call, cluster_id: &str, age_ms: u64) -> Result<(), Error> {
+        self.cluster.in_force(Level::OPERATIONS).await?;
+        let own_id = self.cluster.catalog()?.state(|c| c.cluster().map(|cluster| cluster.id.to_string()));
+        if own_id.as_deref() != Some(cluster_id) {
+            return Err(Error::new(Reason::NotPossible, "the backup is of another cluster").of_field("cluster_id"));
+        }
+        let change = SafeguardChange::RecordBackup { at_ms: self.cluster.now_ms(), age_ms };
+        self.cluster.at_catalog(call, CatalogCommand::ChangeSafeguards(change)).await
     }
 
     /// The requested entries of a data group's log, or as many of them as fit into an answer.

@@ -16,12 +16,13 @@ use std::sync::Arc;
 use braid_stream::Level;
 use braid_stream::catalog::{Catalog, Node};
 use braid_stream::ids::{GroupId, NodeId};
+use braid_stream::limits::HOUR_MS;
 
 use super::cluster::Cluster;
 use super::controllers::tiering::TieredStorage;
 use super::group_loads::GroupLoads;
 use super::status::{Answers, Status, merge};
-use crate::call::{Error, GroupReport, NodeReport};
+use crate::call::{BackupStatus, Error, GroupReport, NodeReport};
 use crate::config::NodeConfig;
 use crate::memory::Memory;
 use crate::peer::Dialer;
@@ -49,6 +50,8 @@ pub struct ClusterStatus {
     pub plan: Plan,
     /// The feature level in force.
     pub level: Level,
+    /// `None`: the cluster can't record backups yet.
+    pub backup: Option<BackupStatus>,
 }
 
 /// A node as the others see it.
@@ -75,6 +78,7 @@ pub struct Admin {
     tiering: Arc<TieredStorage>,
     dialer: Dialer,
     memory: Memory,
+    backup_max_age_ms: u64,
     /// `None`: this node can't take new nodes in.
     join_secrets: Option<JoinSecrets>,
 }
@@ -89,7 +93,17 @@ impl Admin {
         dialer: Dialer,
         memory: Memory,
     ) -> Admin {
-        Admin { cluster, status, loads, tiering, dialer, memory, join_secrets: JoinSecrets::new(config) }
+        let backup_max_age_ms = config.backup_max_age_hours * HOUR_MS;
+        Admin {
+            cluster,
+            status,
+            loads,
+            tiering,
+            dialer,
+            memory,
+            backup_max_age_ms,
+            join_secrets: JoinSecrets::new(config),
+        }
     }
 
     /// The state of the whole cluster: asks every node for its report.
@@ -104,6 +118,7 @@ impl Admin {
             let nodes = nodes.iter().map(|(id, node)| summary(c, *id, node, &answers, &groups)).collect();
             (nodes, counts(c), replicas::plan(c), c.level())
         });
+        let now_ms = self.cluster.now_ms();
         Ok(ClusterStatus {
             answered_by: mine,
             nodes,
@@ -113,6 +128,7 @@ impl Admin {
             shards,
             plan,
             level,
+            backup: catalog.state(|c| BackupStatus::new(c, now_ms, self.backup_max_age_ms)),
         })
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use braid_probe::{Bug, planted};
 use braid_stream::Level;
-use braid_stream::catalog::{CatalogError, Quota, StorageChange, StreamError};
+use braid_stream::catalog::{CatalogError, Quota, SafeguardChange, StorageChange, StreamError};
 use braid_stream::catalog_command::{
     AttributeChange, CatalogCommand, ChangeAttributes, CreateStream, CreateTaggedStream, DeleteStream, PatchStream,
     SetAutoscale, SetSettings, UpdateStream,
@@ -154,6 +154,19 @@ impl Streams {
     /// Deletes a stream. Its groups drop its records afterwards.
     pub async fn delete_stream(&self, call: &Call, name: &StreamName) -> Result<(), Error> {
         self.cluster.at_catalog(call, CatalogCommand::DeleteStream(DeleteStream { name: name.clone() })).await
+    }
+
+    /// Protects a stream from deletion, or ends that.
+    pub async fn set_deletion_protection(&self, call: &Call, name: &StreamName, is_on: bool) -> Result<(), Error> {
+        self.cluster.in_force(Level::OPERATIONS).await?;
+        let stream = self.cluster.stream(call, name, Freshness::Fresh).await?.stream.id;
+        let change = SafeguardChange::SetDeletionProtection { stream, is_on };
+        self.cluster.at_catalog(call, CatalogCommand::ChangeSafeguards(change)).await
+    }
+
+    /// Whether a stream is protected from deletion, in this node's copy of the catalog.
+    pub fn is_protected(&self, stream: StreamId) -> bool {
+        self.cluster.catalog().is_ok_and(|catalog| catalog.state(|c| c.is_protected(stream)))
     }
 
     /// Changes a stream's settings.

@@ -31,6 +31,8 @@ async fn restrictions_hold_and_least_privilege_works() {
     Box::pin(resource_policies_are_applied_or_refused(&node)).await;
     Box::pin(a_tenant_stays_within_its_account_and_quota(&node)).await;
     Box::pin(changes_of_different_limits_both_hold(&node)).await;
+    Box::pin(the_right_to_delete_does_not_end_a_protection(&node)).await;
+    Box::pin(the_rights_for_a_backup_are_enough_to_record_it(&node)).await;
     node.cluster.stop_all().await;
 }
 
@@ -173,6 +175,30 @@ async fn resource_policies_are_applied_or_refused(node: &Secured) {
     node.refuses(&key, "DeleteResourcePolicy", json!({ "ResourceARN": arn("ann-x") }), DENIED).await;
     node.aws(OWNER, "DeleteResourcePolicy", json!({ "ResourceARN": arn("ann-x") })).await.unwrap();
     node.aws(OWNER, "DeleteStream", stream).await.unwrap();
+}
+
+async fn the_right_to_delete_does_not_end_a_protection(node: &Secured) {
+    let protect = |enabled| v1::SetDeletionProtectionRequest { stream_name: "kept".into(), enabled };
+    let stream = json!({ "StreamName": "kept" });
+    create(&mut node.grpc(OWNER), "kept", 1).await;
+    node.grpc(OWNER).set_deletion_protection(protect(true)).await.unwrap();
+    let key = node.user(HOME, "deleter", &[statement("Allow", "kinesis:*", "*")]).await;
+    node.refuses(&key, "DeleteStream", stream.clone(), "ResourceInUseException").await;
+    node.refuses(OWNER, "DeleteStream", stream.clone(), "--deletion-protection off").await;
+    let refused = node.grpc(&key).set_deletion_protection(protect(false)).await.unwrap_err();
+    assert_eq!(refused.code(), Code::PermissionDenied);
+    node.grpc(OWNER).set_deletion_protection(protect(false)).await.unwrap();
+    node.aws(&key, "DeleteStream", stream).await.unwrap();
+}
+
+async fn the_rights_for_a_backup_are_enough_to_record_it(node: &Secured) {
+    let key =
+        node.user(HOME, "backup", &[statement("Allow", json!(["braid:ReadLog", "braid:ReadCatalog"]), "*")]).await;
+    let cluster_id = node.grpc(&key).read_catalog(v1::ReadCatalogRequest {}).await.unwrap().into_inner().cluster_id;
+    let request = v1::RecordBackupRequest { cluster_id, age_ms: 0 };
+    node.grpc(&key).record_backup(request.clone()).await.unwrap();
+    let other = node.user(HOME, "no-backup", &[statement("Allow", "kinesis:*", "*")]).await;
+    assert_eq!(node.grpc(&other).record_backup(request).await.unwrap_err().code(), Code::PermissionDenied);
 }
 
 async fn a_tenant_stays_within_its_account_and_quota(node: &Secured) {

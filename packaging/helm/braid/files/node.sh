@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Starts, probes and stops the node of a pod: node.sh start|ready|wait-until-safe
+# Restores, starts, probes and stops the node of a pod: node.sh restore LOCATION [FLAG…]|start|ready|wait-until-safe
 #
 # A node's id belongs to its volume, not to its pod: an id that returned with an empty disk could vote twice.
 #
@@ -8,7 +8,7 @@
 #   else                       start as an initial member
 #
 # The last guess is safe. A cluster forms only if all three initial members are empty, and a node exits when it learns that
-# its id is taken. The next start then joins. Each id has its own directory, so this script never deletes data.
+# its id is taken. The next start then joins. Each id has its own directory, so this script never deletes a node's data.
 
 set -euo pipefail
 shopt -s nullglob
@@ -48,13 +48,26 @@ store() {
   sync --file-system "$volume"
 }
 
-prepare_initial_member() {
-  local zones index places=() cluster=""
-  # Among more than three pods, the first three may share a zone.
+require_zone() {
+  [ -n "$BRAID_ZONE" ] || fail "this pod has no zone label: enable the API server's feature gate PodTopologyLabelsAdmission"
+}
+
+# Among more than three pods, the first three may share a zone.
+require_three_pods() {
   [ "$(</etc/braid/config/replicas)" -eq 3 ] || fail "no cluster answers, and a new cluster needs node.replicas=3"
+}
+
+prepare_initial_member() {
+  local others
+  require_three_pods
   # Only this pod's zone must be in the right position: each node reports its own zone to the others.
-  mapfile -t zones < <(tr ' ' '\n' <<<"${ZONES:?}" | grep -vxF "$BRAID_ZONE")
-  zones=("${zones[@]:0:ordinal}" "$BRAID_ZONE" "${zones[@]:ordinal}")
+  mapfile -t others < <(tr ' ' '\n' <<<"${ZONES:?}" | grep -vxF "$BRAID_ZONE")
+  store_initial_member "${others[@]:0:ordinal}" "$BRAID_ZONE" "${others[@]:ordinal}"
+}
+
+# Takes the zones of the first three pods.
+store_initial_member() {
+  local zones=("$@") index places=() cluster=""
   for index in 0 1 2; do
     places+=(--node "${zones[index]}=$(pod_host $index)")
     cluster+=";id=$((index + 1)),zone=${zones[index]},peer=$(pod_host $index):7071,client=$(pod_host $index):7070"
@@ -100,7 +113,7 @@ replace_predecessors() {
 
 start() {
   local members scratch
-  [ -n "$BRAID_ZONE" ] || fail "this pod has no zone label: enable the API server's feature gate PodTopologyLabelsAdmission"
+  require_zone
   if [ -z "$id" ]; then
     scratch="$(mktemp -d)"
     if members="$(active_nodes)"; then
@@ -113,10 +126,87 @@ start() {
   fi
   until replace_predecessors; do sleep 2; done &
   cd "$volume/node-$id"
-  exec braid node --config /etc/braid/config/node.toml --node-id "$id" --cluster "$(<cluster)" --data-dir "$PWD/data" \
-    --client-advertise "$host:7070" --peer-advertise "$host:7071" \
-    --tls-certificate "$PWD/node.pem" --tls-key "$PWD/node.key" \
-    --peer-tls-certificate "$PWD/node.pem" --peer-tls-key "$PWD/node.key"
+  as_node exec braid node --data-dir "$PWD/data"
+}
+
+# Runs a command with the settings of the node $id. `braid restore` has a flag --cluster of its own.
+as_node() {
+  local own="$volume/node-$id"
+  BRAID_CLUSTER="$(<"$own/cluster")"
+  export BRAID_CLUSTER
+  "$@" --config /etc/braid/config/node.toml --node-id "$id" --client-advertise "$host:7070" --peer-advertise "$host:7071" \
+    --tls-certificate "$own/node.pem" --tls-key "$own/node.key" \
+    --peer-tls-certificate "$own/node.pem" --peer-tls-key "$own/node.key"
+}
+
+addresses() { getent ahosts "$1." | cut -d' ' -f1 | sort -u; }
+
+# Prints the zones of the first three pods. Each zone has a Service that lists its pods.
+zones_by_dns() {
+  local zones pod index
+  read -ra zones <<<"${ZONES:?}"
+  for pod in 0 1 2; do
+    for index in 0 1 2; do
+      if comm -12 <(addresses "$(pod_host $pod)") <(addresses "${POD%-*}-zone-$index.${DOMAIN#*.}") | grep . >/dev/null; then
+        echo "${zones[index]}"
+      fi
+    done
+  done
+}
+
+# The same, from a cluster's status.
+zones_by_status() {
+  local pod
+  for pod in 0 1 2; do objects <<<"$1" | grep -F "\"peer_address\":\"$(pod_host $pod):7071\"" | field zone; done
+}
+
+# Whether these are three different zones, with this pod's in its position.
+are_plausible() {
+  local zones=("$@")
+  [ $# -eq 3 ] && [ "$(printf '%s\n' "$@" | sort -u | wc -l)" -eq 3 ] && [ "${zones[ordinal]}" = "$BRAID_ZONE" ]
+}
+
+# A restored catalog's log has one entry until two nodes elect a leader. The catalog is the first group of a status.
+is_unused() { [ "$(grep -oE '"last_log_index":[0-9]+' <<<"$1" | sed -n 1p)" = '"last_log_index":1' ]; }
+
+# Pod 0 restores first, and its node then tells the others the new cluster's id. A pod that finds the cluster in use restores
+# nothing, and joins it: its id may have voted already, from a volume that is lost. restore LOCATION [FLAG…]
+restore() {
+  local status scratch zones=() flags=()
+  require_zone
+  if [ -n "$id" ]; then
+    echo "not restoring: this volume holds node $id"
+    return
+  fi
+  for (( ; ; )); do
+    if status="$(braid cluster status --timeout 5s -o json 2>/dev/null)"; then
+      if ! is_unused "$status"; then
+        echo "not restoring: the cluster is in use, so this pod joins it"
+        return
+      fi
+      require_three_pods
+      mapfile -t zones < <(zones_by_status "$status")
+      are_plausible "${zones[@]}" || fail "the restored cluster has its pods in the zones ${zones[*]}, but this one runs in $BRAID_ZONE"
+      flags=(--cluster "$(field cluster_id <<<"$status")")
+      break
+    elif [ "$ordinal" -eq 0 ]; then
+      require_three_pods
+      mapfile -t zones < <(zones_by_dns)
+      ! are_plausible "${zones[@]}" || break
+      echo "waiting for a pod in each zone"
+    else
+      echo "waiting for $(pod_host 0) to restore its node"
+    fi
+    sleep 2
+  done
+  scratch="$(mktemp -d)"
+  store_initial_member "${zones[@]}"
+  rm -r "$scratch"
+  # An interrupted restore leaves a directory that no node has used.
+  rm -rf "$volume/restoring"
+  as_node braid restore "$@" "${flags[@]}" --data-dir "$volume/restoring"
+  mv --no-target-directory --backup=numbered "$volume/restoring" "$volume/node-$id/data"
+  sync --file-system "$volume"
 }
 
 # /readyz is not enough: it says that the node serves calls, not that another node may stop.
@@ -153,8 +243,9 @@ wait_until_safe() {
 
 id="$(member_id)"
 case "$1" in
+  restore) restore "${@:2}" ;;
   start) start ;;
   ready) ready ;;
   wait-until-safe) wait_until_safe ;;
-  *) fail "usage: node.sh start|ready|wait-until-safe" ;;
+  *) fail "usage: node.sh restore LOCATION [FLAG...]|start|ready|wait-until-safe" ;;
 esac

@@ -28,6 +28,9 @@ labels: {{- include "braid.labels" . | nindent 2 }}
 {{- define "braid.pod" -}}
 {{- $values := get (first .).Values (last .) -}}
 automountServiceAccountToken: false
+{{- with $values.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
 enableServiceLinks: false
 imagePullSecrets: {{ toJson (first .).Values.imagePullSecrets }}
 nodeSelector: {{ toJson $values.nodeSelector }}
@@ -41,10 +44,9 @@ securityContext:
   seccompProfile: { type: RuntimeDefault }
 {{- end }}
 
-{{/* Ends inside `env`, so that the caller can add variables. */}}
+{{/* A container without its name. Ends inside `env`, so that the caller can add variables. */}}
 {{- define "braid.container" -}}
 {{- $root := first . -}}
-name: {{ last . }}
 image: {{ quote $root.Values.image }}
 resources: {{ toJson (get $root.Values (last .)).resources }}
 terminationMessagePolicy: FallbackToLogsOnError
@@ -55,4 +57,29 @@ securityContext:
 env:
   - name: BRAID_ENDPOINT
     value: {{ range until 3 }}{{ if . }},{{ end }}https://{{ $root.Release.Name }}-node-{{ . }}.{{ include "braid.domain" $root }}:7070{{ end }}
+  {{- range (get $root.Values (last .)).env }}
+  - {{ toJson . }}
+  {{- end }}
+{{- end }}
+
+{{/* What the containers of a node's pod share. Takes $. */}}
+{{- define "braid.node.container" -}}
+{{ include "braid.container" (list . "node") }}
+  - { name: BRAID_CA, value: /etc/braid/secret/ca.pem }
+  - { name: BRAID_KEY_FILE, value: /etc/braid/secret/admin.key }
+  - name: BRAID_ZONE
+    valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
+  - name: POD
+    valueFrom: { fieldRef: { fieldPath: metadata.name } }
+  - { name: DOMAIN, value: {{ include "braid.domain" . }} }
+  - { name: ZONES, value: {{ join " " .Values.zones | quote }} }
+  - { name: SAFE_STOP_SECONDS, value: {{ quote .Values.node.safeStopSeconds }} }
+volumeMounts:
+  - { name: data, mountPath: /var/lib/braid }
+  - { name: config, mountPath: /etc/braid/config }
+  - { name: secret, mountPath: /etc/braid/secret }
+  - { name: tmp, mountPath: /tmp }
+  {{- range .Values.node.volumeMounts }}
+  - {{ toJson . }}
+  {{- end }}
 {{- end }}

@@ -29,7 +29,8 @@ spec:
       {{- include "braid.pod" $component | nindent 6 }}
       terminationGracePeriodSeconds: 40
       containers:
-        - {{- include "braid.container" $component | nindent 10 }}
+        - name: {{ $name }}
+          {{- include "braid.container" $component | nindent 10 }}
             - { name: BRAID_CA, value: /etc/braid/ca/ca.pem }
           args:
             - {{ $name }}

@@ -1,6 +1,7 @@
 {{- $node := list . "node" }}
 {{- $config := include "braid.node.toml" . }}
 {{- $script := .Files.Get "files/node.sh" }}
+{{- $restore := .Values.restore | default dict }}
 
 {{- /* Scaling down stops a pod in every zone at once. A drained node's pod is not ready. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (print .Release.Name "-node") }}
@@ -9,6 +10,16 @@
   {{- range lookup "v1" "Pod" $.Release.Namespace $pod | dig "status" "containerStatuses" list }}
     {{- if and (eq .name "node") .ready }}
       {{- fail (printf "drain and remove the node of %s before you lower node.replicas" $pod) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
+{{- /* A pod whose volume holds a node does not restore. A release that is restoring already may correct its values. */}}
+{{- if and $restore.from (not (dig "spec" "template" "spec" "initContainers" list $running)) }}
+  {{- range until 3 }}
+    {{- $claim := printf "data-%s-node-%d" $.Release.Name . }}
+    {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+      {{- fail (printf "restore.from makes a new cluster, but the claim %s exists: choose another release name, or unset it" $claim) }}
     {{- end }}
   {{- end }}
 {{- end }}
@@ -53,17 +64,21 @@ spec:
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
             matchLabels: {{- include "braid.labels" $node | nindent 14 }}
+      {{- if $restore.from }}
+      # No probe limits the time of an init container.
+      initContainers:
+        - name: restore
+          {{- include "braid.node.container" . | nindent 10 }}
+          command: [bash, /etc/braid/config/node.sh, restore]
+          args:
+            - {{ quote $restore.from }}
+            {{- range $restore.args }}
+            - {{ quote . }}
+            {{- end }}
+      {{- end }}
       containers:
-        - {{- include "braid.container" $node | nindent 10 }}
-            - { name: BRAID_CA, value: /etc/braid/secret/ca.pem }
-            - { name: BRAID_KEY_FILE, value: /etc/braid/secret/admin.key }
-            - name: BRAID_ZONE
-              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            - name: POD
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - { name: DOMAIN, value: {{ include "braid.domain" . }} }
-            - { name: ZONES, value: {{ join " " .Values.zones | quote }} }
-            - { name: SAFE_STOP_SECONDS, value: {{ quote .Values.node.safeStopSeconds }} }
+        - name: node
+          {{- include "braid.node.container" . | nindent 10 }}
           command: [bash, /etc/braid/config/node.sh, start]
           startupProbe:
             httpGet: { path: /livez, port: 7070, scheme: HTTPS }
@@ -80,15 +95,13 @@ spec:
           lifecycle:
             preStop:
               exec: { command: [bash, /etc/braid/config/node.sh, wait-until-safe] }
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/braid }
-            - { name: config, mountPath: /etc/braid/config }
-            - { name: secret, mountPath: /etc/braid/secret }
-            - { name: tmp, mountPath: /tmp }
       volumes:
         - { name: config, configMap: { name: {{ .Release.Name }}-node } }
         - { name: secret, secret: { secretName: {{ quote .Values.secret }}, defaultMode: 0440 } }
         - { name: tmp, emptyDir: { medium: Memory } }
+        {{- range .Values.node.volumes }}
+        - {{ toJson . }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

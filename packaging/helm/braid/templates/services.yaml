@@ -37,6 +37,25 @@ spec:
 {{- end }}
 {{- end }}
 
+{{- /* A restore must know the zone of every pod before any node runs. These names tell it, without access to the API. */}}
+{{- if (.Values.restore).from }}
+{{- range $index, $zone := .Values.zones }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $.Release.Name }}-node-zone-{{ $index }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "braid.labels" (list $ "restore") | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "braid.labels" (list $ "node") | nindent 4 }}
+    topology.kubernetes.io/zone: {{ quote $zone }}
+  ports: [{ name: client, port: 7070 }]
+{{- end }}
+{{- end }}
+
 {{- if .Values.serviceMonitor.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1

@@ -214,3 +214,13 @@ fn an_expiry_and_a_deletion_reach_the_catalog_and_all_groups() {
     history.decide(stream_dropped(1));
     history.check(&[0, 1, 2, 3]);
 }
+
+#[test]
+fn a_catalog_that_still_protects_a_dropped_stream_is_salvaged() {
+    let mut history = History::new();
+    history.decide(safeguards::protect(1, true));
+    history.decide(safeguards::protect(1, false));
+    history.decide(delete_stream("s"));
+    history.apply(GroupId(1), GroupCommand::DropStream(DropStream { at_ms: 20_000, stream: STREAM }));
+    history.check(&[0, 1]);
+}

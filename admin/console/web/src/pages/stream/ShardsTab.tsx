@@ -180,6 +180,7 @@ function Settings({ stream }: { stream: Stream }) {
           "Upload lag": storage && duration(storage.upload_lag_ms),
           "Write limit": `${bytes(stream.write_bytes_per_s)}/s and ${number(stream.write_records_per_s)} records/s per shard`,
           Encryption: stream.encrypted ? "on" : "off",
+          "Deletion protection": stream.deletion_protection ? "on" : "off",
           Created: dateTime(stream.created_ms),
           ARN: stream.arn && <code>{stream.arn}</code>,
           Tags: Object.keys(stream.tags).length > 0 && <Tags tags={stream.tags} />,
