@@ -59,6 +59,7 @@ pub use admin::copies::{BackupStatus, CatalogCopy, LastBackup, LogCopy, LogPosit
 pub use admin::documents::{Document, Documents};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
 pub use admin::keyed::{HomeGroup, HomeUsage};
+pub use admin::procedures::{ClusterKeyUse, NodeKeys};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};
 pub use admin::shards::{HotKey, Shard, ShardId, ShardLoad, ShardLoads, SplitAdvice};
 pub use admin::storage::{StorageStatus, StreamStorage};

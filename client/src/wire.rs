@@ -404,6 +404,7 @@ pub(crate) fn cluster_status(wire: v1::ClusterStatusResponse) -> ClusterStatus {
             .chain(wire.moves_in_progress.into_iter().skip(1))
             .map(replica_move)
             .collect(),
+        copies_in_progress: wire.copies_in_progress.into_iter().map(replica_move).collect(),
         planned_moves: wire.planned_moves.into_iter().map(replica_move).collect(),
         rebalancing: wire.rebalancing,
         stuck_reason: present(wire.stuck_reason),

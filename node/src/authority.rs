@@ -92,6 +92,11 @@ impl Authority {
         Ok(Authority { issuer, certificate: pem::encode(&found), shared_names: Vec::new() })
     }
 
+    /// Its own certificate, as a PEM text.
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
     /// Makes all further certificates valid for these host names or addresses too: those of load balancers.
     pub fn with_shared_names(self, hosts: &[String]) -> Result<Authority, AuthorityError> {
         let shared_names = hosts.iter().map(|host| san_of(host)).collect::<Result<_, _>>()?;
@@ -199,6 +204,20 @@ impl Shown {
         let renewed = authority.renew(&old, host, RENEWED_VALID)?;
         Ok(Shown { renewed: Some(renewed), until_ms: wall_ms() + RENEWED_VALID.as_millis() as u64 / 2 })
     }
+}
+
+/// The certificates in a PEM file, without the private key that it may also hold.
+pub fn only_certificates(file: &[u8]) -> String {
+    let mut blocks = pem::parse_many(file).unwrap_or_default();
+    blocks.retain(|block| block.tag() == "CERTIFICATE");
+    pem::encode_many(&blocks)
+}
+
+/// Whether one of the `authorities` has signed a certificate of the `chain`. Both are PEM texts.
+pub fn leads_to(chain: &str, authorities: &str) -> bool {
+    let authorities = pems(authorities).unwrap_or_default();
+    let links = pems(chain).unwrap_or_default();
+    links.iter().any(|link| parse(link).is_ok_and(|link| signer_key(&link, &authorities).is_some()))
 }
 
 /// The public key of the CA that has signed the certificate, if it is among `authorities`.

@@ -37,7 +37,7 @@ use crate::replication::Groups;
 use crate::service::Service;
 use crate::tier::ObjectStore;
 use crate::tier::leader::Tiering;
-use crate::tls::{TlsFileError, open_client_ca, open_clients, open_peers};
+use crate::tls::{CertificatesInUse, TlsFileError, open_client_ca, open_clients, open_peers};
 
 /// How long requests in progress may take to finish when the node stops.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -168,7 +168,7 @@ impl Node {
         let clock = NodeClock::start();
         let (peer_address, client_address) = (local(&listeners.peer), local(&listeners.client));
         let (stop, stopping) = watch::channel(false);
-        let mut tasks = Tasks { running: Vec::new(), stopping };
+        let mut tasks = Tasks { running: Vec::new(), stopping, certificates: CertificatesInUse::default() };
         let certificate = match certificate {
             Some(simulated) => Some(NodeTls::simulated(simulated)),
             None => tasks.open_peer_tls(&config).await?,
@@ -230,7 +230,7 @@ impl Node {
     pub async fn check_files(config: &NodeConfig) -> Vec<StartError> {
         // Already stopping: the tasks that would follow the files end at once.
         let (_stop, stopping) = watch::channel(true);
-        let mut tasks = Tasks { running: Vec::new(), stopping };
+        let mut tasks = Tasks { running: Vec::new(), stopping, certificates: CertificatesInUse::default() };
         let errors = [
             tasks.open_peer_tls(config).await.err(),
             Past::check(&config.data_dir).await.err().map(|e| in_dir(&config.data_dir, e.to_string())),
@@ -472,6 +472,7 @@ fn open_kinesis(config: &NodeConfig, service: &Service, intake: Intake, secrets:
 struct Tasks {
     running: Vec<task::JoinHandle<()>>,
     stopping: watch::Receiver<bool>,
+    certificates: CertificatesInUse,
 }
 
 impl Tasks {
@@ -496,14 +497,14 @@ impl Tasks {
     async fn open_client_tls(&mut self, config: &NodeConfig) -> Result<Option<ServerTls>, StartError> {
         let Some(files) = &config.tls else { return Ok(None) };
         let (tls, files) = open_clients(config, files).await.map_err(StartError::Tls)?;
-        self.run(files.follow());
+        self.run(files.follow(self.certificates.clone()));
         Ok(Some(tls))
     }
 
     async fn open_peer_tls(&mut self, config: &NodeConfig) -> Result<Option<NodeTls>, StartError> {
         let Some(files) = &config.peer_tls else { return Ok(None) };
         let (tls, files) = open_peers(config, files).await.map_err(StartError::Tls)?;
-        self.run(files.follow());
+        self.run(files.follow(self.certificates.clone()));
         Ok(Some(tls))
     }
 
@@ -518,7 +519,10 @@ impl Tasks {
             Some(path) => Some(ClusterKeys::open(path).await.map_err(StartError::ClusterKey)?),
             None => simulated,
         };
-        let Some(path) = config.keys_file() else { return Ok(Secrets { cluster_keys, ..Secrets::default() }) };
+        let certificates = self.certificates.clone();
+        let Some(path) = config.keys_file() else {
+            return Ok(Secrets { cluster_keys, certificates, ..Secrets::default() });
+        };
         let keys = Keys::open(path, cluster_keys.clone(), clock.clone()).await.map_err(StartError::Credentials)?;
         self.run(keys.clone().follow(path.clone()));
         let provider = match (&config.oidc_issuer, &config.oidc_keys) {
@@ -530,7 +534,7 @@ impl Tasks {
             }
             _ => None,
         };
-        Ok(Secrets { keys: Some(keys), cluster_keys, provider })
+        Ok(Secrets { keys: Some(keys), cluster_keys, provider, certificates })
     }
 
     /// Serves the Kinesis API at its own address. `None`: it has none.

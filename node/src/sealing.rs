@@ -87,14 +87,36 @@ impl Sealing {
         self.0.cluster_keys.as_ref().is_some_and(|keys| keys.has(name))
     }
 
-    /// Makes a key for a stream. Returns it sealed with the cluster's newest key.
-    pub fn new_key(&self, stream: StreamId) -> Result<(Vec<u8>, ClusterKeyName), SealError> {
-        let cluster_keys = self.0.cluster_keys.as_ref().ok_or(SealError::NoClusterKey)?;
-        let sealed_with = cluster_keys.newest();
-        let wrapping = cluster_keys.stream_key(sealed_with).ok_or(SealError::NoClusterKey)?;
+    /// The names of this node's cluster keys, in the order of its file.
+    pub fn cluster_key_names(&self) -> Vec<ClusterKeyName> {
+        self.0.cluster_keys.as_ref().map(ClusterKeys::names).unwrap_or_default()
+    }
+
+    /// Makes a key for a stream. Returns it sealed with the [current](ClusterKeys::current) cluster key.
+    pub fn new_key(
+        &self,
+        stream: StreamId,
+        active: Option<ClusterKeyName>,
+    ) -> Result<(Vec<u8>, ClusterKeyName), SealError> {
+        let sealed_with = self.0.cluster_keys.as_ref().ok_or(SealError::NoClusterKey)?.current(active);
         let mut key = [0; 32];
         random::fill(&mut key);
-        Ok((seal(&Aes256GcmSiv::new(&wrapping.into()), &of_stream(stream), Vec::new(), &[&key]), sealed_with))
+        Ok((seal(&self.wrapping_cipher(sealed_with)?, &of_stream(stream), Vec::new(), &[&key]), sealed_with))
+    }
+
+    /// The same key of a stream, sealed with the cluster key `to`.
+    pub fn rewrap(&self, stream: StreamId, key: &StreamKey, to: ClusterKeyName) -> Result<Vec<u8>, SealError> {
+        let plain = self.unwrap_key(stream, key)?;
+        Ok(seal(&self.wrapping_cipher(to)?, &of_stream(stream), Vec::new(), &[&plain]))
+    }
+
+    fn unwrap_key(&self, stream: StreamId, key: &StreamKey) -> Result<Vec<u8>, SealError> {
+        open(&self.wrapping_cipher(key.sealed_with)?, &of_stream(stream), &key.sealed).ok_or(SealError::Forged)
+    }
+
+    fn wrapping_cipher(&self, cluster_key: ClusterKeyName) -> Result<Aes256GcmSiv, SealError> {
+        let key = self.0.cluster_keys.as_ref().and_then(|keys| keys.stream_key(cluster_key));
+        Ok(Aes256GcmSiv::new(&key.ok_or(SealError::NoClusterKey)?.into()))
     }
 
     /// A stream's key with this number. `look` finds it in the catalog.
@@ -108,10 +130,7 @@ impl Sealing {
         if let Some(known) = ciphers.get(&(stream, number)) {
             return Ok(known.clone());
         }
-        let StreamKey { sealed, sealed_with, .. } = look().ok_or(SealError::Behind)?;
-        let wrapping = self.0.cluster_keys.as_ref().and_then(|keys| keys.stream_key(sealed_with));
-        let wrapping = Aes256GcmSiv::new(&wrapping.ok_or(SealError::NoClusterKey)?.into());
-        let key = open(&wrapping, &of_stream(stream), &sealed).ok_or(SealError::Forged)?;
+        let key = self.unwrap_key(stream, &look().ok_or(SealError::Behind)?)?;
         let cipher = Aes256GcmSiv::new_from_slice(&key).map_err(|_| SealError::Forged)?;
         let cipher = Cipher { number, cipher: Arc::new(cipher) };
         ciphers.insert((stream, number), cipher.clone());
@@ -132,9 +151,15 @@ impl Sealing {
         cipher.open(shard, rest).ok_or(SealError::Forged)
     }
 
-    /// Encrypts a resource's secret with the newest cluster key. `None`: this node has none.
-    pub fn encrypt_secret(&self, uid: ResourceUid, name: &str, value: &str) -> Option<EncryptedSecret> {
-        let cluster_key = self.0.cluster_keys.as_ref()?.newest();
+    /// Encrypts a resource's secret with the current cluster key. `None`: this node lacks it.
+    pub fn encrypt_secret(
+        &self,
+        uid: ResourceUid,
+        name: &str,
+        value: &str,
+        active: Option<ClusterKeyName>,
+    ) -> Option<EncryptedSecret> {
+        let cluster_key = self.0.cluster_keys.as_ref()?.current(active);
         let ciphertext =
             seal(&self.secrets_cipher(cluster_key)?, &of_secret(uid, name), Vec::new(), &[value.as_bytes()]);
         Some(EncryptedSecret { ciphertext, cluster_key })
@@ -146,11 +171,11 @@ impl Sealing {
         String::from_utf8(value).ok()
     }
 
-    /// Encrypts the key of a devices' CA for a table, with the newest cluster key. `None`: this node has none.
+    /// Encrypts the key of a devices' CA for a table, with the current cluster key. `None`: this node lacks it.
     ///
     /// The nonce is fixed, which this cipher allows: the retry of a transaction must have the same writes as its first attempt.
-    pub fn encrypt_ca_key(&self, table: &str, key: &str) -> Option<EncryptedSecret> {
-        let cluster_key = self.0.cluster_keys.as_ref()?.newest();
+    pub fn encrypt_ca_key(&self, table: &str, key: &str, active: Option<ClusterKeyName>) -> Option<EncryptedSecret> {
+        let cluster_key = self.0.cluster_keys.as_ref()?.current(active);
         let cipher = self.secrets_cipher(cluster_key)?;
         let ciphertext = seal_with([0; NONCE_BYTES], &cipher, &of_ca_key(table), Vec::new(), &[key.as_bytes()]);
         Some(EncryptedSecret { ciphertext, cluster_key })
@@ -258,7 +283,7 @@ mod tests {
     /// A stream's key as the catalog has it, and the node's cluster keys.
     fn made() -> (Sealing, StreamKey) {
         let sealing = Sealing::new(Some(ClusterKeys::parse(&ClusterKeys::create()).unwrap()));
-        let (sealed, sealed_with) = sealing.new_key(SHARD.stream).unwrap();
+        let (sealed, sealed_with) = sealing.new_key(SHARD.stream, None).unwrap();
         (sealing, StreamKey { sealed, sealed_with, at_ms: 0 })
     }
 
@@ -291,7 +316,7 @@ mod tests {
         let look = |_| Some(key.clone());
         assert_eq!(Sealing::new(None).open(SHARD, &sealed, look), Err(SealError::NoClusterKey));
         assert_eq!(made().0.open(SHARD, &sealed, look), Err(SealError::NoClusterKey));
-        assert_eq!(Sealing::new(None).new_key(SHARD.stream), Err(SealError::NoClusterKey));
+        assert_eq!(Sealing::new(None).new_key(SHARD.stream, None), Err(SealError::NoClusterKey));
         let elsewhere = sealing.cipher(StreamId(8), 0, || Some(key.clone()));
         assert_eq!(elsewhere.err(), Some(SealError::Forged), "it is another stream's key");
         sealing.retain(|_| false);

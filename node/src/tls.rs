@@ -8,6 +8,7 @@
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use braid_env::time::wall_ms;
@@ -16,11 +17,13 @@ use braid_stream::ids::{NodeId, Zone};
 use braid_transport::{ClientTls, NodeTls, ServerTls, TlsError, host_of};
 use bytes::Bytes;
 
-use crate::authority::{AuthorityError, Shown};
+use crate::authority::{AuthorityError, Shown, only_certificates};
 use crate::config::{NodeConfig, PeerTlsFiles, TlsFiles};
 
 /// How often the files are read. That is often enough: a certificate is renewed days before the old one expires.
 const LOOK: Duration = Duration::from_secs(2);
+
+const CLIENT_PORT: &str = "client port";
 
 /// Why one of the files can't be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,6 +37,26 @@ pub struct TlsFileError {
     pub why: String,
 }
 
+/// The certificates that a node presents and trusts, as PEM. A text is empty if the node has none.
+#[derive(Clone, Default)]
+pub struct Certificates {
+    pub peer: String,
+    pub client: String,
+    pub authorities: String,
+    /// Whether the node makes its own certificates.
+    pub has_ca_key: bool,
+}
+
+/// The certificates that the ports use now. They differ from the files if those are unusable, or were renewed. Clones share them.
+#[derive(Clone, Default)]
+pub struct CertificatesInUse(Arc<Mutex<Certificates>>);
+
+impl CertificatesInUse {
+    pub fn get(&self) -> Certificates {
+        self.0.lock().expect("no panic while locked").clone()
+    }
+}
+
 /// Files that belong together, as they were when last used.
 pub struct Followed {
     port: &'static str,
@@ -41,6 +64,8 @@ pub struct Followed {
     /// the client port also follows the peer port's certificate.
     files: Vec<(&'static str, PathBuf)>,
     used: Vec<Bytes>,
+    /// The same, with the renewed certificate and key if there are any.
+    shown: Vec<Bytes>,
     /// When another certificate has to be shown, although the files are the same: a time of [`wall_ms`].
     until_ms: u64,
     hosts: Hosts,
@@ -72,7 +97,7 @@ pub async fn open_clients(config: &NodeConfig, files: &TlsFiles) -> Result<(Serv
     let tls = ServerTls::new(&shown[0], &shown[1]).map_err(|e| unusable(&files, &e))?;
     let replaced = tls.clone();
     let replace = Box::new(move |new: &[Bytes]| replaced.replace(&new[0], &new[1]));
-    Ok((tls, Followed { port: "client port", files, used, until_ms, hosts, replace }))
+    Ok((tls, Followed { port: CLIENT_PORT, files, used, shown, until_ms, hosts, replace }))
 }
 
 /// How to verify other nodes' client ports. A node with TLS but without `tls_ca` trusts none: it never falls back to clear text.
@@ -100,7 +125,7 @@ pub async fn open_peers(config: &NodeConfig, files: &PeerTlsFiles) -> Result<(No
     }
     let replaced = tls.clone();
     let replace = Box::new(move |new: &[Bytes]| replaced.replace(&new[0], &new[1], &new[2]));
-    Ok((tls, Followed { port: "peer port", files, used, until_ms, hosts, replace }))
+    Ok((tls, Followed { port: "peer port", files, used, shown, until_ms, hosts, replace }))
 }
 
 /// The files with the certificate and key to show now, and until when.
@@ -126,7 +151,23 @@ fn shown(files: &[Bytes], hosts: &Hosts) -> Result<(Vec<Bytes>, u64), AuthorityE
 
 impl Followed {
     /// Reads the files regularly and uses new ones, and renews the certificate in time, until dropped.
-    pub async fn follow(mut self) {
+    pub fn follow(self, in_use: CertificatesInUse) -> impl Future<Output = ()> {
+        self.publish(&in_use);
+        self.follow_changes(in_use)
+    }
+
+    fn publish(&self, in_use: &CertificatesInUse) {
+        let mut certificates = in_use.0.lock().expect("no panic while locked");
+        if self.port == CLIENT_PORT {
+            certificates.client = only_certificates(&self.shown[0]);
+        } else {
+            certificates.peer = only_certificates(&self.shown[0]);
+            certificates.authorities = only_certificates(&self.shown[2]);
+            certificates.has_ca_key = self.shown.len() > 3;
+        }
+    }
+
+    async fn follow_changes(mut self, in_use: CertificatesInUse) {
         let mut last = None;
         loop {
             time::sleep(LOOK).await;
@@ -135,6 +176,7 @@ impl Followed {
             match replaced {
                 Ok(whose) => {
                     tracing::info!("the {port} uses {whose}");
+                    self.publish(&in_use);
                     last = None;
                 }
                 // Log each error only once, however long it lasts. It may be temporary: perhaps only one of the files has
@@ -163,6 +205,7 @@ impl Followed {
         (self.replace)(&shown).map_err(|e| unusable(&self.files, &e))?;
         let renewed = shown[0] != files[0];
         (self.used, self.until_ms) = (files, until_ms);
+        self.shown = shown;
         let file = self.files[0].1.display();
         Ok(if renewed { "a new certificate of its own".into() } else { format!("the certificate that {file} has now") })
     }

@@ -373,7 +373,12 @@ impl World {
     /// Adds a machine with an empty disk and a new id, in the zone of the node that it replaces.
     pub fn add_successor(&self, old: u64, new: u64) {
         let zone = self.machines()[&old].zone;
-        self.add_machine(new, zone, &self.founders.clone());
+        self.add_joiner(new, zone);
+    }
+
+    /// Adds a machine with an empty disk, whose node joins the founders.
+    pub fn add_joiner(&self, number: u64, zone: usize) {
+        self.add_machine(number, zone, &self.founders);
     }
 
     /// Starts the node on machine `number` unless it is running. Returns the new process.

@@ -88,7 +88,10 @@ FORMATS_LEFT_OUT = {
 # flags.txt still has their flags.
 COMMANDS_LEFT_OUT = {
     "cluster invite": "it needs nodes with certificates",
+    "cluster replace-ca": "it needs nodes with certificates",
     "cluster replace-node": "it needs several nodes",
+    "cluster replicate": "it needs several nodes",
+    "cluster rotate-key": "it needs a restart; core/stream/golden/ has what it stores",
     "console": "a server; console-urls.txt has its pages",
     "dev": "it starts a cluster of its own",
     "node drain": "it needs several nodes",

@@ -11,6 +11,7 @@
 //!
 //! Not here: copying the files to the machines.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -340,6 +341,10 @@ impl Plan {
         };
         let mut settings = vec![("replace_after".into(), "30m".into())];
         settings.extend(self.load_balancer_setting());
+        let contacts = self.contacts(nth);
+        if !contacts.iter().any(|contact| contact.zone == self.nodes[nth].zone) && self.founders == 1 {
+            settings.push(("new_zone".into(), "on".into()));
+        }
         let file = NodeFile {
             id: nth as u64 + 1,
             cluster: &self.name,
@@ -347,11 +352,18 @@ impl Plan {
             metrics: self.metrics[nth],
             installed_in,
             data_dir,
-            founders: &self.nodes[..self.founders].iter().enumerate().map(founder).collect::<Vec<_>>(),
+            founders: &contacts.iter().enumerate().map(founder).collect::<Vec<_>>(),
             files: self.shared_files(),
             settings: &settings,
         };
         file.text()
+    }
+
+    /// The nodes that a node's settings list. If a cluster has grown from one node, that one may be lost when a later node joins.
+    fn contacts(&self, nth: usize) -> &[Place] {
+        let earlier = &self.nodes[..nth];
+        let zones: BTreeSet<&str> = earlier.iter().map(|node| node.zone.as_str()).collect();
+        if self.founders == 1 && zones.len() >= 3 { earlier } else { &self.nodes[..self.founders] }
     }
 
     /// The secrets that every node gets.

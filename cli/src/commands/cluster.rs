@@ -15,7 +15,7 @@ use super::health;
 use super::join;
 use super::members;
 use super::replace;
-use super::{balancer, keyed, storage, verify};
+use super::{balancer, keyed, replicate, rotation, storage, verify};
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::watch::Watch;
@@ -78,6 +78,9 @@ pub enum Command {
     ///   braid cluster invite --valid 10m
     #[command(verbatim_doc_comment)]
     Invite(join::Invite),
+    Replicate(replicate::Replicate),
+    RotateKey(rotation::cluster_key::RotateKey),
+    ReplaceCa(rotation::authority::ReplaceCa),
     /// Move a Raft group's leadership to another of its replicas
     ///
     /// Example:
@@ -189,6 +192,9 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             };
             watch.run(format, show).await
         }
+        Command::Replicate(args) => replicate::run(&client, args, format).await,
+        Command::RotateKey(args) => rotation::cluster_key::run(&client, &args, format).await,
+        Command::ReplaceCa(args) => rotation::authority::run(&client, &args, endpoints.ca.as_deref(), format).await,
         Command::Balancer(args) => balancer::balancer(&client, args, format).await,
         Command::Storage => storage::status(&client, format).await,
         Command::CheckBucket { deep } => storage::check_bucket(&client, deep, format).await,

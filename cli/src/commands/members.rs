@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::balancer::print_steps;
 use super::join;
+use super::replicate;
 use super::salvage;
 use super::stop;
 use crate::connect::Endpoints;
@@ -191,6 +192,12 @@ pub async fn rebalance(args: Rebalance, endpoints: &Endpoints, format: Format) -
         client.cancel_rebalance().await?;
         return Ok(print_result(format, "no further moves begin", json!({ "rebalancing": false }))?);
     }
+    // A policy may allow only the rebalance itself.
+    if client.cluster_status().await.is_ok_and(|status| status.nodes.len() > 1 && replicate::keeps_one_copy(&status)) {
+        let warning = "the cluster keeps one copy of each record, and after a rebalance the loss of any one node loses some: \
+                       `braid cluster replicate` makes three";
+        crate::output::print_warning(warning, format);
+    }
     let spread = match client.plan_spread().await {
         // An older cluster moves only replicas, and an older policy may allow only the rebalance itself.
         Err(error)
@@ -314,10 +321,12 @@ fn drained(view: &ClusterStatus, node: NodeId) -> bool {
     !holds && !moving
 }
 
+pub fn group_name(group: GroupId) -> String {
+    if group == GroupId::CATALOG { "the catalog".to_string() } else { format!("Raft group {group}") }
+}
+
 fn move_text(it: &ReplicaMove) -> String {
-    let group =
-        if it.group == GroupId::CATALOG { "the catalog".to_string() } else { format!("Raft group {}", it.group) };
-    format!("{group}: node {} to node {}", it.from, it.to)
+    format!("{}: node {} to node {}", group_name(it.group), it.from, it.to)
 }
 
 pub fn move_json(it: &ReplicaMove) -> serde_json::Value {
@@ -345,7 +354,7 @@ pub fn progress(view: &ClusterStatus) -> Option<String> {
         (!moves.is_empty()).then(|| format!("moving {}, {} to come", moves.join("; "), view.planned_moves.len()));
     match (moving, stuck) {
         (Some(moving), Some(stuck)) => Some(format!("{moving}; {stuck}")),
-        (moving, stuck) => moving.or(stuck),
+        (moving, stuck) => moving.or(stuck).or_else(|| replicate::progress(view)),
     }
 }
 

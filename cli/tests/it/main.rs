@@ -17,6 +17,7 @@ mod hardening;
 mod kills;
 mod operator;
 mod pipeline;
+mod procedures;
 mod resources;
 mod secured;
 mod sql;

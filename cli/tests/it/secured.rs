@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(60);
 const BRAID: &str = env!("CARGO_BIN_EXE_braid");
 
 /// Reserves a port, and the next two.
-fn node_ports() -> u16 {
+pub fn node_ports() -> u16 {
     loop {
         let port = reserve_port(0).unwrap();
         if port < u16::MAX - 1 && (1..=2).all(|next| reserve_port(port + next).is_ok()) {
@@ -39,7 +39,7 @@ impl Drop for Cluster {
     }
 }
 
-fn said(output: &Output) -> String {
+pub fn said(output: &Output) -> String {
     format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
 }
 

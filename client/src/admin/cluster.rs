@@ -38,6 +38,8 @@ pub struct ClusterStatus {
     pub moving: Option<ReplicaMove>,
     /// The replica moves in progress.
     pub moves_in_progress: Vec<ReplicaMove>,
+    /// The replicas that `replicate` has added to groups that don't have three voters yet. Their sources keep their own.
+    pub copies_in_progress: Vec<ReplicaMove>,
     /// The moves planned after them, as things stand now; at most 1,000.
     pub planned_moves: Vec<ReplicaMove>,
     /// Whether a rebalance is in progress.

@@ -11,6 +11,7 @@ pub(crate) mod copies;
 pub(crate) mod documents;
 pub(crate) mod groups;
 pub(crate) mod keyed;
+pub(crate) mod procedures;
 pub(crate) mod resources;
 pub(crate) mod shards;
 pub(crate) mod storage;

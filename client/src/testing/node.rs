@@ -325,6 +325,8 @@ impl Braid for FakeNode {
         drain_node DrainNodeRequest DrainNodeResponse;
         remove_node RemoveNodeRequest RemoveNodeResponse;
         rebalance RebalanceRequest RebalanceResponse;
+        replicate ReplicateRequest ReplicateResponse;
+        describe_node_keys DescribeNodeKeysRequest DescribeNodeKeysResponse;
         describe_balancer DescribeBalancerRequest DescribeBalancerResponse;
         configure_balancer ConfigureBalancerRequest ConfigureBalancerResponse;
         move_shards MoveShardsRequest MoveShardsResponse;

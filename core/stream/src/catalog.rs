@@ -26,9 +26,11 @@ mod missing_keys;
 mod move_steps;
 mod moving;
 mod packing;
+mod procedures;
 mod quotas;
 mod reconcile;
 mod replicas;
+mod replicating;
 mod resources;
 mod restoring;
 mod rollover;
@@ -66,10 +68,13 @@ pub use members::{Addresses, Cluster, Node, Settings, TokenKey};
 pub use missing_keys::MissingClusterKey;
 pub use moving::Standing;
 use packing::Packing;
+pub use procedures::ProcedureStep;
+use procedures::Procedures;
 use quotas::Quotas;
 pub use quotas::{Quota, Usage};
 pub use reconcile::{OriginalShard, ReconcileError, Reconciled, SalvagedExtent};
 use replicas::Replicas;
+pub use replicating::ReplicationError;
 use resources::Resources;
 pub use resources::{
     ChangeResource, CreateResource, Definition, EncryptedSecret, Owner, RequestDigest, Resource, ResourceChange,
@@ -113,6 +118,7 @@ pub struct Catalog {
     packing: Packing,
     shard_moves: BTreeMap<StreamId, ShardMoves>,
     topology: Topology,
+    procedures: Procedures,
     homes: Homes,
     storage: Storage,
     documents: Documents,
@@ -191,6 +197,7 @@ pub enum CatalogReply {
     ResourceChanged,
     PackingSet,
     TopologyChanged,
+    ProcedureAdvanced,
     StorageChanged,
 }
 
@@ -268,6 +275,7 @@ impl Catalog {
             CatalogCommand::ChangeResource(change) => self.change_resource(change)?,
             CatalogCommand::SetPacking(packing) => self.set_packing(packing),
             CatalogCommand::ChangeTopology(change) => self.change_topology(change)?,
+            CatalogCommand::AdvanceProcedure(step) => self.advance_procedure(step)?,
             CatalogCommand::ChangeStorage(change) => self.change_storage(change)?,
             CatalogCommand::ChangeDocument(change) => self.change_document(change)?,
         };
@@ -312,6 +320,7 @@ fn note(reply: &CatalogReply) {
         CatalogReply::ResourceChanged
         | CatalogReply::PackingSet
         | CatalogReply::TopologyChanged
+        | CatalogReply::ProcedureAdvanced
         | CatalogReply::StorageChanged => {}
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::autoscale::Bounds;
 use crate::catalog::{
-    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, Quota, ResourceChange, SafeguardChange,
+    Addresses, ChangeDocument, ChangeResource, ClusterKeyName, HomeChange, ProcedureStep, Quota, ResourceChange, SafeguardChange,
     Settings, ShardMetric, Standing, StorageChange, StreamMode, TokenKey, TopologyChange, UserId,
 };
 use crate::hash::HashKey;
@@ -64,6 +64,7 @@ const TAG_CHANGE_TOPOLOGY: u8 = 52;
 const TAG_CHANGE_STORAGE: u8 = 53;
 const TAG_CHANGE_DOCUMENT: u8 = 54;
 const TAG_CHANGE_SAFEGUARDS: u8 = 55;
+const TAG_ADVANCE_PROCEDURE: u8 = 56;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CatalogCommand {
@@ -104,6 +105,7 @@ pub enum CatalogCommand {
     ChangeResource(ChangeResource),
     SetPacking(SetPacking),
     ChangeTopology(TopologyChange),
+    AdvanceProcedure(ProcedureStep),
     ChangeStorage(StorageChange),
     ChangeDocument(ChangeDocument),
 }
@@ -489,6 +491,7 @@ impl CatalogCommand {
             CatalogCommand::SetPacking(_) => Level::PACKING,
             CatalogCommand::ChangeTopology(TopologyChange::Homes(_)) => Level::SLOTS,
             CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
+            CatalogCommand::AdvanceProcedure(_) => Level::OPERATIONS,
             CatalogCommand::ChangeStorage(_) => Level::TIERS,
             CatalogCommand::ChangeDocument(_) => Level::DOCUMENTS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
@@ -530,6 +533,7 @@ impl CatalogCommand {
             | CatalogCommand::SetStanding(_)
             | CatalogCommand::SetRebalancing(_)
             | CatalogCommand::SetLevel(_)
+            | CatalogCommand::AdvanceProcedure(ProcedureStep::BeginReplication(_))
             | CatalogCommand::ChangeTopology(
                 TopologyChange::BeginShardMoves { .. }
                 | TopologyChange::Homes(HomeChange::Begin { .. })
@@ -542,6 +546,7 @@ impl CatalogCommand {
             | CatalogCommand::SetPacking(_)
             | CatalogCommand::ChangeStorage(StorageChange::EnableTiering)
             | CatalogCommand::ChangeTopology(_)
+            | CatalogCommand::AdvanceProcedure(_)
             | CatalogCommand::PutNode(_)
             | CatalogCommand::CreateGroup(_)
             | CatalogCommand::StreamOpened(_)
@@ -596,6 +601,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeResource(it) => versioned::encode(&[VERSION, TAG_CHANGE_RESOURCE], it),
             CatalogCommand::SetPacking(it) => versioned::encode(&[VERSION, TAG_SET_PACKING], it),
             CatalogCommand::ChangeTopology(change) => versioned::encode(&[VERSION, TAG_CHANGE_TOPOLOGY], change),
+            CatalogCommand::AdvanceProcedure(step) => versioned::encode(&[VERSION, TAG_ADVANCE_PROCEDURE], step),
             CatalogCommand::ChangeStorage(change) => versioned::encode(&[VERSION, TAG_CHANGE_STORAGE], change),
             CatalogCommand::ChangeDocument(change) => versioned::encode(&[VERSION, TAG_CHANGE_DOCUMENT], change),
         })
@@ -644,6 +650,7 @@ impl CatalogCommand {
             TAG_CHANGE_RESOURCE => CatalogCommand::ChangeResource(versioned::decode_body(body)?),
             TAG_SET_PACKING => CatalogCommand::SetPacking(versioned::decode_body(body)?),
             TAG_CHANGE_TOPOLOGY => CatalogCommand::ChangeTopology(versioned::decode_body(body)?),
+            TAG_ADVANCE_PROCEDURE => CatalogCommand::AdvanceProcedure(versioned::decode_body(body)?),
             TAG_CHANGE_DOCUMENT => CatalogCommand::ChangeDocument(versioned::decode_body(body)?),
             TAG_CHANGE_STORAGE => CatalogCommand::ChangeStorage(versioned::decode_body(body)?),
             found => return Err(DecodeError::UnknownTag { found }),

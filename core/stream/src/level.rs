@@ -41,6 +41,7 @@
 //! | 16 | manifests list old objects; a shard may have 1,024 sealed extents |
 //! | 17 | a restore skips the ids of the shards that were opened after the backup |
 //! | 17 | streams that are protected from deletion; the time of the last backup |
+//! | 17 | a cluster with one copy is replicated; the catalog names the active cluster key, and streams' keys move to it |
 
 use std::fmt;
 

@@ -73,9 +73,19 @@ impl ClusterKeys {
         }
     }
 
-    /// The key to make new secrets with.
+    /// The first key of the file.
     pub fn newest(&self) -> ClusterKeyName {
         self.0[0].0
+    }
+
+    /// The key to make new secrets with: the catalog's `active` one, because other nodes may lack the newest.
+    pub fn current(&self, active: Option<ClusterKeyName>) -> ClusterKeyName {
+        active.unwrap_or_else(|| self.newest())
+    }
+
+    /// The keys' names, in the order of the file.
+    pub fn names(&self) -> Vec<ClusterKeyName> {
+        self.0.iter().map(|(name, _)| *name).collect()
     }
 
     /// Whether this is one of the keys.

@@ -186,10 +186,15 @@ impl Keys {
     }
 
     /// Makes a key for a user, valid for some time. Unknown: there is no such user, or this node has no cluster key.
-    pub fn temporary(&self, user: &UserId, valid: Duration) -> Result<TemporaryKey, KeyRefused> {
+    pub fn temporary(
+        &self,
+        user: &UserId,
+        valid: Duration,
+        active: Option<ClusterKeyName>,
+    ) -> Result<TemporaryKey, KeyRefused> {
         let cluster_keys = self.0.cluster_keys.as_ref().ok_or(KeyRefused::Unknown)?;
         let known = self.certain_user(user)?;
-        let (until_s, made_with) = (self.0.clock.now_ms() / 1000 + valid.as_secs(), cluster_keys.newest());
+        let (until_s, made_with) = (self.0.clock.now_ms() / 1000 + valid.as_secs(), cluster_keys.current(active));
         let id = Temporary { user: user.clone(), until_s, made_with }.id();
         let secret = cluster_keys.access_secret(made_with, &id).ok_or(KeyRefused::Unknown)?;
         let user = Arc::new(User { key: id.clone(), ..User::clone(&known) });
@@ -223,9 +228,9 @@ impl Keys {
     }
 
     /// The secret of a new key, and the cluster key that it is made with. `None`: this node has no cluster key.
-    pub fn secret_of_new(&self, id: &str) -> Option<(String, ClusterKeyName)> {
+    pub fn secret_of_new(&self, id: &str, active: Option<ClusterKeyName>) -> Option<(String, ClusterKeyName)> {
         let cluster_keys = self.0.cluster_keys.as_ref()?;
-        let made_with = cluster_keys.newest();
+        let made_with = cluster_keys.current(active);
         Some((cluster_keys.access_secret(made_with, id)?, made_with))
     }
 

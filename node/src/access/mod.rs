@@ -36,6 +36,8 @@ use std::sync::Arc;
 pub use arn::{Home, arn, stream_arn, table_arn, user_arn};
 use braid_stream::access_key::KeyLimits;
 use braid_stream::catalog::{Owner, UserId};
+
+use crate::tls::CertificatesInUse;
 pub use cluster_key::{ClusterKeyError, ClusterKeys};
 pub use file::CredentialsError;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -57,6 +59,8 @@ pub struct Secrets {
     pub cluster_keys: Option<ClusterKeys>,
     /// Whose tokens count.
     pub provider: Option<Provider>,
+    /// The certificates that its ports present and trust.
+    pub certificates: CertificatesInUse,
 }
 
 /// Who makes a call, and from where.

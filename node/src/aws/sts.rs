@@ -170,7 +170,8 @@ impl Sts {
             .filter(|it| VALID_S_RANGE.contains(it))
             .ok_or_else(|| refused("ValidationError", "DurationSeconds must be from 900 to 43200"))?;
         let user = UserId { account, name: name.clone() };
-        let made = self.keys.temporary(&user, Duration::from_secs(seconds)).map_err(|why| match why {
+        let active = service.cluster.active_cluster_key();
+        let made = self.keys.temporary(&user, Duration::from_secs(seconds), active).map_err(|why| match why {
             KeyRefused::Unconfirmed => {
                 let why = format!("this node can't tell yet whether there is a user {name}; try again");
                 Refused(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", why)

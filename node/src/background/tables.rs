@@ -36,6 +36,7 @@ pub const TASKS: &[fn(&Context) -> Vec<Job<'_>>] = &[
     leaderships,
     balancer,
     healing,
+    key_rotation,
     shard_moves,
     migrations,
     scaling,
@@ -151,6 +152,11 @@ fn balancer(context: &Context) -> Vec<Job<'_>> {
 fn healing(context: &Context) -> Vec<Job<'_>> {
     let healer = &context.service.healer;
     vec![Job::new("evacuate dead nodes", CatalogLeader, context.balancer_rounds(), |_| healer.run())]
+}
+
+fn key_rotation(context: &Context) -> Vec<Job<'_>> {
+    let rotation = &context.service.key_rotation;
+    vec![Job::new("move to the newest cluster key", CatalogLeader, seconds(2), |_| rotation.run())]
 }
 
 fn shard_moves(context: &Context) -> Vec<Job<'_>> {

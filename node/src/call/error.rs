@@ -485,9 +485,10 @@ impl From<CatalogError> for Error {
                 TopologyError::ShardsMoving | TopologyError::SlotsMoving | TopologyError::ShardElsewhere { .. },
             ) => Error::new(Reason::NotPossible, text).retry(ELECTION_RETRY),
             CatalogError::Topology(TopologyError::NoSuchGroup(_)) => Error::new(Reason::GroupNotFound, text),
-            CatalogError::Node(_) | CatalogError::Level(_) | CatalogError::Topology(_) => {
-                Error::new(Reason::NotPossible, text)
-            }
+            CatalogError::Node(_)
+            | CatalogError::Level(_)
+            | CatalogError::Topology(_)
+            | CatalogError::Replication(_) => Error::new(Reason::NotPossible, text),
             CatalogError::Init(_) | CatalogError::Group(_) => Error::new(Reason::Internal, text),
         }
     }

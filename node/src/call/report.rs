@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 use braid_env::disk::Space;
 use braid_log::{LogIndex, Term};
 use braid_stream::Level;
+use braid_stream::catalog::ClusterKeyName;
 use braid_stream::hash::{HashKey, HashRange};
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::load::{HotKey, Rates};
@@ -45,6 +46,8 @@ pub struct NodeReport {
     pub disk_stalled_for: Option<Duration>,
     /// The highest feature level that it knows.
     pub level: Level,
+    /// Its cluster keys, in the order of its file. Empty below feature level 17 if its version does not report them.
+    pub cluster_keys: Vec<ClusterKeyName>,
     /// What only its operator needs. `None` in another node's report.
     pub details: Option<NodeDetails>,
 }

@@ -131,6 +131,7 @@ impl Controller {
     /// Adds the nodes that the catalog names to the peer directory.
     pub async fn learn_nodes(&self, catalog: &CatalogHandle) {
         self.learn(catalog);
+        self.membership.remember_voters(&catalog.state(|c| c.voters().to_vec())).await;
     }
 
     /// Tells the cluster this node's addresses, if the catalog has others.

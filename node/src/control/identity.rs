@@ -94,8 +94,8 @@ pub struct Identity {
     cluster: Option<String>,
     /// The nodes that made the cluster; empty for a node that joined later.
     pub founders: Vec<Member>,
-    /// The nodes that existed when this one joined. After a restart it must know whose messages to accept, even before
-    /// its catalog has named any node.
+    /// The nodes that existed when this one joined, or that came to vote in a cluster founded by one node. After a restart it
+    /// must know whose messages to accept, even before its catalog has named any node.
     #[serde(default)]
     pub peers: Vec<Member>,
 }

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Invariant: the identity (node id, incarnation, cluster, founders) is durable before the node stores or answers
-//! anything else about the cluster, and it never changes. A node id is never reused with another disk: the node could
+//! anything else about the cluster, and these never change. A node id is never reused with another disk: the node could
 //! vote twice in one term.
 //!
 //! Every node that is greeted also compares settings with the greeting node. A difference that breaks a promise to
@@ -482,6 +482,26 @@ impl Membership {
         *self.identity.lock().expect("no panic while locked") = identity;
         self.establish();
         Ok(())
+    }
+
+    /// Stores the catalog's voters as peers, if this node's identity knows fewer nodes: the cluster has grown from one node. A
+    /// starting node needs its peers before it opens the catalog, to settle its clock and to find out whether its disk is an older copy.
+    pub async fn remember_voters(&self, voters: &[NodeId]) {
+        let Some(directory) = self.directory.get() else { return };
+        let mut identity = self.snapshot();
+        let known: BTreeSet<NodeId> =
+            identity.founders.iter().chain(&identity.peers).map(|member| member.node).collect();
+        if known.len() >= voters.len() {
+            return;
+        }
+        let member = |node: &NodeId| Some(Member::of_entry(*node, directory.get(*node)?));
+        let new: Option<Vec<Member>> = voters.iter().filter(|node| !known.contains(node)).map(member).collect();
+        let Some(new) = new else { return };
+        identity.peers.extend(new);
+        match identity.store(&self.path).await {
+            Ok(()) => *self.identity.lock().expect("no panic while locked") = identity,
+            Err(error) => tracing::warn!("{} does not name this node's peers yet: {error}", self.path.display()),
+        }
     }
 
     /// Creates the directory from the identity, if the identity names a cluster.

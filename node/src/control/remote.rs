@@ -8,6 +8,7 @@ use std::time::Duration;
 use braid_probe::{Bug, planted};
 use braid_proto::peer::Kind;
 use braid_stream::Level;
+use braid_stream::catalog::ProcedureStep;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::command::GroupCommand;
 use braid_stream::extent::{ExtentCommand, ExtentsChanged};
@@ -140,7 +141,9 @@ pub async fn propose_to_catalog(
 pub(crate) async fn on_propose(groups: &Groups, group: u32, body: Bytes, now_ms: u64) -> Result<Bytes, Refusal> {
     if let (GroupId::CATALOG, Some(catalog)) = (GroupId(group), groups.catalog()) {
         return match CatalogCommand::decode(&body)? {
-            command @ (CatalogCommand::BeginMove(_) | CatalogCommand::EndMove(_)) => {
+            command @ (CatalogCommand::BeginMove(_)
+            | CatalogCommand::EndMove(_)
+            | CatalogCommand::AdvanceProcedure(ProcedureStep::EndReplication(_))) => {
                 decide(&catalog, command).await?;
                 Ok(Bytes::new())
             }

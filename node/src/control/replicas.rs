@@ -16,6 +16,7 @@ use braid_stream::Catalog;
 use braid_stream::catalog_command::CatalogCommand;
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::moves::Rooms;
+use braid_stream::outage::LAG_MAX;
 
 use super::StepError;
 use super::remote::propose_to_catalog;
@@ -181,6 +182,11 @@ async fn change(
     if !replica.have_caught_up(wanted) && !planted(Bug::VoterWithoutLog) {
         return Ok(false);
     }
+    // If the old voters are no majority of the new ones, every write waits for a new one. A long copy leaves it far behind.
+    let needs_new_voter = 2 * wanted.intersection(now).count() <= wanted.len();
+    if needs_new_voter && !wanted.difference(now).all(|node| is_near(replica, *node)) {
+        return Ok(false);
+    }
     if !wanted.contains(&directory.me().node) && !wanted.is_disjoint(now) {
         // A leader that leaves the group lets another one remove it, so that the group always has a leader.
         reachable!(Mark::LeaderLeaves);
@@ -189,4 +195,11 @@ async fn change(
         return Ok(false);
     }
     replica.set_voters(wanted).await.map(|()| true).map_err(failed)
+}
+
+/// Whether the leader knows that the node lacks only a few entries of its log.
+fn is_near(replica: &GroupReplica, node: NodeId) -> bool {
+    let status = replica.status().replica;
+    let matched = status.matched.iter().find(|(other, _)| *other == node).and_then(|(_, index)| *index);
+    matched.is_some_and(|index| status.last_log.unwrap_or_default().entries_since(index) <= LAG_MAX)
 }

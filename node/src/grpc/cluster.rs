@@ -35,6 +35,7 @@ pub async fn status(
         answered_by: it.answered_by.node.0,
         moving: it.plan.moving.first().copied().map(to_move),
         moves_in_progress: to_moves(it.plan.moving),
+        copies_in_progress: to_moves(it.plan.copying),
         planned_moves: to_moves(it.plan.planned),
         rebalancing: it.plan.rebalancing,
         stuck_reason: it.plan.stuck.unwrap_or_default(),
@@ -88,6 +89,35 @@ pub async fn rebalance(
 ) -> Result<v1::RebalanceResponse, Error> {
     let planned = service.admin.rebalance(call, moving(message.dry_run, message.cancel)).await?;
     Ok(v1::RebalanceResponse { planned_moves: to_moves(planned) })
+}
+
+pub async fn replicate(
+    service: &Service,
+    call: &Call,
+    message: v1::ReplicateRequest,
+) -> Result<v1::ReplicateResponse, Error> {
+    Ok(v1::ReplicateResponse { copies: to_moves(service.admin.replicate(call, message.dry_run).await?) })
+}
+
+pub async fn describe_keys(
+    service: &Service,
+    call: &Call,
+    _: v1::DescribeNodeKeysRequest,
+) -> Result<v1::DescribeNodeKeysResponse, Error> {
+    let cluster_keys = service.key_rotation.describe(call).await?.into_iter().map(|key| v1::ClusterKeyUse {
+        name: key.name.to_string(),
+        active: key.is_active,
+        needed_by: (!key.needed_by.is_empty()).then(|| key.needed_by.to_string()),
+    });
+    let certificates = service.certificates.get();
+    Ok(v1::DescribeNodeKeysResponse {
+        node_id: service.cluster.router.me()?.0,
+        cluster_keys: cluster_keys.collect(),
+        peer_certificate: certificates.peer,
+        client_certificate: certificates.client,
+        authorities: certificates.authorities,
+        has_ca_key: certificates.has_ca_key,
+    })
 }
 
 pub async fn safe_to_stop(

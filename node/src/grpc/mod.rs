@@ -175,6 +175,8 @@ calls! {
     describe_keyed_state(DescribeKeyedStateRequest) -> v1::DescribeKeyedStateResponse = keyed::describe;
     move_keyed_state(MoveKeyedStateRequest) -> v1::MoveKeyedStateResponse = keyed::migrate;
     rebalance(RebalanceRequest) -> v1::RebalanceResponse = cluster::rebalance;
+    replicate(ReplicateRequest) -> v1::ReplicateResponse = cluster::replicate;
+    describe_node_keys(DescribeNodeKeysRequest) -> v1::DescribeNodeKeysResponse = cluster::describe_keys;
     safe_to_stop(SafeToStopRequest) -> v1::SafeToStopResponse = cluster::safe_to_stop;
     stop_node(StopNodeRequest) -> v1::StopNodeResponse = cluster::stop;
     accept_time(AcceptTimeRequest) -> v1::AcceptTimeResponse = cluster::accept_time;

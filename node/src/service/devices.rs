@@ -70,8 +70,14 @@ impl Devices {
 
     /// The text to store in `table` for a CA's key. `None`: this node has no cluster key.
     pub fn encrypt_ca_key(&self, table: &str, key: &str) -> Option<String> {
-        let EncryptedSecret { ciphertext, cluster_key } = self.sealing.encrypt_ca_key(table, key)?;
+        let EncryptedSecret { ciphertext, cluster_key } =
+            self.sealing.encrypt_ca_key(table, key, self.cluster.active_cluster_key())?;
         Some(format!("{ENCRYPTED_KEY}{cluster_key}:{}", BASE64_STANDARD.encode(ciphertext)))
+    }
+
+    /// Whether the cluster encrypts with a key that this node lacks.
+    pub fn lacks_active_cluster_key(&self) -> bool {
+        self.cluster.active_cluster_key().is_some_and(|name| !self.sealing.has_cluster_key(name))
     }
 
     /// Whether a document has an encrypted key whose cluster key this node lacks.

@@ -46,6 +46,7 @@ use crate::peer::Dialer;
 use crate::sealing::Sealing;
 use crate::throttle::ThrottleTable;
 use crate::tier::leader::Tiering;
+use crate::tls::CertificatesInUse;
 use access::AccessControl;
 use admin::Admin;
 use audit::AuditTrail;
@@ -54,6 +55,7 @@ use controllers::audit_log::AuditWriter;
 use controllers::autoscale::StreamScaler;
 use controllers::balancer::Balancer;
 use controllers::healing::Healer;
+use controllers::key_rotation::KeyRotation;
 use controllers::migrations::Migrator;
 use controllers::retention::Retention;
 use controllers::shard_moves::ShardMover;
@@ -100,10 +102,12 @@ pub struct Parts {
     pub documents: Documents,
     pub resources: Resources,
     pub admin: Admin,
+    pub certificates: CertificatesInUse,
 
     pub audit_writer: AuditWriter,
     pub balancer: Balancer,
     pub healer: Arc<Healer>,
+    pub key_rotation: KeyRotation,
     pub migrator: Migrator,
     pub retention: Arc<Retention>,
     pub scaler: StreamScaler,
@@ -141,6 +145,7 @@ impl Service {
         let positions = Arc::new(Positions::default());
         let audit_log = config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone()));
         let sealing = Sealing::new(secrets.cluster_keys);
+        let certificates = secrets.certificates;
 
         let cluster = Arc::new(Cluster::new(config, membership.clone(), dialer.clone(), clock, metrics));
         let audit = Arc::new(AuditTrail::new(cluster.clone(), audit_log));
@@ -156,6 +161,7 @@ impl Service {
         let reads = Arc::new(Reads::new(config, cluster.clone(), readers.clone(), throttle.clone(), positions, access.clone(), audit.clone(), memory.clone()));
         let consumer_groups = Arc::new(ConsumerGroups::new(config, cluster.clone(), homes.clone(), access.clone(), stats.clone()));
         let devices = Devices::new(cluster.clone(), access.clone(), audit.clone(), sealing.clone());
+        let key_rotation = KeyRotation::new(cluster.clone(), status.clone(), sealing.clone());
         let documents = Documents::new(cluster.clone(), access.clone(), memory.clone());
         let resources = Resources::new(cluster.clone(), homes.clone(), access.clone(), audit.clone(), streams.clone(), consumer_groups.clone(), sealing, memory.clone());
 
@@ -172,6 +178,7 @@ impl Service {
         Service(Arc::new(Parts {
             cluster, memory, status, access, audit, writes, reads, streams, stats, consumer_groups, tables, devices, documents,
             resources, admin, audit_writer, balancer, healer, migrator, retention, scaler, shard_mover, tiering, homes, loads, readers,
+            certificates, key_rotation,
         }))
     }
 

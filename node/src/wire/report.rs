@@ -7,6 +7,7 @@ use braid_env::time::unix_ms;
 use braid_log::{LogIndex, Term};
 use braid_proto::v1;
 use braid_stream::Level;
+use braid_stream::catalog::ClusterKeyName;
 use braid_stream::hash::HashKey;
 use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::load::{HotKey, Rates};
@@ -51,6 +52,7 @@ pub fn to_node(it: NodeReport) -> v1::NodeStatusResponse {
         warnings: it.warnings,
         client_address: it.client_address,
         feature_level: it.level.0,
+        cluster_keys: it.cluster_keys.iter().map(|name| u32::from_be_bytes(name.0)).collect(),
         ..details
     }
 }
@@ -130,6 +132,7 @@ pub fn from_node(it: v1::NodeStatusResponse) -> NodeReport {
         disk_stalled_for: it.disk_stalled_ms.map(Duration::from_millis),
         // Versions from before feature levels existed know the first one.
         level: Level(it.feature_level).max(Level::FIRST),
+        cluster_keys: it.cluster_keys.iter().map(|name| ClusterKeyName(name.to_be_bytes())).collect(),
         details: None,
     }
 }

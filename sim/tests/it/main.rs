@@ -4,6 +4,7 @@ mod failover;
 mod founding;
 mod healing;
 mod machine;
+mod replicating;
 mod runs;
 mod slow_disks;
 mod spare;

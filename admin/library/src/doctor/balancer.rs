@@ -30,6 +30,10 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
 }
 
 pub(super) fn unused_node(facts: &Facts) -> Option<Finding> {
+    // A rebalance would scatter the single copies.
+    if super::single_copy::keeps_one_copy(facts) {
+        return None;
+    }
     let (id, _) =
         facts.nodes.iter().find(|(_, node)| node.answers_peers && !node.draining && node.groups.is_empty())?;
     Some(Finding {

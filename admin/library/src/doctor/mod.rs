@@ -13,6 +13,7 @@ mod links;
 mod replicas;
 mod resources;
 mod rules;
+mod single_copy;
 mod slow_disks;
 mod sources;
 mod storage;
@@ -70,7 +71,7 @@ pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
 
 impl Diagnosis {
     fn new(facts: &Facts, others: Vec<Finding>) -> Diagnosis {
-        let mut findings = [rules::diagnose(facts), others].concat();
+        let mut findings = [rules::diagnose(facts), Vec::from_iter(single_copy::diagnose(facts)), others].concat();
         findings.sort_by_key(|finding| finding.urgency);
         Diagnosis {
             is_healthy: !findings.iter().any(Finding::is_problem),

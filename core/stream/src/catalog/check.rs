@@ -169,6 +169,7 @@ impl Catalog {
         self.check_moves(&mut found);
         self.check_shard_moves(&mut found);
         self.check_homes(&mut found);
+        self.check_replication(&mut found);
         for (&stream, it) in &self.attributes.streams {
             let within = it.consumers.len() <= CONSUMERS_MAX && it.tags.len() <= TAGS_MAX;
             if !self.streams.by_id.contains_key(&stream) || !within || *it == Attributes::default() {

@@ -18,6 +18,7 @@ use super::homes::Homes;
 use super::members::{Cluster, Members, Node};
 use super::moving::Standing;
 use super::packing::Packing;
+use super::procedures::Procedures;
 use super::quotas::Quotas;
 use super::replicas::Replicas;
 use super::resources::Resources;
@@ -65,7 +66,8 @@ const HOMES: u8 = 16;
 const STORAGE: u8 = 17;
 const DOCUMENTS: u8 = 18;
 const SAFEGUARDS: u8 = 19;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=SAFEGUARDS;
+const PROCEDURES: u8 = 20;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=PROCEDURES;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -93,6 +95,7 @@ impl Catalog {
         sections::write(&mut out, STORAGE, &self.storage);
         sections::write(&mut out, DOCUMENTS, &self.documents);
         sections::write(&mut out, SAFEGUARDS, &self.safeguards);
+        sections::write(&mut out, PROCEDURES, &self.procedures);
         Bytes::from(out)
     }
 
@@ -111,7 +114,7 @@ impl Catalog {
 }
 
 fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
-    let found = Sections::split(body, TAGS)?;
+    let found = Sections::split(body, TAGS.chain([PROCEDURES]))?;
     Ok(Catalog {
         head: found.read(HEAD)?,
         members: found.read(MEMBERS)?,
@@ -129,6 +132,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         packing: found.read(PACKING)?,
         shard_moves: found.read(SHARD_MOVES)?,
         topology: found.read(TOPOLOGY)?,
+        procedures: found.read(PROCEDURES)?,
         homes: found.read(HOMES)?,
         storage: found.read(STORAGE)?,
         documents: found.read(DOCUMENTS)?,
@@ -177,6 +181,7 @@ impl Flat {
         assert!(it.storage == Storage::default(), "records stay local before level 12");
         assert!(it.documents.is_empty(), "there are no documents before level 13");
         assert!(it.safeguards == Safeguards::default(), "there are no safeguards before level 17");
+        assert!(it.procedures == Procedures::default(), "there are no procedures before level 17");
         let Head { revision, last_time_ms, level: _ } = head;
         let Members { cluster, nodes, replaced, standing } = members;
         let Replicas { groups, next_group, voters, moved, moving, rebalancing } = replicas;
@@ -243,6 +248,7 @@ impl Flat {
             packing: Packing::default(),
             shard_moves: BTreeMap::new(),
             topology: Topology::default(),
+            procedures: Procedures::default(),
             homes: Homes::default(),
             storage: Storage::default(),
             documents: BTreeMap::new(),

@@ -11,6 +11,7 @@ use super::access::AccessError;
 use super::attributes::AttributeError;
 use super::documents::DocumentError;
 use super::moving::Standing;
+use super::replicating::ReplicationError;
 use super::resources::ResourceError;
 use super::stream::StreamStatus;
 use crate::autoscale::BoundsError;
@@ -49,6 +50,8 @@ pub enum CatalogError {
     Document(#[from] DocumentError),
     #[error(transparent)]
     Topology(#[from] TopologyError),
+    #[error(transparent)]
+    Replication(#[from] ReplicationError),
 }
 
 impl From<InitError> for CatalogError {
@@ -143,6 +146,11 @@ pub enum NodeError {
         node: NodeId,
         standing: Standing,
     },
+    /// The node cannot be replaced: the group's other replicas are still being copied from it.
+    OnlyCopy {
+        node: NodeId,
+        group: GroupId,
+    },
     /// The node cannot be drained.
     NoPlace(NoPlace),
     /// The node cannot be removed: these groups have a replica on it, or one that is moving from or to it.
@@ -189,6 +197,11 @@ impl fmt::Display for NodeError {
                     format!("{standing:?}").to_lowercase()
                 )
             }
+            NodeError::OnlyCopy { node, group } => write!(
+                f,
+                "node {node} has the only complete copy of Raft group {group}: start it, and let `braid cluster replicate` \
+                 end. If its disk is lost, restore a backup"
+            ),
             NodeError::NoPlace(error) => write!(f, "it can't be drained: {error}"),
             NodeError::StillNeeded { node, groups } => {
                 let groups: Vec<String> = groups.iter().map(GroupId::to_string).collect();

@@ -50,7 +50,8 @@ impl fmt::Debug for TokenKey {
 /// Cluster-wide settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Settings {
-    /// The number of replicas of each group, each in its own zone: 3, or 1 for a cluster on a developer's machine.
+    /// The number of replicas of each group, each in its own zone: 3, or 1 in a cluster that began with one node
+    /// and was not replicated.
     pub replicas: u8,
     /// The bounds for a stream's retention.
     pub retention_ms_min: u64,
@@ -176,6 +177,9 @@ impl Catalog {
     pub(super) fn may_replace(&self, from: NodeId, to: NodeId) -> Result<(), NodeError> {
         if let Some(&by) = self.members.replaced.get(&from) {
             return Err(NodeError::AlreadyReplaced { node: from, by });
+        }
+        if let Some((&group, _)) = self.procedures.replicating.iter().find(|(_, source)| **source == from) {
+            return Err(NodeError::OnlyCopy { node: from, group });
         }
         let zone = |node| self.members.nodes.get(&node).map(|it| &it.zone).ok_or(NodeError::Unknown { node });
         let (was, is) = (zone(from)?, zone(to)?);

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use braid_probe::{Bug, planted};
 
-use super::{Catalog, Standing};
+use super::{Catalog, ProcedureStep, Standing};
 use crate::CatalogCommand;
 use crate::catalog_command::SetRebalancing;
 use crate::ids::{GroupId, NodeId};
@@ -25,6 +25,9 @@ impl Catalog {
         let abandoned = wanted.difference(voters).copied().find(|node| self.abandons_copy(group, *node));
         if wanted != *voters && abandoned.is_none() {
             return None;
+        }
+        if wanted == *voters && self.replication_source(group).is_some() {
+            return Some(CatalogCommand::AdvanceProcedure(ProcedureStep::EndReplication(group)));
         }
         if let Some(moving) = self.move_of(group) {
             let needs_source = voters.contains(&moving.from) && self.departure(moving.from).is_none();

@@ -234,7 +234,8 @@ impl Catalog {
             GroupId::CATALOG => &self.replicas.voters,
             group => self.replicas.groups.get(&group).ok_or(GroupError::NoSuchGroup { group })?,
         };
-        if !replicas.contains(&it.from) || replicas.contains(&it.to) {
+        let is_only_copy = self.replication_source(it.group) == Some(it.from);
+        if !replicas.contains(&it.from) || replicas.contains(&it.to) || is_only_copy {
             return Err(GroupError::NotPossible(it));
         }
         let after = it.carry_out(replicas);

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::members::{Cluster, Members, Node, Settings};
+use super::procedures::Procedures;
 use super::replicas::Replicas;
 use super::storage::Storage;
 use super::{Catalog, CatalogError, GroupError, Stream};
@@ -82,6 +83,8 @@ impl Catalog {
             packing: self.packing,
             shard_moves: self.shard_moves,
             topology: self.topology.restored(),
+            // Every replica is restored whole, and the new nodes have yet to show which cluster key they share.
+            procedures: Procedures::default(),
             homes: self.homes,
             documents: self.documents,
             // The new nodes have yet to show that they share an object store.

@@ -55,6 +55,23 @@ impl Catalog {
         self.stream_keys.0.get(&stream)?.keys.get(&number)
     }
 
+    /// The streams' keys that are encrypted with another cluster key than `name`, each with its stream and number.
+    pub fn stream_keys_not_under(&self, name: ClusterKeyName) -> impl Iterator<Item = (StreamId, u32, &StreamKey)> {
+        let rings = self.stream_keys.0.iter();
+        let keys = rings.flat_map(|(stream, ring)| ring.keys.iter().map(|(number, key)| (*stream, *number, key)));
+        keys.filter(move |(_, _, key)| key.sealed_with != name)
+    }
+
+    pub(super) fn rewrap_stream_key(&mut self, stream: StreamId, number: u32, sealed: &[u8], with: ClusterKeyName) {
+        if self.active_cluster_key() != Some(with) {
+            return;
+        }
+        if let Some(key) = self.stream_keys.0.get_mut(&stream).and_then(|ring| ring.keys.get_mut(&number)) {
+            key.sealed = sealed.to_vec();
+            key.sealed_with = with;
+        }
+    }
+
     /// Gives a stream a new key, for all records to come. The stream shows UPDATING until its groups know.
     pub(super) fn seal_stream(&mut self, command: &SealStream) -> Result<CatalogReply, CatalogError> {
         if self.head.level < Level::KEYS {

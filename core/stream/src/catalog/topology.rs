@@ -195,6 +195,7 @@ impl Catalog {
         reachable!(Mark::GroupRemoved);
         self.replicas.groups.remove(&group);
         self.replicas.moved.remove(&group);
+        self.procedures.replicating.remove(&group);
         self.topology.added.remove(&group);
         self.topology.retired.remove(&group);
         self.replicas.rebalancing &= self.could_be_more_even();

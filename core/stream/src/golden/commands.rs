@@ -28,8 +28,7 @@ fn catalog_commands() {
         CreateStream CreateTaggedStream StreamOpened DeleteStream StreamDropped SetSettings SettingsTold UpdateStream
         BeginReshard CommitReshard SetShardCount SetAutoscale ForgetShards ShardsForgotten PatchStream
         ChangeAttributes SettleConsumers SealStream SetAccount SetQuota ChangeAccess ChangeResource SetPacking
-        ChangeSafeguards
-        ChangeTopology ChangeStorage ChangeDocument
+        ChangeTopology ChangeStorage ChangeDocument ChangeSafeguards AdvanceProcedure
     };
     let mut encodings = Encodings::new();
     for (name, command) in commands {

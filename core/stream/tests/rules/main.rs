@@ -24,6 +24,7 @@ mod name;
 mod placement;
 mod producer;
 mod record;
+mod replicating;
 mod resharding;
 mod scale;
 mod scaling;

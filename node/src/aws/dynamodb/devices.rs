@@ -79,6 +79,9 @@ impl TableRequest<'_> {
         if service.devices.lacks_cluster_key_for(document) {
             return Err(TableFault::invalid("the CA's key is encrypted with a cluster key that this node lacks"));
         }
+        if ca_key(document).is_some() && service.devices.lacks_active_cluster_key() {
+            return Err(TableFault::invalid("this node lacks the active cluster key, which encrypts the CA's key"));
+        }
         if let Some(key) = ca_key(document).filter(|key| !key.starts_with(ENCRYPTED_KEY))
             && let Some(encrypted) = service.devices.encrypt_ca_key(table, &key)
             && service.devices.guards_devices().await?

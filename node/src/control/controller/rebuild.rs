@@ -38,7 +38,9 @@ impl Controller {
     }
 
     pub(super) fn rebuilds_catalog(&self) -> bool {
-        self.options.rebuilds && self.new_cluster.settings.replicas > 1
+        // The settings of a cluster that has grown from one node still name only that node.
+        let has_peers = self.new_cluster.settings.replicas > 1 || self.directory.all().len() >= 3;
+        self.options.rebuilds && has_peers
     }
 
     /// Deletes the catalog's replica, which did not open. Waits for as long as its peers are not ready for that.

@@ -48,9 +48,9 @@ impl AccessControl {
     /// Creates an access key. `valid`: how long it can be used.
     pub async fn create_key(&self, call: &Call, user: UserId, valid: Option<Duration>) -> Result<NewKey, Error> {
         let id = format!("AKIB{}", random_word(16));
-        let (secret, made_with) = self.keys()?.secret_of_new(&id).ok_or_else(|| {
+        let (secret, made_with) = self.keys()?.secret_of_new(&id, self.cluster.active_cluster_key()).ok_or_else(|| {
             let why =
-                "this node has no cluster_key, which makes the secrets of access keys: see docs/operate/security.md";
+                "this node has no cluster_key, or lacks the active one, which makes the secrets of access keys: see docs/operate/security.md";
             Error::new(Reason::NotPossible, why)
         })?;
         let until_ms = valid.map(|valid| self.cluster.now_ms().saturating_add(valid.as_millis() as u64));

@@ -108,7 +108,8 @@ impl Admin {
     }
 }
 
-/// The nodes that a new one asks first: the founders, or those that vote in the catalog now if a founder has left.
+/// The nodes that a new one asks first: the founders, or those that vote in the catalog now if a founder has left or the
+/// cluster has grown from one node.
 fn contacts(catalog: &Catalog, founders: &[Founder]) -> Vec<Founder> {
     let voter = |id: &NodeId| {
         let Node { zone, addresses, .. } = catalog.nodes().get(id)?.clone();
@@ -117,9 +118,6 @@ fn contacts(catalog: &Catalog, founders: &[Founder]) -> Vec<Founder> {
     let voters: Vec<Founder> = catalog.voters().iter().filter_map(voter).collect();
     // A configuration names one node, or three and more.
     let is_list = voters.len() == 1 || voters.len() >= 3;
-    if is_list && founders.iter().any(|founder| catalog.departure(founder.id).is_some()) {
-        voters
-    } else {
-        founders.to_vec()
-    }
+    let has_lost_founder = founders.iter().any(|founder| catalog.departure(founder.id).is_some());
+    if is_list && (has_lost_founder || voters.len() > founders.len()) { voters } else { founders.to_vec() }
 }

@@ -6,6 +6,7 @@ mod backups;
 mod join;
 mod nodes;
 mod replicas;
+mod replicate;
 mod storage;
 mod upgrade;
 mod verify;

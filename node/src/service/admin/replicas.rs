@@ -23,6 +23,8 @@ const PLANNED_MAX: usize = 1_000;
 pub struct Plan {
     /// The moves that are under way.
     pub moving: Vec<Move>,
+    /// The new replicas of a cluster that is being replicated.
+    pub copying: Vec<Move>,
     /// The moves that follow, as planned now; at most [`PLANNED_MAX`].
     pub planned: Vec<Move>,
     /// Whether the cluster rebalances: moves replicas from nodes with many to nodes with few.
@@ -59,6 +61,7 @@ pub(super) fn plan(catalog: &Catalog) -> Plan {
     let planned = catalog.planned_moves(false);
     Plan {
         moving: catalog.replica_moves().collect(),
+        copying: catalog.replica_copies(),
         planned: first(planned.moves),
         rebalancing: catalog.is_rebalancing() || catalog.is_spreading(),
         stuck: planned.stuck.map(|stuck| stuck.to_string()),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use braid_env::time::Instant;
 use braid_probe::{Bug, planted};
-use braid_stream::catalog::{Catalog, Node};
+use braid_stream::catalog::{Catalog, ClusterKeyName, Node};
 use braid_stream::ids::{GroupId, NodeId, StreamId};
 use braid_stream::name::StreamName;
 
@@ -90,6 +90,11 @@ impl Cluster {
     /// Reads this node's copy of the catalog, which counts as empty until it is open.
     pub fn in_catalog<R: Default>(&self, read: impl FnOnce(&Catalog) -> R) -> R {
         self.router.catalog().map(|catalog| catalog.state(read)).unwrap_or_default()
+    }
+
+    /// The cluster key for new keys and secrets, if the catalog names one.
+    pub fn active_cluster_key(&self) -> Option<ClusterKeyName> {
+        self.in_catalog(Catalog::active_cluster_key)
     }
 
     /// The catalog, with every change that was acknowledged before the call.

@@ -8,6 +8,7 @@ pub mod audit_log;
 pub mod autoscale;
 pub mod balancer;
 pub mod healing;
+pub mod key_rotation;
 pub mod migrations;
 pub mod retention;
 pub mod shard_moves;

@@ -43,8 +43,8 @@ impl Resources {
             if value.len() > SECRET_BYTES_MAX {
                 return Err(Error::invalid("secrets", format!("{name} has more than {SECRET_BYTES_MAX} bytes")));
             }
-            let encrypted = self.sealing.encrypt_secret(uid, name, value).ok_or_else(|| {
-                let why = "this node has no cluster_key, which encrypts secrets: see docs/operate/security.md";
+            let encrypted = self.sealing.encrypt_secret(uid, name, value, self.cluster.active_cluster_key()).ok_or_else(|| {
+                let why = "this node has no cluster_key, or lacks the active one, which encrypts secrets: see docs/operate/security.md";
                 Error::new(Reason::NotPossible, why)
             })?;
             Ok((name.clone(), encrypted))
@@ -73,10 +73,11 @@ impl Resources {
             let names = Vec::from_iter(kept.into_keys()).join(", ");
             return Err(Error::invalid("secrets", format!("this update names another server, so give {names} again")));
         }
+        let active = self.cluster.active_cluster_key();
         for (name, secret) in &mut kept {
-            // Moves it to the newest cluster key, so that an older one can be retired.
+            // Moves it to the active cluster key, so that an older one can be retired.
             let value = self.sealing.decrypt_secret(old.uid, name, secret);
-            if let Some(renewed) = value.and_then(|value| self.sealing.encrypt_secret(old.uid, name, &value)) {
+            if let Some(renewed) = value.and_then(|value| self.sealing.encrypt_secret(old.uid, name, &value, active)) {
                 *secret = renewed;
             }
         }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use braid_env::time::Instant;
 use braid_env::{time, watch};
 use braid_log::LogIndex;
-use braid_stream::catalog::{Catalog, Node};
+use braid_stream::catalog::{Catalog, ClusterKeyName, MissingClusterKey, Node};
 use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::moves::{Room, Rooms};
 use braid_stream::outage::GroupView;
@@ -167,6 +167,7 @@ impl Status {
             disk_stalled_for,
             client_address: self.client_advertise.clone(),
             level: self.membership.newest_level(),
+            cluster_keys: self.sealing.cluster_key_names(),
             details: Some(NodeDetails {
                 failed,
                 disk_reserve: self.space.reserve(),
@@ -189,12 +190,17 @@ impl Status {
 
     /// What this node can't use because it lacks a cluster key, in words.
     fn missing_cluster_key(&self) -> Option<String> {
-        let has = |name| self.sealing.has_cluster_key(name);
+        let mut missing = self.unusable_with(|name| self.sealing.has_cluster_key(name));
+        missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
+        (!missing.is_empty()).then(|| missing.to_string())
+    }
+
+    /// What in this node's replicas needs a cluster key for which `has` is false.
+    pub fn unusable_with(&self, has: impl Fn(ClusterKeyName) -> bool + Copy) -> MissingClusterKey {
         let now_ms = self.cluster.now_ms();
         let mut missing = self.cluster.in_catalog(|catalog| catalog.missing_cluster_key(has, now_ms));
-        missing.formerly_encrypted.clear(); // that warning would outlast their encrypted records
         missing.device_authorities = self.membership.groups().collect(|group| group.tables().missing_cluster_key(has));
-        (!missing.is_empty()).then(|| missing.to_string())
+        missing
     }
 
     /// The tables' budgets that are at least half used. The others are left out, because every client fetches a node's status when it connects.

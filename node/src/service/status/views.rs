@@ -85,7 +85,8 @@ fn view(catalog: &Catalog, report: &GroupReport, answers: &Answers, silent_ms: u
     let wanted: BTreeSet<NodeId> = catalog.placement().remove(&group).unwrap_or_default().into_iter().collect();
     let changing = !wanted.is_empty() && wanted != voters.iter().map(|voter| voter.node).collect();
     let under_way = catalog.move_of(group);
-    let moving = changing || under_way.is_some();
+    // During the change to three voters, the first one is still needed, although the leader already reports all three.
+    let moving = changing || under_way.is_some() || catalog.replication_source(group).is_some();
     if moving && !planted(Bug::JoiningNotCounted) {
         // The leader's report may be from before they got a vote: a node that does not answer keeps the question waiting.
         let joining: BTreeSet<NodeId> = wanted.into_iter().chain(under_way.map(|under_way| under_way.to)).collect();
@@ -161,6 +162,7 @@ mod tests {
             disk_stalled_for: None,
             client_address: String::new(),
             level: Level::FIRST,
+            cluster_keys: Vec::new(),
             details: None,
         };
         (NodeId(id), report)

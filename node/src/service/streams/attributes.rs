@@ -55,7 +55,7 @@ impl Streams {
         let at_ms = self.cluster.now_ms();
         let command = match change {
             AttributeChange::Encryption { key: Some(key_id) } => {
-                let (sealed, sealed_with) = self.sealing.new_key(stream)?;
+                let (sealed, sealed_with) = self.sealing.new_key(stream, self.cluster.active_cluster_key())?;
                 CatalogCommand::SealStream(SealStream { at_ms, stream, key_id, sealed, sealed_with })
             }
             change => CatalogCommand::ChangeAttributes(ChangeAttributes { at_ms, stream, change }),
