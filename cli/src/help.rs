@@ -23,7 +23,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Server Commands", &["dev", "node", "worker", "gateway", "console"]),
     (
         "Operator Commands",
-        &["doctor", "cluster", "safe-to-stop", "backup", "restore", "access", "audit", "debug", "bench"],
+        &["doctor", "cluster", "safe-to-stop", "backup", "restore", "storage", "access", "audit", "debug", "bench"],
     ),
     ("Shell Commands", &["completions", "man"]),
 ];

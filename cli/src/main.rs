@@ -28,7 +28,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use commands::{
     access, agent, audit, backup, bench, cluster, completions, console, consumer, dashboard, debug, delivery, dev,
     device, doctor, gateway, generate, get, group, job, kcl, man, members, node, put, query, reference, resource, rule,
-    scale, schema, shard, source, sql, stream, tail, thing, trigger, tunnel, worker,
+    scale, schema, shard, source, sql, storage, stream, tail, thing, trigger, tunnel, worker,
 };
 use connect::Endpoints;
 use exit::{Exit, Failure};
@@ -132,6 +132,8 @@ enum Command {
     #[command(subcommand)]
     Backup(backup::Command),
     Restore(Box<backup::Restore>),
+    #[command(subcommand)]
+    Storage(storage::Command),
     Bench(bench::Args),
     Completions(completions::Args),
     Man(man::Args),
@@ -248,6 +250,7 @@ async fn run(cli: Cli) -> Result<(), Failure> {
         Command::SafeToStop(args) => members::safe_to_stop(args, &endpoints, output).await,
         Command::Backup(command) => backup::run(command, &endpoints, output).await,
         Command::Restore(args) => backup::run_restore(*args, output).await,
+        Command::Storage(command) => storage::run(command, &endpoints, output).await,
         Command::Bench(args) => bench::run(args, &endpoints, output).await,
         Command::Completions(args) => completions::run(&args),
         Command::Man(args) => man::run::<Cli>(&args),

@@ -24,7 +24,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use crate::BackupError;
-use crate::objects::{GroupObjects, tier_of};
+use crate::objects::{GroupObjects, LostObject, Needed, tier_of, with_names};
 use crate::store::{Backup, GroupCopy, LogPart, Place, Start, Store, Writer, name_of};
 use crate::verify::has_compacted_records;
 
@@ -43,6 +43,8 @@ pub struct Created {
     pub backup: Backup,
     /// Bytes copied from the cluster. The rest was in the directory already.
     pub copied_bytes: u64,
+    /// The objects that the cluster has lost, wholly or in part. The backup lacks those records too.
+    pub lost: Vec<LostObject>,
 }
 
 /// Copies the cluster's streams to `store`. Then deletes all backups there but the newest `keep`, if given.
@@ -69,14 +71,17 @@ pub async fn create(
         )));
     }
     let mut copies = BTreeMap::from_iter(last.into_iter().flat_map(|last| last.groups).map(|copy| (copy.group, copy)));
+    let mut lost = Vec::new();
     for round in 1.. {
         let mut overtaken = None;
+        lost.clear();
         for (nth, (&group, end)) in cut.ends.iter().enumerate() {
             progress(nth + 1, cut.ends.len(), writer.written_bytes());
             let objects = GroupObjects::new(client, &cut.catalog.cluster_id, group)?;
             let copy = Copy { client, writer: &writer, backup: &name, group, end, objects, is_first_round: round == 1 };
-            if !copy.run(copies.entry(group.0).or_insert_with(|| GroupCopy::new(group.0))).await? {
-                overtaken = Some(group);
+            match copy.run(copies.entry(group.0).or_insert_with(|| GroupCopy::new(group.0))).await? {
+                Some(lost_here) => lost.extend(lost_here),
+                None => overtaken = Some(group),
             }
         }
         let Some(group) = overtaken else { break };
@@ -90,12 +95,13 @@ pub async fn create(
         }
     }
     let groups = cut.ends.keys().filter_map(|group| copies.remove(&group.0)).collect();
+    let lost = with_names(lost, &cut.catalog.state)?;
     let catalog = writer.whole(format!("{name}-catalog"), vec![cut.catalog.state]).await?;
     let backup = writer.complete(Backup::new(cut.catalog.cluster_id, taken_ms, catalog, groups)).await?;
     if let Some(keep) = keep {
         writer.keep(&backup, keep).await?;
     }
-    Ok(Created { backup, copied_bytes: writer.written_bytes() })
+    Ok(Created { backup, copied_bytes: writer.written_bytes(), lost })
 }
 
 /// A moment of the whole cluster.
@@ -186,13 +192,16 @@ struct Copy<'a> {
 }
 
 impl Copy<'_> {
-    /// Continues an earlier copy, if the cluster still has what follows it. Returns `false` if it needs a later cut.
-    async fn run(&self, copy: &mut GroupCopy) -> Result<bool, BackupError> {
+    /// Continues an earlier copy, if the cluster still has what follows it. Returns the lost objects, or `None` if it needs a later cut.
+    async fn run(&self, copy: &mut GroupCopy) -> Result<Option<Vec<Needed>>, BackupError> {
         let lacks_records = self.log(copy).await?;
         copy.keyed_end = Some(self.end.keyed_index).filter(|index| *index < self.end.index);
-        Ok(self.objects.copy(&self.end.tier, self.writer, self.backup, copy).await?
-            && copy.last().is_some_and(|last| last.index >= self.end.index)
-            && !(lacks_records && self.objects.tier().await?.last_eviction.is_some()))
+        let Some(lost) = self.objects.copy(&self.end.tier, self.writer, self.backup, copy).await? else {
+            return Ok(None);
+        };
+        let reaches_cut = copy.last().is_some_and(|last| last.index >= self.end.index);
+        let may_lack_objects = lacks_records && self.objects.tier().await?.last_eviction.is_some();
+        Ok((reaches_cut && !may_lack_objects).then_some(lost))
     }
 
     /// Returns whether it has skipped records that the cluster's log no longer has.

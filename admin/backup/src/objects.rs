@@ -3,18 +3,19 @@
 //! Invariant: an object counts as lost only if its group still lists it afterwards. It may have expired meanwhile.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
-use braid_client::{Client, GroupId, LogCopy};
-use braid_node::tier::digest::Contents;
+use braid_client::{Client, GroupId, LogCopy, Reason};
+use braid_node::tier::digest::{Contents, ERASED};
 use braid_node::tier::format::{ObjectIndex, decode_manifest};
 use braid_node::tier::tree::Tree;
-use braid_node::tier::{ObjectError, object_key};
+use braid_node::tier::{Absence, ObjectError, object_key};
+use braid_stream::tier::loss::LossKind;
 use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Tier, Watermarks};
 use braid_stream::{Catalog, ClusterId, StreamId, StreamName};
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::BackupError;
 use crate::store::{GroupCopy, Store, Writer};
@@ -27,11 +28,15 @@ type Errors = BTreeMap<ObjectId, ObjectError>;
 
 /// How much of an object is verified.
 #[derive(Copy, Clone, PartialEq, Eq)]
-enum Depth {
+pub(crate) enum Depth {
     Index,
-    /// Enough for a backup: an object with erased records may be the only copy of others.
-    Checksums,
     Records,
+}
+
+impl Depth {
+    pub fn new(is_deep: bool) -> Depth {
+        if is_deep { Depth::Records } else { Depth::Index }
+    }
 }
 
 /// The result of [`check_bucket`].
@@ -45,13 +50,26 @@ pub struct BucketCheck {
     pub orphans: Vec<String>,
 }
 
-/// An object that is missing or corrupt.
+/// An object that is missing, archived or corrupt.
+#[derive(Clone, Debug)]
 pub struct LostObject {
     pub stream: StreamName,
     pub key: String,
     pub error: ObjectError,
     /// Whether the nodes still have its records, and will upload them again.
     pub is_local: bool,
+    /// Whether an operator has accepted its loss.
+    pub is_accepted: bool,
+}
+
+/// An evicted object, or a lost manifest.
+pub(crate) struct Inspected {
+    pub file: Object,
+    /// Its own id, or those of the objects below the manifest.
+    pub ids: RangeInclusive<ObjectId>,
+    pub error: Option<ObjectError>,
+    /// What is lost of it, if anything.
+    pub loss: Option<LossKind>,
 }
 
 /// Checks each object's index or, if `is_deep`, all of its bytes.
@@ -59,17 +77,26 @@ pub async fn check_bucket(client: &Client, is_deep: bool) -> Result<BucketCheck,
     let copy = client.read_catalog().await?;
     let mut check = BucketCheck::default();
     let mut lost = Vec::new();
-    let depth = if is_deep { Depth::Records } else { Depth::Index };
+    let depth = Depth::new(is_deep);
     for &group in &copy.groups {
         let objects = GroupObjects::new(client, &copy.cluster_id, group)?;
         let errors = objects.check(depth, &mut check).await?;
         lost.extend(objects.still_needed(errors).await?);
     }
-    let catalog = Catalog::decode(&client.read_catalog().await?.state).map_err(too_new)?;
-    check.lost.extend(lost.into_iter().filter_map(|Needed { stream, key, error, is_local }| {
-        Some(LostObject { stream: catalog.stream_by_id(stream)?.name.clone(), key, error, is_local })
-    }));
+    check.lost = with_names(lost, &client.read_catalog().await?.state)?;
     Ok(check)
+}
+
+/// Leaves out the objects of deleted streams. `catalog` is encoded.
+pub(crate) fn with_names(lost: Vec<Needed>, catalog: &[u8]) -> Result<Vec<LostObject>, BackupError> {
+    if lost.is_empty() {
+        return Ok(Vec::new());
+    }
+    let catalog = Catalog::decode(catalog).map_err(too_new)?;
+    let with_name = |Needed { stream, key, error, is_local, is_accepted, .. }| {
+        Some(LostObject { stream: catalog.stream_by_id(stream)?.name.clone(), key, error, is_local, is_accepted })
+    };
+    Ok(lost.into_iter().filter_map(with_name).collect())
 }
 
 /// The evicted objects of all streams.
@@ -77,37 +104,51 @@ pub(crate) fn evicted(tier: &Tier) -> Listing {
     Listing { objects: tier.evicted_objects().copied().collect(), manifests: tier.live_manifests().copied().collect() }
 }
 
-/// The objects and manifests in and below `root`, by the manifests in a backup.
+/// The objects and manifests in and below `root`, by the manifests in a backup. Leaves out those that the cluster had lost.
 pub(crate) async fn files_in_backup(
     store: &Store,
     copy: &GroupCopy,
     root: Listing,
 ) -> Result<Vec<Object>, BackupError> {
-    let read = |manifest: Manifest| async move { store.listing(copy, &manifest).await.map(Ok) };
-    Ok(Tree::walk(root, read).await?.files)
+    let mut files = tree_in_backup(store, copy, root).await?;
+    files.retain(|file| !copy.lost.contains(&file.id.0));
+    Ok(files)
+}
+
+/// The same with the lost ones, but not with those below a lost manifest.
+pub(crate) async fn tree_in_backup(store: &Store, copy: &GroupCopy, root: Listing) -> Result<Vec<Object>, BackupError> {
+    let read = |manifest: Manifest| async move {
+        if copy.lost.contains(&manifest.file.id.0) {
+            return Ok(Ok(Listing::default()));
+        }
+        store.listing(copy, &manifest).await.map(Ok)
+    };
+    Ok(Tree::walk::<BackupError, _>(root, read).await?.files)
 }
 
 pub(crate) fn tier_of(log: &LogCopy) -> Result<Tier, BackupError> {
     Tier::decode(&log.objects).map_err(too_new)
 }
 
-fn too_new(error: impl std::fmt::Display) -> BackupError {
+pub(crate) fn too_new(error: impl std::fmt::Display) -> BackupError {
     BackupError::Refused(format!("this version can't read the cluster's state: {error}"))
 }
 
 /// A lost object that its group still lists.
-struct Needed {
+pub(crate) struct Needed {
+    id: ObjectId,
     stream: StreamId,
     key: String,
     error: ObjectError,
     is_local: bool,
+    is_accepted: bool,
 }
 
 /// One Raft group's objects.
 pub(crate) struct GroupObjects<'a> {
     client: &'a Client,
-    cluster: ClusterId,
-    group: GroupId,
+    pub cluster: ClusterId,
+    pub group: GroupId,
 }
 
 impl<'a> GroupObjects<'a> {
@@ -155,14 +196,15 @@ impl<'a> GroupObjects<'a> {
         Ok(errors)
     }
 
-    /// Makes `copy` have the evicted objects of `tier` and their manifests, and no others. Returns `false` if some have expired since.
+    /// Makes `copy` have the evicted objects of `tier` and their manifests, as far as they are readable. Returns the lost ones, and those
+    /// that were copied with erased records. Returns `None` if some have expired since.
     pub async fn copy(
         &self,
         tier: &Tier,
         writer: &Writer,
         backup: &str,
         copy: &mut GroupCopy,
-    ) -> Result<bool, BackupError> {
+    ) -> Result<Option<Vec<Needed>>, BackupError> {
         let earlier = &*copy;
         let read = |manifest: Manifest| async move {
             if earlier.objects.contains_key(&manifest.file.id.0) {
@@ -171,34 +213,63 @@ impl<'a> GroupObjects<'a> {
             self.listing(manifest).await
         };
         let Tree { files: mut wanted, lost } = Tree::walk(evicted(tier), read).await?;
-        // The objects below an expired manifest have expired too. The others are worth copying in this round.
-        let has_all_manifests = lost.is_empty();
-        self.refuse_if_needed(lost.into_iter().map(|(manifest, error)| (manifest.file.id, error)).collect()).await?;
-        copy.objects.retain(|id, _| wanted.binary_search_by_key(id, |file| file.id.0).is_ok());
+        // An earlier backup may have the last copy of the objects below a lost manifest.
+        let is_hidden = |id: &u64| lost.iter().any(|(manifest, _)| manifest.ids().contains(&ObjectId(*id)));
+        copy.objects.retain(|id, _| wanted.binary_search_by_key(id, |file| file.id.0).is_ok() || is_hidden(id));
         wanted.retain(|file| !copy.objects.contains_key(&file.id.0));
-        let mut reads = stream::iter(wanted).map(|object| self.read(object, Depth::Checksums)).buffered(AT_ONCE);
-        let mut errors = Errors::new();
-        while let Some(read) = reads.next().await {
-            match read? {
-                (Object { id, .. }, Ok(bytes)) => {
-                    let name = format!("{backup}-group-{}-{:012}.object", self.group, id.0);
-                    copy.objects.insert(id.0, writer.whole(name, vec![bytes]).await?);
-                }
-                (object, Err(error)) => drop(errors.insert(object.id, error)),
+        let mut errors = Errors::from_iter(lost.into_iter().map(|(manifest, error)| (manifest.file.id, error)));
+        let mut reads = stream::iter(wanted).map(|object| self.download(object)).buffered(AT_ONCE);
+        while let Some((object, bytes, error)) = reads.next().await.transpose()? {
+            errors.extend(error.map(|error| (object.id, error)));
+            if let Some(bytes) = bytes {
+                let name = format!("{backup}-group-{}-{:012}.object", self.group, object.id.0);
+                copy.objects.insert(object.id.0, writer.whole(name, vec![bytes]).await?);
             }
         }
-        let is_complete = has_all_manifests && errors.is_empty();
-        self.refuse_if_needed(errors).await?;
-        Ok(is_complete)
+        copy.lost = errors.keys().map(|id| id.0).filter(|id| !copy.objects.contains_key(id)).collect();
+        let needed = self.still_needed(errors).await?;
+        let needed_ids = BTreeSet::from_iter(needed.iter().map(|lost| lost.id.0));
+        Ok(copy.lost.is_subset(&needed_ids).then_some(needed))
     }
 
-    async fn refuse_if_needed(&self, errors: Errors) -> Result<(), BackupError> {
-        match self.still_needed(errors).await?.first() {
-            Some(Needed { error, .. }) => {
-                Err(BackupError::Refused(format!("{error}; see docs/operate/tiered-storage.md, \"A lost object\"")))
+    /// Returns the bytes of an object with erased records too: it may be the only copy of others.
+    async fn download(&self, object: Object) -> Result<(Object, Option<Bytes>, Option<ObjectError>), BackupError> {
+        let bytes = match self.read_range(object.id, 0..object.bytes).await? {
+            Ok(bytes) => bytes,
+            Err(absence) => {
+                return Ok((object, None, Some(ObjectError::absent(self.key(object.id), &object, absence))));
             }
-            None => Ok(()),
-        }
+        };
+        let Err(why) = Contents::verify(&object, &bytes, &Watermarks::default()) else {
+            return Ok((object, Some(bytes), None));
+        };
+        let has_checksums = why == ERASED && ObjectIndex::verify(&object, &bytes).is_ok();
+        Ok((object, has_checksums.then_some(bytes), Some(ObjectError::corrupt(self.key(object.id), &object, why))))
+    }
+
+    /// Reads the stream's evicted objects, and returns them in order. It reads all of those that are known to be partly lost.
+    pub async fn inspect(&self, tier: &Tier, stream: StreamId, depth: Depth) -> Result<Vec<Inspected>, BackupError> {
+        let tree = Tree::walk(tier.evicted_rows(stream).to_listing(), |manifest| self.listing(manifest)).await?;
+        let accepted = &tier.losses(stream);
+        let inspect = |file: Object| async move {
+            let mut error = self.read(file, Depth::Index).await?.1.err();
+            let mut loss = error.as_ref().map(|_| LossKind::Whole);
+            if error.is_none() && (depth == Depth::Records || accepted.kind_of(file.id).is_some()) {
+                error = self.read(file, Depth::Records).await?.1.err();
+                loss = error.as_ref().map(|_| LossKind::Partial);
+            }
+            Ok::<_, BackupError>(Inspected { file, ids: file.id..=file.id, error, loss })
+        };
+        let objects = Vec::from_iter(tree.files.into_iter().filter(|file| !file.is_manifest()));
+        let mut inspected: Vec<Inspected> = stream::iter(objects).map(inspect).buffered(AT_ONCE).try_collect().await?;
+        inspected.extend(tree.lost.into_iter().map(|(manifest, error)| Inspected {
+            file: manifest.file,
+            ids: manifest.first..=manifest.last,
+            error: Some(error),
+            loss: Some(LossKind::Whole),
+        }));
+        inspected.sort_unstable_by_key(|object| *object.ids.start());
+        Ok(inspected)
     }
 
     /// Leaves out the errors of the objects that the group no longer lists.
@@ -215,10 +286,21 @@ impl<'a> GroupObjects<'a> {
         };
         for (&stream, objects) in &tier.streams {
             let tree = Tree::walk(tier.rows(stream).to_listing(), read).await?;
-            for file in tree.files.iter().chain(tree.lost.iter().map(|(manifest, _)| &manifest.file)) {
+            let accepted = tier.losses(stream);
+            let files =
+                tree.files.iter().map(|file| (file, !file.is_manifest() && accepted.kind_of(file.id).is_some()));
+            let manifests = tree.lost.iter().map(|(manifest, _)| (&manifest.file, accepted.covers(manifest)));
+            for (file, is_accepted) in files.chain(manifests) {
                 let Some(error) = errors.get(&file.id) else { continue };
                 let is_local = !file.is_manifest() && file.id > objects.last_evicted;
-                needed.push(Needed { stream, key: self.key(file.id), error: error.clone(), is_local });
+                needed.push(Needed {
+                    id: file.id,
+                    stream,
+                    key: self.key(file.id),
+                    error: error.clone(),
+                    is_local,
+                    is_accepted,
+                });
             }
         }
         Ok(needed)
@@ -231,30 +313,39 @@ impl<'a> GroupObjects<'a> {
     }
 
     /// Reads and verifies all of the object, or its index.
-    async fn read(&self, object: Object, depth: Depth) -> Result<(Object, Result<Bytes, ObjectError>), BackupError> {
+    pub async fn read(
+        &self,
+        object: Object,
+        depth: Depth,
+    ) -> Result<(Object, Result<Bytes, ObjectError>), BackupError> {
         let range = if depth == Depth::Index { ObjectIndex::range(&object) } else { 0..object.bytes };
-        let Some(bytes) = self.read_range(object.id, range).await? else {
-            return Ok((object, Err(ObjectError::missing(self.key(object.id), &object))));
+        let bytes = match self.read_range(object.id, range).await? {
+            Ok(bytes) => bytes,
+            Err(absence) => return Ok((object, Err(ObjectError::absent(self.key(object.id), &object, absence)))),
         };
         let verified = match depth {
             Depth::Index => ObjectIndex::decode(&object, &bytes).map(drop),
-            Depth::Checksums => ObjectIndex::verify(&object, &bytes).map(drop),
             Depth::Records => Contents::verify(&object, &bytes, &Watermarks::default()).map(drop),
         };
         Ok((object, verified.map(|()| bytes).map_err(|why| ObjectError::corrupt(self.key(object.id), &object, why))))
     }
 
-    async fn read_range(&self, id: ObjectId, mut range: Range<u64>) -> Result<Option<Bytes>, BackupError> {
+    async fn read_range(&self, id: ObjectId, mut range: Range<u64>) -> Result<Result<Bytes, Absence>, BackupError> {
         let mut bytes = BytesMut::with_capacity((range.end - range.start) as usize);
         while !range.is_empty() {
-            let Some(piece) = self.client.read_object(self.group, id.0, range.clone()).await? else { return Ok(None) };
+            let piece = match self.client.read_object(self.group, id.0, range.clone()).await {
+                Ok(Some(piece)) => piece,
+                Ok(None) => return Ok(Err(Absence::Missing)),
+                Err(error) if error.reason() == Some(Reason::Damaged) => return Ok(Err(Absence::Archived)),
+                Err(error) => return Err(error.into()),
+            };
             if piece.is_empty() {
                 break;
             }
             range.start += piece.len() as u64;
             bytes.extend_from_slice(&piece);
         }
-        Ok(Some(bytes.freeze()))
+        Ok(Ok(bytes.freeze()))
     }
 
     async fn list(&self) -> Result<BTreeSet<ObjectId>, BackupError> {
@@ -268,7 +359,7 @@ impl<'a> GroupObjects<'a> {
         }
     }
 
-    fn key(&self, id: ObjectId) -> String {
+    pub fn key(&self, id: ObjectId) -> String {
         object_key(self.cluster, self.group, id)
     }
 }

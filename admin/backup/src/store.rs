@@ -42,6 +42,8 @@ const FORMAT: u32 = 1;
 const FORMAT_KEYED_END: u32 = 2;
 /// And with [`GroupCopy::objects`].
 const FORMAT_OBJECTS: u32 = 3;
+/// And with [`GroupCopy::lost`].
+const FORMAT_LOST: u32 = 4;
 const FILES: &str = "files";
 const LIST: &str = ".json";
 const NAME_FORMAT: &str = "%Y-%m-%dT%H%M%S%.3fZ";
@@ -74,6 +76,9 @@ pub struct GroupCopy {
     /// The evicted objects, by id.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub objects: BTreeMap<u64, Part>,
+    /// The evicted objects and manifests that the cluster had lost. The backup lacks them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost: BTreeSet<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -139,12 +144,20 @@ impl Backup {
 impl GroupCopy {
     /// Nothing is copied yet.
     pub(crate) fn new(group: u32) -> GroupCopy {
-        GroupCopy { group, start: None, logs: Vec::new(), keyed_end: None, objects: BTreeMap::new() }
+        GroupCopy {
+            group,
+            start: None,
+            logs: Vec::new(),
+            keyed_end: None,
+            objects: BTreeMap::new(),
+            lost: BTreeSet::new(),
+        }
     }
 
     /// The oldest format of a backup's list that can describe this copy.
     fn format(&self) -> u32 {
         match self.keyed_end {
+            _ if !self.lost.is_empty() => FORMAT_LOST,
             _ if !self.objects.is_empty() => FORMAT_OBJECTS,
             Some(_) => FORMAT_KEYED_END,
             None => FORMAT,
@@ -232,10 +245,10 @@ impl Store {
         let bytes = self.bucket.get(&file, WHOLE).await.map_err(in_file(&path))?;
         let damaged = |why: String| BackupError::Damaged { path: path.clone(), why };
         let sealed: Sealed = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
-        if !(FORMAT..=FORMAT_OBJECTS).contains(&sealed.backup.format) {
+        if !(FORMAT..=FORMAT_LOST).contains(&sealed.backup.format) {
             let format = sealed.backup.format;
             let why = format!(
-                "{}: format {format}; this version of Braid reads formats {FORMAT} to {FORMAT_OBJECTS}",
+                "{}: format {format}; this version of Braid reads formats {FORMAT} to {FORMAT_LOST}",
                 path.display()
             );
             return Err(BackupError::Refused(why));

@@ -17,7 +17,7 @@ use braid_stream::{Applied, BatchView, Catalog, Offset, ShardId, Stream};
 use bytes::Bytes;
 
 use crate::BackupError;
-use crate::objects::files_in_backup;
+use crate::objects::{files_in_backup, tree_in_backup};
 use crate::store::{Backup, GroupCopy, Store};
 
 /// What a backup contains.
@@ -29,6 +29,8 @@ pub struct Contents {
     pub bytes: u64,
     /// The streams with zeroes instead of readable records: a node had erased them, or they expired while the backup ran.
     pub erased: BTreeSet<StreamName>,
+    /// The streams with objects that the cluster had lost. The backup lacks their records.
+    pub lost: BTreeSet<StreamName>,
 }
 
 /// A shard in a backup.
@@ -54,14 +56,17 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
     let mut catalog = store.catalog(backup).await?;
     let mut groups = BTreeMap::new();
     let mut erased = BTreeSet::new();
+    let mut lost = BTreeSet::new();
     for copy in &backup.groups {
         let (group, erased_in_log) = replay(store, copy).await?;
         erased.extend(erased_in_log);
         erased.extend(verify_objects(store, copy, &group).await?);
+        lost.extend(streams_with_lost_objects(store, copy, &group).await?);
         groups.insert(GroupId(copy.group), group);
     }
     check(backup, &catalog, &groups)?;
-    let erased = erased.into_iter().filter_map(|stream| Some(catalog.stream_by_id(stream)?.name.clone())).collect();
+    let name = |stream| Some(catalog.stream_by_id(stream)?.name.clone());
+    let [erased, lost] = [erased, lost].map(|streams| streams.into_iter().filter_map(name).collect());
     let departed = groups.values().flat_map(Group::departed).map(|moved| &moved.shard);
     let states = BTreeMap::from_iter(
         departed.chain(groups.values().flat_map(Group::shards)).map(|shard| (shard.id, shard.state.clone())),
@@ -73,7 +78,25 @@ pub async fn verify(store: &Store, backup: &Backup) -> Result<Contents, BackupEr
         let stream = catalog.stream_by_id(shard.id.stream)?.name.clone();
         Some(ShardCopy { stream, shard: Shard { state: states.get(&shard.id)?.clone(), ..shard.clone() } })
     });
-    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes(), erased })
+    Ok(Contents { streams: catalog.streams().len(), shards: copies.collect(), bytes: backup.bytes(), erased, lost })
+}
+
+async fn streams_with_lost_objects(
+    store: &Store,
+    copy: &GroupCopy,
+    group: &Group,
+) -> Result<Vec<StreamId>, BackupError> {
+    let mut streams = Vec::new();
+    if copy.lost.is_empty() {
+        return Ok(streams);
+    }
+    for &stream in group.tier().streams.keys() {
+        let files = tree_in_backup(store, copy, group.tier().evicted_rows(stream).to_listing()).await?;
+        if files.iter().any(|file| copy.lost.contains(&file.id.0)) {
+            streams.push(stream);
+        }
+    }
+    Ok(streams)
 }
 
 /// Returns the streams with zeroed records in their evicted objects.

@@ -49,7 +49,7 @@ pub mod shard;
 pub mod source;
 pub mod sql;
 pub mod stop;
-mod storage;
+pub mod storage;
 pub mod stream;
 pub mod tail;
 pub mod thing;

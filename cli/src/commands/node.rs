@@ -57,6 +57,7 @@ pub struct Args {
 }
 
 /// The settings given as flags: their names and texts, passed on unchanged.
+#[derive(Default)]
 pub struct Settings(Vec<(&'static str, String)>);
 
 impl Settings {

@@ -251,7 +251,7 @@ fn records_or_report(event: Event, format: Format) -> Option<ShardRecords> {
 
 fn note_missed(batch: &ShardRecords, format: Format) {
     if batch.missed > 0 {
-        let lost = format!("{}: {} records were removed by retention before they were read", batch.shard, batch.missed);
+        let lost = format!("{}: {} records expired or were lost before they were read", batch.shard, batch.missed);
         note(format, &lost);
     }
 }

@@ -1,9 +1,20 @@
 //! Asks the user before something is deleted.
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 
 use super::terminal;
 use crate::exit::{Exit, Failure};
+
+/// For a step that gives records up. Unlike a script that deletes a stream, one that takes such a step must pass `--yes`.
+pub async fn confirm_loss(is_confirmed: bool, question: &str) -> Result<(), Failure> {
+    if is_confirmed {
+        return Ok(());
+    }
+    if io::stdin().is_terminal() && io::stderr().is_terminal() {
+        return confirm(question).await;
+    }
+    Err(Failure::new(Exit::Refused, "nothing was changed").hint(format!("{question}\nTo confirm, add --yes.")))
+}
 
 pub async fn confirm(question: &str) -> Result<(), Failure> {
     eprint!("{} [y/N] ", terminal::lines(question));

@@ -1,14 +1,14 @@
 //! Where records are stored: on the nodes' disks, or in the object store. All calls need feature level 12.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 use braid_proto::v1;
 use braid_stream::{GroupId, NodeId};
 use bytes::Bytes;
 
-use crate::caller::Repeat;
+use crate::caller::{Reason, Repeat};
 use crate::client::Client;
 use crate::error::{Error, ErrorKind};
 
@@ -18,6 +18,8 @@ use crate::error::{Error, ErrorKind};
 pub struct StorageStatus {
     /// Whether records move to an object store.
     pub is_tiered: bool,
+    /// Whether an operator has turned tiering off. `is_tiered` stays true until the last object is gone.
+    pub is_disabled: bool,
     /// By name.
     pub streams: Vec<StreamStorage>,
     /// The Raft groups whose leader did not respond.
@@ -64,6 +66,7 @@ impl Client {
         let (nodes, groups): (Vec<_>, Vec<_>) = response.faults.into_iter().partition(|fault| fault.node != 0);
         Ok(StorageStatus {
             is_tiered: response.tiered,
+            is_disabled: response.disabled,
             streams: response.streams.into_iter().map(stream_storage).collect(),
             silent_groups: response.silent_groups.into_iter().map(GroupId).collect(),
             node_errors: nodes.into_iter().map(|fault| (NodeId(fault.node), fault.message)).collect(),
@@ -90,12 +93,72 @@ impl Client {
     /// Cancel-safe.
     ///
     /// # Errors
-    /// The cluster or its object store is unavailable.
+    /// The cluster or its object store is unavailable. [`Reason::Damaged`]: the object is archived.
     pub async fn read_object(&self, group: GroupId, object: u64, range: Range<u64>) -> Result<Option<Bytes>, Error> {
         let request = v1::ReadObjectRequest { group: group.0, object, from_byte: range.start, to_byte: range.end };
         let call =
             self.caller.call(Repeat::Read, request, |mut node, request| async move { node.read_object(request).await });
-        Ok(call.await?.data)
+        let response = call.await?;
+        if response.archived {
+            let message = format!("object {object} of Raft group {group} is archived");
+            return Err(Error::refused(Reason::Damaged, message));
+        }
+        Ok(response.data)
+    }
+
+    /// Gives up the unreadable ones among these evicted objects of a stream, so that readers skip their records. Nothing is deleted.
+    /// `braid storage accept-loss` finds the ids.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// The cluster or its object store is unavailable. Refused: more than 32 objects, or a feature level below 17.
+    pub async fn accept_loss(&self, group: GroupId, stream_id: u32, objects: RangeInclusive<u64>) -> Result<(), Error> {
+        self.set_losses(group, stream_id, objects, false).await
+    }
+
+    /// Undoes [`accept_loss`](Client::accept_loss): readers try these objects again.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// Unavailable. Refused: a feature level below 17.
+    pub async fn withdraw_loss(
+        &self,
+        group: GroupId,
+        stream_id: u32,
+        objects: RangeInclusive<u64>,
+    ) -> Result<(), Error> {
+        self.set_losses(group, stream_id, objects, true).await
+    }
+
+    async fn set_losses(
+        &self,
+        group: GroupId,
+        stream_id: u32,
+        objects: RangeInclusive<u64>,
+        withdraw: bool,
+    ) -> Result<(), Error> {
+        let (first_object, last_object) = objects.into_inner();
+        let request = v1::AcceptLossRequest { group: group.0, stream_id, first_object, last_object, withdraw };
+        let call = self
+            .caller
+            .call(Repeat::Idempotent, request, |mut node, request| async move { node.accept_loss(request).await });
+        call.await.map(drop)
+    }
+
+    /// Turns tiered storage off, or on again. While it is off, nothing is uploaded or evicted. The objects stay until they expire.
+    ///
+    /// Not cancel-safe: if it is dropped, the change may still be made.
+    ///
+    /// # Errors
+    /// Unavailable. Refused: a feature level below 17.
+    pub async fn set_tiering(&self, is_enabled: bool) -> Result<(), Error> {
+        let request = v1::ConfigureTieringRequest { disabled: !is_enabled };
+        let call = self.caller.call(Repeat::Idempotent, request, |mut node, request| async move {
+            node.configure_tiering(request).await
+        });
+        call.await.map(drop)
     }
 
     /// Returns the ids of a Raft group's next objects in the bucket, ascending; none at the end.

@@ -345,6 +345,8 @@ impl Braid for FakeNode {
         set_deletion_protection SetDeletionProtectionRequest SetDeletionProtectionResponse;
         read_object ReadObjectRequest ReadObjectResponse;
         list_objects ListObjectsRequest ListObjectsResponse;
+        accept_loss AcceptLossRequest AcceptLossResponse;
+        configure_tiering ConfigureTieringRequest ConfigureTieringResponse;
         verify_replicas VerifyReplicasRequest VerifyReplicasResponse;
         describe_storage DescribeStorageRequest DescribeStorageResponse;
         describe_stream_storage DescribeStreamStorageRequest DescribeStreamStorageResponse;

@@ -23,6 +23,9 @@ pub use directory::Directory;
 /// The range that covers any object.
 pub const WHOLE: Range<u64> = 0..u64::MAX;
 
+/// The kind of error for an object that the store has moved to an archive. Only its operator can bring it back.
+pub const ARCHIVED: io::ErrorKind = io::ErrorKind::NotSeekable;
+
 /// What a put does if its key is taken.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum IfExists {
@@ -43,7 +46,7 @@ pub trait Bucket: Send + Sync {
         self.put(key, content, if_exists).await
     }
 
-    /// Returns the part of `range` that the object has. Fails with `NotFound` if there is no such object.
+    /// Returns the part of `range` that the object has. Fails with `NotFound` if there is no such object, or with [`ARCHIVED`].
     async fn get(&self, key: &str, range: Range<u64>) -> io::Result<Bytes>;
 
     async fn exists(&self, key: &str) -> io::Result<bool>;
@@ -54,6 +57,9 @@ pub trait Bucket: Send + Sync {
 
     /// Like [`Bucket::list`], but returns only some of the next names after `after`, and none at the end.
     async fn list_page(&self, folder: &str, after: &str) -> io::Result<Vec<String>>;
+
+    /// Returns, in order, the names of the folders directly in `folder`. S3 has a folder only while it has an object.
+    async fn list_folders(&self, folder: &str) -> io::Result<Vec<String>>;
 
     /// Moves an object, and creates its new folder if necessary. `to` appears whole, and no later than `from` disappears.
     /// Returns `false` if there is no `from`.

@@ -238,6 +238,7 @@ marks! {
     ObjectCommitted "tier.committed" Reachable "an object is committed";
     ObjectVouched "tier.vouched" Reachable "a follower has the same records as an object";
     ObjectEvicted "tier.evicted" Reachable "an object's records may leave the log";
+    LossSkipped "tier.loss_skipped" Reachable "a read begins after records whose loss is accepted";
     ObjectReverted "tier.reverted" Reachable "an object is lost while its records are still in the log";
     CacheCounted "tier.cache_counted" Always "the cache of objects counts all of its entries, and keeps to its capacity";
     ObjectRead "tier.read" Reachable "a reader gets records from an object";

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use braid_env::bucket::{Bucket, IfExists, WHOLE, found};
 use bytes::Bytes;
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::{ObjectStore, ObjectStoreExt, PutMode};
+use object_store::{ListResult, ObjectStore, ObjectStoreExt, PutMode};
 
 use crate::{S3, explain};
 
@@ -64,6 +64,16 @@ impl Bucket for S3 {
         Ok(Vec::new())
     }
 
+    async fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        let mut listing = Listing::new(self, folder, "", "");
+        let mut names = Vec::new();
+        while let Some(page) = listing.next_result().await? {
+            names.extend(page.common_prefixes.iter().filter_map(|path| path.filename()).map(String::from));
+        }
+        names.sort_unstable();
+        Ok(names)
+    }
+
     async fn rename(&self, from: &str, to: &str) -> io::Result<bool> {
         if let Err(error) = self.client.copy(&self.key(from)?, &self.key(to)?).await {
             // Servers differ in their error for a missing source.
@@ -99,6 +109,12 @@ impl<'a> Listing<'a> {
     }
 
     async fn next_page(&mut self) -> io::Result<Option<Vec<String>>> {
+        let Some(page) = self.next_result().await? else { return Ok(None) };
+        let names = page.objects.iter().filter_map(|object| object.location.as_ref().strip_prefix(&self.folder));
+        Ok(Some(names.filter(|name| *name > self.after).map(String::from).collect()))
+    }
+
+    async fn next_result(&mut self) -> io::Result<Option<ListResult>> {
         let Some(options) = self.next.take() else { return Ok(None) };
         let prefix = format!("{}{}", self.folder, self.prefix);
         let prefix = (!prefix.is_empty()).then_some(prefix.as_str());
@@ -106,7 +122,6 @@ impl<'a> Listing<'a> {
         if page.page_token.as_ref().is_some_and(|token| !token.is_empty()) {
             self.next = Some(PaginatedListOptions { page_token: page.page_token, ..options });
         }
-        let names = page.result.objects.iter().filter_map(|object| object.location.as_ref().strip_prefix(&self.folder));
-        Ok(Some(names.filter(|name| *name > self.after).map(String::from).collect()))
+        Ok(Some(page.result))
     }
 }

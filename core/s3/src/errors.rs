@@ -6,9 +6,11 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-/// Returns the root cause on one line. Its kind is `NotFound`, `AlreadyExists` or `Other`.
+use braid_env::bucket::ARCHIVED;
+
+/// Returns the root cause on one line. Its kind is `NotFound`, `AlreadyExists`, [`ARCHIVED`] or `Other`.
 pub fn explain(error: object_store::Error) -> io::Error {
-    let kind = match error {
+    let mut kind = match error {
         object_store::Error::NotFound { .. } => ErrorKind::NotFound,
         object_store::Error::AlreadyExists { .. } => ErrorKind::AlreadyExists,
         _ => ErrorKind::Other,
@@ -17,6 +19,9 @@ pub fn explain(error: object_store::Error) -> io::Error {
     let cause = causes.last().expect("begins with the error").to_string();
     let text = if let Some((_, rest)) = cause.split_once("<Code>") {
         let code = rest.split(|next: char| !next.is_alphanumeric() && next != '.').next().unwrap_or_default();
+        if code == "InvalidObjectState" {
+            kind = ARCHIVED;
+        }
         format!("{} ({code:.64})", meaning(code))
     } else if cause.ends_with("UnknownIssuer") {
         "no trusted CA has issued the server's certificate: check the setting for the CA file (UnknownIssuer)".into()
@@ -31,6 +36,7 @@ fn meaning(code: &str) -> &'static str {
     match code {
         "NoSuchBucket" => "the bucket does not exist",
         "NoSuchKey" => "the object does not exist",
+        "InvalidObjectState" => "the object is archived",
         "PreconditionFailed" => "the object exists already",
         "InvalidAccessKeyId" => "the server does not know the access key",
         "SignatureDoesNotMatch" => "the secret key is wrong",

@@ -87,7 +87,7 @@ pub use safeguards::{LastBackup, SafeguardChange};
 pub use scaling::{Progress, Scaling};
 pub use shard_moves::{Hop, HopOrders, Hops, PendingMoves, ShardMoves};
 use storage::Storage;
-pub use storage::StorageChange;
+pub use storage::{Claim, StorageChange};
 pub use stream::{Stream, StreamMode, StreamShard, StreamStatus};
 pub use stream_keys::StreamKey;
 use stream_keys::StreamKeys;

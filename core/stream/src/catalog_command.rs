@@ -492,7 +492,7 @@ impl CatalogCommand {
             CatalogCommand::ChangeTopology(TopologyChange::Homes(_)) => Level::SLOTS,
             CatalogCommand::ChangeTopology(_) => Level::EXTENTS,
             CatalogCommand::AdvanceProcedure(_) => Level::OPERATIONS,
-            CatalogCommand::ChangeStorage(_) => Level::TIERS,
+            CatalogCommand::ChangeStorage(change) => change.level(),
             CatalogCommand::ChangeDocument(_) => Level::DOCUMENTS,
             CatalogCommand::ChangeResource(resource) => match resource.change {
                 ResourceChange::Create(_)
@@ -521,7 +521,9 @@ impl CatalogCommand {
             CatalogCommand::ChangeDocument(change) => change.at_ms = at_ms,
             CatalogCommand::ChangeStorage(StorageChange::CreateStream { create, .. }) => create.create.at_ms = at_ms,
             CatalogCommand::ChangeStorage(
-                StorageChange::UpdateStream { .. } | StorageChange::RaiseRetentionCeiling { .. },
+                StorageChange::UpdateStream { .. }
+                | StorageChange::RaiseRetentionCeiling { .. }
+                | StorageChange::SetDisabled(_),
             )
             | CatalogCommand::DeleteStream(_)
             | CatalogCommand::ChangeSafeguards(SafeguardChange::SetDeletionProtection { .. })
@@ -544,7 +546,9 @@ impl CatalogCommand {
             | CatalogCommand::SetQuota(_) => {}
             CatalogCommand::Init(_)
             | CatalogCommand::SetPacking(_)
-            | CatalogCommand::ChangeStorage(StorageChange::EnableTiering)
+            | CatalogCommand::ChangeStorage(
+                StorageChange::EnableTiering | StorageChange::Claim(_) | StorageChange::EndTiering { .. },
+            )
             | CatalogCommand::ChangeTopology(_)
             | CatalogCommand::AdvanceProcedure(_)
             | CatalogCommand::PutNode(_)

@@ -42,6 +42,7 @@
 //! | 17 | a restore skips the ids of the shards that were opened after the backup |
 //! | 17 | streams that are protected from deletion; the time of the last backup |
 //! | 17 | a cluster with one copy is replicated; the catalog names the active cluster key, and streams' keys move to it |
+//! | 17 | a cluster claims its objects, and can leave its object store; readers skip the objects whose loss is accepted |
 
 use std::fmt;
 

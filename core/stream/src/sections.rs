@@ -9,6 +9,7 @@
 //! Not here: the list of sections (`catalog/checkpoint.rs`, `group/checkpoint.rs`).
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -35,12 +36,12 @@ pub(crate) struct Sections<'a>(BTreeMap<u8, &'a [u8]>);
 
 impl<'a> Sections<'a> {
     /// Splits `bytes` into sections. `known` are the tags that this version can read.
-    pub(crate) fn split(bytes: &'a [u8], known: impl Iterator<Item = u8> + Clone) -> Result<Sections<'a>, DecodeError> {
+    pub(crate) fn split(bytes: &'a [u8], known: RangeInclusive<u8>) -> Result<Sections<'a>, DecodeError> {
         let malformed = DecodeError::Malformed { bytes: bytes.len() };
         let (mut found, mut rest) = (BTreeMap::new(), bytes);
         while !rest.is_empty() {
             let Some((&[tag, version, a, b, c, d], after)) = rest.split_first_chunk() else { return Err(malformed) };
-            if known.clone().all(|known| known != tag) || version != SECTION_VERSION {
+            if !known.contains(&tag) || version != SECTION_VERSION {
                 return Err(DecodeError::UnknownSection { found: tag });
             }
             let length = u32::from_le_bytes([a, b, c, d]) as usize;

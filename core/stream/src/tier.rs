@@ -11,6 +11,7 @@
 //!
 //! Not here: what the commands do (`group/tiering.rs`), and the objects' format (`node/src/tier/`).
 
+pub mod loss;
 pub mod manifest;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use crate::command::ShardTrim;
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::level::Level;
 use crate::versioned::{self, DecodeError};
+use loss::{LOSSES_MAX, Loss, LossTable, Losses};
 use manifest::{Listing, Manifest, Manifests, Rows};
 
 /// Unique within a data group. A stream's ids ascend with its records.
@@ -104,6 +106,9 @@ pub struct Tier {
     /// Stored in a section of its own.
     #[serde(skip)]
     pub manifests: Manifests,
+    /// Stored in a section of its own.
+    #[serde(skip)]
+    pub losses: LossTable,
 }
 
 impl Tier {
@@ -123,6 +128,11 @@ impl Tier {
     /// None of the stream's evicted records arrived after this time.
     pub fn evicted_ms(&self, stream: StreamId) -> Option<u64> {
         self.stream(stream).evicted_objects().last().map(|object| object.last_ms)
+    }
+
+    /// The stream's accepted losses.
+    pub fn losses(&self, stream: StreamId) -> Losses {
+        self.losses.get(&stream).cloned().unwrap_or_default()
     }
 
     /// The stream's committed objects.
@@ -159,9 +169,11 @@ impl Tier {
         self.objects().chain(manifests).map(|object| object.id).chain(unfolded).chain(pending)
     }
 
-    /// Manifests are appended if there are any. A release that does not know them then refuses the bytes, and can't miss an object.
+    /// Manifests and losses are appended if there are any. A release that does not know them then refuses the bytes, and can't miss an object.
     pub fn encode(&self) -> Vec<u8> {
-        if self.manifests == Manifests::default() {
+        if !self.losses.is_empty() {
+            versioned::encode(&[], &(self, &self.manifests, &self.losses))
+        } else if self.manifests == Manifests::default() {
             versioned::encode(&[], self)
         } else {
             versioned::encode(&[], &(self, &self.manifests))
@@ -173,13 +185,13 @@ impl Tier {
         if bytes.is_empty() {
             return Ok(Tier::default());
         }
-        match versioned::decode_body(bytes) {
-            Err(DecodeError::TrailingBytes { .. }) => {
-                let (tier, manifests) = versioned::decode_body(bytes)?;
-                Ok(Tier { manifests, ..tier })
-            }
-            without_manifests => without_manifests,
+        if let Ok((tier, manifests, losses)) = versioned::decode_body(bytes) {
+            return Ok(Tier { manifests, losses, ..tier });
         }
+        if let Ok((tier, manifests)) = versioned::decode_body(bytes) {
+            return Ok(Tier { manifests, ..tier });
+        }
+        versioned::decode_body(bytes)
     }
 }
 
@@ -208,6 +220,8 @@ pub enum TierCommand {
     Unfold { stream: StreamId, manifest: ObjectId, listing: Listing },
     /// Turns a released manifest and its objects into garbage. Without a listing, it is lost, and a sweep finds its objects.
     UnfoldReleased { manifest: ObjectId, listing: Option<Listing> },
+    /// Replaces the accepted losses among the stream's evicted objects from `first` to `last`.
+    SetLosses { stream: StreamId, first: ObjectId, last: ObjectId, losses: Vec<Loss> },
 }
 
 impl TierCommand {
@@ -224,6 +238,7 @@ impl TierCommand {
             TierCommand::Fold { .. } | TierCommand::Unfold { .. } | TierCommand::UnfoldReleased { .. } => {
                 Level::MANIFESTS
             }
+            TierCommand::SetLosses { .. } => Level::OPERATIONS,
         }
     }
 }
@@ -244,4 +259,6 @@ pub enum TierRefused {
     Stale,
     #[error("the object has readable records")]
     Readable,
+    #[error("a Raft group may have {LOSSES_MAX} runs of lost objects: repair some, or shorten the retention")]
+    TooManyLosses,
 }

@@ -84,6 +84,7 @@ const DESCRIBE: &str = "braid:DescribeAttributes";
 /// All operations, by id.
 #[rustfmt::skip] // one line per operation
 pub const OPERATIONS: &[Operation] = &[
+    logged("braid:AcceptLoss", Cluster).for_operators().since(Level::OPERATIONS),
     logged("braid:AcceptTime", Cluster).for_operators(),
     quiet("braid:AppendSlices", Stream).needs("kinesis:PutRecords"),
     logged("braid:ChangeAccess", Cluster),
@@ -94,6 +95,7 @@ pub const OPERATIONS: &[Operation] = &[
     quiet("braid:ClusterStatus", Cluster).for_operators(),
     quiet("braid:CommitLease", Stream).needs("kinesis:GetRecords"),
     logged("braid:ConfigureBalancer", Cluster).for_operators().since(Level::EXTENTS),
+    logged("braid:ConfigureTiering", Cluster).for_operators().since(Level::OPERATIONS),
     quiet("braid:ConsumerGroupHeartbeat", Stream).needs("kinesis:GetRecords"),
     logged("braid:CreateQuery", Resource("query")).since(Level::RESOURCES),
     per_kind("braid:CreateResource"),

@@ -22,6 +22,7 @@ use crate::maintenance::{slow_disk, trim};
 use crate::peer::{Health, Links, probe_peers};
 use crate::replication::{CatalogHandle, Groups};
 use crate::service::{Round, Service};
+use crate::tier::claim;
 use crate::tier::leader::{ROUND, TierLeader};
 
 /// Jobs that follow from the catalog run when it changes, and at least this often.
@@ -203,6 +204,8 @@ fn tiering(context: &Context) -> Vec<Job<'_>> {
     let trims = context.trims();
     vec![
         Job::new("turn tiering on", CatalogLeader, Every(ROUND), |_| tiering.enable_tiering()),
+        Job::new("watch the claim to the objects", EveryNode, Every(ROUND), |_| tiering.watch_claim(catalog)),
+        Job::new("renew the claim to the objects", CatalogLeader, Every(claim::period(trims)), |_| tiering.renew_claim(catalog)),
         Job::new("upload records", GroupLeader, Every(ROUND), |group| tiering.upload_objects(GroupId(group))),
         Job::new("evict uploaded records", GroupLeader, Every(ROUND), |group| tiering.evict_objects(GroupId(group))),
         Job::new("ask leaders for disk space", EveryReplica, Every(ROUND), |group| tiering.ask_for_space(GroupId(group))),

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{GroupStorage, ReaderPlace};
 use crate::read::former::{FormerReply, FormerRequest};
+use crate::tier::loss::LossRequest;
 
 /// Each may be repeated. The order of the variants is the format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -27,6 +28,10 @@ pub enum ExtentCall {
     Storage(Option<StreamId>),
     /// The caller's disk runs short.
     ShortOfSpace,
+    /// From feature level 17 on, like the next one.
+    SetLosses(LossRequest),
+    /// Succeeds if the leader knows that tiering is turned off, and the group has no objects.
+    HasLeftBucket,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

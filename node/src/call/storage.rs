@@ -18,6 +18,8 @@ pub struct GroupStorage {
 #[derive(Clone, Debug, Default)]
 pub struct StorageView {
     pub is_tiered: bool,
+    /// An operator has turned tiering off.
+    pub is_disabled: bool,
     pub streams: BTreeMap<StreamName, StreamUsage>,
     /// The groups whose part is missing from `streams`.
     pub silent_groups: Vec<GroupId>,

@@ -189,6 +189,8 @@ calls! {
     record_backup(RecordBackupRequest) -> v1::RecordBackupResponse = cluster::record_backup;
     read_object(ReadObjectRequest) -> v1::ReadObjectResponse = storage::read_object;
     list_objects(ListObjectsRequest) -> v1::ListObjectsResponse = storage::list_objects;
+    accept_loss(AcceptLossRequest) -> v1::AcceptLossResponse = storage::accept_loss;
+    configure_tiering(ConfigureTieringRequest) -> v1::ConfigureTieringResponse = storage::configure_tiering;
     verify_replicas(VerifyReplicasRequest) -> v1::VerifyReplicasResponse = verify::verify_replicas;
     describe_storage(DescribeStorageRequest) -> v1::DescribeStorageResponse = storage::describe;
     describe_stream_storage(DescribeStreamStorageRequest) -> v1::DescribeStreamStorageResponse = storage::describe_stream;

@@ -93,11 +93,13 @@ on_a_stream! {
 }
 
 on_the_cluster! {
+    AcceptLossRequest(group stream_id first_object last_object withdraw)
     AcceptTimeRequest(node_id)
     ClusterStatusRequest()
     DebugNodeRequest()
     DescribeAccessRequest()
     ConfigureBalancerRequest(automatic maintenance_ms)
+    ConfigureTieringRequest(disabled)
     DescribeBalancerRequest(rebalance)
     DescribeKeyedStateRequest()
     DescribeNodeKeysRequest()

@@ -2,12 +2,13 @@
 
 use braid_proto::v1;
 use braid_stream::tier::ObjectId;
-use braid_stream::{GroupId, StreamName};
+use braid_stream::{GroupId, StreamId, StreamName};
 
 use super::streams::stream_name;
 use crate::call::{Call, Error};
 use crate::service::Service;
-use crate::tier::StreamUsage;
+use crate::tier::loss::LossRequest;
+use crate::tier::{Absence, StreamUsage};
 
 pub async fn describe(
     service: &Service,
@@ -22,6 +23,7 @@ pub async fn describe(
         view.group_errors.into_iter().map(|(group, message)| v1::StorageFault { node: 0, group: group.0, message });
     Ok(v1::DescribeStorageResponse {
         tiered: view.is_tiered,
+        disabled: view.is_disabled,
         streams: view.streams.iter().map(|(name, usage)| to_usage(name, *usage, is_complete)).collect(),
         silent_groups: view.silent_groups.iter().map(|group| group.0).collect(),
         faults: nodes.chain(groups).collect(),
@@ -45,9 +47,32 @@ pub async fn read_object(
     message: v1::ReadObjectRequest,
 ) -> Result<v1::ReadObjectResponse, Error> {
     let (group, object) = (GroupId(message.group), ObjectId(message.object));
-    Ok(v1::ReadObjectResponse {
-        data: service.admin.read_object(call, group, object, message.from_byte..message.to_byte).await?,
-    })
+    let found = service.admin.read_object(call, group, object, message.from_byte..message.to_byte).await?;
+    Ok(v1::ReadObjectResponse { archived: found == Err(Absence::Archived), data: found.ok() })
+}
+
+pub async fn configure_tiering(
+    service: &Service,
+    call: &Call,
+    message: v1::ConfigureTieringRequest,
+) -> Result<v1::ConfigureTieringResponse, Error> {
+    service.admin.configure_tiering(call, !message.disabled).await?;
+    Ok(v1::ConfigureTieringResponse {})
+}
+
+pub async fn accept_loss(
+    service: &Service,
+    call: &Call,
+    message: v1::AcceptLossRequest,
+) -> Result<v1::AcceptLossResponse, Error> {
+    let request = LossRequest {
+        stream: StreamId(message.stream_id),
+        first: ObjectId(message.first_object),
+        last: ObjectId(message.last_object),
+        is_withdrawal: message.withdraw,
+    };
+    service.admin.set_losses(call, GroupId(message.group), request).await?;
+    Ok(v1::AcceptLossResponse {})
 }
 
 pub async fn list_objects(

@@ -17,7 +17,7 @@ use crate::index::IndexEntry;
 use crate::tier::ObjectError;
 use crate::tier::digest::{ERASED, is_zeroed};
 use crate::tier::format::Span;
-use crate::tier::lookup::{ColdShard, Precision};
+use crate::tier::lookup::{ColdShard, Lookup, Precision};
 
 /// Less than a shard's home waits for a former one, and than a subscription may be silent.
 const WAIT: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ impl GroupReader {
         while gathered.next < end && !gathered.full() {
             let deadline = if gathered.records.is_empty() { Instant::now() + WAIT } else { gathered.until };
             match within(deadline, self.take_block(&cold, extent, gathered)).await {
-                Ok(block) if gathered.next == block.end => cold.read_ahead(block.end..end),
+                Ok(Some(block)) if gathered.next == block.end => cold.read_ahead(block.end..end),
                 Ok(_) => {}
                 // The next read meets the error again.
                 Err(_) if !gathered.records.is_empty() => gathered.full = true,
@@ -40,17 +40,31 @@ impl GroupReader {
         Ok(())
     }
 
+    /// Returns `None` if it has met an accepted loss instead.
     async fn take_block(
         &self,
         cold: &ColdShard,
         extent: &Extent,
         gathered: &mut Gathered<'_>,
-    ) -> Result<Span, ReadError> {
+    ) -> Result<Option<Span>, ReadError> {
         let (shard, next) = (extent.shard.id, gathered.next);
-        let block = cold.find_offset(next).await?.filter(|block| block.span().first <= next);
-        let block = block.ok_or_else(|| self.gap(extent, next))?;
+        let block = match cold.look_up(next).await? {
+            Lookup::Found(Some(block)) if block.span().first <= next => block,
+            Lookup::Found(_) => return Err(self.gap(extent, next)),
+            Lookup::GivenUp { end } => {
+                gathered.skip_to(end.min(extent.shard.next));
+                return Ok(None);
+            }
+        };
         let object = block.object;
-        let (span, frame) = (block.span(), cold.load(block).await?);
+        let span = block.span();
+        let frame = match cold.load(block).await {
+            Err(error) if cold.is_given_up(&error) => {
+                gathered.skip_to(span.end.min(extent.shard.next));
+                return Ok(None);
+            }
+            frame => frame?,
+        };
         reachable!(Mark::ObjectRead);
         let skipped = frame.spans.partition_point(|slice| slice.end <= next);
         for (slice, bytes) in frame.spans[skipped..].iter().zip(&frame.slices[skipped..]) {
@@ -63,12 +77,16 @@ impl GroupReader {
                 // Every replica would read the same object, so this one is not to blame.
                 Err(ReadError::Damaged { .. }) => {
                     let corruption = if is_zeroed(bytes) { ERASED } else { "its records can't be decoded" };
-                    return Err(cold.folder.found_corrupt(&object, corruption).into());
+                    let error = cold.folder.found_corrupt(&object, corruption);
+                    if !cold.is_given_up(&error) {
+                        return Err(error.into());
+                    }
+                    gathered.skip_to(slice.end);
                 }
                 taken => taken?,
             }
         }
-        Ok(span)
+        Ok(Some(span))
     }
 
     /// This group's first slice of the shard with a record at or after `position`, in an object or in the log.
@@ -111,8 +129,9 @@ impl GroupReader {
 
     fn cold(&self, shard: ShardId) -> Result<ColdShard, ObjectError> {
         let tiering = self.tiering.clone().ok_or_else(ObjectError::not_configured)?;
+        let losses = self.group.state(|state| state.tier().losses(shard.stream));
         Ok(ColdShard {
-            folder: tiering.folder(&self.catalog, self.group.id()),
+            folder: tiering.folder(&self.catalog, self.group.id()).accepting(losses),
             tiering,
             group: self.group.clone(),
             shard,

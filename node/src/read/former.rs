@@ -50,6 +50,8 @@ pub enum FormerReply {
     Located(Vec<Option<Located>>),
     /// Runs of encoded records, each with its arrival time.
     Read(Vec<(u64, Vec<u8>)>),
+    /// The records up to this offset are lost, and that is accepted. From feature level 17 on.
+    GivenUp(Offset),
 }
 
 /// A slice's first offset and arrival time.
@@ -153,6 +155,10 @@ impl GroupReader {
         };
         let runs = match (self.ask_former)(sealed.group, request).await? {
             FormerReply::Read(runs) if !runs.is_empty() => runs,
+            FormerReply::GivenUp(end) if gathered.next < end && end <= sealed.end => {
+                gathered.skip_to(end);
+                return Ok(());
+            }
             _ => return Err(unreadable(sealed.group)),
         };
         for (time_ms, encoded) in runs {
@@ -172,8 +178,7 @@ impl GroupReader {
     pub async fn serve_home(&self, request: &FormerRequest, memory: &Part) -> Result<FormerReply, ReadError> {
         match *request {
             FormerRequest::Locate(ref positions) => {
-                let found =
-                    positions.iter().map(|&(shard, position)| self.locate_here(shard, position, Precision::Slice));
+                let found = positions.iter().map(|&(shard, position)| self.locate_for_home(shard, position));
                 try_join_all(found).await.map(FormerReply::Located)
             }
             FormerRequest::Estimate(ref positions) => Ok(FormerReply::Located(self.estimate_here(positions).await)),
@@ -181,9 +186,24 @@ impl GroupReader {
                 let budget = Budget { time, ..Budget::of(records, bytes.min(PAGE_BYTES), memory) };
                 let extent = || self.stored_extent(shard, from, end);
                 let chunk = self.read_with(extent, from, budget, &mut Lookahead::default()).await?;
+                let first = Offset(chunk.next.0 - chunk.records.len() as u64);
+                if first > from {
+                    return Ok(FormerReply::GivenUp(first));
+                }
                 Ok(FormerReply::Read(chunk.records.runs().iter().map(|run| (run.arrival_ms, run.encode())).collect()))
             }
         }
+    }
+
+    /// If the shard's last records here are lost, a time among them leads to their end.
+    async fn locate_for_home(&self, shard: ShardId, position: Position) -> Result<Option<Located>, ReadError> {
+        let found = self.locate_here(shard, position, Precision::Slice).await?;
+        let (None, Position::Time(time_ms)) = (found, position) else { return Ok(found) };
+        Ok(self.group.state(|group| {
+            let may_be_lost =
+                group.tier().losses.contains_key(&shard.stream) && group.may_have_evicted(shard, position);
+            may_be_lost.then(|| Located { first: group.tier().evicted(shard), time_ms })
+        }))
     }
 
     /// The shard as if it ended at `end`. Fails if retention has passed `from`: the home then knows where to continue.

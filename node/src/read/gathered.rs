@@ -50,6 +50,17 @@ impl Gathered<'_> {
         self.full = self.full || (late && !planted(Bug::PageWithoutEnd));
     }
 
+    /// Passes over records whose loss is accepted. An answer can only begin after such a gap, so one that has records ends here.
+    pub fn skip_to(&mut self, end: Offset) {
+        assert!(self.next < end, "a gap from {} to {end} is empty", self.next);
+        if self.records.is_empty() {
+            reachable!(Mark::LossSkipped);
+            self.next = end;
+        } else {
+            self.full = true;
+        }
+    }
+
     /// How many more records fit into the answer. That is also the most slices to look up, since each has at least one
     /// record.
     pub fn missing(&self) -> usize {

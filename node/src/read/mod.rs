@@ -1,7 +1,8 @@
 //! Reads a shard: position → index → slices of the log.
 //!
 //! Invariant: a read returns only records that are committed and applied here, in offset order and without a gap. If
-//! the index or the log lacks a record that the state says exists, the read fails; it never returns a shorter list.
+//! the index or the log lacks a record that the state says exists, the read fails; it never returns a shorter list. A read begins later than
+//! it was asked to only after a trim, or after a loss that an operator has accepted.
 //!
 //! Deliberately absent: read limits (`throttle`), finding the leader (`routing`), and copies: a record's bytes are
 //! slices of the log entry that contains it.

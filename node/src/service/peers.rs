@@ -35,6 +35,8 @@ impl Service {
             ExtentCall::Load => Ok(self.loads.measure_group(group)),
             ExtentCall::Storage(only) => self.tiering.measure_storage(group, only).await,
             ExtentCall::ShortOfSpace => Ok(self.tiering.note_short_of_space(id)),
+            ExtentCall::SetLosses(request) => self.tiering.set_losses(group, request).await,
+            ExtentCall::HasLeftBucket => self.tiering.has_left_bucket(group),
         }
     }
 

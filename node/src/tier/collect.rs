@@ -17,15 +17,24 @@ const DELETES_PER_COMMAND: usize = 1_000;
 
 impl TierLeader {
     pub async fn collect(&self) -> Result<(), Failure> {
+        let mut expired = Ok(());
         for stream in self.tiered_streams() {
-            if let Some((object, ends)) = self.newest_expired(stream).await? {
-                self.propose(TierCommand::Expire { stream, object, ends }).await?;
+            match self.expire(stream).await {
+                Ok(()) => {}
+                Err(error) if self.is_outage(&error).await => return Err(error),
+                Err(error) => expired = Err(error),
             }
-            self.unfold_oldest(stream).await?;
         }
         let unfolded = self.unfold_released().await;
         let deleted = self.delete_garbage().await;
-        unfolded.and(deleted).and(self.sweep().await)
+        expired.and(unfolded).and(deleted).and(self.sweep().await)
+    }
+
+    async fn expire(&self, stream: StreamId) -> Result<(), Failure> {
+        if let Some((object, ends)) = self.newest_expired(stream).await? {
+            self.propose(TierCommand::Expire { stream, object, ends }).await?;
+        }
+        self.unfold_oldest(stream).await
     }
 
     /// Bisects the objects that are old enough. Their times prove nothing: a shard's home decides what is trimmed.
@@ -42,9 +51,10 @@ impl TierLeader {
             let count = tier.objects.iter().take_while(is_old).count().max(usize::from(!is_early));
             (None, tier.objects.iter().take(count).copied().collect())
         });
+        let folder = self.stream_folder(stream);
         while let Some(&object) = candidates.get(candidates.len() / 2) {
             let middle = candidates.len() / 2;
-            match self.tiering.cache.index(&self.folder, object).await {
+            match self.tiering.cache.index(&folder, object).await {
                 Ok(index) if is_early || self.group.state(|state| state.has_trimmed(stream, &index.ends)) => {
                     expired = Some((object.id, index.ends.clone()));
                     candidates.drain(..=middle);
@@ -68,7 +78,7 @@ impl TierLeader {
         let mut result = Ok(());
         for ids in due.chunks(DELETES_PER_COMMAND) {
             // In the wrong bucket, every deletion would succeed.
-            self.folder.check_marker().await?;
+            self.check_claim().await?;
             let deletes = stream::iter(ids.to_vec()).map(|id| async move { self.folder.delete(id).await.map(|()| id) });
             let outcomes: Vec<_> = deletes.buffered(DELETES_AT_ONCE).collect().await;
             reachable!(Mark::ObjectDeleted);

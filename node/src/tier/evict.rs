@@ -59,7 +59,7 @@ impl Reconcile for Evictor<'_> {
 
     async fn act(&self, snapshot: Snapshot, due: Vec<Object>) -> Result<(), Failure> {
         if !due.is_empty() {
-            self.0.folder.check_marker().await?;
+            self.0.check_claim().await?;
         }
         for objects in due.chunks(AT_ONCE) {
             self.0.evict_stream(snapshot.stream, objects).await?;
@@ -72,16 +72,34 @@ impl TierLeader {
     /// One round of evictions.
     pub async fn evict(&self) -> Result<(), Failure> {
         self.progress(|progress| progress.verified.retain(|_, (at, _)| at.elapsed() < self.tiering.interval / 6));
+        if self.is_disabled() {
+            return self.revert_all().await;
+        }
         let mut result = Ok(());
         for stream in self.tiered_streams() {
             match Evictor(self).reconcile(stream).await {
                 Ok(_) => {}
-                Err(error) if error.is::<ObjectError>() => return Err(error),
-                // The other streams may find a witness.
+                Err(error) if self.is_outage(&error).await => return Err(error),
                 Err(error) => result = Err(error),
             }
         }
         result
+    }
+
+    /// Gives up the objects whose records are still in the log.
+    async fn revert_all(&self) -> Result<(), Failure> {
+        for stream in self.tiered_streams() {
+            if self.group.state(|state| !state.tier().stream(stream).local_objects().is_empty()) {
+                self.revert(stream).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn revert(&self, stream: StreamId) -> Result<(), Failure> {
+        self.propose(TierCommand::Revert(stream)).await?;
+        self.progress(|progress| progress.backlogs.remove(&stream));
+        Ok(())
     }
 
     async fn evict_stream(&self, stream: StreamId, due: &[Object]) -> Result<(), Failure> {
@@ -91,8 +109,7 @@ impl TierLeader {
             if let Err(error) = self.evict_object(stream, object, contents).await {
                 if let Some(ObjectError::Lost { .. }) = error.downcast_ref() {
                     reachable!(Mark::ObjectReverted);
-                    self.propose(TierCommand::Revert(stream)).await?;
-                    self.progress(|progress| progress.backlogs.remove(&stream));
+                    self.revert(stream).await?;
                 }
                 return Err(error);
             }

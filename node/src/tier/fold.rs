@@ -36,7 +36,7 @@ impl TierLeader {
     }
 
     async fn write_manifest(&self, stream: StreamId, listing: Listing) -> Result<(), Failure> {
-        self.folder.check_marker().await?;
+        self.check_claim().await?;
         let TierChanged::Prepared(id) = self.propose(TierCommand::Prepare).await? else {
             unreachable!("it makes an id")
         };
@@ -48,7 +48,7 @@ impl TierLeader {
     /// Brings the rows of the stream's oldest objects into the state, where they can expire one by one.
     pub(super) async fn unfold_oldest(&self, stream: StreamId) -> Result<(), Failure> {
         while let Some(manifest) = self.group.state(|state| state.tier().rows(stream).leading_manifest()) {
-            let listing = match self.tiering.cache.listing(&self.folder, manifest).await {
+            let listing = match self.tiering.cache.listing(&self.stream_folder(stream), manifest).await {
                 Ok(listing) => Listing::clone(&listing),
                 // It is released when the object after it expires.
                 Err(ObjectError::Lost { .. }) => break,
@@ -70,7 +70,7 @@ impl TierLeader {
             }
             // Its loss is no error: nobody needs it, and a restored cluster never had it.
             let bytes = self.folder.get(manifest.file.id, 0..manifest.file.bytes).await?;
-            let listing = bytes.and_then(|bytes| decode_manifest(&manifest.file, &bytes).ok());
+            let listing = bytes.ok().and_then(|bytes| decode_manifest(&manifest.file, &bytes).ok());
             if listing.is_none() {
                 self.sweep_soon();
             }

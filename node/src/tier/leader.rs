@@ -11,10 +11,11 @@ use braid_env::time::{self, Instant};
 use braid_log::Term;
 use braid_stream::tier::manifest::Manifest;
 use braid_stream::tier::{Object, ObjectId, Tier, TierChanged, TierCommand};
-use braid_stream::{Applied, ClusterId, GroupCommand, GroupId, StreamId};
+use braid_stream::{Applied, Catalog, GroupCommand, GroupId, StreamId};
 use tokio::sync::Semaphore;
 
 use super::backlog::Backlog;
+use super::claim::{Probation, cluster_id};
 use super::digest::Digest;
 use super::lookup::Hints;
 use super::sweep::SweepSchedule;
@@ -42,6 +43,7 @@ pub struct Tiering {
     pub(super) interval: Duration,
     /// A task holds one permit for each whole object that it has in memory.
     pub(super) transfers: Arc<Semaphore>,
+    pub(super) probation: Probation,
     progress: Mutex<BTreeMap<GroupId, (Term, Progress)>>,
 }
 
@@ -71,12 +73,13 @@ impl Tiering {
             object_bytes: config.segment_bytes,
             interval: Duration::from_millis(config.trim_every_ms),
             transfers: Arc::new(Semaphore::new(config.max_object_uploads)),
+            probation: Probation::begin(),
             progress: Mutex::default(),
         })
     }
 
     pub fn folder(&self, catalog: &CatalogHandle, group: GroupId) -> Folder {
-        self.store.folder(ClusterId(catalog.links().directory().me().cluster), group)
+        self.store.folder(cluster_id(catalog), group)
     }
 
     /// The timeline's precision. An evicted record outlives a local one by at most this.
@@ -106,6 +109,9 @@ pub(super) struct Retention {
 impl TierLeader {
     /// Runs a job's round. After a failure, it keeps the cause for operators, and pauses.
     pub async fn run(&self, job: &'static str, round: impl Future<Output = Result<(), Failure>>) {
+        if !self.tiering.has_passed_probation(&self.catalog).await {
+            return;
+        }
         let error = match round.await {
             Err(error) if self.is_leading() => error,
             // A round that the end of the term has interrupted is no fault.
@@ -161,6 +167,21 @@ impl TierLeader {
         })
     }
 
+    /// Fails unless the cluster may change its objects now.
+    pub(super) async fn check_claim(&self) -> Result<(), ObjectError> {
+        self.tiering.check_claim(&self.catalog).await.map(drop)
+    }
+
+    /// Whether `error` would hit every stream. Otherwise a job goes on with the next one.
+    pub(super) async fn is_outage(&self, error: &Failure) -> bool {
+        matches!(error.downcast_ref(), Some(ObjectError::Unavailable(_))) && self.check_claim().await.is_err()
+    }
+
+    /// The folder for reading this stream's evicted objects.
+    pub(super) fn stream_folder(&self, stream: StreamId) -> Folder {
+        self.folder.accepting(self.group.state(|state| state.tier().losses(stream)))
+    }
+
     /// The streams that have objects in this group.
     pub(super) fn tiered_streams(&self) -> Vec<StreamId> {
         self.group.state(|state| state.tier().streams.keys().copied().collect())
@@ -170,6 +191,10 @@ impl TierLeader {
     pub(super) async fn propose(&self, command: TierCommand) -> Result<TierChanged, Failure> {
         if !self.is_leading() {
             return Err("the term is over".into());
+        }
+        let adds_dependence = matches!(command, TierCommand::Prepare | TierCommand::Evict { .. });
+        if adds_dependence && self.is_disabled() {
+            return Err("tiering was turned off".into());
         }
         match self.group.propose(GroupCommand::Tier(command)).await? {
             Applied::Tier(changed) => Ok(changed?),
@@ -187,6 +212,10 @@ impl TierLeader {
         change(progress)
     }
 
+    pub(super) fn is_disabled(&self) -> bool {
+        self.catalog.state(Catalog::is_tiering_disabled)
+    }
+
     fn is_leading(&self) -> bool {
         self.group.is_leader() && self.group.term() == self.term
     }
@@ -198,5 +227,16 @@ fn may_need(tier: &Tier, object: &Object) -> bool {
         let times = manifest.file.first_ms..=manifest.file.last_ms;
         manifest.ids().contains(&object.id) && times.contains(&object.first_ms) && times.contains(&object.last_ms)
     };
-    tier.evicted_objects().any(|evicted| evicted == object) || tier.live_manifests().any(may_list_it)
+    let needs_it = |stream: &StreamId| {
+        let rows = tier.evicted_rows(*stream);
+        let losses = tier.losses(*stream);
+        let is_accepted = if object.is_manifest() {
+            // The row of a nested manifest is not at hand. A read that still needs it reports it again.
+            !losses.as_slice().is_empty() && rows.manifests.iter().all(|row| row.file != *object || losses.covers(row))
+        } else {
+            losses.kind_of(object.id).is_some()
+        };
+        !is_accepted && (rows.objects.contains(object) || rows.manifests.iter().any(may_list_it))
+    };
+    tier.streams.keys().any(needs_it)
 }

@@ -1,7 +1,7 @@
 //! Finds a shard's evicted records. The group's state and its manifests have the objects' times. For an offset, this bisects the
 //! objects' indexes.
 //!
-//! Invariant: a lost object fails only the lookups whose record it may have, and none of those skips it.
+//! Invariant: a lost object fails only the lookups whose record it may have, and none of those skips it unless its loss is accepted.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,13 +9,14 @@ use std::sync::{Arc, Mutex};
 
 use braid_env::task;
 use braid_probe::{Mark, reachable};
+use braid_stream::tier::loss::LossKind;
 use braid_stream::tier::manifest::{Listing, Manifest, Rows};
 use braid_stream::tier::{Object, ObjectId};
 use braid_stream::{GroupId, Offset, Position, ShardId};
 
 use super::format::{ObjectIndex, Span, Spans};
 use super::leader::Tiering;
-use super::search::{Search, Step, step_to_time};
+use super::search::{Miss, Search, Step, step_to_time};
 use super::{Folder, ObjectError};
 use crate::replication::GroupHandle;
 
@@ -52,6 +53,14 @@ impl BlockRef {
     }
 }
 
+/// The result of a lookup by offset.
+pub enum Lookup {
+    /// The first block with a record at or after the offset, if there is one.
+    Found(Option<BlockRef>),
+    /// The records from the offset up to this one are lost, and that is accepted.
+    GivenUp { end: Offset },
+}
+
 /// One shard's evicted records in one group.
 #[derive(Clone)]
 pub struct ColdShard {
@@ -80,13 +89,22 @@ impl ColdShard {
             Precision::Step => block.index.blocks.len(),
             Precision::Slice => block.nth,
         };
-        let frame = self.load(BlockRef { nth, ..block }).await?;
+        let frame = match self.load(BlockRef { nth, ..block }).await {
+            Err(error) if self.is_given_up(&error) => return Ok(Some(span)),
+            frame => frame?,
+        };
         let finer = Span::find(&frame.spans, span.shard, position).map(|nth| frame.spans[nth]);
         Ok(finer.filter(|finer| finer.end <= span.end).or(Some(span)))
     }
 
     pub async fn load(&self, BlockRef { object, index, nth }: BlockRef) -> Result<Arc<Spans>, ObjectError> {
         self.tiering.cache.frame(&self.folder, (object, index, nth), false).await
+    }
+
+    /// Whether readers skip a block that has this error.
+    pub fn is_given_up(&self, error: &ObjectError) -> bool {
+        let ObjectError::Lost { object, .. } = error else { return false };
+        self.folder.accepted.kind_of(object.id).is_some()
     }
 
     /// Starts to download the first blocks of these records.
@@ -105,11 +123,22 @@ impl ColdShard {
     }
 
     /// The first block with a record at or after `offset`.
-    pub async fn find_offset(&self, offset: Offset) -> Result<Option<BlockRef>, ObjectError> {
-        if offset >= self.group.state(|state| state.tier().evicted(self.shard)) {
-            return Ok(None);
+    async fn find_offset(&self, mut offset: Offset) -> Result<Option<BlockRef>, ObjectError> {
+        loop {
+            match self.look_up(offset).await? {
+                Lookup::Found(block) => return Ok(block),
+                Lookup::GivenUp { end } => offset = end,
+            }
         }
-        let mut search = Search::new(self.hint(offset));
+    }
+
+    pub async fn look_up(&self, offset: Offset) -> Result<Lookup, ObjectError> {
+        // The first offset after the candidates.
+        let mut end = self.group.state(|state| state.tier().evicted(self.shard));
+        if offset >= end {
+            return Ok(Lookup::Found(None));
+        }
+        let mut search = Search::new(self.hint(offset), self.folder.accepted.clone());
         let mut found = None;
         while let Some(step) = self.with_rows(|rows| search.next_step(rows)) {
             let object = match step {
@@ -134,24 +163,46 @@ impl ColdShard {
                 continue;
             }
             search.continue_before(object.id);
-            found = self.block_in(object, &index, Position::Offset(offset)).or(found);
-            if found.as_ref().is_some_and(|block| block.span().first <= offset) {
-                return Ok(found);
+            let block = self.block_in(object, &index, Position::Offset(offset));
+            end = block.as_ref().map_or(index.ends.of(self.shard.index), |block| block.span().first);
+            found = block.or(found);
+            if end <= offset {
+                return Ok(Lookup::Found(found));
             }
         }
-        search.finish().map(|()| found)
+        Ok(match search.finish()? {
+            Miss::Absent => Lookup::Found(found),
+            Miss::GivenUp => Lookup::GivenUp { end },
+        })
     }
 
     async fn find_time(&self, ms: u64) -> Result<Option<BlockRef>, ObjectError> {
-        let mut step = self.with_rows(|rows| step_to_time(rows, ms));
-        while let Some(Step::Open(manifest)) = step {
-            step = step_to_time(self.listing(manifest).await?.rows(), ms);
-        }
-        let Some(Step::Compare(object)) = step else { return Ok(None) };
+        let Some(object) = self.first_object_since(ms).await? else { return Ok(None) };
         let index = self.index(object).await?;
         match self.block_in(object, &index, Position::Time(ms)) {
             Some(block) => Ok(Some(block)),
             None => self.find_offset(index.ends.of(self.shard.index)).await,
+        }
+    }
+
+    /// The first object with a record that arrived at `ms` or later, and that is not wholly given up.
+    async fn first_object_since(&self, ms: u64) -> Result<Option<Object>, ObjectError> {
+        let accepted = &self.folder.accepted;
+        let mut candidates = ObjectId(0)..ObjectId(u64::MAX);
+        let mut step = self.with_rows(|rows| step_to_time(rows, ms));
+        loop {
+            let skipped = match step {
+                None => return Ok(None),
+                Some(Step::Open(manifest)) if accepted.covers(&manifest) => manifest.last,
+                Some(Step::Open(manifest)) => {
+                    step = step_to_time(self.listing(manifest).await?.rows().within(&candidates), ms);
+                    continue;
+                }
+                Some(Step::Compare(object)) if accepted.kind_of(object.id) == Some(LossKind::Whole) => object.id,
+                Some(Step::Compare(object)) => return Ok(Some(object)),
+            };
+            candidates.start = accepted.containing(skipped).map_or(skipped, |loss| loss.last).next();
+            step = self.with_rows(|rows| step_to_time(rows.within(&candidates), ms));
         }
     }
 

@@ -7,6 +7,7 @@
 
 mod backlog;
 mod cache;
+pub(crate) mod claim;
 mod collect;
 pub mod digest;
 mod evict;
@@ -14,6 +15,8 @@ mod fold;
 pub mod format;
 pub(crate) mod leader;
 pub(crate) mod lookup;
+pub mod loss;
+pub mod purge;
 mod search;
 mod store;
 mod sweep;
@@ -23,4 +26,4 @@ pub(crate) mod vouch;
 
 pub(crate) use backlog::{StreamUsage, usage};
 pub(crate) use cache::Cache;
-pub use store::{Folder, ObjectError, ObjectStore, object_key};
+pub use store::{Absence, Folder, ObjectError, ObjectStore, object_key};

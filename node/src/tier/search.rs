@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use braid_stream::tier::loss::Losses;
 use braid_stream::tier::manifest::{Listing, Manifest, Rows};
 use braid_stream::tier::{Object, ObjectId};
 
@@ -43,22 +44,35 @@ pub(super) struct Search {
     opened: BTreeMap<ObjectId, Arc<Listing>>,
     /// A lost manifest stands here as its last object.
     lost: BTreeMap<ObjectId, ObjectError>,
+    /// The search leaves out the objects that are wholly lost.
+    accepted: Arc<Losses>,
+}
+
+/// Why a search has found no object with the wanted record.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub(super) enum Miss {
+    /// It is in no object.
+    Absent,
+    /// Its place is among objects whose loss is accepted.
+    GivenUp,
 }
 
 impl Search {
-    pub fn new(first_candidate: ObjectId) -> Search {
+    pub fn new(first_candidate: ObjectId, accepted: Arc<Losses>) -> Search {
         Search {
             candidates: first_candidate..ObjectId(u64::MAX),
             has_compared: false,
             opened: BTreeMap::new(),
             lost: BTreeMap::new(),
+            accepted,
         }
     }
 
     /// `None` when no readable candidate is left. `state`: the stream's rows in the group's state.
     pub fn next_step(&mut self, state: Rows<'_>) -> Option<Step> {
         let all = [state].into_iter().chain(self.opened.values().map(|listing| listing.rows()));
-        let all = Vec::from_iter(all.map(|rows| rows.within(&self.candidates)));
+        let remaining = self.accepted.remaining(&self.candidates);
+        let all = Vec::from_iter(all.flat_map(|rows| remaining.iter().map(move |ids| rows.within(ids))));
         let is_unread = |manifest: &&Manifest| {
             !self.opened.contains_key(&manifest.file.id) && !self.lost.contains_key(&manifest.last)
         };
@@ -105,8 +119,13 @@ impl Search {
     }
 
     /// Fails if a lost object is still a candidate: it may have the wanted record.
-    pub fn finish(self) -> Result<(), ObjectError> {
-        self.lost.range(self.candidates).next().map_or(Ok(()), |(_, error)| Err(error.clone()))
+    pub fn finish(self) -> Result<Miss, ObjectError> {
+        if let Some((_, error)) = self.lost.range(self.candidates.clone()).next() {
+            return Err(error.clone());
+        }
+        let remaining = self.accepted.remaining(&self.candidates);
+        let is_complete = self.candidates.is_empty() || remaining.first() == Some(&self.candidates);
+        Ok(if is_complete { Miss::Absent } else { Miss::GivenUp })
     }
 }
 
@@ -140,7 +159,7 @@ mod tests {
 
         /// Returns the number of requests that found the object, or the id of the file that was in the way.
         fn find(&self, from: u64, wanted: u64, lost: &BTreeSet<ObjectId>) -> Result<usize, ObjectId> {
-            let mut search = Search::new(ObjectId(from));
+            let mut search = Search::new(ObjectId(from), Arc::default());
             let mut requests = 0;
             while let Some(step) = search.next_step(self.state.rows()) {
                 requests += 1;

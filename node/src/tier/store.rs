@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  CLUSTER/marker             random digits. All nodes have read the same ones before the first upload
+//!  CLUSTER/claim              shows that the cluster runs, and fences its copies (`claim.rs`)
 //!  CLUSTER/GROUP/000000004711
 //! ```
 //! Invariant: an object counts as missing only if the marker is there. An unmounted directory or a wrong prefix is an outage.
@@ -15,12 +16,14 @@ use std::time::Duration;
 use braid_env::bucket::{self, Bucket, Directory, IfExists};
 use braid_env::{disk, random, task, time};
 use braid_probe::{Bug, planted};
+use braid_stream::tier::loss::{LossKind, Losses};
 use braid_stream::tier::manifest::{Listing, Manifest};
 use braid_stream::tier::{Object, ObjectId, Watermarks};
 use braid_stream::{ClusterId, GroupId};
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat};
 
+use super::claim::StoredClaim;
 use super::digest::{Contents, Digest};
 use super::format::{Corruption, ObjectIndex, decode_manifest};
 use crate::config::ObjectStoreConfig;
@@ -45,14 +48,29 @@ pub enum ObjectError {
     Lost {
         key: String,
         object: Object,
-        /// "missing", or "corrupt" and how.
+        /// "missing", "archived", or "corrupt" and how.
         cause: String,
     },
 }
 
+/// Why the object store has no bytes of an object.
+#[derive(Copy, Clone, PartialEq, Eq, Debug)]
+pub enum Absence {
+    Missing,
+    Archived,
+}
+
 impl ObjectError {
     pub fn missing(key: String, object: &Object) -> ObjectError {
-        ObjectError::Lost { key, object: *object, cause: "missing".into() }
+        ObjectError::absent(key, object, Absence::Missing)
+    }
+
+    pub fn absent(key: String, object: &Object, absence: Absence) -> ObjectError {
+        let cause = match absence {
+            Absence::Missing => "missing",
+            Absence::Archived => "archived: have the object store restore it",
+        };
+        ObjectError::Lost { key, object: *object, cause: cause.into() }
     }
 
     pub fn corrupt(key: String, object: &Object, corruption: Corruption) -> ObjectError {
@@ -87,12 +105,37 @@ impl ObjectStore {
     }
 
     pub fn folder(&self, cluster: ClusterId, group: GroupId) -> Folder {
-        Folder { store: self.clone(), cluster, group }
+        Folder { store: self.clone(), cluster, group, accepted: Arc::default() }
     }
 
     /// `None` if it is missing.
     pub(crate) async fn read_marker(&self, cluster: ClusterId) -> Result<Option<Bytes>, ObjectError> {
-        self.get(&marker_key(cluster), 0..MARKER_BYTES).await
+        Ok(self.get(&marker_key(cluster), 0..MARKER_BYTES).await?.ok())
+    }
+
+    /// `None` if it is missing or corrupt. The cluster then writes it again.
+    pub(super) async fn read_claim(&self, cluster: ClusterId) -> Result<Option<StoredClaim>, ObjectError> {
+        let bytes = self.get(&claim_key(cluster), 0..StoredClaim::BYTES_MAX).await?;
+        Ok(bytes.ok().and_then(|bytes| StoredClaim::decode(&bytes)))
+    }
+
+    /// The put is atomic, because a copy of the cluster must not take half a claim for none.
+    pub(super) async fn write_claim(&self, cluster: ClusterId, claim: StoredClaim) -> Result<(), ObjectError> {
+        let key = claim_key(cluster);
+        let put = self.bucket.put_atomically(&key, vec![claim.encode().into()], IfExists::Replace);
+        self.request(Method::Put, &key, 0, put).await
+    }
+
+    /// The names of the folders in the cluster's folder.
+    pub(super) async fn group_folders(&self, cluster: ClusterId) -> Result<Vec<String>, ObjectError> {
+        let folder = cluster.to_string();
+        self.request(Method::List, &folder, 0, self.bucket.list_folders(&folder)).await
+    }
+
+    /// Deletes the claim, and last the marker.
+    pub(super) async fn delete_marker(&self, cluster: ClusterId) -> Result<(), ObjectError> {
+        self.delete(&claim_key(cluster)).await?;
+        self.delete(&marker_key(cluster)).await
     }
 
     /// Fails if the bucket can't be read.
@@ -146,9 +189,15 @@ impl ObjectStore {
         self.request(Method::Delete, key, 0, delete).await
     }
 
-    async fn get(&self, key: &str, range: Range<u64>) -> Result<Option<Bytes>, ObjectError> {
+    async fn get(&self, key: &str, range: Range<u64>) -> Result<Result<Bytes, Absence>, ObjectError> {
         let bytes = range.end - range.start;
-        let get = async { bucket::found(self.bucket.get(key, range).await) };
+        let get = async {
+            match self.bucket.get(key, range).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Err(Absence::Missing)),
+                Err(error) if error.kind() == bucket::ARCHIVED => Ok(Err(Absence::Archived)),
+                other => other.map(Ok),
+            }
+        };
         self.request(Method::Get, key, bytes, get).await
     }
 
@@ -174,9 +223,16 @@ pub struct Folder {
     pub(super) store: ObjectStore,
     cluster: ClusterId,
     pub(super) group: GroupId,
+    /// These losses are not reported again.
+    pub(super) accepted: Arc<Losses>,
 }
 
 impl Folder {
+    /// The folder for reading the objects of one stream, which has these accepted losses.
+    pub(crate) fn accepting(&self, losses: Losses) -> Folder {
+        Folder { accepted: Arc::new(losses), ..self.clone() }
+    }
+
     pub fn key(&self, id: ObjectId) -> String {
         object_key(self.cluster, self.group, id)
     }
@@ -217,6 +273,9 @@ impl Folder {
 
     pub async fn listing(&self, manifest: &Manifest) -> Result<Listing, ObjectError> {
         let file = manifest.file;
+        if self.accepted.covers(manifest) {
+            return Err(ObjectError::missing(self.key(file.id), &file));
+        }
         self.read(&file, 0..file.bytes, move |bytes| decode_manifest(&file, &bytes)).await
     }
 
@@ -227,21 +286,32 @@ impl Folder {
         decode: impl FnOnce(Bytes) -> Result<T, Corruption> + Send + 'static,
     ) -> Result<T, ObjectError> {
         let key = self.key(object.id);
+        if self.accepted_as(object) == Some(LossKind::Whole) {
+            return Err(ObjectError::missing(key, object));
+        }
         let decoded = match self.get(object.id, range).await? {
-            Some(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
-            None => Err(ObjectError::missing(key, object)),
+            Ok(bytes) => task::compute(|| decode(bytes)).await.map_err(|why| ObjectError::corrupt(key, object, why)),
+            Err(absence) => Err(ObjectError::absent(key, object, absence)),
         };
-        decoded.inspect_err(|error| self.note_loss(error))
+        decoded.inspect_err(|error| self.note_loss(object, error))
+    }
+
+    /// A manifest's own id says nothing about its position among the objects.
+    fn accepted_as(&self, object: &Object) -> Option<LossKind> {
+        if object.is_manifest() { None } else { self.accepted.kind_of(object.id) }
     }
 
     /// The error for an object whose checksums are right, and whose records are not.
     pub(crate) fn found_corrupt(&self, object: &Object, corruption: Corruption) -> ObjectError {
         let error = ObjectError::corrupt(self.key(object.id), object, corruption);
-        self.note_loss(&error);
+        self.note_loss(object, &error);
         error
     }
 
-    fn note_loss(&self, error: &ObjectError) {
+    fn note_loss(&self, object: &Object, error: &ObjectError) {
+        if self.accepted_as(object).is_some() {
+            return;
+        }
         self.store.metrics.lost_objects.increment(1);
         if self.recent_loss().is_none() {
             tracing::error!("{error}");
@@ -255,11 +325,12 @@ impl Folder {
         (at.elapsed() < LOSS_REPORTED).then_some(error)
     }
 
-    /// Unchecked bytes. `None` if the object is missing.
-    pub(crate) async fn get(&self, id: ObjectId, range: Range<u64>) -> Result<Option<Bytes>, ObjectError> {
+    /// Unchecked bytes.
+    pub(crate) async fn get(&self, id: ObjectId, range: Range<u64>) -> Result<Result<Bytes, Absence>, ObjectError> {
         let key = self.key(id);
-        if let Some(bytes) = self.store.get(&key, range.clone()).await? {
-            return Ok(Some(bytes));
+        let found = self.store.get(&key, range.clone()).await?;
+        if found != Err(Absence::Missing) {
+            return Ok(found);
         }
         self.check_marker().await?;
         // Again: the directory may have been mounted between the two requests.
@@ -297,6 +368,10 @@ fn name(id: ObjectId) -> String {
 
 fn marker_key(cluster: ClusterId) -> String {
     format!("{cluster}/marker")
+}
+
+fn claim_key(cluster: ClusterId) -> String {
+    format!("{cluster}/claim")
 }
 
 fn noun(object: &Object) -> &'static str {

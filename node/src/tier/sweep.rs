@@ -55,8 +55,10 @@ impl TierLeader {
         let Some(after) = self.due_sweep() else { return Ok(()) };
         let count = limit(Limit::SweepIds, IDS_PER_INTERVAL);
         let ids = self.folder.list_at_least(after, count).await?;
-        if !planted(Bug::OrphansKept) {
-            for id in self.orphans_among(&ids).await? {
+        let orphans = self.orphans_among(&ids).await?;
+        if !orphans.is_empty() && !planted(Bug::OrphansKept) {
+            self.check_claim().await?;
+            for id in orphans {
                 reachable!(Mark::OrphanDeleted);
                 self.folder.delete(id).await?;
             }
@@ -87,8 +89,14 @@ impl TierLeader {
     async fn orphans_among(&self, ids: &[ObjectId]) -> Result<Vec<ObjectId>, ObjectError> {
         let Some((&first, &last)) = ids.first().zip(ids.last()) else { return Ok(Vec::new()) };
         let (applied, tier) = self.group.state(|state| (state.applied(), state.tier().clone()));
-        let root = Listing { objects: Vec::new(), manifests: tier.live_manifests().copied().collect() };
-        let tree = Tree::walk(root, |manifest| self.read_if_within(manifest, first..=last)).await?;
+        let mut tree = Tree::default();
+        for (&stream, manifests) in &tier.manifests.live {
+            let root = Listing { objects: Vec::new(), manifests: manifests.clone() };
+            let folder = &self.stream_folder(stream);
+            let below = Tree::walk(root, |manifest| self.read_if_within(folder, manifest, first..=last)).await?;
+            tree.files.extend(below.files);
+            tree.lost.extend(below.lost);
+        }
 
         let mut known = Vec::from_iter(tier.ids().chain(tree.files.iter().map(|file| file.id)));
         known.sort_unstable();
@@ -103,6 +111,7 @@ impl TierLeader {
 
     async fn read_if_within(
         &self,
+        folder: &Folder,
         manifest: Manifest,
         ids: RangeInclusive<ObjectId>,
     ) -> Result<Result<Listing, ObjectError>, ObjectError> {
@@ -112,7 +121,7 @@ impl TierLeader {
         if !overlaps || planted(Bug::SweepIgnoresManifests) {
             return Ok(Ok(Listing::default()));
         }
-        match self.tiering.cache.listing(&self.folder, manifest).await {
+        match self.tiering.cache.listing(folder, manifest).await {
             Err(error @ ObjectError::Unavailable(_)) => Err(error),
             read => Ok(read.map(|listing| Listing::clone(&listing))),
         }

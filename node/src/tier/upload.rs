@@ -123,7 +123,7 @@ impl Reconcile for Uploader<'_> {
             progress.due_since = due.keys().map(|stream| (*stream, since(stream))).collect();
         });
         if !due.is_empty() {
-            leader.folder.check_marker().await?;
+            leader.check_claim().await?;
         }
         // A stream's uploads of one round fill at most one manifest. The further folds catch up after an upgrade.
         let folds = due.len() + OBJECTS_PER_ROUND as usize;
@@ -151,6 +151,10 @@ impl TierLeader {
         if self.group.state(|state| !state.tier().prepared.is_empty()) {
             self.propose(TierCommand::Abandon).await?;
             self.sweep_soon();
+        }
+        if self.is_disabled() {
+            self.progress(|progress| progress.due_since.clear());
+            return Ok(());
         }
         Uploader(self).reconcile(()).await.map(drop)
     }

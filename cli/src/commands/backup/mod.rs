@@ -10,7 +10,7 @@ pub use location::{Location, UploadArgs, shell_word};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use braid_backup::{Backup, BackupError, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify};
+use braid_backup::{Backup, BackupError, LostObject, Store, choose_backup, create, names_a_backup, replay_tables, restore, verify};
 use braid_client::Client;
 use braid_env::time::wall_ms;
 use braid_node::ClusterKeys;
@@ -21,6 +21,7 @@ use serde_json::json;
 
 use self::revived::Revived;
 use super::node::Settings;
+use super::storage::lost_json;
 use crate::connect::Endpoints;
 use crate::exit::{Exit, Failure};
 use crate::output::{Format, print_json, print_line, print_table, print_warning, progress, table, waiting};
@@ -125,13 +126,13 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
             let (name, all, copied) = (created.backup.name(), created.backup.bytes(), created.copied_bytes);
             match format {
                 Format::Json => print_json(
-                    &json!({ "backup": name, "bytes": all, "copied_bytes": copied, "recorded": is_recorded }),
+                    &json!({ "backup": name, "bytes": all, "copied_bytes": copied, "recorded": is_recorded, "lost": lost_json(&created.lost) }),
                 )?,
                 Format::Table => {
                     print_line(&format!("{name}: {}, of which {} were new", bytes_text(all), bytes_text(copied)))?;
                 }
             }
-            Ok(())
+            fail_if_records_are_lost(&name, &created.lost)
         }
         Command::List { location } => list(&location.open()?, format).await,
         Command::Verify { location, name } => {
@@ -145,11 +146,18 @@ pub async fn run(command: Command, endpoints: &Endpoints, format: Format) -> Res
                 let advice = "unless they expired while the backup ran, see docs/operate/verify.md";
                 print_warning(&format!("stream {stream} has zeroes instead of some records: {advice}"), format);
             }
-            let verdict = if erased.is_empty() { "is whole" } else { "lacks records" };
+            let lost: Vec<&str> = it.lost.iter().map(|stream| stream.as_str()).collect();
+            for stream in &lost {
+                print_warning(
+                    &format!("stream {stream} lacks the records of objects that the cluster had lost"),
+                    format,
+                );
+            }
+            let verdict = if erased.is_empty() && lost.is_empty() { "is whole" } else { "lacks records" };
             match format {
                 Format::Json => print_json(&json!({
                     "backup": name, "streams": streams, "shards": shards, "records": records, "bytes": bytes,
-                    "erased_streams": erased,
+                    "erased_streams": erased, "streams_with_lost_objects": lost,
                 }))?,
                 Format::Table => print_line(&format!(
                     "{name} {verdict}: {streams} streams, {shards} shards, {records} records, {}",
@@ -168,6 +176,19 @@ async fn record(client: &Client, backup: &Backup, began: Instant, format: Format
         print_warning(&format!("the backup is complete, but the cluster could not record its time: {error}"), format);
     }
     recorded.is_ok()
+}
+
+/// The backup is usable, but a job that makes backups must not look healthy until somebody has decided about the loss.
+fn fail_if_records_are_lost(backup: &str, lost: &[LostObject]) -> Result<(), Failure> {
+    let mut open = lost.iter().filter(|lost| !lost.is_accepted);
+    let Some(first) = open.next() else { return Ok(()) };
+    let others = match open.count() {
+        0 => String::new(),
+        count => format!(", and so are {count} more"),
+    };
+    let why =
+        format!("backup {backup} was made, but lacks records of stream {}: {}{others}", first.stream, first.error);
+    Err(Failure::failed(why).hint("Run `braid storage repair` with an older backup, or `braid storage accept-loss`."))
 }
 
 async fn list(store: &Store, format: Format) -> Result<(), Failure> {
@@ -272,7 +293,7 @@ fn wrong_cluster_key(path: Option<&Path>, missing: &MissingClusterKey) -> Failur
     )
 }
 
-fn cluster_id(text: &str) -> Result<ClusterId, String> {
+pub fn cluster_id(text: &str) -> Result<ClusterId, String> {
     let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
     id.map(|id| ClusterId(id.to_be_bytes())).ok_or_else(|| "a cluster's id has 32 hexadecimal digits".into())
 }

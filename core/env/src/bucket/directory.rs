@@ -151,6 +151,14 @@ impl Bucket for Directory {
         Ok(names)
     }
 
+    async fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        let list = |root: &Root, folder: &str| {
+            let Some(parent) = found(root.folder(folder, IfMissing::Fail))? else { return Ok(Vec::new()) };
+            root.names(folder, |name| root.open(&parent, name.as_ref(), OFlags::DIRECTORY).is_ok())
+        };
+        self.run(folder, list).await
+    }
+
     async fn rename(&self, from: &str, to: &str) -> io::Result<bool> {
         let to = to.to_owned();
         let rename = move |root: &Root, from: &str| {

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an object that was read back whole stays so until a request changes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 
-use super::{Bucket, IfExists};
+use super::{ARCHIVED, Bucket, IfExists};
 use crate::{random, time};
 
 /// Small, so that listings have several pages.
@@ -41,6 +41,7 @@ struct State {
     objects: BTreeMap<String, Bytes>,
     faults: Faults,
     delayed: Vec<(String, Change)>,
+    archived: BTreeSet<String>,
 }
 
 enum Change {
@@ -57,14 +58,19 @@ impl State {
             Change::Put(content, _) => self.objects.insert(key.into(), content),
             Change::Delete => self.objects.remove(key),
         };
+        self.archived.remove(key);
         Ok(())
     }
 
     /// Returns the names of the objects directly in `folder`, in order.
     fn names(&self, folder: &str) -> impl Iterator<Item = &str> {
+        self.paths(folder).filter(|path| !path.contains('/'))
+    }
+
+    /// Returns the keys of all objects below `folder`, relative to it.
+    fn paths(&self, folder: &str) -> impl Iterator<Item = &str> {
         let start = if folder.is_empty() { String::new() } else { format!("{folder}/") };
-        let names = self.objects.keys().filter_map(move |key| key.strip_prefix(&start));
-        names.filter(|name| !name.contains('/'))
+        self.objects.keys().filter_map(move |key| key.strip_prefix(&start))
     }
 }
 
@@ -91,6 +97,11 @@ impl SimBucket {
             Some(content) => self.state().objects.insert(key.into(), content),
             None => self.state().objects.remove(key),
         };
+    }
+
+    /// Makes an object unreadable, until a request replaces or deletes it.
+    pub fn archive(&self, key: &str) {
+        self.state().archived.insert(key.into());
     }
 
     async fn request<T>(&self, serve: impl FnOnce(Faults) -> io::Result<T>) -> io::Result<T> {
@@ -140,8 +151,14 @@ impl Bucket for SimBucket {
     }
 
     async fn get(&self, key: &str, range: Range<u64>) -> io::Result<Bytes> {
-        let object =
-            self.request(|_| self.state().objects.get(key).cloned().ok_or(io::ErrorKind::NotFound.into())).await?;
+        let get = |_| {
+            let state = self.state();
+            if state.archived.contains(key) {
+                return Err(ARCHIVED.into());
+            }
+            state.objects.get(key).cloned().ok_or(io::ErrorKind::NotFound.into())
+        };
+        let object = self.request(get).await?;
         Ok(object.slice(object.len().min(range.start as usize)..object.len().min(range.end as usize)))
     }
 
@@ -159,6 +176,15 @@ impl Bucket for SimBucket {
         let list = |_| {
             let state = self.state();
             Ok(state.names(folder).filter(|name| *name > after).take(PAGE_NAMES).map(String::from).collect())
+        };
+        self.request(list).await
+    }
+
+    async fn list_folders(&self, folder: &str) -> io::Result<Vec<String>> {
+        let list = |_| {
+            let state = self.state();
+            let names = BTreeSet::from_iter(state.paths(folder).filter_map(|path| Some(path.split_once('/')?.0)));
+            Ok(names.into_iter().map(String::from).collect())
         };
         self.request(list).await
     }

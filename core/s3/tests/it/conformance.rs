@@ -97,6 +97,8 @@ async fn a_listing_has_only_the_folders_own_objects(bucket: &dyn Bucket) {
     assert_eq!(objects(bucket.list("list", "").await.unwrap()), ["a%2F ü", "ab", "b"]);
     assert_eq!(objects(bucket.list_page("list", "aa").await.unwrap()), ["ab", "b"]);
     assert!(bucket.list("", "").await.unwrap().contains(&"top.json".to_owned()));
+    assert_eq!(bucket.list_folders("list").await.unwrap(), ["z"]);
+    assert!(bucket.list_folders("missing").await.unwrap().is_empty());
 
     bucket.delete("list/ab").await.unwrap();
     assert!(!bucket.exists("list/ab").await.unwrap());

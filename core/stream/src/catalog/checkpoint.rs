@@ -67,7 +67,8 @@ const STORAGE: u8 = 17;
 const DOCUMENTS: u8 = 18;
 const SAFEGUARDS: u8 = 19;
 const PROCEDURES: u8 = 20;
-const TAGS: std::ops::RangeInclusive<u8> = HEAD..=PROCEDURES;
+const TENANCY: u8 = 21;
+const TAGS: std::ops::RangeInclusive<u8> = HEAD..=TENANCY;
 
 impl Catalog {
     /// Encodes the checkpoint.
@@ -96,6 +97,7 @@ impl Catalog {
         sections::write(&mut out, DOCUMENTS, &self.documents);
         sections::write(&mut out, SAFEGUARDS, &self.safeguards);
         sections::write(&mut out, PROCEDURES, &self.procedures);
+        sections::write(&mut out, TENANCY, &self.storage.tenancy);
         Bytes::from(out)
     }
 
@@ -114,7 +116,7 @@ impl Catalog {
 }
 
 fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
-    let found = Sections::split(body, TAGS.chain([PROCEDURES]))?;
+    let found = Sections::split(body, TAGS)?;
     Ok(Catalog {
         head: found.read(HEAD)?,
         members: found.read(MEMBERS)?,
@@ -134,7 +136,7 @@ fn from_sections(body: &[u8]) -> Result<Catalog, DecodeError> {
         topology: found.read(TOPOLOGY)?,
         procedures: found.read(PROCEDURES)?,
         homes: found.read(HOMES)?,
-        storage: found.read(STORAGE)?,
+        storage: Storage { tenancy: found.read(TENANCY)?, ..found.read(STORAGE)? },
         documents: found.read(DOCUMENTS)?,
     })
 }

@@ -9,7 +9,7 @@ fn checkpoint() {
     let empty = Catalog { head: sample(), ..Catalog::default() };
     let mut checkpoints = section_samples! { Catalog, empty;
         head, members, replicas, streams, changes, attributes, former, access, stream_keys, quotas, only_producers,
-        safeguards, resources, packing, shard_moves, topology, procedures, homes, storage, documents,
+        safeguards, resources, packing, shard_moves, topology, procedures, homes, storage, documents, storage.tenancy,
     };
     assert_all_sections(&checkpoints, Catalog::decode);
 

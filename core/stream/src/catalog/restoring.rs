@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::members::{Cluster, Members, Node, Settings};
 use super::procedures::Procedures;
 use super::replicas::Replicas;
-use super::storage::Storage;
 use super::{Catalog, CatalogError, GroupError, Stream};
 use crate::command::SetSettings;
 use crate::ids::{ClusterId, GroupId, NodeId, Zone};
@@ -87,8 +86,7 @@ impl Catalog {
             procedures: Procedures::default(),
             homes: self.homes,
             documents: self.documents,
-            // The new nodes have yet to show that they share an object store.
-            storage: Storage { is_tiered: false, ..self.storage },
+            storage: self.storage.restored(),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Where records are stored, and for how long: a section of the catalog, and the command that changes it.
 //!
-//! Invariant: tiering is never turned off, and the retention ceiling never goes down.
+//! Invariant: the retention ceiling and the number of the claim never go down.
 //!
 //! Not here: the objects, which belong to the data groups (`crate::tier`).
 
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{Catalog, CatalogError, CatalogReply, StreamError};
 use crate::catalog_command::{CreateTaggedStream, PatchStream, UpdateStream};
 use crate::ids::StreamId;
+use crate::level::Level;
 use crate::limits::RETENTION_MS_CEILING;
 
 /// The section's state.
@@ -18,6 +19,51 @@ use crate::limits::RETENTION_MS_CEILING;
 pub(super) struct Storage {
     pub(super) is_tiered: bool,
     pub(super) local_retention_ms: BTreeMap<StreamId, u64>,
+    /// Stored in a section of its own.
+    #[serde(skip)]
+    pub(super) tenancy: Tenancy,
+}
+
+/// The cluster's hold on its objects.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Tenancy {
+    claim: Claim,
+    /// An operator has turned tiering off. The cluster stays tiered until its last object is gone.
+    is_disabled: bool,
+}
+
+/// The cluster renews its claim regularly, and then writes it to the object store. A copy of the cluster finds a claim there that it
+/// has not made.
+#[derive(Copy, Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Claim {
+    /// It is 0 before the first claim.
+    pub number: u64,
+    /// Tells apart two copies that have reached the same number.
+    pub nonce: u64,
+}
+
+impl Claim {
+    /// Whether a cluster with this claim may have written `stored`. A delayed request can bring back an older one.
+    pub fn explains(self, stored: Claim) -> bool {
+        stored.number < self.number || stored == self
+    }
+}
+
+impl Tenancy {
+    /// A change makes a new claim. Once that is in the object store, a node that has not heard of the change uploads nothing.
+    fn set_disabled(&mut self, is_disabled: bool) {
+        if is_disabled != self.is_disabled {
+            self.is_disabled = is_disabled;
+            self.claim.number += 1;
+        }
+    }
+}
+
+impl Storage {
+    /// For a new cluster, whose nodes have yet to show that they share an object store.
+    pub(super) fn restored(self) -> Storage {
+        Storage { is_tiered: false, tenancy: Tenancy { claim: Claim::default(), ..self.tenancy }, ..self }
+    }
 }
 
 /// The order of the variants is the format: append new ones at the end.
@@ -38,12 +84,44 @@ pub enum StorageChange {
         resets_limits: bool,
         local_retention_ms: u64,
     },
+    /// It has no effect unless its number is the next one.
+    Claim(Claim),
+    /// Ends or resumes uploads and evictions.
+    SetDisabled(bool),
+    /// No group has objects any more. It has no effect unless tiering has been disabled since the claim with this number.
+    EndTiering {
+        claim: u64,
+    },
+}
+
+impl StorageChange {
+    pub(crate) fn level(&self) -> Level {
+        match self {
+            StorageChange::EnableTiering
+            | StorageChange::RaiseRetentionCeiling { .. }
+            | StorageChange::CreateStream { .. }
+            | StorageChange::UpdateStream { .. } => Level::TIERS,
+            StorageChange::Claim(_) | StorageChange::SetDisabled(_) | StorageChange::EndTiering { .. } => {
+                Level::OPERATIONS
+            }
+        }
+    }
 }
 
 impl Catalog {
-    /// Whether leaders may upload records.
+    /// Whether the cluster uses an object store.
     pub fn is_tiered(&self) -> bool {
         self.storage.is_tiered
+    }
+
+    /// Whether an operator has turned uploads and evictions off.
+    pub fn is_tiering_disabled(&self) -> bool {
+        self.storage.tenancy.is_disabled
+    }
+
+    /// The cluster's latest claim to its objects.
+    pub fn claim(&self) -> Claim {
+        self.storage.tenancy.claim
     }
 
     /// `None`: the nodes' default.
@@ -54,6 +132,17 @@ impl Catalog {
     pub(super) fn change_storage(&mut self, change: &StorageChange) -> Result<CatalogReply, CatalogError> {
         match *change {
             StorageChange::EnableTiering => self.storage.is_tiered = true,
+            StorageChange::Claim(claim) => {
+                if claim.number == self.claim().number + 1 {
+                    self.storage.tenancy.claim = claim;
+                }
+            }
+            StorageChange::SetDisabled(is_disabled) => self.storage.tenancy.set_disabled(is_disabled),
+            StorageChange::EndTiering { claim } => {
+                if self.is_tiering_disabled() && claim == self.claim().number {
+                    self.storage.is_tiered = false;
+                }
+            }
             StorageChange::RaiseRetentionCeiling { retention_ms } => {
                 let settings = &mut self.members.cluster.as_mut().expect("apply asks first").settings;
                 settings.retention_ms_max = settings.retention_ms_max.max(retention_ms.min(RETENTION_MS_CEILING));

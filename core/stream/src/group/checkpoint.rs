@@ -54,7 +54,8 @@ const DEVICE_STORE: u8 = 17;
 const TIER: u8 = 18;
 const STAGED_PRODUCERS: u8 = 19;
 const MANIFESTS: u8 = 20;
-const TAGS: RangeInclusive<u8> = HEAD..=MANIFESTS;
+const LOSSES: u8 = 21;
+const TAGS: RangeInclusive<u8> = HEAD..=LOSSES;
 
 /// The group's encoding in versions 1 to 3: id, last applied index, group time, trimmed-through index, shards, dropped
 /// streams, revisions of settings, forgotten shards.
@@ -121,6 +122,7 @@ impl Group {
         sections::write(&mut out, TIER, tier);
         sections::write(&mut out, STAGED_PRODUCERS, staged);
         sections::write(&mut out, MANIFESTS, &tier.manifests);
+        sections::write(&mut out, LOSSES, &tier.losses);
         Bytes::from(out)
     }
 
@@ -172,7 +174,7 @@ fn from_sections(body: &[u8]) -> Result<Group, DecodeError> {
         extents: found.read(EXTENTS)?,
         slots: found.read(SLOTS)?,
         device_store: found.read(DEVICE_STORE)?,
-        tier: Tier { manifests: found.read(MANIFESTS)?, ..found.read(TIER)? },
+        tier: Tier { manifests: found.read(MANIFESTS)?, losses: found.read(LOSSES)?, ..found.read(TIER)? },
     })
 }
 

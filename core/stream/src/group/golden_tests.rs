@@ -11,7 +11,7 @@ fn checkpoint() {
     let mut checkpoints = section_samples! { Group, empty;
         head, shards, gone, settings, tables, producers, consumers, only_producers, consumers.idle,
         tables.settings, tables.tokens, consumers.incarnations, consumers.commits, tables.device_tokens, extents,
-        slots, device_store, tier, staged, tier.manifests,
+        slots, device_store, tier, staged, tier.manifests, tier.losses,
     };
     assert_all_sections(&checkpoints, Group::decode);
 

@@ -3,6 +3,7 @@
 //! Invariant: a stream's objects continue each shard without a gap or an overlap, whichever leaders propose them in whichever order.
 
 use std::mem;
+use std::ops::RangeInclusive;
 
 use braid_probe::{Bug, Mark, planted, reachable};
 
@@ -11,6 +12,7 @@ use crate::command::ShardTrim;
 use crate::ids::{Offset, ShardId, StreamId};
 use crate::iterator::Position;
 use crate::shard::Shard;
+use crate::tier::loss::{LOSSES_MAX, Loss};
 use crate::tier::{Object, ObjectId, Tier, TierChanged, TierCommand, TierRefused, Watermarks};
 
 impl Group {
@@ -76,6 +78,9 @@ impl Group {
             TierCommand::UnfoldReleased { manifest, ref listing } => {
                 self.unfold_released(manifest, listing.as_ref())?
             }
+            TierCommand::SetLosses { stream, first, last, ref losses } => {
+                self.set_losses(stream, first..=last, losses)?
+            }
         }
         Ok(TierChanged::Done)
     }
@@ -138,6 +143,25 @@ impl Group {
         Ok(moved.map(|(&index, &below)| ShardTrim { shard: ShardId { stream, index }, below }).collect())
     }
 
+    fn set_losses(&mut self, stream: StreamId, ids: RangeInclusive<ObjectId>, new: &[Loss]) -> Result<(), TierRefused> {
+        let tier = self.tier.streams.get(&stream).ok_or(TierRefused::Stale)?;
+        if *ids.end() > tier.last_evicted {
+            return Err(TierRefused::Stale);
+        }
+        let losses = self.tier.losses(stream).replaced(ids, new).ok_or(TierRefused::Stale)?;
+        let others = self.tier.losses.iter().filter(|(other, _)| **other != stream);
+        let count = others.map(|(_, losses)| losses.as_slice().len()).sum::<usize>() + losses.as_slice().len();
+        if count > LOSSES_MAX {
+            return Err(TierRefused::TooManyLosses);
+        }
+        if losses.as_slice().is_empty() {
+            self.tier.losses.remove(&stream);
+        } else {
+            self.tier.losses.insert(stream, losses);
+        }
+        Ok(())
+    }
+
     fn assert_watermarks(&self, stream: StreamId) {
         let tier = self.tier.stream(stream);
         for shard in self.stored_shards_of(stream) {
@@ -153,6 +177,11 @@ impl Group {
         if tier.objects.is_empty() && !self.tier.manifests.live.contains_key(&stream) {
             self.tier.streams.remove(&stream);
             self.release_manifests(stream, |_| true);
+            self.tier.losses.remove(&stream);
+        }
+        if let Some(losses) = self.tier.losses.get_mut(&stream) {
+            losses.release(is_released);
+            self.tier.losses.retain(|_, losses| !losses.as_slice().is_empty());
         }
     }
 
@@ -163,6 +192,11 @@ impl Group {
                 && self.has_sound_manifests(stream)
                 && self.stored_shards_of(stream).all(|shard| ascend(shard, [&tier.evicted, &tier.uploaded]));
             found.extend((!is_sound).then_some(Violation::BrokenTier { stream }));
+        }
+        for (&stream, losses) in &self.tier.losses {
+            if !losses.is_sound(self.tier.stream(stream).last_evicted) {
+                found.push(Violation::BrokenTier { stream });
+            }
         }
     }
 }

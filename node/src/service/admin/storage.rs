@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use braid_env::time::Instant;
+use braid_env::time::{self, Instant};
+use braid_stream::catalog::StorageChange;
 use braid_stream::tier::ObjectId;
-use braid_stream::{Catalog, GroupId, Level, NodeId, StreamId, StreamName};
+use braid_stream::{Catalog, CatalogCommand, GroupId, Level, NodeId, StreamId, StreamName};
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 
 use super::Admin;
 use crate::call::{Call, Error, ExtentCall, ExtentReply, Freshness, GroupStorage, StorageView};
 use crate::replication::CatalogHandle;
-use crate::tier::{Folder, ObjectError};
+use crate::tier::loss::LossRequest;
+use crate::tier::{Absence, Folder, ObjectError};
 
 /// How long a group may take to report.
 const REPORT: Duration = Duration::from_secs(2);
@@ -27,8 +29,30 @@ impl Admin {
     pub async fn describe_storage(&self) -> Result<StorageView, Error> {
         self.cluster.in_force(Level::TIERS).await?;
         let catalog = self.cluster.catalog()?;
-        let (view, node_errors) = join(self.ask_storage(&catalog, None), self.node_errors(&catalog)).await;
+        let (mut view, node_errors, claim_error) =
+            join3(self.ask_storage(&catalog, None), self.node_errors(&catalog), self.claim_error(&catalog)).await;
+        if node_errors.is_empty() {
+            view.group_errors.extend(claim_error.map(|error| (GroupId::CATALOG, error.to_string())));
+        }
         Ok(StorageView { node_errors, ..view })
+    }
+
+    /// A fenced cluster that is idle has no job that fails.
+    async fn claim_error(&self, catalog: &CatalogHandle) -> Option<ObjectError> {
+        let tiering = self.tiering.configured().ok().filter(|_| catalog.state(Catalog::is_tiered))?;
+        time::timeout(REPORT, tiering.check_claim(catalog)).await.ok()?.err()
+    }
+
+    /// Ends or resumes uploads and evictions.
+    pub async fn configure_tiering(&self, call: &Call, is_enabled: bool) -> Result<(), Error> {
+        self.cluster.in_force(Level::OPERATIONS).await?;
+        self.cluster.at_catalog(call, CatalogCommand::ChangeStorage(StorageChange::SetDisabled(!is_enabled))).await
+    }
+
+    pub async fn set_losses(&self, call: &Call, group: GroupId, request: LossRequest) -> Result<(), Error> {
+        self.cluster.in_force(Level::OPERATIONS).await?;
+        let serve = |group| async move { self.tiering.set_losses(&group, request).await }.boxed();
+        self.cluster.ask_group(call, group, &ExtentCall::SetLosses(request), &serve).await.map(drop)
     }
 
     pub async fn describe_stream_storage(&self, call: &Call, name: &StreamName) -> Result<StorageView, Error> {
@@ -46,7 +70,11 @@ impl Admin {
         let replies =
             join_all(groups.iter().map(|group| self.cluster.ask_group(call, *group, request, &measure))).await;
         catalog.state(|c| {
-            let mut view = StorageView { is_tiered: c.is_tiered(), ..StorageView::default() };
+            let mut view = StorageView {
+                is_tiered: c.is_tiered(),
+                is_disabled: c.is_tiering_disabled(),
+                ..StorageView::default()
+            };
             for (group, reply) in groups.into_iter().zip(replies) {
                 let Ok(ExtentReply::Storage(GroupStorage { streams, errors })) = reply else {
                     view.silent_groups.push(group);
@@ -63,8 +91,11 @@ impl Admin {
     }
 
     async fn node_errors(&self, catalog: &CatalogHandle) -> BTreeMap<NodeId, String> {
-        let markers = self.tiering.ask_markers(catalog).await;
         let is_tiered = catalog.state(Catalog::is_tiered);
+        if !is_tiered && catalog.state(Catalog::is_tiering_disabled) {
+            return BTreeMap::new();
+        }
+        let markers = self.tiering.ask_markers(catalog).await;
         let not_configured = Err(ObjectError::not_configured().to_string());
         if !is_tiered && markers.values().flatten().all(|marker| *marker == not_configured) {
             return BTreeMap::new();
@@ -81,14 +112,14 @@ impl Admin {
         errors.collect()
     }
 
-    /// The first bytes of `range` that the bucket has, unchecked. `None` if the object is missing.
+    /// The first bytes of `range` that the bucket has, unchecked.
     pub async fn read_object(
         &self,
         call: &Call,
         group: GroupId,
         id: ObjectId,
         range: Range<u64>,
-    ) -> Result<Option<Bytes>, Error> {
+    ) -> Result<Result<Bytes, Absence>, Error> {
         if range.is_empty() {
             return Err(Error::invalid("to_byte", "must be greater than from_byte"));
         }

@@ -3,6 +3,8 @@
 //! Invariant: nothing is uploaded before all nodes have read the same marker. So a directory that each machine has for itself never
 //! holds the only copy of a record, and the setting can be rolled out node by node.
 
+mod claims;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::sync::{Arc, Mutex};
@@ -10,19 +12,22 @@ use std::time::Duration;
 
 use braid_env::time::{self, Instant};
 use braid_stream::catalog::StorageChange;
-use braid_stream::{Catalog, CatalogCommand, ClusterId, GroupId, Level, NodeId, StreamId};
+use braid_stream::{Catalog, CatalogCommand, GroupId, Level, NodeId, StreamId};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
 use super::retention::Retention;
-use crate::call::{Call, Error, ExtentCall, ExtentReply, GroupStorage};
+use crate::call::{Call, Error, ExtentCall, ExtentReply, GroupStorage, Reason};
 use crate::maintenance::space::DiskSpace;
 use crate::reconcile::Reconcile;
 use crate::remote::ask_marker;
 use crate::replication::{CatalogHandle, GroupHandle, Groups};
+use crate::routing::RouteError;
 use crate::service::cluster::{Cluster, present, serve_encoded};
+use crate::tier::claim::cluster_id;
 use crate::tier::leader::{ROUND, TierLeader, Tiering};
+use crate::tier::loss::LossRequest;
 use crate::tier::{self, ObjectError, StreamUsage};
 
 /// How long a node waits for the marker when another node asks.
@@ -66,7 +71,9 @@ impl Reconcile for TieredStorage {
     async fn snapshot(&self, (): ()) -> Result<Option<Snapshot>, Error> {
         let catalog = self.cluster.catalog()?;
         // With the first group, the catalog has all initial members.
-        if catalog.state(|c| c.is_tiered() || c.level() < Level::TIERS || c.groups().is_empty()) {
+        if catalog
+            .state(|c| c.is_tiered() || c.is_tiering_disabled() || c.level() < Level::TIERS || c.groups().is_empty())
+        {
             return Ok(None);
         }
         let own = self.read_marker(&catalog).await?;
@@ -182,11 +189,32 @@ impl TieredStorage {
         let Ok(tiering) = self.configured() else { return };
         let removed =
             catalog.state(|c| Vec::from_iter((1..c.next_group().0).map(GroupId).filter(|group| c.was_removed(*group))));
+        let may_delete =
+            async { tiering.has_passed_probation(catalog).await && tiering.check_claim(catalog).await.is_ok() };
+        if removed.is_empty() || !catalog.state(Catalog::is_tiered) || !may_delete.await {
+            return;
+        }
         for group in removed {
             if let Err(error) = tiering.folder(catalog, group).delete_all().await {
                 return tracing::warn!(group = group.0, "a deletion failed: {error}");
             }
         }
+    }
+
+    /// Runs on the group's leader.
+    pub async fn set_losses(&self, group: &GroupHandle, request: LossRequest) -> Result<ExtentReply, Error> {
+        self.cluster.needs_level(group, Level::OPERATIONS).await?;
+        self.configured()?;
+        let leader = self.tier_leader(group.id()).ok_or(RouteError::NoLeader(group.id()))?;
+        let error = match leader.set_losses(request).await {
+            Ok(()) => return Ok(ExtentReply::Done),
+            Err(error) => error,
+        };
+        Err(match error.downcast::<ObjectError>() {
+            Ok(error) => (*error).into(),
+            Err(_) if !group.is_leader() => RouteError::NoLeader(group.id()).into(),
+            Err(error) => Error::new(Reason::NotPossible, error.to_string()),
+        })
     }
 
     /// Runs on a replica. If its disk runs short, it asks the leader to evict early.
@@ -257,8 +285,4 @@ impl TieredStorage {
     pub fn configured(&self) -> Result<&Tiering, ObjectError> {
         self.tiering.as_deref().ok_or_else(ObjectError::not_configured)
     }
-}
-
-fn cluster_id(catalog: &CatalogHandle) -> ClusterId {
-    ClusterId(catalog.links().directory().me().cluster)
 }

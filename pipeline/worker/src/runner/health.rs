@@ -104,7 +104,7 @@ impl Health {
 
     pub fn count(&self, Counts { delivered, failed, filtered, expired }: Counts) {
         if expired > 0 {
-            warn!("retention removed {expired} records before they were delivered");
+            warn!("{expired} records expired or were lost before they were delivered");
         }
         for (counter, records) in self.records.iter().zip([delivered, failed, filtered, expired]) {
             counter.increment(records);

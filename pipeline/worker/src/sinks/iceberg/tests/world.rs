@@ -222,6 +222,10 @@ impl Bucket for Link {
         unreachable!("only for tiered storage")
     }
 
+    async fn list_folders(&self, _: &str) -> io::Result<Vec<String>> {
+        unreachable!("only for tiered storage")
+    }
+
     async fn rename(&self, _: &str, _: &str) -> io::Result<bool> {
         unreachable!("only for staged files")
     }
