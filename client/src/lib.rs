@@ -58,6 +58,7 @@ pub use admin::contents::{Reader, ReaderLag, ShardContents, StreamContents};
 pub use admin::copies::{BackupStatus, CatalogCopy, LastBackup, LogCopy, LogPosition};
 pub use admin::documents::{Document, Documents};
 pub use admin::groups::{ConsumerGroup, ConsumerGroupShard};
+pub use admin::health::{FailedCheck, HealthCheck};
 pub use admin::keyed::{HomeGroup, HomeUsage};
 pub use admin::procedures::{ClusterKeyUse, NodeKeys};
 pub use admin::resources::{NewResource, Resource, ResourceUpdate, Resources, Secrets};

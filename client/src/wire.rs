@@ -6,6 +6,7 @@
 //!
 //! Not here: errors (`caller/failure.rs`), and what a record's result means for the producer (`producer/run.rs`).
 
+mod health;
 mod resources;
 
 use std::collections::BTreeMap;
@@ -518,6 +519,7 @@ fn node_details(wire: &mut v1::NodeStatusResponse) -> Option<NodeDetails> {
         inconsistencies: wire.inconsistencies.clone(),
         faulty_links: wire.faulty_links.iter().map(|link| (NodeId(link.node_id), link_fault(link.fault()))).collect(),
         table_budgets: wire.table_budgets.iter().cloned().map(table_budget).collect(),
+        failed_checks: wire.health.take().map(health::failed_checks),
     })
 }
 

@@ -12,6 +12,11 @@ groups:
         for: 30s
         annotations:
           summary: "Raft group {{ $labels.group }} has no leader: its shards accept no records"
+      - alert: BraidCheckFailing
+        expr: braid_health_check_failing > 0
+        for: 1m
+        annotations:
+          summary: "The check {{ $labels.check }} fails on node {{ $labels.node }}: `braid doctor` names the cause and the streams"
       - alert: BraidReplicaDown
         expr: braid_replicas_down > 0
         for: 2m

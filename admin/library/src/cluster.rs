@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use braid_client::{
     Client, ClusterNode, ClusterStatus, GroupId, GroupStatus, NodeDetails, NodeId, NodeStanding, NodeStatus,
+    StorageStatus,
 };
 use futures_util::future::join_all;
 
@@ -16,12 +17,17 @@ use crate::Error;
 /// A node that does not answer within this time is shown as silent.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A little longer than a node waits for the others' object stores.
+const STORAGE_TIMEOUT: Duration = Duration::from_secs(6);
+
 /// The cluster's status, put together from the answers of its nodes.
 #[non_exhaustive]
 pub struct ClusterView {
     pub cluster: ClusterStatus,
     /// Each node's own status, by node id. Nodes that did not answer are missing.
     pub nodes: BTreeMap<NodeId, NodeStatus>,
+    /// The state of the object store, if some node is too old to report that in its status.
+    pub(crate) storage: Option<StorageStatus>,
 }
 
 /// A group as one of its replicas sees it.
@@ -42,8 +48,12 @@ impl ClusterView {
                 _ => None,
             }
         });
-        let nodes = join_all(statuses).await.into_iter().flatten().collect();
-        Ok(ClusterView { cluster, nodes })
+        let nodes: BTreeMap<NodeId, NodeStatus> = join_all(statuses).await.into_iter().flatten().collect();
+        let mut storage = None;
+        if nodes.values().filter_map(|node| node.details.as_ref()).any(has_unchecked_object_store) {
+            storage = tokio::time::timeout(STORAGE_TIMEOUT, client.storage()).await.ok().and_then(Result::ok);
+        }
+        Ok(ClusterView { cluster, nodes, storage })
     }
 
     /// Each group as its leader sees it. If no leader answers: as the replica does that knows most.
@@ -93,6 +103,15 @@ impl ClusterView {
             None => "DOWN".to_string(),
         }
     }
+}
+
+fn has_unchecked_object_store(details: &NodeDetails) -> bool {
+    details.failed_checks.is_none() && has_object_store(&details.settings)
+}
+
+/// Whether a node with these settings has an object store.
+pub(crate) fn has_object_store(settings: &BTreeMap<String, String>) -> bool {
+    settings.get("object_store").is_some_and(|url| url != "none")
 }
 
 /// How many log entries the group's slowest replica lacks. `None` if that is not known of one of them.

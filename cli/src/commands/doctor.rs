@@ -15,7 +15,8 @@ use crate::output::{Format, print_json, print_line};
 /// Asks every node, and prints what is wrong, the most urgent first: the values, what it means for
 /// your records, and the command that fixes it.
 ///
-/// `braid cluster health` is the short form, with a verdict in one line. It leaves out what workers run.
+/// `braid cluster health` is the short form, with a verdict in one line. It leaves out what workers run,
+/// devices, load and limits.
 ///
 /// Exit code: 0 if nothing is wrong, 4 if something is, 6 if no node answers.
 ///

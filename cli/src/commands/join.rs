@@ -30,6 +30,19 @@ const SCHEME: &str = "braid://";
 /// The only action that an invitation allows.
 const ACTION: &str = "braid:JoinCluster";
 
+/// The files that a cluster may give. It is trusted with everything but this machine's other files.
+const FILES: [&str; 9] = [
+    "ca.pem",
+    "ca.key",
+    "keys.toml",
+    "cluster.key",
+    "oidc-keys.json",
+    "node.pem",
+    "node.key",
+    "object-store.key",
+    "object-store-ca.pem",
+];
+
 #[derive(clap::Args)]
 pub struct Invite {
     /// How long the invitation can be used
@@ -172,6 +185,9 @@ pub async fn join(args: Join, patience: Duration, format: Format) -> Result<(), 
          sudo systemctl restart braid",
         node.id, node.cluster
     ))?;
+    if let Some((_, url)) = node.settings.iter().find(|(name, _)| name == "object_store") {
+        note(format, &format!("It must reach {url}. Check that first:\n  braid node --config {path} --check --online"));
+    }
     Ok(())
 }
 
@@ -185,10 +201,7 @@ fn settings(node: &NewNode) -> Vec<(String, String)> {
 fn write_files<'a>(node: &'a NewNode, dir: &Path) -> Result<Vec<&'a str>, Failure> {
     let mut names = Vec::new();
     for (name, text) in &node.files {
-        // The cluster is trusted with everything but this machine's other files.
-        if !["ca.pem", "ca.key", "keys.toml", "cluster.key", "oidc-keys.json", "node.pem", "node.key"]
-            .contains(&name.as_str())
-        {
+        if !FILES.contains(&name.as_str()) {
             continue;
         }
         let path = dir.join(name);

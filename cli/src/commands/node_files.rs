@@ -143,6 +143,12 @@ impl NodeFile<'_> {
                 "The nodes make the access keys of `braid access` from it. Have the same file on every node.",
             ),
             ("oidc-keys.json", "oidc_keys", "A copy of the OpenID provider's keys. Update it when they are rotated."),
+            (
+                "object-store.key",
+                "object_store_key_file",
+                "A copy of the bucket's key. Update it when that is rotated.",
+            ),
+            ("object-store-ca.pem", "object_store_ca_file", "The CA of the bucket's server."),
         ] {
             if has(file) {
                 text += &format!("\n# {why}\n{setting} = {:?}\n", installed(file));

@@ -9,6 +9,7 @@ use braid_proto::v1;
 use braid_stream::{GroupId, NodeId};
 
 use super::copies::BackupStatus;
+use super::health::FailedCheck;
 use crate::caller::{Purpose, Repeat};
 use crate::client::Client;
 use crate::error::Error;
@@ -279,6 +280,8 @@ pub struct NodeDetails {
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
     /// The budgets of lease tables that are at least half used, each in the fullest of this node's Raft groups.
     pub table_budgets: Vec<TableBudget>,
+    /// Its health checks that fail now. `None` if its version has no checks.
+    pub failed_checks: Option<Vec<FailedCheck>>,
 }
 
 /// What one account, or all, use of a budget of lease tables in a Raft group.

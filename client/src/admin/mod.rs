@@ -10,6 +10,7 @@ pub(crate) mod contents;
 pub(crate) mod copies;
 pub(crate) mod documents;
 pub(crate) mod groups;
+pub(crate) mod health;
 pub(crate) mod keyed;
 pub(crate) mod procedures;
 pub(crate) mod resources;

@@ -186,6 +186,7 @@ impl Background {
             batch_delay: Duration::from_millis(c.batch_delay_ms),
             spare_delay: Duration::from_millis(c.spare_delay_ms),
             disk_full: self.membership.groups().disk_full().clone(),
+            lacks_bucket: self.membership.groups().lacks_bucket().clone(),
             repairing: Arc::default(),
             opening: Arc::default(),
             rebuilds: c.replace_after.is_some(),

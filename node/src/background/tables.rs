@@ -18,7 +18,7 @@ use crate::jobs::When::{self, Every};
 use crate::maintenance::balance::{self, GiveWay};
 use crate::maintenance::relocate::{self, Relocate};
 use crate::maintenance::scrub::{self, Scrub};
-use crate::maintenance::{slow_disk, trim};
+use crate::maintenance::{bucket, slow_disk, trim};
 use crate::peer::{Health, Links, probe_peers};
 use crate::replication::{CatalogHandle, Groups};
 use crate::service::{Round, Service};
@@ -34,6 +34,7 @@ const AUDIT: Duration = Duration::from_millis(200);
 /// The tables that run beside [`replicas`].
 pub const TASKS: &[fn(&Context) -> Vec<Job<'_>>] = &[
     faults,
+    checks,
     leaderships,
     balancer,
     healing,
@@ -126,6 +127,25 @@ fn faults(context: &Context) -> Vec<Job<'_>> {
     ]
 }
 
+/// Tries what users do, for the node's health checks.
+#[rustfmt::skip] // one line per job
+fn checks(context: &Context) -> Vec<Job<'_>> {
+    let Context { service, catalog, groups, .. } = context;
+    let prober = &service.prober;
+    let health = context.health();
+    let give_way = move |group| async move {
+        if prober.has_lost_bucket() {
+            bucket::give_way(groups, health, GroupId(group)).await;
+        }
+    };
+    vec![
+        Job::new("check commits, progress and limits", EveryNode, seconds(5), |_| prober.examine(catalog, groups)),
+        Job::new("check that records can be read", EveryReplica, seconds(10), |group| prober.read_records(GroupId(group))),
+        Job::new("check the object store", EveryNode, When::Once, |_| prober.watch_bucket(catalog, groups)),
+        Job::new("move leaderships to the object store's users", GroupLeader, seconds(2), give_way),
+    ]
+}
+
 /// Spreads the leaderships over the nodes, and follows where they are.
 #[rustfmt::skip] // one line per job
 fn leaderships(context: &Context) -> Vec<Job<'_>> {
@@ -211,7 +231,7 @@ fn tiering(context: &Context) -> Vec<Job<'_>> {
         Job::new("ask leaders for disk space", EveryReplica, Every(ROUND), |group| tiering.ask_for_space(GroupId(group))),
         Job::new("delete objects", GroupLeader, Every(trims / 4), |group| tiering.collect_objects(GroupId(group))),
         Job::new("delete removed groups' objects", CatalogLeader, Every(trims * TierLeader::SWEEP_INTERVALS), |_| tiering.sweep_removed_groups(catalog)),
-        Job::new("measure tiered storage", EveryNode, Every(trims / 4), |_| tiering.measure_tier(catalog, groups)),
+        Job::new("measure tiered storage", EveryNode, Every(trims / 4), |_| tiering.measure_tier(groups)),
     ]
 }
 

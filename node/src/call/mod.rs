@@ -8,6 +8,7 @@ mod error;
 mod extents;
 mod fetch;
 mod groups;
+mod health;
 mod keyed;
 mod records;
 mod report;
@@ -25,6 +26,7 @@ pub use error::{Certainty, Error, Reason, status_name};
 pub use extents::{BalancerView, ExtentCall, ExtentReply, Transit};
 pub use fetch::{Fetch, Fetched, Tip, Tips, Watch};
 pub use groups::{Described, GroupCall, GroupName, GroupReply, Heartbeat, HeldLease, Leases, Metadata};
+pub use health::{Check, FailedCheck};
 pub use keyed::{HomeView, SlotCall, SlotReply};
 pub use records::{Begun, Child, Event, Events, Numbers, OpenedProducer, PutOptions, Read, Subscribe, Verdict};
 pub use report::{

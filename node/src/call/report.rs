@@ -12,6 +12,7 @@ use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::load::{HotKey, Rates};
 use braid_stream::tables::BudgetUsage;
 
+use super::FailedCheck;
 use crate::clock::ClockStatus;
 use crate::config::AlikeValues;
 use crate::peer::LinkStates;
@@ -44,6 +45,8 @@ pub struct NodeReport {
     pub space: Option<Space>,
     /// The age of its oldest unflushed write, if its disk has stalled.
     pub disk_stalled_for: Option<Duration>,
+    /// Its health checks that fail now. Empty also if its version has none.
+    pub failed_checks: Vec<FailedCheck>,
     /// The highest feature level that it knows.
     pub level: Level,
     /// Its cluster keys, in the order of its file. Empty below feature level 17 if its version does not report them.

@@ -149,7 +149,8 @@ impl Past {
         let older = watch::channel(before.refused_by.map(|by| OlderCopy { by })).0;
         let past = Past { path, process, before, state: Mutex::new(state), older };
         // If this process ends soon, the next one has to wait for the longer lease, too.
-        past.grow_older(|stored| stored.lease_ms = stored.lease_ms.max(lease.as_millis() as u64)).await;
+        // A full disk must not keep the node from starting.
+        let _ = past.grow_older(|stored| stored.lease_ms = stored.lease_ms.max(lease.as_millis() as u64)).await;
         Ok(Arc::new(past))
     }
 
@@ -200,7 +201,7 @@ impl Past {
     }
 
     /// Stores the next age, and everything else. Until that has worked, this node goes on telling the last one.
-    async fn grow_older(&self, change: impl FnOnce(&mut Stored) + Send) {
+    async fn grow_older(&self, change: impl FnOnce(&mut Stored) + Send) -> Result<(), String> {
         let refused_by = self.older.borrow().as_ref().map(|it| it.by);
         let next = {
             let state = self.lock();
@@ -210,10 +211,12 @@ impl Past {
             next
         };
         let bytes = serde_json::to_vec(&next).expect("encoding into memory cannot fail");
-        match disk::write_file_durably(&self.path, Bytes::from(bytes)).await {
-            Ok(()) => self.lock().stored = next,
-            Err(e) => tracing::warn!("{} not written, tried again soon: {e}", self.path.display()),
+        if let Err(error) = disk::write_file_durably(&self.path, Bytes::from(bytes)).await {
+            tracing::warn!("{} not written, tried again soon: {error}", self.path.display());
+            return Err(format!("{} can't be written: {error}", self.path.display()));
         }
+        self.lock().stored = next;
+        Ok(())
     }
 
     /// Asks the other nodes, before this one opens its replicas, whether one of them knows better. Fails if so.
@@ -268,7 +271,7 @@ impl Past {
                     reachable!(Mark::OlderCopyNoticed);
                     let older = OlderCopy { by: node };
                     self.older.send_replace(Some(older.clone()));
-                    self.grow_older(|_| {}).await;
+                    let _ = self.grow_older(|_| {}).await;
                     return Err(older);
                 }
                 None => {}

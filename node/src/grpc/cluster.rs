@@ -133,7 +133,7 @@ pub async fn safe_to_stop(
     let (reasons, asked) = service.admin.reasons_not_to_stop(call, &nodes, zone.as_ref()).await?;
     Ok(v1::SafeToStopResponse {
         safe: reasons.is_empty(),
-        reasons: reasons.iter().map(ToString::to_string).collect(),
+        reasons,
         node_ids: asked.into_iter().map(|node| node.0).collect(),
     })
 }

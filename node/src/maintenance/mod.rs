@@ -4,6 +4,7 @@
 //! served by whichever replicas happen to lead, and a full disk ends replicas.
 
 pub mod balance;
+pub mod bucket;
 pub mod compare;
 pub mod relocate;
 pub mod scrub;

@@ -143,6 +143,21 @@ impl NodeMetrics {
         self.before_reading(move || series.set(age_ms().unwrap_or(0) as f64 / 1_000.0));
     }
 
+    /// Shows for each health check whether it fails. `results` returns that with the checks' labels.
+    pub fn follow_checks(&self, results: impl Fn() -> Vec<(&'static str, bool)> + Send + Sync + 'static) {
+        let registry = self.registry.clone();
+        self.before_reading(move || {
+            for (check, is_failing) in results() {
+                registry.gauge(names::CHECK_FAILING, &[("check", check)]).set(u8::from(is_failing));
+            }
+        });
+    }
+
+    /// Shows which part of a shared limit is used, from 0 to 1.
+    pub fn show_limit(&self, limit: &'static str, used: f64) {
+        self.registry.gauge(names::LIMIT_USED, &[("limit", limit)]).set(used);
+    }
+
     /// Shows how many ports other machines can use without proving who they are.
     pub fn show_open_ports(&self, count: usize) {
         self.registry.gauge(names::OPEN_PORTS, &[]).set(count as f64);

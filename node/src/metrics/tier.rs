@@ -1,4 +1,4 @@
-//! Metrics of tiered storage. Only a node with an object store has them.
+//! Metrics of tiered storage. A node has them if it has an object store, or its cluster tiers.
 
 use std::sync::Arc;
 

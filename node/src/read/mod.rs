@@ -14,6 +14,7 @@ mod lookahead;
 pub mod position;
 mod records;
 pub mod subscribe;
+pub mod unreadable;
 
 use std::fmt;
 use std::sync::Arc;
@@ -41,6 +42,7 @@ use gathered::Gathered;
 use lookahead::Lookahead;
 use records::cost;
 pub use records::{StoredRecord, StoredRecords};
+use unreadable::Unreadable;
 
 /// The most bytes of log entries per read.
 const FETCH_BYTES: u64 = 4 << 20;
@@ -288,6 +290,8 @@ pub struct GroupReader {
     pub ask_former: former::AskFormer,
     /// `None`: the node has no object store.
     pub tiering: Option<Arc<Tiering>>,
+    /// Where reads on this node have failed.
+    pub unreadable: Arc<Unreadable>,
 }
 
 impl GroupReader {
@@ -332,7 +336,10 @@ impl GroupReader {
             match failed {
                 ReadError::Damaged { .. } if !again => reachable!(Mark::ReadAgain),
                 ReadError::Damaged { why, segment } => return Err(self.damaged(why, segment).await),
-                failed => return Err(failed),
+                failed => {
+                    self.unreadable.note(self.group.id(), extent.shard.id, from, &failed);
+                    return Err(failed);
+                }
             }
         }
     }

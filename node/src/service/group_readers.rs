@@ -13,6 +13,7 @@ use crate::call::{Call, Error, ExtentCall, ExtentReply, Reason};
 use crate::index::RecordIndex;
 use crate::memory::Memory;
 use crate::read::former::{AskFormer, FormerReply, FormerRequest};
+use crate::read::unreadable::Unreadable;
 use crate::read::{GroupReader, ReadError};
 use crate::sealing::Sealing;
 use crate::tier::leader::Tiering;
@@ -28,6 +29,7 @@ pub struct GroupReaders {
     /// `None`: this node has no object store.
     tiering: Option<Arc<Tiering>>,
     memory: Memory,
+    unreadable: Arc<Unreadable>,
 }
 
 impl GroupReaders {
@@ -37,8 +39,9 @@ impl GroupReaders {
         sealing: Sealing,
         tiering: Option<Arc<Tiering>>,
         memory: Memory,
+        unreadable: Arc<Unreadable>,
     ) -> GroupReaders {
-        GroupReaders { cluster, index, sealing, tiering, memory }
+        GroupReaders { cluster, index, sealing, tiering, memory, unreadable }
     }
 
     /// A reader of this node's replica of the group.
@@ -55,6 +58,7 @@ impl GroupReaders {
             catalog: self.cluster.catalog()?,
             ask_former,
             tiering: self.tiering.clone(),
+            unreadable: self.unreadable.clone(),
         })
     }
 

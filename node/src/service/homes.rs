@@ -19,6 +19,7 @@ use braid_stream::{Applied, Catalog, Group, GroupCommand, Level};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, try_join_all};
 
+use super::checks::{CallKind, Checks};
 use super::cluster::{Cluster, Effect, Leader, Serve, late, wrong_reply};
 use super::group_loads::GroupLoads;
 use crate::call::{Call, Error, Reason, SlotCall, SlotReply};
@@ -39,13 +40,14 @@ const ROOM_RETRIES: usize = 3;
 pub struct Homes {
     cluster: Arc<Cluster>,
     loads: Arc<GroupLoads>,
+    checks: Arc<Checks>,
     /// Held during a search for room. It has the time of the last search that found none.
     room_search: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Homes {
-    pub fn new(cluster: Arc<Cluster>, loads: Arc<GroupLoads>) -> Homes {
-        Homes { cluster, loads, room_search: tokio::sync::Mutex::default() }
+    pub fn new(cluster: Arc<Cluster>, loads: Arc<GroupLoads>, checks: Arc<Checks>) -> Homes {
+        Homes { cluster, loads, checks, room_search: tokio::sync::Mutex::default() }
     }
 
     pub fn of_slot(&self, slot: Slot) -> Result<GroupId, Error> {
@@ -63,17 +65,21 @@ impl Homes {
         attempt: impl Fn() -> BoxFuture<'a, Result<R, Error>>,
     ) -> Result<R, Error> {
         let until = call.deadline.min(Instant::now() + LEADER_WAIT);
-        loop {
+        let result = loop {
             let mut changed = self.cluster.catalog()?.applied();
             match attempt().await {
                 Err(error) if error.has_moved() && Instant::now() + LOOK_AGAIN >= until => {
                     // Clients of all versions retry after this reason.
-                    return Err(Error { reason: Reason::NoLeader, ..error });
+                    break Err(Error { reason: Reason::NoLeader, ..error });
                 }
                 Err(error) if error.has_moved() => drop(time::timeout(LOOK_AGAIN, changed.changed()).await),
-                result => return result,
+                result => break result,
             }
+        };
+        if let Err(error) = &result {
+            self.checks.calls.note(call, CallKind::KeyedState, error);
         }
+        result
     }
 
     /// The same for a change that a full budget may refuse. Then it does the balancer's work at once, and tries again.

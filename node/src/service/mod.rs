@@ -11,6 +11,7 @@
 mod access;
 mod admin;
 mod audit;
+mod checks;
 mod cluster;
 mod controllers;
 mod devices;
@@ -50,6 +51,7 @@ use crate::tls::CertificatesInUse;
 use access::AccessControl;
 use admin::Admin;
 use audit::AuditTrail;
+use checks::Checks;
 use cluster::Cluster;
 use controllers::audit_log::AuditWriter;
 use controllers::autoscale::StreamScaler;
@@ -57,6 +59,7 @@ use controllers::balancer::Balancer;
 use controllers::healing::Healer;
 use controllers::key_rotation::KeyRotation;
 use controllers::migrations::Migrator;
+use controllers::prober::Prober;
 use controllers::retention::Retention;
 use controllers::shard_moves::ShardMover;
 use controllers::tiering::TieredStorage;
@@ -109,6 +112,7 @@ pub struct Parts {
     pub healer: Arc<Healer>,
     pub key_rotation: KeyRotation,
     pub migrator: Migrator,
+    pub prober: Prober,
     pub retention: Arc<Retention>,
     pub scaler: StreamScaler,
     pub shard_mover: ShardMover,
@@ -146,19 +150,22 @@ impl Service {
         let audit_log = config.audit.then(|| AuditLog::new(config.node_id, secrets.cluster_keys.clone()));
         let sealing = Sealing::new(secrets.cluster_keys);
         let certificates = secrets.certificates;
+        let checks = Arc::new(Checks::new(bucket.is_some()));
+        let shown = checks.clone();
+        metrics.follow_checks(move || shown.results());
 
         let cluster = Arc::new(Cluster::new(config, membership.clone(), dialer.clone(), clock, metrics));
         let audit = Arc::new(AuditTrail::new(cluster.clone(), audit_log));
-        let status = Arc::new(Status::new(config, cluster.clone(), membership, dialer.clone(), sealing.clone(), space.clone()));
+        let status = Arc::new(Status::new(config, cluster.clone(), membership, dialer.clone(), sealing.clone(), space.clone(), checks.clone()));
         let loads = Arc::new(GroupLoads::new(cluster.clone(), status.clone(), throttle.clone()));
-        let homes = Arc::new(Homes::new(cluster.clone(), loads.clone()));
+        let homes = Arc::new(Homes::new(cluster.clone(), loads.clone(), checks.clone()));
         let tables = Arc::new(Tables::new(cluster.clone(), homes.clone(), space.clone()));
         let access = Arc::new(AccessControl::new(config, cluster.clone(), tables.clone(), audit.clone(), secrets.keys));
         let streams = Arc::new(Streams::new(config, cluster.clone(), access.clone(), sealing.clone(), bucket.as_deref()));
-        let writes = Arc::new(Writes::new(config, cluster.clone(), throttle.clone(), sealing.clone(), space.clone(), audit.clone()));
-        let readers = Arc::new(GroupReaders::new(cluster.clone(), index.clone(), sealing.clone(), bucket.clone(), memory.clone()));
+        let writes = Arc::new(Writes::new(config, cluster.clone(), throttle.clone(), sealing.clone(), space.clone(), audit.clone(), checks.clone()));
+        let readers = Arc::new(GroupReaders::new(cluster.clone(), index.clone(), sealing.clone(), bucket.clone(), memory.clone(), checks.unreadable.clone()));
         let stats = Arc::new(ShardStats::new(cluster.clone(), readers.clone(), index, throttle.clone(), positions.clone()));
-        let reads = Arc::new(Reads::new(config, cluster.clone(), readers.clone(), throttle.clone(), positions, access.clone(), audit.clone(), memory.clone()));
+        let reads = Arc::new(Reads::new(config, cluster.clone(), readers.clone(), throttle.clone(), positions, access.clone(), audit.clone(), memory.clone(), checks.clone()));
         let consumer_groups = Arc::new(ConsumerGroups::new(config, cluster.clone(), homes.clone(), access.clone(), stats.clone()));
         let devices = Devices::new(cluster.clone(), access.clone(), audit.clone(), sealing.clone());
         let key_rotation = KeyRotation::new(cluster.clone(), status.clone(), sealing.clone());
@@ -172,12 +179,13 @@ impl Service {
         let retention = Arc::new(Retention::new(cluster.clone(), readers.clone()));
         let scaler = StreamScaler::new(cluster.clone(), stats.clone());
         let shard_mover = ShardMover::new(cluster.clone(), loads.clone(), throttle, reads.clone(), stats.clone());
-        let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space, bucket));
+        let tiering = Arc::new(TieredStorage::new(cluster.clone(), retention.clone(), space.clone(), bucket));
+        let prober = Prober::new(cluster.clone(), checks, readers.clone(), tiering.clone(), space);
         let admin = Admin::new(config, cluster.clone(), status.clone(), loads.clone(), tiering.clone(), dialer, memory.clone());
 
         Service(Arc::new(Parts {
             cluster, memory, status, access, audit, writes, reads, streams, stats, consumer_groups, tables, devices, documents,
-            resources, admin, audit_writer, balancer, healer, migrator, retention, scaler, shard_mover, tiering, homes, loads, readers,
+            resources, admin, audit_writer, balancer, healer, migrator, prober, retention, scaler, shard_mover, tiering, homes, loads, readers,
             certificates, key_rotation,
         }))
     }

@@ -29,6 +29,9 @@ pub const ROUND: Duration = Duration::from_secs(1);
 /// Objects of one stream that a round uploads or evicts. Then the other streams get their turn.
 pub(super) const OBJECTS_PER_ROUND: u64 = 16;
 
+/// Enough for the indexes of one search, and for a block with the largest slice.
+const PROBE_CACHE_BYTES: u64 = 32 << 20;
+
 pub type Failure = Box<dyn Error + Send + Sync>;
 
 /// Tiered storage on one node.
@@ -75,6 +78,18 @@ impl Tiering {
             transfers: Arc::new(Semaphore::new(config.max_object_uploads)),
             probation: Probation::begin(),
             progress: Mutex::default(),
+        })
+    }
+
+    /// The same object store for a reader that must not be served from this node's cache.
+    pub fn with_empty_cache(&self) -> Arc<Tiering> {
+        Arc::new(Tiering {
+            store: self.store.clone(),
+            cache: Cache::new(PROBE_CACHE_BYTES),
+            hints: Hints::default(),
+            transfers: self.transfers.clone(),
+            progress: Mutex::default(),
+            ..*self
         })
     }
 
@@ -125,10 +140,14 @@ impl TierLeader {
         time::sleep(self.tiering.interval / 12).await;
     }
 
-    /// Why this group's jobs fail now. The gravest error comes last.
+    /// Why this group's jobs fail now.
+    pub fn job_errors(&self) -> Vec<String> {
+        self.progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect())
+    }
+
+    /// The same, and a recent read's lost object. The gravest error comes last.
     pub fn errors(&self) -> Vec<String> {
-        let mut errors: Vec<_> = self
-            .progress(|progress| progress.errors.iter().map(|(job, error)| format!("{job} failed: {error}")).collect());
+        let mut errors = self.job_errors();
         if let Some(error @ ObjectError::Lost { object, .. }) = &self.folder.recent_loss()
             && self.group.state(|state| may_need(state.tier(), object))
         {

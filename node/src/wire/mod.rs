@@ -9,6 +9,7 @@ pub mod contents;
 pub mod copies;
 pub mod error;
 pub mod fetch;
+mod health;
 pub mod records;
 pub mod report;
 pub mod slices;

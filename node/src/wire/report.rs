@@ -13,6 +13,7 @@ use braid_stream::ids::{GroupId, NodeId, ShardId, StreamId};
 use braid_stream::load::{HotKey, Rates};
 use braid_stream::tables::BudgetUsage;
 
+use super::health::{from_health, to_health};
 use super::{from_range, to_range};
 use crate::call::{
     FailedReplica, GroupReport, LoadReport, Measured, NodeDetails, NodeReport, ReplicaReport, ShardLoads, SplitAdvice,
@@ -53,6 +54,7 @@ pub fn to_node(it: NodeReport) -> v1::NodeStatusResponse {
         client_address: it.client_address,
         feature_level: it.level.0,
         cluster_keys: it.cluster_keys.iter().map(|name| u32::from_be_bytes(name.0)).collect(),
+        health: Some(to_health(it.failed_checks)),
         ..details
     }
 }
@@ -130,6 +132,7 @@ pub fn from_node(it: v1::NodeStatusResponse) -> NodeReport {
         space: Some(Space { total: it.disk_used_bytes + it.disk_free_bytes, free: it.disk_free_bytes })
             .filter(|it| it.total > 0),
         disk_stalled_for: it.disk_stalled_ms.map(Duration::from_millis),
+        failed_checks: it.health.map(from_health).unwrap_or_default(),
         // Versions from before feature levels existed know the first one.
         level: Level(it.feature_level).max(Level::FIRST),
         cluster_keys: it.cluster_keys.iter().map(|name| ClusterKeyName(name.to_be_bytes())).collect(),

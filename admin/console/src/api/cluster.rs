@@ -39,7 +39,8 @@ pub async fn doctor(User(client): User) -> Reply<Diagnosis> {
     let view = ClusterView::fetch(&client).await?;
     let of_nodes = diagnose_nodes(&view);
     // Without a quorum, listing the pipelines takes until its timeout, and the page would have no current verdict.
-    if of_nodes.findings.first().is_some_and(|finding| finding.urgency == Urgency::Now) {
+    let may_lack_quorum = of_nodes.nodes_that_may_fail == 0 || view.groups().iter().any(|group| !group.by_leader);
+    if may_lack_quorum && of_nodes.findings.first().is_some_and(|finding| finding.urgency == Urgency::Now) {
         return Ok(Json(of_nodes));
     }
     Ok(Json(diagnose(&client, &view).await))

@@ -57,7 +57,7 @@ async fn bounded(subject: &str, findings: impl Future<Output = Result<Vec<Findin
 }
 
 /// Whether it is forbidden, absent, or unknown to an older node.
-fn is_out_of_reach(error: &Error) -> bool {
+pub(super) fn is_out_of_reach(error: &Error) -> bool {
     use ErrorKind::{Closed, Internal, TimedOut, Unavailable, Unreachable};
     match error {
         Error::Cluster(error) if error.reason() == Some(Reason::Unsupported) => true,

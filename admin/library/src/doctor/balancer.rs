@@ -24,7 +24,7 @@ pub async fn examine(client: &Client, facts: &Facts) -> Vec<Finding> {
             notes(&status).into_iter().chain(unused_node(facts).filter(|_| !status.rebalancing)).collect()
         }
         Ok(Err(error)) if error.reason() == Some(Reason::PermissionDenied) => Vec::new(),
-        Ok(Err(error)) => vec![Finding::unexamined("The balancer", &error.to_string())],
+        Ok(Err(error)) => vec![Finding::from_error("The balancer", &error.into())],
         Err(_) => vec![Finding::unexamined("The balancer", "it did not respond in time")],
     }
 }

@@ -12,6 +12,7 @@ use braid_devices::sql::warnings;
 use braid_devices::table::{Layout, Stored};
 use tokio::time::timeout;
 
+use super::access::is_out_of_reach;
 use super::{Finding, Step, Urgency};
 use crate::Error;
 use crate::text::{bytes_text, escaped, tally_text};
@@ -20,13 +21,17 @@ use crate::text::{bytes_text, escaped, tally_text};
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn examine(client: &Client) -> Vec<Finding> {
-    // Without the bus there are no devices, or this key may not see them.
-    if !timeout(FETCH_TIMEOUT, client.describe_stream(BUS)).await.is_ok_and(|found| found.is_ok()) {
-        return Vec::new();
-    }
-    match timeout(FETCH_TIMEOUT, findings(client)).await {
+    let examined = async {
+        match client.describe_stream(BUS).await.map_err(Error::from) {
+            Ok(_) => findings(client).await,
+            // Without the bus there are no devices, or this key may not see them.
+            Err(error) if is_out_of_reach(&error) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    };
+    match timeout(FETCH_TIMEOUT, examined).await {
         Ok(Ok(findings)) => findings,
-        Ok(Err(error)) => vec![Finding::unexamined("Devices", &error.to_string())],
+        Ok(Err(error)) => vec![Finding::from_error("Devices", &error)],
         Err(_) => vec![Finding::unexamined("Devices", "the request timed out")],
     }
 }

@@ -6,8 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::{Duration, SystemTime};
 
-use braid_client::{ClusterNode, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget};
+use braid_client::{
+    ClusterNode, FailedCheck, GroupId, LinkFault, NodeId, NodeStanding, NodeStatus, ReplicaRemedy, TableBudget,
+};
 
+use super::storage;
 use crate::cluster::{ClusterView, GroupView, wall_ahead_ms};
 
 /// A cluster as of now.
@@ -85,6 +88,10 @@ pub struct Report {
     pub faulty_links: BTreeMap<NodeId, LinkFault>,
     /// The budgets of lease tables that are at least half used, if it holds the tables.
     pub table_budgets: Vec<TableBudget>,
+    /// Whether its version has health checks.
+    pub has_checks: bool,
+    /// Those that fail. Without checks, what the cluster knows about its object store.
+    pub failed_checks: Vec<FailedCheck>,
     /// What an older version warns of. Newer versions report it above.
     pub warnings: Vec<String>,
 }
@@ -133,7 +140,7 @@ impl Facts {
     pub fn new(view: &ClusterView) -> Facts {
         let cluster = &view.cluster;
         let present = |node: &&ClusterNode| !matches!(node.standing, NodeStanding::Removed | NodeStanding::Replaced);
-        let node = |node: &ClusterNode| (node.id, Node::new(node, view.nodes.get(&node.id)));
+        let node = |node: &ClusterNode| (node.id, Node::new(node, view));
         let nodes: BTreeMap<NodeId, Node> = cluster.nodes.iter().filter(present).map(node).collect();
         // No replica of a group may answer.
         let placed = nodes.values().flat_map(|node| &node.groups).map(|group| (*group, Group::default()));
@@ -156,7 +163,13 @@ impl Facts {
 }
 
 impl Node {
-    fn new(node: &ClusterNode, own: Option<&NodeStatus>) -> Node {
+    fn new(node: &ClusterNode, view: &ClusterView) -> Node {
+        let mut report = view.nodes.get(&node.id).map(Report::new);
+        if let Some(report) = report.as_mut().filter(|report| !report.has_checks)
+            && let Some(status) = &view.storage
+        {
+            report.failed_checks = storage::failed_checks(status, node.id, &node.groups_led);
+        }
         Node {
             zone: node.zone.clone(),
             client_address: node.client_address.clone(),
@@ -164,7 +177,7 @@ impl Node {
             draining: node.standing == NodeStanding::Draining,
             groups: node.groups.iter().copied().collect(),
             answers_peers: node.live,
-            report: own.map(Report::new),
+            report,
         }
     }
 }
@@ -208,6 +221,8 @@ impl Report {
             inconsistencies: details.map(|details| details.inconsistencies.clone()).unwrap_or_default(),
             faulty_links: details.map(|details| details.faulty_links.clone()).unwrap_or_default(),
             table_budgets: details.map(|details| details.table_budgets.clone()).unwrap_or_default(),
+            has_checks: details.is_some_and(|details| details.failed_checks.is_some()),
+            failed_checks: details.and_then(|details| details.failed_checks.clone()).unwrap_or_default(),
             warnings: if details.is_some() { Vec::new() } else { own.warnings.clone() },
         }
     }

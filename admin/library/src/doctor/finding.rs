@@ -3,6 +3,9 @@
 use serde::Serialize;
 use ts_rs::TS;
 
+use super::access::is_out_of_reach;
+use crate::Error;
+
 /// Something that an operator should know.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, TS)]
 #[non_exhaustive]
@@ -46,13 +49,20 @@ impl Finding {
         self.urgency < Urgency::Note
     }
 
+    /// It is a problem: what could not be checked is not known to be well.
     pub(super) fn unexamined(subject: &str, why: &str) -> Finding {
         Finding {
-            urgency: Urgency::Note,
+            urgency: Urgency::Soon,
             summary: format!("{subject} could not be examined: {why}."),
             impact: "This report may lack findings.".into(),
-            steps: Vec::new(),
+            steps: vec![Step::run("Fix the other findings, and look again:", "braid doctor")],
         }
+    }
+
+    /// The same after an error. It is only a note if the cluster works, and has refused the question.
+    pub(super) fn from_error(subject: &str, error: &Error) -> Finding {
+        let finding = Finding::unexamined(subject, &error.to_string());
+        if is_out_of_reach(error) { Finding { urgency: Urgency::Note, steps: Vec::new(), ..finding } } else { finding }
     }
 }
 

@@ -6,6 +6,7 @@ mod access;
 mod backups;
 mod balancer;
 mod budgets;
+mod checks;
 mod devices;
 mod facts;
 mod finding;
@@ -46,27 +47,24 @@ pub struct Diagnosis {
     pub groups: usize,
 }
 
-/// Examines nodes and Raft groups, as `braid cluster health` does. It makes no call.
+/// Examines nodes, Raft groups and the nodes' own health checks, as `braid cluster health` does. It makes no call.
 pub fn diagnose_nodes(view: &ClusterView) -> Diagnosis {
     Diagnosis::new(&Facts::new(view), Vec::new())
 }
 
-/// Examines pipelines, devices, lease tables and users too, if the catalog can say which exist. A part that does not
-/// respond in time becomes a note.
+/// Has all findings of [`diagnose_nodes`]. Examines pipelines, devices, limits and users too, if the catalog can say which
+/// exist. A part that does not respond in time is a problem.
 pub async fn diagnose(client: &Client, view: &ClusterView) -> Diagnosis {
     let facts = Facts::new(view);
     if facts.groups.get(&GroupId::CATALOG).is_none_or(|catalog| catalog.leader.is_none()) {
         return Diagnosis::new(&facts, Vec::new());
     }
-    let (resources, devices, balancer, storage) = tokio::join!(
-        resources::examine(client),
-        devices::examine(client),
-        balancer::examine(client, &facts),
-        storage::examine(client, &facts)
-    );
+    let (resources, devices, balancer) =
+        tokio::join!(resources::examine(client), devices::examine(client), balancer::examine(client, &facts));
+    let usage = checks::diagnose_usage(&facts);
     let (budgets, access) = (budgets::diagnose(&facts), access::examine(client, &facts).await);
     let backups = backups::diagnose(view.cluster.backup);
-    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, storage, backups].concat())
+    Diagnosis::new(&facts, [resources, devices, budgets, access, balancer, usage, backups].concat())
 }
 
 impl Diagnosis {

@@ -240,7 +240,11 @@ fn finding(facts: &Facts, id: NodeId, fault: Fault, affected: &[(GroupId, String
     };
     if let Some(&moving) = facts.moving.iter().find(|it| it.to == id && groups.contains(&it.group)) {
         impact += &format!(" Other replicas wait until that of {} is there.", groups_text(&[moving.group]));
-        steps.push(move_back(moving));
+        // A copy in progress needs no help, and a replica can't return to a node that has failed.
+        let is_copying = matches!(fault, Fault::Opening | Fault::Copying | Fault::Behind);
+        if !is_copying && find_fault(facts, moving.group, moving.from).is_none() {
+            steps.push(move_back(moving));
+        }
     }
     Finding { urgency, summary, impact, steps }
 }

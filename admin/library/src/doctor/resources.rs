@@ -16,6 +16,7 @@ use crate::text::{age_text, counted, escaped};
 
 /// For the list, and again for the details. The doctor must answer when the cluster doesn't.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const SUBJECT: &str = "Some deliveries, triggers and queries";
 const FETCHED_AT_ONCE: usize = 16;
 /// With less time until retention removes a record, somebody has to act now.
 const LOST_SOON: Duration = Duration::from_secs(3_600);
@@ -42,7 +43,7 @@ struct Backlog {
 pub async fn examine(client: &Client) -> Vec<Finding> {
     let (resources, unlisted) = timeout(FETCH_TIMEOUT, list(client))
         .await
-        .unwrap_or_else(|_| (Vec::new(), Some("the request timed out".into())));
+        .unwrap_or_else(|_| (Vec::new(), Some(Finding::unexamined(SUBJECT, "the request timed out"))));
     let deadline = Instant::now() + FETCH_TIMEOUT;
     let (sources, resources): (Vec<_>, Vec<_>) =
         resources.into_iter().partition(|resource| resource.kind == Source::KIND);
@@ -52,22 +53,17 @@ pub async fn examine(client: &Client) -> Vec<Finding> {
     for source in &sources {
         findings.extend(super::sources::examine(client, source, deadline).await);
     }
-    findings.extend(unlisted.map(|why| Finding {
-        urgency: Urgency::Note,
-        summary: format!("Deliveries, triggers and queries could not all be examined: {why}."),
-        impact: "This report says nothing about those.".into(),
-        steps: Vec::new(),
-    }));
+    findings.extend(unlisted);
     findings
 }
 
 /// The resources of all kinds, and why some are missing.
-async fn list(client: &Client) -> (Vec<Resource>, Option<String>) {
+async fn list(client: &Client) -> (Vec<Resource>, Option<Finding>) {
     let (mut resources, mut unlisted) = (Vec::new(), None);
     for kind in KINDS {
         match crate::resources::list(client, kind.name).await {
             Ok(listed) => resources.extend(listed),
-            Err(error) => unlisted = unlisted.or(Some(error.to_string())),
+            Err(error) => unlisted = unlisted.or_else(|| Some(Finding::from_error(SUBJECT, &error.into()))),
         }
     }
     let hidden = resources.extract_if(.., |resource| State::new(resource) == State::Hidden).count();

@@ -11,7 +11,8 @@ use braid_stream::shared_settings;
 
 use super::facts::{Clock, Disk, Facts, Move, Node, Report};
 use super::words::{capital, groups_text, nodes_text};
-use super::{Finding, Step, Urgency, links, replicas, slow_disks};
+use super::{Finding, Step, Urgency, checks, links, replicas, slow_disks};
+use crate::cluster::has_object_store;
 use crate::text::{bytes_text, duration_text};
 
 /// A wall clock that is further off is reported, here and by the node.
@@ -28,7 +29,7 @@ const NOT_STOPPED: &str = "This alone stops neither reads nor writes.";
 
 /// Everything that is wrong, the most urgent first.
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
-    let rules: [fn(&Facts) -> Vec<Finding>; 16] = [
+    let rules: &[fn(&Facts) -> Vec<Finding>] = &[
         unmade,
         replicas::diagnose,
         inconsistencies,
@@ -37,6 +38,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         slow_disks::diagnose,
         clocks,
         links::diagnose,
+        checks::diagnose,
         connections,
         certificates,
         cluster_keys,
@@ -44,6 +46,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         settings,
         stuck,
         versions,
+        checks::unchecked_nodes,
         warnings,
     ];
     let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(facts)).collect();
@@ -52,7 +55,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
 }
 
 /// The nodes that answer, with their reports.
-fn reports(facts: &Facts) -> impl Iterator<Item = (NodeId, &Node, &Report)> {
+pub fn reports(facts: &Facts) -> impl Iterator<Item = (NodeId, &Node, &Report)> {
     facts.nodes.iter().filter_map(|(id, node)| Some((*id, node, node.report.as_ref()?)))
 }
 
@@ -106,7 +109,7 @@ fn zones(facts: &Facts) -> Vec<Finding> {
     crowded.into_iter().map(finding).collect()
 }
 
-fn is_full(report: &Report) -> bool {
+pub fn is_full(report: &Report) -> bool {
     report.disk.is_some_and(|disk| disk.free_bytes < disk.reserve_bytes)
 }
 
@@ -158,22 +161,35 @@ fn disks(facts: &Facts) -> Vec<Finding> {
             ),
             None => continue,
         };
-        findings.push(Finding { urgency, summary, impact, steps: more_space(id, disk) });
+        findings.push(Finding { urgency, summary, impact, steps: more_space(facts, id, disk) });
     }
     findings
 }
 
-fn more_space(id: NodeId, disk: Disk) -> Vec<Step> {
+/// A step that deletes records comes last: `braid cluster health` shows only the first command.
+fn more_space(facts: &Facts, id: NodeId, disk: Disk) -> Vec<Step> {
     let Disk { used_bytes, data_dir_bytes, .. } = disk;
     let mut steps = vec![
-        Step::run(
-            "Shorten the retention of a large stream, or delete streams that nobody needs. This deletes records, and can't \
-             be undone. The space is free within two minutes:",
-            "braid stream update STREAM --retention 12h",
-        ),
+        Step::manual("Enlarge the file system. You don't have to restart anything."),
         Step::run("Or add nodes, and let them take new records:", "braid cluster rebalance"),
-        Step::manual("Or enlarge the file system. You don't have to restart anything."),
     ];
+    if reports(facts).any(|(_, _, report)| has_object_store(&report.settings)) {
+        let uploads = Step::run(
+            "Records leave the disks only after their upload. See each stream's local bytes, and whether uploads fail or lag:",
+            "braid cluster storage",
+        );
+        let evict = Step::run(
+            "Keep less of a large stream on the disks. This deletes no records: they stay readable in the object store:",
+            "braid stream update STREAM --local-retention 0s",
+        );
+        steps.splice(..0, [uploads, evict]);
+    } else {
+        steps.push(Step::run(
+            "Or shorten the retention of a large stream, or delete streams that nobody needs. This deletes records, and \
+             can't be undone. The space is free within two minutes:",
+            "braid stream update STREAM --retention 12h",
+        ));
+    }
     // Nobody should delete records to make room for other files.
     let share = match data_dir_bytes {
         Some(own) if own >= used_bytes / 2 => return steps,
@@ -473,7 +489,7 @@ fn warnings(facts: &Facts) -> Vec<Finding> {
 fn inconsistencies(facts: &Facts) -> Vec<Finding> {
     let reported: BTreeSet<&String> = reports(facts).flat_map(|(_, _, report)| &report.inconsistencies).collect();
     let finding = |what: &String| Finding {
-        urgency: Urgency::Soon,
+        urgency: Urgency::Now,
         summary: format!("{what}."),
         impact: "Readers may fail, or get results that depend on the node. No repair can end that.".into(),
         steps: vec![Step::run("Find the streams, and follow docs/operate/verify.md:", "braid cluster verify")],

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use Urgency::{Note, Now, Soon};
-use braid_client::{LinkFault, ReplicaRemedy};
+use braid_client::{FailedCheck, HealthCheck, LinkFault, ReplicaRemedy};
 
 use super::super::facts::{Group, Member};
 use super::*;
@@ -63,6 +63,8 @@ fn node(id: NodeId, zone: &str, groups: &BTreeSet<GroupId>) -> Node {
             inconsistencies: Vec::new(),
             faulty_links: BTreeMap::new(),
             table_budgets: Vec::new(),
+            has_checks: true,
+            failed_checks: Vec::new(),
             warnings: Vec::new(),
         }),
     }
@@ -98,6 +100,18 @@ impl Facts {
     fn fail(&mut self, id: u64, group: u32, remedy: ReplicaRemedy, why: &str) {
         self.report(id).running.remove(&GroupId(group));
         self.report(id).failed.insert(GroupId(group), (remedy, why.into()));
+    }
+
+    /// A health check of the node has failed for 25 seconds.
+    fn fail_check(&mut self, id: u64, check: HealthCheck, group: Option<u32>, streams: &[&str], cause: &str) {
+        let mut failed = FailedCheck::default();
+        failed.check = check;
+        failed.group = group.map(GroupId);
+        failed.streams = streams.iter().map(ToString::to_string).collect();
+        failed.stream_count = streams.len() as u32;
+        failed.cause = cause.into();
+        failed.failing_for = Duration::from_secs(25);
+        self.report(id).failed_checks.push(failed);
     }
 
     /// A node that has joined, and has no replicas. The catalog has a learner on every node.
@@ -428,6 +442,67 @@ const LINKS: &[Row] = &[
     ),
 ];
 
+const CHECKS: &[Row] = &[
+    (
+        "no node reaches the bucket",
+        |facts| {
+            facts.fail_check(1, HealthCheck::ObjectStore, None, &["clicks"], "no marker");
+            facts.fail_check(2, HealthCheck::ObjectStore, None, &["orders"], "no marker");
+            facts.fail_check(2, HealthCheck::Tiering, Some(1), &["orders"], "an upload failed");
+            facts.fail_check(2, HealthCheck::Read, Some(1), &["orders"], "no marker");
+        },
+        &[(Now, &["fails on nodes 1 and 2: no marker. It affects streams clicks, orders.", "can't be read"])],
+    ),
+    (
+        "a node without the bucket leads nothing",
+        |facts| facts.fail_check(3, HealthCheck::ObjectStore, None, &[], "no object_store setting"),
+        &[(Soon, &["fails on node 3", "No records are unreadable"])],
+    ),
+    (
+        "two streams have lost an object, which a former leader has met too",
+        |facts| {
+            facts.fail_check(1, HealthCheck::LostRecords, Some(1), &["clicks"], "object 7 is missing");
+            facts.fail_check(2, HealthCheck::LostRecords, Some(1), &["clicks"], "object 7 is missing");
+            facts.fail_check(1, HealthCheck::LostRecords, Some(2), &["orders"], "object 9 is corrupt");
+        },
+        &[
+            (Now, &["object 7 is missing. It affects stream clicks.", "for good: braid storage accept-loss clicks"]),
+            (Now, &["object 9 is corrupt", "This deletes nothing: braid storage repair"]),
+        ],
+    ),
+    (
+        "clients fail, and no rule knows why",
+        |facts| facts.fail_check(3, HealthCheck::Calls, None, &["clicks"], "writes get an error"),
+        &[(Now, &["Clients of node 3 have failed for 25s: writes get an error. It affects stream clicks."])],
+    ),
+    (
+        "a leader can't commit, and neither can one that was replaced",
+        |facts| {
+            facts.fail_check(2, HealthCheck::Commit, Some(1), &["clicks"], "no quorum");
+            facts.fail_check(2, HealthCheck::Commit, Some(2), &["orders"], "no quorum");
+        },
+        &[(Now, &["committed in Raft group 1 for 25s: no quorum. It affects stream clicks."])],
+    ),
+    (
+        "a shard's move is stuck",
+        |facts| facts.fail_check(1, HealthCheck::Progress, None, &["clicks"], "the move of shards"),
+        &[(Soon, &["The move of shards has not advanced for 25s. It affects stream clicks."])],
+    ),
+    (
+        "checks hang, and a newer node has an unknown one",
+        |facts| {
+            facts.fail_check(1, HealthCheck::Probes, None, &[], "they hang");
+            facts.fail_check(2, HealthCheck::Unspecified, None, &[], "something new");
+        },
+        &[(Soon, &["does not know fails on node 2: something new"]), (Soon, &["Node 1 could not be checked"])],
+    ),
+    (
+        "a node is too old for checks",
+        |facts| facts.report(2).has_checks = false,
+        &[(Note, &["The version of node 2 has no health checks"])],
+    ),
+];
+
 const MACHINES: &[Row] = &[
     (
         "a disk is full",
@@ -447,7 +522,7 @@ const MACHINES: &[Row] = &[
             let disk = facts.report(2).disk.as_mut().unwrap();
             (disk.free_bytes, disk.data_dir_bytes) = (0, Some(GIB));
         },
-        &[(Soon, &["only 1.0 GiB of the 60.0 GiB", "node 2, see what else", "df -h Shorten", "can't be undone"])],
+        &[(Soon, &["only 1.0 GiB of the 60.0 GiB", "node 2, see what else", "df -h Enlarge", "can't be undone"])],
     ),
     (
         "all disks are full",
@@ -588,7 +663,7 @@ fn text(finding: &Finding) -> String {
 
 #[test]
 fn each_trouble_has_its_finding() {
-    for (name, change, expected) in [REPLICAS, MOVES, LINKS, MACHINES, SETTINGS].into_iter().flatten() {
+    for (name, change, expected) in [REPLICAS, MOVES, LINKS, CHECKS, MACHINES, SETTINGS].into_iter().flatten() {
         let mut facts = well();
         change(&mut facts);
         let findings = diagnose(&facts);
@@ -600,6 +675,47 @@ fn each_trouble_has_its_finding() {
             assert!(missing.is_empty(), "{name}: {text}\nlacks {missing:?}");
             assert!(!finding.steps.is_empty(), "{name}: {text}");
         }
+    }
+}
+
+#[test]
+fn load_and_limits_are_findings_that_hold_up_no_upgrade() {
+    let mut facts = well();
+    facts.fail_check(1, HealthCheck::Load, None, &["clicks"], "writes are refused");
+    facts.fail_check(1, HealthCheck::Limits, Some(0), &[], "8001 of 10000 streams");
+    assert_eq!(diagnose(&facts), []);
+    let found = checks::diagnose_usage(&facts);
+    assert!(found.len() == 2 && found.iter().all(Finding::is_problem), "{found:?}");
+    assert_eq!(found[1].summary, "A limit of the catalog is nearly used up: it has 8001 of 10000 streams.");
+}
+
+#[test]
+fn a_full_disk_of_a_tiered_cluster_is_freed_without_deleting_records() {
+    let mut facts = well();
+    for id in 1..=3 {
+        facts.report(id).settings.insert("object_store".into(), "s3://lake/tier".into());
+    }
+    facts.report(2).disk.as_mut().unwrap().free_bytes = 0;
+    facts.fail_check(2, HealthCheck::Disk, None, &[], "it is full");
+    let [finding] = &diagnose(&facts)[..] else { panic!("one cause has one finding") };
+    let text = text(finding);
+    assert!(text.contains("--local-retention") && text.contains("deletes no records"), "{text}");
+    assert!(!text.contains("--retention"), "{text}");
+}
+
+#[test]
+fn healing_is_never_advised_to_undo_itself() {
+    for target_is_down in [false, true] {
+        let mut facts = well();
+        facts.join(4, "a");
+        facts.begin_move(2, 1, 4);
+        facts.stop(1);
+        if target_is_down {
+            facts.stop(4);
+        }
+        let texts = Vec::from_iter(diagnose(&facts).iter().map(text));
+        assert!(texts.iter().any(|text| text.starts_with("Node 4")), "{texts:#?}");
+        assert!(texts.iter().all(|text| !text.contains("node drain")), "{texts:#?}");
     }
 }
 

@@ -16,21 +16,31 @@ use super::{GroupReplica, Groups};
 /// A log whose queue is full refuses records, so its disk gets less time.
 const STALLED_WHEN_FULL: Duration = Duration::from_millis(500);
 
-/// The write in progress that shows whether the disk works while all logs are idle.
+/// The regular write that shows whether the disk works while all logs are idle.
 #[derive(Default)]
-pub struct DiskProbe(Mutex<Option<Instant>>);
+pub struct DiskProbe {
+    /// When the write in progress began.
+    began: Mutex<Option<Instant>>,
+    error: Mutex<Option<String>>,
+}
 
 impl DiskProbe {
     /// Awaits `write`, which replaces a file durably.
-    pub async fn time(&self, write: impl Future<Output = ()>) {
-        *self.0.lock().expect("no panic while locked") = Some(Instant::now());
+    pub async fn time(&self, write: impl Future<Output = Result<(), String>>) {
+        *self.began.lock().expect("no panic while locked") = Some(Instant::now());
         let _ends = ProbeEnd(self);
-        write.await;
+        let result = write.await;
+        *self.error.lock().expect("no panic while locked") = result.err();
+    }
+
+    /// Why the last write has failed, if it has.
+    pub fn error(&self) -> Option<String> {
+        self.error.lock().expect("no panic while locked").clone()
     }
 
     /// The age of the write, if it has stalled. It has two fsyncs, so it gets twice the time.
     fn stalled_for(&self) -> Option<Duration> {
-        let age = self.0.lock().expect("no panic while locked").as_ref()?.elapsed();
+        let age = self.began.lock().expect("no panic while locked").as_ref()?.elapsed();
         (age >= 2 * DISK_STALLED).then_some(age)
     }
 }
@@ -40,7 +50,7 @@ struct ProbeEnd<'a>(&'a DiskProbe);
 
 impl Drop for ProbeEnd<'_> {
     fn drop(&mut self) {
-        *self.0.0.lock().expect("no panic while locked") = None;
+        *self.0.began.lock().expect("no panic while locked") = None;
     }
 }
 

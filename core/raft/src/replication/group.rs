@@ -148,6 +148,8 @@ pub struct GroupReplica {
     pub(super) quarantine: Quarantine,
     /// Whether this node's disk has no space for records.
     pub(super) disk_full: Arc<AtomicBool>,
+    /// Whether this node has lately been unable to use the object store.
+    pub(super) lacks_bucket: Arc<AtomicBool>,
     /// When it handed over because its disk was too slow.
     pub(super) gave_way: std::sync::Mutex<Option<Instant>>,
     /// Ends when the state machine and its checkpoints have ended.
@@ -233,6 +235,7 @@ impl GroupReplica {
             repairs,
             reclaim,
             disk_full,
+            lacks_bucket: options.lacks_bucket.clone(),
             gave_way: std::sync::Mutex::default(),
             idle,
         })

@@ -31,6 +31,7 @@ pub struct Groups {
     open: Mutex<BTreeMap<GroupId, Arc<GroupReplica>>>,
     failures: Mutex<BTreeMap<GroupId, Failure>>,
     disk_full: Arc<AtomicBool>,
+    lacks_bucket: Arc<AtomicBool>,
     disk_probe: DiskProbe,
 }
 
@@ -77,6 +78,12 @@ impl Groups {
     /// Whether this node's disk has no space for records. Its replicas then lead only if no other can.
     pub fn disk_full(&self) -> &Arc<AtomicBool> {
         &self.disk_full
+    }
+
+    /// Whether this node has lately been unable to use the cluster's object store. Its replicas of data groups then take no
+    /// leadership from a node that can.
+    pub fn lacks_bucket(&self) -> &Arc<AtomicBool> {
+        &self.lacks_bucket
     }
 
     /// Times a regular write to this node's disk.

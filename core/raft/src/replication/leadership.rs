@@ -22,7 +22,7 @@ use super::group::GroupReplica;
 use super::raft::{TypeConfig, Vote, from_log_id, from_log_vote, to_log_id, to_log_vote};
 use super::succession::Leaving;
 use super::waiters::Waiters;
-use braid_stream::ids::NodeId;
+use braid_stream::ids::{GroupId, NodeId};
 
 use crate::peer::{Lane, LinkError, Refusal};
 
@@ -49,6 +49,8 @@ enum Inquiry {
     Balance,
     /// Whether it can lead.
     TakeOver,
+    /// The same, from a leader that can't use the object store. Its successor need not be able to either.
+    TakeOverWithoutBucket,
     /// Only that it responds after an fsync, with the same body.
     Flush,
 }
@@ -59,6 +61,7 @@ impl Inquiry {
             Inquiry::Balance => &[],
             Inquiry::TakeOver => &[1],
             Inquiry::Flush => &[2],
+            Inquiry::TakeOverWithoutBucket => &[3],
         })
     }
 
@@ -66,6 +69,7 @@ impl Inquiry {
         match body {
             [1] => Inquiry::TakeOver,
             [2] => Inquiry::Flush,
+            [3] => Inquiry::TakeOverWithoutBucket,
             _ => Inquiry::Balance,
         }
     }
@@ -113,10 +117,12 @@ impl GroupReplica {
     /// It is not offered to a replica that does not vote, does not answer, or may not lead: during a transfer, the
     /// leader takes no writes and sends no heartbeats. If no replica has taken over after `wait`, this one resigns.
     pub async fn transfer_leader(self: &Arc<Self>, to: NodeId, wait: Duration) -> Transfer {
-        self.offer(to, Inquiry::TakeOver, wait).await
+        let inquiry = if self.lacks_bucket() { Inquiry::TakeOverWithoutBucket } else { Inquiry::TakeOver };
+        self.offer(to, inquiry, wait).await
     }
 
     /// Like [`transfer_leader`](Self::transfer_leader), but a replica refuses that gave way because of its disk, until that has recovered.
+    /// So does one that can't use the object store, even if this one can't either.
     pub async fn rebalance_leader(self: &Arc<Self>, to: NodeId, wait: Duration) -> Transfer {
         self.offer(to, Inquiry::Balance, wait).await
     }
@@ -212,7 +218,8 @@ impl GroupReplica {
                 Ok(Inquiry::Flush.encode())
             }
             Inquiry::Balance if self.is_disk_suspect() => Err("its disk was slower than the others' lately".into()),
-            Inquiry::Balance | Inquiry::TakeOver => {
+            Inquiry::Balance | Inquiry::TakeOver if self.lacks_bucket() => Err("it can't use the object store".into()),
+            Inquiry::Balance | Inquiry::TakeOver | Inquiry::TakeOverWithoutBucket => {
                 self.may_lead()?;
                 Ok(Bytes::new())
             }
@@ -251,6 +258,11 @@ impl GroupReplica {
     pub fn unfit(&self) -> Option<String> {
         let damaged = self.repairs.damage().map(|why| format!("its stored data is corrupt: {why}"));
         damaged.or_else(|| self.disk_full.load(Relaxed).then(|| "its disk is full".into()))
+    }
+
+    /// The catalog has no records, so its leader needs no object store.
+    fn lacks_bucket(&self) -> bool {
+        self.id() != GroupId::CATALOG && self.lacks_bucket.load(Relaxed)
     }
 
     /// Notes that another replica leads now, because this one's disk was too slow.

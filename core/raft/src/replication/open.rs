@@ -78,6 +78,8 @@ pub struct GroupOptions {
     ///
     /// [`Groups::disk_full`]: super::Groups::disk_full
     pub disk_full: Arc<AtomicBool>,
+    /// See [`Groups::lacks_bucket`](super::Groups::lacks_bucket).
+    pub lacks_bucket: Arc<AtomicBool>,
     /// Held by the repair that runs on this node.
     pub repairing: Arc<tokio::sync::Mutex<()>>,
     /// Held while a log is opened. Its last segment is in memory as a whole then, so a start takes the memory of one

@@ -48,11 +48,20 @@ impl JoinSecrets {
         files.extend(config.credentials.iter().map(|path| ("keys.toml", path.clone())));
         files.extend(config.cluster_key.iter().map(|path| ("cluster.key", path.clone())));
         files.extend(config.oidc_keys.iter().map(|path| ("oidc-keys.json", path.clone())));
+        let mut settings = config.to_share();
+        if let Some(mut store) = config.object_store_config().filter(|store| store.directory().is_none()) {
+            // The new node's configuration names its own copies. An older `braid node join` skips them, and its node then
+            // refuses to start, which is better than a node without the bucket.
+            files.extend(store.key_file.take().map(|path| ("object-store.key", path)));
+            files.extend(store.ca_file.take().map(|path| ("object-store-ca.pem", path)));
+            settings.push(("object_store", store.url.clone()));
+            settings.extend(store.s3_settings());
+        }
         Some(JoinSecrets {
             files,
             oidc_issuer: config.oidc_issuer.clone(),
             founders: config.cluster.clone(),
-            settings: config.to_share(),
+            settings,
             load_balancers: config.load_balancer_names.clone(),
         })
     }

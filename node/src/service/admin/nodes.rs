@@ -68,7 +68,6 @@ impl Admin {
         let leaving = self.status.announce_stop();
         let (reasons, _) = self.reasons_not_to_stop(call, &[node], None).await?;
         if !reasons.is_empty() {
-            let reasons: Vec<String> = reasons.iter().map(ToString::to_string).collect();
             return Err(Error::new(Reason::NotPossible, reasons.join("\n")));
         }
         tracing::info!("an operator stops this node");

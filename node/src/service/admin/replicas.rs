@@ -3,6 +3,7 @@
 //! Invariant: the catalog decides and plans the moves; the groups' leaders carry them out.
 
 use std::collections::BTreeSet;
+use std::slice;
 
 use braid_stream::Level;
 use braid_stream::balance::{self, History, LoadReports};
@@ -10,10 +11,11 @@ use braid_stream::catalog::{Catalog, CatalogError, Standing, TopologyChange};
 use braid_stream::catalog_command::{CatalogCommand, SetRebalancing, SetStanding};
 use braid_stream::ids::{NodeId, Zone};
 use braid_stream::moves::Move;
-use braid_stream::outage::{Unsafe, reasons_against};
+use braid_stream::outage::{GroupView, reasons_against};
 
 use super::Admin;
 use crate::call::{Call, Error, Reason};
+use crate::service::status::irreplaceable;
 
 /// Most planned moves in an answer: an operator wants to see how many there are, and which come next.
 const PLANNED_MAX: usize = 1_000;
@@ -134,7 +136,7 @@ impl Admin {
         call: &Call,
         nodes: &[NodeId],
         zone: Option<&Zone>,
-    ) -> Result<(Vec<Unsafe>, BTreeSet<NodeId>), Error> {
+    ) -> Result<(Vec<String>, BTreeSet<NodeId>), Error> {
         // Use the current catalog: it says which replica is moving, and which nodes exist.
         let catalog = self.cluster.current_catalog(call).await?;
         let mine = self.status.report()?;
@@ -143,7 +145,11 @@ impl Admin {
         // Nobody may rely on a node that is about to go, too.
         answers.retain(|node, report| !report.stopping || asked.contains(node));
         let views = catalog.state(|c| self.status.group_views(c, &answers));
-        Ok((reasons_against(&views, &asked), asked))
+        let reason = |view: &GroupView| {
+            let quorum = reasons_against(slice::from_ref(view), &asked).first().map(ToString::to_string);
+            quorum.or_else(|| irreplaceable(view, &answers, &asked))
+        };
+        Ok((views.iter().filter_map(reason).collect(), asked))
     }
 }
 

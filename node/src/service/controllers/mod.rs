@@ -10,6 +10,7 @@ pub mod balancer;
 pub mod healing;
 pub mod key_rotation;
 pub mod migrations;
+pub mod prober;
 pub mod retention;
 pub mod shard_moves;
 pub mod tiering;

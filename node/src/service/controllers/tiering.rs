@@ -140,7 +140,8 @@ impl TieredStorage {
         serve_encoded(request, |()| async { Ok(self.probe(&self.cluster.catalog()?).await) }).await
     }
 
-    async fn probe(&self, catalog: &CatalogHandle) -> Marker {
+    /// Reads the marker on this node.
+    pub async fn probe(&self, catalog: &CatalogHandle) -> Marker {
         let late = ObjectError::Unavailable(format!("no response within {} s", PROBE.as_secs()));
         let marker = time::timeout(PROBE, self.read_marker(catalog)).await.unwrap_or(Err(late));
         let is_unwritten = marker == Ok(Vec::new()) && !catalog.state(Catalog::is_tiered);
@@ -255,19 +256,17 @@ impl TieredStorage {
     }
 
     /// Sets the metrics of tiered storage.
-    pub async fn measure_tier(&self, catalog: &CatalogHandle, groups: &Groups) {
+    pub async fn measure_tier(&self, groups: &Groups) {
         let Ok(tiering) = self.configured() else { return };
         let metrics = &tiering.store.metrics;
         let led = Vec::from_iter(groups.all().iter().filter_map(|replica| self.tier_leader(replica.id())));
         metrics.stored_bytes.set(led.iter().map(TierLeader::stored_bytes).sum::<u64>() as f64);
         metrics.upload_lag.set(led.iter().flat_map(|leader| leader.lags().into_values()).max().unwrap_or_default());
         metrics.cache_bytes.set(tiering.cache.bytes() as f64);
-        let is_up = catalog.state(Catalog::is_tiered) && self.probe(catalog).await.is_ok();
-        metrics.is_up.set(u8::from(is_up));
     }
 
     /// `None` unless tiering is on, and this node leads the group and knows all that earlier leaders have committed.
-    fn tier_leader(&self, id: GroupId) -> Option<TierLeader> {
+    pub fn tier_leader(&self, id: GroupId) -> Option<TierLeader> {
         let tiering = self.tiering.clone()?;
         let catalog = self.cluster.catalog().ok()?;
         let group = self.cluster.group(id).ok()?;

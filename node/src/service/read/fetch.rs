@@ -39,8 +39,7 @@ impl Reads {
             Ok(Fetched { leader: self.cluster.router.client_address(leader.node), ..fetched })
         };
         let here = |group| self.fetch_here(call, subject, group, fetch);
-        let fetched =
-            self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await?;
+        let fetched = self.at_home(call, subject, here, there).await?;
         self.audit.note_use(call, "FetchRecords", &fetch.stream, Some(fetched.event.records.len()));
         Ok(fetched)
     }

@@ -22,6 +22,7 @@ use tokio::sync::Semaphore;
 
 use super::access::AccessControl;
 use super::audit::AuditTrail;
+use super::checks::{CallKind, Checks};
 use super::cluster::{Cluster, Effect, Leader, Subject};
 use super::group_readers::GroupReaders;
 use super::stats::Positions;
@@ -47,6 +48,7 @@ pub struct Reads {
     access: Arc<AccessControl>,
     audit: Arc<AuditTrail>,
     memory: Memory,
+    checks: Arc<Checks>,
     /// One permit for each subscription that this node may serve.
     permits: Arc<Semaphore>,
     subscriptions: Subscriptions,
@@ -65,6 +67,7 @@ impl Reads {
         access: Arc<AccessControl>,
         audit: Arc<AuditTrail>,
         memory: Memory,
+        checks: Arc<Checks>,
     ) -> Reads {
         Reads {
             cluster,
@@ -74,6 +77,7 @@ impl Reads {
             access,
             audit,
             memory,
+            checks,
             permits: Arc::new(Semaphore::new(config.max_subscriptions)),
             subscriptions: Subscriptions::default(),
             stopping: watch::channel(false).0,
@@ -98,7 +102,7 @@ impl Reads {
         };
         let there =
             |leader: Leader| async move { leader.remote.iterator(stream, subject.shard, from, call.deadline).await };
-        self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await
+        self.at_home(call, subject, here, there).await
     }
 
     /// Reads at most `limit` records at an iterator. `reader`: the name that the reader gives itself.
@@ -123,9 +127,27 @@ impl Reads {
             call.hold(&self.memory, read.records.cost()).map_err(CallError::Refused)?;
             Ok(read)
         };
-        let read = self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await?;
+        let read = self.at_home(call, subject, here, there).await?;
         self.audit.note_use(call, "GetRecords", &routes.stream.name, Some(read.records.len()));
         Ok(read)
+    }
+
+    /// Serves a read on the leader of the shard's home, and notes its failure for the health checks.
+    async fn at_home<R, Here, There>(
+        &self,
+        call: &Call,
+        subject: &Subject,
+        here: impl Fn(GroupId) -> Here,
+        there: impl Fn(Leader) -> There,
+    ) -> Result<R, Error>
+    where
+        Here: Future<Output = Result<R, Error>>,
+        There: Future<Output = Result<R, CallError>>,
+    {
+        let attempt = self.checks.calls.begin(call, CallKind::Read(subject.shard.stream));
+        let result = self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await;
+        attempt.end(result.as_ref().err());
+        result
     }
 
     async fn records_here(

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{Reads, to_event};
 use crate::call::{Call, Error, Events, Reason, Subscribe};
 use crate::read::subscribe::subscribe;
-use crate::service::cluster::{Effect, Leader, Subject};
+use crate::service::cluster::{Leader, Subject};
 
 impl Reads {
     /// Pushes a shard's records as they are committed.
@@ -42,7 +42,7 @@ impl Reads {
             });
             Ok(Box::pin(events) as Events)
         };
-        self.cluster.at_leader_of(|| self.cluster.home(subject), Effect::Reads, call, here, there).await
+        self.at_home(call, subject, here, there).await
     }
 
     pub(super) fn subscription_permits(&self, count: u32) -> Result<OwnedSemaphorePermit, Error> {

@@ -20,6 +20,7 @@ use braid_stream::outage::GroupView;
 use braid_stream::tables::BudgetUsage;
 use futures_util::future::join_all;
 
+use super::checks::Checks;
 use super::cluster::{Cluster, present};
 use crate::call::{Error, FailedReplica, GroupReport, NodeDetails, NodeReport, ReplicaReport};
 use crate::config::{NodeConfig, OpenPort};
@@ -30,7 +31,7 @@ use crate::replication::{Failure, GroupReplica, State};
 use crate::routing::RouteError;
 use crate::sealing::Sealing;
 
-pub use views::merge;
+pub use views::{irreplaceable, merge};
 
 /// How long another node may take to report its status.
 const ANSWER: Duration = Duration::from_millis(1_000);
@@ -53,6 +54,7 @@ pub struct Status {
     dialer: Dialer,
     sealing: Sealing,
     space: Arc<DiskSpace>,
+    checks: Arc<Checks>,
     /// The ports that other machines can use without protection.
     open_ports: Vec<OpenPort>,
     /// All settings with their values, by name.
@@ -85,6 +87,7 @@ impl Status {
         dialer: Dialer,
         sealing: Sealing,
         space: Arc<DiskSpace>,
+        checks: Arc<Checks>,
     ) -> Status {
         Status {
             cluster,
@@ -92,6 +95,7 @@ impl Status {
             dialer,
             sealing,
             space,
+            checks,
             open_ports: config.open_ports(),
             settings: config.values(),
             zone: config.zone.as_str().to_string(),
@@ -165,6 +169,7 @@ impl Status {
             groups: reports,
             space: self.space.now(),
             disk_stalled_for,
+            failed_checks: catalog.state(|c| self.checks.failed(c)),
             client_address: self.client_advertise.clone(),
             level: self.membership.newest_level(),
             cluster_keys: self.sealing.cluster_key_names(),

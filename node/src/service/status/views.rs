@@ -11,7 +11,7 @@ use braid_stream::ids::{GroupId, NodeId};
 use braid_stream::outage::{GroupView, Voter};
 
 use super::Answers;
-use crate::call::{GroupReport, NodeReport};
+use crate::call::{Check, GroupReport, NodeReport};
 
 /// Each group as its leader reports it or, if the leader is silent, as the most advanced replica does.
 pub fn merge(answers: &Answers) -> BTreeMap<GroupId, GroupReport> {
@@ -111,6 +111,22 @@ fn unled(catalog: &Catalog, group: GroupId, answers: &Answers) -> GroupView {
     GroupView { group, leader: None, moving: false, voters: voters.into_iter().map(unheard).collect() }
 }
 
+/// Why the group needs one of `nodes`, although it would keep its quorum: that one passes a check that all others fail.
+pub fn irreplaceable(view: &GroupView, answers: &Answers, nodes: &BTreeSet<NodeId>) -> Option<String> {
+    let group = view.group;
+    if group == GroupId::CATALOG {
+        return None;
+    }
+    let abilities = [(Check::ObjectStore, "use the object store"), (Check::Disk, "write records to its disk")];
+    abilities.into_iter().find_map(|(check, ability)| {
+        let passes = |report: &NodeReport| report.failed_checks.iter().all(|failed| failed.check != check);
+        let able = view.voters.iter().filter(|voter| voter.live && answers.get(&voter.node).is_some_and(passes));
+        let (stopped, left): (Vec<&Voter>, Vec<&Voter>) = able.partition(|voter| nodes.contains(&voter.node));
+        let is_needed = !stopped.is_empty() && left.is_empty();
+        is_needed.then(|| format!("Raft group {group}: of the voters that would be left, none can {ability}"))
+    })
+}
+
 fn unheard(node: NodeId) -> Voter {
     Voter { node, live: false, closed: false, stalled: false, may_lead: false, lag: None }
 }
@@ -160,6 +176,7 @@ mod tests {
             warnings: Vec::new(),
             space: None,
             disk_stalled_for: None,
+            failed_checks: Vec::new(),
             client_address: String::new(),
             level: Level::FIRST,
             cluster_keys: Vec::new(),

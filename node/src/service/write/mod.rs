@@ -31,6 +31,7 @@ use braid_stream::name::StreamName;
 use braid_stream::record::{Record, check_request};
 
 use super::audit::AuditTrail;
+use super::checks::{CallKind, Checks};
 use super::cluster::Cluster;
 use crate::call::{Call, Error, PutOptions, Reason, Verdict};
 use crate::config::NodeConfig;
@@ -49,6 +50,7 @@ pub struct Writes {
     sealing: Sealing,
     space: Arc<DiskSpace>,
     audit: Arc<AuditTrail>,
+    checks: Arc<Checks>,
     shedder: Shedder,
     /// The address at which this node serves clients.
     client_advertise: String,
@@ -62,6 +64,7 @@ impl Writes {
         sealing: Sealing,
         space: Arc<DiskSpace>,
         audit: Arc<AuditTrail>,
+        checks: Arc<Checks>,
     ) -> Writes {
         Writes {
             cluster,
@@ -69,6 +72,7 @@ impl Writes {
             sealing,
             space,
             audit,
+            checks,
             shedder: Shedder::default(),
             client_advertise: config.client_advertise.clone(),
         }
@@ -140,7 +144,9 @@ impl Writes {
         self.shedder.admit(routes.stream.id, cost, Instant::now()).map(Some).map_err(|retry_after| {
             self.cluster.metrics.requests.shed.increment(1);
             let why = format!("stream {} gets more records than the cluster can write; try again", routes.stream.name);
-            Error::new(Reason::Overloaded, why).retry(retry_after)
+            let error = Error::new(Reason::Overloaded, why).retry(retry_after);
+            self.checks.calls.note(call, CallKind::Write(routes.stream.id), &error);
+            error
         })
     }
 

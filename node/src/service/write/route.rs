@@ -13,8 +13,9 @@ use futures_util::future::join_all;
 
 use super::Writes;
 use super::append::{Append, Content, Item, Verdicts, add_round, all_failed, not_whole};
-use crate::call::{Call, Error, PutOptions, Verdict};
+use crate::call::{Call, Certainty, Error, PutOptions, Verdict};
 use crate::routing::{RouteError, StreamRoutes};
+use crate::service::checks::CallKind;
 
 /// How long records wait for the children of a shard that was just closed: far longer than a healthy split or merge
 /// takes, shorter than a client's timeout.
@@ -31,7 +32,14 @@ impl Writes {
         if contents.iter().any(|content| matches!(content, Content::Slice { .. })) {
             assert!(append.is_local && !append.options.has_terms(), "slices are neither forwarded nor numbered");
         }
-        let mut verdicts = self.append_across_reshards(append, contents).await?;
+        let attempt = self.checks.calls.begin(append.call, CallKind::Write(append.routes.stream.id));
+        let is_local = append.is_local;
+        let result = self.append_across_reshards(append, contents).await;
+        let refusals = result.iter().flatten().filter_map(|(_, verdict)| verdict.outcome.as_ref().err());
+        // What a local append has certainly not stored is sent again, so its client does not get that error.
+        let is_final = |error: &&Error| !is_local || error.certainty == Certainty::Unknown;
+        attempt.end(refusals.filter(is_final).chain(result.as_ref().err()));
+        let mut verdicts = result?;
         if !verdicts.is_sorted_by_key(|(nth, _)| *nth) && !planted(Bug::VerdictsShifted) {
             verdicts.sort_by_cached_key(|(nth, _)| *nth);
         }

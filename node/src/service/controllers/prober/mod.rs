@@ -1,0 +1,129 @@
+//! Tries what users do, and gives the symptoms to [`Checks`]. This file has the disk, commits and tiering.
+//!
+//! Invariant: a probe appends nothing to a log, and passes by the streams' limits, metrics and readers' positions.
+
+mod bucket;
+mod limits;
+mod progress;
+mod reads;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use braid_env::time::{self, Instant};
+use braid_stream::{GroupId, Level, StreamId};
+use futures_util::future::join_all;
+
+use super::tiering::TieredStorage;
+use crate::call::Check;
+use crate::maintenance::space::DiskSpace;
+use crate::replication::{CatalogHandle, GroupReplica, Groups};
+use crate::service::checks::{Checks, Source, Symptom};
+use crate::service::cluster::Cluster;
+use crate::service::group_readers::GroupReaders;
+
+/// How long a leader may take to confirm its leadership.
+const CONFIRM: Duration = Duration::from_secs(2);
+
+/// Commits and tiering jobs may fail for this long: two more rounds.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// How long tiering may take to begin, once a node has an object store.
+const TIERING_BEGINS: Duration = Duration::from_secs(30);
+
+/// The alert `BraidUploadsBehind` has the same value.
+const UPLOAD_LAG_MAX: Duration = Duration::from_secs(600);
+
+/// Measures this node's health.
+pub struct Prober {
+    cluster: Arc<Cluster>,
+    checks: Arc<Checks>,
+    readers: Arc<GroupReaders>,
+    tiering: Arc<TieredStorage>,
+    space: Arc<DiskSpace>,
+    bucket: Mutex<bucket::History>,
+    /// When each group last read records that are not in its log.
+    distant_reads: Mutex<BTreeMap<GroupId, Instant>>,
+}
+
+impl Prober {
+    pub fn new(
+        cluster: Arc<Cluster>,
+        checks: Arc<Checks>,
+        readers: Arc<GroupReaders>,
+        tiering: Arc<TieredStorage>,
+        space: Arc<DiskSpace>,
+    ) -> Prober {
+        Prober { cluster, checks, readers, tiering, space, bucket: Mutex::default(), distant_reads: Mutex::default() }
+    }
+
+    /// One round of all checks but reads and the object store.
+    pub async fn examine(&self, catalog: &CatalogHandle, groups: &Groups) {
+        let mut led = groups.all();
+        led.retain(|replica| replica.is_leader());
+        let commits = join_all(led.iter().map(|replica| commit_symptom(groups, replica))).await;
+        let mut symptoms = Vec::from_iter(commits.into_iter().flatten());
+        symptoms.extend(self.disk_symptom(groups));
+        symptoms.extend(led.iter().filter_map(|replica| self.tiering_symptom(groups, replica.id())));
+        symptoms.extend(self.tiering_start_symptom(catalog));
+        symptoms.extend(progress::symptoms(catalog, groups));
+        symptoms.extend(limits::measure(catalog, groups, &self.cluster.metrics));
+        self.checks.observe(Source::Round, symptoms);
+        self.checks.calls.forget_old();
+        self.forget_failed_reads(groups);
+    }
+
+    fn disk_symptom(&self, groups: &Groups) -> Option<Symptom> {
+        let stalled = groups.disk_stalled_for().map(|age| format!("a write has waited for {} s", age.as_secs()));
+        let cause = self.space.full().or(stalled).or_else(|| groups.disk_probe().error())?;
+        Some(Symptom::new(Check::Disk, cause))
+    }
+
+    fn tiering_symptom(&self, groups: &Groups, group: GroupId) -> Option<Symptom> {
+        let leader = self.tiering.tier_leader(group)?;
+        let mut lags = leader.lags();
+        lags.retain(|_, lag| *lag > UPLOAD_LAG_MAX);
+        let (cause, streams) = if let Some(error) = leader.job_errors().pop() {
+            (error, streams_in(groups, group))
+        } else {
+            let minutes = lags.values().max()?.as_secs() / 60;
+            (format!("uploads have been behind for {minutes} minutes"), lags.into_keys().collect())
+        };
+        Some(Symptom { group: Some(group), grace: GRACE, streams, ..Symptom::new(Check::Tiering, cause) })
+    }
+
+    fn tiering_start_symptom(&self, catalog: &CatalogHandle) -> Option<Symptom> {
+        let is_waiting = catalog.state(|c| c.level() >= Level::TIERS && !c.is_tiered());
+        let cause = "it has not begun, because some node does not read the same object store as the others";
+        let is_due = is_waiting && catalog.is_leader() && self.tiering.configured().is_ok();
+        is_due.then(|| Symptom { grace: TIERING_BEGINS, ..Symptom::new(Check::Tiering, cause) })
+    }
+}
+
+/// A leader with open entries must apply some by the next rounds, so real traffic is its proof. An idle one asks its quorum.
+async fn commit_symptom(groups: &Groups, replica: &GroupReplica) -> Option<Symptom> {
+    let status = replica.status().replica;
+    let applied = status.applied.unwrap_or_default();
+    let cause = if status.applied < status.last_log {
+        format!("no log entry after {applied} is committed and applied")
+    } else {
+        match time::timeout(CONFIRM, replica.ensure_linearizable()).await {
+            Ok(Ok(_)) => return None,
+            Ok(Err(_)) | Err(_) => "no quorum confirms the leader".into(),
+        }
+    };
+    Some(Symptom {
+        group: Some(replica.id()),
+        identity: applied.to_string(),
+        grace: GRACE,
+        streams: streams_in(groups, replica.id()),
+        ..Symptom::new(Check::Commit, cause)
+    })
+}
+
+/// The streams that have records or open shards in this node's replica of the group.
+fn streams_in(groups: &Groups, group: GroupId) -> BTreeSet<StreamId> {
+    let Some(group) = groups.get(group) else { return BTreeSet::new() };
+    group.state(|state| state.stored_shards().map(|shard| shard.id.stream).collect())
+}
