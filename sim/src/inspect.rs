@@ -17,7 +17,7 @@ use braid_stream::catalog::{Catalog, Stream, StreamShard};
 use braid_stream::ids::{ClusterId, GroupId, NodeId};
 use braid_stream::{BatchView, Group, GroupCommand, ShardState};
 
-pub use self::aftermath::{drainable, drained, evicted, restarted, trimmed, uploaded};
+pub use self::aftermath::{drainable, drained, evicted, level, restarted, sealed_extents, trimmed, uploaded};
 pub use self::cleanup::{cleanup, data_groups, removable};
 pub use self::objects::{evictions, find_object, has_witnesses, is_tiered, kept_local, oversized, swept, tiered};
 use crate::checkers::Violation;

@@ -516,6 +516,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         forget_grace_ms: 3_600_000,
         upgraded: false,
         upgraded_from: None,
+        stays_older: false,
         tiered: false,
         evicts_late: false,
     };
@@ -545,6 +546,7 @@ fn topology(rng: &mut Rng, profile: Profile) -> Topology {
         evicts_late: false,
         upgraded: profile == Profile::Swarm && rng.chance(120),
         upgraded_from: None,
+        stays_older: false,
         shards_per_group: *rng.pick(&[0, 1, 2, 4, 128]).expect("not empty"),
     }
 }
@@ -579,7 +581,8 @@ impl fmt::Display for Plan {
             writeln!(f, "settings  records move to an object store, which has faults of its own")?;
         }
         if t.upgraded {
-            writeln!(f, "versions  nodes begin as the version before, and are upgraded")?;
+            let then = if t.stays_older { "stay there" } else { "are upgraded" };
+            writeln!(f, "versions  nodes begin at feature level {}, and {then}", t.older_version())?;
         }
         writeln!(
             f,

@@ -381,7 +381,7 @@ impl Run {
         task::spawn(director.clone().watch());
         self.clients.spawn(|| director.clone().replace(connect));
         let working = self.start_workload(duration);
-        if self.plan.topology.upgraded {
+        if self.plan.topology.upgraded && !self.plan.topology.stays_older {
             self.start_upgrade(duration);
         }
         if self.plan.topology.tiered {

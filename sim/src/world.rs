@@ -81,6 +81,9 @@ pub struct Topology {
     /// The feature level of that version, if it is a recent one.
     #[serde(default)]
     pub upgraded_from: Option<Level>,
+    /// Whether the operator puts the upgrade off, so that the whole run is at that level.
+    #[serde(default)]
+    pub stays_older: bool,
     /// Time between two rounds of the balancer, in milliseconds, if it is not the default.
     #[serde(default)]
     pub balance_every_ms: Option<u64>,
@@ -116,6 +119,7 @@ impl Topology {
             forget_grace_ms: 3_600_000,
             upgraded: false,
             upgraded_from: None,
+            stays_older: false,
             tiered: false,
             evicts_late: false,
         }

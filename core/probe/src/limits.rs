@@ -21,6 +21,10 @@ pub enum Limit {
     SweepIds,
     /// The consumer groups that fill a Raft group.
     ConsumerGroups,
+    /// The sealed extents with which a shard can't move, below feature level 16.
+    ShortChainExtents,
+    /// The same from feature level 16 on.
+    LongChainExtents,
 }
 
 /// Returns `value`, unless the simulator has shrunk the limit.

@@ -9,6 +9,7 @@
 //!
 //! Not here: what the commands do (`group/extents.rs`), and which shards move (`balance.rs`).
 
+use braid_probe::{Limit, limit};
 use serde::{Deserialize, Serialize};
 
 use crate::command::{SetSettings, ShardTrim};
@@ -32,7 +33,11 @@ pub const HAND_OVER_EXTENTS_MAX: usize = 500 * LONG_CHAIN_EXTENTS_MAX;
 
 /// The number of sealed extents with which a shard can't move.
 pub fn sealed_extents_max(level: Level) -> usize {
-    if level >= Level::MANIFESTS { LONG_CHAIN_EXTENTS_MAX } else { SEALED_EXTENTS_MAX }
+    if level >= Level::MANIFESTS {
+        limit(Limit::LongChainExtents, LONG_CHAIN_EXTENTS_MAX)
+    } else {
+        limit(Limit::ShortChainExtents, SEALED_EXTENTS_MAX)
+    }
 }
 
 /// Consecutive records of a shard in a former home. They begin where the extent before ends.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use braid_stream::limits::HOUR_MS;
-use braid_stream::{Group, NodeId, Shard, StreamId};
+use braid_stream::{Catalog, Group, Level, NodeId, Shard, StreamId};
 
 use super::{CARRIED_OUT, at_leaders, carried_out, is_tiered, newest_catalog, poll, running};
 use crate::checkers::{Violation, cleanup, operations};
@@ -104,6 +104,22 @@ pub async fn trimmed(
         Some(Violation::new(cleanup::NAME, what))
     };
     poll(|| Vec::from_iter(late()), bound, PROMPTLY).await
+}
+
+/// The feature level in force.
+pub fn level(world: &World, nodes: &[u64]) -> Level {
+    newest_catalog(&running(world, nodes)).map_or(Level::FIRST, |catalog| catalog.state(Catalog::level))
+}
+
+/// The number of sealed extents of the stream's first open shard. `None` while it has no home with a leader.
+pub fn sealed_extents(world: &World, nodes: &[u64], stream: &str) -> Option<usize> {
+    let shard = newest_catalog(&running(world, nodes))?.state(|catalog| {
+        let stream = catalog.streams().find(|listed| listed.name.as_str() == stream)?;
+        let (index, _) = stream.shards.iter().find(|(_, shard)| shard.is_open())?;
+        Some(stream.shard_id(*index))
+    })?;
+    let home = data_states(world, nodes)?.into_iter().find(|group| group.shard(shard).is_some())?;
+    Some(home.sealed_extents(shard).len())
 }
 
 pub(super) fn data_states(world: &World, nodes: &[u64]) -> Option<Vec<Group>> {

@@ -80,6 +80,16 @@ impl Feature {
         Feature::ReplicaMoves,
     ];
 
+    /// The lowest feature level at which its clients and trials work.
+    fn level(self) -> Level {
+        match self {
+            Feature::Tiering => Level::TIERS,
+            Feature::Migrations => Level::SLOTS,
+            Feature::ShardMoves | Feature::Healing | Feature::ReplicaMoves => Level::EXTENTS,
+            Feature::Compaction | Feature::Trimming | Feature::Resharding | Feature::Fencing => Level::FENCING,
+        }
+    }
+
     /// The steps at which a trigger may strike.
     pub fn steps(self) -> &'static [Mark] {
         match self {
@@ -112,10 +122,13 @@ impl Plan {
         plan.topology.upgraded = rng.chance(150);
         plan.features = draw_features(plan.topology.upgraded, &mut rng);
         plan.topology = shrink_topology(plan.topology, &plan.features, &mut rng);
+        if !plan.topology.upgraded && rng.chance(180) {
+            plan.stay_older(&mut rng);
+        }
         plan.workload = WorkloadSpec::small(rng.u64(), &plan.features, &plan.topology);
         plan.disks = DiskPace { read_us: (20, 300), write_us: (5, 60), fsync_us: (100, 3_000), slow_per_mille: 0 };
         plan.duration_ms = FORMED_MS + rng.within(2_500..=4_500);
-        if plan.topology.upgraded {
+        if plan.topology.upgraded && !plan.topology.stays_older {
             plan.duration_ms += UPGRADE_MS;
         }
         plan.stops = None;
@@ -134,6 +147,17 @@ impl Plan {
             plan.let_followers_lag(&mut rng);
         }
         plan
+    }
+
+    /// A feature must work from the level that introduces it, and at each level that changes it.
+    fn stay_older(&mut self, rng: &mut Rng) {
+        let lowest = self.features.iter().map(|feature| feature.level()).max().expect("a small world has features");
+        // Compaction's trial moves shards, if there are several groups.
+        let lowest = if self.topology.groups > 1 { lowest.max(Level::EXTENTS) } else { lowest };
+        self.topology.upgraded = true;
+        self.topology.stays_older = true;
+        self.topology.upgraded_from =
+            rng.pick(&[lowest, lowest, Level::PROOFS, Level::MANIFESTS, Level::MANIFESTS]).copied();
     }
 
     /// A stall lasts until the next trim. With this period, a follower falls several segments behind.

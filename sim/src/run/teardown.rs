@@ -5,11 +5,12 @@
 use std::time::Duration;
 
 use braid_env::time;
+use braid_stream::Level;
 
 use super::aftermath::{Checked, require, require_none};
 use super::{LIVENESS, Run};
-use crate::checkers::acked;
 use crate::checkers::cleanup::Chores;
+use crate::checkers::{acked, operations};
 use crate::inspect;
 use crate::plan::Feature;
 use crate::rng::Rng;
@@ -44,6 +45,7 @@ impl Run {
     /// Runs at most one of the trials that spoil something. No record may expire meanwhile.
     async fn try_safeguard(&self, rng: &mut Rng) -> Checked {
         let Some(stream) = self.first_stream() else { return Ok(()) };
+        let may_begin_tiering = self.has_all_founders() && self.level() >= Level::TIERS;
         match (self.plan.topology.tiered, rng.below(10)) {
             (_, 0 | 1) => self.try_incomplete_indexes(stream).await,
             (true, 2 | 3) => self.unmount_bucket(stream).await,
@@ -51,8 +53,8 @@ impl Run {
                 self.count_objects().await;
                 self.lose_object(rng).await
             }
-            (false, 2..=4) if self.has_all_founders() => self.tier_erased_records(rng).await,
-            (false, 5 | 6) if self.has_all_founders() => self.roll_out_tiering(rng).await,
+            (false, 2..=4) if may_begin_tiering => self.tier_erased_records(rng).await,
+            (false, 5 | 6) if may_begin_tiering => self.roll_out_tiering(rng).await,
             _ => Ok(()),
         }
     }
@@ -92,7 +94,9 @@ impl Run {
         if has(Feature::ShardMoves) || has(Feature::Tiering) {
             self.do_chore(Chore::Put(stream.into())).await;
         }
-        if has(Feature::ShardMoves) {
+        if let Some(most) = self.chain_extents_max() {
+            self.try_longest_chain(stream, most).await?;
+        } else if has(Feature::ShardMoves) {
             self.do_chore(Chore::MoveShard(stream.into())).await;
         }
         if has(Feature::Migrations) {
@@ -116,6 +120,36 @@ impl Run {
         require_none(inspect::operations(&self.world, &self.director.alive(), heals).await)
     }
 
+    /// The shrunken limit of sealed extents that holds at the cluster's feature level.
+    fn chain_extents_max(&self) -> Option<usize> {
+        let limits = &self.plan.workload.limits;
+        if self.level() >= Level::MANIFESTS { limits.long_chain_extents } else { limits.short_chain_extents }
+    }
+
+    /// A shard moves back and forth until it has `most` sealed extents, and no further.
+    async fn try_longest_chain(&self, stream: &str, most: usize) -> Checked {
+        let extents = || inspect::sealed_extents(&self.world, &self.director.alive(), stream);
+        for _ in 0..=most {
+            let before = extents();
+            let name = stream.to_owned();
+            let move_shard = |recorder, answering| async move {
+                workload::move_unless_refused(&recorder, &answering, LIVENESS, &name).await
+            };
+            let Some(has_moved) = self.as_client(move_shard).await.flatten() else { break };
+            if !has_moved {
+                let is_due = extents().is_none_or(|extents| extents >= most);
+                return require(is_due, operations::NAME, format!("a shard with {before:?} sealed extents can't move"));
+            }
+            require(
+                before < Some(most),
+                operations::NAME,
+                format!("a shard with {before:?} sealed extents has moved"),
+            )?;
+            self.do_chore(Chore::Put(stream.into())).await;
+        }
+        Ok(())
+    }
+
     /// Shortens the retention until the older records are trimmed. The others then stay, so the jobs must free what lies between them.
     async fn expire_older_records(&self, rng: &mut Rng) -> Checked {
         let alive = self.director.alive();
@@ -135,6 +169,10 @@ impl Run {
             require_none(inspect::bucket(&self.world, &self.director.alive()).await)?;
         }
         Ok(())
+    }
+
+    fn level(&self) -> Level {
+        inspect::level(&self.world, &self.director.alive())
     }
 
     fn shortest_retention(&self) -> Duration {

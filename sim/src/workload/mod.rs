@@ -64,7 +64,7 @@ pub use outage::may_stop;
 pub use round_trips::round_trips;
 pub use seeks::{Sample, sample, seek};
 pub use spec::*;
-pub use trials::{TRIAL_KEYS, fill_with_consumer_groups};
+pub use trials::{TRIAL_KEYS, fill_with_consumer_groups, move_unless_refused};
 pub use upgrade::{Restart, UpgradePace, upgrade};
 pub use upkeep::{Chore, do_chore};
 

@@ -37,6 +37,23 @@ pub(super) async fn move_shard(client: &Client, stream: &str) -> Result<(), Fail
     move_to(client, stream, shard.id, other_group(shard.group)).await
 }
 
+/// The same, but returns false if a limit forbids the move. `None` if it has no outcome within `bound`, which it records.
+pub async fn move_unless_refused(
+    recorder: &Recorder,
+    answering: &Answering,
+    bound: Duration,
+    stream: &str,
+) -> Option<bool> {
+    let is_limit = |error: &Failure| error.downcast_ref().and_then(Error::reason) == Some(Reason::LimitExceeded);
+    let attempt = |client| async move {
+        match move_shard(&client, stream).await {
+            Err(error) if is_limit(&error) => Ok(false),
+            moved => moved.map(|()| true),
+        }
+    };
+    retry_until_done(recorder, answering, "the move of a shard with a long chain", bound, attempt).await
+}
+
 async fn move_to(client: &Client, stream: &str, shard: ShardId, to: GroupId) -> Result<(), Failure> {
     client.move_shards(stream, &[shard], to).await?;
     let until = Instant::now() + EFFECT;

@@ -19,6 +19,8 @@ pub struct ShrunkLimits {
     pub rewrite_bytes: Option<usize>,
     pub sweep_ids: Option<usize>,
     pub consumer_groups: Option<usize>,
+    pub short_chain_extents: Option<usize>,
+    pub long_chain_extents: Option<usize>,
 }
 
 impl ShrunkLimits {
@@ -33,6 +35,8 @@ impl ShrunkLimits {
             Limit::RewriteBytes => self.rewrite_bytes,
             Limit::SweepIds => self.sweep_ids,
             Limit::ConsumerGroups => self.consumer_groups,
+            Limit::ShortChainExtents => self.short_chain_extents,
+            Limit::LongChainExtents => self.long_chain_extents,
         }
     }
 

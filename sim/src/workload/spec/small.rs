@@ -59,6 +59,12 @@ impl WorkloadSpec {
         if features.contains(&Feature::Migrations) && dice.percent(50) {
             spec.limits.consumer_groups = Some(CONSUMER_GROUPS);
         }
+        // Without trims, a chain never gets shorter.
+        let builds_chains = features.contains(&Feature::ShardMoves) && !features.contains(&Feature::Trimming);
+        if builds_chains && (topology.stays_older || dice.percent(20)) {
+            spec.limits.short_chain_extents = Some(3);
+            spec.limits.long_chain_extents = Some(4);
+        }
         spec
     }
 
