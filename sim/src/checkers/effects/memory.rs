@@ -87,7 +87,7 @@ struct Members<'a> {
 impl Members<'_> {
     /// Of many former members, only the oldest are forgotten, and only if no newer process has their name.
     fn check_former_members(self) -> Result<(), String> {
-        if self.group.consumers().get(self.stream, self.name).is_none() || self.expired(self.group, &[]) != [] {
+        if self.group.consumers().get(self.stream, self.name).is_none() || !self.expired(self.group, &[]).is_empty() {
             return Ok(());
         }
         let mut group = self.group.clone();
